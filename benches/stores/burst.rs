@@ -45,16 +45,16 @@ pub(crate) async fn measure(store: &str) -> Result<(), Failure> {
         "postgres" => Some(Server::start(Postgres::default().migrating())?),
         "mysql" => Some(Server::start(MariaDb::default().migrating())?),
         "mongodb" => Some(Server::start(MongoDb::default())?),
-        "etcd" => Some(Server::start(Etcd::alone()?)?),
-        "zookeeper" => Some(Server::start(ZooKeeper::alone())?),
+        "etcd" => Some(Server::start(Etcd::standalone()?)?),
+        "zookeeper" => Some(Server::start(ZooKeeper::standalone())?),
         "kubernetes" => Some(Server::start(Kubernetes::default())?),
         _ => return Err(format!("`{store}` is unknown; there are {}", STORES.join(", ")).into()),
     };
     let url = match &server {
         Some(server) => {
             // On a dedicated thread, so that the burst does not delay the link.
-            let link =
-                crate::spawn_runtime_thread().spawn(proxy::distant(server.place.address(), ROUND_TRIP));
+            let link = crate::spawn_runtime_thread()
+                .spawn(proxy::with_latency(server.endpoint.address(), ROUND_TRIP));
             server.url_at(link.await??)
         }
         None => format!("sqlite:{}", directory.path().join("locks.db").display()),

@@ -7,29 +7,29 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::{Failure, Place, Program};
+use super::{Endpoint, Failure, Program};
 
-const SOURCE: &str = include_str!("clock.c");
-const SHIFT: &str = "clock.shift";
-const SHIM: &str = "clock.so";
+const SHIM_SOURCE: &str = include_str!("clock.c");
+const OFFSET_FILE: &str = "clock.shift";
+const SHIM_FILE: &str = "clock.so";
 
 /// Makes `command` use the [`Clock`] in `directory`.
 pub(crate) fn preload<'a>(command: &'a mut Command, directory: &Path) -> &'a mut Command {
-    command.env("LD_PRELOAD", directory.join(SHIM)).env("LOCKATTR_CLOCK", directory.join(SHIFT))
+    command.env("LD_PRELOAD", directory.join(SHIM_FILE)).env("LOCKATTR_CLOCK", directory.join(OFFSET_FILE))
 }
 
 /// How far a server's wall clock is ahead of the machine's.
 #[derive(Debug)]
 pub(crate) struct Clock {
-    shift: File,
-    nanos: i64,
+    offset_file: File,
+    offset_nanos: i64,
 }
 
 impl Clock {
     /// Builds a library that shifts a program's clock, in this directory, which must outlive the program.
     pub(crate) fn new(directory: &Path) -> Result<Self, Failure> {
-        let [source, shift, shim] = ["clock.c", SHIFT, SHIM].map(|name| directory.join(name));
-        fs::write(&source, SOURCE)?;
+        let [source, shift, shim] = ["clock.c", OFFSET_FILE, SHIM_FILE].map(|name| directory.join(name));
+        fs::write(&source, SHIM_SOURCE)?;
         let built =
             Command::new("cc").args(["-shared", "-fPIC", "-O2", "-o"]).arg(&shim).arg(source).output()?;
         if !built.status.success() {
@@ -40,26 +40,26 @@ impl Clock {
         for (path, mode) in [(directory, 0o755), (&*shift, 0o644), (&*shim, 0o755)] {
             fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
         }
-        Ok(Self { shift: File::options().write(true).open(&shift)?, nanos: 0 })
+        Ok(Self { offset_file: File::options().write(true).open(&shift)?, offset_nanos: 0 })
     }
 
     pub(crate) fn forward(&mut self, by: Duration) -> Result<(), Failure> {
-        self.set(self.nanos + i64::try_from(by.as_nanos())?)
+        self.set_offset(self.offset_nanos + i64::try_from(by.as_nanos())?)
     }
 
     pub(crate) fn back(&mut self, by: Duration) -> Result<(), Failure> {
-        self.set(self.nanos - i64::try_from(by.as_nanos())?)
+        self.set_offset(self.offset_nanos - i64::try_from(by.as_nanos())?)
     }
 
     /// Stops the clock at this time since 1970.
-    pub(crate) fn stop_at(&self, time: Duration) -> Result<(), Failure> {
-        Ok(self.shift.write_all_at(&i64::try_from(time.as_nanos())?.to_ne_bytes(), 8)?)
+    pub(crate) fn freeze_at(&self, time: Duration) -> Result<(), Failure> {
+        Ok(self.offset_file.write_all_at(&i64::try_from(time.as_nanos())?.to_ne_bytes(), 8)?)
     }
 
-    fn set(&mut self, nanos: i64) -> Result<(), Failure> {
-        self.nanos = nanos;
+    fn set_offset(&mut self, nanos: i64) -> Result<(), Failure> {
+        self.offset_nanos = nanos;
         // The server has mapped this file into its memory, so the change takes effect immediately.
-        Ok(self.shift.write_all_at(&nanos.to_ne_bytes(), 0)?)
+        Ok(self.offset_file.write_all_at(&nanos.to_ne_bytes(), 0)?)
     }
 }
 
@@ -77,18 +77,18 @@ impl<P: Program> Clocked<P> {
 }
 
 impl<P: Program> Program for Clocked<P> {
-    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
+    fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {
         let mut command = self.program.command(endpoint)?;
         preload(&mut command, &self.directory);
         Ok(command)
     }
 
-    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
+    fn prepare(&self, endpoint: &Endpoint) -> Result<(), Failure> {
         self.program.prepare(endpoint)
     }
 
-    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
-        self.program.asks(endpoint)
+    fn check_ready(&self, endpoint: &Endpoint) -> Result<(), Failure> {
+        self.program.check_ready(endpoint)
     }
 
     fn url(&self, address: SocketAddr) -> String {

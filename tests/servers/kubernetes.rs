@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::etcd::Etcd;
-use super::{Failure, Place, Program, Server, found};
+use super::{Endpoint, Failure, Program, Server, find_binary};
 
 const MANUAL: &str = include_str!("../../docs/stores/kubernetes.md");
 /// Token, user, id and group.
@@ -23,14 +23,15 @@ pub(crate) struct Kubernetes {
 }
 
 impl Program for Kubernetes {
-    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
+    fn prepare(&self, endpoint: &Endpoint) -> Result<(), Failure> {
         self.directory.get_or_init(|| endpoint.directory.clone());
         Ok(fs::write(endpoint.directory.join("users.csv"), USERS)?)
     }
 
-    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
-        let server = found(&[program("server", "kube-apiserver")], "`ci/server.sh kubernetes-server`")?;
-        let etcd = Etcd::alone()?;
+    fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {
+        let server =
+            find_binary(&[binary_path("server", "kube-apiserver")], "`ci/server.sh kubernetes-server`")?;
+        let etcd = Etcd::standalone()?;
         let etcd = Server::shared("kubernetes-etcd", || Box::new(etcd))?.address();
         // The server generates `apiserver.crt` and `apiserver.key`.
         let arguments = format!(
@@ -40,13 +41,13 @@ impl Program for Kubernetes {
              --service-account-key-file=apiserver.key --service-account-signing-key-file=apiserver.key",
             port = endpoint.port
         );
-        let mut command = isolated(&server);
+        let mut command = command_without_kube_env(&server);
         // Less garbage collection leaves more CPU for requests.
         command.args(arguments.split(' ')).env("GOGC", "400");
         Ok(command)
     }
 
-    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+    fn check_ready(&self, endpoint: &Endpoint) -> Result<(), Failure> {
         TcpStream::connect(endpoint.address())?;
         // Running kubectl in a tight loop would starve the server.
         kubectl(endpoint, "get --raw /readyz", "")
@@ -62,17 +63,17 @@ impl Program for Kubernetes {
 
     fn url(&self, address: SocketAddr) -> String {
         let directory = self.directory.get().expect("the server has started").clone();
-        url(&Place { directory, port: address.port() }, "locks", "token: app")
+        url(&Endpoint { directory, port: address.port() }, "locks", "token: app")
     }
 }
 
 /// The URL for `NAMESPACE/SET`, with these kubeconfig fields for the user.
-pub(crate) fn url(endpoint: &Place, names: &str, user: &str) -> String {
+pub(crate) fn url(endpoint: &Endpoint, names: &str, user: &str) -> String {
     let path = kubeconfig(endpoint, user).expect("the server's directory is writable");
     format!("kubernetes://{names}?kubeconfig={}", path.display())
 }
 
-fn kubeconfig(endpoint: &Place, user: &str) -> Result<PathBuf, Failure> {
+fn kubeconfig(endpoint: &Endpoint, user: &str) -> Result<PathBuf, Failure> {
     let (mut file, path) = tempfile::NamedTempFile::new_in(&endpoint.directory)?.keep()?;
     writeln!(
         file,
@@ -86,8 +87,8 @@ fn kubeconfig(endpoint: &Place, user: &str) -> Result<PathBuf, Failure> {
 }
 
 /// Runs kubectl as the administrator, and returns its output.
-pub(crate) fn kubectl(endpoint: &Place, arguments: &str, input: &str) -> Result<String, Failure> {
-    let mut command = isolated(&program("client", "kubectl"));
+pub(crate) fn kubectl(endpoint: &Endpoint, arguments: &str, input: &str) -> Result<String, Failure> {
+    let mut command = command_without_kube_env(&binary_path("client", "kubectl"));
     command.env("HOME", &endpoint.directory).arg("--kubeconfig").arg(kubeconfig(endpoint, "token: admin")?);
     command.args(arguments.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child =
@@ -100,7 +101,7 @@ pub(crate) fn kubectl(endpoint: &Place, arguments: &str, input: &str) -> Result<
     Ok(String::from_utf8(output.stdout)?)
 }
 
-fn isolated(program: &Path) -> Command {
+fn command_without_kube_env(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("KUBE")) {
         command.env_remove(name);
@@ -109,7 +110,7 @@ fn isolated(program: &Path) -> Command {
 }
 
 /// Prefers the program that `ci/server.sh` has installed.
-fn program(package: &str, name: &str) -> PathBuf {
+fn binary_path(package: &str, name: &str) -> PathBuf {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let cache = cache.or_else(|| Some(Path::new(&std::env::var_os("HOME")?).join(".cache")));
     let installed = cache.map(|cache| cache.join(format!("lockattr/kubernetes-{package}/bin/{name}")));

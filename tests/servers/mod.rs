@@ -16,8 +16,8 @@ pub(crate) mod mongodb;
 mod nobody;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
+mod process;
 pub(crate) mod proxy;
-mod running;
 
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
@@ -36,44 +36,44 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use self::running::Running;
+use self::process::ServerProcess;
 pub(crate) use self::shared::free_port;
 
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// A fresh database starts in a second or two, but a loaded machine may need much longer.
-const PATIENCE: Duration = Duration::from_secs(60);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Another process may take a port between its choice and its use.
-const TRIES: usize = 5;
+const MAX_START_ATTEMPTS: usize = 5;
 
 /// A server's program, and how to use it.
 pub(crate) trait Program: Send {
     /// The command that starts the server. If the binary is missing, the error names the package to install.
-    fn command(&self, endpoint: &Place) -> Result<Command, Failure>;
+    fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure>;
 
     /// Prepares the directory, once, before the first start.
-    fn prepare(&self, _endpoint: &Place) -> Result<(), Failure> {
+    fn prepare(&self, _endpoint: &Endpoint) -> Result<(), Failure> {
         Ok(())
     }
 
     /// Returns an error until the server is ready.
-    fn asks(&self, endpoint: &Place) -> Result<(), Failure>;
+    fn check_ready(&self, endpoint: &Endpoint) -> Result<(), Failure>;
 
     /// The URL that a locker opens, for the server or its proxy at this address.
     fn url(&self, address: SocketAddr) -> String;
 }
 
 impl Program for Box<dyn Program> {
-    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
+    fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {
         self.as_ref().command(endpoint)
     }
 
-    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
+    fn prepare(&self, endpoint: &Endpoint) -> Result<(), Failure> {
         self.as_ref().prepare(endpoint)
     }
 
-    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
-        self.as_ref().asks(endpoint)
+    fn check_ready(&self, endpoint: &Endpoint) -> Result<(), Failure> {
+        self.as_ref().check_ready(endpoint)
     }
 
     fn url(&self, address: SocketAddr) -> String {
@@ -83,13 +83,13 @@ impl Program for Box<dyn Program> {
 
 /// A server's directory and port.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Endpoint {
     pub(crate) directory: PathBuf,
     /// A port of the loopback interface; 0 if the server only has a socket in its directory.
     pub(crate) port: u16,
 }
 
-impl Place {
+impl Endpoint {
     pub(crate) fn address(&self) -> SocketAddr {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.port))
     }
@@ -98,33 +98,33 @@ impl Place {
 /// A running server. Its directory is deleted with it, unless the caller chose the directory.
 pub(crate) struct Server {
     program: Box<dyn Program>,
-    running: Option<Running>,
-    pub(crate) place: Place,
-    is_own: bool,
+    process: Option<ServerProcess>,
+    pub(crate) endpoint: Endpoint,
+    owns_directory: bool,
 }
 
 impl Server {
     /// Starts a server in a temporary directory, on a free port.
     pub(crate) fn start(program: impl Program + 'static) -> Result<Self, Failure> {
-        Self::in_own_directory(|directory| Self::start_in(program, directory))
+        Self::in_temporary_directory(|directory| Self::start_in(program, directory))
     }
 
     /// Like `start`, but the server only listens on a Unix socket in its directory.
     pub(crate) fn start_without_port(program: impl Program + 'static) -> Result<Self, Failure> {
-        Self::in_own_directory(|directory| {
-            let endpoint = Place { directory: directory.to_owned(), port: 0 };
+        Self::in_temporary_directory(|directory| {
+            let endpoint = Endpoint { directory: directory.to_owned(), port: 0 };
             program.prepare(&endpoint)?;
-            let running = Some(run(&program, &endpoint)?);
-            Ok(Self { program: Box::new(program), running, place: endpoint, is_own: false })
+            let running = Some(start_and_wait(&program, &endpoint)?);
+            Ok(Self { program: Box::new(program), process: running, endpoint, owns_directory: false })
         })
     }
 
-    fn in_own_directory(start: impl FnOnce(&Path) -> Result<Self, Failure>) -> Result<Self, Failure> {
+    fn in_temporary_directory(start: impl FnOnce(&Path) -> Result<Self, Failure>) -> Result<Self, Failure> {
         // Use the system's temporary directory, because the path of a Unix socket is limited to about 100 bytes.
         let directory = tempfile::Builder::new().prefix("lockattr-server-").tempdir()?.keep();
         match start(&directory) {
             Ok(mut server) => {
-                server.is_own = true;
+                server.owns_directory = true;
                 Ok(server)
             }
             Err(error) => {
@@ -141,14 +141,14 @@ impl Server {
 
     fn start_boxed(program: Box<dyn Program>, directory: &Path) -> Result<Self, Failure> {
         let mut failure = None;
-        for attempt in 0..TRIES {
-            let endpoint = Place { directory: directory.to_owned(), port: free_port()? };
+        for attempt in 0..MAX_START_ATTEMPTS {
+            let endpoint = Endpoint { directory: directory.to_owned(), port: free_port()? };
             if attempt == 0 {
                 program.prepare(&endpoint)?;
             }
-            match run(program.as_ref(), &endpoint) {
+            match start_and_wait(program.as_ref(), &endpoint) {
                 Ok(running) => {
-                    return Ok(Self { program, running: Some(running), place: endpoint, is_own: false });
+                    return Ok(Self { program, process: Some(running), endpoint, owns_directory: false });
                 }
                 Err(error) => failure = Some(error),
             }
@@ -157,7 +157,7 @@ impl Server {
     }
 
     pub(crate) fn url(&self) -> String {
-        self.url_at(self.place.address())
+        self.url_at(self.endpoint.address())
     }
 
     /// The URL for a proxy in front of the server.
@@ -167,21 +167,21 @@ impl Server {
 
     /// Sends SIGSTOP, and returns once the server has stopped.
     pub(crate) fn pause(&self) -> Result<(), Failure> {
-        self.running.as_ref().map_or(Ok(()), Running::pause)
+        self.process.as_ref().map_or(Ok(()), ServerProcess::pause)
     }
 
     pub(crate) fn resume(&self) -> Result<(), Failure> {
-        self.running.as_ref().map_or(Ok(()), |running| running.signal(Signal::CONT))
+        self.process.as_ref().map_or(Ok(()), |running| running.signal(Signal::CONT))
     }
 
     /// Sends SIGKILL, and waits for the server to exit.
     pub(crate) fn kill(&mut self) -> Result<(), Failure> {
-        self.running.take().map_or(Ok(()), Running::kill)
+        self.process.take().map_or(Ok(()), ServerProcess::kill)
     }
 
     /// Restarts a killed server on its existing data.
-    pub(crate) fn start_again(&mut self) -> Result<(), Failure> {
-        self.running = Some(run(self.program.as_ref(), &self.place)?);
+    pub(crate) fn restart(&mut self) -> Result<(), Failure> {
+        self.process = Some(start_and_wait(self.program.as_ref(), &self.endpoint)?);
         Ok(())
     }
 }
@@ -189,26 +189,26 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.kill().ok();
-        if self.is_own {
-            fs::remove_dir_all(&self.place.directory).ok();
+        if self.owns_directory {
+            fs::remove_dir_all(&self.endpoint.directory).ok();
         }
     }
 }
 
 /// Starts the server and waits until it is ready.
-fn run(program: &dyn Program, endpoint: &Place) -> Result<Running, Failure> {
-    let running = Running::start(&program.command(endpoint)?, &endpoint.directory)?;
+fn start_and_wait(program: &dyn Program, endpoint: &Endpoint) -> Result<ServerProcess, Failure> {
+    let running = ServerProcess::start(&program.command(endpoint)?, &endpoint.directory)?;
     let started = Instant::now();
     loop {
-        let ready = program.asks(endpoint);
-        let has_ended = running.has_ended();
+        let ready = program.check_ready(endpoint);
+        let has_ended = running.has_exited();
         let Err(error) = ready else {
             if !has_ended {
                 return Ok(running);
             }
             return Err("another server has its port".into());
         };
-        if has_ended || started.elapsed() > PATIENCE {
+        if has_ended || started.elapsed() > SERVER_TIMEOUT {
             let log = running.log();
             running.kill()?;
             return Err(format!("the server does not answer: {error}\n{log}").into());
@@ -218,7 +218,7 @@ fn run(program: &dyn Program, endpoint: &Place) -> Result<Running, Failure> {
 }
 
 /// The first of `programs` that runs. The error names the package to install.
-pub(crate) fn found(programs: &[PathBuf], package: &str) -> Result<PathBuf, Failure> {
+pub(crate) fn find_binary(programs: &[PathBuf], package: &str) -> Result<PathBuf, Failure> {
     let starts = |program: &&PathBuf| {
         let mut version = Command::new(program);
         version.arg("--version").stdout(Stdio::null()).stderr(Stdio::null());

@@ -10,39 +10,39 @@ use std::thread;
 use mongodb::Client;
 use mongodb::bson::doc;
 
-use super::{Failure, Place, Program, found};
+use super::{Endpoint, Failure, Program, find_binary};
 
-pub(crate) const SET: &str = "rs0";
+pub(crate) const REPLICA_SET: &str = "rs0";
 
 /// A replica set of one member.
 #[derive(Debug, Default)]
 pub(crate) struct MongoDb {
-    is_alone: bool,
+    is_standalone: bool,
     has_users: bool,
     arguments: Vec<String>,
 }
 
 impl MongoDb {
     /// A server outside a replica set, with these extra arguments.
-    pub(crate) fn alone(arguments: &[&str]) -> Self {
+    pub(crate) fn standalone(arguments: &[&str]) -> Self {
         let arguments = arguments.iter().map(ToString::to_string).collect();
-        Self { is_alone: true, arguments, ..Self::default() }
+        Self { is_standalone: true, arguments, ..Self::default() }
     }
 
     /// A member of a larger replica set, which the caller initiates.
     pub(crate) fn member() -> Self {
-        Self::alone(&["--replSet", SET])
+        Self::standalone(&["--replSet", REPLICA_SET])
     }
 
     /// A server whose clock may be set back. It is standalone, because a replica set would write nothing until the
     /// clock had caught up.
-    pub(crate) fn with_a_clock() -> Self {
-        Self::alone(&[])
+    pub(crate) fn for_clock_changes() -> Self {
+        Self::standalone(&[])
     }
 
     /// A server that supports error injection with `failCommand`.
     pub(crate) fn with_faults() -> Self {
-        Self { is_alone: false, ..Self::alone(&["--setParameter", "enableTestCommands=1"]) }
+        Self { is_standalone: false, ..Self::standalone(&["--setParameter", "enableTestCommands=1"]) }
     }
 
     /// Requires authentication. The initial user is `root`, with the password `hunter2`.
@@ -50,48 +50,49 @@ impl MongoDb {
         Self { has_users: true, ..Self::default() }
     }
 
-    fn key(endpoint: &Place) -> PathBuf {
+    fn key_file(endpoint: &Endpoint) -> PathBuf {
         endpoint.directory.join("key")
     }
 }
 
 impl Program for MongoDb {
-    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
-        let mut command = Command::new(found(&programs(), "`ci/server.sh mongodb`")?);
+    fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {
+        let mut command = Command::new(find_binary(&candidate_binaries(), "`ci/server.sh mongodb`")?);
         command.args(["--bind_ip", "127.0.0.1", "--port", &endpoint.port.to_string(), "--nounixsocket"]);
         command.arg("--dbpath").arg(endpoint.directory.join("data"));
         // By default it takes half of the memory, and hundreds of megabytes for files that are still empty.
         command.args(["--wiredTigerCacheSizeGB", "0.25", "--oplogSize", "64"]);
         command.args(["--wiredTigerEngineConfigString", "log=(file_max=4MB,prealloc=false)"]);
         command.args(["--setParameter", "diagnosticDataCollectionEnabled=false"]);
-        if !self.is_alone {
-            command.args(["--replSet", SET]);
+        if !self.is_standalone {
+            command.args(["--replSet", REPLICA_SET]);
         }
         if self.has_users {
             // The minimum, since each test process hashes the password again, in a debug build.
             command.args(["--setParameter", "scramSHA256IterationCount=5000"]);
             // Members of a replica set authenticate each other with this file, even if there is only one.
-            command.arg("--keyFile").arg(Self::key(endpoint));
+            command.arg("--keyFile").arg(Self::key_file(endpoint));
         }
         command.args(&self.arguments);
         Ok(command)
     }
 
-    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
+    fn prepare(&self, endpoint: &Endpoint) -> Result<(), Failure> {
         fs::create_dir(endpoint.directory.join("data"))?;
-        let key = Self::key(endpoint);
+        let key = Self::key_file(endpoint);
         fs::write(&key, "any text of six letters or more")?;
         Ok(fs::set_permissions(key, Permissions::from_mode(0o600))?)
     }
 
-    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+    fn check_ready(&self, endpoint: &Endpoint) -> Result<(), Failure> {
         // The driver would wait for a server that does not listen yet.
         TcpStream::connect(endpoint.address())?;
-        if self.is_alone {
+        if self.is_standalone {
             return Ok(());
         }
         // The caller may be on a tokio runtime, and runtimes cannot be nested.
-        let initiated = thread::scope(|scope| scope.spawn(|| lead(endpoint, self.has_users)).join());
+        let initiated =
+            thread::scope(|scope| scope.spawn(|| initiate_replica_set(endpoint, self.has_users)).join());
         initiated.map_err(|_| "the driver of MongoDB panicked")?
     }
 
@@ -104,7 +105,7 @@ impl Program for MongoDb {
 /// Initiates the replica set of a new server, and creates its first user if it `has_users`. Returns an error until the
 /// server is the primary.
 #[tokio::main(flavor = "current_thread")]
-async fn lead(endpoint: &Place, has_users: bool) -> Result<(), Failure> {
+async fn initiate_replica_set(endpoint: &Endpoint, has_users: bool) -> Result<(), Failure> {
     let url = MongoDb::default().url(endpoint.address());
     let admin = Client::with_uri_str(url).await?.database("admin");
     let hello = admin.run_command(doc! {"hello": 1}).await?;
@@ -117,13 +118,13 @@ async fn lead(endpoint: &Place, has_users: bool) -> Result<(), Failure> {
     }
     if !hello.contains_key("setName") {
         let member = doc! {"_id": 0, "host": endpoint.address().to_string()};
-        admin.run_command(doc! {"replSetInitiate": {"_id": SET, "members": [member]}}).await?;
+        admin.run_command(doc! {"replSetInitiate": {"_id": REPLICA_SET, "members": [member]}}).await?;
     }
     Err("the server is not the primary yet".into())
 }
 
 /// The binaries to try: from the `PATH`, then where `ci/server.sh mongodb` installs it.
-fn programs() -> Vec<PathBuf> {
+fn candidate_binaries() -> Vec<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let cache = cache.or_else(|| Some(Path::new(&std::env::var_os("HOME")?).join(".cache")));
     let installed = cache.map(|cache| cache.join("lockattr/mongodb/bin/mongod"));

@@ -25,7 +25,7 @@ pub(super) fn as_nobody(program: &Path) -> Command {
 }
 
 /// Lets `nobody` write to the directory, if this process is root.
-pub(super) fn give(directory: &Path) -> Result<(), Failure> {
+pub(super) fn chown_to_nobody(directory: &Path) -> Result<(), Failure> {
     if is_root() {
         chown(directory, Some(NOBODY), Some(NOBODY))?;
     }

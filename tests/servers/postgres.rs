@@ -5,19 +5,19 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::nobody::{as_nobody, give};
+use super::nobody::{as_nobody, chown_to_nobody};
 use super::template::{init_or_copy, run};
-use super::{Failure, Place, Program};
+use super::{Endpoint, Failure, Program};
 
 /// The directory in which Debian and Ubuntu keep the programs of each version.
-const VERSIONS: &str = "/usr/lib/postgresql";
+const VERSIONS_DIRECTORY: &str = "/usr/lib/postgresql";
 
 /// A server whose user `postgres` needs no password.
 #[derive(Debug, Default)]
 pub(crate) struct Postgres {
     settings: Vec<String>,
     /// Options for the locker, at the end of the URL.
-    told: &'static str,
+    url_options: &'static str,
     /// The primary's URL, for a standby.
     primary: Option<String>,
 }
@@ -35,18 +35,18 @@ impl Postgres {
 
     /// Lets lockers create the table.
     pub(crate) fn migrating(self) -> Self {
-        Self { told: "&lockattr_migrate=true", ..self }
+        Self { url_options: "&lockattr_migrate=true", ..self }
     }
 
-    fn data(endpoint: &Place) -> PathBuf {
+    fn data_directory(endpoint: &Endpoint) -> PathBuf {
         endpoint.directory.join("data")
     }
 }
 
 impl Program for Postgres {
-    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
-        let mut command = as_nobody(&program("postgres")?);
-        command.arg("-D").arg(Self::data(endpoint)).arg("-k").arg(&endpoint.directory);
+    fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {
+        let mut command = as_nobody(&binary_path("postgres")?);
+        command.arg("-D").arg(Self::data_directory(endpoint)).arg("-k").arg(&endpoint.directory);
         command.args(["-p", &endpoint.port.to_string(), "-c", "listen_addresses=127.0.0.1"]);
         // A killed server would leave its shared memory behind, outside of its directory.
         command.args(["-c", "dynamic_shared_memory_type=mmap"]);
@@ -56,19 +56,19 @@ impl Program for Postgres {
         Ok(command)
     }
 
-    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
-        give(&endpoint.directory)?;
+    fn prepare(&self, endpoint: &Endpoint) -> Result<(), Failure> {
+        chown_to_nobody(&endpoint.directory)?;
         let (name, arguments): (_, &[&str]) = match &self.primary {
             Some(url) => ("pg_basebackup", &["--dbname", url, "--write-recovery-conf", "--checkpoint=fast"]),
             None => ("initdb", &["--auth=trust", "--username=postgres", "--encoding=UTF8", "--no-locale"]),
         };
-        let (program, data) = (program(name)?, Self::data(endpoint));
+        let (program, data) = (binary_path(name)?, Self::data_directory(endpoint));
         let mut command = as_nobody(&program);
         command.args(arguments).args(["--no-sync", "-D"]).arg(&data).current_dir(&endpoint.directory);
         if self.primary.is_some() { run(&mut command) } else { init_or_copy(&program, &mut command, &data) }
     }
 
-    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+    fn check_ready(&self, endpoint: &Endpoint) -> Result<(), Failure> {
         TcpStream::connect(endpoint.address())?;
         let log = fs::read_to_string(endpoint.directory.join("log"))?;
         let started = log.rsplit("starting PostgreSQL").next().unwrap_or_default();
@@ -76,27 +76,31 @@ impl Program for Postgres {
     }
 
     fn url(&self, address: SocketAddr) -> String {
-        format!("postgres://postgres@{address}/postgres?sslmode=disable{}", self.told)
+        format!("postgres://postgres@{address}/postgres?sslmode=disable{}", self.url_options)
     }
 }
 
 /// Runs SQL statements with `psql`.
 pub(crate) fn execute(url: &str, statements: &str) -> Result<(), Failure> {
-    run(Command::new(program("psql")?).args(["--no-psqlrc", "--command", statements, url]))
+    run(Command::new(binary_path("psql")?).args(["--no-psqlrc", "--command", statements, url]))
 }
 
 /// One of PostgreSQL's programs: from the directory `LOCKATTR_TEST_POSTGRES`, or else from the newest version that
 /// Debian has installed, or from the path.
-pub(crate) fn program(name: &str) -> Result<PathBuf, Failure> {
+pub(crate) fn binary_path(name: &str) -> Result<PathBuf, Failure> {
     if let Some(directory) = std::env::var_os("LOCKATTR_TEST_POSTGRES") {
         return Ok(PathBuf::from(directory).join(name));
     }
-    let mut versions: Vec<_> =
-        fs::read_dir(VERSIONS).into_iter().flatten().flatten().map(|version| version.path()).collect();
+    let mut versions: Vec<_> = fs::read_dir(VERSIONS_DIRECTORY)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|version| version.path())
+        .collect();
     versions.sort();
     let mut programs: Vec<_> = versions.iter().rev().map(|version| version.join("bin").join(name)).collect();
     programs.push(name.into());
-    super::found(&programs, "`apt-get install postgresql`")
+    super::find_binary(&programs, "`apt-get install postgresql`")
 }
 
 /// `PgBouncer` lends the server's connections to its clients, for one transaction each.
@@ -106,9 +110,11 @@ pub(crate) struct PgBouncer {
 }
 
 impl Program for PgBouncer {
-    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
-        let bouncer =
-            super::found(&["pgbouncer".into(), "/usr/sbin/pgbouncer".into()], "`apt-get install pgbouncer`")?;
+    fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {
+        let bouncer = super::find_binary(
+            &["pgbouncer".into(), "/usr/sbin/pgbouncer".into()],
+            "`apt-get install pgbouncer`",
+        )?;
         // The file is written at each start, because the port may differ.
         let settings = format!(
             "[databases]\npostgres = host={} port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
@@ -125,11 +131,11 @@ impl Program for PgBouncer {
         Ok(command)
     }
 
-    fn prepare(&self, endpoint: &Place) -> Result<(), Failure> {
-        give(&endpoint.directory)
+    fn prepare(&self, endpoint: &Endpoint) -> Result<(), Failure> {
+        chown_to_nobody(&endpoint.directory)
     }
 
-    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+    fn check_ready(&self, endpoint: &Endpoint) -> Result<(), Failure> {
         TcpStream::connect(endpoint.address())?;
         Ok(())
     }

@@ -32,7 +32,7 @@ pub(crate) async fn start<F: Future<Output: Send> + Send + 'static>(
 }
 
 /// Adds `round_trip` of latency, including one round trip for the TCP handshake.
-pub(crate) async fn distant(upstream: SocketAddr, round_trip: Duration) -> io::Result<SocketAddr> {
+pub(crate) async fn with_latency(upstream: SocketAddr, round_trip: Duration) -> io::Result<SocketAddr> {
     start(upstream, move |client, server| async move {
         let (client, server) = (client.into_split(), server.into_split());
         sleep(round_trip).await;

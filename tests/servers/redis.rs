@@ -7,20 +7,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::{Failure, Place, Program, found};
+use super::{Endpoint, Failure, Program, find_binary};
 
 /// A server without persistence, unless its arguments enable it.
 #[derive(Debug, Default)]
 pub(crate) struct Redis {
     arguments: Vec<String>,
     /// Options for the locker, at the end of the URL.
-    told: &'static str,
+    url_options: &'static str,
 }
 
 impl Redis {
     /// A server with these extra arguments. The first may be a configuration file.
     pub(crate) fn with(arguments: &[&str]) -> Self {
-        Self { arguments: arguments.iter().map(ToString::to_string).collect(), told: "" }
+        Self { arguments: arguments.iter().map(ToString::to_string).collect(), url_options: "" }
     }
 
     /// Syncs each write to disk before replying. With `appendfsync everysec` a crash can undo an acknowledged write.
@@ -31,7 +31,7 @@ impl Redis {
     /// Evicts random keys when its memory is full, like a cache.
     pub(crate) fn evicting() -> Self {
         let arguments = ["--maxmemory", "4mb", "--maxmemory-policy", "allkeys-random"];
-        Self { told: "?allow_eviction=true", ..Self::with(&arguments) }
+        Self { url_options: "?allow_eviction=true", ..Self::with(&arguments) }
     }
 
     /// A replica of the server on this port. It counts as ready once it has synchronized.
@@ -40,13 +40,13 @@ impl Redis {
     }
 
     /// Adds command-line arguments.
-    pub(crate) fn and(mut self, arguments: &[&str]) -> Self {
+    pub(crate) fn args(mut self, arguments: &[&str]) -> Self {
         self.arguments.extend(arguments.iter().map(ToString::to_string));
         self
     }
 
     /// Sends a command, and returns the raw RESP reply.
-    pub(crate) fn ask(address: SocketAddr, command: &[&str]) -> Result<String, Failure> {
+    pub(crate) fn send(address: SocketAddr, command: &[&str]) -> Result<String, Failure> {
         let mut stream = TcpStream::connect(address)?;
         // A paused server would never reply.
         stream.set_read_timeout(Some(Duration::from_secs(1)))?;
@@ -61,9 +61,9 @@ impl Redis {
     }
 
     /// The server's program.
-    pub(super) fn program() -> Result<PathBuf, Failure> {
+    pub(super) fn binary_path() -> Result<PathBuf, Failure> {
         let program = std::env::var_os("LOCKATTR_REDIS_SERVER").unwrap_or_else(|| "redis-server".into());
-        found(&[program.into()], "`apt-get install redis-server`")
+        find_binary(&[program.into()], "`apt-get install redis-server`")
     }
 
     /// Writes this many extra keys of 64 KiB.
@@ -84,14 +84,14 @@ impl Redis {
         Ok(())
     }
 
-    pub(crate) fn socket(directory: &Path) -> PathBuf {
+    pub(crate) fn socket_path(directory: &Path) -> PathBuf {
         directory.join("s")
     }
 }
 
 impl Program for Redis {
-    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
-        let mut command = Command::new(Self::program()?);
+    fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {
+        let mut command = Command::new(Self::binary_path()?);
         let mut arguments = self.arguments.iter();
         if self.arguments.first().is_some_and(|first| Path::new(first).is_absolute()) {
             command.args(arguments.next());
@@ -101,24 +101,24 @@ impl Program for Redis {
             command.args(["--repl-diskless-sync-delay", "0"]);
         }
         command.args(arguments).args(["--port", &endpoint.port.to_string()]);
-        command.arg("--unixsocket").arg(Self::socket(&endpoint.directory));
+        command.arg("--unixsocket").arg(Self::socket_path(&endpoint.directory));
         command.arg("--dir").arg(&endpoint.directory);
         Ok(command)
     }
 
-    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+    fn check_ready(&self, endpoint: &Endpoint) -> Result<(), Failure> {
         let reply = match endpoint.port {
-            0 => ping(UnixStream::connect(Self::socket(&endpoint.directory))?)?,
+            0 => ping(UnixStream::connect(Self::socket_path(&endpoint.directory))?)?,
             _ => ping(TcpStream::connect(endpoint.address())?)?,
         };
         let mut arguments = self.arguments.iter().skip_while(|argument| *argument != "--replicaof");
         if endpoint.port != 0
             && let Some(primary) = arguments.nth(2)
             // Sentinels may have promoted it already.
-            && !Self::ask(endpoint.address(), &["INFO", "replication"])?.contains("role:master")
+            && !Self::send(endpoint.address(), &["INFO", "replication"])?.contains("role:master")
         {
             let primary = SocketAddr::new(endpoint.address().ip(), primary.parse()?);
-            let state = Self::ask(primary, &["INFO", "replication"])?;
+            let state = Self::send(primary, &["INFO", "replication"])?;
             let replicas = state.matches("state=online").count();
             if !state.contains(&format!("port={},state=online", endpoint.port)) {
                 return Err(state.into());
@@ -138,7 +138,7 @@ impl Program for Redis {
     }
 
     fn url(&self, address: SocketAddr) -> String {
-        format!("redis://{address}{}", self.told)
+        format!("redis://{address}{}", self.url_options)
     }
 }
 

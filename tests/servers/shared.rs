@@ -9,15 +9,18 @@ use std::path::PathBuf;
 
 use rustix::fs::{FlockOperation, flock};
 
-use super::{Failure, Place, Program, Server};
+use super::{Endpoint, Failure, Program, Server};
 
 /// The file with the port of a shared server. It exists once the server is ready.
-const PORT: &str = "port";
+const PORT_FILE: &str = "port";
 
 impl Server {
     /// A server that all tests of this run and their child processes share. The first of them starts it, and it exits
     /// with the run.
-    pub(crate) fn shared(name: &str, program: impl FnOnce() -> Box<dyn Program>) -> Result<Place, Failure> {
+    pub(crate) fn shared(
+        name: &str,
+        program: impl FnOnce() -> Box<dyn Program>,
+    ) -> Result<Endpoint, Failure> {
         let (owner, runs) = match std::env::var("NEXTEST_RUN_ID") {
             // Shortened, because the path of a Unix socket is limited.
             Ok(run) => (parent_id(), vec![run.chars().take(8).collect()]),
@@ -26,17 +29,17 @@ impl Server {
         let directory = |run: &String| std::env::temp_dir().join(format!("lockattr-{name}-of-{run}"));
         let _starting = lock(name)?;
         for directory in runs.iter().map(directory) {
-            if let Ok(port) = fs::read_to_string(directory.join(PORT)) {
-                return Ok(Place { directory, port: port.parse()? });
+            if let Ok(port) = fs::read_to_string(directory.join(PORT_FILE)) {
+                return Ok(Endpoint { directory, port: port.parse()? });
             }
         }
         let directory = directory(&runs[0]);
         fs::remove_dir_all(&directory).ok();
         fs::create_dir(&directory)?;
         let mut server = Self::start_boxed(program(), &directory)?;
-        server.running.take().ok_or("the server has exited")?.hand_over(owner)?;
-        fs::write(directory.join(PORT), server.place.port.to_string())?;
-        Ok(server.place.clone())
+        server.process.take().ok_or("the server has exited")?.detach_until_exit_of(owner)?;
+        fs::write(directory.join(PORT_FILE), server.endpoint.port.to_string())?;
+        Ok(server.endpoint.clone())
     }
 }
 

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::{Failure, Place, Program, found, free_port};
+use super::{Endpoint, Failure, Program, find_binary, free_port};
 
 /// The jars of Debian's package and of its dependencies.
 const JARS: [&str; 7] = [
     "zookeeper", "zookeeper-jute", "slf4j-api", "slf4j-simple", "metrics-core", "snappy-java", "netty-codec",
 ];
-const DIRECTORY: &str = "/usr/share/java";
+const JAR_DIRECTORY: &str = "/usr/share/java";
 
 /// A ZooKeeper server. It serves clients on the port of its [`Endpoint`].
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct ZooKeeper {
 
 impl ZooKeeper {
     /// Sessions may be as long as any lease.
-    pub(crate) fn alone() -> Self {
+    pub(crate) fn standalone() -> Self {
         Self { number: 1, members: String::new(), settings: "maxSessionTimeout=700000\n".to_owned() }
     }
 
@@ -44,7 +44,7 @@ impl ZooKeeper {
     }
 
     /// Adds a line to its configuration.
-    pub(crate) fn and(mut self, setting: &str) -> Self {
+    pub(crate) fn setting(mut self, setting: &str) -> Self {
         self.settings.push_str(setting);
         self.settings.push('\n');
         self
@@ -62,8 +62,8 @@ pub(crate) fn describe(address: SocketAddr) -> Result<String, Failure> {
 }
 
 impl Program for ZooKeeper {
-    fn command(&self, endpoint: &Place) -> Result<Command, Failure> {
-        let mut command = Command::new(found(&["java".into()], "`default-jre-headless`")?);
+    fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {
+        let mut command = Command::new(find_binary(&["java".into()], "`default-jre-headless`")?);
         let data = endpoint.directory.join("data");
         fs::create_dir_all(&data)?;
         fs::write(data.join("myid"), self.number.to_string())?;
@@ -80,13 +80,13 @@ impl Program for ZooKeeper {
         // Tune for a fast start. Skipping fsync is safe, because a killed process's writes stay in the page cache.
         command.args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]);
         command.args(["-Dzookeeper.forceSync=no", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]);
-        command.arg("-cp").arg(classes()?);
+        command.arg("-cp").arg(class_path()?);
         command.arg("org.apache.zookeeper.server.quorum.QuorumPeerMain").arg(settings);
         Ok(command)
     }
 
     /// Any response will do for a member of an ensemble: it does not serve before the others run.
-    fn asks(&self, endpoint: &Place) -> Result<(), Failure> {
+    fn check_ready(&self, endpoint: &Endpoint) -> Result<(), Failure> {
         let reply = describe(endpoint.address())?;
         if self.members.is_empty() && !reply.contains("Mode:") { Err(reply.into()) } else { Ok(()) }
     }
@@ -97,11 +97,11 @@ impl Program for ZooKeeper {
 }
 
 /// The class path: Debian's jars, or all those in the directory `LOCKATTR_TEST_ZOOKEEPER`.
-fn classes() -> Result<String, Failure> {
+fn class_path() -> Result<String, Failure> {
     if let Some(directory) = std::env::var_os("LOCKATTR_TEST_ZOOKEEPER").map(PathBuf::from) {
         return Ok(directory.join("*").display().to_string());
     }
-    let jars = JARS.map(|name| Path::new(DIRECTORY).join(name).with_extension("jar"));
+    let jars = JARS.map(|name| Path::new(JAR_DIRECTORY).join(name).with_extension("jar"));
     match jars.iter().find(|jar| !jar.is_file()) {
         Some(jar) => {
             let jar = jar.display();

@@ -19,7 +19,7 @@ use crate::servers::mariadb::MariaDb;
 use crate::servers::mongodb::MongoDb;
 use crate::servers::postgres::Postgres;
 use crate::servers::redis::Redis;
-use crate::servers::sentinel::Watched;
+use crate::servers::sentinel::SentinelGroup;
 use crate::servers::zookeeper::ZooKeeper;
 use crate::servers::{Program, Server};
 
@@ -37,7 +37,7 @@ pub(crate) struct Ground {
 
 /// A Redis deployment with automatic failover.
 enum Group {
-    Watched(Watched),
+    Watched(SentinelGroup),
     Cluster(Cluster),
 }
 
@@ -61,13 +61,13 @@ impl Ground {
             }
             Kind::Postgres => vec![Box::new(Postgres::default().migrating())],
             Kind::Mysql => vec![Box::new(MariaDb::default().migrating())],
-            Kind::Mongodb if row.nemesis.is_of_the_clock() => vec![Box::new(MongoDb::with_a_clock())],
+            Kind::Mongodb if row.nemesis.is_of_the_clock() => vec![Box::new(MongoDb::for_clock_changes())],
             Kind::Mongodb => vec![Box::new(MongoDb::default())],
-            Kind::Etcd => vec![Box::new(Etcd::alone()?)],
-            Kind::ZooKeeper => vec![Box::new(ZooKeeper::alone())],
+            Kind::Etcd => vec![Box::new(Etcd::standalone()?)],
+            Kind::ZooKeeper => vec![Box::new(ZooKeeper::standalone())],
             Kind::Kubernetes => vec![Box::new(Kubernetes::default())],
             Kind::Sentinel => {
-                let sentinel = Watched::start(1)?;
+                let sentinel = SentinelGroup::start(1)?;
                 return Ok(Self::group(&sentinel.url(), Group::Watched(sentinel)));
             }
             Kind::Cluster => {
@@ -150,19 +150,19 @@ impl Group {
             server.kill()?;
         }
         let primary = match self {
-            Self::Watched(sentinel) => sentinel.promoted(former)?,
-            Self::Cluster(cluster) => cluster.promoted(former)?,
+            Self::Watched(sentinel) => sentinel.wait_for_promotion(former)?,
+            Self::Cluster(cluster) => cluster.wait_for_promotion(former)?,
         };
         let server = self.server(former);
         if pause {
             server.resume()?;
         } else {
-            server.start_again()?;
+            server.restart()?;
         }
         std::thread::sleep(overlap);
         match self {
-            Self::Watched(sentinel) => sentinel.follow(former, primary),
-            Self::Cluster(cluster) => cluster.follows(former),
+            Self::Watched(sentinel) => sentinel.demote(former, primary),
+            Self::Cluster(cluster) => cluster.wait_for_resync(former),
         }
     }
 
@@ -191,7 +191,7 @@ impl Site {
         } else {
             (Server::start_in(program, directory)?, None)
         };
-        let proxy = Proxy::start(server.place.address())?;
+        let proxy = Proxy::start(server.endpoint.address())?;
         Ok(Self { server, proxy, clock })
     }
 
@@ -205,10 +205,10 @@ impl Site {
             Nemesis::ServerRestart | Nemesis::ServerForgets => {
                 self.server.kill()?;
                 std::thread::sleep(random.share(ttl, 0..20));
-                self.server.start_again()
+                self.server.restart()
             }
             // Write as many keys as fit once more. Each of the older keys then stays with a chance of one in three.
-            Nemesis::ServerEvicts => Redis::fill(self.server.place.address(), 60),
+            Nemesis::ServerEvicts => Redis::fill(self.server.endpoint.address(), 60),
             Nemesis::ClockBack if random.percent(50) => self.clock()?.back(random.share(ttl, 50..300)),
             Nemesis::ClockBack => self.clock()?.back(Duration::from_secs(3600)),
             Nemesis::ClockForward => self.clock()?.forward(random.share(ttl, 80..300)),

@@ -47,8 +47,8 @@ fn open(store: &str, folder: &Path) -> Result<(Option<Server>, String), Failure>
         "postgres" => Server::start(Postgres::default().migrating()),
         "mysql" => Server::start(MariaDb::default().migrating()),
         "mongodb" => Server::start(MongoDb::default()),
-        "etcd" => Server::start(Etcd::alone()?),
-        "zookeeper" => Server::start(ZooKeeper::alone()),
+        "etcd" => Server::start(Etcd::standalone()?),
+        "zookeeper" => Server::start(ZooKeeper::standalone()),
         "kubernetes" => Server::start(Kubernetes::default()),
         other => return Err(format!("unknown store `{other}`").into()),
     }?;

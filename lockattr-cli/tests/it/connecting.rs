@@ -19,12 +19,12 @@ fn wait_for_stderr_line(child: &mut Child, words: &str) -> String {
 
 fn assert_waits_for_restart(mut server: Server) {
     server.kill().unwrap();
-    let listener = TcpListener::bind(server.place.address()).unwrap();
+    let listener = TcpListener::bind(server.endpoint.address()).unwrap();
     let user = User::with_url(&server.url());
     let run = user.lockattr("run -k k --wait 60 -- true").stderr(Stdio::piped()).spawn().unwrap();
     // The first connection is dropped, and later ones are refused until the server is up.
     drop((listener.accept().unwrap(), listener));
-    server.start_again().unwrap();
+    server.restart().unwrap();
     let output = run.wait_with_output().unwrap();
     assert_eq!(exit_code(output.status), 0, "{}", output_text(&output));
 }
@@ -48,18 +48,18 @@ waits_for! {
     #[ignore = "slow; run by ci/full.sh"]
     waits_for_mongodb, "mongodb": servers::mongodb::MongoDb::default();
     #[ignore = "slow; run by ci/full.sh"]
-    waits_for_etcd, "etcd": servers::etcd::Etcd::alone().unwrap();
+    waits_for_etcd, "etcd": servers::etcd::Etcd::standalone().unwrap();
     #[ignore = "slow; run by ci/full.sh"]
     waits_for_kubernetes, "kubernetes": servers::kubernetes::Kubernetes::default();
     #[ignore = "slow; run by ci/full.sh"]
-    waits_for_zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::alone();
+    waits_for_zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::standalone();
 }
 
 #[test]
 fn a_wrong_url_or_password_is_not_retried() {
     let server = Server::start(Redis::default()).unwrap();
     for (url, expected, words) in [
-        (format!("redis://ann:wrong@{}", server.place.address()), 69, "password"),
+        (format!("redis://ann:wrong@{}", server.endpoint.address()), 69, "password"),
         (format!("'{}'", server.url()), 64, "quotation mark"),
         ("quorum:sqlite:a.db memory: sqlite:b.db".to_owned(), 64, "cannot exclude"),
     ] {
@@ -110,7 +110,7 @@ fn a_release_is_retried_through_an_outage() {
     let (mut server, user, mut run) = run_with_failing_release();
     // Longer than `Locker::shutdown` waits.
     std::thread::sleep(Duration::from_millis(5500));
-    server.start_again().unwrap();
+    server.restart().unwrap();
     assert_eq!((exit_code(run.wait().unwrap()), &*user.state("k")), (0, "free"));
 }
 

@@ -6,7 +6,7 @@ use crate::servers::{self, Server, proxy};
 use crate::support::{User, exit_code, output_text, terminate};
 
 async fn assert_works(server: &Server) {
-    let address = proxy::distant(server.place.address(), Duration::from_millis(400)).await.unwrap();
+    let address = proxy::with_latency(server.endpoint.address(), Duration::from_millis(400)).await.unwrap();
     let (near, far) = (User::with_url(&server.url()), User::with_url(&server.url_at(address)));
     let commands = move || {
         let holder = near.start_holder("-k held", "started; exec sleep 1000");
@@ -42,7 +42,7 @@ works_on! {
     postgres, "postgres": servers::postgres::Postgres::default().migrating();
     mysql, "mysql": servers::mariadb::MariaDb::default().migrating();
     mongodb, "mongodb": servers::mongodb::MongoDb::default();
-    etcd, "etcd": servers::etcd::Etcd::alone().unwrap();
+    etcd, "etcd": servers::etcd::Etcd::standalone().unwrap();
     kubernetes, "kubernetes": servers::kubernetes::Kubernetes::default();
-    zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::alone();
+    zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::standalone();
 }

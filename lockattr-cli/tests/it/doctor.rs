@@ -38,16 +38,16 @@ passes_on! {
     postgres, "postgres": servers::postgres::Postgres::default().migrating();
     mysql, "mysql": servers::mariadb::MariaDb::default().migrating();
     mongodb, "mongodb": servers::mongodb::MongoDb::default();
-    etcd, "etcd": servers::etcd::Etcd::alone().unwrap();
+    etcd, "etcd": servers::etcd::Etcd::standalone().unwrap();
     kubernetes, "kubernetes": servers::kubernetes::Kubernetes::default();
-    zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::alone();
+    zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::standalone();
 }
 
 #[cfg(feature = "mongodb")]
 #[test]
 fn the_location_names_the_default_database_and_a_list_of_hosts() {
     let server = Server::start(servers::mongodb::MongoDb::default()).unwrap();
-    let host = server.place.address();
+    let host = server.endpoint.address();
     for (url, database) in
         [(format!("mongodb://{host}"), "lockattr"), (format!("mongodb://{host},{host}/app"), "app")]
     {

@@ -11,7 +11,7 @@ use crate::support::{User, output_text};
 #[ignore = "needs root for a mount namespace; run by ci/full.sh"]
 fn uses_the_service_account_of_a_container() {
     let server = Server::start(Kubernetes::default()).unwrap();
-    let admin = |arguments| kubectl(&server.place, arguments, "").unwrap();
+    let admin = |arguments| kubectl(&server.endpoint, arguments, "").unwrap();
     admin("-n locks create serviceaccount app");
     // The driver reads the service account from a fixed path.
     let pod = r#"mount -t tmpfs none /var/run && account=/var/run/secrets/kubernetes.io/serviceaccount &&
@@ -20,10 +20,10 @@ fn uses_the_service_account_of_a_container() {
     let user = User::with_url("kubernetes://locks");
     let mut command = user.command("unshare");
     command.args(["--mount", "sh", "-c", pod]).env_remove("KUBECONFIG").env("HOME", user.file(""));
-    command.env("CA", server.place.directory.join("apiserver.crt"));
+    command.env("CA", server.endpoint.directory.join("apiserver.crt"));
     command.env("TOKEN", admin("-n locks create token app").trim());
     command.env("KUBERNETES_SERVICE_HOST", "127.0.0.1");
-    let output = command.env("KUBERNETES_SERVICE_PORT", server.place.port.to_string()).output().unwrap();
+    let output = command.env("KUBERNETES_SERVICE_PORT", server.endpoint.port.to_string()).output().unwrap();
     assert!(output.status.success(), "{}", output_text(&output));
     assert!(admin("-n locks get leases").contains("lockattr.nightly"));
 }
@@ -31,7 +31,7 @@ fn uses_the_service_account_of_a_container() {
 #[test]
 fn merges_the_files_in_kubeconfig_as_kubectl_does() {
     let server = Server::start(Kubernetes::default()).unwrap();
-    let url = url(&server.place, "locks", "token: app");
+    let url = url(&server.endpoint, "locks", "token: app");
     let complete = url.split_once("kubeconfig=").unwrap().1;
     let user = User::with_url("kubernetes://locks");
     let (blank, absent) = (user.file("blank"), user.file("absent"));
@@ -53,7 +53,7 @@ fn merges_the_files_in_kubeconfig_as_kubectl_does() {
 fn finds_a_plugin_in_the_working_directory() {
     let server = Server::start(Kubernetes::default()).unwrap();
     let user =
-        User::with_url(&url(&server.place, "locks", "exec: { command: ./shell, args: [-c, cat output] }"));
+        User::with_url(&url(&server.endpoint, "locks", "exec: { command: ./shell, args: [-c, cat output] }"));
     std::os::unix::fs::symlink("/bin/sh", user.file("shell")).unwrap();
     std::fs::write(user.file("output"), r#"{"status": {"token": "app"}}"#).unwrap();
     let output = user.command("lockattr").arg("list").output().unwrap();

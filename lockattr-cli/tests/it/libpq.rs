@@ -15,7 +15,7 @@ use crate::support::{User, exit_code, output_text};
 /// `identity` is a file with the server's certificate and key.
 fn start(identity: &Path) -> Server {
     let mut server = Server::start(Postgres::default()).unwrap();
-    let data = server.place.directory.join("data");
+    let data = server.endpoint.directory.join("data");
     for file in ["server.crt", "server.key"].map(|name| data.join(name)) {
         fs::copy(identity, &file).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
@@ -23,12 +23,12 @@ fn start(identity: &Path) -> Server {
     }
     execute(&server.url(), "alter system set ssl = on").unwrap();
     server.kill().unwrap();
-    server.start_again().unwrap();
+    server.restart().unwrap();
     server
 }
 
 fn tcp(server: &Server) -> String {
-    format!("postgres://postgres@{}/postgres?lockattr_migrate=true", server.place.address())
+    format!("postgres://postgres@{}/postgres?lockattr_migrate=true", server.endpoint.address())
 }
 
 /// Checks the exit code for each query and `NAME=value`, and that the output contains the words or is empty.
@@ -135,7 +135,7 @@ fn rejecting_a_self_signed_ca_names_what_turned_verification_on() {
 #[test]
 fn a_unix_socket_ignores_the_mode_but_not_channel_binding() {
     let (server, user) = (Server::start(Postgres::default()).unwrap(), User::new());
-    let (directory, port) = (server.place.directory.display(), server.place.port);
+    let (directory, port) = (server.endpoint.directory.display(), server.endpoint.port);
     let url = format!("postgres:///postgres?user=postgres&port={port}&lockattr_migrate=true");
     let (socket, host) = (format!("{url}&host={directory}"), format!("PGHOST={directory}"));
     set_root_crt(&user, &certificate());

@@ -149,7 +149,7 @@ fn a_store_outage_kills_the_command_before_the_lease_expires() {
 #[test]
 fn a_lease_that_the_store_shortens_is_not_lost() {
     // This caps leases at six seconds, whatever TTL is requested.
-    let server = Server::start(ZooKeeper::alone().and("maxSessionTimeout=8000")).unwrap();
+    let server = Server::start(ZooKeeper::standalone().setting("maxSessionTimeout=8000")).unwrap();
     let user = User::with_url(&server.url());
     let run = user.run_script("-k k --expires 2m --kill-after 5", "sleep 2.5").output().unwrap();
     assert_eq!((exit_code(run.status), &*output_text(&run)), (0, ""));

@@ -81,8 +81,9 @@ fn run_after_host_with_fast_clock(server: &Server) -> (i32, String) {
 #[cfg(feature = "etcd")]
 #[test]
 fn a_grant_dated_in_the_future_warns() {
-    let (_, text) =
-        run_after_host_with_fast_clock(&Server::start(crate::servers::etcd::Etcd::alone().unwrap()).unwrap());
+    let (_, text) = run_after_host_with_fast_clock(
+        &Server::start(crate::servers::etcd::Etcd::standalone().unwrap()).unwrap(),
+    );
     assert!(text.starts_with("lockattr: warning:") && text.contains("clocks"), "{text}");
 }
 

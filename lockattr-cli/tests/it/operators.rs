@@ -172,7 +172,7 @@ fn watch_survives_an_outage() {
     server.kill().unwrap();
     assert!(errors.next().unwrap().starts_with("lockattr: "));
     std::thread::sleep(Duration::from_millis(2500));
-    server.start_again().unwrap();
+    server.restart().unwrap();
     let holder = user.start_holder("-k k", "started; exec sleep 1000");
     assert!(lines.next().unwrap().contains(r#""key":"k""#));
     terminate(holder);

@@ -152,7 +152,7 @@ fn a_run_that_an_outage_stops_is_repeated() {
     let mut primary = user.start_holder(&format!("{JOB_OPTIONS} --expires 3s"), "started; exec sleep 1000");
     server.kill().unwrap();
     assert_eq!(exit_code(primary.wait().unwrap()), 75);
-    server.start_again().unwrap();
+    server.restart().unwrap();
     for _ in 0..2 {
         assert!(spawn_standby(&user).wait().unwrap().success());
     }

@@ -19,7 +19,7 @@ fn process_list() -> String {
 #[test]
 fn a_password_appears_in_no_output_or_process_list() {
     let server = Server::start(Redis::with(&["--requirepass", PASSWORD])).unwrap();
-    let address = server.place.address();
+    let address = server.endpoint.address();
     let url = format!("redis://:{PASSWORD}@{address}");
     let user = User::new();
 

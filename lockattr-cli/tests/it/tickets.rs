@@ -93,7 +93,7 @@ fn renew_and_release_outlast_an_outage() {
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| run_with_ticket(&user, &ticket, command));
             std::thread::sleep(std::time::Duration::from_secs(1));
-            server.start_again().unwrap();
+            server.restart().unwrap();
             let (status, output) = waiting.join().unwrap();
             assert_eq!(status, 0, "{output}");
         });

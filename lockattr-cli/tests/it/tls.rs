@@ -36,7 +36,7 @@ fn zookeeper_accepts_a_private_ca_and_a_client_certificate() {
     let (authority, port) = (Authority::new(), free_port().unwrap());
     let identity = authority.issue(&["127.0.0.1"]);
     let (ca, both) = (authority.ca.display(), identity.both.display());
-    let _server = Server::start(servers::zookeeper::ZooKeeper::alone().and(&format!(
+    let _server = Server::start(servers::zookeeper::ZooKeeper::standalone().setting(&format!(
         "secureClientPort={port}\nsecureClientPortAddress=127.0.0.1\n\
          serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n\
          ssl.keyStore.location={both}\nssl.keyStore.type=PEM\n\

@@ -109,7 +109,7 @@ fn survives_faults(mut election: Election) {
     election.server.kill().unwrap();
     // The outage has to outlast the lease.
     std::thread::sleep(Duration::from_millis(1200));
-    election.server.start_again().unwrap();
+    election.server.restart().unwrap();
     let mut leader = election.term_after(second.token);
 
     // All three must still be campaigning.
@@ -136,7 +136,7 @@ fn a_rolling_restart_does_not_wait_for_expiry() {
 #[tokio::test]
 async fn a_rejected_login_ends_the_campaign() {
     let server = Server::start(Redis::durable()).unwrap();
-    let send = |command: &[&str]| Redis::ask(server.place.address(), command).unwrap();
+    let send = |command: &[&str]| Redis::send(server.endpoint.address(), command).unwrap();
     send(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all"]);
     let locker = Locker::connect(&server.url().replace("://", "://app:secret@")).await.unwrap();
     send(&["ACL", "DELUSER", "app"]);

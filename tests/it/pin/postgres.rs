@@ -101,7 +101,7 @@ async fn a_proxy_that_lends_connections_changes_nothing() {
     let server = server::Server::start(&["fsync=off"]);
     server.store().await;
     server.tell("create table counter (n int); insert into counter values (0)").await;
-    let proxy = servers::Server::start(PgBouncer { server: server.0.place.address() }).unwrap();
+    let proxy = servers::Server::start(PgBouncer { server: server.0.endpoint.address() }).unwrap();
     // PgBouncer supports no prepared statements, and not the setting that the driver sends with them.
     let options: PgConnectOptions = proxy.url().parse().unwrap();
     let options = options.statement_cache_capacity(0).extra_float_digits(None);

@@ -21,7 +21,7 @@ impl Balancer {
         let failover = Arc::new(Notify::new());
         let failed_over = Arc::clone(&failover);
         // The latency makes the burst overlap, and so fills the pool.
-        let server = proxy::distant(server, Duration::from_millis(20)).await.unwrap();
+        let server = proxy::with_latency(server, Duration::from_millis(20)).await.unwrap();
         let forward = |mut client, mut server| async move {
             tokio::select! {
                 _ = tokio::io::copy_bidirectional(&mut client, &mut server) => {}

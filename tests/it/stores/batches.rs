@@ -47,8 +47,8 @@ async fn proxy(server: &servers::Server) -> (Arc<Wire>, String) {
         }
         io::Result::Ok(())
     };
-    let address = servers::proxy::start(server.place.address(), forward).await.unwrap();
-    (proxy_state, server.url().replace(&server.place.address().to_string(), &address.to_string()))
+    let address = servers::proxy::start(server.endpoint.address(), forward).await.unwrap();
+    (proxy_state, server.url().replace(&server.endpoint.address().to_string(), &address.to_string()))
 }
 
 fn leases(name: &str, count: usize) -> Vec<Lease> {
@@ -135,7 +135,7 @@ async fn a_pinned_row_is_skipped(store: &impl Store, proxy_state: &Wire, pin: im
 async fn postgres_behind_pgbouncer() {
     let server = super::postgres::server::Server::start(&["fsync=off"]);
     let listener = server.notifying_store().await;
-    let bouncer = servers::Server::start(PgBouncer { server: server.0.place.address() }).unwrap();
+    let bouncer = servers::Server::start(PgBouncer { server: server.0.endpoint.address() }).unwrap();
     let (proxy_state, url) = proxy(&bouncer).await;
     let store = PostgresStore::connect(&format!("{url}&lockattr_notify=true")).await.unwrap();
     let mut transaction = server.pool().await.begin().await.unwrap();

@@ -45,7 +45,7 @@ pub(super) async fn a_fail_over_lets_nobody_in(
     for member in 0..members.len() {
         members[member].kill().unwrap();
         contenders.make_progress("while a member is dead").await;
-        members[member].start_again().unwrap();
+        members[member].restart().unwrap();
         contenders.make_progress("after a member has come back").await;
         members[member].pause().unwrap();
         contenders.make_progress("while a member is stopped").await;

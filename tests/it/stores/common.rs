@@ -189,7 +189,7 @@ pub(super) async fn grants_outlive_a_crash(server: &mut servers::Server, store: 
     server.kill().unwrap();
     let why = why(&store.renew(&job).await.unwrap_err());
     assert!(words.iter().any(|word| why.contains(word)), "{why}");
-    server.start_again().unwrap();
+    server.restart().unwrap();
     // A driver may need a moment to find the server again.
     let renewed = eventually(async || store.renew(&job).await).await;
     assert!(matches!(renewed, Renewed::Renewed { .. }), "{renewed:?}");

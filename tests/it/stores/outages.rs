@@ -13,7 +13,7 @@ async fn every_failure_is_retryable(program: impl Program + 'static) {
     let url = server.url();
     server.kill().unwrap();
     outage(Locker::connect(&url).await);
-    let restart = tokio::task::spawn_blocking(move || server.start_again().map(|()| server));
+    let restart = tokio::task::spawn_blocking(move || server.restart().map(|()| server));
     while !restart.is_finished() {
         let Err(error) = Locker::connect(&url).await else { break };
         assert!(error.is_retryable(), "{error}");
@@ -35,7 +35,7 @@ async fn mysql_restarts() {
 #[cfg(feature = "etcd")]
 #[tokio::test]
 async fn etcd_restarts() {
-    every_failure_is_retryable(crate::servers::etcd::Etcd::alone().unwrap()).await;
+    every_failure_is_retryable(crate::servers::etcd::Etcd::standalone().unwrap()).await;
 }
 
 #[cfg(feature = "mongodb")]
@@ -74,7 +74,7 @@ async fn pgbouncer_tells_a_missing_database_from_a_missing_server() {
     use crate::servers::postgres::{PgBouncer, Postgres};
 
     let mut server = Server::start(Postgres::with(&["fsync=off"])).unwrap();
-    let proxy = Server::start(PgBouncer { server: server.place.address() }).unwrap();
+    let proxy = Server::start(PgBouncer { server: server.endpoint.address() }).unwrap();
     super::common::refusal(Locker::connect(&proxy.url().replace("/postgres?", "/elsewhere?")).await);
     server.kill().unwrap();
     outage(Locker::connect(&proxy.url()).await);

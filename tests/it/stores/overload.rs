@@ -83,7 +83,7 @@ async fn postgres_rejects_the_excess() {
     let server = super::postgres::server::Server::start(&["fsync=off"]);
     server.store().await;
     overload_costs_no_held_lock(
-        &slowed(&server.url(), server.0.place.address(), 1 << 16, per_key).await,
+        &slowed(&server.url(), server.0.endpoint.address(), 1 << 16, per_key).await,
         EXPIRES,
     )
     .await;
@@ -94,7 +94,7 @@ async fn mysql_rejects_the_excess() {
     let server = super::mysql::server::Server::start(&["innodb-flush-log-at-trx-commit=0"]);
     server.store().await;
     overload_costs_no_held_lock(
-        &slowed(&server.url(), server.0.place.address(), 1 << 16, per_key).await,
+        &slowed(&server.url(), server.0.endpoint.address(), 1 << 16, per_key).await,
         EXPIRES,
     )
     .await;
@@ -107,8 +107,11 @@ async fn mongodb_rejects_the_excess() {
     take(&server.store().await, &lease("first")).await;
     let url = format!("{}&maxPoolSize=4", server.url());
     // On a busy machine this server completes only a few requests per second.
-    overload_costs_no_held_lock(&slowed(&url, server.0.place.address(), 1 << 16, per_key).await, 2 * EXPIRES)
-        .await;
+    overload_costs_no_held_lock(
+        &slowed(&url, server.0.endpoint.address(), 1 << 16, per_key).await,
+        2 * EXPIRES,
+    )
+    .await;
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ impl Network {
     async fn start(server: &Server) -> (Arc<Self>, SocketAddr) {
         let network = Arc::new(Self::default());
         let this = Arc::clone(&network);
-        let server = proxy::distant(server.place.address(), Duration::from_millis(20)).await.unwrap();
+        let server = proxy::with_latency(server.endpoint.address(), Duration::from_millis(20)).await.unwrap();
         let forward = |client, server| async move { this.forward(client, server).await };
         (network, proxy::start(server, forward).await.unwrap())
     }

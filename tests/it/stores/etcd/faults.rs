@@ -17,8 +17,8 @@ fn lease() -> Lease {
 }
 
 fn start(omit: Omit) -> (Server, Proxy) {
-    let server = Server::start(Etcd::alone().unwrap()).unwrap();
-    let proxy = Proxy::start(server.place.address(), omit);
+    let server = Server::start(Etcd::standalone().unwrap()).unwrap();
+    let proxy = Proxy::start(server.endpoint.address(), omit);
     (server, proxy)
 }
 
@@ -72,7 +72,7 @@ async fn nothing_is_acquired_without_a_lease_for_its_marker() {
 #[tokio::test]
 async fn a_minimum_hold_ends_although_etcd_extends_its_lease() {
     let (server, proxy) = start(Omit::Nothing);
-    let mut client = Client::connect([server.place.address().to_string()], None).await.unwrap();
+    let mut client = Client::connect([server.endpoint.address().to_string()], None).await.unwrap();
     let (store, held, keep) = (connect(&proxy).await, lease(), Duration::from_secs(3));
     let started = Instant::now();
     take(&store, &held).await;

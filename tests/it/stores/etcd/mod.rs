@@ -30,7 +30,8 @@ const TTL: Duration = Duration::from_secs(2);
 async fn storage(name: String) -> EtcdStore {
     static USERS: OnceCell<()> = OnceCell::const_new();
     // Passwords are checked at each login, and by default that takes a tenth of a second.
-    let program = || -> Box<dyn Program> { Box::new(Etcd::alone().unwrap().and(&["--bcrypt-cost", "4"])) };
+    let program =
+        || -> Box<dyn Program> { Box::new(Etcd::standalone().unwrap().args(&["--bcrypt-cost", "4"])) };
     let address = Server::shared("etcd", program).unwrap().address();
     let open = async || {
         let url = format!("etcd://ann:hunter2%3A%40@{address}");
@@ -78,14 +79,14 @@ async fn store(url: &str) -> EtcdStore {
 
 #[tokio::test]
 async fn a_dead_holders_key_is_free_for_a_process_that_has_never_seen_it() {
-    let server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let server = Server::start(Etcd::standalone().unwrap()).unwrap();
     let waited = clusters::a_dead_holders_key_is_free(async || store(&server.url()).await, TTL).await;
     assert!(waited < TTL * 3, "{waited:?}");
 }
 
 #[tokio::test]
 async fn grants_outlive_a_crash_of_the_server() {
-    let mut server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let mut server = Server::start(Etcd::standalone().unwrap()).unwrap();
     let store = store(&server.url()).await;
     common::grants_outlive_a_crash(&mut server, &store, &["refused", "closed", "reset", "broken"]).await;
 }
@@ -95,7 +96,7 @@ async fn grants_outlive_a_crash_of_the_server() {
 async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
     let members = Etcd::cluster(3).unwrap().into_iter().map(|member| Server::start(member).unwrap());
     let mut members: Vec<_> = members.collect();
-    let hosts: Vec<_> = members.iter().map(|member| member.place.address().to_string()).collect();
+    let hosts: Vec<_> = members.iter().map(|member| member.endpoint.address().to_string()).collect();
     let url = format!("etcd://{}", hosts.join(","));
     let move_leader = async |_: &[Server]| move_leader(&hosts).await;
     clusters::a_fail_over_lets_nobody_in(&url, &mut members, TTL * 3, move_leader).await;
@@ -121,18 +122,18 @@ async fn move_leader(hosts: &[String]) {
 /// `etcdctl make-mirror` copies keys without their leases.
 #[tokio::test]
 async fn a_mirrored_record_expires() {
-    let server = Server::start(Etcd::alone().unwrap()).unwrap();
-    let mut client = Client::connect([server.place.address().to_string()], None).await.unwrap();
+    let server = Server::start(Etcd::standalone().unwrap()).unwrap();
+    let mut client = Client::connect([server.endpoint.address().to_string()], None).await.unwrap();
     let mirror = async || drop(client.put("lockattr/mark/job\0", "", None).await.unwrap());
     super::copies::expires_for_new_processes(async || store(&server.url()).await, mirror).await;
 }
 
 #[tokio::test]
 async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
-    let server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let server = Server::start(Etcd::standalone().unwrap()).unwrap();
     let (store, held) = (store(&server.url()).await, lease("job"));
     store.acquire(&held).await.unwrap();
-    let mut client = Client::connect([server.place.address().to_string()], None).await.unwrap();
+    let mut client = Client::connect([server.endpoint.address().to_string()], None).await.unwrap();
     for lease in client.lease_client().leases().await.unwrap().leases() {
         client.lease_client().revoke(lease.id()).await.unwrap();
     }
@@ -151,10 +152,11 @@ async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
 
 #[tokio::test]
 async fn a_full_database_is_reported_with_the_setting_that_prevents_it() {
-    let server = Server::start(Etcd::alone().unwrap().and(&["--quota-backend-bytes", "2000000"])).unwrap();
+    let server =
+        Server::start(Etcd::standalone().unwrap().args(&["--quota-backend-bytes", "2000000"])).unwrap();
     let (store, held) = (store(&server.url()).await, lease("job"));
     common::take(&store, &held).await;
-    let mut client = Client::connect([server.place.address().to_string()], None).await.unwrap();
+    let mut client = Client::connect([server.endpoint.address().to_string()], None).await.unwrap();
     while client.put("old", vec![0; 500_000], None).await.is_ok() {}
     for error in
         [store.acquire(&lease("other")).await.unwrap_err(), store.release(&held, None).await.unwrap_err()]
@@ -194,8 +196,8 @@ async fn root(address: SocketAddr) -> Client {
 
 #[tokio::test]
 async fn users_need_their_password_and_the_right_to_the_directory() {
-    let server = Server::start(Etcd::alone().unwrap()).unwrap();
-    let address = server.place.address();
+    let server = Server::start(Etcd::standalone().unwrap()).unwrap();
+    let address = server.endpoint.address();
     protect(address).await;
     let locks = store(&format!("etcd://ann:hunter2%3A%40@{address}")).await;
     common::use_all(&locks).await.unwrap();
@@ -222,8 +224,8 @@ async fn delayed(server: SocketAddr, by: Duration) -> SocketAddr {
 
 #[tokio::test]
 async fn a_program_starts_while_members_are_down_and_logins_are_slow() {
-    let server = Server::start(Etcd::alone().unwrap()).unwrap();
-    let (address, [one, other]) = (server.place.address(), [(); 2].map(|()| free_port().unwrap()));
+    let server = Server::start(Etcd::standalone().unwrap()).unwrap();
+    let (address, [one, other]) = (server.endpoint.address(), [(); 2].map(|()| free_port().unwrap()));
     store(&format!("etcd://127.0.0.1:{one},127.0.0.1:{other},{address}")).await;
     protect(address).await;
     let slow = delayed(address, Duration::from_secs(1)).await;
@@ -236,8 +238,8 @@ async fn leases_outlive_a_change_of_users() {
     let mut key = tempfile::NamedTempFile::new().unwrap();
     key.write_all(b"a secret of the server").unwrap();
     let tokens = format!("jwt,sign-method=HS256,priv-key={}", key.path().display());
-    let server = Server::start(Etcd::alone().unwrap().and(&["--auth-token", &tokens])).unwrap();
-    let address = server.place.address();
+    let server = Server::start(Etcd::standalone().unwrap().args(&["--auth-token", &tokens])).unwrap();
+    let address = server.endpoint.address();
     protect(address).await;
     let store = store(&format!("etcd://ann:hunter2%3A%40@{address}")).await;
     let held = lease("job");
@@ -249,8 +251,8 @@ async fn leases_outlive_a_change_of_users() {
 
 #[tokio::test]
 async fn credentials_can_be_deployed_before_authentication_is_enabled() {
-    let server = Server::start(Etcd::alone().unwrap().and(&["--bcrypt-cost", "4"])).unwrap();
-    let address = server.place.address();
+    let server = Server::start(Etcd::standalone().unwrap().args(&["--bcrypt-cost", "4"])).unwrap();
+    let address = server.endpoint.address();
     let (store, held) = (store(&format!("etcd://ann:hunter2%3A%40@{address}")).await, common::lease("job"));
     common::take(&store, &held).await;
     protect(address).await;
@@ -260,8 +262,8 @@ async fn credentials_can_be_deployed_before_authentication_is_enabled() {
 
 #[tokio::test]
 async fn keys_start_with_a_slash_only_on_request() {
-    let server = Server::start(Etcd::alone().unwrap()).unwrap();
-    let mut client = Client::connect([server.place.address().to_string()], None).await.unwrap();
+    let server = Server::start(Etcd::standalone().unwrap()).unwrap();
+    let mut client = Client::connect([server.endpoint.address().to_string()], None).await.unwrap();
     for (path, directory) in [("/a", "a/"), ("//b", "b/"), ("/%2Fc", "c/"), ("/d?leading_slash=true", "/d/")]
     {
         let store = store(&(server.url() + path)).await;
@@ -273,7 +275,7 @@ async fn keys_start_with_a_slash_only_on_request() {
 
 #[tokio::test]
 async fn the_audit_knows_what_a_single_member_risks() {
-    let server = Server::start(Etcd::alone().unwrap()).unwrap();
+    let server = Server::start(Etcd::standalone().unwrap()).unwrap();
     let audit = store(&server.url()).await.audit().await.unwrap();
     assert!(
         audit.level >= Level::P1

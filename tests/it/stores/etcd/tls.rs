@@ -12,8 +12,10 @@ fn secured() -> (Server, Authority, Identity) {
     let authority = Authority::new();
     let identity = authority.issue(&["127.0.0.1"]);
     let (ca, both) = (authority.ca.to_str().unwrap(), identity.both.to_str().unwrap());
-    let etcd =
-        Etcd::alone().unwrap().secured(both, both).and(&["--client-cert-auth", "--trusted-ca-file", ca]);
+    let etcd = Etcd::standalone()
+        .unwrap()
+        .with_tls(both, both)
+        .args(&["--client-cert-auth", "--trusted-ca-file", ca]);
     (Server::start(etcd).unwrap(), authority, identity)
 }
 
@@ -22,7 +24,7 @@ async fn tls_is_configured_by_the_url() {
     let (server, authority, identity) = secured();
     let [ca, cert, key, both] =
         [&authority.ca, &identity.cert, &identity.key, &identity.both].map(|path| path.display());
-    let (address, port) = (server.place.address(), server.place.port);
+    let (address, port) = (server.endpoint.address(), server.endpoint.port);
     for (url, is_unverified) in [
         (format!("etcds://{address}?ca={ca}&cert={cert}&key={key}"), false),
         (format!("etcd://{address}?tls=true&cacert={ca}&cert={both}"), false),
@@ -53,7 +55,7 @@ async fn works_across_a_slow_link() {
     let (server, authority, identity) = secured();
     let mut hosts = Vec::new();
     for _ in 0..3 {
-        hosts.push(proxy::distant(server.place.address(), ROUND_TRIP).await.unwrap().to_string());
+        hosts.push(proxy::with_latency(server.endpoint.address(), ROUND_TRIP).await.unwrap().to_string());
     }
     let (hosts, ca, both) = (hosts.join(","), authority.ca.display(), identity.both.display());
     locks_work(&format!("etcds://ann:hunter2@{hosts}?ca={ca}&cert={both}")).await;
@@ -63,7 +65,7 @@ async fn works_across_a_slow_link() {
 async fn a_distant_cluster_connects_although_its_first_member_is_silent() {
     let (server, authority, identity) = secured();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let distant = proxy::distant(server.place.address(), ROUND_TRIP).await.unwrap();
+    let distant = proxy::with_latency(server.endpoint.address(), ROUND_TRIP).await.unwrap();
     let (ca, both) = (authority.ca.display(), identity.both.display());
     let url = format!("etcds://{},{distant}?ca={ca}&cert={both}", silent.local_addr().unwrap());
     take(&EtcdStore::connect(&url).await.unwrap(), &lease("k")).await;

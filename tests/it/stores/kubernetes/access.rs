@@ -9,7 +9,7 @@ use lockattr::{LockError, Locker};
 
 use super::server;
 use crate::servers::kubernetes::{kubectl, url};
-use crate::servers::{Place, free_port};
+use crate::servers::{Endpoint, free_port};
 use crate::stores::certificate::certificate;
 use crate::stores::common::{eventually, outage, refusal, take};
 
@@ -93,7 +93,7 @@ async fn bad_credentials_are_explained_but_not_shown() {
 async fn an_untrusted_server_is_permanent_and_a_closed_port_is_not() {
     let directory = tempfile::tempdir().unwrap();
     fs::copy(certificate(), directory.path().join("apiserver.crt")).unwrap();
-    let at = |port| url(&Place { directory: directory.path().into(), port }, "locks", "token: hunter2");
+    let at = |port| url(&Endpoint { directory: directory.path().into(), port }, "locks", "token: hunter2");
     let text = refusal(KubernetesStore::connect(&at(server().port)).await);
     assert!(text.contains("certificate"), "{text}");
     let text = outage(KubernetesStore::connect(&at(free_port().unwrap())).await);

@@ -12,9 +12,9 @@ use lockattr::store::{KubernetesStore, Store};
 
 use super::common::{lease, take, why};
 use crate::servers::kubernetes::{Kubernetes, kubectl, url};
-use crate::servers::{Place, Server};
+use crate::servers::{Endpoint, Server};
 
-pub(super) fn server() -> Place {
+pub(super) fn server() -> Endpoint {
     Server::shared("kubernetes", || Box::new(Kubernetes::default())).unwrap()
 }
 

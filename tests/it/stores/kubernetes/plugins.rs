@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::responses::listen;
 use super::server;
 use crate::servers::kubernetes::url;
-use crate::servers::{Place, proxy};
+use crate::servers::{Endpoint, proxy};
 use crate::stores::common::{lease, take, why};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -84,8 +84,8 @@ async fn dead_connections_are_replaced_without_the_plugin() {
         }
     };
     // The latency makes the burst overlap, and so fills the pool.
-    let distant = proxy::distant(server().address(), SECOND / 50).await.unwrap();
-    let place = Place { port: proxy::start(distant, forward).await.unwrap().port(), ..server() };
+    let distant = proxy::with_latency(server().address(), SECOND / 50).await.unwrap();
+    let place = Endpoint { port: proxy::start(distant, forward).await.unwrap().port(), ..server() };
     let store = KubernetesStore::connect(&url(&place, "locks/plugins", &plugin.user())).await.unwrap();
     let job = lease("dead");
     take(&store, &job).await;
@@ -123,7 +123,8 @@ async fn a_slow_connection_is_kept_while_no_new_one_works() {
         }
         copy.await.ok();
     };
-    let place = Place { port: proxy::start(server().address(), forward).await.unwrap().port(), ..server() };
+    let place =
+        Endpoint { port: proxy::start(server().address(), forward).await.unwrap().port(), ..server() };
     let store = KubernetesStore::connect(&url(&place, "locks/plugins", "token: app")).await.unwrap();
     is_degraded.store(true, Ordering::Relaxed);
     pause.send_replace(());

@@ -45,7 +45,7 @@ async fn server_with_users(privileges: &[&str]) -> servers::Server {
 fn as_user(server: &servers::Server, user: &str, password: &str, source: &str) -> String {
     format!(
         "mongodb://{user}:{password}@{}/lockattr?directConnection=true&authSource={source}",
-        server.place.address()
+        server.endpoint.address()
     )
 }
 
@@ -124,7 +124,7 @@ async fn a_wrong_password_is_reported_and_never_shown() {
         assert!(text.contains("user name and password") && text.contains("authSource"), "{text}");
         assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
     }
-    let text = refusal(&format!("mongodb://{}/?directConnection=true", server.place.address())).await;
+    let text = refusal(&format!("mongodb://{}/?directConnection=true", server.endpoint.address())).await;
     assert!(text.contains("no user"), "{text}");
     let url = as_user(&server, "ann", "hunter2", "lockattr");
     let store = MongoDbStore::connect(&url).await.unwrap();
@@ -144,7 +144,7 @@ async fn a_password_that_changes_is_asked_for_anew() {
     // No connection is used twice, so that each request logs in.
     let url = format!(
         "mongodb://{}/lockattr?directConnection=true&authSource=lockattr&maxIdleTimeMS=1",
-        server.place.address()
+        server.endpoint.address()
     );
     let store = options.connect(&url).await.unwrap();
     let job = lease("job");
@@ -367,7 +367,7 @@ async fn settings_that_put_a_promise_at_risk_are_found() {
 
 #[tokio::test]
 async fn a_server_outside_a_replica_set_is_used_and_reported() {
-    let server = servers::Server::start(MongoDb::alone(&[])).unwrap();
+    let server = servers::Server::start(MongoDb::standalone(&[])).unwrap();
     let store = MongoDbStore::connect(&server.url()).await.unwrap();
     use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
     let audit = store.audit().await.unwrap();

@@ -109,7 +109,7 @@ async fn unanswered<T: Send + 'static>(
 async fn an_end_that_an_election_leaves_unanswered_is_not_taken_for_that_of_others() {
     let server = servers::Server::start(MongoDb::with_faults()).unwrap();
     let (dropping, is_dropping) = watch::channel(false);
-    let address = that_loses_answers(server.place.address(), is_dropping).await;
+    let address = that_loses_answers(server.endpoint.address(), is_dropping).await;
     let store = MongoDbStore::connect(&format!("mongodb://{address}/?directConnection=true")).await.unwrap();
     let job = lease("job");
     common::take(&store, &job).await;
@@ -139,7 +139,7 @@ async fn with_few_connections(server: SocketAddr, max: usize) -> SocketAddr {
 async fn a_server_without_another_connection_renews_and_releases() {
     let server = Server::start();
     // The driver uses two connections to monitor the server.
-    let address = with_few_connections(server.0.place.address(), 3).await;
+    let address = with_few_connections(server.0.endpoint.address(), 3).await;
     let store = MongoDbStore::connect(&format!("mongodb://{address}/?directConnection=true")).await.unwrap();
     common::one_connection_is_enough(&store, 2).await;
 }
@@ -221,7 +221,7 @@ async fn a_renewal_does_not_wait_for_acquisitions() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn steps_of_the_clock_are_bounded() {
     let directory = tempfile::tempdir().unwrap();
-    let (program, mut clock) = Clocked::new(MongoDb::with_a_clock(), directory.path()).unwrap();
+    let (program, mut clock) = Clocked::new(MongoDb::for_clock_changes(), directory.path()).unwrap();
     let server = servers::Server::start(program).unwrap();
     let store = MongoDbStore::connect(&server.url()).await.unwrap();
     common::steps_of_the_clock_are_bounded(&store, &mut clock).await;
@@ -233,7 +233,7 @@ async fn steps_of_the_clock_are_bounded() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn a_small_step_back_cuts_no_lease() {
     let directory = tempfile::tempdir().unwrap();
-    let (program, mut clock) = Clocked::new(MongoDb::with_a_clock(), directory.path()).unwrap();
+    let (program, mut clock) = Clocked::new(MongoDb::for_clock_changes(), directory.path()).unwrap();
     let server = servers::Server::start(program).unwrap();
     let store = MongoDbStore::connect(&server.url()).await.unwrap();
     let short = Duration::from_secs(2);
@@ -271,6 +271,6 @@ async fn waiters_are_notified_again_after_the_server_died() {
         };
         tokio::time::timeout(TTL, notified).await.unwrap();
         server.0.kill().unwrap();
-        server.0.start_again().unwrap();
+        server.0.restart().unwrap();
     }
 }

@@ -16,7 +16,7 @@ fn secured() -> (Server, Authority, Identity) {
     let identity = authority.issue(&["127.0.0.1"]);
     let (ca, both) = (authority.ca.to_str().unwrap(), identity.both.to_str().unwrap());
     let tls = ["--tlsMode", "requireTLS", "--tlsCertificateKeyFile", both, "--tlsCAFile", ca];
-    (Server::start(MongoDb::alone(&tls)).unwrap(), authority, identity)
+    (Server::start(MongoDb::standalone(&tls)).unwrap(), authority, identity)
 }
 
 #[tokio::test]
@@ -90,7 +90,7 @@ async fn missing_diagnostics_are_findings_and_missing_pipelines_are_fatal() {
         assert!(diagnostics.iter().all(|command| audit.contains(command)), "{code}: {audit}");
     }
     // Behind this proxy the server does not know `$$NOW`, like Amazon DocumentDB.
-    let address = proxy::start(server.place.address(), |client, server| async move {
+    let address = proxy::start(server.endpoint.address(), |client, server| async move {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
         let ((mut requests, mut client), (mut responses, mut server)) =
@@ -119,6 +119,6 @@ async fn works_across_a_slow_link() {
     let direct = tls.replace("ca=", "tlsCAFile=").replace("cert=", "tlsCertificateKeyFile=");
     let admin = Client::with_uri_str(format!("{}&{direct}", server.url())).await.unwrap().database("admin");
     admin.run_command(doc! {"createUser": "ann", "pwd": "hunter2", "roles": ["root"]}).await.unwrap();
-    let address = proxy::distant(server.place.address(), ROUND_TRIP).await.unwrap();
+    let address = proxy::with_latency(server.endpoint.address(), ROUND_TRIP).await.unwrap();
     locks_work(&format!("mongodb://ann:hunter2@{address}/?{tls}")).await;
 }

@@ -16,7 +16,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use crate::servers::mongodb::{MongoDb, SET};
+use crate::servers::mongodb::{MongoDb, REPLICA_SET};
 use crate::servers::{Server, proxy};
 use crate::stores::balancer::Balancer;
 use crate::stores::common::{lease, take};
@@ -37,14 +37,14 @@ async fn seed(server: &Server) -> (SocketAddr, Arc<AtomicBool>) {
             copy_bidirectional(&mut client, &mut server).await.ok();
         }
     };
-    (proxy::start(server.place.address(), forward).await.unwrap(), flag)
+    (proxy::start(server.endpoint.address(), forward).await.unwrap(), flag)
 }
 
 #[tokio::test]
 async fn a_pause_keeps_the_discovered_members() {
     let server = Server::start(MongoDb::default()).unwrap();
     let (seed, is_gone) = seed(&server).await;
-    let store = MongoDbStore::connect(&format!("mongodb://{seed}/?replicaSet={SET}")).await.unwrap();
+    let store = MongoDbStore::connect(&format!("mongodb://{seed}/?replicaSet={REPLICA_SET}")).await.unwrap();
     let job = lease("job");
     take(&store, &job).await;
     is_gone.store(true, Ordering::SeqCst);
@@ -94,7 +94,7 @@ async fn new_credentials_keep_the_discovered_members() {
 #[tokio::test]
 async fn dead_connections_are_replaced_without_the_credentials_provider() {
     let server = Server::start(MongoDb::with_users()).unwrap();
-    let balancer = Balancer::start(server.place.address()).await;
+    let balancer = Balancer::start(server.endpoint.address()).await;
     let (options, user) = provider("root");
     let store = options.connect(&server.url_at(balancer.address)).await.unwrap();
     balancer.a_retry_gets_a_new_connection(store, async || *user.lock().unwrap() = None).await;
@@ -104,7 +104,7 @@ async fn dead_connections_are_replaced_without_the_credentials_provider() {
 async fn dead_connections_are_replaced_after_the_credentials_have_changed() {
     let server = Server::start(MongoDb::with_users()).unwrap();
     create_user(&server, "ann").await;
-    let balancer = Balancer::start(server.place.address()).await;
+    let balancer = Balancer::start(server.endpoint.address()).await;
     let (options, user) = provider("ann");
     let store = options.connect(&server.url_at(balancer.address)).await.unwrap();
     let rotate = async || {

@@ -7,7 +7,7 @@ use lockattr::store::{MongoDbOptions, MongoDbStore, Store as _};
 use mongodb::Client;
 use mongodb::bson::{Document, doc};
 
-use crate::servers::mongodb::{MongoDb, SET};
+use crate::servers::mongodb::{MongoDb, REPLICA_SET};
 use crate::servers::{Program, Server};
 use crate::stores::common::{TTL, lease, why};
 use crate::stores::contenders::Contenders;
@@ -15,7 +15,7 @@ use crate::stores::contenders::Contenders;
 lockattr::conformance! {
     name: standalone,
     open: |name: String| async move {
-        let place = Server::shared("mongodb-standalone", || Box::new(MongoDb::alone(&[]))).unwrap();
+        let place = Server::shared("mongodb-standalone", || Box::new(MongoDb::standalone(&[]))).unwrap();
         MongoDbOptions::new().collection(name).connect(&MongoDb::default().url(place.address())).await.unwrap()
     },
     supports: {
@@ -63,12 +63,12 @@ async fn primary(members: &[Server]) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failover_admits_no_second_holder_and_loses_no_lock() {
     let mut members = [(); 3].map(|()| Server::start(MongoDb::member()).unwrap());
-    let hosts = members.each_ref().map(|member| member.place.address().to_string());
+    let hosts = members.each_ref().map(|member| member.endpoint.address().to_string());
     let config: Vec<Document> = (0..).zip(&hosts).map(|(id, host)| doc! {"_id": id, "host": host}).collect();
-    command(&members[0], doc! {"replSetInitiate": {"_id": SET, "members": config}}).await.unwrap();
+    command(&members[0], doc! {"replSetInitiate": {"_id": REPLICA_SET, "members": config}}).await.unwrap();
     let killed = primary(&members).await;
 
-    let url = format!("mongodb://{}/app?replicaSet={SET}", hosts.join(","));
+    let url = format!("mongodb://{}/app?replicaSet={REPLICA_SET}", hosts.join(","));
     let (holder, rival) = (Locker::connect(&url).await.unwrap(), Locker::connect(&url).await.unwrap());
     // With the default `expires`, and the default election timeout.
     let guard = holder.lock("leader").acquire().await.unwrap();
@@ -77,7 +77,7 @@ async fn a_failover_admits_no_second_holder_and_loses_no_lock() {
 
     members[killed].kill().unwrap();
     contenders.make_progress("after the primary was killed").await;
-    members[killed].start_again().unwrap();
+    members[killed].restart().unwrap();
 
     let demoted = primary(&members).await;
     command(&members[demoted], doc! {"replSetStepDown": 15}).await.unwrap();
@@ -101,13 +101,14 @@ async fn a_failover_admits_no_second_holder_and_loses_no_lock() {
 #[tokio::test]
 async fn an_arbiter_is_reported_and_locks_stay_listable_without_a_majority() {
     let mut members = [(); 3].map(|()| Server::start(MongoDb::member()).unwrap());
-    let [primary, secondary, arbiter] = members.each_ref().map(|member| member.place.address().to_string());
+    let [primary, secondary, arbiter] =
+        members.each_ref().map(|member| member.endpoint.address().to_string());
     let config = vec![
         doc! {"_id": 0, "host": primary},
         doc! {"_id": 1, "host": secondary, "priority": 0},
         doc! {"_id": 2, "host": arbiter, "arbiterOnly": true},
     ];
-    command(&members[0], doc! {"replSetInitiate": {"_id": SET, "members": config}}).await.unwrap();
+    command(&members[0], doc! {"replSetInitiate": {"_id": REPLICA_SET, "members": config}}).await.unwrap();
     while !command(&members[0], doc! {"hello": 1}).await.unwrap().get_bool("isWritablePrimary").unwrap() {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

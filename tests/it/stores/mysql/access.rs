@@ -226,7 +226,7 @@ async fn a_missing_server_is_reported_at_once() {
 #[tokio::test]
 async fn a_socket_works_as_well_as_an_address() {
     let server = Server::start(&[]);
-    let socket = server.0.place.directory.join("s");
+    let socket = server.0.endpoint.directory.join("s");
     let url = format!("mysql://root@localhost/app?socket={}&lockattr_migrate=true", socket.display());
     use_all(&MySqlStore::connect(&url).await.unwrap()).await.unwrap();
 }

@@ -14,7 +14,7 @@ async fn a_renewal_that_a_backup_blocks_names_the_remedy() {
     let (store, job) = (server.store().await, lease("job"));
     assert_eq!(
         store.location().unwrap(),
-        format!("mysql://{}/app (table lockattr_lock)", server.0.place.address())
+        format!("mysql://{}/app (table lockattr_lock)", server.0.endpoint.address())
     );
     store.acquire(&job).await.unwrap();
     let mut dump = server.connection().await;
@@ -28,7 +28,7 @@ async fn missing_system_tables_become_a_finding() {
     const SCHEMA: &[u8] = b"information_schema.";
     let server = Server::start(&[]);
     server.store().await;
-    let renaming = proxy::start(server.0.place.address(), |client, server| async move {
+    let renaming = proxy::start(server.0.endpoint.address(), |client, server| async move {
         let (mut client, mut server) = (client.into_split(), server.into_split());
         tokio::spawn(async move { tokio::io::copy(&mut server.0, &mut client.1).await });
         let mut bytes = Vec::with_capacity(1 << 16);

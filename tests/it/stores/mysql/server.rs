@@ -26,7 +26,7 @@ impl Server {
     pub(crate) fn url_as(&self, user: &str, password: &str) -> String {
         // MySQL checks a password only over TLS, and generates its own certificate.
         let mode = if mariadb::is_mysql() { "required" } else { "disabled" };
-        format!("mariadb://{user}:{password}@{}/app?ssl-mode={mode}", self.0.place.address())
+        format!("mariadb://{user}:{password}@{}/app?ssl-mode={mode}", self.0.endpoint.address())
     }
 
     pub(crate) async fn pool(&self) -> MySqlPool {

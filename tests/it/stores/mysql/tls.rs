@@ -6,7 +6,7 @@ use lockattr::Locker;
 use lockattr::store::{MySqlStore, Store};
 
 use super::server::Server;
-use crate::servers::proxy::distant;
+use crate::servers::proxy::with_latency;
 use crate::stores::certificate::Authority;
 use crate::stores::common::{refusal, use_all};
 
@@ -29,7 +29,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
     let authority = Authority::new();
     let (server, bob) = (start(&authority).await, authority.issue(&["bob"]));
     let (ca, cert, key) = (authority.ca.display(), bob.cert.display(), bob.key.display());
-    let url = format!("jdbc:mysql://{}/app?user=ann&password=hunter2", server.0.place.address());
+    let url = format!("jdbc:mysql://{}/app?user=ann&password=hunter2", server.0.endpoint.address());
     for (query, is_unverified) in [
         (format!("tls=true&ssl-ca={ca}"), false),
         ("tls=skip-verify".to_owned(), true),
@@ -66,7 +66,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
 async fn a_distant_sql_server_works() {
     let authority = Authority::new();
     let server = start(&authority).await;
-    let address = distant(server.0.place.address(), Duration::from_millis(400)).await.unwrap();
+    let address = with_latency(server.0.endpoint.address(), Duration::from_millis(400)).await.unwrap();
     let url = format!("mysql://ann:hunter2@{address}/app?ca={}", authority.ca.display());
     let locker = Locker::connect(&url).await.unwrap();
     let hold = async |key: &'static str| {

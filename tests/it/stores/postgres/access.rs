@@ -25,7 +25,7 @@ async fn outage(url: &str) -> String {
 
 /// Creates a user with a password, and only these privileges on the table.
 async fn user(server: &Server, name: &str, privileges: &str) {
-    let file = server.0.place.directory.join("data/pg_hba.conf");
+    let file = server.0.endpoint.directory.join("data/pg_hba.conf");
     let lines = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("host all {name} 127.0.0.1/32 scram-sha-256\n{lines}")).unwrap();
     let grant = if privileges.is_empty() {
@@ -72,7 +72,7 @@ async fn a_wrong_password_is_reported_and_never_shown() {
 #[tokio::test]
 async fn a_server_that_takes_only_tls_is_not_taken_for_a_wrong_password() {
     let server = Server::start(&[]);
-    let file = server.0.place.directory.join("data/pg_hba.conf");
+    let file = server.0.endpoint.directory.join("data/pg_hba.conf");
     fs::write(&file, format!("hostnossl all eve all reject\n{}", fs::read_to_string(&file).unwrap()))
         .unwrap();
     server.tell("create role eve login; select pg_reload_conf()").await;
@@ -230,7 +230,7 @@ async fn a_password_that_changes_is_followed() {
 #[tokio::test]
 async fn a_user_whom_the_driver_cannot_log_in_is_told_so() {
     let server = Server::start(&[]);
-    let file = server.0.place.directory.join("data/pg_hba.conf");
+    let file = server.0.endpoint.directory.join("data/pg_hba.conf");
     let lines = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("host all eve 127.0.0.1/32 gss\n{lines}")).unwrap();
     server.tell("create role eve login; select pg_reload_conf()").await;
@@ -294,7 +294,7 @@ async fn every_isolation_works_with_many_on_one_key() {
 async fn a_proxy_that_lends_connections_changes_nothing() {
     let server = Server::start(&["fsync=off"]);
     server.store().await;
-    let proxy = servers::Server::start(PgBouncer { server: server.0.place.address() }).unwrap();
+    let proxy = servers::Server::start(PgBouncer { server: server.0.endpoint.address() }).unwrap();
     let lockers: Vec<_> = {
         let mut lockers = Vec::new();
         for n in 0..4 {
@@ -351,14 +351,14 @@ async fn settings_that_lose_grants_are_found() {
 async fn a_backup_and_a_change_capture_are_no_replicas() {
     let server = Server::start(&["wal_level=logical"]);
     let store = server.store().await;
-    let (place, mut readers) = (&server.0.place, Vec::new());
+    let (place, mut readers) = (&server.0.endpoint, Vec::new());
     for (program, name, options, level) in [
         ("pg_recvlogical", "capture", "--dbname=postgres --slot=s --create-slot --start --file=-", Level::P2),
         ("pg_receivewal", "pg_basebackup", "--directory=.", Level::P2),
         ("pg_receivewal", "replica", "--directory=.", Level::None),
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let mut reader = Command::new(servers::postgres::program(program).unwrap());
+        let mut reader = Command::new(servers::postgres::binary_path(program).unwrap());
         reader.args(["--host=127.0.0.1", "--username=postgres", "--no-loop"]).args(options.split(' '));
         reader.arg(format!("--port={}", place.port)).env("PGAPPNAME", name).current_dir(directory.path());
         // Each of these processes exits when the server stops.

@@ -263,7 +263,7 @@ async fn a_listener_reports_missed_releases_when_it_reconnects() {
     server.tell("select pg_terminate_backend(pid) from pg_stat_activity where query like 'LISTEN %'").await;
     told(&mut watch, &Wake::Missed).await;
     server.0.kill().unwrap();
-    server.0.start_again().unwrap();
+    server.0.restart().unwrap();
     told(&mut watch, &Wake::Missed).await;
     let store = server.notifying_store().await;
     let job = lease("job");

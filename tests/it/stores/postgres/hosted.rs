@@ -12,7 +12,7 @@ async fn a_lock_survives_a_failover_between_the_hosts_of_a_url() {
     let mut primary = Server::start(&["fsync=off"]);
     primary.store().await;
     let standby = Server(servers::Server::start(Postgres::standby_of(primary.url())).unwrap());
-    let hosts = format!("{},{}", standby.0.place.address(), primary.0.place.address());
+    let hosts = format!("{},{}", standby.0.endpoint.address(), primary.0.endpoint.address());
     let url = format!("jdbc:postgresql://{hosts}/postgres?user=postgres&target_session_attrs=read-write");
     let (store, job) = (PostgresStore::connect(&url).await.unwrap(), lease("job"));
     assert_eq!(

@@ -19,7 +19,7 @@ impl Server {
     }
 
     pub(crate) fn url_as(&self, user: &str, password: &str) -> String {
-        format!("postgres://{user}:{password}@{}/postgres?sslmode=disable", self.0.place.address())
+        format!("postgres://{user}:{password}@{}/postgres?sslmode=disable", self.0.endpoint.address())
     }
 
     pub(crate) async fn pool(&self) -> PgPool {

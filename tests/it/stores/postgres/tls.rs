@@ -8,7 +8,7 @@ use lockattr::Locker;
 use lockattr::store::{PostgresStore, Store};
 
 use super::server::Server;
-use crate::servers::proxy::distant;
+use crate::servers::proxy::with_latency;
 use crate::stores::certificate::Authority;
 use crate::stores::common::{refusal, use_all};
 
@@ -21,7 +21,7 @@ async fn start(authority: &Authority) -> Server {
         .tell("create user ann password 'hunter2'; create user bob; grant all on lockattr_lock to ann, bob")
         .await;
     server.tell("alter system set ssl = on").await;
-    let data = server.0.place.directory.join("data");
+    let data = server.0.endpoint.directory.join("data");
     fs::write(data.join("pg_hba.conf"), "hostssl all ann all scram-sha-256\nhostssl all bob all cert\n")
         .unwrap();
     for file in ["server.crt", "server.key"].map(|name| data.join(name)) {
@@ -30,7 +30,7 @@ async fn start(authority: &Authority) -> Server {
         chown(&file, Some(data.metadata().unwrap().uid()), None).unwrap();
     }
     server.0.kill().unwrap();
-    server.0.start_again().unwrap();
+    server.0.restart().unwrap();
     server
 }
 
@@ -39,7 +39,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
     let authority = Authority::new();
     let (server, bob) = (start(&authority).await, authority.issue(&["bob"]));
     let (ca, cert, key) = (authority.ca.display(), bob.cert.display(), bob.key.display());
-    let url = format!("jdbc:postgresql://{}/postgres?user=ann&password=hunter2", server.0.place.address());
+    let url = format!("jdbc:postgresql://{}/postgres?user=ann&password=hunter2", server.0.endpoint.address());
     for (query, is_unverified) in [
         (format!("sslmode=require&channel_binding=require&sslrootcert={ca}"), false),
         (format!("sslmode=require&sslrootcert={ca}"), true),
@@ -82,7 +82,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
 async fn a_distant_sql_server_works() {
     let authority = Authority::new();
     let server = start(&authority).await;
-    let address = distant(server.0.place.address(), Duration::from_millis(400)).await.unwrap();
+    let address = with_latency(server.0.endpoint.address(), Duration::from_millis(400)).await.unwrap();
     let url = format!("postgresql://ann:hunter2@{address}/postgres?ca={}", authority.ca.display());
     let locker = Locker::connect(&url).await.unwrap();
     let hold = async |key: &'static str| {

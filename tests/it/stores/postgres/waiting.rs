@@ -55,7 +55,7 @@ async fn granted(waiter: JoinHandle<Result<Guard, LockError>>) -> Guard {
 #[tokio::test]
 async fn waiters_are_served_in_order_without_session_state() {
     let server = start().await;
-    let pooler = servers::Server::start(PgBouncer { server: server.0.place.address() }).unwrap();
+    let pooler = servers::Server::start(PgBouncer { server: server.0.endpoint.address() }).unwrap();
     for url in [server.url(), pooler.url()] {
         let mut guard = hold(&url).await;
         let mut waiters = Vec::new();
@@ -157,7 +157,7 @@ async fn a_waiter_gets_the_key_only_once_the_synchronous_standby_has_the_release
 async fn a_waiter_follows_a_switchover() {
     let old = start().await;
     let new = Server(servers::Server::start(Postgres::standby_of(old.url())).unwrap());
-    let hosts = format!("{},{}", old.0.place.address(), new.0.place.address());
+    let hosts = format!("{},{}", old.0.endpoint.address(), new.0.endpoint.address());
     let url = format!("postgres://postgres@{hosts}/postgres?sslmode=disable");
     let guard = hold(&url).await;
     let waiter = spawn_waiter(&url).await;

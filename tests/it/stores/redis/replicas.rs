@@ -17,7 +17,7 @@ const MISSING: &str = "0 of the 1 replicas";
 /// A primary and its replica, and a store that waits for both.
 async fn servers() -> (Server, Server, RedisStore) {
     let primary = Server::start(Redis::default()).unwrap();
-    let replica = Server::start(Redis::replica_of(primary.place.port)).unwrap();
+    let replica = Server::start(Redis::replica_of(primary.endpoint.port)).unwrap();
     let store = RedisStore::connect(&format!("{}?replicas=1", primary.url())).await.unwrap();
     (primary, replica, store)
 }
@@ -100,7 +100,7 @@ async fn the_log_says_that_the_store_works_again_when_it_grants_again() {
         guard.release().await.unwrap();
     }
     assert_eq!(warnings.count(), 1, "it still fails");
-    replica.start_again().unwrap();
+    replica.restart().unwrap();
     drop(locker.lock("job").wait(TTL).acquire().await.unwrap());
     assert_eq!(warnings.count(), 2, "it works again");
 }

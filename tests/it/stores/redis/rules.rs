@@ -99,7 +99,7 @@ impl Sequence<'_> {
 
     fn pass(&mut self, span: u64) {
         let now = self.now.fetch_add(span, Ordering::SeqCst) + span;
-        self.clock.stop_at(Duration::from_millis(now)).unwrap();
+        self.clock.freeze_at(Duration::from_millis(now)).unwrap();
     }
 
     fn granted(&mut self, lease: &Lease) {

@@ -8,7 +8,7 @@ use lockattr::store::{Level, RedisOptions, RedisStore, Store};
 
 use super::server::{self, Server, lease};
 use crate::servers::redis::Redis;
-use crate::servers::sentinel::{self, Sentinel, Watched};
+use crate::servers::sentinel::{self, Sentinel, SentinelGroup};
 use crate::servers::{self, Program};
 use crate::stores::common::{self, eventually, refusal, why};
 
@@ -16,7 +16,7 @@ use crate::stores::common::{self, eventually, refusal, why};
 async fn storage(name: String) -> RedisStore {
     let shared = |name: &str, program: Box<dyn Program>| servers::Server::shared(name, || program).unwrap();
     let primary = shared("redis-primary", Box::new(Redis::with(&["--databases", "1000"])));
-    shared("redis-replica", Box::new(Redis::replica_of(primary.port).and(&["--databases", "1000"])));
+    shared("redis-replica", Box::new(Redis::replica_of(primary.port).args(&["--databases", "1000"])));
     let url = sentinel::url(["a", "b", "c"].map(|name| {
         let sentinel = Sentinel { primary: primary.port, quorum: 2, options: Vec::new() };
         shared(&format!("redis-sentinel-{name}"), Box::new(sentinel)).address()
@@ -50,7 +50,7 @@ lockattr::conformance! {
 /// A paused primary resumes as a primary until it is reconfigured, and serves the connections that stayed open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_former_primary_grants_nothing_that_counts() {
-    let watched = Watched::start(1).unwrap();
+    let watched = SentinelGroup::start(1).unwrap();
     let url = watched.url();
     let open = async |url: &str| RedisStore::connect(url).await.unwrap();
     let (safe, unsafe_) = (open(&format!("{url}?replicas=1")).await, open(&url).await);
@@ -61,7 +61,7 @@ async fn a_former_primary_grants_nothing_that_counts() {
 
     let former = watched.primary().unwrap();
     watched.servers[former].pause().unwrap();
-    let primary = watched.promoted(former).unwrap();
+    let primary = watched.wait_for_promotion(former).unwrap();
     let elsewhere = open(&url).await;
     assert!(
         matches!(elsewhere.acquire(&lease("held")).await, Ok(Acquired::Taken { .. })),
@@ -81,7 +81,7 @@ async fn a_former_primary_grants_nothing_that_counts() {
 
     // The new primary has no replica yet.
     assert!(safe.renew(&held).await.is_err_and(|error| error.is_unknown()));
-    watched.follow(former, primary).unwrap();
+    watched.demote(former, primary).unwrap();
     assert!(matches!(eventually(async || safe.renew(&held).await).await, Renewed::Renewed { .. }));
     assert_eq!(safe.release(&held, None).await.unwrap(), Released::Released);
 }
@@ -110,7 +110,7 @@ async fn a_primary_that_takes_no_writes_is_left_for_the_next() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert_eq!(refused().await, connection, "there is no other primary yet");
     }
-    let send = |command: &[&str]| Redis::ask(sentinel.place.address(), command).unwrap();
+    let send = |command: &[&str]| Redis::send(sentinel.endpoint.address(), command).unwrap();
     send(&["SENTINEL", "REMOVE", "locks"]);
     send(&["SENTINEL", "MONITOR", "locks", "127.0.0.1", &next.port().to_string(), "1"]);
     let response = eventually(async || store.acquire(&lease("job")).await).await;
@@ -125,7 +125,7 @@ async fn a_primary_that_was_replaced_is_left_though_it_answers() {
     let sentinel = servers::Server::start(sentinel).unwrap();
     let store = RedisStore::connect(&sentinel.url()).await.unwrap();
     store.acquire(&lease("job")).await.unwrap();
-    let send = |command: &[&str]| Redis::ask(sentinel.place.address(), command).unwrap();
+    let send = |command: &[&str]| Redis::send(sentinel.endpoint.address(), command).unwrap();
     send(&["SENTINEL", "REMOVE", "locks"]);
     send(&["SENTINEL", "MONITOR", "locks", "127.0.0.1", &next.port().to_string(), "1"]);
     // Less than the lease: after that the former primary would grant the key too.
@@ -141,17 +141,17 @@ async fn a_primary_that_was_replaced_is_left_though_it_answers() {
 
 #[tokio::test]
 async fn a_lock_outlives_its_primary() {
-    let mut watched = Watched::start(1).unwrap();
+    let mut watched = SentinelGroup::start(1).unwrap();
     let store = RedisStore::connect(&format!("{}?replicas=1", watched.url())).await.unwrap();
     let held = lease("held");
     assert!(matches!(store.acquire(&held).await, Ok(Acquired::Granted { .. })));
     let former = watched.primary().unwrap();
     watched.servers[former].kill().unwrap();
-    let primary = watched.promoted(former).unwrap();
+    let primary = watched.wait_for_promotion(former).unwrap();
     let response = eventually(async || store.acquire(&lease("held")).await).await;
     assert!(matches!(response, Acquired::Taken { .. }), "{response:?}");
-    watched.servers[former].start_again().unwrap();
-    watched.follow(former, primary).unwrap();
+    watched.servers[former].restart().unwrap();
+    watched.demote(former, primary).unwrap();
     assert!(matches!(eventually(async || store.renew(&held).await).await, Renewed::Renewed { .. }));
 }
 
@@ -161,7 +161,7 @@ async fn what_is_wrong_with_sentinels_is_named() {
     let port = primary.port();
     let sentinel =
         servers::Server::start(Sentinel { primary: port, quorum: 1, options: Vec::new() }).unwrap();
-    let address = sentinel.place.address();
+    let address = sentinel.endpoint.address();
     let named = |name: &str| format!("redis+sentinel://:hunter2@{address}/{name}");
     common::use_all(&RedisStore::connect(&named("locks")).await.unwrap()).await.unwrap();
     let refused = async |url: &str| refusal(RedisStore::connect(url).await);
@@ -177,7 +177,7 @@ async fn what_is_wrong_with_sentinels_is_named() {
     assert!(text.contains(&format!("the Sentinel at {down}")) && text.contains("refused"), "{text}");
 
     // Sentinels have their own users and passwords.
-    Redis::ask(address, &["ACL", "SETUSER", "default", "resetpass", ">other:@", "on"]).unwrap();
+    Redis::send(address, &["ACL", "SETUSER", "default", "resetpass", ">other:@", "on"]).unwrap();
     assert!(refused(&named("locks")).await.contains("sentinel_password="));
     let url = format!("{}?sentinel_password=other%3A%40", named("locks"));
     let store = RedisStore::connect(&url).await.unwrap();

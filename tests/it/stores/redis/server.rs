@@ -26,7 +26,7 @@ impl Server {
 
     /// The URL for the superuser.
     pub(crate) fn url(&self) -> String {
-        url(&self.0.place.directory)
+        url(&self.0.endpoint.directory)
     }
 
     pub(crate) fn url_as(&self, user: &str, password: &str) -> String {
@@ -34,8 +34,8 @@ impl Server {
     }
 
     pub(crate) fn port(&self) -> u16 {
-        assert_ne!(self.0.place.port, 0, "this server only has a socket");
-        self.0.place.port
+        assert_ne!(self.0.endpoint.port, 0, "this server only has a socket");
+        self.0.endpoint.port
     }
 
     pub(crate) fn client(&self) -> redis::Client {
@@ -76,7 +76,7 @@ impl Server {
 
     /// Restarts the killed server with its persisted data.
     pub(crate) fn start_again(&mut self) {
-        self.0.start_again().unwrap();
+        self.0.restart().unwrap();
     }
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn lease(key: &str) -> Lease {
 }
 
 fn url(directory: &Path) -> String {
-    format!("redis+unix://{}", Redis::socket(directory).to_str().unwrap())
+    format!("redis+unix://{}", Redis::socket_path(directory).to_str().unwrap())
 }
 
 /// Opens a store for the conformance suite, in its own database on the shared server. Its user has only the permissions

@@ -8,7 +8,7 @@ use lockattr::store::{RedisOptions, RedisStore, Store};
 use redis::{Client, TlsCertificates};
 
 use super::server::Server;
-use crate::servers::cluster::{ask, join, node};
+use crate::servers::cluster::{join, node, send_checked};
 use crate::servers::free_port;
 use crate::servers::sentinel::Sentinel;
 use crate::stores::certificate::{Authority, Identity, certificate};
@@ -75,11 +75,11 @@ async fn the_nodes_of_a_cluster_are_used_over_tls() {
     let ports = [free_port().unwrap(), free_port().unwrap()];
     let start = |port| {
         // Without `--tls-cluster`, the nodes announce their plaintext ports.
-        let node = node().unwrap().and(&texts(&options(&certificate, port))).and(&["--tls-cluster", "yes"]);
+        let node = node().unwrap().args(&texts(&options(&certificate, port))).args(&["--tls-cluster", "yes"]);
         crate::servers::Server::start(node).unwrap()
     };
     let nodes = ports.map(start);
-    join(&nodes.each_ref().map(|node| node.place.address()), 2).unwrap();
+    join(&nodes.each_ref().map(|node| node.endpoint.address()), 2).unwrap();
     use_all(&RedisOptions::new().open_cluster(&client(&certificate, ports[0]), &[])).await.unwrap();
 }
 
@@ -151,17 +151,17 @@ async fn nodes_that_announce_an_ip_address_are_verified_by_name() {
     let identities =
         ["localhost", "second.invalid"].map(|name| (authority.issue(&[name]), free_port().unwrap()));
     let nodes = identities.each_ref().map(|(identity, port)| {
-        crate::servers::Server::start(node().unwrap().and(&texts(&signed(&authority, identity, *port))))
+        crate::servers::Server::start(node().unwrap().args(&texts(&signed(&authority, identity, *port))))
             .unwrap()
     });
-    let addresses = nodes.each_ref().map(|node| node.place.address());
+    let addresses = nodes.each_ref().map(|node| node.endpoint.address());
     join(&addresses, 2).unwrap();
     let url = format!("rediss+cluster://localhost:{}?ca={}", identities[0].1, authority.ca.display());
     let store = RedisStore::connect(&url).await.unwrap();
     let text = common::why(&store.audit().await.unwrap_err());
     assert!(text.contains("does not match"), "{text}");
 
-    ask(addresses[1], "CONFIG SET cluster-announce-hostname second.invalid").unwrap();
+    send_checked(addresses[1], "CONFIG SET cluster-announce-hostname second.invalid").unwrap();
     common::eventually(async || store.audit().await).await;
     use_all(&store).await.unwrap();
 }
@@ -173,7 +173,8 @@ async fn every_topology_works_at_a_round_trip_of_400_ms() {
     let identity = authority.issue(&["localhost"]);
     let distant = async || {
         let port = free_port().unwrap();
-        let proxy = crate::servers::proxy::distant(([127, 0, 0, 1], port).into(), Duration::from_millis(400));
+        let proxy =
+            crate::servers::proxy::with_latency(([127, 0, 0, 1], port).into(), Duration::from_millis(400));
         (signed(&authority, &identity, port), proxy.await.unwrap().port())
     };
     let servers = [distant().await, distant().await, distant().await]
@@ -182,14 +183,14 @@ async fn every_topology_works_at_a_round_trip_of_400_ms() {
     let _sentinel =
         crate::servers::Server::start(Sentinel { primary: servers[0].1, quorum: 2, options }).unwrap();
     let (options, seed) = distant().await;
-    let node = node().unwrap().and(&texts(&options)).and(&[
+    let node = node().unwrap().args(&texts(&options)).args(&[
         "--cluster-announce-ip",
         "127.0.0.1",
         "--cluster-announce-tls-port",
         &seed.to_string(),
     ]);
     let node = crate::servers::Server::start(node).unwrap();
-    join(&[node.place.address()], 1).unwrap();
+    join(&[node.endpoint.address()], 1).unwrap();
 
     let ca = authority.ca.display();
     let singles = servers.each_ref().map(|(_, port)| format!("rediss://localhost:{port}?ca={ca}"));

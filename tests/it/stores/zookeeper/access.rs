@@ -53,10 +53,10 @@ async fn two_passwords_share_locks_during_a_rotation() {
 
 #[tokio::test]
 async fn a_forbidden_config_node_is_a_finding() {
-    let server = ZooKeeper::alone().and(&format!("DigestAuthenticationProvider.superDigest={ANN}"));
+    let server = ZooKeeper::standalone().setting(&format!("DigestAuthenticationProvider.superDigest={ANN}"));
     let server = Server::start(server).unwrap();
     let admin = Client::connector().with_auth("digest", b"ann:hunter2:@");
-    let admin = admin.connect(&server.place.address().to_string()).await.unwrap();
+    let admin = admin.connect(&server.endpoint.address().to_string()).await.unwrap();
     admin.set_acl("/zookeeper/config", &Acls::creator_all(), None).await.unwrap();
     let audit = store(&server.url()).await.audit().await.unwrap();
     assert!(audit.findings[0].text.contains("/zookeeper/config"), "{audit:?}");
@@ -64,7 +64,7 @@ async fn a_forbidden_config_node_is_a_finding() {
 
 #[tokio::test]
 async fn the_connection_limit_is_named() {
-    let server = Server::start(ZooKeeper::alone().and("maxClientCnxns=1")).unwrap();
+    let server = Server::start(ZooKeeper::standalone().setting("maxClientCnxns=1")).unwrap();
     let text = outage(ZooKeeperStore::connect(&server.url()).await);
     assert!(text.contains("maxClientCnxns"), "{text}");
 }
@@ -89,15 +89,18 @@ async fn the_location_has_every_host_and_no_login() {
 #[tokio::test]
 #[ignore = "slow; ci/full.sh runs it"]
 async fn works_across_a_slow_link() {
-    let address = proxy::distant(address().parse().unwrap(), ROUND_TRIP).await.unwrap();
+    let address = proxy::with_latency(address().parse().unwrap(), ROUND_TRIP).await.unwrap();
     locks_work(&format!("zookeeper://ann:hunter2@{address}/far/away")).await;
 }
 
 #[tokio::test]
 async fn a_stopped_member_does_not_hide_that_the_others_have_no_leader() {
     let member = Server::start(ZooKeeper::ensemble(3).unwrap().remove(0)).unwrap();
-    let url =
-        format!("zookeeper://127.0.0.1:{},{}", crate::servers::free_port().unwrap(), member.place.address());
+    let url = format!(
+        "zookeeper://127.0.0.1:{},{}",
+        crate::servers::free_port().unwrap(),
+        member.endpoint.address()
+    );
     let text = outage(ZooKeeperStore::connect(&url).await);
     assert!(text.contains("has a leader"), "{text}");
 }

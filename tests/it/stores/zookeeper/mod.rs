@@ -26,8 +26,8 @@ const HOLDER: &str = "LOCKATTR_TEST_HOLDER";
 
 /// The server that is shared by all tests that do not disturb it.
 fn shared() -> String {
-    let place = Server::shared("zookeeper", || Box::new(ZooKeeper::alone())).unwrap();
-    ZooKeeper::alone().url(place.address())
+    let place = Server::shared("zookeeper", || Box::new(ZooKeeper::standalone())).unwrap();
+    ZooKeeper::standalone().url(place.address())
 }
 
 async fn at(root: &str) -> ZooKeeperStore {
@@ -96,7 +96,7 @@ async fn a_killed_holders_key_is_free_for_a_process_that_has_never_seen_it() {
 
 #[tokio::test]
 async fn grants_outlive_a_crash_of_the_server() {
-    let mut server = Server::start(ZooKeeper::alone()).unwrap();
+    let mut server = Server::start(ZooKeeper::standalone()).unwrap();
     let store = store(&server.url()).await;
     common::grants_outlive_a_crash(&mut server, &store, &["respond", "lost", "reset"]).await;
 }
@@ -104,7 +104,7 @@ async fn grants_outlive_a_crash_of_the_server() {
 /// The restart resets the session's timeout, although the holder's process has abandoned the session meanwhile.
 #[tokio::test]
 async fn a_key_whose_server_was_away_is_free_in_time() {
-    let mut server = Server::start(ZooKeeper::alone()).unwrap();
+    let mut server = Server::start(ZooKeeper::standalone()).unwrap();
     let store = store(&server.url()).await;
     let (started, held) = (Instant::now(), Lease::new("job", Owner::random(), TTL * 4));
     store.acquire(&held).await.unwrap();
@@ -114,7 +114,7 @@ async fn a_key_whose_server_was_away_is_free_in_time() {
         assert!(store.release(&held, None).await.unwrap_err().is_retryable());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    server.start_again().unwrap();
+    server.restart().unwrap();
     let other = ZooKeeperStore::connect(&server.url()).await.unwrap();
     while !matches!(other.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })) {
         assert!(started.elapsed() < TTL * 6, "the mark stays");
@@ -128,13 +128,13 @@ async fn a_key_whose_server_was_away_is_free_in_time() {
 async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
     let members = ZooKeeper::ensemble(3).unwrap().into_iter().map(|member| Server::start(member).unwrap());
     let mut members: Vec<_> = members.collect();
-    let hosts: Vec<_> = members.iter().map(|member| member.place.address().to_string()).collect();
+    let hosts: Vec<_> = members.iter().map(|member| member.endpoint.address().to_string()).collect();
     let url = format!("zookeeper://{}", hosts.join(","));
     clusters::a_fail_over_lets_nobody_in(&url, &mut members, TTL * 5, replace_leader).await;
 }
 
 fn leads(member: &Server) -> bool {
-    describe(member.place.address()).is_ok_and(|response| response.contains("Mode: leader"))
+    describe(member.endpoint.address()).is_ok_and(|response| response.contains("Mode: leader"))
 }
 
 /// Pauses the leader until another is elected.
@@ -188,13 +188,13 @@ async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
 
 /// How many requests the server has received.
 fn received(server: &Server) -> usize {
-    let response = describe(server.place.address()).unwrap();
+    let response = describe(server.endpoint.address()).unwrap();
     response.lines().find_map(|line| line.strip_prefix("Received: ")).unwrap().parse().unwrap()
 }
 
 #[tokio::test]
 async fn abandoned_requests_are_not_sent() {
-    let server = Server::start(ZooKeeper::alone()).unwrap();
+    let server = Server::start(ZooKeeper::standalone()).unwrap();
     // Reading a key takes four requests.
     clusters::abandoned_requests_are_not_sent(&server, &store(&server.url()).await, || received(&server) / 4)
         .await;
@@ -203,7 +203,7 @@ async fn abandoned_requests_are_not_sent() {
 #[tokio::test]
 async fn the_pages_of_a_list_come_from_one_look_at_the_directories() {
     const PAGE: usize = 10;
-    let server = Server::start(ZooKeeper::alone()).unwrap();
+    let server = Server::start(ZooKeeper::standalone()).unwrap();
     let store = store(&server.url()).await;
     let mut keys: Vec<_> = (0..10 * PAGE).map(|number| format!("job:{number}")).collect();
     for key in &keys {
@@ -260,7 +260,7 @@ async fn a_record_that_was_removed_and_made_again_is_not_taken_for_the_one_befor
 /// A minimum hold may outlast any session, and the lease of a dead holder in the same group.
 #[tokio::test]
 async fn a_long_minimum_hold_outlives_its_process_and_ends() {
-    let server = Server::start(ZooKeeper::alone().and("maxSessionTimeout=5000")).unwrap();
+    let server = Server::start(ZooKeeper::standalone().setting("maxSessionTimeout=5000")).unwrap();
     let keep = Duration::from_secs(7);
     let (started, held) = (Instant::now(), lease("job"));
     let permit = || {
@@ -308,7 +308,7 @@ async fn users_need_the_right_to_create_below_the_root_and_own_what_they_make() 
 
 #[tokio::test]
 async fn a_server_alone_is_audited_and_a_server_that_hangs_fails() {
-    let server = Server::start(ZooKeeper::alone()).unwrap();
+    let server = Server::start(ZooKeeper::standalone()).unwrap();
     let store = store(&server.url()).await;
     let audit = store.audit().await.unwrap();
     assert!(audit.level == Level::P2 && audit.findings[0].text.contains("three members"), "{audit:?}");

@@ -17,7 +17,7 @@ fn lease(key: impl Into<std::sync::Arc<str>>) -> Lease {
 
 /// The total length of the markers' paths in each session.
 async fn sessions(server: &Server, root: &str) -> HashMap<i64, usize> {
-    let client = Client::connect(&server.place.address().to_string()).await.unwrap();
+    let client = Client::connect(&server.endpoint.address().to_string()).await.unwrap();
     let mut sessions = HashMap::new();
     for name in client.list_children(&format!("/{root}/mark")).await.unwrap() {
         let path = format!("/{root}/mark/{name}");
@@ -30,7 +30,7 @@ async fn sessions(server: &Server, root: &str) -> HashMap<i64, usize> {
 /// The leader may be about to expire a session from which it had no heartbeat during the pause.
 #[tokio::test]
 async fn a_session_gets_no_more_markers_after_a_pause_of_the_leader() {
-    let server = Server::start(ZooKeeper::alone()).unwrap();
+    let server = Server::start(ZooKeeper::standalone()).unwrap();
     let store = ZooKeeperStore::connect(&server.url()).await.unwrap();
     take(&store, &lease("before")).await;
     server.pause().unwrap();
@@ -44,7 +44,7 @@ async fn a_session_gets_no_more_markers_after_a_pause_of_the_leader() {
 /// ZooKeeper closes a session in one transaction that lists all its paths, and cannot read back more than a megabyte.
 #[tokio::test]
 async fn the_markers_of_a_session_fit_in_one_transaction() {
-    let server = Server::start(ZooKeeper::alone()).unwrap();
+    let server = Server::start(ZooKeeper::standalone()).unwrap();
     let root = "r".repeat(20_000);
     let store = ZooKeeperOptions::new().root(&root).connect(&server.url()).await.unwrap();
     let held: Vec<_> = (0..60).map(|number| lease(format!("job{number}"))).collect();

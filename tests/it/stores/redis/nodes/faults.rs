@@ -38,15 +38,15 @@ async fn a_caller_that_is_not_polled_holds_up_nobody() {
 #[tokio::test]
 async fn a_node_that_was_cut_off_is_not_believed() {
     let cluster = Cluster::start(2, false).unwrap();
-    let nodes = [0, 1].map(|node: usize| cluster.nodes[node].place.address());
+    let nodes = [0, 1].map(|node: usize| cluster.nodes[node].endpoint.address());
     let store = RedisStore::connect(&format!("redis+cluster://{}", nodes[0])).await.unwrap();
     take(&store, PLACES[0]).await;
-    let ids = nodes.map(|node| cluster::ask(node, "CLUSTER MYID").unwrap());
+    let ids = nodes.map(|node| cluster::send_checked(node, "CLUSTER MYID").unwrap());
     for (node, id) in nodes.iter().zip(ids.iter().rev()) {
-        cluster::ask(*node, &format!("CLUSTER FORGET {}", id.lines().nth(1).unwrap())).unwrap();
+        cluster::send_checked(*node, &format!("CLUSTER FORGET {}", id.lines().nth(1).unwrap())).unwrap();
     }
     take_over(nodes[1], "0 8191");
-    while !cluster::ask(nodes[0], "CLUSTER INFO").unwrap().contains("cluster_state:fail") {
+    while !cluster::send_checked(nodes[0], "CLUSTER INFO").unwrap().contains("cluster_state:fail") {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     for tag in PLACES {
@@ -61,7 +61,7 @@ async fn a_node_that_was_cut_off_is_not_believed() {
 async fn hosts_that_never_answer_do_not_hide_the_others() {
     let cluster = Cluster::start(1, false).unwrap();
     let silent = silent();
-    let hosts: Vec<_> = clients(&silent).chain([client(cluster.nodes[0].place.address())]).collect();
+    let hosts: Vec<_> = clients(&silent).chain([client(cluster.nodes[0].endpoint.address())]).collect();
     take(&RedisOptions::new().open_cluster(&hosts[0], &hosts[1..]), PLACES[0]).await;
 }
 
@@ -70,10 +70,11 @@ async fn hosts_that_never_answer_do_not_hide_the_others() {
 async fn keys_are_used_while_there_is_nobody_to_ask_for_the_nodes() {
     let mut cluster = Cluster::start(3, false).unwrap();
     for node in &cluster.nodes {
-        cluster::ask(node.place.address(), "CONFIG SET cluster-require-full-coverage no").unwrap();
+        cluster::send_checked(node.endpoint.address(), "CONFIG SET cluster-require-full-coverage no")
+            .unwrap();
     }
     let silent = silent();
-    let first = client(cluster.nodes[0].place.address());
+    let first = client(cluster.nodes[0].endpoint.address());
     let store = RedisOptions::new().open_cluster(&first, &clients(&silent).collect::<Vec<_>>());
     take(&store, PLACES[1]).await;
     cluster.nodes[0].kill().unwrap();

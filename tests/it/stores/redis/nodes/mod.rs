@@ -35,7 +35,7 @@ async fn storage(name: String) -> RedisStore {
             Server::shared(&format!("redis-{name}-{node}"), program).unwrap().address()
         };
         let nodes: Vec<_> = (0..2 * primaries).map(start).collect();
-        if !Redis::ask(nodes[0], &["CLUSTER", "INFO"]).unwrap().contains("cluster_state:ok") {
+        if !Redis::send(nodes[0], &["CLUSTER", "INFO"]).unwrap().contains("cluster_state:ok") {
             cluster::join(&nodes, primaries).unwrap();
             for node in &nodes {
                 server::make_user(&format!("redis://{node}"), &["+cluster|slots", "+asking", "+wait"]);
@@ -70,7 +70,7 @@ lockattr::conformance! {
 async fn keys_of_all_nodes_are_used_listed_and_removed() {
     let cluster = Cluster::start(3, false).unwrap();
     let store = RedisStore::connect(&cluster.url()).await.unwrap();
-    let node = Client::open(format!("redis://{}", cluster.nodes[2].place.address())).unwrap();
+    let node = Client::open(format!("redis://{}", cluster.nodes[2].endpoint.address())).unwrap();
     let other = RedisOptions::new().open_cluster(&node, &[]);
     let leases: Vec<_> = (0..30).map(|n| lease(&format!("job:{n:02}"))).collect();
     assert!(matches!(store.acquire_many(&leases).await, Ok(AcquiredMany::Granted { .. })));
@@ -106,7 +106,7 @@ async fn the_least_rights_are_enough() {
     let user =
         ["ACL SETUSER ann on >hunter2 ~lockattr:* resetchannels &lockattr:*", &LEAST.join(" ")].join(" ");
     for node in &cluster.nodes {
-        cluster::ask(node.place.address(), &format!("{user} +cluster|slots +asking")).unwrap();
+        cluster::send_checked(node.endpoint.address(), &format!("{user} +cluster|slots +asking")).unwrap();
     }
     let url = cluster.url().replacen("//", "//ann:hunter2@", 1);
     common::use_all(&RedisStore::connect(&url).await.unwrap()).await.unwrap();
@@ -122,9 +122,9 @@ async fn keys_are_followed_to_another_node() {
         RedisStore::connect(&cluster.url()).await.unwrap(),
         RedisStore::connect(&cluster.url()).await.unwrap(),
     );
-    let nodes = [0, 1].map(|node: usize| cluster.nodes[node].place.address());
+    let nodes = [0, 1].map(|node: usize| cluster.nodes[node].endpoint.address());
     let send = |node: usize, command: &str| {
-        let response = cluster::ask(nodes[node], command).unwrap();
+        let response = cluster::send_checked(nodes[node], command).unwrap();
         response.lines().nth(1).unwrap_or(&response).to_owned()
     };
     let (old, new) = (lease("{a}:old"), lease("{a}:new"));
@@ -157,8 +157,8 @@ async fn keys_are_followed_to_another_node() {
 
 /// Removes a node from a cluster of two, as `redis-cli --cluster del-node` does: it keeps running, outside any cluster.
 fn remove(cluster: &Cluster, node: usize) {
-    let [removed, other] = [node, 1 - node].map(|node| cluster.nodes[node].place.address());
-    let send = |node, command: &str| cluster::ask(node, command).unwrap();
+    let [removed, other] = [node, 1 - node].map(|node| cluster.nodes[node].endpoint.address());
+    let send = |node, command: &str| cluster::send_checked(node, command).unwrap();
     let id = send(removed, "CLUSTER MYID");
     // It must have no keys.
     send(removed, "FLUSHALL");
@@ -169,9 +169,9 @@ fn remove(cluster: &Cluster, node: usize) {
 
 /// Assigns to `node` the slots of another node that it has forgotten.
 fn take_over(node: SocketAddr, slots: &str) {
-    cluster::ask(node, &format!("CLUSTER ADDSLOTSRANGE {slots}")).unwrap();
+    cluster::send_checked(node, &format!("CLUSTER ADDSLOTSRANGE {slots}")).unwrap();
     let started = Instant::now();
-    while !cluster::ask(node, "CLUSTER INFO").unwrap().contains("cluster_state:ok") {
+    while !cluster::send_checked(node, "CLUSTER INFO").unwrap().contains("cluster_state:ok") {
         assert!(started.elapsed() < PATIENCE, "the node does not take over");
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -212,7 +212,7 @@ async fn a_node_that_was_removed_is_not_asked_for_the_others() {
         take(&store, tag).await;
         take(&new, tag).await;
     }
-    let removed = format!("redis+cluster://{}", cluster.nodes[0].place.address());
+    let removed = format!("redis+cluster://{}", cluster.nodes[0].endpoint.address());
     let text = outage(RedisStore::connect(&removed).await);
     assert!(text.contains("not part of a Redis Cluster"), "{text}");
 }
@@ -261,14 +261,14 @@ async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
     };
     goes_on("at the start").await;
     cluster.nodes[0].kill().unwrap();
-    cluster.promoted(0).unwrap();
+    cluster.wait_for_promotion(0).unwrap();
     goes_on("of the other nodes").await;
-    cluster.nodes[0].start_again().unwrap();
-    cluster.follows(0).unwrap();
+    cluster.nodes[0].restart().unwrap();
+    cluster.wait_for_resync(0).unwrap();
     cluster.nodes[1].pause().unwrap();
-    cluster.promoted(1).unwrap();
+    cluster.wait_for_promotion(1).unwrap();
     cluster.nodes[1].resume().unwrap();
-    cluster.follows(1).unwrap();
+    cluster.wait_for_resync(1).unwrap();
     goes_on("after two fail-overs").await;
     is_over.store(true, Ordering::Relaxed);
     while let Some(ended) = tasks.join_next().await {

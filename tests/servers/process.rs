@@ -9,30 +9,34 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-use super::{Failure, PATIENCE};
+use super::{Failure, SERVER_TIMEOUT};
 
 /// Starts the server in the directory, and prints its process id. It kills the server when it reads an empty line, when
 /// its input ends, or when the process whose id it reads has exited. In the last two cases the test is gone, so it also
 /// deletes a temporary directory. It waits for the server's exit, because a restarted server may check for its old
 /// process.
-const KEEP: &str = r#"cd "$1" || exit 1; own=$2; shift 2; "$@" >>log 2>&1 & echo $!
+const SUPERVISOR_SCRIPT: &str = r#"cd "$1" || exit 1; own=$2; shift 2; "$@" >>log 2>&1 & echo $!
     if read -r owner && [ -z "$owner" ]; then own=; fi
     while [ "$owner" ] && kill -0 "$owner"; do sleep 1; done
     kill -9 $! $(cat /proc/$!/task/$!/children); wait $!; if [ "$own" ]; then rm -rf "$PWD"; fi"#;
 
 #[derive(Debug)]
-pub(crate) struct Running {
-    keeper: Child,
+pub(crate) struct ServerProcess {
+    supervisor: Child,
     pid: Pid,
     directory: PathBuf,
 }
 
-impl Running {
+impl ServerProcess {
     /// The server's output goes to the file `log` in the directory.
     pub(crate) fn start(command: &Command, directory: &Path) -> Result<Self, Failure> {
         let is_temporary = directory.starts_with(std::env::temp_dir());
         let mut supervisor = Command::new("sh");
-        supervisor.args(["-c", KEEP, "sh"]).arg(directory).arg(if is_temporary { "own" } else { "" });
+        supervisor.args(["-c", SUPERVISOR_SCRIPT, "sh"]).arg(directory).arg(if is_temporary {
+            "own"
+        } else {
+            ""
+        });
         // A test that times out is killed with its process group, and the supervisor has to survive that to clean up.
         // A session also gets its own share of the CPU on Linux, without which MongoDB starves on a busy machine.
         // SAFETY: `setsid` is async-signal-safe, and the closure allocates nothing.
@@ -49,7 +53,7 @@ impl Running {
         let mut pid = String::new();
         BufReader::new(supervisor.stdout.take().ok_or("no output")?).read_line(&mut pid)?;
         let pid = Pid::from_raw(pid.trim().parse()?).ok_or("no process id")?;
-        Ok(Self { keeper: supervisor, pid, directory: directory.to_owned() })
+        Ok(Self { supervisor, pid, directory: directory.to_owned() })
     }
 
     /// Sends the signal to the server, and to the processes that the server has started.
@@ -65,7 +69,7 @@ impl Running {
     /// SIGSTOP is asynchronous: until every thread has stopped, the server may still serve a request.
     pub(crate) fn pause(&self) -> Result<(), Failure> {
         let started = Instant::now();
-        while started.elapsed() < PATIENCE {
+        while started.elapsed() < SERVER_TIMEOUT {
             // Repeated, since the server may have forked meanwhile.
             self.signal(Signal::STOP)?;
             if is_stopped(self.pid) && descendants(self.pid).into_iter().all(is_stopped) {
@@ -77,13 +81,13 @@ impl Running {
     }
 
     /// Keeps the server running until the process `owner` exits.
-    pub(crate) fn hand_over(mut self, owner: u32) -> Result<(), Failure> {
-        writeln!(self.keeper.stdin.take().ok_or("no input")?, "{owner}")?;
+    pub(crate) fn detach_until_exit_of(mut self, owner: u32) -> Result<(), Failure> {
+        writeln!(self.supervisor.stdin.take().ok_or("no input")?, "{owner}")?;
         std::mem::forget(self);
         Ok(())
     }
 
-    pub(crate) fn has_ended(&self) -> bool {
+    pub(crate) fn has_exited(&self) -> bool {
         // The supervisor reaps the process only on request, so its id cannot have been reused.
         let state = fs::read_to_string(format!("/proc/{}/stat", self.pid.as_raw_nonzero()));
         match state {
@@ -100,18 +104,18 @@ impl Running {
     pub(crate) fn kill(mut self) -> Result<(), Failure> {
         // If the server has already ended, there is nothing to kill.
         self.signal(Signal::KILL).ok();
-        if let Some(mut supervisor) = self.keeper.stdin.take() {
+        if let Some(mut supervisor) = self.supervisor.stdin.take() {
             supervisor.write_all(b"\n")?;
         }
-        self.keeper.wait()?;
+        self.supervisor.wait()?;
         Ok(())
     }
 }
 
-impl Drop for Running {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
-        drop(self.keeper.stdin.take());
-        self.keeper.wait().ok();
+        drop(self.supervisor.stdin.take());
+        self.supervisor.wait().ok();
     }
 }
 
