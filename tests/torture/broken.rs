@@ -49,30 +49,30 @@ impl Fault {
         (Self::CountsWrong, "counts-wrong"),
     ];
 
-    pub(crate) fn named(name: &str) -> Self {
+    pub(crate) fn from_name(name: &str) -> Self {
         Self::ALL.iter().find(|(_, known)| *known == name).map_or(Self::GrantsTwice, |(fault, _)| *fault)
     }
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Broken<S> {
+pub(crate) struct BrokenStore<S> {
     inner: Arc<S>,
     fault: Fault,
     requests: Arc<AtomicU64>,
 }
 
-impl<S: Store> Broken<S> {
+impl<S: Store> BrokenStore<S> {
     pub(crate) fn new(inner: S, fault: Fault) -> Self {
         Self { inner: Arc::new(inner), fault, requests: Arc::default() }
     }
 
     /// Whether `fault` is injected into this request, which is true for one in `period`.
-    fn now(&self, fault: Fault, period: u64) -> bool {
+    fn should_inject(&self, fault: Fault, period: u64) -> bool {
         self.fault == fault && self.requests.fetch_add(1, Ordering::Relaxed) % period == period - 1
     }
 
     /// `lease` as the fault alters it.
-    fn bent(&self, lease: &Lease) -> Lease {
+    fn altered_lease(&self, lease: &Lease) -> Lease {
         let mut lease = lease.clone();
         match (self.fault, lease.mode) {
             (Fault::EndsEarly, _) => lease.ttl /= 2,
@@ -86,20 +86,20 @@ impl<S: Store> Broken<S> {
     }
 
     /// Whether the store grants `lease` although the key is held.
-    async fn gives_anyway(&self, lease: &Lease) -> Result<bool, StoreError> {
+    async fn grants_despite_holder(&self, lease: &Lease) -> Result<bool, StoreError> {
         if self.fault != Fault::LetsAnybodyIn || lease.mode != Mode::Exclusive {
-            return Ok(self.now(Fault::GrantsTwice, 5));
+            return Ok(self.should_inject(Fault::GrantsTwice, 5));
         }
         let record = self.inner.inspect(&lease.key).await?;
         Ok(record.is_some_and(|record| matches!(record.state, RecordState::Shared { .. })))
     }
 
-    fn doubled(&self, remaining: Duration) -> Duration {
+    fn reported_remaining(&self, remaining: Duration) -> Duration {
         if self.fault == Fault::EndsEarly { remaining * 2 } else { remaining }
     }
 }
 
-impl<S: Store> Store for Broken<S> {
+impl<S: Store> Store for BrokenStore<S> {
     lockattr::__forward_store!(inner: default_prefix ttl_range inspect force_release collect watch audit);
 
     fn name(&self) -> &'static str {
@@ -115,18 +115,18 @@ impl<S: Store> Store for Broken<S> {
         if self.fault == Fault::Refuses && self.requests.fetch_add(1, Ordering::Relaxed) % 40 > 30 {
             return Err(StoreError::refused("the store is broken"));
         }
-        assert!(!self.now(Fault::Panics, 50), "the store is broken");
-        Ok(match self.inner.acquire(&self.bent(lease)).await? {
-            Acquired::Taken { .. } if self.gives_anyway(lease).await? => {
+        assert!(!self.should_inject(Fault::Panics, 50), "the store is broken");
+        Ok(match self.inner.acquire(&self.altered_lease(lease)).await? {
+            Acquired::Taken { .. } if self.grants_despite_holder(lease).await? => {
                 let token =
                     self.inner.inspect(&lease.key).await?.map_or(FencingToken::new(1), |record| record.token);
                 Acquired::Granted { token, remaining: lease.ttl }
             }
-            Acquired::Granted { token, remaining } if self.now(Fault::TokensGoBack, 4) => {
+            Acquired::Granted { token, remaining } if self.should_inject(Fault::TokensGoBack, 4) => {
                 Acquired::Granted { token: FencingToken::new(token.get() - 60_000_000), remaining }
             }
             Acquired::Granted { token, remaining } => {
-                Acquired::Granted { token, remaining: self.doubled(remaining) }
+                Acquired::Granted { token, remaining: self.reported_remaining(remaining) }
             }
             response => response,
         })
@@ -136,15 +136,17 @@ impl<S: Store> Store for Broken<S> {
         if self.fault == Fault::ForgetsRenewals {
             return Ok(Renewed::Renewed { remaining: lease.ttl });
         }
-        Ok(match self.inner.renew(&self.bent(lease)).await? {
-            Renewed::Renewed { .. } if self.now(Fault::SaysLost, 3) => Renewed::Lost,
-            Renewed::Renewed { remaining } => Renewed::Renewed { remaining: self.doubled(remaining) },
+        Ok(match self.inner.renew(&self.altered_lease(lease)).await? {
+            Renewed::Renewed { .. } if self.should_inject(Fault::SaysLost, 3) => Renewed::Lost,
+            Renewed::Renewed { remaining } => {
+                Renewed::Renewed { remaining: self.reported_remaining(remaining) }
+            }
             response => response,
         })
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        if self.now(Fault::ForgetsReleases, 20) {
+        if self.should_inject(Fault::ForgetsReleases, 20) {
             // Act as if something still renewed the lease.
             let mut longer = lease.clone();
             longer.ttl *= 3;

@@ -14,21 +14,21 @@ use serde::{Deserialize, Serialize};
 use tokio::task::LocalSet;
 
 use crate::Failure;
-use crate::belief::Recorder;
-use crate::cut::{Cut, Told, caught, cut_off, quiet};
+use crate::api::{Api, Call, CallContext, perform};
+use crate::cancel::{CancelPoint, InjectedPanic, cancel_at, catch_panic, silence_injected_panics};
 use crate::history::{Event, Outcome, now};
+use crate::mode::LockMode;
 use crate::monitor;
 use crate::nemesis::Nemesis;
 use crate::process::Process;
 use crate::random::Random;
-use crate::register::Client;
-use crate::share::Share;
+use crate::register::RegisterClient;
 use crate::stores;
-use crate::ways::{Call, Tools, Way, perform};
+use crate::validity::Recorder;
 
 /// A client's configuration, passed to its process as a JSON argument.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Part {
+pub(crate) struct ClientConfig {
     pub(crate) directory: PathBuf,
     pub(crate) name: String,
     pub(crate) store: String,
@@ -49,20 +49,20 @@ pub(crate) struct Part {
 
 /// The entry point of a client process.
 pub(crate) fn run(config: &str) -> Result<(), Failure> {
-    let config: Part = serde_json::from_str(config)?;
+    let config: ClientConfig = serde_json::from_str(config)?;
     // Always die with the coordinator, even while this client is paused.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     if getppid().is_none_or(|parent| parent.as_raw_nonzero().get().unsigned_abs() != config.parent) {
         return Ok(());
     }
-    quiet();
+    silence_injected_panics();
     let lockers = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?
-        .block_on(stores::lockers(&config.store, config.lockers, config.lock_delay))?;
+        .block_on(stores::open_lockers(&config.store, config.lockers, config.lock_delay))?;
     // The coordinator injects no faults before this file exists.
     let recorder = Recorder::start(&config.directory.join(format!("client-{}.jsonl", config.name)))?;
-    let monitored = monitor::is_inside(&config.store).then(|| {
+    let monitored = monitor::is_in_process(&config.store).then(|| {
         let (locker, directory, ttl) = (lockers[0].clone(), config.directory.clone(), config.ttl);
         monitor::start(&directory, ttl, move || async move { Ok(locker) })
     });
@@ -70,8 +70,8 @@ pub(crate) fn run(config: &str) -> Result<(), Failure> {
         for (number, locker) in lockers.iter().enumerate() {
             let (config, recorder) = (&config, &recorder);
             scope.spawn(move || {
-                if let Err(error) = work(config, number as u64, locker, recorder) {
-                    recorder.wrong(format!("a client failed: {error}"));
+                if let Err(error) = run_locker(config, number as u64, locker, recorder) {
+                    recorder.report_violation(format!("a client failed: {error}"));
                 }
             });
         }
@@ -83,21 +83,26 @@ pub(crate) fn run(config: &str) -> Result<(), Failure> {
 }
 
 /// One locker's tasks, from start to shutdown.
-fn work(config: &Part, number: u64, locker: &Locker, recorder: &Arc<Recorder>) -> Result<(), Failure> {
+fn run_locker(
+    config: &ClientConfig,
+    number: u64,
+    locker: &Locker,
+    recorder: &Arc<Recorder>,
+) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let tasks = LocalSet::new();
     let mut random = Random::new(config.seed ^ (number + 1).wrapping_mul(0x5851_F42D_4C95_7F2D));
     for _ in 0..config.tasks {
-        let context = Tools {
+        let context = CallContext {
             locker: locker.clone(),
             recorder: Arc::clone(recorder),
-            register: Client::connect(config.register)?,
+            register: RegisterClient::connect(config.register)?,
             ttl: config.ttl,
         };
-        let mut worker = Worker { tools: context, part: config.clone(), random: Random::new(random.next()) };
+        let mut worker = Worker { context, config: config.clone(), random: Random::new(random.next()) };
         tasks.spawn_local(async move {
-            while now() < worker.part.until {
-                worker.call().await;
+            while now() < worker.config.until {
+                worker.make_call().await;
             }
         });
     }
@@ -110,106 +115,97 @@ fn work(config: &Part, number: u64, locker: &Locker, recorder: &Arc<Recorder>) -
 }
 
 struct Worker {
-    tools: Tools,
-    part: Part,
+    context: CallContext,
+    config: ClientConfig,
     random: Random,
 }
 
 impl Worker {
-    async fn call(&mut self) {
-        let (call, cancel_point) = (self.draw(), self.draw_cut());
-        let recorder = Arc::clone(&self.tools.recorder);
-        let (op, keys, api, mode) = (call.op, call.keys.clone(), format!("{:?}", call.way), call.share);
+    async fn make_call(&mut self) {
+        let (call, cancel_point) = (self.random_call(), self.random_cancel_point());
+        let recorder = Arc::clone(&self.context.recorder);
+        let (op, keys, api, mode) = (call.op, call.keys.clone(), format!("{:?}", call.api), call.mode);
         recorder.write(&Event::Ask { op, at: now(), keys, way: api, share: mode });
-        let work = caught(perform(&self.tools, &call));
+        let work = catch_panic(perform(&self.context, &call));
         let ended = match cancel_point {
-            Some(cancel_point) => cut_off(work, cancel_point).await,
+            Some(cancel_point) => cancel_at(work, cancel_point).await,
             None => Some(work.await),
         };
         let outcome = match ended {
             None => Outcome::Cut,
-            Some(Err(panic)) if panic.is::<Told>() => Outcome::Panicked,
+            Some(Err(panic)) if panic.is::<InjectedPanic>() => Outcome::Panicked,
             Some(Err(_)) => Outcome::Undeclared { text: "an unexpected panic".to_owned() },
             Some(Ok(Ok(()))) => Outcome::Done,
-            Some(Ok(Err(error))) => declared(&error),
+            Some(Ok(Err(error))) => outcome_of_error(&error),
         };
         recorder.write(&Event::End { op, at: now(), outcome });
         tokio::time::sleep(self.random.micros(0..4_000)).await;
     }
 
-    fn draw(&mut self) -> Call {
+    fn random_call(&mut self) -> Call {
         let random = &mut self.random;
-        let first = random.below(self.part.keys);
+        let first = random.below(self.config.keys);
         let mut keys = vec![first];
         if random.percent(20) {
             // Do not sort the keys, so that two such calls may request them in opposite orders.
-            keys.push((first + 1 + random.below(self.part.keys - 1)) % self.part.keys);
+            keys.push((first + 1 + random.below(self.config.keys - 1)) % self.config.keys);
         }
-        let mode = if self.part.shares { Share::draw(random, &keys) } else { Share::Alone };
+        let mode = if self.config.shares { LockMode::random(random, &keys) } else { LockMode::Alone };
         let keys = keys.iter().map(|key| format!("k{key}")).collect();
-        let usual = [Way::Attribute, Way::Run, Way::Guard][random.below(3)];
-        let api = match self.part.nemesis {
-            Nemesis::NoRuntime => [Way::DroppedElsewhere, Way::OutlivesItsRuntime, usual][random.below(3)],
-            Nemesis::Fork if random.percent(20) => Way::Forked,
+        let usual = [Api::Attribute, Api::Run, Api::Guard][random.below(3)];
+        let api = match self.config.nemesis {
+            Nemesis::NoRuntime => [Api::DroppedElsewhere, Api::OutlivesItsRuntime, usual][random.below(3)],
+            Nemesis::Fork if random.percent(20) => Api::Forked,
             _ => usual,
         };
         let wait = match random.below(10) {
             // Do not wait long, because other calls of this client need this thread before they can end.
-            _ if api == Way::OutlivesItsRuntime => random.micros(0..20_000),
+            _ if api == Api::OutlivesItsRuntime => random.micros(0..20_000),
             0..2 => Duration::ZERO,
             2..4 => random.micros(0..500_000),
             _ => Duration::from_secs(5),
         };
-        let (ttl, blocking) = (self.part.ttl, random.percent(50));
-        let long_hold_percent = if self.part.store.starts_with("broken:") { 10 } else { 1 };
-        let work_time = match self.part.nemesis {
+        let (ttl, blocking) = (self.config.ttl, random.percent(50));
+        let long_hold_percent = if self.config.store.starts_with("broken:") { 10 } else { 1 };
+        let work_time = match self.config.nemesis {
             // Block the thread for longer than the lease, so that nothing else can run on it.
-            Nemesis::Busy if random.percent(10) => random.share(ttl, 150..250),
+            Nemesis::Busy if random.percent(10) => random.fraction_of(ttl, 150..250),
             // Hold the lock across a restart of the server, and until other clients retry.
-            Nemesis::ServerForgets if random.percent(30) => random.share(ttl, 20..60),
+            Nemesis::ServerForgets if random.percent(30) => random.fraction_of(ttl, 20..60),
             // Nothing can stop a body that blocks its thread when the lock is lost.
-            nemesis if (nemesis == Nemesis::Pause || nemesis.takes_away()) && random.percent(30) => {
-                random.share(ttl, 5..20)
+            nemesis if (nemesis == Nemesis::Pause || nemesis.revokes_leases()) && random.percent(30) => {
+                random.fraction_of(ttl, 5..20)
             }
-            Nemesis::ClockForwardDelay if random.percent(30) => random.share(ttl, 5..60),
-            Nemesis::Kill if random.percent(30) && !blocking => random.share(ttl, 5..60),
+            Nemesis::ClockForwardDelay if random.percent(30) => random.fraction_of(ttl, 5..60),
+            Nemesis::Kill if random.percent(30) && !blocking => random.fraction_of(ttl, 5..60),
             // Hold the lock across a few renewals. Some of the broken stores only fail there.
             Nemesis::Calm | Nemesis::Kill if random.percent(long_hold_percent) && !blocking => {
-                random.share(ttl, 100..130)
+                random.fraction_of(ttl, 100..130)
             }
-            nemesis if nemesis.is_of_servers() && random.percent(1) && !blocking => {
-                random.share(ttl, 100..130)
+            nemesis if nemesis.needs_server() && random.percent(1) && !blocking => {
+                random.fraction_of(ttl, 100..130)
             }
             // Hold the lock for long enough that others join it.
-            _ if mode != Share::Alone => random.micros(10_000..60_000),
+            _ if mode != LockMode::Alone => random.micros(10_000..60_000),
             _ => random.micros(0..8_000),
         };
-        let panics = self.part.nemesis == Nemesis::Panic && random.percent(40);
-        Call {
-            op: self.tools.recorder.next_op(),
-            keys,
-            way: api,
-            share: mode,
-            wait,
-            think: work_time,
-            blocking,
-            panics,
-        }
+        let panics = self.config.nemesis == Nemesis::Panic && random.percent(40);
+        Call { op: self.context.recorder.next_op(), keys, api, mode, wait, work_time, blocking, panics }
     }
 
-    fn draw_cut(&mut self) -> Option<Cut> {
-        if self.part.nemesis != Nemesis::Cancel || self.random.percent(30) {
+    fn random_cancel_point(&mut self) -> Option<CancelPoint> {
+        if self.config.nemesis != Nemesis::Cancel || self.random.percent(30) {
             return None;
         }
         Some(if self.random.percent(50) {
-            Cut::After(self.random.micros(0..50_000))
+            CancelPoint::After(self.random.micros(0..50_000))
         } else {
-            Cut::Polls(self.random.below(8))
+            CancelPoint::AfterPolls(self.random.below(8))
         })
     }
 }
 
-fn declared(error: &LockError) -> Outcome {
+fn outcome_of_error(error: &LockError) -> Outcome {
     match error {
         LockError::Busy { .. } => Outcome::Busy,
         LockError::Lost { cause, .. } => Outcome::Lost { cause: format!("{cause:?}") },
@@ -220,7 +216,7 @@ fn declared(error: &LockError) -> Outcome {
 }
 
 /// Starts a client's process. Its output goes to a file beside its history.
-pub(crate) fn start(config: &Part) -> Result<Process, Failure> {
+pub(crate) fn start(config: &ClientConfig) -> Result<Process, Failure> {
     let log = File::create(config.directory.join(format!("client-{}.txt", config.name)))?;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("client").arg(serde_json::to_string(config)?);

@@ -14,7 +14,7 @@ use lockattr::Moment;
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
-use crate::share::Share;
+use crate::mode::LockMode;
 
 /// The current time in nanoseconds.
 pub(crate) fn now() -> u64 {
@@ -35,7 +35,7 @@ pub(crate) enum Event {
         at: u64,
         keys: Vec<String>,
         way: String,
-        share: Share,
+        share: LockMode,
     },
     /// The body has started. It called `is_held` between `from` and `to`, and considers the lock valid until `until`.
     Got {

@@ -19,15 +19,16 @@ compile_error!(
     "the torture only runs on Linux: it needs a boot clock that processes share, and a signal when a parent dies"
 );
 
-mod belief;
+mod api;
 mod broken;
+mod cancel;
 mod checker;
 mod client;
-mod cut;
-mod disturb;
-mod ground;
+mod coordinator;
+mod fixture;
+mod fork;
 mod history;
-mod mischief;
+mod mode;
 mod monitor;
 mod nemesis;
 mod options;
@@ -39,11 +40,10 @@ mod rows;
 mod run;
 #[path = "../servers/mod.rs"]
 mod servers;
-mod share;
 mod stall;
 mod stores;
 mod table;
-mod ways;
+mod validity;
 
 use std::process::ExitCode;
 

@@ -13,16 +13,16 @@ use lockattr::{LockError, Locker};
 use crate::Failure;
 use crate::history::{Event, History, now};
 
-const TICK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long past the lease duration the monitor waits for the last leases to expire.
-const MORE: Duration = Duration::from_secs(2);
+const EXPIRY_GRACE: Duration = Duration::from_secs(2);
 
 /// Whether the store is in the client's memory, where no other process can inspect it.
-pub(crate) fn is_inside(store: &str) -> bool {
+pub(crate) fn is_in_process(store: &str) -> bool {
     store.starts_with("memory:") || (store.starts_with("broken:") && store.ends_with(":memory:"))
 }
 
-pub(crate) fn history_of(directory: &Path) -> PathBuf {
+pub(crate) fn history_path(directory: &Path) -> PathBuf {
     directory.join("monitor.jsonl")
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn start<F>(
 where
     F: Future<Output = Result<Locker, LockError>>,
 {
-    let history = History::create(&history_of(directory))?;
+    let history = History::create(&history_path(directory))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = Arc::new(AtomicBool::new(false));
     let watching = Arc::clone(&ended);
@@ -49,14 +49,15 @@ where
             let locker = connect().await?;
             let mut deadline = None;
             loop {
-                let seen = look(&locker, &history).await;
+                let seen = record_held_keys(&locker, &history).await;
                 if watching.load(Ordering::Acquire) {
-                    let until = *deadline.get_or_insert_with(|| std::time::Instant::now() + ttl + MORE);
+                    let until =
+                        *deadline.get_or_insert_with(|| std::time::Instant::now() + ttl + EXPIRY_GRACE);
                     if seen == Some(0) || std::time::Instant::now() > until {
                         return Ok(());
                     }
                 }
-                tokio::time::sleep(TICK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         })
     });
@@ -72,7 +73,7 @@ impl Monitor {
 }
 
 /// Records the keys that are held, and returns their number, or `None` if the request fails.
-async fn look(locker: &Locker, history: &History) -> Option<usize> {
+async fn record_held_keys(locker: &Locker, history: &History) -> Option<usize> {
     let from = now();
     let records = locker.list("k", None, 100).await.ok()?;
     let to = now();

@@ -82,7 +82,7 @@ impl Nemesis {
     }
 
     /// A short description for the tables.
-    pub(crate) fn says(self) -> &'static str {
+    pub(crate) fn description(self) -> &'static str {
         match self {
             Self::Calm => "nothing",
             Self::Kill => "clients are killed",
@@ -110,24 +110,24 @@ impl Nemesis {
         }
     }
 
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().find(|(_, known)| *known == name).map(|(nemesis, _)| *nemesis)
     }
 
     /// Whether it needs a server.
-    pub(crate) fn is_of_servers(self) -> bool {
+    pub(crate) fn needs_server(self) -> bool {
         matches!(self, Self::ServerPause | Self::ServerRestart | Self::ServerForgets | Self::ServerEvicts)
-            || self.is_of_the_clock()
-            || self.is_of_the_proxy()
+            || self.needs_clock()
+            || self.needs_proxy()
     }
 
     /// Whether it needs a server whose clock can be set.
-    pub(crate) fn is_of_the_clock(self) -> bool {
+    pub(crate) fn needs_clock(self) -> bool {
         matches!(self, Self::ClockBack | Self::ClockForward | Self::ClockForwardDelay)
     }
 
     /// Whether it needs a server that can be reached through the proxy.
-    pub(crate) fn is_of_the_proxy(self) -> bool {
+    pub(crate) fn needs_proxy(self) -> bool {
         matches!(
             self,
             Self::ReplyLost | Self::Delay | Self::BlackHole | Self::Reset | Self::HalfOpen | Self::Late
@@ -135,12 +135,12 @@ impl Nemesis {
     }
 
     /// Whether it needs clients that are separate processes.
-    pub(crate) fn is_of_processes(self) -> bool {
+    pub(crate) fn needs_processes(self) -> bool {
         matches!(self, Self::Kill | Self::Pause)
     }
 
     /// Whether keys are granted to others before their holders can detect the loss.
-    pub(crate) fn takes_away(self) -> bool {
+    pub(crate) fn revokes_leases(self) -> bool {
         matches!(
             self,
             Self::FileDelete | Self::ServerForgets | Self::ServerEvicts | Self::ClockForward | Self::Force

@@ -16,9 +16,9 @@ use crate::{stall, table};
 
 const USAGE: &str = "--all yes  --store NAME  --nemesis NAME  --shared yes|no  --batched yes|no  --seconds N  --seed N  --jobs N  --keep yes  --write FILE  (each may be left out)";
 /// How many seeds are tried before a row that must violate a rule fails for not doing so.
-const TRIES: u64 = 8;
+const MAX_SEEDS: u64 = 8;
 /// The shortest stall that can explain a timing failure: a quarter of the shortest lease.
-const STALL: Duration = Duration::from_millis(250);
+const STALL_THRESHOLD: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(crate) struct Options {
@@ -35,9 +35,9 @@ pub(crate) struct Options {
     /// The number of rows that run at the same time. Clients mostly sleep.
     jobs: usize,
     /// Whether to keep the histories of runs that pass, too.
-    keep: bool,
+    keep_histories: bool,
     /// A file to write the tables to, besides stdout.
-    write: Option<PathBuf>,
+    output_file: Option<PathBuf>,
 }
 
 impl Options {
@@ -51,16 +51,17 @@ impl Options {
                 "--all" => options.all = value == "yes",
                 "--store" => options.store = Some(value.clone()),
                 "--nemesis" => {
-                    options.nemesis =
-                        Some(Nemesis::named(value).ok_or_else(|| format!("no nemesis is called {value}"))?);
+                    options.nemesis = Some(
+                        Nemesis::from_name(value).ok_or_else(|| format!("no nemesis is called {value}"))?,
+                    );
                 }
                 "--shared" => options.shared = Some(value == "yes"),
                 "--batched" => options.batched = Some(value == "yes"),
                 "--seconds" => options.seconds = Some(value.parse()?),
                 "--seed" => options.seed = value.parse()?,
-                "--keep" => options.keep = value == "yes",
+                "--keep" => options.keep_histories = value == "yes",
                 "--jobs" => options.jobs = value.parse()?,
-                "--write" => options.write = Some(value.into()),
+                "--write" => options.output_file = Some(value.into()),
                 _ => return Err(format!("{name} is unknown; {USAGE}").into()),
             }
         }
@@ -78,20 +79,20 @@ impl Options {
     /// Whether to run only the sample of the matrix, because no option selects other rows.
     fn is_sample(&self) -> bool {
         let selects = self.store.is_some() || self.nemesis.is_some() || self.batched.is_some();
-        !self.all && self.seconds.is_none() && self.write.is_none() && !selects
+        !self.all && self.seconds.is_none() && self.output_file.is_none() && !selects
     }
 
-    fn wants(&self, row: &Row) -> bool {
-        self.store.as_ref().is_none_or(|store| *store == row.store())
+    fn selects(&self, row: &Row) -> bool {
+        self.store.as_ref().is_none_or(|store| *store == row.store_name())
             && self.nemesis.is_none_or(|nemesis| nemesis == row.nemesis)
-            && self.shared.is_none_or(|shared| shared == row.shares)
-            && self.batched.is_none_or(|batched| batched == row.batches)
+            && self.shared.is_none_or(|shared| shared == row.is_shared)
+            && self.batched.is_none_or(|batched| batched == row.is_batched)
     }
 
     /// Runs the selected rows, prints the tables, and returns whether every row passed.
     pub(crate) fn run(&self) -> Result<bool, Failure> {
         let mut rows = if self.is_sample() { rows::sample()? } else { rows::all() };
-        rows.retain(|row| self.wants(row));
+        rows.retain(|row| self.selects(row));
         if rows.is_empty() {
             return Err("no row matches the options".into());
         }
@@ -101,7 +102,7 @@ impl Options {
         order.sort_by_key(rank);
         // A row that fills batches needs both cores of a small machine, so it runs alone.
         let (batched, order): (Vec<usize>, Vec<usize>) =
-            order.into_iter().partition(|index| rows[*index].batches);
+            order.into_iter().partition(|index| rows[*index].is_batched);
         let next = AtomicUsize::new(0);
         let done = Mutex::new(Vec::new());
         thread::scope(|scope| {
@@ -110,7 +111,7 @@ impl Options {
                 scope.spawn(|| {
                     while let Some(&index) = order.get(next.fetch_add(1, Ordering::Relaxed)) {
                         let row = rows[index];
-                        let result = self.one(row);
+                        let result = self.run_row(row);
                         if let Ok(mut done) = done.lock() {
                             done.push((index, result));
                         }
@@ -119,25 +120,28 @@ impl Options {
             }
         });
         let mut done = done.into_inner().map_err(|_| "a row's thread panicked")?;
-        done.extend(batched.into_iter().map(|index| (index, self.one(rows[index]))));
+        done.extend(batched.into_iter().map(|index| (index, self.run_row(rows[index]))));
         done.sort_by_key(|(index, ..)| *index);
         let (mut reports, mut passed) = (Vec::new(), true);
         for (_, (mut report, mut seconds)) in done {
-            if !report.failed().is_empty() && report.may_be_chance() && report.stall >= STALL {
+            if !report.failures().is_empty()
+                && report.may_be_caused_by_stall()
+                && report.stall >= STALL_THRESHOLD
+            {
                 eprintln!("{}: rerun after a stall of {:?}", report.row, report.stall);
-                let rerun = self.one(report.row);
+                let rerun = self.run_row(report.row);
                 reports.push((Report { was_rerun: true, ..report }, seconds));
                 (report, seconds) = rerun;
             }
-            passed &= report.failed().is_empty() && report.missing().is_empty();
+            passed &= report.failures().is_empty() && report.missing_evidence().is_empty();
             reports.push((report, seconds));
         }
         table::print(&reports);
-        if let Some(file) = &self.write {
+        if let Some(file) = &self.output_file {
             table::write(&reports, file)?;
         }
         for (report, _) in &reports {
-            for text in report.failed() {
+            for text in report.failures() {
                 eprintln!("\n{}: {text}", report.row);
             }
         }
@@ -146,10 +150,10 @@ impl Options {
 
     /// Runs one row, with further seeds until it has produced the required evidence. Returns the merged report and the
     /// total seconds.
-    fn one(&self, row: Row) -> (Report, u64) {
+    fn run_row(&self, row: Row) -> (Report, u64) {
         let (first, seconds) = (self.seed, self.seconds.unwrap_or(row.seconds));
         let run = |seed: u64| {
-            let (report, stall) = stall::longest_during(|| run(row, seed, seconds, self.keep));
+            let (report, stall) = stall::longest_during(|| run(row, seed, seconds, self.keep_histories));
             let mut report =
                 report.unwrap_or_else(|error| Report { error: Some(error.to_string()), ..Report::new(row) });
             report.stall = stall;
@@ -157,14 +161,18 @@ impl Options {
         };
         let mut report = run(first);
         let mut total_seconds = seconds;
-        for seed in 1..TRIES {
-            if report.missing().is_empty() || !report.failed().is_empty() {
+        for seed in 1..MAX_SEEDS {
+            if report.missing_evidence().is_empty() || !report.failures().is_empty() {
                 break;
             }
             report.merge(run(first + seed));
             total_seconds += seconds;
         }
-        let outcome = if report.failed().is_empty() && report.missing().is_empty() { "ok" } else { "FAILED" };
+        let outcome = if report.failures().is_empty() && report.missing_evidence().is_empty() {
+            "ok"
+        } else {
+            "FAILED"
+        };
         eprintln!("{row}, seed {first}: {outcome}, {} grants", report.grants);
         (report, total_seconds)
     }

@@ -24,16 +24,16 @@ impl Process {
     }
 
     /// The exit status, if the process has ended.
-    pub(crate) fn ended(&mut self) -> Result<Option<ExitStatus>, Failure> {
+    pub(crate) fn try_wait(&mut self) -> Result<Option<ExitStatus>, Failure> {
         Ok(self.0.try_wait()?)
     }
 
     /// Sends SIGKILL, and waits for the process to exit.
     pub(crate) fn kill(mut self) {
-        self.end();
+        self.kill_and_wait();
     }
 
-    fn end(&mut self) {
+    fn kill_and_wait(&mut self) {
         // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -42,6 +42,6 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.end();
+        self.kill_and_wait();
     }
 }

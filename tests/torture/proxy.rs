@@ -17,14 +17,14 @@ use crate::servers::proxy;
 
 /// The state of the network, which decides what happens to connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Weather {
-    Fine,
+pub(crate) enum NetworkState {
+    Healthy,
     /// Requests are forwarded, but responses are dropped. The connection is reset when this state ends.
-    LoseAnswers,
+    DropResponses,
     DelayRequests(Duration),
-    DelayAnswers(Duration),
+    DelayResponses(Duration),
     /// Both directions are dropped silently.
-    Swallow,
+    BlackHole,
     /// The next request is forwarded, and the connection is reset before its response.
     ResetAfterRequest,
     /// The next request is not forwarded, and the connection is reset.
@@ -37,7 +37,7 @@ pub(crate) enum Weather {
 
 pub(crate) struct Proxy {
     runtime: Option<Runtime>,
-    weather: watch::Sender<Weather>,
+    state: watch::Sender<NetworkState>,
     pub(crate) address: SocketAddr,
 }
 
@@ -45,14 +45,14 @@ impl Proxy {
     /// Starts a proxy in front of the server at `upstream`.
     pub(crate) fn start(upstream: SocketAddr) -> Result<Self, Failure> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let (state, seen) = watch::channel(Weather::Fine);
-        let address =
-            runtime.block_on(proxy::start(upstream, |client, server| carry(client, server, seen)))?;
-        Ok(Self { runtime: Some(runtime), weather: state, address })
+        let (state, seen) = watch::channel(NetworkState::Healthy);
+        let address = runtime
+            .block_on(proxy::start(upstream, |client, server| forward_connection(client, server, seen)))?;
+        Ok(Self { runtime: Some(runtime), state, address })
     }
 
-    pub(crate) fn set(&self, state: Weather) {
-        self.weather.send_replace(state);
+    pub(crate) fn set_state(&self, state: NetworkState) {
+        self.state.send_replace(state);
     }
 }
 
@@ -66,51 +66,51 @@ impl Drop for Proxy {
 
 /// How a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum Disconnect {
     Closed,
     Reset,
 }
 
-async fn carry(client: TcpStream, server: TcpStream, state: watch::Receiver<Weather>) {
+async fn forward_connection(client: TcpStream, server: TcpStream, state: watch::Receiver<NetworkState>) {
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, to_server) = server.into_split();
     let mut response_state = state.clone();
     let end = tokio::select! {
-        end = requests(&mut from_client, to_server, state) => end,
-        end = answers(&mut from_server, &mut to_client, &mut response_state) => end,
+        end = forward_requests(&mut from_client, to_server, state) => end,
+        end = forward_responses(&mut from_server, &mut to_client, &mut response_state) => end,
     };
-    if end == End::Reset {
+    if end == Disconnect::Reset {
         // With a linger time of zero, closing the connection resets it.
         let stream: &TcpStream = from_client.as_ref();
         let _ = stream.set_zero_linger();
     }
 }
 
-async fn requests(
+async fn forward_requests(
     client: &mut OwnedReadHalf,
     server: OwnedWriteHalf,
-    mut state: watch::Receiver<Weather>,
-) -> End {
+    mut state: watch::Receiver<NetworkState>,
+) -> Disconnect {
     let (mut buffer, mut server) = (vec![0; 64 * 1024], Some(server));
     loop {
         let count = tokio::select! {
             read = client.read(&mut buffer) => match read {
                 Ok(count @ 1..) => count,
-                _ => return End::Closed,
+                _ => return Disconnect::Closed,
             },
-            () = closes_server_side(&mut state), if server.is_some() => {
+            () = wait_for_server_side_close(&mut state), if server.is_some() => {
                 server = None;
                 continue;
             }
         };
         let now = *state.borrow_and_update();
         let pass = match now {
-            Weather::Swallow => {
+            NetworkState::BlackHole => {
                 server = None;
                 false
             }
-            Weather::ResetBeforeRequest => return End::Reset,
-            Weather::DeliverLate(delay) => {
+            NetworkState::ResetBeforeRequest => return Disconnect::Reset,
+            NetworkState::DeliverLate(delay) => {
                 if let Some(mut server) = server {
                     buffer.truncate(count);
                     tokio::spawn(async move {
@@ -119,9 +119,9 @@ async fn requests(
                         let _ = server.write_all(&buffer).await;
                     });
                 }
-                return End::Reset;
+                return Disconnect::Reset;
             }
-            Weather::DelayRequests(delay) => {
+            NetworkState::DelayRequests(delay) => {
                 tokio::time::sleep(delay).await;
                 true
             }
@@ -131,48 +131,48 @@ async fn requests(
         if let Some(server) = server.as_mut().filter(|_| pass)
             && server.write_all(&buffer[..count]).await.is_err()
         {
-            return End::Closed;
+            return Disconnect::Closed;
         }
-        if now == Weather::ResetAfterRequest {
-            return End::Reset;
+        if now == NetworkState::ResetAfterRequest {
+            return Disconnect::Reset;
         }
     }
 }
 
 /// Completes when the server's side of connections has to be closed.
-async fn closes_server_side(state: &mut watch::Receiver<Weather>) {
-    if state.wait_for(|state| *state == Weather::CloseServerSide).await.is_err() {
+async fn wait_for_server_side_close(state: &mut watch::Receiver<NetworkState>) {
+    if state.wait_for(|state| *state == NetworkState::CloseServerSide).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-async fn answers(
+async fn forward_responses(
     server: &mut OwnedReadHalf,
     client: &mut OwnedWriteHalf,
-    state: &mut watch::Receiver<Weather>,
-) -> End {
+    state: &mut watch::Receiver<NetworkState>,
+) -> Disconnect {
     let mut buffer = vec![0; 64 * 1024];
     loop {
         let count = match server.read(&mut buffer).await {
             Ok(count @ 1..) => count,
             // The server closed its side because of the injected fault, which the client must not notice.
-            _ if matches!(*state.borrow(), Weather::CloseServerSide | Weather::Swallow) => {
+            _ if matches!(*state.borrow(), NetworkState::CloseServerSide | NetworkState::BlackHole) => {
                 std::future::pending().await
             }
-            _ => return End::Closed,
+            _ => return Disconnect::Closed,
         };
         let now = *state.borrow_and_update();
         match now {
-            Weather::Swallow | Weather::CloseServerSide => std::future::pending().await,
-            Weather::LoseAnswers => {
-                let _ = state.wait_for(|state| *state != Weather::LoseAnswers).await;
-                return End::Reset;
+            NetworkState::BlackHole | NetworkState::CloseServerSide => std::future::pending().await,
+            NetworkState::DropResponses => {
+                let _ = state.wait_for(|state| *state != NetworkState::DropResponses).await;
+                return Disconnect::Reset;
             }
-            Weather::DelayAnswers(delay) => tokio::time::sleep(delay).await,
+            NetworkState::DelayResponses(delay) => tokio::time::sleep(delay).await,
             _ => {}
         }
         if client.write_all(&buffer[..count]).await.is_err() {
-            return End::Closed;
+            return Disconnect::Closed;
         }
     }
 }

@@ -33,7 +33,7 @@ impl Random {
     }
 
     /// A random duration within this range of percentages of `whole`.
-    pub(crate) fn share(&mut self, whole: Duration, percent: Range<u64>) -> Duration {
+    pub(crate) fn fraction_of(&mut self, whole: Duration, percent: Range<u64>) -> Duration {
         let micros = u64::try_from(whole.as_micros()).unwrap_or(u64::MAX) / 100;
         self.micros(percent.start * micros..percent.end * micros)
     }

@@ -13,11 +13,11 @@ use std::thread;
 use crate::Failure;
 
 /// How many examples are kept at most.
-const EXAMPLES: usize = 8;
+const MAX_EXAMPLES: usize = 8;
 
 /// The effects on the registers so far.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Effects {
+pub(crate) struct WriteStats {
     pub(crate) writes: u64,
     /// Writes that the checking register rejected, because it had seen a newer token.
     pub(crate) stale_attempted: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Effects {
     pub(crate) examples: Vec<String>,
 }
 
-impl Effects {
+impl WriteStats {
     pub(crate) fn add(&mut self, other: Self) {
         self.writes += other.writes;
         self.stale_attempted += other.stale_attempted;
@@ -41,7 +41,7 @@ impl Effects {
 
 /// A client between its read and its write.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Inside {
+pub(crate) struct ActiveCall {
     pub(crate) pid: u32,
     pub(crate) blocking: bool,
 }
@@ -49,13 +49,13 @@ pub(crate) struct Inside {
 #[derive(Debug, Default)]
 struct State {
     keys: HashMap<String, Registers>,
-    effects: Effects,
-    inside: HashMap<(u32, u64), Inside>,
+    write_stats: WriteStats,
+    active_calls: HashMap<(u32, u64), ActiveCall>,
 }
 
 #[derive(Debug, Default)]
 struct Registers {
-    newest: u64,
+    newest_token: u64,
     checked: u64,
     unchecked: u64,
 }
@@ -85,18 +85,18 @@ impl Register {
         self.address
     }
 
-    pub(crate) fn effects(&self) -> Effects {
-        lock(&self.state).effects.clone()
+    pub(crate) fn write_stats(&self) -> WriteStats {
+        lock(&self.state).write_stats.clone()
     }
 
     /// The clients that are between their read and their write now.
-    pub(crate) fn inside(&self) -> Vec<Inside> {
-        lock(&self.state).inside.values().copied().collect()
+    pub(crate) fn active_calls(&self) -> Vec<ActiveCall> {
+        lock(&self.state).active_calls.values().copied().collect()
     }
 
     /// A client is dead, so it is no longer between a read and a write.
-    pub(crate) fn forget(&self, pid: u32) {
-        lock(&self.state).inside.retain(|_, active| active.pid != pid);
+    pub(crate) fn forget_process(&self, pid: u32) {
+        lock(&self.state).active_calls.retain(|_, active| active.pid != pid);
     }
 }
 
@@ -116,7 +116,7 @@ fn serve(stream: &TcpStream, state: &Mutex<State>) -> Option<()> {
         let response = match words[0] {
             "read" => lock(state).read(call, words[3], number(4)?, words[5] == "blocking"),
             "write" => lock(state).write(call, words[3], number(4)?, (number(5)?, number(6)?)),
-            "look" => lock(state).look(call, words[3], number(4)?),
+            "look" => lock(state).check_unchanged(call, words[3], number(4)?),
             _ => lock(state).leave(call),
         };
         writer.write_all(response.as_bytes()).ok()?;
@@ -126,18 +126,18 @@ fn serve(stream: &TcpStream, state: &Mutex<State>) -> Option<()> {
 
 impl State {
     fn read(&mut self, call: (u32, u64), key: &str, token: u64, blocking: bool) -> String {
-        self.inside.insert(call, Inside { pid: call.0, blocking });
+        self.active_calls.insert(call, ActiveCall { pid: call.0, blocking });
         let registers = self.keys.entry(key.to_owned()).or_default();
-        registers.newest = registers.newest.max(token);
+        registers.newest_token = registers.newest_token.max(token);
         format!("{} {}\n", registers.checked, registers.unchecked)
     }
 
     fn write(&mut self, call: (u32, u64), key: &str, token: u64, (checked, unchecked): (u64, u64)) -> String {
         let registers = self.keys.entry(key.to_owned()).or_default();
-        let effects = &mut self.effects;
+        let effects = &mut self.write_stats;
         effects.writes += 1;
         let mut example = |what: &str| {
-            if effects.examples.len() < EXAMPLES {
+            if effects.examples.len() < MAX_EXAMPLES {
                 effects.examples.push(format!("{what}: process {} with token {token} on {key}", call.0));
             }
         };
@@ -146,11 +146,11 @@ impl State {
             effects.lost_updates += 1;
         }
         registers.unchecked += 1;
-        if token < registers.newest {
+        if token < registers.newest_token {
             effects.stale_attempted += 1;
             return "refused\n".to_owned();
         }
-        registers.newest = token;
+        registers.newest_token = token;
         if registers.checked != checked {
             example("update lost at the register that checks");
             effects.stale_applied += 1;
@@ -160,10 +160,10 @@ impl State {
     }
 
     /// A client that shares a key writes nothing, and nobody else should write meanwhile.
-    fn look(&mut self, call: (u32, u64), key: &str, unchecked: u64) -> String {
-        let effects = &mut self.effects;
+    fn check_unchanged(&mut self, call: (u32, u64), key: &str, unchecked: u64) -> String {
+        let effects = &mut self.write_stats;
         if self.keys.get(key).is_some_and(|registers| registers.unchecked != unchecked) {
-            if effects.examples.len() < EXAMPLES {
+            if effects.examples.len() < MAX_EXAMPLES {
                 effects.examples.push(format!("{key} was written while process {} shared it", call.0));
             }
             effects.lost_updates += 1;
@@ -172,7 +172,7 @@ impl State {
     }
 
     fn leave(&mut self, call: (u32, u64)) -> String {
-        self.inside.remove(&call);
+        self.active_calls.remove(&call);
         "gone\n".to_owned()
     }
 }
@@ -180,12 +180,12 @@ impl State {
 /// The registers, on a client's side. Requests block, so that nothing can come between the decision to write and the
 /// write.
 #[derive(Clone, Debug)]
-pub(crate) struct Client {
+pub(crate) struct RegisterClient {
     stream: Arc<Mutex<BufReader<TcpStream>>>,
     pid: u32,
 }
 
-impl Client {
+impl RegisterClient {
     pub(crate) fn connect(address: SocketAddr) -> Result<Self, Failure> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
@@ -195,26 +195,26 @@ impl Client {
     /// The values of both registers.
     pub(crate) fn read(&self, op: u64, key: &str, token: u64, blocking: bool) -> (u64, u64) {
         let kind = if blocking { "blocking" } else { "async" };
-        let response = self.ask(&format!("read {} {op} {key} {token} {kind}\n", self.pid));
+        let response = self.send(&format!("read {} {op} {key} {token} {kind}\n", self.pid));
         let mut numbers = response.split_whitespace().map(|number| number.parse().unwrap_or_default());
         (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default())
     }
 
     /// Writes new values to both registers, based on the values in `read`.
     pub(crate) fn write(&self, op: u64, key: &str, token: u64, read: (u64, u64)) {
-        self.ask(&format!("write {} {op} {key} {token} {} {}\n", self.pid, read.0, read.1));
+        self.send(&format!("write {} {op} {key} {token} {} {}\n", self.pid, read.0, read.1));
     }
 
     /// Checks that the register without token checks is unchanged since `read`.
-    pub(crate) fn look(&self, op: u64, key: &str, read: (u64, u64)) {
-        self.ask(&format!("look {} {op} {key} {}\n", self.pid, read.1));
+    pub(crate) fn check_unchanged(&self, op: u64, key: &str, read: (u64, u64)) {
+        self.send(&format!("look {} {op} {key} {}\n", self.pid, read.1));
     }
 
     pub(crate) fn leave(&self, op: u64) {
-        self.ask(&format!("leave {} {op}\n", self.pid));
+        self.send(&format!("leave {} {op}\n", self.pid));
     }
 
-    fn ask(&self, request: &str) -> String {
+    fn send(&self, request: &str) -> String {
         let mut response = String::new();
         let mut stream = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
         let sent = stream.get_mut().write_all(request.as_bytes());

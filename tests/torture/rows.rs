@@ -33,13 +33,13 @@ pub(crate) enum Rule {
 
 impl Rule {
     /// Whether the rule also depends on how busy the machine is. Rules about safety never do.
-    pub(crate) fn is_of_time(self) -> bool {
+    pub(crate) fn is_timing_sensitive(self) -> bool {
         matches!(self, Self::LateTakeover | Self::Orphan | Self::FalseLoss | Self::Failure)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum StoreKind {
     Memory,
     Sqlite,
     Redis,
@@ -61,44 +61,44 @@ pub(crate) enum Kind {
 /// One store under one fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row {
-    pub(crate) kind: Kind,
+    pub(crate) kind: StoreKind,
     pub(crate) nemesis: Nemesis,
     /// Whether some clients take read locks or permits, while others want the key exclusively.
-    pub(crate) shares: bool,
+    pub(crate) is_shared: bool,
     /// Whether each client has so many tasks that its requests are batched.
-    pub(crate) batches: bool,
+    pub(crate) is_batched: bool,
     /// The length of a short run.
     pub(crate) seconds: u64,
 }
 
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.store(), self.disturbance())
+        write!(f, "{} {}", self.store_name(), self.fault_name())
     }
 }
 
 impl Row {
     /// The name of the fault in the tables.
-    pub(crate) fn disturbance(self) -> String {
-        let batched = if self.batches { ", batched" } else { "" };
-        format!("{}{}{batched}", self.nemesis.name(), if self.shares { ", shared" } else { "" })
+    pub(crate) fn fault_name(self) -> String {
+        let batched = if self.is_batched { ", batched" } else { "" };
+        format!("{}{}{batched}", self.nemesis.name(), if self.is_shared { ", shared" } else { "" })
     }
 
-    pub(crate) fn store(self) -> String {
+    pub(crate) fn store_name(self) -> String {
         match self.kind {
-            Kind::Memory => "memory".to_owned(),
-            Kind::Sqlite => "sqlite".to_owned(),
-            Kind::Redis => "redis".to_owned(),
-            Kind::Sentinel => "sentinel".to_owned(),
-            Kind::Cluster => "cluster".to_owned(),
-            Kind::Postgres => "postgres".to_owned(),
-            Kind::Mysql => "mysql".to_owned(),
-            Kind::Mongodb => "mongodb".to_owned(),
-            Kind::Etcd => "etcd".to_owned(),
-            Kind::ZooKeeper => "zookeeper".to_owned(),
-            Kind::Kubernetes => "kubernetes".to_owned(),
-            Kind::Quorum => "quorum".to_owned(),
-            Kind::Broken(fault) => {
+            StoreKind::Memory => "memory".to_owned(),
+            StoreKind::Sqlite => "sqlite".to_owned(),
+            StoreKind::Redis => "redis".to_owned(),
+            StoreKind::Sentinel => "sentinel".to_owned(),
+            StoreKind::Cluster => "cluster".to_owned(),
+            StoreKind::Postgres => "postgres".to_owned(),
+            StoreKind::Mysql => "mysql".to_owned(),
+            StoreKind::Mongodb => "mongodb".to_owned(),
+            StoreKind::Etcd => "etcd".to_owned(),
+            StoreKind::ZooKeeper => "zookeeper".to_owned(),
+            StoreKind::Kubernetes => "kubernetes".to_owned(),
+            StoreKind::Quorum => "quorum".to_owned(),
+            StoreKind::Broken(fault) => {
                 let name = Fault::ALL.iter().find(|(known, _)| *known == fault).map_or("", |(_, name)| name);
                 format!("broken:{name}")
             }
@@ -107,7 +107,7 @@ impl Row {
 
     /// Whether its store is broken on purpose.
     pub(crate) fn is_broken(self) -> bool {
-        matches!(self.kind, Kind::Broken(_))
+        matches!(self.kind, StoreKind::Broken(_))
     }
 
     /// The duration of every lease. A shorter one would be lost when a loaded machine stalls briefly. It is longer in
@@ -116,8 +116,12 @@ impl Row {
         let tests_release =
             matches!(self.nemesis, Nemesis::Cancel | Nemesis::NoRuntime | Nemesis::Panic | Nemesis::Fork);
         // These stores have a minimum of two seconds.
-        let shortest =
-            if matches!(self.kind, Kind::Etcd | Kind::ZooKeeper | Kind::Kubernetes) { 2 } else { 1 };
+        let shortest = if matches!(self.kind, StoreKind::Etcd | StoreKind::ZooKeeper | StoreKind::Kubernetes)
+        {
+            2
+        } else {
+            1
+        };
         Duration::from_secs(if tests_release { 4 } else { shortest })
     }
 
@@ -127,13 +131,13 @@ impl Row {
     }
 
     /// The rules that this fault inherently violates. The run reports them, and does not fail.
-    pub(crate) fn may(self) -> &'static [Rule] {
+    pub(crate) fn allowed_violations(self) -> &'static [Rule] {
         use Rule::{
             EarlyTakeover, Failure, FalseLoss, LateTakeover, LostUpdate, Orphan, Overlap, StaleApplied,
             TokenOrder,
         };
         match (self.kind, self.nemesis) {
-            (Kind::Broken(_), _) => &[
+            (StoreKind::Broken(_), _) => &[
                 Overlap, TokenOrder, StaleApplied, LostUpdate, EarlyTakeover, LateTakeover, Orphan,
                 FalseLoss, Failure,
             ],
@@ -142,18 +146,18 @@ impl Row {
             // A grant may arrive while its caller's thread is blocked, and expire before the caller is polled.
             (_, Nemesis::Busy) => &[Failure],
             (_, Nemesis::Force) => &[Overlap, LostUpdate, FalseLoss],
-            (_, nemesis) if nemesis.takes_away() => &[Overlap, LostUpdate, FalseLoss, Failure],
+            (_, nemesis) if nemesis.revokes_leases() => &[Overlap, LostUpdate, FalseLoss, Failure],
             (_, Nemesis::ClockBack) => &[],
             (_, Nemesis::ClockForwardDelay) => &[FalseLoss],
-            (_, nemesis) if nemesis.is_of_servers() => &[FalseLoss, Failure],
+            (_, nemesis) if nemesis.needs_server() => &[FalseLoss, Failure],
             _ => &[],
         }
     }
 
     /// The rules that this run must violate, which proves that the checker detects them.
-    pub(crate) fn must(self) -> &'static [Rule] {
+    pub(crate) fn required_violations(self) -> &'static [Rule] {
         match (self.kind, self.nemesis) {
-            (Kind::Broken(fault), _) => match fault {
+            (StoreKind::Broken(fault), _) => match fault {
                 Fault::GrantsTwice => {
                     &[Rule::Overlap, Rule::TokenOrder, Rule::StaleApplied, Rule::LostUpdate]
                 }
@@ -168,15 +172,15 @@ impl Row {
             },
             (_, Nemesis::Pause) => &[Rule::LostUpdate],
             // The keys only go to others if the faulty server's vote counted.
-            (Kind::Quorum, Nemesis::ClockForward) => &[],
-            (_, nemesis) if nemesis.takes_away() => &[Rule::Overlap],
+            (StoreKind::Quorum, Nemesis::ClockForward) => &[],
+            (_, nemesis) if nemesis.revokes_leases() => &[Rule::Overlap],
             _ => &[],
         }
     }
 }
 
 /// The faults that every store with a server must withstand, each with its seconds.
-const OF_SERVERS: [(Nemesis, u64); 20] = [
+const SERVER_FAULTS: [(Nemesis, u64); 20] = [
     (Nemesis::Calm, 3),
     (Nemesis::Kill, 6),
     (Nemesis::Pause, 8),
@@ -200,7 +204,7 @@ const OF_SERVERS: [(Nemesis, u64); 20] = [
 ];
 
 /// The faults that a quorum must withstand. Most of them affect one of its servers.
-const OF_QUORUMS: [(Nemesis, u64); 13] = [
+const QUORUM_FAULTS: [(Nemesis, u64); 13] = [
     (Nemesis::Calm, 3),
     (Nemesis::Kill, 6),
     (Nemesis::Pause, 8),
@@ -218,18 +222,19 @@ const OF_QUORUMS: [(Nemesis, u64); 13] = [
 
 /// Runs in which clients share keys. Several holders have their leases in one record, which has to survive crashes and
 /// lost responses.
-const OF_SHARED_KEYS: [(Kind, Nemesis, u64); 7] = [
-    (Kind::Memory, Nemesis::Cancel, 3),
-    (Kind::Sqlite, Nemesis::Kill, 8),
-    (Kind::Redis, Nemesis::ReplyLost, 6),
-    (Kind::Postgres, Nemesis::Kill, 8),
-    (Kind::Mysql, Nemesis::ReplyLost, 6),
-    (Kind::Mongodb, Nemesis::Kill, 8),
-    (Kind::Kubernetes, Nemesis::ReplyLost, 8),
+const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 7] = [
+    (StoreKind::Memory, Nemesis::Cancel, 3),
+    (StoreKind::Sqlite, Nemesis::Kill, 8),
+    (StoreKind::Redis, Nemesis::ReplyLost, 6),
+    (StoreKind::Postgres, Nemesis::Kill, 8),
+    (StoreKind::Mysql, Nemesis::ReplyLost, 6),
+    (StoreKind::Mongodb, Nemesis::Kill, 8),
+    (StoreKind::Kubernetes, Nemesis::ReplyLost, 8),
 ];
 
 /// Faults that hit one request of a batch, or all of them at once.
-const OF_BATCHES: [Nemesis; 4] = [Nemesis::Cancel, Nemesis::ReplyLost, Nemesis::Late, Nemesis::ServerRestart];
+const BATCH_FAULTS: [Nemesis; 4] =
+    [Nemesis::Cancel, Nemesis::ReplyLost, Nemesis::Late, Nemesis::ServerRestart];
 
 /// The rows of the default run, by their names.
 const SAMPLE: [&str; 24] = [
@@ -249,7 +254,7 @@ pub(crate) fn sample() -> Result<Vec<Row>, String> {
             && sample.iter().any(|other| other.nemesis == row.nemesis && !other.is_broken())
     };
     // An API server needs so much CPU to start that it would disturb the other short rows.
-    match rest.iter().find(|row| row.kind != Kind::Kubernetes && !is_covered(row)) {
+    match rest.iter().find(|row| row.kind != StoreKind::Kubernetes && !is_covered(row)) {
         Some(row) => Err(format!("`SAMPLE` lacks the store or the fault of `{row}`")),
         None => Ok(sample),
     }
@@ -257,7 +262,7 @@ pub(crate) fn sample() -> Result<Vec<Row>, String> {
 
 /// All rows.
 pub(crate) fn all() -> Vec<Row> {
-    let row = |kind, nemesis, seconds| Row { kind, nemesis, shares: false, batches: false, seconds };
+    let row = |kind, nemesis, seconds| Row { kind, nemesis, is_shared: false, is_batched: false, seconds };
     let mut rows = Vec::new();
     for (nemesis, seconds) in [
         (Nemesis::Calm, 2),
@@ -267,7 +272,7 @@ pub(crate) fn all() -> Vec<Row> {
         (Nemesis::Fork, 2),
         (Nemesis::Busy, 5),
     ] {
-        rows.push(row(Kind::Memory, nemesis, seconds));
+        rows.push(row(StoreKind::Memory, nemesis, seconds));
     }
     for (nemesis, seconds) in [
         (Nemesis::Calm, 4),
@@ -281,34 +286,35 @@ pub(crate) fn all() -> Vec<Row> {
         (Nemesis::FileDelete, 5),
         (Nemesis::Force, 6),
     ] {
-        rows.push(row(Kind::Sqlite, nemesis, seconds));
+        rows.push(row(StoreKind::Sqlite, nemesis, seconds));
     }
-    for kind in [Kind::Redis, Kind::Postgres, Kind::Mysql, Kind::Mongodb] {
-        for (nemesis, seconds) in OF_SERVERS {
+    for kind in [StoreKind::Redis, StoreKind::Postgres, StoreKind::Mysql, StoreKind::Mongodb] {
+        for (nemesis, seconds) in SERVER_FAULTS {
             rows.push(row(kind, nemesis, seconds));
         }
     }
     // These servers' clocks cannot be set.
-    for kind in [Kind::Etcd, Kind::ZooKeeper, Kind::Kubernetes] {
-        for (nemesis, seconds) in OF_SERVERS.into_iter().filter(|(nemesis, _)| !nemesis.is_of_the_clock()) {
+    for kind in [StoreKind::Etcd, StoreKind::ZooKeeper, StoreKind::Kubernetes] {
+        for (nemesis, seconds) in SERVER_FAULTS.into_iter().filter(|(nemesis, _)| !nemesis.needs_clock()) {
             rows.push(row(kind, nemesis, seconds * 3 / 2));
         }
     }
     // One or two failovers each.
-    for kind in [Kind::Sentinel, Kind::Cluster] {
+    for kind in [StoreKind::Sentinel, StoreKind::Cluster] {
         rows.extend([Nemesis::ServerPause, Nemesis::ServerRestart].map(|nemesis| row(kind, nemesis, 10)));
     }
     for nemesis in [Nemesis::ServerForgets, Nemesis::ServerEvicts] {
-        rows.push(row(Kind::Redis, nemesis, 6));
+        rows.push(row(StoreKind::Redis, nemesis, 6));
     }
-    for (nemesis, seconds) in OF_QUORUMS {
-        rows.push(row(Kind::Quorum, nemesis, seconds));
+    for (nemesis, seconds) in QUORUM_FAULTS {
+        rows.push(row(StoreKind::Quorum, nemesis, seconds));
     }
     rows.extend(
-        OF_SHARED_KEYS.map(|(kind, nemesis, seconds)| Row { shares: true, ..row(kind, nemesis, seconds) }),
+        SHARED_KEY_ROWS
+            .map(|(kind, nemesis, seconds)| Row { is_shared: true, ..row(kind, nemesis, seconds) }),
     );
-    for kind in [Kind::Postgres, Kind::Mysql, Kind::Mongodb] {
-        rows.extend(OF_BATCHES.map(|nemesis| Row { batches: true, ..row(kind, nemesis, 4) }));
+    for kind in [StoreKind::Postgres, StoreKind::Mysql, StoreKind::Mongodb] {
+        rows.extend(BATCH_FAULTS.map(|nemesis| Row { is_batched: true, ..row(kind, nemesis, 4) }));
     }
     for (fault, _) in Fault::ALL {
         let (nemesis, seconds) = match fault {
@@ -318,7 +324,7 @@ pub(crate) fn all() -> Vec<Row> {
             _ => (Nemesis::Calm, 3),
         };
         let shares = matches!(fault, Fault::LetsAnybodyIn | Fault::CountsWrong);
-        rows.push(Row { shares, ..row(Kind::Broken(fault), nemesis, seconds) });
+        rows.push(Row { is_shared: shares, ..row(StoreKind::Broken(fault), nemesis, seconds) });
     }
     rows
 }

@@ -6,9 +6,9 @@ use lockattr::{Locker, Moment};
 
 use crate::Failure;
 use crate::checker::{self, Report};
-use crate::client::Part;
-use crate::disturb::Field;
-use crate::ground::Ground;
+use crate::client::ClientConfig;
+use crate::coordinator::Coordinator;
+use crate::fixture::Fixture;
 use crate::history::{Event, History};
 use crate::monitor;
 use crate::nemesis::Nemesis;
@@ -21,7 +21,7 @@ const CLIENTS: usize = 6;
 const TASKS: usize = 2;
 const KEYS: usize = 3;
 /// Clients, tasks and keys of a row with batches. Only one task per key and client talks to the store.
-const BATCHED: (usize, usize, usize) = (2, 32, 96);
+const BATCHED_LOAD: (usize, usize, usize) = (2, 32, 96);
 
 /// Waits until the server responds promptly. One that has just reported readiness may still be busy starting.
 async fn warm_up(locker: &Locker, ttl: Duration) -> Result<(), Failure> {
@@ -41,17 +41,17 @@ async fn warm_up(locker: &Locker, ttl: Duration) -> Result<(), Failure> {
 pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Report, Failure> {
     let directory = tempfile::Builder::new().prefix("lockattr-torture-").tempdir()?;
     let mut random = Random::new(seed);
-    let mut fixture = Ground::start(row, directory.path())?;
+    let mut fixture = Fixture::start(row, directory.path())?;
     let register = Register::start()?;
     let history = History::create(&directory.path().join("coordinator.jsonl"))?;
-    let in_process = monitor::is_inside(&fixture.store);
+    let in_process = monitor::is_in_process(&fixture.store_url);
     let monitored = if in_process {
         None
     } else {
-        let direct = fixture.direct.clone();
+        let direct = fixture.direct_url.clone();
         // Connect before the clients do, so that they find a store that is ready.
         let locker = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-            let lockers = stores::lockers(&direct, 1, Duration::ZERO).await?;
+            let lockers = stores::open_lockers(&direct, 1, Duration::ZERO).await?;
             if !row.is_broken() {
                 warm_up(&lockers[0], row.ttl()).await?;
             }
@@ -60,18 +60,18 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         Some(monitor::start(directory.path(), row.ttl(), move || async move { Ok(locker[0].clone()) })?)
     };
     let (clients, tasks, keys) = match row.nemesis {
-        _ if row.batches => BATCHED,
+        _ if row.is_batched => BATCHED_LOAD,
         // Its bodies block their thread for most of a lease, during which another task's grant would expire unseen.
         Nemesis::ClockForwardDelay => (CLIENTS, 1, KEYS),
         _ => (CLIENTS, TASKS, KEYS),
     };
-    let config = Part {
+    let config = ClientConfig {
         directory: directory.path().to_owned(),
         name: String::new(),
-        store: fixture.store.clone(),
+        store: fixture.store_url.clone(),
         register: register.address(),
         nemesis: row.nemesis,
-        shares: row.shares,
+        shares: row.is_shared,
         seed: 0,
         ttl: row.ttl(),
         lock_delay: row.lock_delay(),
@@ -83,20 +83,20 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
     };
     let clients = if in_process { 1 } else { clients };
     let random = Random::new(random.next());
-    let mut coordinator = Field::new(config, &register, &history, &mut fixture, random);
+    let mut coordinator = Coordinator::new(config, &register, &history, &mut fixture, random);
     for _ in 0..clients {
-        coordinator.start()?;
+        coordinator.start_client()?;
     }
-    coordinator.disturb()?;
-    for text in coordinator.end()? {
+    coordinator.inject_faults()?;
+    for text in coordinator.join_clients()? {
         history.write(&Event::Wrong { text });
     }
     drop(coordinator);
     if let Some(monitored) = monitored {
         monitored.finish()?;
     }
-    let report = checker::judge(row, directory.path(), register.effects(), row.ttl())?;
-    if keep || !report.failed().is_empty() {
+    let report = checker::check_run(row, directory.path(), register.write_stats(), row.ttl())?;
+    if keep || !report.failures().is_empty() {
         let kept = directory.keep();
         eprintln!("{row}, seed {seed}: histories in {}", kept.display());
     }

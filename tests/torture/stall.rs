@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lockattr::Moment;
 
-const TICK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs `work`, and returns the longest time for which an otherwise idle thread was not scheduled meanwhile.
 pub(crate) fn longest_during<T>(work: impl FnOnce() -> T) -> (T, Duration) {
@@ -16,9 +16,9 @@ pub(crate) fn longest_during<T>(work: impl FnOnce() -> T) -> (T, Duration) {
         let longest = &mut longest;
         scope.spawn(move || {
             let mut last = Moment::now();
-            while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let now = Moment::now();
-                *longest = now.since(last).saturating_sub(TICK).max(*longest);
+                *longest = now.since(last).saturating_sub(POLL_INTERVAL).max(*longest);
                 last = now;
             }
         });

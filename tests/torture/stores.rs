@@ -5,29 +5,29 @@ use std::time::Duration;
 use lockattr::store::{MemoryStore, QuorumOptions, SqliteStore};
 use lockattr::{LockError, Locker};
 
-use crate::broken::{Broken, Fault};
+use crate::broken::{BrokenStore, Fault};
 
 const NODE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Opens `count` independent lockers on one store.
-pub(crate) async fn lockers(
+pub(crate) async fn open_lockers(
     store: &str,
     count: usize,
     lock_delay: Duration,
 ) -> Result<Vec<Locker>, LockError> {
-    let lockers = plain(store, count).await?;
+    let lockers = connect(store, count).await?;
     Ok(lockers.into_iter().map(|locker| locker.lock_delay(lock_delay)).collect())
 }
 
-async fn plain(store: &str, count: usize) -> Result<Vec<Locker>, LockError> {
+async fn connect(store: &str, count: usize) -> Result<Vec<Locker>, LockError> {
     if let Some(rest) = store.strip_prefix("broken:") {
         let (fault, url) = rest.split_once(':').unwrap_or((rest, ""));
-        let fault = Fault::named(fault);
+        let fault = Fault::from_name(fault);
         if let Some(path) = url.strip_prefix("sqlite:") {
-            let store = Broken::new(SqliteStore::open(path).await?, fault);
+            let store = BrokenStore::new(SqliteStore::open(path).await?, fault);
             return Ok((0..count).map(|_| Locker::new(store.clone())).collect());
         }
-        let store = Broken::new(MemoryStore::new(), fault);
+        let store = BrokenStore::new(MemoryStore::new(), fault);
         return Ok((0..count).map(|_| Locker::new(store.clone())).collect());
     }
     if store == "memory:" {

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::PROCESSES;
-use crate::race::exclusive;
+use crate::race::race_exclusive;
 use crate::servers::Failure;
 
 /// The mixtures alternate, so that other load on the machine affects all of them.
 const ROUNDS: usize = 5;
-const ROUND: Duration = Duration::from_millis(1500);
+const ROUND_DURATION: Duration = Duration::from_millis(1500);
 /// Each mixture's name and number of old processes.
 const MIXTURES: [(&str, usize); 3] = [("old", PROCESSES), ("mixed", PROCESSES / 2), ("new", 0)];
 
@@ -18,9 +18,9 @@ pub(crate) fn run(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), 
     for round in 0..ROUNDS {
         for ((name, olds), (rates, waits)) in MIXTURES.into_iter().zip(&mut samples) {
             let workers: Vec<&Path> = (0..PROCESSES).map(|n| if n < olds { old } else { new }).collect();
-            let holds = exclusive(&workers, url, &format!("{name}:{round}"), ROUND)?;
+            let holds = race_exclusive(&workers, url, &format!("{name}:{round}"), ROUND_DURATION)?;
             let longest = holds.iter().map(|hold| hold.entered - hold.asked).max().unwrap_or_default();
-            rates.push(f64::from(u32::try_from(holds.len())?) / ROUND.as_secs_f64());
+            rates.push(f64::from(u32::try_from(holds.len())?) / ROUND_DURATION.as_secs_f64());
             waits.push(Duration::from_nanos(longest).as_secs_f64() * 1e3);
         }
     }

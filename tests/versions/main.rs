@@ -29,18 +29,18 @@ use servers::zookeeper::ZooKeeper;
 use servers::{Failure, Server};
 
 /// Environment variable: the path of the worker that `ci/versions.sh` has built.
-const OLD: &str = "LOCKATTR_OLD_WORKER";
+const OLD_WORKER_VAR: &str = "LOCKATTR_OLD_WORKER";
 /// Environment variable: `true` if the older release has neither tickets nor waitlists.
-const IS_EARLY: &str = "LOCKATTR_OLD_IS_EARLY";
+const OLD_IS_EARLY_VAR: &str = "LOCKATTR_OLD_IS_EARLY";
 /// Environment variable: `true` if the older release has `rerun_failed`.
-const RERUNS_FAILED: &str = "LOCKATTR_OLD_RERUNS_FAILED";
+const OLD_RERUNS_FAILED_VAR: &str = "LOCKATTR_OLD_RERUNS_FAILED";
 /// Environment variable: if set, this program acts as the current version's worker.
-const IS_WORKER: &str = "LOCKATTR_IS_WORKER";
+const IS_WORKER_VAR: &str = "LOCKATTR_IS_WORKER";
 
 const PROCESSES: usize = 8;
 
 /// Starts the store's server, if it has one, and returns its URL.
-fn open(store: &str, folder: &Path) -> Result<(Option<Server>, String), Failure> {
+fn start_store(store: &str, folder: &Path) -> Result<(Option<Server>, String), Failure> {
     let server = match store {
         "sqlite" => return Ok((None, format!("sqlite:{}", folder.join("locks.db").display()))),
         "redis" => Server::start(Redis::default()),
@@ -57,7 +57,7 @@ fn open(store: &str, folder: &Path) -> Result<(Option<Server>, String), Failure>
 }
 
 fn run() -> Result<(), Failure> {
-    let old = std::env::var_os(OLD).map(PathBuf::from);
+    let old = std::env::var_os(OLD_WORKER_VAR).map(PathBuf::from);
     let old = old.ok_or("`ci/versions.sh` builds the older worker, and runs this program")?;
     let new = std::env::current_exe()?;
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -65,28 +65,28 @@ fn run() -> Result<(), Failure> {
         arguments.split_first().filter(|(_, stores)| !stores.is_empty()).ok_or("name a mode and stores")?;
     for store in stores {
         let folder = tempfile::tempdir()?;
-        let (_server, url) = open(store, folder.path())?;
+        let (_server, url) = start_store(store, folder.path())?;
         if mode == "--bench" {
             bench::run(store, &url, &old, &new)?;
             continue;
         }
-        let is_early: bool = std::env::var(IS_EARLY)?.parse()?;
+        let is_early: bool = std::env::var(OLD_IS_EARLY_VAR)?.parse()?;
         if ["sqlite", "postgres", "mysql", "mongodb"].contains(&store.as_str()) {
             records::check_waitlist(store, &url, &old, &new)?;
             if !is_early {
                 shared_state::check_arrival_order(store, &url, &old, &new)?;
-                shared_state::check_shares(store, &url, &old, &new)?;
+                shared_state::check_fairness(store, &url, &old, &new)?;
             }
         }
         if !is_early {
             shared_state::check_tickets(store, &url, &old, &new)?;
         }
-        if std::env::var(RERUNS_FAILED)?.parse()? {
-            shared_state::check_runs(store, &url, &old, &new)?;
+        if std::env::var(OLD_RERUNS_FAILED_VAR)?.parse()? {
+            shared_state::check_rerun_failed(store, &url, &old, &new)?;
         }
         records::check(store, &url, &old, &new)?;
         let workers = [old.as_path(), &new].repeat(PROCESSES / 2);
-        let holds = race::exclusive(&workers, &url, "alone", Duration::from_secs(2))?;
+        let holds = race::race_exclusive(&workers, &url, "alone", Duration::from_secs(2))?;
         println!("{store:<9} mixed  exclusive: {} holds", holds.len());
         sharing::check(store, &url, &workers)?;
     }
@@ -94,7 +94,7 @@ fn run() -> Result<(), Failure> {
 }
 
 fn main() -> ExitCode {
-    let done = if std::env::var_os(IS_WORKER).is_some() { worker::main() } else { run() };
+    let done = if std::env::var_os(IS_WORKER_VAR).is_some() { worker::main() } else { run() };
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

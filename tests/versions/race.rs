@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use lockattr::Moment;
 
-use crate::IS_WORKER;
+use crate::IS_WORKER_VAR;
 use crate::servers::Failure;
 
 /// One hold of the key. Times are nanoseconds of the machine's clock.
@@ -35,7 +35,7 @@ pub(crate) fn race(
         let mut command = Command::new(worker);
         command
             .args([url, key, scenario])
-            .env(IS_WORKER, "")
+            .env(IS_WORKER_VAR, "")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -53,7 +53,7 @@ pub(crate) fn race(
     }
     let mut all = Vec::new();
     for (index, (mut worker, report)) in started.into_iter().zip(reports).enumerate() {
-        let holds: Vec<_> = report.lines().map(|line| hold(index, &line?)).collect::<Result<_, _>>()?;
+        let holds: Vec<_> = report.lines().map(|line| parse_hold(index, &line?)).collect::<Result<_, _>>()?;
         let ended = worker.wait()?;
         if !ended.success() || holds.is_empty() {
             return Err(format!("{scenario}: a worker had the key {} times: {ended}", holds.len()).into());
@@ -65,7 +65,7 @@ pub(crate) fn race(
 }
 
 /// A race for an exclusive lock. Fails if two holds overlap or a token does not increase.
-pub(crate) fn exclusive(
+pub(crate) fn race_exclusive(
     workers: &[&Path],
     url: &str,
     key: &str,
@@ -78,7 +78,7 @@ pub(crate) fn exclusive(
     }
 }
 
-fn hold(worker: usize, line: &str) -> Result<Hold, Failure> {
+fn parse_hold(worker: usize, line: &str) -> Result<Hold, Failure> {
     let numbers: Vec<u64> = line.split(' ').map(str::parse).collect::<Result<_, _>>()?;
     let [asked, entered, left, token, most] = numbers[..] else { return Err(line.into()) };
     Ok(Hold { worker, asked, entered, left, token, most: most.try_into()? })

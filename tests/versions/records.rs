@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::IS_WORKER;
-use crate::race::exclusive;
+use crate::IS_WORKER_VAR;
+use crate::race::race_exclusive;
 use crate::servers::Failure;
 
 pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
@@ -13,7 +13,7 @@ pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<()
         let run = |worker: &Path, scenario: &str| -> Result<String, Failure> {
             let output = Command::new(worker)
                 .args([url, key, scenario])
-                .env(IS_WORKER, "")
+                .env(IS_WORKER_VAR, "")
                 .stderr(Stdio::inherit())
                 .output()?;
             if !output.status.success() {
@@ -32,7 +32,7 @@ pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<()
 
 /// The older release lists no waitlist, and removes it along with its key's record. The store must be empty.
 pub(crate) fn check_waitlist(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
-    exclusive(&[new; 4], url, "contended", Duration::from_millis(500))?;
+    race_exclusive(&[new; 4], url, "contended", Duration::from_millis(500))?;
     let output =
         Command::new(old).args([url, "", &format!("sweep {store}")]).stderr(Stdio::inherit()).output()?;
     let report = String::from_utf8(output.stdout)?;

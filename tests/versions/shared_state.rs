@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::race::exclusive;
+use crate::race::race_exclusive;
 use crate::servers::Failure;
-use crate::{IS_WORKER, PROCESSES};
+use crate::{IS_WORKER_VAR, PROCESSES};
 
 /// Long enough for a waiter to join the waitlist before the next one starts.
 const ARRIVAL_GAP: Duration = Duration::from_millis(400);
@@ -15,7 +15,7 @@ const ARRIVAL_GAP: Duration = Duration::from_millis(400);
 fn start(worker: &Path, arguments: [&str; 3]) -> Result<Child, Failure> {
     Ok(Command::new(worker)
         .args(arguments)
-        .env(IS_WORKER, "")
+        .env(IS_WORKER_VAR, "")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?)
@@ -67,10 +67,10 @@ pub(crate) fn check_arrival_order(store: &str, url: &str, old: &Path, new: &Path
 }
 
 /// Neither version starves the other, although 0.1.3 on PostgreSQL grants a key at its release and this one does not.
-pub(crate) fn check_shares(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
+pub(crate) fn check_fairness(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
     for olds in [1, PROCESSES / 2, PROCESSES - 1] {
         let workers = [vec![old; olds], vec![new; PROCESSES - olds]].concat();
-        let holds = exclusive(&workers, url, &format!("shares:{olds}"), Duration::from_secs(2))?;
+        let holds = race_exclusive(&workers, url, &format!("shares:{olds}"), Duration::from_secs(2))?;
         let old_holds = holds.iter().filter(|hold| hold.worker < olds).count();
         let report = format!("{olds} old of {PROCESSES} processes had {old_holds} of {} holds", holds.len());
         let is_starved = |own: usize, processes: usize| own * PROCESSES * 4 < holds.len() * processes;
@@ -83,7 +83,7 @@ pub(crate) fn check_shares(store: &str, url: &str, old: &Path, new: &Path) -> Re
 }
 
 /// With `rerun_failed`, each version repeats exactly those of the other's runs that failed or crashed.
-pub(crate) fn check_runs(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
+pub(crate) fn check_rerun_failed(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
     const EXPECTED: &str = "window:failed\nwindow:crashed\nminimum hold:failed\nminimum hold:crashed\n";
     for (key, first, second) in [("upgrade:run", old, new), ("rollback:run", new, old)] {
         run(first, [url, key, "start runs"], "")?.ok_or("no runs were started")?;

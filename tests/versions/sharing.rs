@@ -7,14 +7,14 @@ use crate::race::{Hold, race};
 use crate::servers::Failure;
 use crate::worker::WINDOW;
 
-const WAYS: [&str; 5] = ["several keys", "the second of them", "readers", "permits", "once a window"];
-const LENGTH: Duration = Duration::from_secs(1);
+const SCENARIOS: [&str; 5] = ["several keys", "the second of them", "readers", "permits", "once a window"];
+const RACE_DURATION: Duration = Duration::from_secs(1);
 
 /// Fails if a key had too many holders at once, or if a window was used twice.
 pub(crate) fn check(store: &str, url: &str, workers: &[&Path]) -> Result<(), Failure> {
-    for scenario in WAYS {
-        let holds = race(workers, url, scenario, scenario, LENGTH)?;
-        let together = most_at_once(&holds).map_err(|error| format!("{scenario}: {error}"))?;
+    for scenario in SCENARIOS {
+        let holds = race(workers, url, scenario, scenario, RACE_DURATION)?;
+        let together = max_concurrent_holders(&holds).map_err(|error| format!("{scenario}: {error}"))?;
         if together < holds.iter().map(|hold| hold.most.min(2)).max().unwrap_or_default() {
             return Err(format!("{scenario}: nobody shared the key").into());
         }
@@ -32,7 +32,7 @@ pub(crate) fn check(store: &str, url: &str, workers: &[&Path]) -> Result<(), Fai
 }
 
 /// The largest number of simultaneous holders. Fails if that exceeds a hold's limit.
-fn most_at_once(holds: &[Hold]) -> Result<usize, Failure> {
+fn max_concurrent_holders(holds: &[Hold]) -> Result<usize, Failure> {
     let mut inside: Vec<&Hold> = Vec::new();
     let mut max = 0;
     for hold in holds {

@@ -11,8 +11,8 @@ use lockattr::store::{MongoDbStore, MySqlStore, PostgresStore, SqliteStore, Stor
 use lockattr::{LockBuilder, LockError, Locker, Moment};
 
 const EXPIRES: Duration = Duration::from_secs(10);
-const PATIENCE: Duration = Duration::from_secs(60);
-const SECTION: Duration = Duration::from_millis(20);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+const HOLD_TIME: Duration = Duration::from_millis(20);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The length of a window of `once_per`.
 pub(crate) const WINDOW: Duration = Duration::from_millis(100);
@@ -34,7 +34,7 @@ fn request(locker: &Locker, key: &str, scenario: &str, n: usize) -> Option<(Lock
 }
 
 /// Keeps a shared lock until another process has joined it, so that a slow machine shows sharing too.
-async fn wait_for_company(
+async fn wait_for_second_holder(
     locker: &Locker,
     key: &str,
     token: FencingToken,
@@ -45,22 +45,26 @@ async fn wait_for_company(
         && record.token == token
         && matches!(record.state, RecordState::Shared { holders, .. } if holders.len() == 1)
     {
-        tokio::time::sleep(SECTION).await;
+        tokio::time::sleep(HOLD_TIME).await;
     }
     Ok(())
 }
 
 /// Prints one record of each kind. If `writes` is set, it creates the record first; otherwise it checks that the record
 /// blocks an acquisition.
-async fn records(locker: &Locker, prefix: &str, writes: bool) -> Result<(), Box<dyn Error + Send + Sync>> {
+async fn write_or_check_records(
+    locker: &Locker,
+    prefix: &str,
+    writes: bool,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
     for kind in ["exclusive", "readers", "permits", "minimum hold", "window"] {
         let key = format!("{prefix}:{kind}");
         let request = || {
-            let request = locker.lock(&key).expires(PATIENCE);
+            let request = locker.lock(&key).expires(LONG_TIMEOUT);
             match kind {
                 "readers" => request.read(writes),
                 "permits" => request.permits(2),
-                "minimum hold" => request.min_hold(PATIENCE),
+                "minimum hold" => request.min_hold(LONG_TIMEOUT),
                 "window" => request.once_per(YEAR),
                 _ => request,
             }
@@ -117,14 +121,15 @@ async fn redeem_tickets(locker: &Locker) -> Result<(), Box<dyn Error + Send + Sy
 
 /// Leaves a `rerun_failed` record for each limit and outcome, or prints those whose run can be repeated.
 #[cfg(not(before_rerun_failed))]
-async fn runs(locker: &Locker, prefix: &str, is_first: bool) -> Result<(), LockError> {
+async fn start_or_repeat_runs(locker: &Locker, prefix: &str, is_first: bool) -> Result<(), LockError> {
     for limit in ["window", "minimum hold"] {
         for outcome in ["succeeded", "failed", "running", "crashed"] {
             let request = locker.lock(format!("{prefix}:{limit}:{outcome}")).rerun_failed(true);
-            let request = if limit == "window" { request.once_per(YEAR) } else { request.min_hold(PATIENCE) };
+            let request =
+                if limit == "window" { request.once_per(YEAR) } else { request.min_hold(LONG_TIMEOUT) };
             let (expires, wait) = match outcome {
-                "crashed" => (Duration::from_secs(2), PATIENCE),
-                _ => (PATIENCE, Duration::ZERO),
+                "crashed" => (Duration::from_secs(2), LONG_TIMEOUT),
+                _ => (LONG_TIMEOUT, Duration::ZERO),
             };
             match request.expires(expires).wait(wait).acquire().await {
                 Ok(guard) if !is_first => {
@@ -149,7 +154,7 @@ async fn runs(locker: &Locker, prefix: &str, is_first: bool) -> Result<(), LockE
 /// Prints a line before it waits for `key`, and the token once it holds it. Releases it when stdin ends.
 async fn wait_once(locker: &Locker, key: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
     println!();
-    let guard = locker.lock(key).expires(EXPIRES).wait(PATIENCE).acquire().await?;
+    let guard = locker.lock(key).expires(EXPIRES).wait(LONG_TIMEOUT).acquire().await?;
     println!("{}", guard.token());
     std::io::read_to_string(std::io::stdin())?;
     Ok(guard.release().await?)
@@ -184,7 +189,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         "redeem tickets" => return redeem_tickets(&locker).await,
         #[cfg(not(before_rerun_failed))]
         "start runs" | "repeat runs" => {
-            runs(&locker, key, scenario == "start runs").await?;
+            start_or_repeat_runs(&locker, key, scenario == "start runs").await?;
             // Like a crash, this closes no session.
             std::process::exit(0);
         }
@@ -192,7 +197,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         _ => {}
     }
     if scenario.ends_with(" records") {
-        records(&locker, key, scenario == "write records").await?;
+        write_or_check_records(&locker, key, scenario == "write records").await?;
         // Like a crash, this closes no session.
         std::process::exit(0);
     }
@@ -207,17 +212,17 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
             break;
         }
         let (request, max_holders) = request(&locker, key, scenario, holds.len()).ok_or("no such way")?;
-        let guard = request.expires(EXPIRES).wait(PATIENCE).acquire().await?;
+        let guard = request.expires(EXPIRES).wait(LONG_TIMEOUT).acquire().await?;
         let entered = Moment::now();
         let token = guard.token();
         if scenario == "alone" {
             tokio::task::yield_now().await;
         } else {
             if max_holders > 1 && holds.is_empty() {
-                wait_for_company(&locker, key, token, end).await?;
+                wait_for_second_holder(&locker, key, token, end).await?;
             }
             // Long enough for others to acquire the key too, if it is shared.
-            tokio::time::sleep(SECTION).await;
+            tokio::time::sleep(HOLD_TIME).await;
         }
         let left = Moment::now();
         guard.release().await?;

@@ -7,7 +7,7 @@ mod broken;
 use lockattr::store::{CheckOutcome, MemoryStore, SelfTest, Store};
 use lockattr::{LockError, Locker};
 
-use self::broken::{Broken, Fault};
+use self::broken::{BrokenStore, Fault};
 
 pub(super) async fn run<S: Store>(open: impl Fn() -> S) -> SelfTest {
     let (first, second) = (Locker::new(open()), Locker::new(open()));
@@ -35,7 +35,7 @@ async fn each_broken_store_fails_its_check() {
         (Fault::SaysLost, "renewal failed: the owner could not renew"),
     ] {
         let store = MemoryStore::new();
-        runs.spawn(async move { assert_fails(&run(|| Broken::new(store.clone(), fault)).await, words) });
+        runs.spawn(async move { assert_fails(&run(|| BrokenStore::new(store.clone(), fault)).await, words) });
     }
     runs.join_all().await;
 }
@@ -43,7 +43,7 @@ async fn each_broken_store_fails_its_check() {
 #[tokio::test]
 async fn a_store_error_is_neither_a_pass_nor_a_violation() {
     let store = MemoryStore::new();
-    let report = run(|| Broken::new(store.clone(), Fault::Refuses)).await;
+    let report = run(|| BrokenStore::new(store.clone(), Fault::Refuses)).await;
     let not_run = CheckOutcome::NotRun("the store is broken".to_owned());
     assert!(report.checks.iter().any(|check| check.outcome == not_run), "{report}");
     assert!(!report.passed() && report.failures().count() == 0, "{report}");

@@ -7,45 +7,45 @@ use std::time::Duration;
 
 use crate::Failure;
 use crate::history::{self, Event, Outcome};
+use crate::mode::LockMode;
 use crate::monitor;
-use crate::share::Share;
 
 /// One key of one grant. Times are nanoseconds since boot.
 #[derive(Clone, Debug)]
 pub(super) struct Grant {
-    pub(super) call: Id,
+    pub(super) call: CallId,
     pub(super) pid: u32,
     pub(super) key: String,
     pub(super) token: u64,
     /// The client called `is_held` between these two times.
-    pub(super) from: u64,
-    pub(super) to: u64,
+    pub(super) checked_from: u64,
+    pub(super) checked_to: u64,
     pub(super) held: bool,
-    pub(super) until: u64,
-    pub(super) left: Option<u64>,
+    pub(super) valid_until: u64,
+    pub(super) left_at: Option<u64>,
     pub(super) finished: bool,
     pub(super) blocking: bool,
 }
 
 /// The index of a client, and the number of its call.
-pub(super) type Id = (usize, u64);
+pub(super) type CallId = (usize, u64);
 
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) client: usize,
     pub(super) pid: u32,
     pub(super) keys: Vec<String>,
-    way: String,
-    pub(super) share: Share,
-    pub(super) asked: u64,
-    pub(super) got: Option<u64>,
-    pub(super) ended: Option<u64>,
+    api: String,
+    pub(super) mode: LockMode,
+    pub(super) requested_at: u64,
+    pub(super) acquired_at: Option<u64>,
+    pub(super) ended_at: Option<u64>,
     pub(super) outcome: Option<Outcome>,
 }
 
 /// The store listed a key as held.
 #[derive(Clone, Debug)]
-pub(super) struct Seen {
+pub(super) struct HeldListing {
     pub(super) first: u64,
     pub(super) last: u64,
     pub(super) pid: u32,
@@ -53,7 +53,7 @@ pub(super) struct Seen {
 
 /// The store listed a key as shared, at some time between `from` and `to`.
 #[derive(Clone, Debug)]
-pub(super) struct SeenShared {
+pub(super) struct SharedListing {
     pub(super) from: u64,
     pub(super) to: u64,
     pub(super) key: String,
@@ -61,19 +61,19 @@ pub(super) struct SeenShared {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Story {
+pub(super) struct Timeline {
     pub(super) grants: Vec<Grant>,
-    pub(super) calls: BTreeMap<Id, Call>,
+    pub(super) calls: BTreeMap<CallId, Call>,
     pub(super) killed: BTreeMap<u32, (u64, u64)>,
     /// When each process was paused and resumed.
-    pub(super) stopped: BTreeMap<u32, Vec<(u64, u64)>>,
-    pub(super) seen: BTreeMap<(String, u64), Seen>,
-    pub(super) seen_shared: Vec<SeenShared>,
-    pub(super) wrong: Vec<String>,
+    pub(super) pauses: BTreeMap<u32, Vec<(u64, u64)>>,
+    pub(super) held_listings: BTreeMap<(String, u64), HeldListing>,
+    pub(super) shared_listings: Vec<SharedListing>,
+    pub(super) violations: Vec<String>,
     stalls: Vec<(usize, u64, u64)>,
 }
 
-impl Story {
+impl Timeline {
     pub(super) fn read(directory: &Path) -> Result<Self, Failure> {
         let mut timeline = Self::default();
         let mut names = Vec::new();
@@ -87,14 +87,14 @@ impl Story {
         }
         names.sort();
         for (client, path) in names.iter().enumerate() {
-            timeline.client(client, history::read(path)?);
+            timeline.add_client_events(client, history::read(path)?);
         }
-        timeline.coordinator(history::read(&directory.join("coordinator.jsonl"))?);
-        timeline.coordinator(history::read(&monitor::history_of(directory))?);
+        timeline.add_coordinator_events(history::read(&directory.join("coordinator.jsonl"))?);
+        timeline.add_coordinator_events(history::read(&monitor::history_path(directory))?);
         Ok(timeline)
     }
 
-    fn client(&mut self, client: usize, events: impl IntoIterator<Item = Event>) {
+    fn add_client_events(&mut self, client: usize, events: impl IntoIterator<Item = Event>) {
         let mut pid = 0;
         // A call's grants are consecutive, because no other event comes between them.
         let mut ranges: BTreeMap<u64, std::ops::Range<usize>> = BTreeMap::new();
@@ -103,7 +103,17 @@ impl Story {
                 Event::Started { pid: own, .. } => pid = own,
                 Event::Ask { op, at, keys, way, share } => {
                     let (got, ended, outcome) = (None, None, None);
-                    let call = Call { client, pid, keys, way, share, asked: at, got, ended, outcome };
+                    let call = Call {
+                        client,
+                        pid,
+                        keys,
+                        api: way,
+                        mode: share,
+                        requested_at: at,
+                        acquired_at: got,
+                        ended_at: ended,
+                        outcome,
+                    };
                     self.calls.insert((client, op), call);
                 }
                 Event::Got { op, from, to, held, until, tokens } => {
@@ -113,45 +123,45 @@ impl Story {
                         pid,
                         key,
                         token,
-                        from,
-                        to,
+                        checked_from: from,
+                        checked_to: to,
                         held,
-                        until,
-                        left: None,
+                        valid_until: until,
+                        left_at: None,
                         finished: false,
                         blocking: false,
                     }));
                     ranges.insert(op, start..self.grants.len());
                     if let Some(call) = self.calls.get_mut(&(client, op)) {
-                        call.got = Some(from);
+                        call.acquired_at = Some(from);
                     }
                 }
                 Event::Until { op, until } => {
                     for grant in &mut self.grants[ranges.get(&op).cloned().unwrap_or_default()] {
-                        grant.until = grant.until.max(until);
+                        grant.valid_until = grant.valid_until.max(until);
                     }
                 }
                 Event::Left { op, at, finished, blocking } => {
                     for grant in &mut self.grants[ranges.get(&op).cloned().unwrap_or_default()] {
-                        (grant.left, grant.finished, grant.blocking) = (Some(at), finished, blocking);
+                        (grant.left_at, grant.finished, grant.blocking) = (Some(at), finished, blocking);
                     }
                 }
                 Event::End { op, at, outcome } => {
                     if let Some(call) = self.calls.get_mut(&(client, op)) {
-                        (call.ended, call.outcome) = (Some(at), Some(outcome));
+                        (call.ended_at, call.outcome) = (Some(at), Some(outcome));
                     }
                 }
                 Event::Stall { from, to } => self.stalls.push((client, from, to)),
                 Event::Closed { held, .. } if held > 0 => {
-                    self.wrong.push(format!("process {pid} held {held} when it was shut down"));
+                    self.violations.push(format!("process {pid} held {held} when it was shut down"));
                 }
-                Event::Wrong { text } => self.wrong.push(format!("process {pid}: {text}")),
+                Event::Wrong { text } => self.violations.push(format!("process {pid}: {text}")),
                 _ => {}
             }
         }
     }
 
-    fn coordinator(&mut self, events: impl IntoIterator<Item = Event>) {
+    fn add_coordinator_events(&mut self, events: impl IntoIterator<Item = Event>) {
         let mut stopped = BTreeMap::new();
         for event in events {
             match event {
@@ -163,25 +173,29 @@ impl Story {
                 }
                 Event::Continued { pid, at } => {
                     if let Some(from) = stopped.remove(&pid) {
-                        self.stopped.entry(pid).or_default().push((from, at));
+                        self.pauses.entry(pid).or_default().push((from, at));
                     }
                 }
                 Event::Seen { from, to, key, token, pid } => {
                     // The store read the record at some time between `from` and `to`.
-                    let seen = self.seen.entry((key, token)).or_insert(Seen { first: to, last: from, pid });
+                    let seen = self.held_listings.entry((key, token)).or_insert(HeldListing {
+                        first: to,
+                        last: from,
+                        pid,
+                    });
                     seen.last = from;
                 }
                 Event::SeenShared { from, to, key, pids } => {
                     let pids = pids.into_iter().collect();
-                    self.seen_shared.push(SeenShared { from, to, key, pids });
+                    self.shared_listings.push(SharedListing { from, to, key, pids });
                 }
-                Event::Wrong { text } => self.wrong.push(text),
+                Event::Wrong { text } => self.violations.push(text),
                 _ => {}
             }
         }
     }
 
-    pub(super) fn of_keys(&self) -> BTreeMap<&str, Vec<&Grant>> {
+    pub(super) fn grants_by_key(&self) -> BTreeMap<&str, Vec<&Grant>> {
         let mut keys: BTreeMap<&str, Vec<&Grant>> = BTreeMap::new();
         for grant in &self.grants {
             keys.entry(&grant.key).or_default().push(grant);
@@ -190,22 +204,23 @@ impl Story {
     }
 
     /// The mode in which a grant holds its key.
-    pub(super) fn share(&self, grant: &Grant) -> Share {
-        self.calls[&grant.call].share
+    pub(super) fn mode_of(&self, grant: &Grant) -> LockMode {
+        self.calls[&grant.call].mode
     }
 
     /// The grants that overlapped others of their key. Each comes with the other grants that had not reached their
     /// `end`, the latest to end last, and with whether its mode is compatible with theirs.
-    pub(super) fn beside_others(&self, end: impl Fn(&Grant) -> u64) -> Vec<(&Grant, Vec<&Grant>, bool)> {
+    pub(super) fn overlapping_grants(&self, end: impl Fn(&Grant) -> u64) -> Vec<(&Grant, Vec<&Grant>, bool)> {
         let mut found = Vec::new();
-        for mut grants in self.of_keys().into_values() {
-            grants.sort_by_key(|grant| grant.to);
+        for mut grants in self.grants_by_key().into_values() {
+            grants.sort_by_key(|grant| grant.checked_to);
             let mut others: Vec<&Grant> = Vec::new();
-            for grant in grants.into_iter().filter(|grant| grant.held && end(grant) > grant.to) {
-                others.retain(|other| end(other) > grant.to);
+            for grant in grants.into_iter().filter(|grant| grant.held && end(grant) > grant.checked_to) {
+                others.retain(|other| end(other) > grant.checked_to);
                 if !others.is_empty() {
-                    let is_compatible =
-                        self.share(grant).has_room(others.iter().map(|other| self.share(other)));
+                    let is_compatible = self
+                        .mode_of(grant)
+                        .is_compatible_with(others.iter().map(|other| self.mode_of(other)));
                     found.push((grant, others.clone(), is_compatible));
                 }
                 others.push(grant);
@@ -216,53 +231,56 @@ impl Story {
     }
 
     /// The time until which the client certainly considered a grant valid.
-    pub(super) fn belief_ends(&self, grant: &Grant) -> u64 {
+    pub(super) fn hold_end(&self, grant: &Grant) -> u64 {
         let killed = self.killed.get(&grant.pid).map_or(u64::MAX, |(from, _)| *from);
-        grant.until.min(grant.left.unwrap_or(u64::MAX)).min(killed)
+        grant.valid_until.min(grant.left_at.unwrap_or(u64::MAX)).min(killed)
     }
 
     /// Whether the client stalled for longer than `threshold` during the call.
-    pub(super) fn stood_still(&self, call: &Call, threshold: Duration) -> bool {
+    pub(super) fn stalled_during(&self, call: &Call, threshold: Duration) -> bool {
         let threshold = u64::try_from(threshold.as_nanos()).unwrap_or(u64::MAX);
         self.stalls.iter().any(|(client, from, to)| {
-            *client == call.client && to - from > threshold && *to > call.asked && Some(*from) < call.ended
+            *client == call.client
+                && to - from > threshold
+                && *to > call.requested_at
+                && Some(*from) < call.ended_at
         })
     }
 
-    pub(super) fn was_stopped(&self, call: &Call) -> bool {
-        let stops = self.stopped.get(&call.pid).into_iter().flatten();
-        stops.into_iter().any(|(from, to)| *to > call.asked && Some(*from) < call.ended)
+    pub(super) fn paused_during(&self, call: &Call) -> bool {
+        let stops = self.pauses.get(&call.pid).into_iter().flatten();
+        stops.into_iter().any(|(from, to)| *to > call.requested_at && Some(*from) < call.ended_at)
     }
 }
 
 impl Grant {
-    pub(super) fn show(&self) -> String {
-        let left = self.left.map_or("never left".to_owned(), |left| format!("left at {}", left / 1000));
+    pub(super) fn describe(&self) -> String {
+        let left = self.left_at.map_or("never left".to_owned(), |left| format!("left at {}", left / 1000));
         format!(
             "{} with token {} by process {} (call {}), got at {}, {left}, until {}",
             self.key,
             self.token,
             self.pid,
             self.call.1,
-            self.to / 1000,
-            self.until / 1000
+            self.checked_to / 1000,
+            self.valid_until / 1000
         )
     }
 }
 
 impl Call {
-    pub(super) fn show(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let after = |at: Option<u64>| {
-            at.map_or("never".to_owned(), |at| format!("+{} ms", (at - self.asked) / 1_000_000))
+            at.map_or("never".to_owned(), |at| format!("+{} ms", (at - self.requested_at) / 1_000_000))
         };
         format!(
             "{} of {} by process {}, asked at {}, got {}, ended {}",
-            self.way,
+            self.api,
             self.keys.join("+"),
             self.pid,
-            self.asked / 1000,
-            after(self.got),
-            after(self.ended)
+            self.requested_at / 1000,
+            after(self.acquired_at),
+            after(self.ended_at)
         )
     }
 }

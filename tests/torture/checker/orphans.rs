@@ -3,42 +3,43 @@
 use std::time::Duration;
 
 use super::Report;
-use super::grants::{Call, Grant, Story};
+use super::grants::{Call, Grant, Timeline};
 use crate::history::Outcome;
 use crate::nemesis::Nemesis;
-use crate::rows::{Kind, Rule};
+use crate::rows::{Rule, StoreKind};
 
 /// How long a lease may stay after its call has ended without a crash, while the store is reachable.
-const CLEAN: Duration = Duration::from_secs(1);
+const RELEASE_GRACE: Duration = Duration::from_secs(1);
 /// How long after its expiry the store may still list a lease.
-const SLACK: Duration = Duration::from_millis(500);
+const EXPIRY_SLACK: Duration = Duration::from_millis(500);
 /// The same on Kubernetes, whose clock counts whole seconds. Its page in the manual states this bound.
-const KUBERNETES_SLACK: Duration = Duration::from_secs(3);
+const KUBERNETES_EXPIRY_SLACK: Duration = Duration::from_secs(3);
 /// The store lists the last token of a lease. Local holds that pass a lease on by handoff draw their tokens from a
 /// block of at most this size.
-const BLOCK: u64 = 64;
+const MAX_TOKEN_BLOCK: u64 = 64;
 
-pub(super) fn check(timeline: &Story, report: &mut Report, ttl: Duration) {
+pub(super) fn check(timeline: &Timeline, report: &mut Report, ttl: Duration) {
     // If the clients or the store are unreachable, a key only becomes free when its lease expires. The same is true for
     // a grant whose caller's thread is blocked, because the caller is not polled.
-    let reachable = !report.row.may().contains(&Rule::Failure)
+    let reachable = !report.row.allowed_violations().contains(&Rule::Failure)
         && !matches!(report.row.nemesis, Nemesis::Kill | Nemesis::Pause | Nemesis::Busy);
-    let lease = ttl + if report.row.kind == Kind::Kubernetes { KUBERNETES_SLACK } else { SLACK };
-    shared(timeline, report, if reachable { CLEAN } else { lease }, lease);
+    let lease =
+        ttl + if report.row.kind == StoreKind::Kubernetes { KUBERNETES_EXPIRY_SLACK } else { EXPIRY_SLACK };
+    check_shared_keys(timeline, report, if reachable { RELEASE_GRACE } else { lease }, lease);
     let owners: std::collections::BTreeMap<_, _> =
         timeline.grants.iter().map(|grant| ((grant.key.as_str(), grant.token), grant)).collect();
-    for ((key, token), seen) in &timeline.seen {
+    for ((key, token), seen) in &timeline.held_listings {
         // Find the lease's last hold. If the clock went back, tokens this close may belong to earlier leases, which had
         // ended when this one was first seen.
-        let block = (key.as_str(), token.saturating_sub(BLOCK - 1))..=(key.as_str(), *token);
+        let block = (key.as_str(), token.saturating_sub(MAX_TOKEN_BLOCK - 1))..=(key.as_str(), *token);
         let is_same_lease = |grant: &&Grant| {
-            let ended = timeline.calls[&grant.call].ended;
+            let ended = timeline.calls[&grant.call].ended_at;
             grant.pid == seen.pid && (grant.token == *token || ended.is_none_or(|ended| ended >= seen.first))
         };
         let owner = owners.range(block).map(|(_, grant)| *grant).rfind(is_same_lease);
         let killed = timeline.killed.get(&seen.pid);
         let call = owner.map(|owner| &timeline.calls[&owner.call]);
-        let since = match (call.and_then(|call| call.ended), killed) {
+        let since = match (call.and_then(|call| call.ended_at), killed) {
             (Some(ended), _) => ended,
             (None, Some((_, gone))) => *gone,
             // No client ever learned of this grant.
@@ -50,10 +51,10 @@ pub(super) fn check(timeline: &Story, report: &mut Report, ttl: Duration) {
             report.longest_orphan = report.longest_orphan.max(orphan);
         }
         let lost = call.is_some_and(|call| matches!(call.outcome, Some(Outcome::Lost { .. })));
-        let limit = if crashed || lost || !reachable { lease } else { CLEAN };
+        let limit = if crashed || lost || !reachable { lease } else { RELEASE_GRACE };
         if orphan > limit {
-            report.add(Rule::Orphan, || {
-                let owner = owner.map_or_else(|| "no client knows of it".to_owned(), Grant::show);
+            report.add_violation(Rule::Orphan, || {
+                let owner = owner.map_or_else(|| "no client knows of it".to_owned(), Grant::describe);
                 format!("{key} with token {token} for {orphan:.1?} in process {}: {owner}", seen.pid)
             });
         }
@@ -62,17 +63,18 @@ pub(super) fn check(timeline: &Story, report: &mut Report, ttl: Duration) {
 
 /// For a shared key the store lists processes, not calls. A holder is an orphan if no call of its process can account
 /// for it.
-fn shared(timeline: &Story, report: &mut Report, clean: Duration, lease: Duration) {
-    for seen in &timeline.seen_shared {
+fn check_shared_keys(timeline: &Timeline, report: &mut Report, clean: Duration, lease: Duration) {
+    for seen in &timeline.shared_listings {
         for pid in &seen.pids {
             let killed = timeline.killed.get(pid).map(|(_, gone)| *gone);
-            let is_candidate =
-                |call: &&Call| call.pid == *pid && call.asked <= seen.to && call.keys.contains(&seen.key);
+            let is_candidate = |call: &&Call| {
+                call.pid == *pid && call.requested_at <= seen.to && call.keys.contains(&seen.key)
+            };
             // How long ago each call ended, and for how long it may still be listed.
             let ages = timeline.calls.values().filter(is_candidate).map(|call| {
-                let ended = call.ended.or(killed).unwrap_or(u64::MAX);
+                let ended = call.ended_at.or(killed).unwrap_or(u64::MAX);
                 let lost = matches!(call.outcome, Some(Outcome::Lost { .. }));
-                let limit = if lost || call.ended.is_none() { lease } else { clean };
+                let limit = if lost || call.ended_at.is_none() { lease } else { clean };
                 (Duration::from_nanos(seen.from.saturating_sub(ended)), limit)
             });
             let ages: Vec<_> = ages.collect();
@@ -81,7 +83,7 @@ fn shared(timeline: &Story, report: &mut Report, clean: Duration, lease: Duratio
                 report.longest_orphan = report.longest_orphan.max(shortest);
             }
             if ages.iter().all(|(age, limit)| age > limit) {
-                report.add(Rule::Orphan, || {
+                report.add_violation(Rule::Orphan, || {
                     format!("a share of {} for {shortest:.1?} in process {pid}", seen.key)
                 });
             }

@@ -9,7 +9,7 @@ const PERMITS: u32 = 2;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Share {
+pub(crate) enum LockMode {
     #[default]
     Alone,
     Reads,
@@ -17,10 +17,10 @@ pub(crate) enum Share {
     Permit(u32),
 }
 
-impl Share {
+impl LockMode {
     /// Picks a random mode for the keys with these numbers. Even keys have permits, and odd ones have readers. Some
     /// calls are exclusive regardless.
-    pub(crate) fn draw(random: &mut Random, keys: &[usize]) -> Self {
+    pub(crate) fn random(random: &mut Random, keys: &[usize]) -> Self {
         match keys {
             _ if random.percent(20) => Self::Alone,
             keys if keys.iter().all(|key| key % 2 == 0) => Self::Permit(PERMITS),
@@ -30,7 +30,7 @@ impl Share {
     }
 
     /// Whether a holder in this mode may hold the key together with holders in the `others` modes.
-    pub(crate) fn has_room(self, mut others: impl ExactSizeIterator<Item = Self>) -> bool {
+    pub(crate) fn is_compatible_with(self, mut others: impl ExactSizeIterator<Item = Self>) -> bool {
         let max_others = match self {
             Self::Alone => 0,
             Self::Reads => usize::MAX,

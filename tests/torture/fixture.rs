@@ -8,9 +8,9 @@ use std::time::Duration;
 use crate::Failure;
 use crate::history::{Event, History, now};
 use crate::nemesis::Nemesis;
-use crate::proxy::{Proxy, Weather};
+use crate::proxy::{NetworkState, Proxy};
 use crate::random::Random;
-use crate::rows::{Kind, Row};
+use crate::rows::{Row, StoreKind};
 use crate::servers::clock::{Clock, Clocked};
 use crate::servers::cluster::Cluster;
 use crate::servers::etcd::Etcd;
@@ -24,123 +24,129 @@ use crate::servers::zookeeper::ZooKeeper;
 use crate::servers::{Program, Server};
 
 /// The store under test. Dropping it stops everything that was started for the store.
-pub(crate) struct Ground {
+pub(crate) struct Fixture {
     /// The URL that clients open.
-    pub(crate) store: String,
+    pub(crate) store_url: String,
     /// The URL that the monitor opens. It bypasses the proxy, if clients use one.
-    pub(crate) direct: String,
+    pub(crate) direct_url: String,
     /// The store's servers. Faults are injected into the first.
-    sites: Vec<Site>,
+    servers: Vec<ProxiedServer>,
     /// Set instead of `servers` for a store that fails over.
-    group: Option<Group>,
+    failover_group: Option<FailoverGroup>,
 }
 
 /// A Redis deployment with automatic failover.
-enum Group {
-    Watched(SentinelGroup),
+enum FailoverGroup {
+    Sentinel(SentinelGroup),
     Cluster(Cluster),
 }
 
 /// A server, with the proxy and the clock that inject faults into it.
-struct Site {
-    server: Server,
+struct ProxiedServer {
+    inner: Server,
     proxy: Proxy,
     clock: Option<Clock>,
 }
 
 /// The number of servers in the quorum.
-const NODES: usize = 5;
+const QUORUM_NODES: usize = 5;
 
-impl Ground {
+impl Fixture {
     pub(crate) fn start(row: Row, directory: &Path) -> Result<Self, Failure> {
         let file = format!("sqlite:{}", directory.join("locks.db").display());
         let programs: Vec<Box<dyn Program>> = match row.kind {
-            Kind::Redis => vec![Box::new(redis(row.nemesis))],
-            Kind::Quorum => {
-                (0..NODES).map(|_| -> Box<dyn Program> { Box::new(redis(row.nemesis)) }).collect()
+            StoreKind::Redis => vec![Box::new(redis_for(row.nemesis))],
+            StoreKind::Quorum => {
+                (0..QUORUM_NODES).map(|_| -> Box<dyn Program> { Box::new(redis_for(row.nemesis)) }).collect()
             }
-            Kind::Postgres => vec![Box::new(Postgres::default().migrating())],
-            Kind::Mysql => vec![Box::new(MariaDb::default().migrating())],
-            Kind::Mongodb if row.nemesis.is_of_the_clock() => vec![Box::new(MongoDb::for_clock_changes())],
-            Kind::Mongodb => vec![Box::new(MongoDb::default())],
-            Kind::Etcd => vec![Box::new(Etcd::standalone()?)],
-            Kind::ZooKeeper => vec![Box::new(ZooKeeper::standalone())],
-            Kind::Kubernetes => vec![Box::new(Kubernetes::default())],
-            Kind::Sentinel => {
+            StoreKind::Postgres => vec![Box::new(Postgres::default().migrating())],
+            StoreKind::Mysql => vec![Box::new(MariaDb::default().migrating())],
+            StoreKind::Mongodb if row.nemesis.needs_clock() => vec![Box::new(MongoDb::for_clock_changes())],
+            StoreKind::Mongodb => vec![Box::new(MongoDb::default())],
+            StoreKind::Etcd => vec![Box::new(Etcd::standalone()?)],
+            StoreKind::ZooKeeper => vec![Box::new(ZooKeeper::standalone())],
+            StoreKind::Kubernetes => vec![Box::new(Kubernetes::default())],
+            StoreKind::Sentinel => {
                 let sentinel = SentinelGroup::start(1)?;
-                return Ok(Self::group(&sentinel.url(), Group::Watched(sentinel)));
+                return Ok(Self::from_failover_group(&sentinel.url(), FailoverGroup::Sentinel(sentinel)));
             }
-            Kind::Cluster => {
+            StoreKind::Cluster => {
                 let cluster = Cluster::start(3, true)?;
-                return Ok(Self::group(&cluster.url(), Group::Cluster(cluster)));
+                return Ok(Self::from_failover_group(&cluster.url(), FailoverGroup::Cluster(cluster)));
             }
-            Kind::Memory | Kind::Sqlite | Kind::Broken(_) => Vec::new(),
+            StoreKind::Memory | StoreKind::Sqlite | StoreKind::Broken(_) => Vec::new(),
         };
         let store = match row.kind {
-            _ if !programs.is_empty() => return Self::of(programs, row.nemesis, directory),
-            Kind::Memory => "memory:".to_owned(),
-            Kind::Broken(_) if row.nemesis.is_of_processes() => format!("{}:{file}", row.store()),
-            Kind::Broken(_) => format!("{}:memory:", row.store()),
+            _ if !programs.is_empty() => return Self::from_programs(programs, row.nemesis, directory),
+            StoreKind::Memory => "memory:".to_owned(),
+            StoreKind::Broken(_) if row.nemesis.needs_processes() => format!("{}:{file}", row.store_name()),
+            StoreKind::Broken(_) => format!("{}:memory:", row.store_name()),
             _ => file,
         };
-        Ok(Self { direct: store.clone(), store, sites: Vec::new(), group: None })
+        Ok(Self { direct_url: store.clone(), store_url: store, servers: Vec::new(), failover_group: None })
     }
 
-    fn group(url: &str, group: Group) -> Self {
+    fn from_failover_group(url: &str, group: FailoverGroup) -> Self {
         let store = format!("{url}?replicas=1");
-        Self { direct: store.clone(), store, sites: Vec::new(), group: Some(group) }
+        Self { direct_url: store.clone(), store_url: store, servers: Vec::new(), failover_group: Some(group) }
     }
 
-    fn of(programs: Vec<Box<dyn Program>>, nemesis: Nemesis, directory: &Path) -> Result<Self, Failure> {
+    fn from_programs(
+        programs: Vec<Box<dyn Program>>,
+        nemesis: Nemesis,
+        directory: &Path,
+    ) -> Result<Self, Failure> {
         std::fs::set_permissions(directory, Permissions::from_mode(0o755))?;
-        let start =
-            |(number, program)| Site::start(program, nemesis, &directory.join(format!("server-{number}")));
-        let servers: Vec<Site> = programs.into_iter().enumerate().map(start).collect::<Result<_, _>>()?;
-        let direct = url(servers.iter().map(|server| server.server.url()).collect());
+        let start = |(number, program)| {
+            ProxiedServer::start(program, nemesis, &directory.join(format!("server-{number}")))
+        };
+        let servers: Vec<ProxiedServer> =
+            programs.into_iter().enumerate().map(start).collect::<Result<_, _>>()?;
+        let direct = combined_url(servers.iter().map(|server| server.inner.url()).collect());
         // Use the proxy only for network faults, because it adds latency.
-        let store = if nemesis.is_of_the_proxy() {
-            url(servers.iter().map(|server| server.server.url_at(server.proxy.address)).collect())
+        let store = if nemesis.needs_proxy() {
+            combined_url(servers.iter().map(|server| server.inner.url_at(server.proxy.address)).collect())
         } else {
             direct.clone()
         };
-        Ok(Self { store, direct, sites: servers, group: None })
+        Ok(Self { store_url: store, direct_url: direct, servers, failover_group: None })
     }
 
     /// Injects one fault into a server or its network, and undoes it afterwards, except for a clock change.
-    pub(crate) fn disturb(
+    pub(crate) fn inject_fault(
         &mut self,
         nemesis: Nemesis,
         random: &mut Random,
         ttl: Duration,
         history: &History,
     ) -> Result<(), Failure> {
-        if let Some(group) = &mut self.group {
-            std::thread::sleep(random.share(ttl, 20..60));
+        if let Some(group) = &mut self.failover_group {
+            std::thread::sleep(random.fraction_of(ttl, 20..60));
             let from = now();
-            group.fail_over(nemesis == Nemesis::ServerPause, random.share(ttl, 20..100))?;
+            group.fail_over(nemesis == Nemesis::ServerPause, random.fraction_of(ttl, 20..100))?;
             history.write(&Event::Disturbed { how: nemesis.name().to_owned(), from, to: now() });
             return Ok(());
         }
-        let server = self.sites.first_mut().ok_or_else(|| format!("{} needs a server", nemesis.name()))?;
+        let server = self.servers.first_mut().ok_or_else(|| format!("{} needs a server", nemesis.name()))?;
         let pause = match nemesis {
             // Two steps of the clock before the holder has renewed its lease would act like one step of their sum.
-            Nemesis::ClockForwardDelay => random.share(ttl, 220..260),
-            _ => random.share(ttl, 20..60),
+            Nemesis::ClockForwardDelay => random.fraction_of(ttl, 220..260),
+            _ => random.fraction_of(ttl, 20..60),
         };
         std::thread::sleep(pause);
         let from = now();
-        server.disturb(nemesis, random, ttl)?;
+        server.inject_fault(nemesis, random, ttl)?;
         history.write(&Event::Disturbed { how: nemesis.name().to_owned(), from, to: now() });
         Ok(())
     }
 }
 
-impl Group {
+impl FailoverGroup {
     /// Pauses or kills a primary until a replica is promoted. Once back, it also acts as a primary, for `overlap` or
     /// until its cluster demotes it.
     fn fail_over(&mut self, pause: bool, overlap: Duration) -> Result<(), Failure> {
         let former = match self {
-            Self::Watched(sentinel) => sentinel.primary()?,
+            Self::Sentinel(sentinel) => sentinel.primary()?,
             Self::Cluster(cluster) => cluster.primary()?,
         };
         let server = self.server(former);
@@ -150,7 +156,7 @@ impl Group {
             server.kill()?;
         }
         let primary = match self {
-            Self::Watched(sentinel) => sentinel.wait_for_promotion(former)?,
+            Self::Sentinel(sentinel) => sentinel.wait_for_promotion(former)?,
             Self::Cluster(cluster) => cluster.wait_for_promotion(former)?,
         };
         let server = self.server(former);
@@ -161,29 +167,29 @@ impl Group {
         }
         std::thread::sleep(overlap);
         match self {
-            Self::Watched(sentinel) => sentinel.demote(former, primary),
+            Self::Sentinel(sentinel) => sentinel.demote(former, primary),
             Self::Cluster(cluster) => cluster.wait_for_resync(former),
         }
     }
 
     fn server(&mut self, number: usize) -> &mut Server {
         match self {
-            Self::Watched(sentinel) => &mut sentinel.servers[number],
+            Self::Sentinel(sentinel) => &mut sentinel.servers[number],
             Self::Cluster(cluster) => &mut cluster.nodes[number],
         }
     }
 }
 
 /// The URL of the only server, or of the quorum of all.
-fn url(mut urls: Vec<String>) -> String {
+fn combined_url(mut urls: Vec<String>) -> String {
     if urls.len() > 1 { format!("quorum:{}", urls.join(" ")) } else { urls.pop().unwrap_or_default() }
 }
 
-impl Site {
+impl ProxiedServer {
     /// Uses a dedicated directory, because the server's files there may belong to another user.
     fn start(program: Box<dyn Program>, nemesis: Nemesis, directory: &Path) -> Result<Self, Failure> {
         std::fs::create_dir(directory)?;
-        let (server, clock) = if nemesis.is_of_the_clock() {
+        let (server, clock) = if nemesis.needs_clock() {
             let clocks = directory.with_extension("clock");
             std::fs::create_dir(&clocks)?;
             let (program, clock) = Clocked::new(program, &clocks)?;
@@ -192,31 +198,31 @@ impl Site {
             (Server::start_in(program, directory)?, None)
         };
         let proxy = Proxy::start(server.endpoint.address())?;
-        Ok(Self { server, proxy, clock })
+        Ok(Self { inner: server, proxy, clock })
     }
 
-    fn disturb(&mut self, nemesis: Nemesis, random: &mut Random, ttl: Duration) -> Result<(), Failure> {
+    fn inject_fault(&mut self, nemesis: Nemesis, random: &mut Random, ttl: Duration) -> Result<(), Failure> {
         match nemesis {
             Nemesis::ServerPause => {
-                self.server.pause()?;
-                std::thread::sleep(random.share(ttl, 20..200));
-                self.server.resume()
+                self.inner.pause()?;
+                std::thread::sleep(random.fraction_of(ttl, 20..200));
+                self.inner.resume()
             }
             Nemesis::ServerRestart | Nemesis::ServerForgets => {
-                self.server.kill()?;
-                std::thread::sleep(random.share(ttl, 0..20));
-                self.server.restart()
+                self.inner.kill()?;
+                std::thread::sleep(random.fraction_of(ttl, 0..20));
+                self.inner.restart()
             }
             // Write as many keys as fit once more. Each of the older keys then stays with a chance of one in three.
-            Nemesis::ServerEvicts => Redis::fill(self.server.endpoint.address(), 60),
-            Nemesis::ClockBack if random.percent(50) => self.clock()?.back(random.share(ttl, 50..300)),
+            Nemesis::ServerEvicts => Redis::fill(self.inner.endpoint.address(), 60),
+            Nemesis::ClockBack if random.percent(50) => self.clock()?.back(random.fraction_of(ttl, 50..300)),
             Nemesis::ClockBack => self.clock()?.back(Duration::from_secs(3600)),
-            Nemesis::ClockForward => self.clock()?.forward(random.share(ttl, 80..300)),
+            Nemesis::ClockForward => self.clock()?.forward(random.fraction_of(ttl, 80..300)),
             Nemesis::ClockForwardDelay => self.clock()?.forward(ttl.mul_f64(0.8)),
             _ => {
-                self.proxy.set(weather(nemesis, random, ttl));
-                std::thread::sleep(random.share(ttl, 10..50));
-                self.proxy.set(Weather::Fine);
+                self.proxy.set_state(network_fault(nemesis, random, ttl));
+                std::thread::sleep(random.fraction_of(ttl, 10..50));
+                self.proxy.set_state(NetworkState::Healthy);
                 Ok(())
             }
         }
@@ -227,21 +233,21 @@ impl Site {
     }
 }
 
-fn weather(nemesis: Nemesis, random: &mut Random, ttl: Duration) -> Weather {
-    let slow = random.share(ttl, 10..60);
+fn network_fault(nemesis: Nemesis, random: &mut Random, ttl: Duration) -> NetworkState {
+    let slow = random.fraction_of(ttl, 10..60);
     match (nemesis, random.percent(50)) {
-        (Nemesis::ReplyLost, _) => Weather::LoseAnswers,
-        (Nemesis::Delay, true) => Weather::DelayRequests(slow),
-        (Nemesis::Delay, false) => Weather::DelayAnswers(slow),
-        (Nemesis::Reset, true) => Weather::ResetAfterRequest,
-        (Nemesis::Reset, false) => Weather::ResetBeforeRequest,
-        (Nemesis::HalfOpen, _) => Weather::CloseServerSide,
-        (Nemesis::Late, _) => Weather::DeliverLate(random.share(ttl, 5..150)),
-        _ => Weather::Swallow,
+        (Nemesis::ReplyLost, _) => NetworkState::DropResponses,
+        (Nemesis::Delay, true) => NetworkState::DelayRequests(slow),
+        (Nemesis::Delay, false) => NetworkState::DelayResponses(slow),
+        (Nemesis::Reset, true) => NetworkState::ResetAfterRequest,
+        (Nemesis::Reset, false) => NetworkState::ResetBeforeRequest,
+        (Nemesis::HalfOpen, _) => NetworkState::CloseServerSide,
+        (Nemesis::Late, _) => NetworkState::DeliverLate(random.fraction_of(ttl, 5..150)),
+        _ => NetworkState::BlackHole,
     }
 }
 
-fn redis(nemesis: Nemesis) -> Redis {
+fn redis_for(nemesis: Nemesis) -> Redis {
     match nemesis {
         Nemesis::ServerRestart => Redis::durable(),
         Nemesis::ServerEvicts => Redis::evicting(),

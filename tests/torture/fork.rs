@@ -7,46 +7,48 @@ use std::time::{Duration, Instant};
 
 use lockattr::{Guard, LockError};
 
-use crate::ways::Tools;
+use crate::api::CallContext;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const CHILD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The child's exit codes.
-const FINE: i32 = 0;
-const STILL_HELD: i32 = 10;
-const NOT_REFUSED: i32 = 11;
+const EXIT_OK: i32 = 0;
+const EXIT_STILL_HELD: i32 = 10;
+const EXIT_NOT_REJECTED: i32 = 11;
 
 /// Forks the process. The child drops its copy of `guard` and tries to lock `key`. Returns the parent's guard.
-pub(crate) fn fork(context: &Tools, guard: Guard, key: &str) -> Guard {
+pub(crate) fn fork_with_guard(context: &CallContext, guard: Guard, key: &str) -> Guard {
     // SAFETY: the child continues with one thread, takes no lock that another thread may have had, and ends with
     // `_exit`, so that nothing of the parent's is flushed or torn down twice. glibc keeps its allocator usable.
     let child = unsafe { libc::fork() };
     if child == 0 {
         let code = if guard.is_held() {
-            STILL_HELD
+            EXIT_STILL_HELD
         } else {
             drop(guard);
             let mut acquire = pin!(context.locker.lock(key).acquire());
             match acquire.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(Err(LockError::Forked { .. })) => FINE,
-                _ => NOT_REFUSED,
+                Poll::Ready(Err(LockError::Forked { .. })) => EXIT_OK,
+                _ => EXIT_NOT_REJECTED,
             }
         };
         // SAFETY: `_exit` does not return.
         unsafe { libc::_exit(code) }
     }
-    match wait(child) {
-        Some(FINE) => {}
-        Some(STILL_HELD) => context.recorder.wrong("a forked child believes in its parent's lock"),
-        Some(NOT_REFUSED) => context.recorder.wrong("a forked child was not refused a lock"),
-        Some(code) => context.recorder.wrong(format!("a forked child ended with {code}")),
-        None => context.recorder.wrong("a forked child hung"),
+    match wait_for_child(child) {
+        Some(EXIT_OK) => {}
+        Some(EXIT_STILL_HELD) => {
+            context.recorder.report_violation("a forked child believes in its parent's lock")
+        }
+        Some(EXIT_NOT_REJECTED) => context.recorder.report_violation("a forked child was not refused a lock"),
+        Some(code) => context.recorder.report_violation(format!("a forked child ended with {code}")),
+        None => context.recorder.report_violation("a forked child hung"),
     }
     guard
 }
 
 /// The child's exit code, or a code for the signal that ended it. `None` means that the child hung and was killed.
-fn wait(child: libc::pid_t) -> Option<i32> {
+fn wait_for_child(child: libc::pid_t) -> Option<i32> {
     let started = Instant::now();
     loop {
         let mut status = 0;
@@ -58,7 +60,7 @@ fn wait(child: libc::pid_t) -> Option<i32> {
                 1000 + libc::WTERMSIG(status)
             });
         }
-        if started.elapsed() > PATIENCE {
+        if started.elapsed() > CHILD_TIMEOUT {
             // SAFETY: the child has not been waited for, so no other process can have its id.
             unsafe {
                 libc::kill(child, libc::SIGKILL);

@@ -8,22 +8,22 @@ use std::task::Poll;
 use std::time::Duration;
 
 /// The payload of a panic that a body raises on purpose.
-pub(crate) struct Told;
+pub(crate) struct InjectedPanic;
 
 /// When to drop a future.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Cut {
+pub(crate) enum CancelPoint {
     After(Duration),
     /// After this many polls, whatever the future waits for.
-    Polls(usize),
+    AfterPolls(usize),
 }
 
 /// Polls `work` until it is ready or reaches the cancellation point, and then drops it at once.
-pub(crate) async fn cut_off<T>(work: impl Future<Output = T>, point: Cut) -> Option<T> {
+pub(crate) async fn cancel_at<T>(work: impl Future<Output = T>, point: CancelPoint) -> Option<T> {
     let mut work = Some(Box::pin(work));
     let (limit, mut remaining) = match point {
-        Cut::After(limit) => (limit, usize::MAX),
-        Cut::Polls(polls) => (Duration::MAX, polls),
+        CancelPoint::After(limit) => (limit, usize::MAX),
+        CancelPoint::AfterPolls(polls) => (Duration::MAX, polls),
     };
     let mut end = pin!(tokio::time::sleep(limit));
     let done = std::future::poll_fn(|cx| {
@@ -43,7 +43,7 @@ pub(crate) async fn cut_off<T>(work: impl Future<Output = T>, point: Cut) -> Opt
 }
 
 /// Polls `work`, and drops it if it panics.
-pub(crate) async fn caught<T>(work: impl Future<Output = T>) -> Result<T, Box<dyn Any + Send>> {
+pub(crate) async fn catch_panic<T>(work: impl Future<Output = T>) -> Result<T, Box<dyn Any + Send>> {
     let mut work = Some(Box::pin(work));
     let done = std::future::poll_fn(|cx| {
         let Some(running) = work.as_mut() else { return Poll::Pending };
@@ -59,10 +59,10 @@ pub(crate) async fn caught<T>(work: impl Future<Output = T>) -> Result<T, Box<dy
 }
 
 /// Keeps injected panics out of the output.
-pub(crate) fn quiet() {
+pub(crate) fn silence_injected_panics() {
     let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        if !info.payload().is::<Told>() {
+        if !info.payload().is::<InjectedPanic>() {
             previous_hook(info);
         }
     }));

@@ -15,20 +15,20 @@ use lockattr::Held;
 
 use crate::Failure;
 use crate::history::{Event, History, now};
-use crate::register::Client;
+use crate::register::RegisterClient;
 
 /// How often the recorder polls the `Held` handles.
-const TICK: Duration = Duration::from_millis(5);
-const MILLI: u64 = 1_000_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const NANOS_PER_MILLI: u64 = 1_000_000;
 /// A tick that comes this much late counts as a stall.
-const STALL: u64 = 50 * MILLI;
+const STALL_THRESHOLD_NANOS: u64 = 50 * NANOS_PER_MILLI;
 
 /// Writes a client's history.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     history: History,
     next: AtomicU64,
-    believers: Mutex<BTreeMap<u64, (Held, u64)>>,
+    active_holds: Mutex<BTreeMap<u64, (Held, u64)>>,
 }
 
 impl Recorder {
@@ -36,11 +36,11 @@ impl Recorder {
         let recorder = Arc::new(Self {
             history: History::create(path)?,
             next: AtomicU64::new(0),
-            believers: Mutex::default(),
+            active_holds: Mutex::default(),
         });
         recorder.write(&Event::Started { pid: std::process::id(), at: now() });
         let ticking = Arc::clone(&recorder);
-        thread::spawn(move || ticking.tick());
+        thread::spawn(move || ticking.poll_holds());
         Ok(recorder)
     }
 
@@ -48,7 +48,7 @@ impl Recorder {
         self.history.write(event);
     }
 
-    pub(crate) fn wrong(&self, text: impl Into<String>) {
+    pub(crate) fn report_violation(&self, text: impl Into<String>) {
         self.write(&Event::Wrong { text: text.into() });
     }
 
@@ -56,24 +56,25 @@ impl Recorder {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn believers(&self) -> MutexGuard<'_, BTreeMap<u64, (Held, u64)>> {
-        self.believers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn active_holds(&self) -> MutexGuard<'_, BTreeMap<u64, (Held, u64)>> {
+        self.active_holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records stalls, and renewals that extended a lock's validity.
-    fn tick(&self) {
+    fn poll_holds(&self) {
         let mut last = now();
         loop {
-            thread::sleep(TICK);
+            thread::sleep(POLL_INTERVAL);
             let before = now();
-            if before > last + STALL {
+            if before > last + STALL_THRESHOLD_NANOS {
                 self.write(&Event::Stall { from: last, to: before });
             }
             last = before;
-            for (op, (held, recorded)) in self.believers().iter_mut() {
+            for (op, (held, recorded)) in self.active_holds().iter_mut() {
                 // Do not poll a handle shortly before it expires, because the poll itself could then detect the loss.
-                if before + 20 * MILLI < *recorded
-                    && let Some(until) = until(held).filter(|until| *until > *recorded + MILLI)
+                if before + 20 * NANOS_PER_MILLI < *recorded
+                    && let Some(until) =
+                        valid_until(held).filter(|until| *until > *recorded + NANOS_PER_MILLI)
                 {
                     *recorded = until;
                     self.write(&Event::Until { op: *op, until });
@@ -85,24 +86,24 @@ impl Recorder {
 
 /// When the lock's validity ends, or `None` if it is lost. The current time cannot serve as the end of a lost lock: the
 /// process may have been paused since long before.
-fn until(held: &Held) -> Option<u64> {
+fn valid_until(held: &Held) -> Option<u64> {
     let polled_at = now();
     let remaining = held.remaining();
     (!remaining.is_zero()).then(|| polled_at + u64::try_from(remaining.as_nanos()).unwrap_or_default())
 }
 
 /// Records the start of a body under a lock and, on drop, its end.
-pub(crate) struct Belief {
+pub(crate) struct HoldRecording {
     recorder: Arc<Recorder>,
-    register: Client,
+    register: RegisterClient,
     op: u64,
     blocking: bool,
     finished: bool,
 }
 
-impl Belief {
+impl HoldRecording {
     pub(crate) fn enter(
-        (recorder, register): (&Arc<Recorder>, &Client),
+        (recorder, register): (&Arc<Recorder>, &RegisterClient),
         op: u64,
         held: &Held,
         blocking: bool,
@@ -110,11 +111,11 @@ impl Belief {
         let from = now();
         let is_held = held.is_held();
         let to = now();
-        let until = until(held).unwrap_or(to);
+        let until = valid_until(held).unwrap_or(to);
         let tokens =
             held.keys().filter_map(|key| Some((key.to_owned(), held.token_of(key)?.get()))).collect();
         recorder.write(&Event::Got { op, from, to, held: is_held, until, tokens });
-        recorder.believers().insert(op, (held.clone(), until));
+        recorder.active_holds().insert(op, (held.clone(), until));
         Self { recorder: Arc::clone(recorder), register: register.clone(), op, blocking, finished: false }
     }
 
@@ -123,10 +124,10 @@ impl Belief {
     }
 }
 
-impl Drop for Belief {
+impl Drop for HoldRecording {
     fn drop(&mut self) {
         let at = now();
-        self.recorder.believers().remove(&self.op);
+        self.recorder.active_holds().remove(&self.op);
         self.recorder.write(&Event::Left {
             op: self.op,
             at,

@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use lockattr::{Guard, Held, LockBuilder, LockError, Locker, distributed_lock};
 
-use crate::belief::{Belief, Recorder};
-use crate::cut::Told;
-use crate::mischief;
-use crate::register::Client;
-use crate::share::Share;
+use crate::cancel::InjectedPanic;
+use crate::fork;
+use crate::mode::LockMode;
+use crate::register::RegisterClient;
+use crate::validity::{HoldRecording, Recorder};
 
 /// What a client's task needs to make calls.
 #[derive(Clone)]
-pub(crate) struct Tools {
+pub(crate) struct CallContext {
     pub(crate) locker: Locker,
     pub(crate) recorder: Arc<Recorder>,
-    pub(crate) register: Client,
+    pub(crate) register: RegisterClient,
     pub(crate) ttl: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum Api {
     Attribute,
     Run,
     Guard,
@@ -40,97 +40,104 @@ pub(crate) enum Way {
 pub(crate) struct Call {
     pub(crate) op: u64,
     pub(crate) keys: Vec<String>,
-    pub(crate) way: Way,
-    pub(crate) share: Share,
+    pub(crate) api: Api,
+    pub(crate) mode: LockMode,
     pub(crate) wait: Duration,
-    pub(crate) think: Duration,
+    pub(crate) work_time: Duration,
     /// Whether the body blocks its thread while it sleeps, so that it cannot be cancelled there.
     pub(crate) blocking: bool,
     pub(crate) panics: bool,
 }
 
-impl Tools {
+impl CallContext {
     fn builder(&self, call: &Call) -> LockBuilder {
         let builder = match call.keys.as_slice() {
             [key] => self.locker.lock(key),
             keys => self.locker.lock_many(keys),
         };
         let builder = builder.expires(self.ttl).wait(call.wait);
-        match call.share {
-            Share::Alone => builder,
-            Share::Reads => builder.read(true),
-            Share::Permit(permits) => builder.permits(permits),
+        match call.mode {
+            LockMode::Alone => builder,
+            LockMode::Reads => builder.read(true),
+            LockMode::Permit(permits) => builder.permits(permits),
         }
     }
 }
 
-pub(crate) async fn perform(context: &Tools, call: &Call) -> Result<(), LockError> {
-    match (call.way, call.keys.as_slice()) {
-        (Way::Attribute, keys) => match (call.share, keys) {
-            (Share::Reads, _) => reading(context, keys, call).await,
-            (Share::Permit(permits), _) => with_permits(context, keys, permits, call).await,
-            (Share::Alone, [key]) => of_one(context, key, call).await,
-            (Share::Alone, _) => of_several(context, keys, call).await,
+pub(crate) async fn perform(context: &CallContext, call: &Call) -> Result<(), LockError> {
+    match (call.api, call.keys.as_slice()) {
+        (Api::Attribute, keys) => match (call.mode, keys) {
+            (LockMode::Reads, _) => lock_for_reading(context, keys, call).await,
+            (LockMode::Permit(permits), _) => lock_with_permits(context, keys, permits, call).await,
+            (LockMode::Alone, [key]) => lock_one(context, key, call).await,
+            (LockMode::Alone, _) => lock_several(context, keys, call).await,
         },
-        (Way::Run, _) => context.builder(call).run(async |held| work(context, &held, call).await).await?,
-        (Way::Guard, _) => {
+        (Api::Run, _) => {
+            context.builder(call).run(async |held| critical_section(context, &held, call).await).await?
+        }
+        (Api::Guard, _) => {
             let guard = context.builder(call).acquire().await?;
-            work(context, &guard.held(), call).await?;
+            critical_section(context, &guard.held(), call).await?;
             guard.release().await
         }
-        (Way::DroppedElsewhere, _) => {
+        (Api::DroppedElsewhere, _) => {
             let guard = context.builder(call).acquire().await?;
-            work(context, &guard.held(), call).await?;
-            dropped_elsewhere(context, guard);
+            critical_section(context, &guard.held(), call).await?;
+            drop_without_runtime(context, guard);
             Ok(())
         }
-        (Way::OutlivesItsRuntime, _) => {
-            let guard = in_a_runtime_of_its_own(context, call)?;
-            work(context, &guard.held(), call).await?;
-            dropped_elsewhere(context, guard);
+        (Api::OutlivesItsRuntime, _) => {
+            let guard = acquire_on_temporary_runtime(context, call)?;
+            critical_section(context, &guard.held(), call).await?;
+            drop_without_runtime(context, guard);
             Ok(())
         }
-        (Way::Forked, _) => {
+        (Api::Forked, _) => {
             let guard = context.builder(call).acquire().await?;
             let held = guard.held();
-            let guard = mischief::fork(context, guard, &call.keys[0]);
-            work(context, &held, call).await?;
+            let guard = fork::fork_with_guard(context, guard, &call.keys[0]);
+            critical_section(context, &held, call).await?;
             guard.release().await
         }
     }
 }
 
 #[distributed_lock(key = "{key}", expires = context.ttl, wait = call.wait, locker = context.locker, lease = lease)]
-async fn of_one(context: &Tools, key: &str, call: &Call) -> Result<(), LockError> {
-    work(context, &lease, call).await
+async fn lock_one(context: &CallContext, key: &str, call: &Call) -> Result<(), LockError> {
+    critical_section(context, &lease, call).await
 }
 
 #[distributed_lock(keys = keys, expires = context.ttl, wait = call.wait, locker = context.locker, lease = lease)]
-async fn of_several(context: &Tools, keys: &[String], call: &Call) -> Result<(), LockError> {
-    work(context, &lease, call).await
+async fn lock_several(context: &CallContext, keys: &[String], call: &Call) -> Result<(), LockError> {
+    critical_section(context, &lease, call).await
 }
 
 #[distributed_lock(
     keys = keys, mode = read, expires = context.ttl, wait = call.wait, locker = context.locker, lease = lease
 )]
-async fn reading(context: &Tools, keys: &[String], call: &Call) -> Result<(), LockError> {
-    work(context, &lease, call).await
+async fn lock_for_reading(context: &CallContext, keys: &[String], call: &Call) -> Result<(), LockError> {
+    critical_section(context, &lease, call).await
 }
 
 #[distributed_lock(
     keys = keys, permits = permits, expires = context.ttl, wait = call.wait, locker = context.locker, lease = lease
 )]
-async fn with_permits(context: &Tools, keys: &[String], permits: u32, call: &Call) -> Result<(), LockError> {
-    work(context, &lease, call).await
+async fn lock_with_permits(
+    context: &CallContext,
+    keys: &[String],
+    permits: u32,
+    call: &Call,
+) -> Result<(), LockError> {
+    critical_section(context, &lease, call).await
 }
 
-fn dropped_elsewhere(context: &Tools, guard: Guard) {
+fn drop_without_runtime(context: &CallContext, guard: Guard) {
     if thread::spawn(move || drop(guard)).join().is_err() {
-        context.recorder.wrong("dropping a guard without a runtime panicked");
+        context.recorder.report_violation("dropping a guard without a runtime panicked");
     }
 }
 
-fn in_a_runtime_of_its_own(context: &Tools, call: &Call) -> Result<Guard, LockError> {
+fn acquire_on_temporary_runtime(context: &CallContext, call: &Call) -> Result<Guard, LockError> {
     let request = context.builder(call);
     thread::scope(|scope| {
         let acquired = scope.spawn(move || {
@@ -146,33 +153,33 @@ fn in_a_runtime_of_its_own(context: &Tools, call: &Call) -> Result<Guard, LockEr
 }
 
 /// The body of every call.
-async fn work(context: &Tools, held: &Held, call: &Call) -> Result<(), LockError> {
+async fn critical_section(context: &CallContext, held: &Held, call: &Call) -> Result<(), LockError> {
     let (op, register) = (call.op, &context.register);
-    let recording = Belief::enter((&context.recorder, register), op, held, call.blocking);
+    let recording = HoldRecording::enter((&context.recorder, register), op, held, call.blocking);
     let mut read = Vec::new();
     for key in held.keys() {
         let token = held.token_of(key).map_or(0, lockattr::lease::FencingToken::get);
         read.push((key, token, register.read(op, key, token, call.blocking)));
     }
     if call.blocking {
-        thread::sleep(call.think);
+        thread::sleep(call.work_time);
     } else {
-        tokio::time::sleep(call.think).await;
-        let stops_by_itself = matches!(call.way, Way::Attribute | Way::Run);
+        tokio::time::sleep(call.work_time).await;
+        let stops_by_itself = matches!(call.api, Api::Attribute | Api::Run);
         if !held.is_held() && stops_by_itself {
             // If the lock was lost just now, the body ends here.
             tokio::task::yield_now().await;
-            context.recorder.wrong(format!("a body went on after its lock was lost (call {op})"));
+            context.recorder.report_violation(format!("a body went on after its lock was lost (call {op})"));
         }
         held.check()?;
     }
     if call.panics {
-        std::panic::panic_any(Told);
+        std::panic::panic_any(InjectedPanic);
     }
     for (key, token, values) in read {
-        match call.share {
-            Share::Alone => register.write(op, key, token, values),
-            Share::Reads | Share::Permit(_) => register.look(op, key, values),
+        match call.mode {
+            LockMode::Alone => register.write(op, key, token, values),
+            LockMode::Reads | LockMode::Permit(_) => register.check_unchanged(op, key, values),
         }
     }
     recording.finish();
