@@ -8,72 +8,73 @@ use std::task::{Context, Poll};
 use lockattr::{Held, LockError, Wait};
 use tokio::time::{sleep, timeout};
 
-use super::chance::Chance;
-use super::scene::Scene;
-use super::weather::Sharing;
-use super::wish::{Cancel, Way, Wish};
-use super::witness::Fault;
+use super::call_spec::{CallSpec, CallStyle, Cancel};
+use super::history::Violation;
+use super::rng::Rng;
+use super::scenario::Sharing;
+use super::world::World;
 
 /// How a call ended. `None` means that its future was dropped.
-pub(super) type Ended = Option<Result<(), LockError>>;
+pub(super) type CallOutcome = Option<Result<(), LockError>>;
 
-pub(super) async fn act(world: Arc<Scene>, machine: usize, mut rng: Chance) {
-    for _ in 0..world.weather.rounds {
-        sleep(rng.up_to(world.weather.longest_ttl() / 4)).await;
-        let spec = Wish::draw(&world.weather, &mut rng);
-        let op = world.witness.begin(machine, &spec);
+pub(super) async fn run_actor(world: Arc<World>, machine: usize, mut rng: Rng) {
+    for _ in 0..world.scenario.rounds {
+        sleep(rng.duration_up_to(world.scenario.longest_ttl() / 4)).await;
+        let spec = CallSpec::random(&world.scenario, &mut rng);
+        let op = world.history.begin_call(machine, &spec);
         let generation = world.generation(machine);
-        let call = Catch(Box::pin(pursue(Arc::clone(&world), op, spec.clone(), rng.split())));
-        let outcome: Ended = match spec.cancel {
+        let call = CatchPanic(Box::pin(run_call(Arc::clone(&world), op, spec.clone(), rng.split())));
+        let outcome: CallOutcome = match spec.cancel {
             None => call.await,
-            Some(Cancel::Polls(polls)) => GiveUp { left: polls, work: call }.await,
+            Some(Cancel::AfterPolls(polls)) => CancelAfterPolls { polls_left: polls, work: call }.await,
             Some(Cancel::After(time)) => timeout(time, call).await.ok().flatten(),
         };
-        world.ended(op, generation, &outcome);
+        world.on_call_ended(op, generation, &outcome);
     }
 }
 
-async fn pursue(world: Arc<Scene>, op: u64, spec: Wish, mut rng: Chance) -> Result<(), LockError> {
+async fn run_call(world: Arc<World>, op: u64, spec: CallSpec, mut rng: Rng) -> Result<(), LockError> {
     let locker = world.locker_of(op);
     let builder = spec.builder(&locker, op);
-    match spec.way {
-        Way::Release | Way::Drop => {
+    match spec.style {
+        CallStyle::ReleaseGuard | CallStyle::DropGuard => {
             let guard = builder.acquire().await?;
-            world.believes(op, &guard.held());
-            Watched::new(&world, op, false, work(&world, op, &spec, guard.held(), rng)).await;
-            if spec.way == Way::Release { guard.release().await } else { Ok(()) }
+            world.on_acquired(op, &guard.held());
+            CheckedBody::new(&world, op, false, work(&world, op, &spec, guard.held(), rng)).await;
+            if spec.style == CallStyle::ReleaseGuard { guard.release().await } else { Ok(()) }
         }
-        Way::Run | Way::RunOn | Way::Again | Way::Reentrant => {
-            let stops_on_loss = spec.way != Way::RunOn;
+        CallStyle::Run | CallStyle::ContinueOnLoss | CallStyle::SelfDeadlock | CallStyle::Reentrant => {
+            let stops_on_loss = spec.style != CallStyle::ContinueOnLoss;
             let body = async |held: Held| {
-                world.believes(op, &held);
-                if spec.way == Way::Again {
+                world.on_acquired(op, &held);
+                if spec.style == CallStyle::SelfDeadlock {
                     let again = locker.lock(held.key()).wait(Wait::Forever).acquire().await;
                     if !matches!(again, Err(LockError::WouldDeadlock { .. } | LockError::ShuttingDown { .. }))
                     {
-                        world
-                            .witness
-                            .fault(Fault::Undeclared, || format!("{op} locked its own key: {again:?}"));
+                        world.history.record_violation(Violation::UnexpectedOutcome, || {
+                            format!("{op} locked its own key: {again:?}")
+                        });
                     }
                 }
-                if spec.way == Way::Reentrant {
+                if spec.style == CallStyle::Reentrant {
                     let inner = rng.split();
                     let again = spec.lock(&locker, [held.key()]).reentrant(true).run(async |again| {
                         if again.token() != held.token() {
-                            world
-                                .witness
-                                .fault(Fault::Undeclared, || format!("{op} has another token inside"));
+                            world.history.record_violation(Violation::UnexpectedOutcome, || {
+                                format!("{op} has another token inside")
+                            });
                         }
-                        Watched::new(&world, op, stops_on_loss, work(&world, op, &spec, again, inner)).await;
+                        CheckedBody::new(&world, op, stops_on_loss, work(&world, op, &spec, again, inner))
+                            .await;
                     });
                     let again = again.await;
                     if !matches!(again, Ok(()) | Err(LockError::Lost { .. })) {
-                        world
-                            .witness
-                            .fault(Fault::Undeclared, || format!("{op} did not enter again: {again:?}"));
+                        world.history.record_violation(Violation::UnexpectedOutcome, || {
+                            format!("{op} did not enter again: {again:?}")
+                        });
                     }
                 }
-                Watched::new(&world, op, stops_on_loss, work(&world, op, &spec, held, rng)).await;
+                CheckedBody::new(&world, op, stops_on_loss, work(&world, op, &spec, held, rng)).await;
             };
             builder.run(body).await
         }
@@ -81,72 +82,73 @@ async fn pursue(world: Arc<Scene>, op: u64, spec: Wish, mut rng: Chance) -> Resu
 }
 
 /// The work under the lock: some writes happen at once, others arrive later.
-async fn work(world: &Arc<Scene>, op: u64, spec: &Wish, held: Held, mut rng: Chance) {
+async fn work(world: &Arc<World>, op: u64, spec: &CallSpec, held: Held, mut rng: Rng) {
     for step in 0..=spec.steps {
-        if spec.panics == Some(step) {
+        if spec.panic_at_step == Some(step) {
             // This skips the panic hook, which would print the panic.
             resume_unwind(Box::new(BodyPanics));
         }
         // A holder that shares a key does not write what the key protects.
-        for key in held.keys().filter(|_| spec.sharing == Sharing::Nothing) {
+        for key in held.keys().filter(|_| spec.sharing == Sharing::Exclusive) {
             let token = held.token_of(key).map_or(0, u64::from);
             if held.is_held() {
                 world.write(op, key, token);
             }
             if rng.percent(30) {
-                let (world, key, delay) = (Arc::clone(world), key.to_owned(), rng.up_to(spec.expires * 2));
+                let (world, key, delay) =
+                    (Arc::clone(world), key.to_owned(), rng.duration_up_to(spec.expires * 2));
                 tokio::spawn(async move {
                     sleep(delay).await;
                     world.write_unchecked(&key, token);
                 });
             }
         }
-        if step == spec.steps || (spec.way != Way::RunOn && held.check().is_err()) {
+        if step == spec.steps || (spec.style != CallStyle::ContinueOnLoss && held.check().is_err()) {
             return;
         }
-        sleep(rng.up_to(spec.expires / 2)).await;
+        sleep(rng.duration_up_to(spec.expires / 2)).await;
     }
 }
 
 /// A body whose lock is checked before each poll, and whose drop is recorded.
-struct Watched<'a, F> {
-    scene: &'a Arc<Scene>,
+struct CheckedBody<'a, F> {
+    world: &'a Arc<World>,
     op: u64,
-    stops: bool,
+    stops_on_loss: bool,
     work: Pin<Box<F>>,
 }
 
-impl<'a, F: Future> Watched<'a, F> {
-    fn new(world: &'a Arc<Scene>, op: u64, stops_on_loss: bool, work: F) -> Self {
-        world.witness.op(op, |op| op.body_alive = true);
-        Self { scene: world, op, stops: stops_on_loss, work: Box::pin(work) }
+impl<'a, F: Future> CheckedBody<'a, F> {
+    fn new(world: &'a Arc<World>, op: u64, stops_on_loss: bool, work: F) -> Self {
+        world.history.with_call(op, |op| op.body_alive = true);
+        Self { world, op, stops_on_loss, work: Box::pin(work) }
     }
 }
 
-impl<F: Future> Future for Watched<'_, F> {
+impl<F: Future> Future for CheckedBody<'_, F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        self.scene.polled(self.op, self.stops);
+        self.world.on_body_poll(self.op, self.stops_on_loss);
         self.work.as_mut().poll(cx)
     }
 }
 
-impl<F> Drop for Watched<'_, F> {
+impl<F> Drop for CheckedBody<'_, F> {
     fn drop(&mut self) {
-        self.scene.body_ended(self.op);
+        self.world.on_body_dropped(self.op);
     }
 }
 
 struct BodyPanics;
 
 /// Resolves to `None` if the body panics.
-struct Catch<F>(Pin<Box<F>>);
+struct CatchPanic<F>(Pin<Box<F>>);
 
-impl<F: Future<Output = Result<(), LockError>>> Future for Catch<F> {
-    type Output = Ended;
+impl<F: Future<Output = Result<(), LockError>>> Future for CatchPanic<F> {
+    type Output = CallOutcome;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<CallOutcome> {
         match catch_unwind(AssertUnwindSafe(|| self.0.as_mut().poll(cx))) {
             Ok(poll) => poll.map(Some),
             Err(panic) if panic.is::<BodyPanics>() => Poll::Ready(None),
@@ -156,17 +158,17 @@ impl<F: Future<Output = Result<(), LockError>>> Future for Catch<F> {
 }
 
 /// Drops the future after a number of polls.
-struct GiveUp<F> {
-    left: usize,
-    work: Catch<F>,
+struct CancelAfterPolls<F> {
+    polls_left: usize,
+    work: CatchPanic<F>,
 }
 
-impl<F: Future<Output = Result<(), LockError>>> Future for GiveUp<F> {
-    type Output = Ended;
+impl<F: Future<Output = Result<(), LockError>>> Future for CancelAfterPolls<F> {
+    type Output = CallOutcome;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
-        let Some(polls_left) = self.left.checked_sub(1) else { return Poll::Ready(None) };
-        self.left = polls_left;
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<CallOutcome> {
+        let Some(polls_left) = self.polls_left.checked_sub(1) else { return Poll::Ready(None) };
+        self.polls_left = polls_left;
         Pin::new(&mut self.work).poll(cx)
     }
 }

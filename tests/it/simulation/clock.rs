@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 /// Where the clock starts: far enough from zero for any number of steps back.
 const START: Duration = Duration::from_secs(1_000_000);
-const WALL: Duration = Duration::from_secs(1_700_000_000);
+const WALL_CLOCK_START: Duration = Duration::from_secs(1_700_000_000);
 
 #[derive(Clone, Debug)]
 pub(super) struct StoreClock {
@@ -19,8 +19,8 @@ pub(super) struct StoreClock {
 
 #[derive(Debug, Default)]
 struct Steps {
-    back: Duration,
-    forth: Duration,
+    backward: Duration,
+    forward: Duration,
 }
 
 impl StoreClock {
@@ -29,12 +29,12 @@ impl StoreClock {
     }
 
     /// A store on this clock.
-    pub(super) fn store(&self) -> MemoryStore {
+    pub(super) fn new_store(&self) -> MemoryStore {
         let clock = self.clone();
         MemoryStore::with_clock(move || {
-            let forward_only = clock.book();
-            let now = (START + forward_only).saturating_sub(clock.steps().back);
-            (Moment::default() + now, WALL + now)
+            let forward_only = clock.oracle_time();
+            let now = (START + forward_only).saturating_sub(clock.steps().backward);
+            (Moment::default() + now, WALL_CLOCK_START + now)
         })
     }
 
@@ -45,20 +45,20 @@ impl StoreClock {
 
     /// The store's time without its backward steps. Those only make leases longer, so by this clock no lease may end
     /// early.
-    pub(super) fn book(&self) -> Duration {
-        self.elapsed() + self.steps().forth
+    pub(super) fn oracle_time(&self) -> Duration {
+        self.elapsed() + self.steps().forward
     }
 
     pub(super) fn was_set_back(&self) -> bool {
-        !self.steps().back.is_zero()
+        !self.steps().backward.is_zero()
     }
 
     pub(super) fn step_back(&self, by: Duration) {
-        self.steps().back += by;
+        self.steps().backward += by;
     }
 
-    pub(super) fn step_forth(&self, by: Duration) {
-        self.steps().forth += by;
+    pub(super) fn step_forward(&self, by: Duration) {
+        self.steps().forward += by;
     }
 
     fn steps(&self) -> MutexGuard<'_, Steps> {

@@ -9,44 +9,45 @@ use lockattr::{LockBuilder, Locker, Wait};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::chance::Chance;
-use super::scene::Scene;
-use super::weather::Weather;
-use super::wire::Wire;
+use super::network::Network;
+use super::rng::Rng;
+use super::scenario::Scenario;
+use super::world::World;
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-pub(super) struct Database {
-    scene: Arc<Scene>,
-    chance: Chance,
+pub(super) struct SimDatabase {
+    world: Arc<World>,
+    rng: Rng,
 }
 
-impl Database {
+impl SimDatabase {
     fn new() -> Self {
-        Self::with(1, |_| ())
+        Self::with_scenario(1, |_| ())
     }
 
-    pub(super) fn with(seed: u64, adjust: impl FnOnce(&mut Weather)) -> Self {
-        let mut rng = Chance::new(seed);
-        let mut scenario = Weather { delay: MS, hints: false, waitlist: true, ..Weather::of(&mut rng) };
+    pub(super) fn with_scenario(seed: u64, adjust: impl FnOnce(&mut Scenario)) -> Self {
+        let mut rng = Rng::new(seed);
+        let mut scenario =
+            Scenario { max_delay: MS, wakeups: false, waitlist: true, ..Scenario::random(&mut rng) };
         adjust(&mut scenario);
-        Self { scene: Scene::new(&scenario, &mut rng, false), chance: rng }
+        Self { world: World::new(&scenario, &mut rng, false), rng }
     }
 
-    pub(super) fn process(&mut self) -> (Locker, Wire) {
-        let Scene { ledger: oracle, witness: history, weather: scenario, .. } = &*self.scene;
+    pub(super) fn new_process(&mut self) -> (Locker, Network) {
+        let World { oracle, history, scenario, .. } = &*self.world;
         let network =
-            Wire::new(Arc::clone(oracle), Arc::clone(history), scenario.clone(), self.chance.split());
+            Network::new(Arc::clone(oracle), Arc::clone(history), scenario.clone(), self.rng.split());
         network.heal();
-        let machine = SimMachine::new(self.chance.below(usize::MAX) as u64);
+        let machine = SimMachine::new(self.rng.below(usize::MAX) as u64);
         (Locker::simulated(network.clone(), &machine), network)
     }
 
     /// A lock request from a new process.
-    fn lock(&mut self, key: &str) -> LockBuilder {
-        self.process().0.lock(key).expires(HOUR)
+    fn lock_from_new_process(&mut self, key: &str) -> LockBuilder {
+        self.new_process().0.lock(key).expires(HOUR)
     }
 
     /// Keeps `key` contended. Returns the largest number of critical sections that began while one call waited.
@@ -70,7 +71,7 @@ impl Database {
     ) -> (Arc<AtomicU64>, Arc<AtomicU64>) {
         let [begun, max]: [Arc<AtomicU64>; 2] = Default::default();
         for _ in 0..processes {
-            let (locker, _) = self.process();
+            let (locker, _) = self.new_process();
             for _ in 0..tasks {
                 let (locker, begun, max) = (locker.clone(), Arc::clone(&begun), Arc::clone(&max));
                 tokio::spawn(async move {
@@ -89,14 +90,14 @@ impl Database {
 }
 
 /// Waits for the lock in a new task, which returns the time at which it was acquired.
-fn wait(request: LockBuilder) -> JoinHandle<Instant> {
+fn spawn_waiter(request: LockBuilder) -> JoinHandle<Instant> {
     tokio::spawn(async { request.wait(SECOND * 200).acquire().await.map(|_| Instant::now()).unwrap() })
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_waits_for_about_one_section_of_each_other_caller() {
+async fn a_caller_waits_for_about_one_critical_section_per_other_caller() {
     for (processes, tasks, section) in [(8, 1, MS * 5), (8, 4, MS * 50), (2, 1, SECOND)] {
-        let max = Database::new().contend("k", processes, tasks, section);
+        let max = SimDatabase::new().contend("k", processes, tasks, section);
         sleep(SECOND * 6).await;
         let (max, callers) = (max.load(Relaxed), processes * tasks);
         assert!((callers / 2..=callers + 2).contains(&max), "{max} sections with {callers} callers");
@@ -108,7 +109,7 @@ async fn a_semaphore_serves_every_caller_and_stays_busy() {
     for (processes, tasks, permits, millis) in [(2, 6, 3, 200), (2, 3, 3, 200), (8, 1, 2, 50), (3, 4, 8, 300)]
     {
         let request = move |locker: &Locker| locker.lock("k").permits(permits);
-        let (max, begun) = Database::new().contend_with(request, processes, tasks, MS * millis);
+        let (max, begun) = SimDatabase::new().contend_with(request, processes, tasks, MS * millis);
         sleep(SECOND * 4).await;
         let (max, begun, callers) = (max.load(Relaxed), begun.load(Relaxed), processes * tasks);
         assert!(max <= callers * 3, "{max} sections with {callers} callers");
@@ -120,16 +121,16 @@ async fn a_semaphore_serves_every_caller_and_stays_busy() {
 #[tokio::test(start_paused = true)]
 async fn a_dead_waiter_delays_the_next_by_under_a_second() {
     for hold in [SECOND, SECOND * 70, SECOND * 70 + MS * 200, SECOND * 70 + MS * 400] {
-        let mut database = Database::new();
-        let guard = database.lock("k").acquire().await.unwrap();
-        let (dead, network) = database.process();
+        let mut database = SimDatabase::new();
+        let guard = database.lock_from_new_process("k").acquire().await.unwrap();
+        let (dead, network) = database.new_process();
         tokio::spawn(dead.lock("k").wait(Wait::Forever).acquire());
         sleep(MS * 100).await;
-        let second = wait(database.lock("k"));
+        let second = spawn_waiter(database.lock_from_new_process("k"));
         sleep(MS * 100).await;
-        let third = wait(database.lock("k"));
+        let third = spawn_waiter(database.lock_from_new_process("k"));
         sleep(hold).await;
-        network.cut(true);
+        network.set_partitioned(true);
         guard.release().await.unwrap();
         let (released, second) = (Instant::now(), second.await.unwrap());
         assert!(second - released < SECOND, "{:?} after {hold:?}", second - released);
@@ -139,12 +140,12 @@ async fn a_dead_waiter_delays_the_next_by_under_a_second() {
 
 #[tokio::test(start_paused = true)]
 async fn a_dead_waiter_does_not_keep_a_permit_unused() {
-    let mut database = Database::new();
-    let guard = database.lock("k").acquire().await.unwrap();
-    let (dead, network) = database.process();
+    let mut database = SimDatabase::new();
+    let guard = database.lock_from_new_process("k").acquire().await.unwrap();
+    let (dead, network) = database.new_process();
     tokio::spawn(dead.lock("k").permits(2).wait(Wait::Forever).acquire());
     sleep(MS * 100).await;
-    network.cut(true);
+    network.set_partitioned(true);
     let (_, begun) = database.contend_with(|locker| locker.lock("k").permits(2), 4, 1, MS * 50);
     guard.release().await.unwrap();
     sleep(SECOND).await;
@@ -156,7 +157,7 @@ async fn a_dead_waiter_does_not_keep_a_permit_unused() {
 
 #[tokio::test(start_paused = true)]
 async fn past_contention_does_not_serialize_a_semaphore() {
-    let (locker, _) = Database::new().process();
+    let (locker, _) = SimDatabase::new().new_process();
     let request = |permits| locker.lock("k").permits(permits).wait(SECOND * 5).acquire();
     let mut guards = Vec::new();
     for _ in 0..20 {
@@ -176,17 +177,17 @@ async fn past_contention_does_not_serialize_a_semaphore() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_standby_sends_at_most_two_requests_a_second_and_keeps_its_turn() {
+async fn a_standby_sends_at_most_two_requests_a_second_and_is_served_first() {
     for behind_reader in [false, true] {
-        let mut database = Database::new();
-        let guard = database.lock("k").read(behind_reader).acquire().await.unwrap();
-        let standby = wait(database.lock("k"));
+        let mut database = SimDatabase::new();
+        let guard = database.lock_from_new_process("k").read(behind_reader).acquire().await.unwrap();
+        let standby = spawn_waiter(database.lock_from_new_process("k"));
         sleep(SECOND * 60).await;
-        let before = database.scene.ledger.calls();
+        let before = database.world.oracle.request_count();
         sleep(SECOND * 60).await;
-        let requests = database.scene.ledger.calls() - before;
+        let requests = database.world.oracle.request_count() - before;
         assert!(requests <= 120, "{requests} requests in a minute");
-        let newcomer = wait(database.lock("k"));
+        let newcomer = spawn_waiter(database.lock_from_new_process("k"));
         sleep(SECOND * 5).await;
         guard.release().await.unwrap();
         // Behind readers, the standby spends its requests on blocking new readers, and may be overtaken.
@@ -198,17 +199,17 @@ async fn a_standby_sends_at_most_two_requests_a_second_and_keeps_its_turn() {
 async fn a_standby_that_loses_a_race_does_not_back_off() {
     let mut races = 0;
     for seed in 0..10 {
-        let mut database = Database::with(seed, |scenario| scenario.queue = false);
-        let guard = database.lock("k").acquire().await.unwrap();
-        let standby = wait(database.lock("k"));
+        let mut database = SimDatabase::with_scenario(seed, |scenario| scenario.queue = false);
+        let guard = database.lock_from_new_process("k").acquire().await.unwrap();
+        let standby = spawn_waiter(database.lock_from_new_process("k"));
         sleep(SECOND * 70).await;
         guard.release().await.unwrap();
         // Between the standby's read of the waitlist and its attempt.
-        let before = database.scene.ledger.calls();
-        while database.scene.ledger.calls() == before {
+        let before = database.world.oracle.request_count();
+        while database.world.oracle.request_count() == before {
             sleep(MS).await;
         }
-        let Ok(guard) = database.lock("k").acquire().await else { continue };
+        let Ok(guard) = database.lock_from_new_process("k").acquire().await else { continue };
         races += 1;
         sleep(MS * 10).await;
         guard.release().await.unwrap();
@@ -221,10 +222,10 @@ async fn a_standby_that_loses_a_race_does_not_back_off() {
 
 #[tokio::test(start_paused = true)]
 async fn several_keys_readers_and_permits_are_not_starved() {
-    let mut database = Database::new();
+    let mut database = SimDatabase::new();
     database.contend("a", 4, 2, MS * 50);
     database.contend("b", 4, 2, MS * 37);
-    let (locker, _) = database.process();
+    let (locker, _) = database.new_process();
     for _ in 0..3 {
         for request in
             [locker.lock_many(["a", "b"]), locker.lock("a").read(true), locker.lock("b").permits(2)]
@@ -236,29 +237,29 @@ async fn several_keys_readers_and_permits_are_not_starved() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_loop_on_one_free_key_checks_for_waiters_and_rarely() {
+async fn uncontended_calls_check_for_waiters_rarely_and_only_on_a_repeated_key() {
     for (keys, max) in [(200, 400), (1, 415)] {
-        let mut database = Database::new();
-        let (locker, _) = database.process();
+        let mut database = SimDatabase::new();
+        let (locker, _) = database.new_process();
         for n in 0..200 {
             let guard = locker.lock(format!("k{}", n % keys)).wait(SECOND).acquire().await.unwrap();
             guard.release().await.unwrap();
         }
-        let requests = database.scene.ledger.calls();
+        let requests = database.world.oracle.request_count();
         assert!(requests <= max, "{requests} requests for {keys} keys");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_leaves_no_place_behind() {
-    let mut database = Database::new();
-    let guard = database.lock("k").acquire().await.unwrap();
-    let (exiting, network) = database.process();
+async fn shutdown_removes_its_waitlist_entries() {
+    let mut database = SimDatabase::new();
+    let guard = database.lock_from_new_process("k").acquire().await.unwrap();
+    let (exiting, network) = database.new_process();
     tokio::spawn(exiting.lock("k").wait(Wait::Forever).acquire());
     sleep(MS * 100).await;
-    let next = wait(database.lock("k"));
+    let next = spawn_waiter(database.lock_from_new_process("k"));
     exiting.shutdown(SECOND).await;
-    network.cut(true);
+    network.set_partitioned(true);
     sleep(MS * 100).await;
     guard.release().await.unwrap();
     let released = Instant::now();
@@ -268,13 +269,13 @@ async fn shutdown_leaves_no_place_behind() {
 #[tokio::test(start_paused = true)]
 async fn a_dead_waiter_costs_one_grace_period_however_short_the_waits_behind_it() {
     for wait in [MS * 20, MS * 500, SECOND * 5] {
-        let mut database = Database::new();
-        let (locker, _) = database.process();
+        let mut database = SimDatabase::new();
+        let (locker, _) = database.new_process();
         let guard = locker.lock("k").acquire().await.unwrap();
-        let (dead, network) = database.process();
+        let (dead, network) = database.new_process();
         tokio::spawn(dead.lock("k").wait(Wait::Forever).acquire());
         sleep(MS * 100).await;
-        network.cut(true);
+        network.set_partitioned(true);
         guard.release().await.unwrap();
         let mut delay = Duration::ZERO;
         for _ in 0..100 {
@@ -289,15 +290,15 @@ async fn a_dead_waiter_costs_one_grace_period_however_short_the_waits_behind_it(
 }
 
 #[tokio::test(start_paused = true)]
-async fn callers_without_a_place_do_not_hide_a_dead_waiter() {
-    let mut database = Database::new();
-    let (busy, _) = database.process();
+async fn callers_outside_the_waitlist_do_not_hide_a_dead_waiter() {
+    let mut database = SimDatabase::new();
+    let (busy, _) = database.new_process();
     let guard = busy.lock("k").acquire().await.unwrap();
-    let (dead, network) = database.process();
+    let (dead, network) = database.new_process();
     tokio::spawn(dead.lock("k").wait(Wait::Forever).acquire());
     sleep(MS * 100).await;
-    network.cut(true);
-    let next = wait(database.lock("k"));
+    network.set_partitioned(true);
+    let next = spawn_waiter(database.lock_from_new_process("k"));
     sleep(MS * 100).await;
     let released = Instant::now();
     tokio::spawn(async move {
@@ -322,12 +323,12 @@ async fn requests_per_grant_do_not_grow_with_the_waiters_of_a_process() {
         ("once_per", |locker, _| locker.lock("k").once_per(MS * 20)),
     ];
     for ((name, request), calls) in requests.into_iter().flat_map(|request| [(request, 60), (request, 600)]) {
-        let mut database = Database::new();
-        let (locker, _) = database.process();
+        let mut database = SimDatabase::new();
+        let (locker, _) = database.new_process();
         let call = |n| request(&locker, n).wait(SECOND * 60).run(async |_| sleep(MS * 2).await);
         let all: tokio::task::JoinSet<_> = (0..calls).map(call).collect();
         assert!(all.join_all().await.iter().all(Result::is_ok), "{name}");
-        let requests = database.scene.ledger.calls();
+        let requests = database.world.oracle.request_count();
         assert!(requests <= 7 * calls as u64, "{name}: {requests} requests for {calls} calls");
     }
 }

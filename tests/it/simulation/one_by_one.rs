@@ -2,13 +2,13 @@
 
 use lockattr::store::{Feature, Store};
 
-use super::wire::Wire;
+use super::network::Network;
 
 /// Acquires several keys one by one, with the default methods of `Store`.
 #[derive(Clone)]
-pub(super) struct OneByOne(pub(super) Wire);
+pub(super) struct OneByOneStore(pub(super) Network);
 
-impl Store for OneByOne {
+impl Store for OneByOneStore {
     lockattr::__forward_store!(0: name ttl_range acquire join has_waitlist waitlist renew release inspect list force_release collect watch audit);
 
     fn supports(&self, feature: Feature) -> bool {

@@ -16,7 +16,7 @@ const TTL: Duration = Duration::from_secs(9);
 
 /// A store behind a fixed number of connections, each of which serves one request per round trip.
 #[derive(Clone)]
-struct Link {
+struct LimitedLink {
     store: MemoryStore,
     connections: Arc<Semaphore>,
     round_trip_ms: Arc<AtomicU64>,
@@ -24,7 +24,7 @@ struct Link {
     has_dead_node: Arc<AtomicBool>,
 }
 
-impl Link {
+impl LimitedLink {
     async fn round_trip(&self) {
         let connection = Arc::clone(&self.connections).acquire_owned().await.unwrap();
         let response = sleep(Duration::from_millis(self.round_trip_ms.load(Ordering::Relaxed)));
@@ -37,7 +37,7 @@ impl Link {
     }
 }
 
-impl Store for Link {
+impl Store for LimitedLink {
     lockattr::__forward_store!(store: inspect list force_release collect audit);
 
     fn name(&self) -> &'static str {
@@ -76,9 +76,9 @@ impl Store for Link {
 }
 
 /// A round trip takes 20 ms, so each connection can renew 150 keys on schedule.
-fn locker(connections: usize) -> (Locker, Link) {
+fn locker(connections: usize) -> (Locker, LimitedLink) {
     let start = Instant::now();
-    let link = Link {
+    let link = LimitedLink {
         store: MemoryStore::with_clock(move || (Moment::from_nanos(1) + start.elapsed(), start.elapsed())),
         connections: Arc::new(Semaphore::new(connections)),
         round_trip_ms: Arc::new(AtomicU64::new(20)),
@@ -88,7 +88,12 @@ fn locker(connections: usize) -> (Locker, Link) {
 }
 
 /// Each of `tasks` tries to acquire `locks` locks of `keys` keys.
-async fn acquire(locker: &Locker, tasks: usize, locks: usize, keys: usize) -> (Vec<Guard>, Vec<LockError>) {
+async fn acquire_concurrently(
+    locker: &Locker,
+    tasks: usize,
+    locks: usize,
+    keys: usize,
+) -> (Vec<Guard>, Vec<LockError>) {
     let mut all = JoinSet::new();
     for task in 0..tasks {
         let locker = locker.clone();
@@ -111,7 +116,7 @@ async fn acquire(locker: &Locker, tasks: usize, locks: usize, keys: usize) -> (V
     (guards, errors)
 }
 
-async fn lost(guards: &[Guard]) -> usize {
+async fn count_lost(guards: &[Guard]) -> usize {
     sleep(2 * TTL).await;
     guards.iter().filter(|guard| !guard.is_held()).count()
 }
@@ -121,12 +126,12 @@ fn is_overload(error: &LockError) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_excess_is_rejected_and_no_lock_is_lost() {
+async fn calls_beyond_renewal_capacity_are_rejected_and_no_lock_is_lost() {
     for (tasks, locks, keys) in [(1, 800, 1), (16, 80, 1), (128, 15, 1), (16, 30, 8), (128, 3, 32)] {
         let (locker, _) = locker(4);
-        let (guards, errors) = acquire(&locker, tasks, locks, keys).await;
+        let (guards, errors) = acquire_concurrently(&locker, tasks, locks, keys).await;
         let case = format!("{tasks} tasks hold {} locks of {keys} keys", guards.len());
-        assert_eq!(lost(&guards).await, 0, "{case}");
+        assert_eq!(count_lost(&guards).await, 0, "{case}");
         assert!(guards.len() * keys >= 400, "{case}");
         assert!(errors.iter().all(|error| matches!(error, LockError::Store { .. })), "{case}");
         assert!(errors.iter().any(is_overload), "{case}: {:?}", errors.first());
@@ -134,23 +139,23 @@ async fn the_excess_is_rejected_and_no_lock_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flood_of_acquisitions_costs_no_held_lock() {
+async fn a_flood_of_acquisitions_loses_no_held_lock() {
     let (locker, _) = locker(4);
-    let (mut guards, _) = acquire(&locker.clone().prefix("held:").unwrap(), 4, 50, 1).await;
-    let (more, errors) = acquire(&locker, 1_500, 2, 1).await;
+    let (mut guards, _) = acquire_concurrently(&locker.clone().prefix("held:").unwrap(), 4, 50, 1).await;
+    let (more, errors) = acquire_concurrently(&locker, 1_500, 2, 1).await;
     guards.extend(more);
-    assert_eq!(lost(&guards).await, 0, "of {}", guards.len());
+    assert_eq!(count_lost(&guards).await, 0, "of {}", guards.len());
     assert!(errors.iter().all(|error| matches!(error, LockError::Store { .. })));
 }
 
 #[tokio::test(start_paused = true)]
-async fn releasing_many_locks_costs_no_held_lock_and_ends_the_overload() {
+async fn releasing_many_locks_loses_no_held_lock_and_ends_the_overload() {
     let (locker, _) = locker(4);
-    let (mut guards, errors) = acquire(&locker, 16, 100, 1).await;
+    let (mut guards, errors) = acquire_concurrently(&locker, 16, 100, 1).await;
     assert!(errors.iter().any(is_overload));
     guards.truncate(200);
     guards.push(locker.lock("waiter").wait(TTL).acquire().await.unwrap());
-    assert_eq!(lost(&guards).await, 0);
+    assert_eq!(count_lost(&guards).await, 0);
     locker.lock("later").acquire().await.unwrap().release().await.unwrap();
 }
 
@@ -158,28 +163,28 @@ async fn releasing_many_locks_costs_no_held_lock_and_ends_the_overload() {
 async fn a_load_that_the_link_can_carry_is_never_rejected() {
     for (connections, tasks, locks) in [(4, 16, 20), (1_000, 1, 600), (1_000, 5_000, 1)] {
         let (locker, _) = locker(connections);
-        let (guards, errors) = acquire(&locker, tasks, locks, 1).await;
+        let (guards, errors) = acquire_concurrently(&locker, tasks, locks, 1).await;
         assert!(errors.is_empty(), "{tasks} tasks: {}", errors[0]);
         for _ in 0..100 {
             locker.lock("more").acquire().await.unwrap().release().await.unwrap();
         }
-        assert_eq!(lost(&guards).await, 0);
+        assert_eq!(count_lost(&guards).await, 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_of_several_keys_each_is_admitted_if_the_link_can_carry_it() {
+async fn a_burst_of_multi_key_calls_is_admitted_if_the_link_can_carry_it() {
     let (locker, _) = locker(1_000);
-    let (guards, errors) = acquire(&locker, 64, 8, 8).await;
+    let (guards, errors) = acquire_concurrently(&locker, 64, 8, 8).await;
     assert!(errors.is_empty(), "{}", errors[0]);
-    assert_eq!(lost(&guards).await, 0);
+    assert_eq!(count_lost(&guards).await, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stall_is_not_overload() {
     for locks in [5, 100, 300] {
         let (locker, link) = locker(4);
-        let (guards, _) = acquire(&locker, 1, locks, 1).await;
+        let (guards, _) = acquire_concurrently(&locker, 1, locks, 1).await;
         let stall = link.connections.acquire_many(4).await.unwrap();
         let error = locker.lock("during").wait(TTL / 4).acquire().await.unwrap_err();
         assert!(!is_overload(&error), "{error}");
@@ -187,32 +192,32 @@ async fn a_stall_is_not_overload() {
         for _ in 0..20 {
             locker.lock("after").acquire().await.unwrap().release().await.unwrap();
         }
-        assert_eq!(lost(&guards).await, 0);
+        assert_eq!(count_lost(&guards).await, 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_that_slows_down_does_not_collapse() {
+async fn a_link_that_slows_down_loses_a_bounded_number_of_locks() {
     // At 100 ms, four connections complete about 320 renewals within a lease. At least half as many locks must survive.
     for (connections, locks, round_trip_ms, max_lost) in
         [(4, 30, 50, 0), (4, 3, 420, 12), (4, 30, 100, 320), (1_000, 100, 300, 0)]
     {
         let (locker, link) = locker(connections);
-        let (guards, _) = acquire(&locker, 16, locks, 1).await;
+        let (guards, _) = acquire_concurrently(&locker, 16, locks, 1).await;
         sleep(TTL).await;
         link.round_trip_ms.store(round_trip_ms, Ordering::Relaxed);
-        let lost = lost(&guards).await;
+        let lost = count_lost(&guards).await;
         assert!(lost <= max_lost, "{lost} of {} at {round_trip_ms} ms", guards.len());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_node_costs_only_its_own_keys() {
+async fn only_the_locks_on_a_dead_node_are_lost() {
     let (locker, link) = locker(1_000);
-    let (guards, _) = acquire(&locker, 3, 1_000, 1).await;
+    let (guards, _) = acquire_concurrently(&locker, 3, 1_000, 1).await;
     link.has_dead_node.store(true, Ordering::Relaxed);
     for _ in 0..200 {
         locker.lock("elsewhere").acquire().await.unwrap().release().await.unwrap();
     }
-    assert_eq!(lost(&guards).await, 1_000);
+    assert_eq!(count_lost(&guards).await, 1_000);
 }

@@ -9,10 +9,10 @@ use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::{LONG_WAIT, MS, SECOND, Store, WRITER_RESERVATION};
-use crate::simulation::chance::Chance;
+use super::{LONG_WAIT, MS, SECOND, StoreKind, WRITER_RESERVATION};
+use crate::simulation::history::INITIAL_RESERVATION;
+use crate::simulation::rng::Rng;
 use crate::simulation::seeds;
-use crate::simulation::witness::FIRST_RESERVATION;
 
 /// How long a writer of several keys may block readers and permit holders of one while it waits for another.
 const SHARER_RESERVATION: Duration = Duration::from_secs(10).saturating_add(WRITER_RESERVATION);
@@ -27,7 +27,7 @@ enum Nesting {
 
 /// How the calls for one key request it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum RequestKind {
     Exclusive,
     Read,
     Permits,
@@ -38,13 +38,13 @@ enum Kind {
 #[derive(Debug)]
 struct Workload {
     /// From the outermost to the innermost.
-    keys: Vec<(&'static str, Kind)>,
+    keys: Vec<(&'static str, RequestKind)>,
     nesting: Nesting,
     processes: usize,
     /// Multiplies the number of tasks.
-    crowd: u32,
+    task_multiplier: u32,
     /// The longest piece of work.
-    work: Duration,
+    max_work: Duration,
 }
 
 struct Run {
@@ -59,8 +59,8 @@ struct Activity {
 }
 
 impl Workload {
-    fn draw(rng: &mut Chance) -> Self {
-        use Kind::{Exclusive, OncePer, Permits, Read, ShortWait};
+    fn random(rng: &mut Rng) -> Self {
+        use RequestKind::{Exclusive, OncePer, Permits, Read, ShortWait};
         let kinds: &[_] = rng.pick(&[
             &[Exclusive][..],
             &[Exclusive],
@@ -76,18 +76,18 @@ impl Workload {
         // The outermost hold includes waiting for all other tasks at each inner level.
         let crowd = if keys.len() > 2 { crowd.min(2) } else { crowd };
         let nesting = rng.pick(&[Nesting::Body, Nesting::Guard, Nesting::Task]);
-        Self { keys, nesting, processes: rng.pick(&[1, 1, 2, 3]), crowd, work }
+        Self { keys, nesting, processes: rng.pick(&[1, 1, 2, 3]), task_multiplier: crowd, max_work: work }
     }
 
     fn request(&self, locker: &Locker, level: usize) -> LockBuilder {
         let (key, kind) = self.keys[level];
         let request = locker.lock(key).wait(Wait::Forever);
         match kind {
-            Kind::Exclusive => request,
-            Kind::Read => request.read(true),
-            Kind::Permits => request.permits(2),
-            Kind::OncePer => request.once_per(MS * 5),
-            Kind::ShortWait => request.wait(self.work * 5),
+            RequestKind::Exclusive => request,
+            RequestKind::Read => request.read(true),
+            RequestKind::Permits => request.permits(2),
+            RequestKind::OncePer => request.once_per(MS * 5),
+            RequestKind::ShortWait => request.wait(self.max_work * 5),
         }
     }
 
@@ -95,11 +95,11 @@ impl Workload {
     fn allowed_stall(&self) -> Duration {
         let has = |kind| self.keys.iter().any(|(_, other)| *other == kind);
         // A reservation may grow to twice the wait for an outer key, whose holders each queue for an inner one.
-        let reservation = SECOND * 2 + self.work * self.crowd * (4 << self.keys.len());
-        if has(Kind::Read) || has(Kind::Permits) {
+        let reservation = SECOND * 2 + self.max_work * self.task_multiplier * (4 << self.keys.len());
+        if has(RequestKind::Read) || has(RequestKind::Permits) {
             reservation + SHARER_RESERVATION
         } else if self.processes == 1 && self.nesting == Nesting::Body && self.keys.len() == 2 {
-            FIRST_RESERVATION / 2
+            INITIAL_RESERVATION / 2
         } else {
             reservation
         }
@@ -107,14 +107,14 @@ impl Workload {
 }
 
 impl Run {
-    async fn work(&self, rng: &mut Chance) {
-        self.count(|working| working + 1);
-        sleep(self.workload.work / 2 + rng.up_to(self.workload.work / 2)).await;
-        self.count(|working| working - 1);
+    async fn work(&self, rng: &mut Rng) {
+        self.update_working(|working| working + 1);
+        sleep(self.workload.max_work / 2 + rng.duration_up_to(self.workload.max_work / 2)).await;
+        self.update_working(|working| working - 1);
     }
 
     /// Changes the number of working tasks, and returns the longest stall so far.
-    fn count(&self, change: impl FnOnce(usize) -> usize) -> Duration {
+    fn update_working(&self, change: impl FnOnce(usize) -> usize) -> Duration {
         let mut activity = self.activity.lock().unwrap();
         if activity.working == 0 {
             activity.longest_stall = activity.longest_stall.max(activity.idle_since.elapsed());
@@ -128,11 +128,11 @@ fn allow_busy(result: Result<(), LockError>) {
     assert!(result.as_ref().err().is_none_or(LockError::is_busy), "{result:?}");
 }
 
-async fn lock_one(run: Arc<Run>, locker: Locker, level: usize, mut rng: Chance) {
+async fn lock_one(run: Arc<Run>, locker: Locker, level: usize, mut rng: Rng) {
     allow_busy(run.workload.request(&locker, level).run(async |_| run.work(&mut rng).await).await);
 }
 
-async fn lock_nested(run: Arc<Run>, locker: Locker, level: usize, mut rng: Chance) {
+async fn lock_nested(run: Arc<Run>, locker: Locker, level: usize, mut rng: Rng) {
     let Workload { keys, nesting, .. } = &run.workload;
     let inner_level = level + 1 + rng.below(keys.len() - level - 1);
     let inner = lock_one(Arc::clone(&run), locker.clone(), inner_level, rng.split());
@@ -160,8 +160,13 @@ async fn lock_nested(run: Arc<Run>, locker: Locker, level: usize, mut rng: Chanc
 }
 
 /// Returns the longest stall, and whether all calls for several keys were served.
-async fn play(run: Arc<Run>, lockers: Vec<Locker>, max_wait: Duration, mut rng: Chance) -> (Duration, bool) {
-    let Workload { keys, crowd, .. } = &run.workload;
+async fn run_workload(
+    run: Arc<Run>,
+    lockers: Vec<Locker>,
+    max_wait: Duration,
+    mut rng: Rng,
+) -> (Duration, bool) {
+    let Workload { keys, task_multiplier: crowd, .. } = &run.workload;
     let (mut contenders, mut calls) = (JoinSet::new(), JoinSet::new());
     for _ in 0..*crowd {
         let singles = (0..keys.len()).map(|level| (level, false));
@@ -185,7 +190,7 @@ async fn play(run: Arc<Run>, lockers: Vec<Locker>, max_wait: Duration, mut rng: 
         let (run, mut rng) = (Arc::clone(&run), rng.split());
         calls.spawn(async move {
             for _ in 0..2 {
-                sleep(rng.up_to(run.workload.work * 10)).await;
+                sleep(rng.duration_up_to(run.workload.max_work * 10)).await;
                 request.clone().run(async |_| run.work(&mut rng).await).await?;
             }
             Ok::<_, LockError>(())
@@ -193,26 +198,26 @@ async fn play(run: Arc<Run>, lockers: Vec<Locker>, max_wait: Duration, mut rng: 
     }
     let is_served = calls.join_all().await.iter().all(Result::is_ok);
     assert!(contenders.try_join_next().is_none(), "a task has panicked");
-    (run.count(|working| working), is_served)
+    (run.update_working(|working| working), is_served)
 }
 
-fn check(store: Store) {
+fn check_progress(store: StoreKind) {
     for seed in seeds(80) {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let _context = runtime.enter();
-        let mut rng = Chance::new(seed);
-        let (mut database, workload) = (store.database(seed, &mut rng), Workload::draw(&mut rng));
-        let is_ordered = store == Store::Waitlist || workload.processes == 1;
-        let round = workload.work * workload.crowd;
+        let mut rng = Rng::new(seed);
+        let (mut database, workload) = (store.database(seed, &mut rng), Workload::random(&mut rng));
+        let is_ordered = store == StoreKind::Waitlist || workload.processes == 1;
+        let round = workload.max_work * workload.task_multiplier;
         let max_wait = if is_ordered {
             LONG_WAIT * 2 + round * (50 << workload.keys.len())
         } else {
             SECOND * 6 + round * 20
         };
-        let lockers = (0..workload.processes).map(|_| database.process().0).collect();
+        let lockers = (0..workload.processes).map(|_| database.new_process().0).collect();
         let activity = Activity { working: 0, idle_since: Instant::now(), longest_stall: Duration::ZERO };
         let run = Arc::new(Run { workload, activity: Mutex::new(activity) });
-        let (stall, is_served) = runtime.block_on(play(Arc::clone(&run), lockers, max_wait, rng));
+        let (stall, is_served) = runtime.block_on(run_workload(Arc::clone(&run), lockers, max_wait, rng));
         let workload = &run.workload;
         assert!(stall <= workload.allowed_stall(), "seed {seed}: no work for {stall:?} in {workload:?}");
         assert!(is_served || !is_ordered, "seed {seed}: a call for all keys has starved in {workload:?}");
@@ -221,25 +226,25 @@ fn check(store: Store) {
 
 #[test]
 fn reservations_form_no_cycle_with_a_waitlist() {
-    check(Store::Waitlist);
+    check_progress(StoreKind::Waitlist);
 }
 
 #[test]
 fn reservations_form_no_cycle_with_a_granting_queue() {
-    check(Store::Queue);
+    check_progress(StoreKind::Queue);
 }
 
 #[test]
 fn reservations_form_no_cycle_without_order_in_the_store() {
-    check(Store::Unordered);
+    check_progress(StoreKind::Unordered);
 }
 
 /// The writer blocks new readers of `a` through the store's record, which no local queue shows.
 #[tokio::test(start_paused = true)]
 async fn a_writer_of_two_keys_lets_the_reader_that_it_waits_for_read_the_other() {
     for seed in 0..10 {
-        let mut database = Store::Unordered.database(seed, &mut Chance::new(seed));
-        let ((reader, _), (writer, _)) = (database.process(), database.process());
+        let mut database = StoreKind::Unordered.database(seed, &mut Rng::new(seed));
+        let ((reader, _), (writer, _)) = (database.new_process(), database.new_process());
         let read = |key| reader.lock(key).read(true).wait(SHARER_RESERVATION + SECOND * 2).acquire();
         read("a").await.unwrap().release().await.unwrap();
         let outer = read("b").await.unwrap();
@@ -253,10 +258,10 @@ async fn a_writer_of_two_keys_lets_the_reader_that_it_waits_for_read_the_other()
 #[tokio::test(start_paused = true)]
 async fn a_call_for_two_keys_is_served_between_long_holds_that_never_end_together() {
     for (is_read, is_remote) in [(false, false), (false, true), (true, false), (true, true)] {
-        let (hold, mut database) = (SECOND * 8, Store::Waitlist.database(1, &mut Chance::new(1)));
-        let (locker, mut holders) = (database.process().0, JoinSet::new());
+        let (hold, mut database) = (SECOND * 8, StoreKind::Waitlist.database(1, &mut Rng::new(1)));
+        let (locker, mut holders) = (database.new_process().0, JoinSet::new());
         for key in ["a", "b", "a", "b"] {
-            let locker = if is_remote { database.process().0 } else { locker.clone() };
+            let locker = if is_remote { database.new_process().0 } else { locker.clone() };
             holders.spawn(async move {
                 let request = locker.lock(key).read(is_read).wait(Wait::Forever);
                 while request.clone().run(async |_| sleep(hold).await).await.is_ok() {}

@@ -27,7 +27,7 @@ use lockattr::store::{MemoryStore, RedisStore, Store, Wake, Watch};
 
 use crate::servers::clock::{Clock, Clocked};
 use crate::servers::{Server, redis::Redis};
-use crate::simulation::chance::Chance;
+use crate::simulation::rng::Rng;
 use crate::stores::common::TTL;
 
 const SEQUENCES: u64 = 100;
@@ -69,7 +69,7 @@ impl<S: Store> Side<S> {
 }
 
 struct Sequence<'a> {
-    chance: Chance,
+    chance: Rng,
     clock: &'a Clock,
     /// Milliseconds since 1970.
     now: Arc<AtomicU64>,
@@ -265,7 +265,7 @@ async fn compare(pending: usize) -> bool {
             (Moment::default() + now, now)
         }));
         let mut sequence = Sequence {
-            chance: Chance::new(seed),
+            chance: Rng::new(seed),
             clock: &clock,
             now,
             keys: ["a", "b"].map(|key| format!("{seed}:{key}").into()),

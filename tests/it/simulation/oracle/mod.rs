@@ -2,7 +2,7 @@
 //!
 //! Invariant: the model trusts the store's responses only as far as the contract allows.
 
-mod book;
+mod model;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -17,59 +17,59 @@ use lockattr::store::{MemoryStore, Store, StoreError, WaitlistRequest, WaitlistS
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::clock::StoreClock;
-use super::shares::Shares;
-use super::weather::Flaw;
-use super::witness::{Fault, Witness};
+use super::history::{History, Violation};
+use super::scenario::InjectedBug;
+use super::shared_leases::SharedLeases;
 
-pub(super) use book::{End, Page};
+pub(super) use model::{ExclusiveLease, LeaseEnd};
 
-pub(super) struct Ledger {
+pub(super) struct Oracle {
     store: MemoryStore,
     clock: StoreClock,
-    witness: Arc<Witness>,
-    book: Mutex<Book>,
-    flaw: Option<Flaw>,
+    history: Arc<History>,
+    model: Mutex<Model>,
+    bug: Option<InjectedBug>,
     /// The store's queue grants. The model must record them before any machine is notified.
-    turns: Mutex<Watch>,
+    queue_grants: Mutex<Watch>,
 }
 
 #[derive(Default)]
-struct Book {
-    pages: BTreeMap<Arc<str>, Page>,
+struct Model {
+    exclusive: BTreeMap<Arc<str>, ExclusiveLease>,
     /// The queued lease requests, each with the ID of the watch to notify of its grant.
-    waiting: BTreeMap<Owner, (Lease, u64)>,
-    machines: Vec<UnboundedSender<Wake>>,
-    shares: Shares,
-    calls: u64,
+    queued: BTreeMap<Owner, (Lease, u64)>,
+    grant_senders: Vec<UnboundedSender<Wake>>,
+    shares: SharedLeases,
+    request_count: u64,
 }
 
-impl Ledger {
-    pub(super) fn new(clock: StoreClock, history: Arc<Witness>, flaw: Option<Flaw>) -> Self {
-        let store = clock.store();
+impl Oracle {
+    pub(super) fn new(clock: StoreClock, history: Arc<History>, flaw: Option<InjectedBug>) -> Self {
+        let store = clock.new_store();
         let queue_grants = Mutex::new(store.watch().expect("the memory store can be watched"));
-        Self { store, clock, witness: history, book: Mutex::default(), flaw, turns: queue_grants }
+        Self { store, clock, history, model: Mutex::default(), bug: flaw, queue_grants }
     }
 
     /// Returns the channel that delivers a machine's queue grants, and the ID of the machine's watch.
-    pub(super) fn listen(&self) -> (UnboundedReceiver<Wake>, u64) {
+    pub(super) fn subscribe(&self) -> (UnboundedReceiver<Wake>, u64) {
         let (sender, receiver) = unbounded_channel();
-        let machines = &mut self.book().machines;
+        let machines = &mut self.model().grant_senders;
         machines.push(sender);
         (receiver, machines.len() as u64)
     }
 
     /// Records the pending queue grants, and forwards them to their machines.
-    fn take_turns(&self) {
+    fn forward_queue_grants(&self) {
         loop {
-            let next = pin!(self.turns.lock().unwrap_or_else(PoisonError::into_inner).next())
+            let next = pin!(self.queue_grants.lock().unwrap_or_else(PoisonError::into_inner).next())
                 .poll(&mut Context::from_waker(Waker::noop()));
             let Poll::Ready(Some(wake)) = next else { return };
             let Wake::Granted(queue_grant) = &wake else { continue };
-            let Some((lease, machine)) = self.book().waiting.remove(&queue_grant.owner) else { continue };
-            self.granted(&lease, queue_grant.token, lease.ttl);
-            self.witness.note(|| format!("it is the turn of {}: {queue_grant:?}", op_of(&lease)));
+            let Some((lease, machine)) = self.model().queued.remove(&queue_grant.owner) else { continue };
+            self.record_grant(&lease, queue_grant.token, lease.ttl);
+            self.history.trace(|| format!("it is the turn of {}: {queue_grant:?}", op_of(&lease)));
             let index = usize::try_from(machine).unwrap_or_default().wrapping_sub(1);
-            if let Some(machine) = self.book().machines.get(index) {
+            if let Some(machine) = self.model().grant_senders.get(index) {
                 let _ = machine.send(wake);
             }
         }
@@ -81,11 +81,11 @@ impl Ledger {
 
     /// Called when `op` holds `key` with `token`. Records a handoff if the token was granted to another call of its
     /// process.
-    pub(super) fn passed_on(&self, key: &str, token: u64, op: u64) {
-        let now = self.clock.book();
-        let Some(exclusive) = self.book().pages.get_mut(key).map(|exclusive| {
+    pub(super) fn detect_handoff(&self, key: &str, token: u64, op: u64) {
+        let now = self.clock.oracle_time();
+        let Some(exclusive) = self.model().exclusive.get_mut(key).map(|exclusive| {
             let before = exclusive.clone();
-            let (first, last) = exclusive.block;
+            let (first, last) = exclusive.token_range;
             if exclusive.op != op && (first + 1..=last).contains(&token) {
                 (exclusive.op, exclusive.token, exclusive.others_free_at) = (op, token, now);
             }
@@ -93,42 +93,44 @@ impl Ledger {
         }) else {
             return;
         };
-        let (first, last) = exclusive.block;
+        let (first, last) = exclusive.token_range;
         if exclusive.op != op && (first..=last).contains(&token) {
-            self.witness.note(|| format!("{key} passes from op {} to op {op}", exclusive.op));
-            self.witness.passed_on(exclusive.op);
+            self.history.trace(|| format!("{key} passes from op {} to op {op}", exclusive.op));
+            self.history.record_handoff(exclusive.op);
             if token <= exclusive.token {
-                self.witness
-                    .fault(Fault::TokenOrder, || format!("{op} got {token} after {}", exclusive.token));
+                self.history.record_violation(Violation::TokenOrder, || {
+                    format!("{op} got {token} after {}", exclusive.token)
+                });
             }
         }
     }
 
     /// The call that holds this lease now, or that requested it.
     pub(super) fn op_of(&self, lease: &Lease) -> u64 {
-        let exclusive = self.page(&lease.key).filter(|exclusive| exclusive.owner == lease.owner);
+        let exclusive = self.exclusive_lease(&lease.key).filter(|exclusive| exclusive.owner == lease.owner);
         exclusive.map_or_else(|| op_of(lease), |exclusive| exclusive.op)
     }
 
     pub(super) fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
-        if self.flaw.is_some() {
+        if self.bug.is_some() {
             return self.acquire(lease);
         }
         // All queue grants go to the oracle's watch first. A waiter without a watch cannot be notified, so it gets
         // none.
         let watch_id = match waiting.watch {
             0 => 0,
-            _ => self.turns.lock().unwrap_or_else(PoisonError::into_inner).number(),
+            _ => self.queue_grants.lock().unwrap_or_else(PoisonError::into_inner).number(),
         };
-        let response = now(self.store.join(lease, Waiting::new(watch_id, waiting.asked, waiting.stays)));
+        let response =
+            expect_ready(self.store.join(lease, Waiting::new(watch_id, waiting.asked, waiting.stays)));
         match response {
-            Ok(Acquired::Granted { token, remaining }) => self.granted(lease, token, remaining),
+            Ok(Acquired::Granted { token, remaining }) => self.record_grant(lease, token, remaining),
             Ok(Acquired::Taken { queued: true, .. }) => {
-                self.book().waiting.insert(lease.owner, (lease.clone(), waiting.watch));
+                self.model().queued.insert(lease.owner, (lease.clone(), waiting.watch));
             }
             _ => {}
         }
-        self.called(|| format!("join {} for {}: {response:?}", lease.key, op_of(lease)));
+        self.record_request(|| format!("join {} for {}: {response:?}", lease.key, op_of(lease)));
         response
     }
 
@@ -137,108 +139,111 @@ impl Ledger {
         lease: &Lease,
         request: WaitlistRequest,
     ) -> Result<WaitlistStatus, StoreError> {
-        let status = now(self.store.waitlist(lease, request));
-        self.called(|| format!("waitlist of {} for {}: {status:?}", lease.key, op_of(lease)));
+        let status = expect_ready(self.store.waitlist(lease, request));
+        self.record_request(|| format!("waitlist of {} for {}: {status:?}", lease.key, op_of(lease)));
         status
     }
 
     pub(super) fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        let is_shared = || self.book().shares.places(&lease.key, self.clock.book()).next().is_some();
-        if self.flaw == Some(Flaw::StealsLive)
-            && (self.page(&lease.key).is_some_and(|p| p.owner != lease.owner) || is_shared())
+        let is_shared =
+            || self.model().shares.occupying(&lease.key, self.clock.oracle_time()).next().is_some();
+        if self.bug == Some(InjectedBug::GrantsHeldKey)
+            && (self.exclusive_lease(&lease.key).is_some_and(|p| p.owner != lease.owner) || is_shared())
         {
-            self.free_whatever(&lease.key);
+            self.free_ignoring_owner(&lease.key);
         }
         let mut request = lease.clone();
-        if self.flaw == Some(Flaw::ForgetsOwner) {
+        if self.bug == Some(InjectedBug::AcquireIgnoresOwner) {
             request.owner = Owner::random();
         }
-        let mut response = if self.lies() {
+        let mut response = if self.should_falsify_response() {
             Ok(Acquired::Taken {
                 remaining: lease.ttl,
                 holder: Some(Arc::clone(&lease.holder)),
                 queued: false,
             })
         } else {
-            now(self.store.acquire(&request))
+            expect_ready(self.store.acquire(&request))
         };
-        if self.flaw == Some(Flaw::CountsFromOne)
+        if self.bug == Some(InjectedBug::TokensRestart)
             && let Ok(Acquired::Granted { token, .. }) = &mut response
         {
-            *token = FencingToken::new(self.calls() % 7);
+            *token = FencingToken::new(self.request_count() % 7);
         }
         if let Ok(Acquired::Granted { token, remaining }) = response {
-            self.granted(lease, token, remaining);
+            self.record_grant(lease, token, remaining);
         }
-        self.called(|| format!("acquire {} for {}: {response:?}", lease.key, op_of(lease)));
+        self.record_request(|| format!("acquire {} for {}: {response:?}", lease.key, op_of(lease)));
         response
     }
 
     pub(super) fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let response = now(self.store.acquire_many(leases));
+        let response = expect_ready(self.store.acquire_many(leases));
         match &response {
             Ok(AcquiredMany::Granted { tokens, remaining }) => {
                 for (lease, token) in leases.iter().zip(tokens) {
-                    self.granted(lease, *token, *remaining);
+                    self.record_grant(lease, *token, *remaining);
                 }
             }
             // The store has released what an earlier attempt of the same owner held.
             Ok(AcquiredMany::Taken { .. } | AcquiredMany::Spent { .. }) => {
                 for lease in leases {
-                    self.ended(lease, None);
+                    self.record_release(lease, None);
                 }
-                self.take_turns();
+                self.forward_queue_grants();
             }
             _ => {}
         }
-        self.called(|| format!("acquire {} keys for {}: {response:?}", leases.len(), op_of(&leases[0])));
+        self.record_request(|| {
+            format!("acquire {} keys for {}: {response:?}", leases.len(), op_of(&leases[0]))
+        });
         response
     }
 
     pub(super) fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        let mut response = now(self.store.renew(lease));
-        if self.flaw == Some(Flaw::RenewsForeign) {
+        let mut response = expect_ready(self.store.renew(lease));
+        if self.bug == Some(InjectedBug::RenewIgnoresOwner) {
             response = Ok(Renewed::Renewed { remaining: lease.ttl });
-        } else if self.lies() {
+        } else if self.should_falsify_response() {
             response = Ok(Renewed::Lost);
         }
-        let now = self.clock.book();
+        let now = self.clock.oracle_time();
         match response {
             Ok(Renewed::Renewed { remaining }) => {
                 self.extend(lease, now + remaining);
             }
-            Ok(Renewed::Lost) => self.witness.store_said_lost(self.op_of(lease)),
+            Ok(Renewed::Lost) => self.history.record_lost_response(self.op_of(lease)),
             _ => {}
         }
-        self.called(|| format!("renew {} for {}: {response:?}", lease.key, self.op_of(lease)));
+        self.record_request(|| format!("renew {} for {}: {response:?}", lease.key, self.op_of(lease)));
         response
     }
 
     pub(super) fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        if let Some(exclusive) = self.page(&lease.key)
+        if let Some(exclusive) = self.exclusive_lease(&lease.key)
             && exclusive.owner == lease.owner
             && exclusive.end.is_none()
         {
-            self.witness.releasing(exclusive.op, &lease.key, exclusive.token);
+            self.history.check_release(exclusive.op, &lease.key, exclusive.token);
         }
-        let share = self.book().shares.holder(lease);
+        let share = self.model().shares.holder(lease);
         if let Some((op, token)) = share {
-            self.witness.releasing(op, &lease.key, token);
+            self.history.check_release(op, &lease.key, token);
         }
-        if self.flaw == Some(Flaw::FreesForeign) {
-            self.free_whatever(&lease.key);
+        if self.bug == Some(InjectedBug::ReleaseIgnoresOwner) {
+            self.free_ignoring_owner(&lease.key);
         }
-        let kept = keep.filter(|_| self.flaw != Some(Flaw::ForgetsKeep));
-        let response = now(self.store.release(lease, kept));
+        let kept = keep.filter(|_| self.bug != Some(InjectedBug::IgnoresMinHold));
+        let response = expect_ready(self.store.release(lease, kept));
         match response {
             Ok(Released::Released) => {
-                self.ended(lease, keep);
-                self.take_turns();
+                self.record_release(lease, keep);
+                self.forward_queue_grants();
             }
-            Ok(_) => self.witness.store_said_lost(self.op_of(lease)),
+            Ok(_) => self.history.record_lost_response(self.op_of(lease)),
             Err(_) => {}
         }
-        self.called(|| {
+        self.record_request(|| {
             format!("release {} for {}, keep {keep:?}: {response:?}", lease.key, self.op_of(lease))
         });
         response
@@ -253,48 +258,48 @@ impl Ledger {
     }
 
     pub(super) fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        let response = now(self.store.force_release(key, token));
+        let response = expect_ready(self.store.force_release(key, token));
         if matches!(response, Ok(Forced::Released)) {
-            let now = self.clock.book();
-            let shared_by = self.book().shares.forced(key, now);
+            let now = self.clock.oracle_time();
+            let shared_by = self.model().shares.record_forced_release(key, now);
             for op in &shared_by {
-                self.witness.forced(*op);
+                self.history.record_forced_release(*op);
             }
-            if let Some(exclusive) = self.book().pages.get_mut(key).filter(|_| shared_by.is_empty()) {
-                exclusive.end = Some(End::Forced);
-                exclusive.until = now;
+            if let Some(exclusive) = self.model().exclusive.get_mut(key).filter(|_| shared_by.is_empty()) {
+                exclusive.end = Some(LeaseEnd::Forced);
+                exclusive.expires_at = now;
                 exclusive.free_at = now;
-                self.witness.forced(exclusive.op);
+                self.history.record_forced_release(exclusive.op);
             }
         }
-        self.called(|| format!("force {key} {token}: {response:?}"));
+        self.record_request(|| format!("force {key} {token}: {response:?}"));
         response
     }
 
     /// Deletes every record.
     pub(super) fn forget_all(&self) {
         self.store.forget_all();
-        self.witness.note(|| "the store forgets everything".to_owned());
+        self.history.trace(|| "the store forgets everything".to_owned());
     }
 
-    fn lies(&self) -> bool {
-        self.flaw == Some(Flaw::Lies) && self.calls().is_multiple_of(3)
+    fn should_falsify_response(&self) -> bool {
+        self.bug == Some(InjectedBug::FalseResponses) && self.request_count().is_multiple_of(3)
     }
 
     /// Frees a key, whoever holds it. Only a flawed store does this.
-    fn free_whatever(&self, key: &str) {
-        if let Ok(Some(record)) = now(self.store.inspect(key)) {
-            let _ = now(self.store.force_release(key, record.token));
+    fn free_ignoring_owner(&self, key: &str) {
+        if let Ok(Some(record)) = expect_ready(self.store.inspect(key)) {
+            let _ = expect_ready(self.store.force_release(key, record.token));
         }
     }
 
-    fn called(&self, text: impl FnOnce() -> String) {
-        self.book().calls += 1;
-        self.witness.note(text);
+    fn record_request(&self, text: impl FnOnce() -> String) {
+        self.model().request_count += 1;
+        self.history.trace(text);
     }
 
-    fn book(&self) -> MutexGuard<'_, Book> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    fn model(&self) -> MutexGuard<'_, Model> {
+        self.model.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -304,7 +309,7 @@ fn op_of(lease: &Lease) -> u64 {
 }
 
 /// Polls a future of the memory store, which is always ready.
-fn now<T>(future: impl Future<Output = T>) -> T {
+fn expect_ready<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(response) => response,
         Poll::Pending => panic!("the memory store answers at once"),

@@ -6,47 +6,47 @@ use std::time::Duration;
 
 use lockattr::Held;
 
-use super::wish::Wish;
+use super::call_spec::CallSpec;
 
 /// One lock call of the program under test.
 #[expect(clippy::struct_excessive_bools, reason = "the events are independent")]
 #[derive(Debug)]
-pub(super) struct Op {
+pub(super) struct CallState {
     pub(super) machine: usize,
-    pub(super) wish: Wish,
-    pub(super) started: Duration,
+    pub(super) spec: CallSpec,
+    pub(super) started_at: Duration,
     /// When it acquired the lock or failed; `None` while it waits.
-    pub(super) answered: Option<Duration>,
+    pub(super) wait_ended_at: Option<Duration>,
     /// When its lease was force-released.
-    pub(super) forced: Option<Duration>,
+    pub(super) force_released_at: Option<Duration>,
     /// Whether its machine was paused, its clock jumped, or its locker was shut down.
-    pub(super) disturbed: bool,
+    pub(super) machine_disrupted: bool,
     /// The keys whose last renewal got no response, or got it when the lease had all but expired.
-    pub(super) unanswered_renewals: BTreeSet<Arc<str>>,
-    pub(super) store_said_lost: bool,
+    pub(super) unconfirmed_renewals: BTreeSet<Arc<str>>,
+    pub(super) store_reported_lost: bool,
     pub(super) body_alive: bool,
     pub(super) lost: bool,
-    pub(super) belief: Option<Belief>,
+    pub(super) view: Option<HolderView>,
 }
 
-impl Op {
+impl CallState {
     /// After a forced release, the holder may consider its lease valid until its next renewal, but no longer than the
     /// lease would have lasted.
-    pub(super) fn is_excused(&self, now: Duration) -> bool {
-        self.forced.is_some_and(|forced| now <= forced + self.wish.expires)
+    pub(super) fn may_be_unaware_of_forced_release(&self, now: Duration) -> bool {
+        self.force_released_at.is_some_and(|forced| now <= forced + self.spec.expires)
     }
 }
 
 /// The holder's view of a lock that it acquired.
 #[derive(Clone, Debug)]
-pub(super) struct Belief {
+pub(super) struct HolderView {
     pub(super) tokens: Vec<(String, u64)>,
     pub(super) held: Held,
     pub(super) ended: bool,
 }
 
-impl Belief {
-    pub(super) fn has(&self, key: &str, token: u64) -> bool {
+impl HolderView {
+    pub(super) fn has_token(&self, key: &str, token: u64) -> bool {
         self.tokens.iter().any(|(mine, number)| mine == key && *number == token)
     }
 }

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use super::chance::Chance;
+use super::rng::Rng;
 
 /// Acquiring keys one by one takes a round trip each, and an attempt times out after a second.
-pub(super) const ONE_BY_ONE_DELAY: Duration = Duration::from_millis(100);
+pub(super) const MAX_ONE_BY_ONE_DELAY: Duration = Duration::from_millis(100);
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -18,40 +18,40 @@ const TTLS: &[&[Duration]] =
 
 /// A deliberate bug, mostly in the store, which the checks must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Flaw {
+pub(super) enum InjectedBug {
     /// The store loses all records now and then, as without persistence.
-    Forgets,
+    LosesRecords,
     /// The store's clock jumps forward.
-    ClockJumpsForth,
+    ClockJumpsForward,
     /// The store grants a key although another owner has a live lease on it.
-    StealsLive,
+    GrantsHeldKey,
     /// A release frees the key, whoever holds it.
-    FreesForeign,
+    ReleaseIgnoresOwner,
     /// A renewal succeeds for every owner.
-    RenewsForeign,
+    RenewIgnoresOwner,
     /// The store does not recognise the owner of a repeated request.
-    ForgetsOwner,
+    AcquireIgnoresOwner,
     /// The token is a counter that keeps restarting.
-    CountsFromOne,
+    TokensRestart,
     /// The store reports a free key as held, and a live lease as lost.
-    Lies,
+    FalseResponses,
     /// The store ignores a minimum hold.
-    ForgetsKeep,
+    IgnoresMinHold,
     /// The clocks of machines run slow by a third.
-    SlowMachines,
+    SlowClientClocks,
 }
 
 /// How the non-exclusive calls share a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sharing {
-    Nothing,
+    Exclusive,
     Readers,
     Permits(u32),
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "the events are independent")]
 #[derive(Clone, Debug)]
-pub(super) struct Weather {
+pub(super) struct Scenario {
     pub(super) machines: usize,
     pub(super) tasks: usize,
     pub(super) keys: usize,
@@ -59,47 +59,47 @@ pub(super) struct Weather {
     /// The TTLs that calls choose from.
     pub(super) ttls: &'static [Duration],
     /// The maximum network delay, in each direction.
-    pub(super) delay: Duration,
+    pub(super) max_delay: Duration,
     /// The percentage of requests that are lost, or whose response is.
-    pub(super) lost: u64,
-    pub(super) refused: u64,
+    pub(super) lost_percent: u64,
+    pub(super) rejected_percent: u64,
     /// The percentage of requests that arrive twice.
-    pub(super) repeated: u64,
+    pub(super) duplicated_percent: u64,
     /// The percentage of requests that fail for their caller, but still arrive later.
-    pub(super) late: u64,
+    pub(super) late_percent: u64,
     /// The maximum extra delay of a late or duplicated request.
-    pub(super) belated: Duration,
-    pub(super) cuts: bool,
+    pub(super) max_lateness: Duration,
+    pub(super) partitions: bool,
     pub(super) pauses: bool,
-    pub(super) jumps: bool,
+    pub(super) clock_jumps: bool,
     pub(super) crashes: bool,
-    pub(super) forced: bool,
+    pub(super) forced_releases: bool,
     pub(super) shutdowns: bool,
-    pub(super) back_steps: bool,
+    pub(super) store_clock_steps_back: bool,
     /// Largest drift of a machine's clock, in parts per million.
-    pub(super) drift: u64,
+    pub(super) max_drift_ppm: u64,
     /// The percentage of lock calls whose future is dropped midway.
-    pub(super) cancelled: u64,
-    pub(super) panics: u64,
+    pub(super) cancelled_percent: u64,
+    pub(super) panic_percent: u64,
     pub(super) lock_delay: Duration,
     pub(super) atomic_many: bool,
-    pub(super) keep: bool,
-    pub(super) hints: bool,
+    pub(super) supports_min_hold: bool,
+    pub(super) wakeups: bool,
     /// Whether the store queues waiters. This needs `wakeups`.
     pub(super) queue: bool,
     /// Whether a store without a queue has a waitlist.
     pub(super) waitlist: bool,
     /// Every call is for one key, waits, and has a critical section that takes no time.
-    pub(super) brief: bool,
+    pub(super) short_sections: bool,
     pub(super) sharing: Sharing,
-    pub(super) flaw: Option<Flaw>,
+    pub(super) bug: Option<InjectedBug>,
 }
 
-impl Weather {
-    pub(super) fn of(rng: &mut Chance) -> Self {
+impl Scenario {
+    pub(super) fn random(rng: &mut Rng) -> Self {
         let has_faults = rng.percent(60);
         let is_lossy = has_faults && rng.percent(70);
-        let share = |rng: &mut Chance, max: usize| {
+        let share = |rng: &mut Rng, max: usize| {
             if is_lossy { u64::try_from(rng.below(max)).unwrap_or_default() } else { 0 }
         };
         let ttls = rng.pick(TTLS);
@@ -110,36 +110,36 @@ impl Weather {
             keys: 1 + rng.below(3),
             rounds: 1 + rng.below(3),
             ttls,
-            delay: rng.pick(if has_faults { &delays } else { &delays[..3] }),
-            lost: share(rng, 25),
-            refused: share(rng, 10),
-            repeated: share(rng, 15),
-            late: share(rng, 15),
-            belated: ttls.iter().copied().max().unwrap_or_default() * 2,
-            cuts: has_faults && rng.percent(40),
+            max_delay: rng.pick(if has_faults { &delays } else { &delays[..3] }),
+            lost_percent: share(rng, 25),
+            rejected_percent: share(rng, 10),
+            duplicated_percent: share(rng, 15),
+            late_percent: share(rng, 15),
+            max_lateness: ttls.iter().copied().max().unwrap_or_default() * 2,
+            partitions: has_faults && rng.percent(40),
             pauses: has_faults && rng.percent(40),
-            jumps: has_faults && rng.percent(25),
+            clock_jumps: has_faults && rng.percent(25),
             crashes: has_faults && rng.percent(25),
-            forced: rng.percent(20),
+            forced_releases: rng.percent(20),
             shutdowns: rng.percent(15),
-            back_steps: has_faults && rng.percent(25),
-            drift: if rng.percent(50) { 10_000 } else { 0 },
-            cancelled: rng.pick(&[0, 0, 15, 50]),
-            panics: rng.pick(&[0, 0, 10]),
+            store_clock_steps_back: has_faults && rng.percent(25),
+            max_drift_ppm: if rng.percent(50) { 10_000 } else { 0 },
+            cancelled_percent: rng.pick(&[0, 0, 15, 50]),
+            panic_percent: rng.pick(&[0, 0, 10]),
             lock_delay: rng.pick(&[ms(0), ms(0), ms(250)]),
             atomic_many: rng.percent(50),
-            keep: rng.percent(70),
-            hints: rng.percent(70),
+            supports_min_hold: rng.percent(70),
+            wakeups: rng.percent(70),
             queue: rng.percent(70),
             waitlist: rng.percent(70),
-            brief: false,
-            sharing: Sharing::Nothing,
-            flaw: None,
+            short_sections: false,
+            sharing: Sharing::Exclusive,
+            bug: None,
         };
-        if scenario.is_calm() {
-            scenario.delay = scenario.small_delay();
+        if scenario.is_fault_free() {
+            scenario.max_delay = scenario.small_delay();
             if !scenario.atomic_many {
-                scenario.delay = scenario.delay.min(ONE_BY_ONE_DELAY);
+                scenario.max_delay = scenario.max_delay.min(MAX_ONE_BY_ONE_DELAY);
             }
         }
         scenario
@@ -148,19 +148,23 @@ impl Weather {
     /// A delay that leaves room for a few round trips within the shortest TTL, so that no lease is lost.
     pub(super) fn small_delay(&self) -> Duration {
         let shortest = self.ttls.iter().copied().min().unwrap_or_default();
-        self.delay.min(shortest / 40)
+        self.max_delay.min(shortest / 40)
     }
 
     /// Whether the run has no network, machine or clock faults. Then no lease may be lost, and no free key may stay
     /// unused.
-    pub(super) fn is_calm(&self) -> bool {
-        self.lost + self.refused + self.repeated + self.late == 0
-            && !(self.cuts || self.pauses || self.jumps || self.crashes || self.back_steps)
+    pub(super) fn is_fault_free(&self) -> bool {
+        self.lost_percent + self.rejected_percent + self.duplicated_percent + self.late_percent == 0
+            && !(self.partitions
+                || self.pauses
+                || self.clock_jumps
+                || self.crashes
+                || self.store_clock_steps_back)
     }
 
     /// Whether requests may arrive long after their caller has gone.
-    pub(super) fn is_belated(&self) -> bool {
-        self.repeated + self.late > 0
+    pub(super) fn has_late_requests(&self) -> bool {
+        self.duplicated_percent + self.late_percent > 0
     }
 
     pub(super) fn longest_ttl(&self) -> Duration {

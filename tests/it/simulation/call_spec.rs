@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use lockattr::{LockBuilder, Locker, OnLost, Wait};
 
-use super::chance::Chance;
-use super::weather::{Sharing, Weather};
+use super::rng::Rng;
+use super::scenario::{Scenario, Sharing};
 
 #[derive(Clone, Debug)]
-pub(super) struct Wish {
+pub(super) struct CallSpec {
     pub(super) keys: Vec<String>,
     pub(super) expires: Duration,
     pub(super) wait: Wait,
@@ -16,26 +16,26 @@ pub(super) struct Wish {
     pub(super) min_hold: Option<Duration>,
     pub(super) max_hold: Option<Duration>,
     pub(super) sharing: Sharing,
-    pub(super) way: Way,
+    pub(super) style: CallStyle,
     pub(super) steps: usize,
     /// The body panics after that many steps.
-    pub(super) panics: Option<usize>,
+    pub(super) panic_at_step: Option<usize>,
     pub(super) cancel: Option<Cancel>,
 }
 
 /// How the lock is acquired and released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum CallStyle {
     /// A guard that is released.
-    Release,
+    ReleaseGuard,
     /// A guard that is dropped.
-    Drop,
+    DropGuard,
     /// A body that stops when the lock is lost.
     Run,
     /// A body that continues without the lock.
-    RunOn,
+    ContinueOnLoss,
     /// A body that locks its own key again, which must fail.
-    Again,
+    SelfDeadlock,
     /// A body that reenters its own lock, works there, and continues afterwards.
     Reentrant,
 }
@@ -43,51 +43,54 @@ pub(super) enum Way {
 /// When to cancel the call, or its body, by dropping its future.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Cancel {
-    Polls(usize),
+    AfterPolls(usize),
     After(Duration),
 }
 
-impl Wish {
-    pub(super) fn draw(scenario: &Weather, rng: &mut Chance) -> Self {
+impl CallSpec {
+    pub(super) fn random(scenario: &Scenario, rng: &mut Rng) -> Self {
         let has_permits = matches!(scenario.sharing, Sharing::Permits(_));
-        let key_count = if scenario.brief || has_permits || rng.percent(70) { 1 } else { 2 + rng.below(2) };
+        let key_count =
+            if scenario.short_sections || has_permits || rng.percent(70) { 1 } else { 2 + rng.below(2) };
         let keys = (0..key_count).map(|_| format!("key-{}", rng.below(scenario.keys))).collect();
         let expires = rng.pick(scenario.ttls);
         let wait = match rng.below(5) {
-            _ if scenario.brief => Wait::Forever,
+            _ if scenario.short_sections => Wait::Forever,
             0 => Wait::AtMost(Duration::ZERO),
-            1 => Wait::AtMost(rng.up_to(expires / 2)),
-            2 => Wait::AtMost(rng.up_to(expires * 3)),
+            1 => Wait::AtMost(rng.duration_up_to(expires / 2)),
+            2 => Wait::AtMost(rng.duration_up_to(expires * 3)),
             _ => Wait::Forever,
         };
-        let steps = if scenario.brief { 0 } else { rng.below(4) };
-        let is_exclusive = scenario.sharing == Sharing::Nothing || rng.percent(25);
-        let min_hold = rng.percent(12).then(|| rng.up_to(expires));
+        let steps = if scenario.short_sections { 0 } else { rng.below(4) };
+        let is_exclusive = scenario.sharing == Sharing::Exclusive || rng.percent(25);
+        let min_hold = rng.percent(12).then(|| rng.duration_up_to(expires));
         Self {
             keys,
             expires,
             wait,
             renew: rng.percent(88),
             min_hold,
-            max_hold: rng.percent(10).then(|| min_hold.unwrap_or_default() + rng.up_to(expires) + MOMENT),
-            sharing: if is_exclusive { Sharing::Nothing } else { scenario.sharing },
-            way: rng.pick(&[
-                Way::Release,
-                Way::Drop,
-                Way::Run,
-                Way::Run,
-                Way::Run,
-                Way::RunOn,
-                Way::Again,
-                Way::Reentrant,
+            max_hold: rng
+                .percent(10)
+                .then(|| min_hold.unwrap_or_default() + rng.duration_up_to(expires) + MAX_HOLD_MARGIN),
+            sharing: if is_exclusive { Sharing::Exclusive } else { scenario.sharing },
+            style: rng.pick(&[
+                CallStyle::ReleaseGuard,
+                CallStyle::DropGuard,
+                CallStyle::Run,
+                CallStyle::Run,
+                CallStyle::Run,
+                CallStyle::ContinueOnLoss,
+                CallStyle::SelfDeadlock,
+                CallStyle::Reentrant,
             ]),
             steps,
-            panics: rng.percent(scenario.panics).then(|| rng.below(steps + 1)),
-            cancel: rng.percent(scenario.cancelled).then(|| {
+            panic_at_step: rng.percent(scenario.panic_percent).then(|| rng.below(steps + 1)),
+            cancel: rng.percent(scenario.cancelled_percent).then(|| {
                 if rng.percent(50) {
-                    Cancel::Polls(rng.below(12))
+                    Cancel::AfterPolls(rng.below(12))
                 } else {
-                    Cancel::After(rng.up_to(expires * 2))
+                    Cancel::After(rng.duration_up_to(expires * 2))
                 }
             }),
         }
@@ -101,7 +104,7 @@ impl Wish {
     ) -> LockBuilder {
         let builder = locker.lock_many(keys);
         match self.sharing {
-            Sharing::Nothing => builder,
+            Sharing::Exclusive => builder,
             Sharing::Readers => builder.read(true),
             Sharing::Permits(max) => builder.permits(max),
         }
@@ -114,7 +117,7 @@ impl Wish {
             .expires(self.expires)
             .wait(self.wait)
             .renew(self.renew)
-            .on_lost(if self.way == Way::RunOn { OnLost::Continue } else { OnLost::Cancel });
+            .on_lost(if self.style == CallStyle::ContinueOnLoss { OnLost::Continue } else { OnLost::Cancel });
         if let Some(min) = self.min_hold {
             builder = builder.min_hold(min);
         }
@@ -136,4 +139,4 @@ impl Wish {
     }
 }
 
-const MOMENT: Duration = Duration::from_millis(1);
+const MAX_HOLD_MARGIN: Duration = Duration::from_millis(1);

@@ -15,88 +15,88 @@ use lockattr::store::{
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::chance::Chance;
-use super::ledger::Ledger;
-use super::weather::Weather;
-use super::witness::Witness;
+use super::history::History;
+use super::oracle::Oracle;
+use super::rng::Rng;
+use super::scenario::Scenario;
 
 /// A machine's connection to the store.
 #[derive(Clone)]
-pub(super) struct Wire(Arc<Line>);
+pub(super) struct Network(Arc<NetworkInner>);
 
-struct Line {
-    ledger: Arc<Ledger>,
-    witness: Arc<Witness>,
-    weather: Weather,
+struct NetworkInner {
+    oracle: Arc<Oracle>,
+    history: Arc<History>,
+    scenario: Scenario,
     state: Mutex<State>,
 }
 
 struct State {
-    chance: Chance,
+    rng: Rng,
     /// The network is repaired: requests arrive, and arrive fast.
     healed: bool,
-    cut: bool,
+    partitioned: bool,
 }
 
 /// What happens to one request.
 #[expect(clippy::struct_excessive_bools, reason = "the events are independent")]
 #[derive(Debug, Default)]
-struct Fate {
-    there: Duration,
-    back: Duration,
-    refused: bool,
+struct DeliveryPlan {
+    request_delay: Duration,
+    response_delay: Duration,
+    rejected: bool,
     lose_request: bool,
-    lose_answer: bool,
+    lose_response: bool,
     /// If the request or its response is lost, the caller hangs instead of getting an error.
-    silent: bool,
+    hangs_on_loss: bool,
     /// The request fails for its caller at once, and arrives after this long.
-    late: Option<Duration>,
+    late_by: Option<Duration>,
     /// The request arrives once more after this long.
-    again: Option<Duration>,
+    duplicate_after: Option<Duration>,
 }
 
-impl Wire {
-    pub(super) fn new(oracle: Arc<Ledger>, history: Arc<Witness>, scenario: Weather, rng: Chance) -> Self {
-        let state = Mutex::new(State { chance: rng, healed: false, cut: false });
-        Self(Arc::new(Line { ledger: oracle, witness: history, weather: scenario, state }))
+impl Network {
+    pub(super) fn new(oracle: Arc<Oracle>, history: Arc<History>, scenario: Scenario, rng: Rng) -> Self {
+        let state = Mutex::new(State { rng, healed: false, partitioned: false });
+        Self(Arc::new(NetworkInner { oracle, history, scenario, state }))
     }
 
-    pub(super) fn cut(&self, cut: bool) {
-        self.with(|state| state.cut = cut);
+    pub(super) fn set_partitioned(&self, cut: bool) {
+        self.with_state(|state| state.partitioned = cut);
     }
 
     pub(super) fn heal(&self) {
-        self.with(|state| (state.healed, state.cut) = (true, false));
+        self.with_state(|state| (state.healed, state.partitioned) = (true, false));
     }
 
-    fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
+    fn with_state<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         f(&mut self.0.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn is_cut(&self) -> bool {
-        self.with(|state| state.cut)
+    fn is_partitioned(&self) -> bool {
+        self.with_state(|state| state.partitioned)
     }
 
-    fn fate(&self) -> Fate {
-        let scenario = &self.0.weather;
-        self.with(|state| {
-            let rng = &mut state.chance;
-            let delay = if state.healed { scenario.small_delay() } else { scenario.delay };
-            let (request_delay, response_delay) = (rng.up_to(delay), rng.up_to(delay));
-            let mut plan = Fate { there: request_delay, back: response_delay, ..Fate::default() };
+    fn plan_delivery(&self) -> DeliveryPlan {
+        let scenario = &self.0.scenario;
+        self.with_state(|state| {
+            let rng = &mut state.rng;
+            let delay = if state.healed { scenario.small_delay() } else { scenario.max_delay };
+            let (request_delay, response_delay) = (rng.duration_up_to(delay), rng.duration_up_to(delay));
+            let mut plan = DeliveryPlan { request_delay, response_delay, ..DeliveryPlan::default() };
             if state.healed {
                 return plan;
             }
-            plan.silent = rng.percent(50);
-            plan.refused = rng.percent(scenario.refused);
-            let lost = rng.percent(scenario.lost);
+            plan.hangs_on_loss = rng.percent(50);
+            plan.rejected = rng.percent(scenario.rejected_percent);
+            let lost = rng.percent(scenario.lost_percent);
             plan.lose_request = lost && rng.percent(50);
-            plan.lose_answer = lost && !plan.lose_request;
-            if rng.percent(scenario.late) {
-                plan.late = Some(rng.up_to(scenario.belated));
+            plan.lose_response = lost && !plan.lose_request;
+            if rng.percent(scenario.late_percent) {
+                plan.late_by = Some(rng.duration_up_to(scenario.max_lateness));
             }
-            if rng.percent(scenario.repeated) {
-                plan.again = Some(rng.up_to(scenario.belated));
+            if rng.percent(scenario.duplicated_percent) {
+                plan.duplicate_after = Some(rng.duration_up_to(scenario.max_lateness));
             }
             plan
         })
@@ -105,38 +105,38 @@ impl Wire {
     /// Carries one request to the store and its response back.
     async fn send<T: Send + 'static>(
         &self,
-        request: impl Fn(&Ledger) -> Result<T, StoreError> + Send + 'static,
+        request: impl Fn(&Oracle) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let plan = self.fate();
+        let plan = self.plan_delivery();
         let (reply, response) = oneshot::channel();
         let network = self.clone();
         tokio::spawn(async move {
-            let oracle = &*network.0.ledger;
-            sleep(plan.there).await;
+            let oracle = &*network.0.oracle;
+            sleep(plan.request_delay).await;
             let lost = |reply: oneshot::Sender<_>| {
-                if plan.silent {
+                if plan.hangs_on_loss {
                     return;
                 }
                 let _ = reply.send(Err(StoreError::unknown("the connection broke")));
             };
-            if let Some(late) = plan.late {
+            if let Some(late) = plan.late_by {
                 lost(reply);
                 sleep(late).await;
                 let _ = request(oracle);
-            } else if plan.lose_request || network.is_cut() {
-                sleep(plan.back).await;
+            } else if plan.lose_request || network.is_partitioned() {
+                sleep(plan.response_delay).await;
                 lost(reply);
-            } else if plan.refused {
+            } else if plan.rejected {
                 let _ = reply.send(Err(StoreError::refused("not now")));
             } else {
                 let result = request(oracle);
-                sleep(plan.back).await;
-                if plan.lose_answer || network.is_cut() {
+                sleep(plan.response_delay).await;
+                if plan.lose_response || network.is_partitioned() {
                     lost(reply);
                 } else {
                     let _ = reply.send(result);
                 }
-                if let Some(delay) = plan.again {
+                if let Some(delay) = plan.duplicate_after {
                     sleep(delay).await;
                     let _ = request(oracle);
                 }
@@ -149,21 +149,21 @@ impl Wire {
     }
 }
 
-impl Store for Wire {
+impl Store for Network {
     fn name(&self) -> &'static str {
         "simulated"
     }
 
     fn ttl_range(&self) -> TtlRange {
-        self.0.ledger.store().ttl_range()
+        self.0.oracle.store().ttl_range()
     }
 
     fn supports(&self, feature: Feature) -> bool {
         match feature {
-            Feature::Keep => self.0.weather.keep,
-            Feature::Watch => self.0.weather.hints,
-            Feature::Queue => self.0.weather.hints && self.0.weather.queue,
-            feature => self.0.ledger.store().supports(feature),
+            Feature::Keep => self.0.scenario.supports_min_hold,
+            Feature::Watch => self.0.scenario.wakeups,
+            Feature::Queue => self.0.scenario.wakeups && self.0.scenario.queue,
+            feature => self.0.oracle.store().supports(feature),
         }
     }
 
@@ -181,7 +181,7 @@ impl Store for Wire {
     }
 
     fn has_waitlist(&self) -> bool {
-        self.0.weather.waitlist && !self.supports(Feature::Queue)
+        self.0.scenario.waitlist && !self.supports(Feature::Queue)
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
@@ -190,12 +190,12 @@ impl Store for Wire {
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        let (op, key) = (self.0.ledger.op_of(lease), Arc::clone(&lease.key));
-        self.0.witness.renewing(op, &key, false);
+        let (op, key) = (self.0.oracle.op_of(lease), Arc::clone(&lease.key));
+        self.0.history.record_renewal(op, &key, false);
         let lease = lease.clone();
         let response = self.send(move |oracle| oracle.renew(&lease)).await;
         if response.is_ok() {
-            self.0.witness.renewing(op, &key, true);
+            self.0.history.record_renewal(op, &key, true);
         }
         response
     }
@@ -220,11 +220,11 @@ impl Store for Wire {
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        self.0.ledger.store().inspect(key).await
+        self.0.oracle.store().inspect(key).await
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.0.ledger.store().list(prefix, after, limit).await
+        self.0.oracle.store().list(prefix, after, limit).await
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
@@ -233,14 +233,14 @@ impl Store for Wire {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.0.ledger.store().collect(retention, limit).await
+        self.0.oracle.store().collect(retention, limit).await
     }
 
     /// Wakeups may be lost, or arrive as `Missed`.
     fn watch(&self) -> Option<Watch> {
         let network = self.clone();
-        let mut inner = self.0.ledger.store().watch().filter(|_| self.0.weather.hints)?;
-        let (mut queue_grants, watch_id) = self.0.ledger.listen();
+        let mut inner = self.0.oracle.store().watch().filter(|_| self.0.scenario.wakeups)?;
+        let (mut queue_grants, watch_id) = self.0.oracle.subscribe();
         let watch = Watch::new(move |cx| {
             loop {
                 let mut next = queue_grants.poll_recv(cx);
@@ -248,8 +248,8 @@ impl Store for Wire {
                     next = std::pin::pin!(inner.next()).poll(cx);
                 }
                 let Poll::Ready(Some(wake)) = next else { return next };
-                let is_fault_free = network.0.weather.is_calm();
-                match network.with(|state| state.chance.below(10)) {
+                let is_fault_free = network.0.scenario.is_fault_free();
+                match network.with_state(|state| state.rng.below(10)) {
                     0 | 1 if !is_fault_free => {}
                     2 => return Poll::Ready(Some(Wake::Missed)),
                     _ => return Poll::Ready(Some(wake)),
@@ -260,6 +260,6 @@ impl Store for Wire {
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        self.0.ledger.store().audit().await
+        self.0.oracle.store().audit().await
     }
 }

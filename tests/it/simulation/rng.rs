@@ -6,36 +6,36 @@ mod splitmix;
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Chance(u64);
+pub(crate) struct Rng(u64);
 
-impl Chance {
+impl Rng {
     pub(crate) const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
     /// Derives an independent generator for one part of the run.
     pub(super) fn split(&mut self) -> Self {
-        Self(self.number())
+        Self(self.next_u64())
     }
 
-    pub(super) fn number(&mut self) -> u64 {
+    pub(super) fn next_u64(&mut self) -> u64 {
         splitmix::next(&mut self.0)
     }
 
     /// A number below `end`.
     pub(crate) fn below(&mut self, end: usize) -> usize {
         let end = u64::try_from(end.max(1)).unwrap_or(u64::MAX);
-        usize::try_from(self.number() % end).unwrap_or_default()
+        usize::try_from(self.next_u64() % end).unwrap_or_default()
     }
 
     pub(crate) fn percent(&mut self, percent: u64) -> bool {
-        self.number() % 100 < percent
+        self.next_u64() % 100 < percent
     }
 
     /// A duration up to `max`, in whole microseconds.
-    pub(super) fn up_to(&mut self, max: Duration) -> Duration {
+    pub(super) fn duration_up_to(&mut self, max: Duration) -> Duration {
         let micros = u64::try_from(max.as_micros()).unwrap_or(u64::MAX);
-        Duration::from_micros(self.number() % micros.saturating_add(1).max(1))
+        Duration::from_micros(self.next_u64() % micros.saturating_add(1).max(1))
     }
 
     pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
