@@ -6,7 +6,7 @@ use std::io::{Read as _, Seek as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const LONGEST_README: usize = 150;
+const MAX_README_LINES: usize = 150;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -36,7 +36,7 @@ fn pages() -> Vec<PathBuf> {
 }
 
 /// The text without its code blocks, where brackets are not links.
-fn prose(text: &str) -> String {
+fn strip_code_blocks(text: &str) -> String {
     let mut is_code = false;
     let mut lines = Vec::new();
     for line in text.lines() {
@@ -50,8 +50,8 @@ fn prose(text: &str) -> String {
 }
 
 /// The targets of all inline links and link reference definitions.
-fn targets(text: &str) -> Vec<String> {
-    let prose = prose(text);
+fn link_targets(text: &str) -> Vec<String> {
+    let prose = strip_code_blocks(text);
     let inline = prose.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     let defined = prose
         .lines()
@@ -71,7 +71,7 @@ fn anchor(heading: &str) -> String {
 }
 
 /// Describes the link if it is broken. URLs and links to API items are not checked.
-fn dead(page: &Path, target: &str) -> Option<String> {
+fn check_link(page: &Path, target: &str) -> Option<String> {
     let is_item = !target.contains(['.', '/', '#']);
     if target.contains("://") || target.contains("::") || is_item {
         return None;
@@ -80,7 +80,9 @@ fn dead(page: &Path, target: &str) -> Option<String> {
     let path = if file.is_empty() { page.to_owned() } else { page.parent().unwrap().join(file) };
     let is_there = path.is_file()
         && (heading.is_empty()
-            || prose(&read(&path)).lines().any(|line| line.starts_with('#') && anchor(line) == heading));
+            || strip_code_blocks(&read(&path))
+                .lines()
+                .any(|line| line.starts_with('#') && anchor(line) == heading));
     (!is_there).then(|| format!("{} links to {target}", page.display()))
 }
 
@@ -88,7 +90,7 @@ fn dead(page: &Path, target: &str) -> Option<String> {
 fn every_relative_link_leads_to_a_file_and_its_heading() {
     let dead: Vec<_> = pages()
         .iter()
-        .flat_map(|page| targets(&read(page)).into_iter().filter_map(|target| dead(page, &target)))
+        .flat_map(|page| link_targets(&read(page)).into_iter().filter_map(|target| check_link(page, &target)))
         .collect();
     assert!(dead.is_empty(), "{dead:#?}");
 }
@@ -97,7 +99,8 @@ fn every_relative_link_leads_to_a_file_and_its_heading() {
 fn a_dead_link_is_found() {
     let page = root().join("README.md");
     let text = "[a](docs/none.md) [b](docs/concepts.md#none)\n```\n[c](none.md)\n```\n\n[d]: none.md\n[e]: docs/concepts.md#fairness\n";
-    let found: Vec<_> = targets(text).into_iter().filter(|target| dead(&page, target).is_some()).collect();
+    let found: Vec<_> =
+        link_targets(text).into_iter().filter(|target| check_link(&page, target).is_some()).collect();
     assert_eq!(found, ["docs/none.md", "docs/concepts.md#none", "none.md"]);
 }
 
@@ -140,7 +143,7 @@ fn links_reach_the_same_page_in_the_repository_and_in_rustdoc() {
     let rendered = rustdoc_pages();
     let links = read(&root().join("src/guide/links.md"));
     for page in rendered.keys() {
-        let (name, text) = (page.display(), prose(&read(page)));
+        let (name, text) = (page.display(), strip_code_blocks(&read(page)));
         for target in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             let is_page = target.contains(".md") && !target.contains("://");
             assert!(
@@ -174,7 +177,7 @@ fn rustdoc_embeds_the_current_version_of_every_image() {
     let guide = read(&root().join("src/guide.rs"));
     let mut images = Vec::new();
     for page in pages() {
-        let text = prose(&read(&page));
+        let text = strip_code_blocks(&read(&page));
         let linked = text.split("![").skip(1).filter_map(|rest| Some(rest.split_once(']')?.1));
         for target in linked {
             assert!(target.starts_with("[overview]"), "{}: rustdoc cannot show an image", page.display());
@@ -193,7 +196,7 @@ fn rustdoc_embeds_the_current_version_of_every_image() {
 
 /// Otherwise the API documentation cannot be built from the package.
 #[test]
-fn the_package_has_the_pages() {
+fn the_package_includes_the_guide_pages() {
     let output = Command::new(env!("CARGO"))
         .args(["package", "--package", "lockattr", "--list", "--allow-dirty", "--offline"])
         .current_dir(root())
@@ -213,20 +216,20 @@ fn the_package_has_the_pages() {
 #[test]
 fn the_readme_is_short() {
     let lines = read(&root().join("README.md")).lines().count();
-    assert!(lines <= LONGEST_README, "README.md has {lines} lines; move something to a page of docs/");
+    assert!(lines <= MAX_README_LINES, "README.md has {lines} lines; move something to a page of docs/");
 }
 
 /// Asserts that `page` contains the source file, without its module comment.
 #[track_caller]
-fn assert_shows(page: &str, file: &str) {
+fn assert_page_contains_source(page: &str, file: &str) {
     let source = read(&root().join(file));
     let (_, code) = source.split_once("\n\n").expect("a module comment");
     assert!(read(&root().join(page)).contains(code), "{page} differs from {file}");
 }
 
 #[test]
-fn the_first_program_pays_one_after_the_other() {
-    assert_shows("README.md", "examples/payment.rs");
+fn the_readme_example_serializes_two_processes() {
+    assert_page_contains_source("README.md", "examples/payment.rs");
 
     let directory = tempfile::tempdir().unwrap();
     let mut output = tempfile::tempfile().unwrap();
@@ -244,19 +247,19 @@ fn the_first_program_pays_one_after_the_other() {
 }
 
 #[test]
-fn the_store_of_the_guide_is_the_one_that_passes_the_suite() {
-    assert_shows("docs/stores/custom.md", "tests/it/stores/shelf.rs");
+fn the_custom_store_guide_matches_the_tested_store() {
+    assert_page_contains_source("docs/stores/custom.md", "tests/it/stores/shelf.rs");
 }
 
 /// `ci/full.sh` compiles the example.
 #[test]
-fn the_scheduler_recipe_is_the_example() {
-    assert_shows("docs/guides/scheduled-jobs.md", "examples/tokio-cron-scheduler/src/main.rs");
+fn the_scheduler_recipe_matches_the_example() {
+    assert_page_contains_source("docs/guides/scheduled-jobs.md", "examples/tokio-cron-scheduler/src/main.rs");
 }
 
 /// The README's figures are copied from `docs/measurements`.
 #[test]
-fn the_figures_of_the_readme_are_the_measured_ones() {
+fn the_readme_figures_match_the_measurements() {
     let readme = read(&root().join("README.md"));
     let speed = readme.split("\n## ").find(|section| section.starts_with("Speed")).expect("the section");
     let results = ["databases", "peers"]
@@ -276,7 +279,7 @@ fn the_figures_of_the_readme_are_the_measured_ones() {
 
 #[cfg(all(feature = "mysql", feature = "postgres"))]
 #[test]
-fn the_tables_in_the_manual_are_those_of_the_stores() {
+fn the_ddl_in_the_manual_matches_the_stores() {
     use lockattr::store::{MySqlOptions, PostgresOptions};
 
     for (store, ddl) in [("mysql", MySqlOptions::new().ddl()), ("postgres", PostgresOptions::new().ddl())] {

@@ -15,12 +15,12 @@ pub(crate) fn example(name: &str) -> Command {
 }
 
 /// Runs an example and returns its lines.
-fn lines(name: &str) -> Vec<String> {
+fn run_example(name: &str) -> Vec<String> {
     let output = example(name).output().expect("the example starts");
-    succeeded(name, &output)
+    successful_output_lines(name, &output)
 }
 
-pub(crate) fn succeeded(name: &str, output: &Output) -> Vec<String> {
+pub(crate) fn successful_output_lines(name: &str, output: &Output) -> Vec<String> {
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{name}: {}\n{stdout}\n{stderr}", output.status);
@@ -48,9 +48,9 @@ fn every_example_is_run_here() {
 }
 
 #[test]
-fn guard_shows_the_api() {
+fn the_guard_example_prints_the_expected_output() {
     assert_eq!(
-        lines("guard"),
+        run_example("guard"),
         [
             "held: invoice:7", "free for others: false", "the token grew: true",
             "held: account:1 and account:2", "the body gave 42", "listed: report",
@@ -60,8 +60,8 @@ fn guard_shows_the_api() {
 }
 
 #[test]
-fn fencing_refuses_the_stale_write() {
-    let lines = lines("fencing");
+fn fencing_rejects_the_stale_write() {
+    let lines = run_example("fencing");
     assert_eq!(
         lines[..2],
         ["the next writer: written", "the paused writer: refused, its token is stale"],
@@ -71,9 +71,9 @@ fn fencing_refuses_the_stale_write() {
 }
 
 #[test]
-fn fencing_sql_refuses_the_stale_statement() {
+fn fencing_sql_rejects_the_stale_statement() {
     assert_eq!(
-        lines("fencing_sql"),
+        run_example("fencing_sql"),
         [
             "100 cents under the lock: true", "50 cents under the lock: true",
             "the first writer comes back: false", "balance: 150",
@@ -82,9 +82,9 @@ fn fencing_sql_refuses_the_stale_statement() {
 }
 
 #[test]
-fn axum_answers_with_the_status_and_without_the_holder() {
+fn axum_responds_with_the_status_and_hides_the_holder() {
     assert_eq!(
-        lines("axum"),
+        run_example("axum"),
         [
             "the lock of account:8 was taken away: Released",
             "HTTP/1.1 200 OK: withdrawn from 7",
@@ -98,7 +98,7 @@ fn axum_answers_with_the_status_and_without_the_holder() {
 #[test]
 fn editing_spans_requests_and_names_the_editor() {
     assert_eq!(
-        lines("editing"),
+        run_example("editing"),
         [
             "ann/begin: 200 editing",
             "bob/begin: 409 ann is editing this article",
@@ -112,7 +112,7 @@ fn editing_spans_requests_and_names_the_editor() {
 
 #[test]
 fn cron_runs_once_a_tick() {
-    let lines = lines("cron");
+    let lines = run_example("cron");
     for tick in ["tick 0:", "tick 1:"] {
         let of_tick: Vec<_> = lines.iter().filter(|line| line.starts_with(tick)).collect();
         assert_eq!(of_tick.len(), 2, "{lines:?}");
@@ -123,8 +123,8 @@ fn cron_runs_once_a_tick() {
 
 /// Checks that the output of the `transfer` example shows no lost update.
 #[cfg(feature = "postgres")]
-fn transfers(output: &Output) {
-    let lines = succeeded("transfer", output);
+fn assert_transfers_consistent(output: &Output) {
+    let lines = successful_output_lines("transfer", output);
     assert_eq!(
         lines[..3],
         ["600 from 0 to 1: Moved", "600 from 0 to 1: NotEnough", "600 from 2 to 2: SameAccount"],
@@ -144,19 +144,19 @@ fn transfers(output: &Output) {
 #[cfg(feature = "postgres")]
 #[test]
 fn transfer_keeps_the_sum_on_sqlite() {
-    transfers(&example("transfer").output().expect("the example starts"));
+    assert_transfers_consistent(&example("transfer").output().expect("the example starts"));
 }
 
 #[cfg(all(unix, feature = "postgres", feature = "testing"))]
 #[test]
 fn transfer_keeps_the_sum_on_postgres() {
-    let url = crate::stores::postgres::server::shared();
-    transfers(&example("transfer").arg(url).output().expect("the example starts"));
+    let url = crate::stores::postgres::server::shared_url();
+    assert_transfers_consistent(&example("transfer").arg(url).output().expect("the example starts"));
 }
 
 #[test]
 fn quickstart_loses_nothing_under_the_lock() {
-    let lines = lines("quickstart");
+    let lines = run_example("quickstart");
     let lost = |mode: &str| -> usize {
         let line = lines.iter().find(|line| line.starts_with(mode) && line.contains("lost of"));
         let line = line.unwrap_or_else(|| panic!("no result in {lines:?}"));

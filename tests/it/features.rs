@@ -33,7 +33,7 @@ const FEATURES: [(&str, &[&str]); 22] = [
 ];
 
 /// The crates that a program with these features of lockattr links.
-fn crates(features: &[&str]) -> BTreeSet<String> {
+fn linked_crates(features: &[&str]) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
         .args(["tree", "--package", "lockattr", "--edges", "normal", "--prefix", "none", "--format", "{lib}"])
         .args(["--locked", "--no-default-features", "--features", &features.join(",")])
@@ -46,7 +46,7 @@ fn crates(features: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn without_features_there_is_no_driver() {
-    let crates = crates(&[]);
+    let crates = linked_crates(&[]);
     assert!(crates.contains("tokio") && crates.contains("lockattr-runtime"), "{crates:?}");
     for (feature, drivers) in FEATURES {
         for driver in drivers {
@@ -60,7 +60,7 @@ fn without_features_there_is_no_driver() {
 #[test]
 fn a_feature_brings_its_own_driver_and_no_other() {
     for (feature, own) in FEATURES {
-        let crates = crates(&[feature]);
+        let crates = linked_crates(&[feature]);
         for (other, drivers) in FEATURES {
             for driver in drivers {
                 let expected = own.contains(driver);

@@ -10,10 +10,10 @@ use lockattr::store::MemoryStore;
 use lockattr::{LockError, Locker};
 
 const SECOND: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(30);
+const CHILD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs `part` in a forked child, and returns its result as the child's exit code.
-pub(crate) fn in_a_child(part: impl FnOnce() -> u8) -> Option<i32> {
+pub(crate) fn run_in_fork(part: impl FnOnce() -> u8) -> Option<i32> {
     // SAFETY: the child only runs `part`, which uses only what this thread can reach without a lock that another
     // thread may hold. Then it leaves with `_exit`, without destructors of the process.
     let child = unsafe { libc::fork() };
@@ -27,7 +27,7 @@ pub(crate) fn in_a_child(part: impl FnOnce() -> u8) -> Option<i32> {
     let mut status = 0;
     // SAFETY: the child is ours and not yet waited for; `status` outlives the call.
     while unsafe { libc::waitpid(child, &raw mut status, libc::WNOHANG) } == 0 {
-        if started.elapsed() > PATIENCE {
+        if started.elapsed() > CHILD_TIMEOUT {
             // SAFETY: the child is ours and not yet waited for.
             unsafe { libc::kill(child, libc::SIGKILL) };
         }
@@ -36,7 +36,7 @@ pub(crate) fn in_a_child(part: impl FnOnce() -> u8) -> Option<i32> {
     libc::WIFEXITED(status).then(|| libc::WEXITSTATUS(status))
 }
 
-pub(crate) fn once<F: Future>(future: F) -> Poll<F::Output> {
+pub(crate) fn poll_once<F: Future>(future: F) -> Poll<F::Output> {
     pin!(future).poll(&mut Context::from_waker(Waker::noop()))
 }
 
@@ -47,8 +47,8 @@ async fn a_child_gets_no_lock_and_does_not_free_its_parents() {
     let guard = locker.lock("k").expires(2 * SECOND).acquire().await.unwrap();
     let held = guard.held();
     let mut copy = Some(guard);
-    let code = in_a_child(|| {
-        let acquired = once(locker.lock("other").acquire());
+    let code = run_in_fork(|| {
+        let acquired = poll_once(locker.lock("other").acquire());
         if !matches!(acquired, Poll::Ready(Err(LockError::Forked { .. }))) {
             return 1;
         }
@@ -68,7 +68,7 @@ async fn a_child_gets_no_lock_and_does_not_free_its_parents() {
 }
 
 #[tokio::test]
-async fn a_child_does_not_wait_for_threads_that_stayed_behind() {
+async fn a_child_does_not_block_on_the_parents_threads() {
     let locker = Locker::new(MemoryStore::new());
     let guard = locker.lock("k").acquire().await.unwrap();
     let held = guard.held();
@@ -81,14 +81,14 @@ async fn a_child_does_not_wait_for_threads_that_stayed_behind() {
                 }
             });
         }
-        let all_exited = (0..50).all(|_| in_a_child(|| u8::from(held.check().is_ok())) == Some(0));
+        let all_exited = (0..50).all(|_| run_in_fork(|| u8::from(held.check().is_ok())) == Some(0));
         keep_running.store(false, Ordering::Relaxed);
         assert!(all_exited);
     });
 }
 
 #[tokio::test]
-async fn a_body_does_not_run_on_in_a_child() {
+async fn a_body_does_not_continue_in_a_child() {
     let locker = Locker::new(MemoryStore::new());
     let mut running = Box::pin(locker.lock("k").run(async |_| {
         tokio::task::yield_now().await;
@@ -100,8 +100,8 @@ async fn a_body_does_not_run_on_in_a_child() {
         Poll::Ready(())
     })
     .await;
-    let code = in_a_child(|| {
-        let polled = once(running.as_mut());
+    let code = run_in_fork(|| {
+        let polled = poll_once(running.as_mut());
         u8::from(!matches!(polled, Poll::Ready(Err(LockError::Forked { .. }))))
     });
     assert_eq!(code, Some(0));

@@ -34,19 +34,19 @@ fn render(texts: &[String], values: &[String]) -> String {
     }
 }
 
-fn text(pieces: RangeInclusive<usize>) -> impl Strategy<Value = String> {
+fn fragment_string(pieces: RangeInclusive<usize>) -> impl Strategy<Value = String> {
     vec(select(PIECES), pieces).prop_map(String::from_iter)
 }
 
 /// The literals of a template with two or three placeholders, and a string that it could render without escaping.
-fn cases() -> impl Strategy<Value = (Vec<String>, String)> {
-    let between =
-        text(1..=2).prop_filter("no text begins with the escape sign", |text| !text.starts_with('%'));
-    let texts = (text(0..=1), vec(between, 1..=2), text(0..=1));
+fn templates_with_keys() -> impl Strategy<Value = (Vec<String>, String)> {
+    let between = fragment_string(1..=2)
+        .prop_filter("no text begins with the escape sign", |text| !text.starts_with('%'));
+    let texts = (fragment_string(0..=1), vec(between, 1..=2), fragment_string(0..=1));
     let texts =
         texts.prop_map(|(first, between, last)| once(first).chain(between).chain(once(last)).collect());
     texts.prop_flat_map(|texts: Vec<String>| {
-        let piece = prop_oneof![text(1..=1), select(texts.clone())];
+        let piece = prop_oneof![fragment_string(1..=1), select(texts.clone())];
         (Just(texts), vec(piece, 0..=6)).prop_map(|(texts, middle)| {
             let whole = format!("{}{}{}", texts[0], middle.concat(), texts[texts.len() - 1]);
             (texts, whole)
@@ -55,7 +55,7 @@ fn cases() -> impl Strategy<Value = (Vec<String>, String)> {
 }
 
 /// Every list of values that would render to `whole` between the literals `texts` if nothing were escaped.
-fn readings(texts: &[String], whole: &str) -> Vec<Vec<String>> {
+fn possible_value_lists(texts: &[String], whole: &str) -> Vec<Vec<String>> {
     let Some(rest) = whole.strip_prefix(texts[0].as_str()) else { return Vec::new() };
     let texts = &texts[1..];
     if let [last] = texts {
@@ -64,7 +64,7 @@ fn readings(texts: &[String], whole: &str) -> Vec<Vec<String>> {
     let ends = rest.match_indices(texts[0].as_str()).map(|(end, _)| end);
     ends.flat_map(|end| {
         let (value, rest) = rest.split_at(end);
-        let others = readings(texts, rest);
+        let others = possible_value_lists(texts, rest);
         others.into_iter().map(move |others| once(value.to_owned()).chain(others).collect())
     })
     .collect()
@@ -78,9 +78,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn different_values_give_different_keys((texts, whole) in cases()) {
+    fn different_values_give_different_keys((texts, whole) in templates_with_keys()) {
         // All lists that collide without escaping, and the lists whose escaped form equals one of those.
-        let plain = readings(&texts, &whole);
+        let plain = possible_value_lists(&texts, &whole);
         let raw = plain.iter().map(|values| values.iter().map(|value| decoded(value)).collect());
         let lists: BTreeSet<Vec<String>> = raw.chain(plain.iter().cloned()).collect();
         let keys: BTreeSet<String> = lists.iter().map(|values| render(&texts, values)).collect();
@@ -89,7 +89,7 @@ proptest! {
 }
 
 #[test]
-fn every_short_pair_of_values_has_a_key_of_its_own() {
+fn every_short_pair_of_values_has_a_unique_key() {
     let alphabet = ['a', ':', '%', '3', 'A', '-'];
     let mut short = vec![String::new()];
     for c in alphabet {
@@ -112,9 +112,9 @@ fn every_short_pair_of_values_has_a_key_of_its_own() {
 }
 
 #[test]
-fn ordinary_values_stay_as_they_are() {
-    struct Shown(&'static str);
-    impl fmt::Display for Shown {
+fn ordinary_values_are_not_escaped() {
+    struct CharByChar(&'static str);
+    impl fmt::Display for CharByChar {
         fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             self.0.chars().try_for_each(|c| write!(f, "{c}"))
         }
@@ -122,6 +122,9 @@ fn ordinary_values_stay_as_they_are() {
     for text in
         ["7", "-7", "1.5", "ann@example.org", "größe", "a_b.c", "8f14e45f-ceea-467f-a5f4-4f3f1b2c3d4e"]
     {
-        assert_eq!(rendered("", &["user:", ""], &[format_args!("{}", Shown(text))]), format!("user:{text}"));
+        assert_eq!(
+            rendered("", &["user:", ""], &[format_args!("{}", CharByChar(text))]),
+            format!("user:{text}")
+        );
     }
 }

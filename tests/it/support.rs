@@ -28,7 +28,7 @@ pub(crate) fn run<F: Future>(future: F) -> F::Output {
 }
 
 /// Whether `key` is held now.
-pub(crate) fn held(key: &str) -> bool {
+pub(crate) fn is_held(key: &str) -> bool {
     let inspected = thread::scope(|scope| scope.spawn(|| run(locker().inspect(key))).join().unwrap());
     inspected.unwrap().is_some_and(|record| matches!(record.state, RecordState::Held { .. }))
 }
@@ -36,7 +36,7 @@ pub(crate) fn held(key: &str) -> bool {
 /// Whether `key` is free, or becomes free as soon as a background release has arrived.
 pub(crate) async fn becomes_free(key: &str) -> bool {
     for _ in 0..200 {
-        if !held(key) {
+        if !is_held(key) {
             return true;
         }
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
@@ -46,26 +46,27 @@ pub(crate) async fn becomes_free(key: &str) -> bool {
 
 /// Counts the warnings that lockattr logs.
 #[derive(Clone)]
-pub(crate) struct Warnings(Arc<AtomicUsize>);
+pub(crate) struct WarningCounter(Arc<AtomicUsize>);
 
 /// With only one subscriber in the process, `tracing` disables a callsite for all threads if a thread without that
 /// subscriber reaches it first. A second subscriber prevents that.
-static ANOTHER: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Warnings(Arc::default())));
+static SECOND_SUBSCRIBER: LazyLock<Dispatch> =
+    LazyLock::new(|| Dispatch::new(WarningCounter(Arc::default())));
 
-impl Default for Warnings {
+impl Default for WarningCounter {
     fn default() -> Self {
-        LazyLock::force(&ANOTHER);
+        LazyLock::force(&SECOND_SUBSCRIBER);
         Self(Arc::default())
     }
 }
 
-impl Warnings {
+impl WarningCounter {
     pub(crate) fn count(&self) -> usize {
         self.0.load(Ordering::SeqCst)
     }
 }
 
-impl Subscriber for Warnings {
+impl Subscriber for WarningCounter {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() == Level::WARN && metadata.target().starts_with("lockattr")
     }

@@ -13,7 +13,7 @@ use crate::servers::postgres::{Postgres, execute};
 use crate::support::{User, exit_code, output_text};
 
 /// `identity` is a file with the server's certificate and key.
-fn start(identity: &Path) -> Server {
+fn start_tls_server(identity: &Path) -> Server {
     let mut server = Server::start(Postgres::default()).unwrap();
     let data = server.endpoint.directory.join("data");
     for file in ["server.crt", "server.key"].map(|name| data.join(name)) {
@@ -27,12 +27,12 @@ fn start(identity: &Path) -> Server {
     server
 }
 
-fn tcp(server: &Server) -> String {
+fn tcp_url(server: &Server) -> String {
     format!("postgres://postgres@{}/postgres?lockattr_migrate=true", server.endpoint.address())
 }
 
 /// Checks the exit code for each query and `NAME=value`, and that the output contains the words or is empty.
-fn check(user: &User, url: &str, cases: &[(&str, &str, i32, &str)]) {
+fn check_cases(user: &User, url: &str, cases: &[(&str, &str, i32, &str)]) {
     for &(query, variable, expected, words) in cases {
         let mut command = user.lockattr("run -n -k k -- true");
         command.env("LOCKATTR_URL", format!("{url}&{query}")).env("HOME", user.file(""));
@@ -51,8 +51,8 @@ fn set_root_crt(user: &User, certificate: &Path) {
 #[test]
 fn the_environment_is_applied_or_warned_about() {
     let (trusted, unrelated) = (Authority::new(), Authority::new());
-    let server = start(&trusted.issue(&["127.0.0.1"]).both);
-    let (user, url) = (User::new(), tcp(&server));
+    let server = start_tls_server(&trusted.issue(&["127.0.0.1"]).both);
+    let (user, url) = (User::new(), tcp_url(&server));
     let [right, wrong] = [&trusted, &unrelated].map(|ca| format!("PGSSLROOTCERT={}", ca.ca.display()));
     let cases = [
         ("sslmode=require", "", 0, ""),
@@ -66,17 +66,17 @@ fn the_environment_is_applied_or_warned_about() {
         ("", "PGSSLMODE=verify_full", 69, "not trusted"),
         ("", "PGSSLMODE=nonsense", 64, "PGSSLMODE"),
     ];
-    check(&user, &url, &cases);
+    check_cases(&user, &url, &cases);
     set_root_crt(&user, &unrelated.ca);
-    check(&user, &url, &[("sslmode=require", "", 69, "not trusted")]);
+    check_cases(&user, &url, &[("sslmode=require", "", 69, "not trusted")]);
     set_root_crt(&user, &trusted.ca);
-    check(&user, &url, &[("sslmode=verify-full", "", 0, "")]);
+    check_cases(&user, &url, &[("sslmode=verify-full", "", 0, "")]);
 }
 
 #[test]
 fn channel_binding_requires_a_verified_certificate() {
     let authority = Authority::new();
-    let server = start(&authority.issue(&["127.0.0.1"]).both);
+    let server = start_tls_server(&authority.issue(&["127.0.0.1"]).both);
     // This replaces the system's CAs, so the certificate counts as public.
     let public = format!("SSL_CERT_FILE={}", authority.ca.display());
     let cases = [
@@ -86,23 +86,23 @@ fn channel_binding_requires_a_verified_certificate() {
         ("sslmode=require", "PGCHANNELBINDING=require", 69, "`PGCHANNELBINDING`"),
         ("sslmode=require&channel_binding=prefer", "PGCHANNELBINDING=require", 0, ""),
     ];
-    check(&User::new(), &tcp(&server), &cases);
+    check_cases(&User::new(), &tcp_url(&server), &cases);
 }
 
 #[test]
 fn a_self_signed_certificate_must_be_the_one_in_root_crt() {
     let own = certificate();
-    let (server, user) = (start(&own), User::new());
+    let (server, user) = (start_tls_server(&own), User::new());
     set_root_crt(&user, &own);
-    check(
+    check_cases(
         &user,
-        &tcp(&server),
+        &tcp_url(&server),
         &[("sslmode=verify-full", "", 0, ""), ("sslmode=require", "", 0, "`verify-ca`")],
     );
     set_root_crt(&user, &certificate());
     let cases =
         [("sslmode=require", "", 69, "root.crt` turned on"), ("sslmode=verify-full", "", 69, "root.crt`")];
-    check(&user, &tcp(&server), &cases);
+    check_cases(&user, &tcp_url(&server), &cases);
 }
 
 /// `openssl req -x509` creates such a certificate, and rustls rejects it even if it is trusted.
@@ -113,7 +113,7 @@ fn rejecting_a_self_signed_ca_names_what_turned_verification_on() {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let own = user.file("server.pem");
     fs::write(&own, params.self_signed(&key).unwrap().pem() + &key.serialize_pem()).unwrap();
-    let server = start(&own);
+    let server = start_tls_server(&own);
     let variable = format!("PGSSLROOTCERT={}", own.display());
     let query = format!("sslmode=require&sslrootcert={}", own.display());
     let cases = [
@@ -123,13 +123,13 @@ fn rejecting_a_self_signed_ca_names_what_turned_verification_on() {
         ("", "PGSSLMODE=verify-full", 69, "`PGSSLMODE` turned on"),
         ("sslmode=no-verify", &*variable, 0, "verification is disabled"),
     ];
-    check(&user, &tcp(&server), &cases);
+    check_cases(&user, &tcp_url(&server), &cases);
     set_root_crt(&user, &own);
     let cases = [
         ("sslmode=require", "", 69, ".postgresql/root.crt` turned on"),
         ("sslmode=no-verify", "", 0, "verification is disabled"),
     ];
-    check(&user, &tcp(&server), &cases);
+    check_cases(&user, &tcp_url(&server), &cases);
 }
 
 #[test]
@@ -149,6 +149,6 @@ fn a_unix_socket_ignores_the_mode_but_not_channel_binding() {
         ("channel_binding=require", "", 69, "`channel_binding=prefer`"),
         ("", "PGCHANNELBINDING=require", 69, "`PGCHANNELBINDING`"),
     ];
-    check(&user, &socket, &cases);
-    check(&user, &url, &[("sslmode=require", &*host, 0, "")]);
+    check_cases(&user, &socket, &cases);
+    check_cases(&user, &url, &[("sslmode=require", &*host, 0, "")]);
 }

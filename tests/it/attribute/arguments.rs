@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lockattr::{LockError, distributed_lock};
 
-use crate::support::{becomes_free, held, run};
+use crate::support::{becomes_free, is_held, run};
 
 #[test]
 fn the_body_changes_a_mut_argument_and_the_key_shows_the_callers_value() {
@@ -16,11 +16,11 @@ fn the_body_changes_a_mut_argument_and_the_key_shows_the_callers_value() {
     async fn go(mut n: u32, mut list: Vec<u32>) -> Result<u32, LockError> {
         n += 1;
         list.push(n);
-        assert!(held("arguments-mut:1"));
+        assert!(is_held("arguments-mut:1"));
         Ok(list.iter().sum())
     }
     assert_eq!(run(go(1, vec![1])).unwrap(), 3);
-    assert!(!held("arguments-mut:1"));
+    assert!(!is_held("arguments-mut:1"));
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn names_in_patterns_work_in_key_and_body() {
         (Ok(either) | Err(either)): Result<u8, u8>,
         Ok(sure): Result<u8, Infallible>,
     ) -> Result<u64, LockError> {
-        assert!(held("arguments-pattern:1:10:9:5:r"));
+        assert!(is_held("arguments-pattern:1:10:9:5:r"));
         a += 1;
         c += 1;
         Ok(u64::from(a + renamed + c + d + y + n + first + last + either + sure) + x + r.len() as u64)
@@ -52,7 +52,7 @@ fn names_in_patterns_work_in_key_and_body() {
 }
 
 #[test]
-fn mut_beside_a_name_bound_by_reference() {
+fn mut_and_ref_mut_bindings_work_in_patterns() {
     #[distributed_lock(key = "arguments-modes")]
     async fn go((mut a, b): (u8, &mut u8)) -> Result<u8, LockError> {
         a += 1;
@@ -76,7 +76,7 @@ fn mut_beside_a_name_bound_by_reference() {
 }
 
 #[test]
-fn nothing_is_asked_of_arguments_that_are_not_in_the_key() {
+fn arguments_outside_the_key_need_no_trait_bounds() {
     struct Opaque;
     #[distributed_lock(key = "arguments-opaque:{id}")]
     async fn go(id: u8, _: Opaque, _spare: Opaque) -> Result<u8, LockError> {
@@ -86,7 +86,7 @@ fn nothing_is_asked_of_arguments_that_are_not_in_the_key() {
 }
 
 #[test]
-fn an_argument_that_only_the_key_reads_is_used() {
+fn an_argument_used_only_in_the_key_is_not_reported_as_unused() {
     #[deny(unused_variables)]
     #[distributed_lock(key = "arguments-key:{tenant}")]
     async fn template(tenant: &str) -> Result<(), LockError> {
@@ -102,13 +102,13 @@ fn an_argument_that_only_the_key_reads_is_used() {
 }
 
 #[test]
-fn arguments_are_dropped_inside_the_lock_in_the_order_of_a_plain_function() {
+fn arguments_are_dropped_while_the_lock_is_held() {
     static INSIDE: AtomicU32 = AtomicU32::new(0);
     static OUTSIDE: AtomicU32 = AtomicU32::new(0);
     struct Permit;
     impl Drop for Permit {
         fn drop(&mut self) {
-            if held("arguments-drop") { &INSIDE } else { &OUTSIDE }.fetch_add(1, Ordering::SeqCst);
+            if is_held("arguments-drop") { &INSIDE } else { &OUTSIDE }.fetch_add(1, Ordering::SeqCst);
         }
     }
     #[distributed_lock(key = "arguments-drop")]
@@ -140,7 +140,7 @@ fn arguments_are_dropped_inside_the_lock_in_the_order_of_a_plain_function() {
 }
 
 #[test]
-fn the_order_of_drops_is_that_of_a_plain_function() {
+fn drop_order_matches_a_plain_function() {
     struct Noted<'a>(char, &'a RefCell<String>);
     impl Drop for Noted<'_> {
         fn drop(&mut self) {
@@ -172,7 +172,7 @@ fn the_order_of_drops_is_that_of_a_plain_function() {
 }
 
 #[test]
-fn cfg_on_an_argument_counts() {
+fn cfg_on_an_argument_is_respected() {
     #[distributed_lock(key = "arguments-cfg:{id}")]
     async fn go(id: u8, #[cfg(false)] gone: Missing, #[cfg(true)] here: u8) -> Result<u8, LockError> {
         Ok(id + here)
@@ -181,7 +181,7 @@ fn cfg_on_an_argument_counts() {
 }
 
 #[test]
-fn lint_levels_of_an_argument_hold_for_it() {
+fn lint_attributes_on_an_argument_still_apply() {
     #[deny(unfulfilled_lint_expectations)]
     #[distributed_lock(key = "arguments-lint:{id}")]
     async fn go(
@@ -197,7 +197,7 @@ fn lint_levels_of_an_argument_hold_for_it() {
 }
 
 #[test]
-fn neither_sync_nor_send_is_asked_of_arguments() {
+fn arguments_need_not_be_send_or_sync() {
     #[distributed_lock(key = "arguments-cell:{id}")]
     async fn cell(id: u8, cell: Cell<u8>) -> Result<u8, LockError> {
         cell.set(cell.get() + id);
@@ -216,7 +216,7 @@ fn neither_sync_nor_send_is_asked_of_arguments() {
 }
 
 #[test]
-fn an_argument_may_be_set_to_borrow_from_another() {
+fn an_argument_can_be_reassigned_to_borrow_from_another() {
     #[distributed_lock(key = "arguments-borrow:{b}")]
     async fn go<'a>(mut a: &'a i32, b: i32) -> Result<i32, LockError> {
         if *a == 0 {
@@ -244,17 +244,17 @@ fn a_macro_in_a_pattern_still_binds_for_the_body() {
 }
 
 #[test]
-fn raw_and_foreign_names() {
+fn raw_and_non_ascii_identifiers_work() {
     #[distributed_lock(key = "arguments-raw:{type}:{größe}:{0}")]
     async fn r#match(r#type: u8, größe: u8) -> Result<u8, LockError> {
-        assert!(held("arguments-raw:1:2:1"));
+        assert!(is_held("arguments-raw:1:2:1"));
         Ok(r#type + größe)
     }
     assert_eq!(run(r#match(1, 2)).unwrap(), 3);
 }
 
 #[test]
-fn thirteen_arguments_of_every_kind() {
+fn thirteen_arguments_of_mixed_types_reach_the_body() {
     #[allow(clippy::too_many_arguments)]
     #[distributed_lock(key = "arguments-many:{a}:{m}")]
     async fn go(

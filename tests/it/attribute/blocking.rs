@@ -9,10 +9,10 @@ use lockattr::lease::RecordState;
 use lockattr::store::{Fault, FaultStore, Faults, MemoryStore, Verb};
 use lockattr::{LockError, Locker, distributed_lock};
 
-use crate::support::{held, locker, run};
+use crate::support::{is_held, locker, run};
 
 /// A locker whose releases are delayed, so that the key is still held if a call does not wait for its release.
-fn slow_to_release() -> (Locker, Faults) {
+fn locker_with_slow_release() -> (Locker, Faults) {
     let store = FaultStore::new(MemoryStore::new());
     let faults = store.faults();
     faults.always(Verb::Release, Fault::LateRequest(Duration::from_millis(50)));
@@ -47,7 +47,7 @@ fn threads_exclude_each_other_without_a_runtime() {
 
 #[test]
 fn the_lock_is_released_before_a_return_or_a_panic() {
-    let (locks, _) = slow_to_release();
+    let (locks, _) = locker_with_slow_release();
     assert!(!locked(&locks, || is_free(&locks)).unwrap());
     assert!(is_free(&locks));
     let panic = catch_unwind(AssertUnwindSafe(|| locked(&locks, || panic!("body")))).unwrap_err();
@@ -63,7 +63,7 @@ fn shutdown_waits_for_a_detached_release() {
     fn go(locks: &Locker) -> Result<bool, LockError> {
         Ok(lockattr::holds("k"))
     }
-    let (locks, _) = slow_to_release();
+    let (locks, _) = locker_with_slow_release();
     assert!(go(&locks).unwrap());
     assert!(locks.shutdown_blocking(Duration::ZERO).unwrap().is_empty());
     assert!(is_free(&locks));
@@ -72,7 +72,7 @@ fn shutdown_waits_for_a_detached_release() {
 
 #[test]
 fn the_lease_is_renewed_while_the_body_blocks() {
-    let (locks, faults) = slow_to_release();
+    let (locks, faults) = locker_with_slow_release();
     let until_renewed = || {
         while faults.calls(Verb::Renew) == 0 {
             assert!(lockattr::holds("k"));
@@ -136,7 +136,7 @@ fn nested_calls_reenter_or_fail_immediately() {
             "{error}"
         );
         let below = if depth == 0 { 0 } else { recurse(depth - 1)? };
-        assert!(held("blocking-nest"));
+        assert!(is_held("blocking-nest"));
         Ok(below + 1)
     }
     #[distributed_lock(key = "blocking-nest")]
@@ -145,15 +145,15 @@ fn nested_calls_reenter_or_fail_immediately() {
     }
     assert_eq!(run(outer()).unwrap(), 2);
     assert_eq!(recurse(2).unwrap(), 3);
-    assert!(!held("blocking-nest") && !held("blocking-nest:0"));
+    assert!(!is_held("blocking-nest") && !is_held("blocking-nest:0"));
 }
 
 #[test]
-fn signatures_keep_their_meaning() {
+fn blocking_methods_support_borrowed_opaque_and_boxed_returns() {
     struct List(Vec<u8>);
     impl Drop for List {
         fn drop(&mut self) {
-            assert!(held("blocking-shape"), "arguments are dropped under the lock");
+            assert!(is_held("blocking-shape"), "arguments are dropped under the lock");
         }
     }
     impl List {
@@ -192,7 +192,7 @@ fn a_global_shutdown_waits_for_dropped_guards() {
         assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
         return;
     }
-    let (locks, _) = slow_to_release();
+    let (locks, _) = locker_with_slow_release();
     let _kept = locks.lock("kept").acquire_blocking().unwrap();
     drop(locks.lock("k").acquire_blocking().unwrap());
     assert_eq!(lockattr::shutdown_blocking(Duration::ZERO).unwrap().len(), 1);

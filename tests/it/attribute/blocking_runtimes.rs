@@ -42,7 +42,7 @@ async fn spawn_holder(locks: &Locker, key: &'static str, body: impl Future<Outpu
     has_entered.await.unwrap();
 }
 
-async fn started<F: Future>(future: F) -> Pin<Box<F>> {
+async fn poll_once<F: Future>(future: F) -> Pin<Box<F>> {
     let mut future = Box::pin(future);
     assert!(poll_fn(|cx| Poll::Ready(future.as_mut().poll(cx).is_pending())).await);
     future
@@ -56,9 +56,9 @@ fn assert_deadlock(error: &LockError) {
     );
 }
 
-async fn share_a_thread(locks: Locker, key: &'static str) {
+async fn mix_blocking_and_async_calls(locks: Locker, key: &'static str) {
     let guard = locks.lock(key).acquire().await.unwrap();
-    let ahead = started(task(locks.clone(), key, async {})).await;
+    let ahead = poll_once(task(locks.clone(), key, async {})).await;
     drop(guard);
     let token = plain(&locks, key).unwrap();
     assert!(ahead.await.unwrap() > token);
@@ -83,26 +83,26 @@ fn single_threaded_runtimes_do_not_deadlock(url: &str) {
     let locks =
         Locker::connect_blocking(url).unwrap().prefix(&lockattr::uuid::Uuid::new_v4().to_string()).unwrap();
     let one_worker = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let spawned = one_worker.spawn(share_a_thread(locks.clone(), "worker"));
-    run(share_a_thread(locks, "current"));
+    let spawned = one_worker.spawn(mix_blocking_and_async_calls(locks.clone(), "worker"));
+    run(mix_blocking_and_async_calls(locks, "current"));
     run(spawned).unwrap();
 }
 
 #[test]
-fn memory() {
+fn single_threaded_runtimes_do_not_deadlock_on_memory() {
     single_threaded_runtimes_do_not_deadlock("memory:");
 }
 
 #[cfg(all(unix, feature = "redis"))]
 #[test]
-fn redis() {
+fn single_threaded_runtimes_do_not_deadlock_on_redis() {
     let server = crate::stores::redis::server::Server::start(&[]);
     single_threaded_runtimes_do_not_deadlock(&server.url());
 }
 
 #[cfg(all(unix, feature = "postgres"))]
 #[test]
-fn postgres() {
+fn single_threaded_runtimes_do_not_deadlock_on_postgres() {
     let server = crate::stores::postgres::server::Server::start(&[]);
     run(server.store());
     single_threaded_runtimes_do_not_deadlock(&server.url());
@@ -113,14 +113,14 @@ async fn a_grant_that_a_stalled_task_has_not_seen_is_withdrawn() {
     let store = FaultStore::new(MemoryStore::new());
     store.faults().once(Verb::Acquire, Fault::LateAnswer(Duration::from_millis(50)));
     let locks = Locker::new(store);
-    let stalled = started(locks.lock("k").acquire()).await;
+    let stalled = poll_once(locks.lock("k").acquire()).await;
     assert!(matches!(locks.inspect("k").await.unwrap().unwrap().state, RecordState::Held { .. }));
     let token = plain(&locks, "k").unwrap();
     assert!(stalled.await.unwrap().token().get() > token, "the withdrawn lease must not be used");
 }
 
 #[tokio::test]
-async fn a_guard_on_the_blocked_runtime_fails_an_endless_wait() {
+async fn waiting_forever_for_a_guard_on_the_blocked_runtime_fails() {
     let locks = Locker::new(MemoryStore::new());
     let _guard = locks.lock("k").acquire().await.unwrap();
     assert_deadlock(&forever(&locks, "k").unwrap_err());

@@ -4,62 +4,62 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use lockattr::{LockError, distributed_lock};
 
-use crate::support::{Warnings, locker, run};
+use crate::support::{WarningCounter, locker, run};
 
 static RUNS: AtomicU32 = AtomicU32::new(0);
 
-fn ran() {
+fn count_run() {
     RUNS.fetch_add(1, Ordering::SeqCst);
 }
 
 #[distributed_lock(key = "busy")]
 async fn errors() -> Result<u8, LockError> {
-    ran();
+    count_run();
     Ok(1)
 }
 
 #[distributed_lock(key = "busy", on_busy = skip)]
 async fn option() -> Result<Option<u8>, LockError> {
-    ran();
+    count_run();
     Ok(Some(1))
 }
 
 #[distributed_lock(key = "busy", on_busy = skip)]
 async fn unit() -> Result<(), LockError> {
-    ran();
+    count_run();
     Ok(())
 }
 
 #[distributed_lock(key = "busy", on_busy = skip, on_error = panic)]
 async fn plain_unit() {
-    ran();
+    count_run();
 }
 
 #[distributed_lock(key = "busy", on_busy = skip, on_error = panic)]
 async fn plain_option() -> Option<u8> {
-    ran();
+    count_run();
     Some(1)
 }
 
 #[distributed_lock(key = "busy", on_busy = value(Ok(name.len())))]
 async fn value(name: &str) -> Result<usize, LockError> {
-    ran();
+    count_run();
     Ok(0)
 }
 
 #[distributed_lock(key = "busy", on_busy = value(Ok(name)))]
 async fn value_that_moves(name: String) -> Result<String, LockError> {
-    ran();
+    count_run();
     Ok(name + "!")
 }
 
 #[distributed_lock(key = "busy", on_busy = value(7), on_error = panic)]
 async fn plain_value() -> u8 {
-    ran();
+    count_run();
     1
 }
 
-async fn all_are_left_out() {
+async fn assert_no_body_runs() {
     assert!(errors().await.unwrap_err().is_busy());
     assert_eq!(option().await.unwrap(), None);
     unit().await.unwrap();
@@ -72,15 +72,15 @@ async fn all_are_left_out() {
 }
 
 #[test]
-fn the_attribute_decides_the_result_of_a_busy_call() {
+fn on_busy_decides_the_result_of_a_busy_call() {
     #[distributed_lock(key = "busy")]
     async fn enclosing() -> Result<(), LockError> {
-        all_are_left_out().await;
+        assert_no_body_runs().await;
         Ok(())
     }
     run(async {
         let guard = locker().lock("busy").acquire().await.unwrap();
-        all_are_left_out().await;
+        assert_no_body_runs().await;
         guard.release().await.unwrap();
         enclosing().await.unwrap();
 
@@ -93,7 +93,7 @@ fn the_attribute_decides_the_result_of_a_busy_call() {
 }
 
 #[test]
-fn a_call_that_its_own_body_keeps_out_is_warned_about_once() {
+fn a_call_blocked_by_its_enclosing_lock_warns_once() {
     #[distributed_lock(key = "busy-nested", on_busy = skip)]
     async fn skips() -> Result<Option<u8>, LockError> {
         Ok(Some(1))
@@ -109,7 +109,7 @@ fn a_call_that_its_own_body_keeps_out_is_warned_about_once() {
         }
         Ok(())
     }
-    let warnings = Warnings::default();
+    let warnings = WarningCounter::default();
     let in_use = async {
         let guard = locker().lock("busy-nested").acquire().await.unwrap();
         assert_eq!((skips().await.unwrap(), value().await.unwrap()), (None, 0));

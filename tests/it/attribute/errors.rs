@@ -25,7 +25,7 @@ fn status(error: LockError) -> Status {
 type Answer<T> = Result<T, Status>;
 
 #[test]
-fn a_function_makes_the_error_that_is_returned() {
+fn on_error_map_converts_the_lock_error() {
     #[distributed_lock(key = "errors-map", on_error = map(status))]
     async fn go(fails: bool) -> Answer<u8> {
         if fails {
@@ -53,7 +53,7 @@ fn a_function_makes_the_error_that_is_returned() {
 }
 
 #[test]
-fn question_marks_in_the_body_are_those_of_its_own_error() {
+fn the_question_mark_operator_uses_the_functions_own_error_type() {
     #[distributed_lock(key = "errors-mark", lease = lease, on_error = map(status))]
     async fn go(text: &str) -> Answer<u8> {
         lease.check().map_err(status)?;
@@ -66,7 +66,7 @@ fn question_marks_in_the_body_are_those_of_its_own_error() {
 }
 
 #[test]
-fn the_function_may_be_of_any_kind() {
+fn on_error_map_accepts_paths_generics_and_closures() {
     struct Service {
         name: String,
     }

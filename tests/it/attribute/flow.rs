@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use lockattr::{LockError, LossCause, distributed_lock};
 
-use crate::support::{becomes_free, held, run};
+use crate::support::{becomes_free, is_held, run};
 
 #[test]
-fn every_normal_end_gives_back_before_the_call_returns() {
+fn every_return_path_releases_before_the_call_returns() {
     #[distributed_lock(key = "flow-end")]
     async fn go(how: u8) -> Result<u8, Box<dyn std::error::Error + Send + Sync>> {
         if how == 0 {
@@ -20,7 +20,7 @@ fn every_normal_end_gives_back_before_the_call_returns() {
     }
     for (how, expected) in [(0, Some(0)), (1, None), (2, Some(2))] {
         assert_eq!(run(go(how)).ok(), expected);
-        assert!(!held("flow-end"));
+        assert!(!is_held("flow-end"));
     }
 }
 
@@ -46,7 +46,7 @@ fn two_calls_with_one_key_never_overlap_and_two_keys_do() {
 }
 
 #[test]
-fn dropping_the_call_gives_back() {
+fn dropping_the_call_releases_the_lock() {
     #[distributed_lock(key = "flow-cancel", expires = 600)]
     async fn stuck() -> Result<(), LockError> {
         std::future::pending().await
@@ -60,7 +60,7 @@ fn dropping_the_call_gives_back() {
 }
 
 #[test]
-fn dropping_a_waiting_call_leaves_nothing() {
+fn dropping_a_waiting_call_leaves_nothing_held() {
     #[distributed_lock(key = "flow-waiting", wait = 60)]
     async fn waiter() -> Result<(), LockError> {
         Ok(())
@@ -80,7 +80,7 @@ fn dropping_a_waiting_call_leaves_nothing() {
 }
 
 #[test]
-fn a_panic_in_the_body_gives_back_and_goes_on() {
+fn a_panic_in_the_body_releases_the_lock_and_propagates() {
     #[distributed_lock(key = "flow-panic")]
     async fn go(fails: bool) -> Result<(), LockError> {
         assert!(!fails, "the body's own words");
@@ -101,7 +101,7 @@ fn the_call_does_nothing_before_it_is_polled() {
         Ok(())
     }
     let call = go();
-    assert!(!held("flow-lazy"));
+    assert!(!is_held("flow-lazy"));
     run(call).unwrap();
 }
 
@@ -111,7 +111,7 @@ fn a_lost_lock_stops_the_body_and_drops_it_before_the_release() {
     struct Noted;
     impl Drop for Noted {
         fn drop(&mut self) {
-            HELD_AT_DROP.store(held("flow-lost"), Ordering::SeqCst);
+            HELD_AT_DROP.store(is_held("flow-lost"), Ordering::SeqCst);
         }
     }
     #[distributed_lock(key = "flow-lost", max_hold = "100ms")]
@@ -131,7 +131,7 @@ fn a_lost_lock_stops_the_body_and_drops_it_before_the_release() {
 }
 
 #[test]
-fn with_on_lost_continue_the_body_runs_on_and_its_release_leaves_others_alone() {
+fn on_lost_continue_finishes_the_body_and_does_not_release_the_next_holder() {
     static FIRST_INSIDE: AtomicBool = AtomicBool::new(false);
     static OTHER_INSIDE: AtomicBool = AtomicBool::new(false);
     static FIRST_GONE: AtomicBool = AtomicBool::new(false);
@@ -150,7 +150,7 @@ fn with_on_lost_continue_the_body_runs_on_and_its_release_leaves_others_alone() 
     async fn other() -> Result<(), LockError> {
         OTHER_INSIDE.store(true, Ordering::SeqCst);
         until(&FIRST_GONE).await;
-        assert!(held("flow-continue"), "the first one's late release took the lock away");
+        assert!(is_held("flow-continue"), "the first one's late release took the lock away");
         Ok(())
     }
     run(async {
@@ -161,12 +161,12 @@ fn with_on_lost_continue_the_body_runs_on_and_its_release_leaves_others_alone() 
         first().await.unwrap();
         FIRST_GONE.store(true, Ordering::SeqCst);
         second.await.unwrap().unwrap();
-        assert!(!held("flow-continue"));
+        assert!(!is_held("flow-continue"));
     });
 }
 
 #[test]
-fn control_flow_of_every_kind() {
+fn returns_breaks_and_select_work_in_the_body() {
     #[distributed_lock(key = "flow-control")]
     async fn go() -> Result<u8, LockError> {
         let small = |x: u8| -> Option<u8> {
@@ -200,7 +200,7 @@ fn control_flow_of_every_kind() {
 }
 
 #[test]
-fn an_inner_attribute_holds_for_the_function() {
+fn an_inner_attribute_applies_to_the_function() {
     #[distributed_lock(key = "flow-inner:{id}")]
     async fn go(id: u8) -> Result<u8, LockError> {
         #![allow(unused_variables, non_snake_case)]
@@ -211,7 +211,7 @@ fn an_inner_attribute_holds_for_the_function() {
 }
 
 #[test]
-fn temporaries_of_the_tail_are_dropped_as_in_this_edition() {
+fn tail_expression_temporaries_follow_the_callers_edition() {
     #[distributed_lock(key = "flow-tail")]
     async fn owned(list: Mutex<Vec<u8>>) -> Result<u8, LockError> {
         match list.lock().unwrap().first() {
@@ -223,7 +223,7 @@ fn temporaries_of_the_tail_are_dropped_as_in_this_edition() {
 }
 
 #[test]
-fn the_same_key_below_is_refused_at_once_and_another_is_not() {
+fn recursion_fails_at_once_on_the_same_key_and_works_on_another() {
     #[distributed_lock(key = "flow-depth:{n}")]
     async fn down(n: u32) -> Result<u32, LockError> {
         if n == 0 {
@@ -237,5 +237,5 @@ fn the_same_key_below_is_refused_at_once_and_another_is_not() {
     }
     assert_eq!(run(down(4)).unwrap(), 10);
     assert!(matches!(run(same(1)), Err(LockError::WouldDeadlock { .. })));
-    assert!(!held("flow-same"));
+    assert!(!is_held("flow-same"));
 }

@@ -3,10 +3,10 @@
 
 use lockattr::{LockError, distributed_lock};
 
-use crate::support::{held, run};
+use crate::support::{is_held, run};
 
 #[test]
-fn arguments_and_locals_named_like_internals() {
+fn arguments_and_locals_do_not_collide_with_generated_names() {
     #[allow(clippy::too_many_arguments)]
     #[distributed_lock(key = "{key}:{guard}:{__lockattr_out}:{__lockattr_keys}")]
     async fn go(
@@ -19,7 +19,7 @@ fn arguments_and_locals_named_like_internals() {
         __lockattr_keys: u8,
         __lockattr_guard: u8,
     ) -> Result<u8, LockError> {
-        assert!(held("1:2:6:7"));
+        assert!(is_held("1:2:6:7"));
         let __lockattr_failed = 100;
         let options = 0;
         Ok(key
@@ -126,7 +126,7 @@ mod reached_through_another {
 }
 
 #[test]
-fn modules_of_every_kind() {
+fn the_expansion_works_with_shadowed_names_and_without_a_prelude() {
     assert_eq!(run(items_named_like_internals::go(1)).unwrap(), 1);
     assert_eq!(run(shadowed_prelude::one(1)).unwrap(), 1);
     run(shadowed_prelude::many(1)).unwrap();

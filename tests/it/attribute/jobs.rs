@@ -41,7 +41,9 @@ async fn permit(locker: Locker, end: End) -> Outcome {
     work(end).await
 }
 
-async fn only_success_counts<F: Future<Output = Outcome> + Send + 'static>(job: fn(Locker, End) -> F) {
+async fn assert_reruns_until_success<F: Future<Output = Outcome> + Send + 'static>(
+    job: fn(Locker, End) -> F,
+) {
     let locker = Locker::new(MemoryStore::new());
     assert!(job(locker.clone(), End::Fail).await.is_err());
     assert!(tokio::spawn(job(locker.clone(), End::Panic)).await.unwrap_err().is_panic());
@@ -55,8 +57,12 @@ async fn only_success_counts<F: Future<Output = Outcome> + Send + 'static>(job: 
 }
 
 #[tokio::test]
-async fn errors_panics_and_cancellations_do_not_count() {
-    tokio::join!(only_success_counts(yearly), only_success_counts(two_keys), only_success_counts(permit));
+async fn a_job_is_rerun_after_an_error_a_panic_or_a_cancellation() {
+    tokio::join!(
+        assert_reruns_until_success(yearly),
+        assert_reruns_until_success(two_keys),
+        assert_reruns_until_success(permit)
+    );
 }
 
 #[tokio::test]

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use lockattr::{LockError, distributed_lock, key};
 
-use crate::support::{held, run};
+use crate::support::{is_held, run};
 
 #[test]
-fn expressions_are_used_as_they_are_and_borrowed() {
+fn key_expressions_are_borrowed_and_not_escaped() {
     const NAME: &str = "keys-const";
     struct Order {
         id: String,
@@ -19,23 +19,23 @@ fn expressions_are_used_as_they_are_and_borrowed() {
     }
     #[distributed_lock(key = NAME)]
     async fn constant() -> Result<bool, LockError> {
-        Ok(held("keys-const"))
+        Ok(is_held("keys-const"))
     }
     #[distributed_lock(key = made(id))]
     async fn call(id: u8) -> Result<bool, LockError> {
-        Ok(held("keys-made:1"))
+        Ok(is_held("keys-made:1"))
     }
     #[distributed_lock(key = format!("keys/{id}-{}", opt.map_or_else(|| "none".to_owned(), |v| v.to_string())))]
     async fn format(id: u8, opt: Option<u8>) -> Result<bool, LockError> {
-        Ok(held("keys/1-none") && opt.is_none())
+        Ok(is_held("keys/1-none") && opt.is_none())
     }
     #[distributed_lock(key = { let next = id + 1; format!("keys-block:{next}") })]
     async fn block(id: u8) -> Result<bool, LockError> {
-        Ok(held("keys-block:2"))
+        Ok(is_held("keys-block:2"))
     }
     #[distributed_lock(key = concat!("keys", "-", "concat"))]
     async fn concat() -> Result<bool, LockError> {
-        Ok(held("keys-concat"))
+        Ok(is_held("keys-concat"))
     }
     #[distributed_lock(key = name)]
     async fn owned(name: String) -> Result<String, LockError> {
@@ -62,7 +62,7 @@ fn expressions_are_used_as_they_are_and_borrowed() {
 }
 
 #[test]
-fn what_format_has_filled_in_may_look_like_a_placeholder() {
+fn a_value_inserted_by_format_may_look_like_a_placeholder() {
     #[distributed_lock(key = format!("{route}#{id}"))]
     async fn touch(route: &str, id: u8) -> Result<u8, LockError> {
         Ok(id)
@@ -71,7 +71,7 @@ fn what_format_has_filled_in_may_look_like_a_placeholder() {
 }
 
 #[test]
-fn an_expression_with_a_placeholder_left_in_it_is_refused() {
+fn a_key_expression_with_an_unexpanded_placeholder_is_rejected() {
     const TEMPLATE: &str = "account:{id}";
     const OWN: &str = "tenant:{self.0}";
     const RAW: &str = "kind:{type}";
@@ -106,10 +106,10 @@ fn an_expression_with_a_placeholder_left_in_it_is_refused() {
 }
 
 #[test]
-fn several_keys_are_one_lock() {
+fn several_keys_are_acquired_and_released_together() {
     #[distributed_lock(keys = ["keys-acc:{from}", "keys-acc:{to}"], wait = 5)]
     async fn transfer(from: u32, to: u32) -> Result<(), LockError> {
-        assert!(held(&format!("keys-acc:{from}")) && held(&format!("keys-acc:{to}")));
+        assert!(is_held(&format!("keys-acc:{from}")) && is_held(&format!("keys-acc:{to}")));
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         Ok(())
     }
@@ -117,28 +117,28 @@ fn several_keys_are_one_lock() {
         let (a, b) = tokio::join!(transfer(1, 2), transfer(2, 1));
         a.and(b).unwrap();
         transfer(3, 3).await.unwrap();
-        assert!(!held("keys-acc:1") && !held("keys-acc:2") && !held("keys-acc:3"));
+        assert!(!is_held("keys-acc:1") && !is_held("keys-acc:2") && !is_held("keys-acc:3"));
     });
 }
 
 #[test]
-fn lists_of_every_kind() {
+fn keys_accepts_arrays_slices_sets_and_iterators() {
     struct Batch {
         ids: Vec<String>,
     }
     impl Batch {
         #[distributed_lock(keys = self.ids)]
         async fn field(&self) -> Result<bool, LockError> {
-            Ok(held("keys-list:a") && held("keys-list:b"))
+            Ok(is_held("keys-list:a") && is_held("keys-list:b"))
         }
     }
     #[distributed_lock(keys = [name, "keys-list:{name}", order.1, format!("keys-list:{}", order.0)])]
     async fn mixed(name: String, order: (u8, String)) -> Result<bool, LockError> {
-        Ok(held(&name) && held("keys-list:n") && held(&order.1) && held("keys-list:1"))
+        Ok(is_held(&name) && is_held("keys-list:n") && is_held(&order.1) && is_held("keys-list:1"))
     }
     #[distributed_lock(keys = ids)]
     async fn slice(ids: &[&str]) -> Result<bool, LockError> {
-        Ok(ids.iter().all(|id| held(id)))
+        Ok(ids.iter().all(|id| is_held(id)))
     }
     #[distributed_lock(keys = ids)]
     async fn array(ids: [String; 2]) -> Result<[String; 2], LockError> {
@@ -150,7 +150,7 @@ fn lists_of_every_kind() {
     }
     #[distributed_lock(keys = ids.iter().map(|id| key!("keys-list:{id}")))]
     async fn iterator(ids: Vec<u32>) -> Result<Vec<u32>, LockError> {
-        assert!(ids.iter().all(|id| held(&format!("keys-list:{id}"))));
+        assert!(ids.iter().all(|id| is_held(&format!("keys-list:{id}"))));
         Ok(ids)
     }
     assert!(run(Batch { ids: vec!["keys-list:b".into(), "keys-list:a".into()] }.field()).unwrap());

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use lockattr::{LockError, distributed_lock, key};
 
-use crate::support::{held, run};
+use crate::support::{is_held, run};
 
 #[test]
-fn placeholders_of_every_kind() {
+fn placeholders_support_fields_positions_and_format_specs() {
     struct Inner {
         name: String,
         pair: (u8, u8),
@@ -33,7 +33,7 @@ fn placeholders_of_every_kind() {
             key = "{{keys}}:{self}:{self.inner.name}:{self.inner.pair.1:03}:{self.inner.type}:{request.user.id}:{0.user.id:x}"
         )]
         async fn go(&self, request: Request<'_>) -> Result<(), LockError> {
-            assert!(held("{keys}:acme:n:002:7:40:28"));
+            assert!(is_held("{keys}:acme:n:002:7:40:28"));
             drop(request);
             Ok(())
         }
@@ -44,11 +44,11 @@ fn placeholders_of_every_kind() {
 }
 
 #[test]
-fn values_show_as_display() {
+fn values_are_rendered_with_display() {
     #[distributed_lock(key = "keys-display:{x}:{b}:{c}")]
     async fn go(x: f64, b: bool, c: char, want: &str) -> Result<(), LockError> {
         let _ = (x, b, c);
-        assert!(held(want), "{want}");
+        assert!(is_held(want), "{want}");
         Ok(())
     }
     run(go(1.0, true, 'é', "keys-display:1:true:é")).unwrap();
@@ -58,24 +58,24 @@ fn values_show_as_display() {
 }
 
 #[test]
-fn literals_of_every_kind() {
+fn templates_may_be_raw_escaped_or_constant_literals() {
     #[distributed_lock(key = r#"keys-raw:"{id}"\d"#)]
     async fn raw(id: u8) -> Result<bool, LockError> {
-        Ok(held("keys-raw:\"1\"\\d"))
+        Ok(is_held("keys-raw:\"1\"\\d"))
     }
     #[distributed_lock(key = "keys-escape:\u{e9}:{id}:{id:03}")]
     async fn escaped(id: u8) -> Result<bool, LockError> {
-        Ok(held("keys-escape:é:1:001"))
+        Ok(is_held("keys-escape:é:1:001"))
     }
     #[distributed_lock(key = "keys fixed")]
     async fn fixed() -> Result<bool, LockError> {
-        Ok(held("keys fixed"))
+        Ok(is_held("keys fixed"))
     }
     assert!(run(raw(1)).unwrap() && run(escaped(1)).unwrap() && run(fixed()).unwrap());
 }
 
 #[test]
-fn values_cannot_imitate_the_text_between_them() {
+fn values_that_contain_a_separator_do_not_collide() {
     type Nested = Option<(&'static str, &'static str)>;
     #[distributed_lock(key = "keys-colon:{a}:{b}")]
     async fn colon(a: &str, b: &str, nested: Nested) -> Result<(), LockError> {
@@ -96,7 +96,7 @@ fn values_cannot_imitate_the_text_between_them() {
 }
 
 #[test]
-fn the_macro_gives_the_same_text() {
+fn the_key_macro_renders_the_same_key_as_the_attribute() {
     struct Holder<'a> {
         name: &'a str,
         pair: (u8, u8),
@@ -105,7 +105,7 @@ fn the_macro_gives_the_same_text() {
     #[distributed_lock(key = "keys-macro-{0.name}-{holder.pair.1:03}")]
     async fn go(holder: &Holder<'_>, want: &str) -> Result<bool, LockError> {
         let _ = holder;
-        Ok(held(want))
+        Ok(is_held(want))
     }
     let text = key!("keys-macro-{holder.name}-{holder.pair.1:03}");
     assert_eq!(text, "keys-macro-a%2Db%3Ac-002");
@@ -121,7 +121,7 @@ fn the_macro_gives_the_same_text() {
 }
 
 #[test]
-fn a_key_that_cannot_be_is_refused_before_the_store_is_asked() {
+fn an_invalid_key_is_rejected_before_any_store_request() {
     #[distributed_lock(key = key)]
     async fn go(key: &str) -> Result<(), LockError> {
         Ok(())
@@ -152,7 +152,7 @@ fn errors_show_the_template_and_give_the_key_on_request() {
 }
 
 #[test]
-fn values_are_shown_once_before_anything_moves() {
+fn values_are_formatted_once_before_arguments_are_moved() {
     use std::cell::Cell;
     struct Counted<'a>(&'a Cell<u32>);
     impl fmt::Display for Counted<'_> {
@@ -163,7 +163,7 @@ fn values_are_shown_once_before_anything_moves() {
     }
     #[distributed_lock(key = "keys-once:{counted}", on_busy = skip)]
     async fn go(counted: Counted<'_>) -> Result<(), LockError> {
-        assert!(held("keys-once:1"));
+        assert!(is_held("keys-once:1"));
         drop(counted);
         Ok(())
     }
@@ -173,7 +173,7 @@ fn values_are_shown_once_before_anything_moves() {
 }
 
 #[test]
-fn a_panic_in_display_asks_for_no_lock() {
+fn a_panic_in_display_acquires_no_lock() {
     struct Bad;
     impl fmt::Display for Bad {
         fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -186,5 +186,5 @@ fn a_panic_in_display_asks_for_no_lock() {
         Ok(())
     }
     std::panic::catch_unwind(|| run(go(Bad))).unwrap_err();
-    assert!(!held("keys-bad"));
+    assert!(!is_held("keys-bad"));
 }

@@ -2,7 +2,7 @@
 
 use lockattr::{LockError, distributed_lock};
 
-use crate::support::{held, run};
+use crate::support::{is_held, run};
 
 macro_rules! from_fragments {
     ($(#[$meta:meta])* $vis:vis $name:ident, $lt:lifetime, $arg:ident : $ty:ty => $ret:ty, $key:literal, $expires:expr, $wait:literal, $body:block) => {
@@ -12,7 +12,7 @@ macro_rules! from_fragments {
     };
 }
 from_fragments!(/// With docs.
-    pub(crate) fragments, 'a, id: u64 => u64, "macro-fragments:{id}", 10 + 5, "50ms", { assert!(held("macro-fragments:4")); Ok(*id) });
+    pub(crate) fragments, 'a, id: u64 => u64, "macro-fragments:{id}", 10 + 5, "50ms", { assert!(is_held("macro-fragments:4")); Ok(*id) });
 from_fragments!(one_expression, 'a, s: str => usize, "macro-one:{s}", 9, 1, { Ok(s.len()) });
 
 macro_rules! key_from_caller {
@@ -97,7 +97,7 @@ macro_rules! options {
 options!(crate::support::locker(), text, lease, ::lockattr, Ok(0));
 
 #[test]
-fn every_fragment() {
+fn the_attribute_accepts_every_macro_fragment_type() {
     assert_eq!(run(fragments(&4)).unwrap(), 4);
     assert_eq!(run(one_expression("ab")).unwrap(), 2);
     assert_eq!(run(named_inside(1)).unwrap(), 1);
@@ -111,7 +111,7 @@ fn every_fragment() {
 }
 
 #[test]
-fn bodies_that_never_return_and_bodies_in_macros() {
+fn diverging_bodies_from_macros_compile_without_warnings() {
     macro_rules! unfinished {
         ($name:ident, $body:expr) => {
             #[distributed_lock(key = "macro-unfinished", wait = 5)]

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use lockattr::store::MemoryStore;
 use lockattr::{LockError, Locker, distributed_lock};
 
-use crate::support::{held, locker, run};
+use crate::support::{is_held, locker, run};
 
 #[test]
-fn literal_durations() {
+fn durations_accept_integer_and_string_literals() {
     #[distributed_lock(key = "options-literal", expires = 60, wait = 0)]
     async fn integer() -> Result<(), LockError> {
         Ok(())
@@ -42,7 +42,7 @@ fn literal_durations() {
 }
 
 #[test]
-fn durations_from_expressions() {
+fn durations_accept_constants_arguments_and_fields() {
     const TTL: u64 = 30;
     const WAIT: Duration = Duration::from_millis(10);
     struct Config {
@@ -79,7 +79,7 @@ fn durations_from_expressions() {
 }
 
 #[test]
-fn durations_out_of_bounds_are_refused() {
+fn durations_out_of_bounds_are_rejected() {
     #[distributed_lock(key = "options-bounds", expires = expires, wait = wait)]
     async fn go(expires: Duration, wait: i64) -> Result<(), LockError> {
         Ok(())
@@ -96,7 +96,7 @@ fn durations_out_of_bounds_are_refused() {
 }
 
 #[test]
-fn min_hold_keeps_the_key_taken() {
+fn min_hold_keeps_the_key_held_after_the_call() {
     #[distributed_lock(key = "options-hold", min_hold = "300ms")]
     async fn go() -> Result<(), LockError> {
         Ok(())
@@ -116,7 +116,7 @@ fn min_hold_keeps_the_key_taken() {
 }
 
 #[test]
-fn a_window_has_one_call() {
+fn once_per_runs_one_call_per_window() {
     #[distributed_lock(key = "options-window:{id}", once_per = "366d", on_busy = skip)]
     async fn yearly(id: u8) -> Result<Option<u8>, LockError> {
         Ok(Some(id))
@@ -134,7 +134,7 @@ fn a_window_has_one_call() {
 }
 
 #[test]
-fn the_lease_is_seen_under_its_name() {
+fn the_lease_and_held_options_bind_a_variable_in_the_body() {
     #[distributed_lock(key = "options-lease:{id}", lease = lease)]
     async fn go(id: u8) -> Result<u64, LockError> {
         lease.check()?;
@@ -152,7 +152,7 @@ fn the_lease_is_seen_under_its_name() {
 }
 
 #[test]
-fn lockers_of_every_kind_are_borrowed() {
+fn the_locker_option_borrows_fields_arcs_statics_and_call_results() {
     static LAZY: LazyLock<Locker> = LazyLock::new(|| Locker::new(MemoryStore::new()));
     struct Service {
         locks: Locker,
@@ -173,7 +173,7 @@ fn lockers_of_every_kind_are_borrowed() {
     }
     #[distributed_lock(key = "options-locker", locker = locker())]
     async fn call() -> Result<bool, LockError> {
-        Ok(held("options-locker"))
+        Ok(is_held("options-locker"))
     }
     let own = || Locker::new(MemoryStore::new());
     assert!(run(Service { locks: own() }.field()).unwrap());
@@ -183,7 +183,7 @@ fn lockers_of_every_kind_are_borrowed() {
 }
 
 #[test]
-fn a_detached_release_arrives_soon() {
+fn a_detached_release_frees_the_key_in_the_background() {
     #[distributed_lock(key = "options-detached", release = detached)]
     async fn go() -> Result<(), LockError> {
         Ok(())
@@ -196,7 +196,7 @@ fn a_detached_release_arrives_soon() {
 
 #[cfg(feature = "testing")]
 #[test]
-fn tests_may_ask_whether_a_key_is_held() {
+fn testing_is_held_reports_exclusive_and_read_locks() {
     #[distributed_lock(key = "options-testing")]
     async fn go() -> Result<bool, LockError> {
         Ok(lockattr::testing::is_held("options-testing"))

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use lockattr::{LockError, distributed_lock};
 
-use crate::support::{held, locker, run};
+use crate::support::{is_held, locker, run};
 
 #[distributed_lock(key = "other-test", locker = locker())]
 #[tokio::test]
-async fn above_tokio_test() -> Result<(), LockError> {
+async fn the_attribute_works_above_tokio_test() -> Result<(), LockError> {
     tokio::task::yield_now().await;
-    assert!(held("other-test"));
+    assert!(is_held("other-test"));
     Ok(())
 }
 
 #[test]
-fn attributes_and_docs_stay() {
+fn other_attributes_and_docs_are_preserved() {
     /// Documented.
     #[distributed_lock(key = "other-docs:{id}")]
     #[deprecated]
@@ -34,18 +34,18 @@ fn attributes_and_docs_stay() {
 }
 
 #[test]
-fn instrument_in_both_orders() {
+fn tracing_instrument_works_above_and_below_the_attribute() {
     #[tracing::instrument(skip(text), err)]
     #[distributed_lock(key = "other-instrument:{id}")]
     async fn above(mut id: u8, text: &str) -> Result<usize, LockError> {
-        assert!(held("other-instrument:1"));
+        assert!(is_held("other-instrument:1"));
         id += 1;
         Ok(text.len() + usize::from(id))
     }
     #[distributed_lock(key = "other-instrument:{id}")]
     #[tracing::instrument(skip(text), err, ret)]
     async fn below(mut id: u8, text: &str) -> Result<usize, LockError> {
-        assert!(held("other-instrument:1"));
+        assert!(is_held("other-instrument:1"));
         id += 1;
         Ok(text.len() + usize::from(id))
     }
@@ -54,40 +54,40 @@ fn instrument_in_both_orders() {
 }
 
 #[test]
-fn two_locks_on_one_function() {
+fn two_attributes_on_one_function_hold_both_locks() {
     #[distributed_lock(key = "other-outer:{a}")]
     #[distributed_lock(key = "other-inner:{b}", wait = 1)]
     async fn go(a: u8, mut b: u8, (c, _d): (u8, u8)) -> Result<u8, LockError> {
-        assert!(held("other-outer:1") && held("other-inner:2"));
+        assert!(is_held("other-outer:1") && is_held("other-inner:2"));
         b += c;
         Ok(a + b)
     }
     assert_eq!(run(go(1, 2, (3, 4))).unwrap(), 6);
-    assert!(!held("other-outer:1") && !held("other-inner:2"));
+    assert!(!is_held("other-outer:1") && !is_held("other-inner:2"));
 }
 
 #[test]
-fn through_cfg_attr_by_path_and_by_another_name() {
+fn the_attribute_works_through_cfg_attr_by_path_and_renamed() {
     use lockattr::distributed_lock as once_at_a_time;
     #[cfg_attr(all(), distributed_lock(key = "other-cfg:{id}"))]
     async fn on(id: u8) -> Result<bool, LockError> {
         let _ = id;
-        Ok(held("other-cfg:1"))
+        Ok(is_held("other-cfg:1"))
     }
     #[cfg_attr(any(), distributed_lock(key = "other-cfg:{id}"))]
     async fn off(id: u8) -> Result<bool, LockError> {
         let _ = id;
-        Ok(held("other-cfg:1"))
+        Ok(is_held("other-cfg:1"))
     }
     #[lockattr::distributed_lock(key = "other-path:{id}")]
     async fn by_path(id: u8) -> Result<bool, LockError> {
         let _ = id;
-        Ok(held("other-path:1"))
+        Ok(is_held("other-path:1"))
     }
     #[once_at_a_time(key = "other-alias:{id}")]
     async fn by_alias(id: u8) -> Result<bool, LockError> {
         let _ = id;
-        Ok(held("other-alias:1"))
+        Ok(is_held("other-alias:1"))
     }
     assert!(run(on(1)).unwrap() && !run(off(1)).unwrap());
     assert!(run(by_path(1)).unwrap() && run(by_alias(1)).unwrap());
@@ -102,7 +102,7 @@ trait Pay: Send + Sync {
 
     #[distributed_lock(key = "other-default:{n}")]
     async fn default(&self, n: u64) -> Result<u64, LockError> {
-        assert!(held("other-default:3"));
+        assert!(is_held("other-default:3"));
         Ok(n)
     }
 }
@@ -115,7 +115,7 @@ struct P {
 impl Pay for P {
     #[distributed_lock(key = "other-pay:{self.id}:{to}")]
     async fn pay(&self, to: &str, mut n: u64) -> Result<u64, LockError> {
-        assert!(held("other-pay:1:bob"));
+        assert!(is_held("other-pay:1:bob"));
         tokio::task::yield_now().await;
         if n == 0 {
             return Err(LockError::busy(to));
@@ -127,14 +127,14 @@ impl Pay for P {
     #[tracing::instrument(skip(self))]
     #[distributed_lock(key = "other-three:{self.id}:{id}")]
     async fn instrumented_above(&self, id: u8, list: &[u8]) -> Result<usize, LockError> {
-        assert!(held("other-three:1:2"));
+        assert!(is_held("other-three:1:2"));
         Ok(list.len() + usize::from(id))
     }
 
     #[distributed_lock(key = "other-three:{self.id}:{id}")]
     #[tracing::instrument(skip(self), err)]
     async fn instrumented_below(&self, id: u8, list: &[u8]) -> Result<usize, LockError> {
-        assert!(held("other-three:1:2"));
+        assert!(is_held("other-three:1:2"));
         Ok(list.len() + usize::from(id))
     }
 
@@ -147,14 +147,14 @@ impl Pay for P {
 }
 
 #[test]
-fn under_async_trait() {
+fn the_attribute_works_under_async_trait() {
     fn send<T: Send>(future: T) -> T {
         future
     }
     let p: Box<dyn Pay> = Box::new(P { id: 1 });
     assert_eq!(run(send(p.pay("bob", 2))).unwrap(), 3);
     assert!(run(p.pay("bob", 0)).is_err());
-    assert!(!held("other-pay:1:bob"));
+    assert!(!is_held("other-pay:1:bob"));
     assert_eq!(run(p.default(3)).unwrap(), 3);
     assert_eq!(run(p.instrumented_above(2, &[1])).unwrap(), 3);
     assert_eq!(run(p.instrumented_below(2, &[1])).unwrap(), 3);
@@ -177,7 +177,7 @@ struct L;
 impl Local for L {
     #[distributed_lock(key = "other-local:{id}")]
     async fn go(&self, id: Rc<u8>) -> Result<u8, LockError> {
-        assert!(held("other-local:4"));
+        assert!(is_held("other-local:4"));
         Ok(*id)
     }
 }
@@ -204,7 +204,7 @@ impl<T: Display + Send + Sync + 'static> Generic<T> for G {
 }
 
 #[test]
-fn under_async_trait_in_its_other_forms() {
+fn the_attribute_works_under_non_send_and_generic_async_trait() {
     assert_eq!(run(L.go(Rc::new(4))).unwrap(), 4);
     assert_eq!(run(Arc::new(G).owned(5_u8)).unwrap(), "5");
     assert_eq!(run(<G as Generic<u8>>::associated("x")).unwrap(), "x");
@@ -213,7 +213,7 @@ fn under_async_trait_in_its_other_forms() {
 #[async_recursion::async_recursion]
 #[distributed_lock(key = "other-below:{n}")]
 async fn below(n: u32, text: &str) -> Result<usize, LockError> {
-    assert!(held(&format!("other-below:{n}")));
+    assert!(is_held(&format!("other-below:{n}")));
     if n == 0 {
         return Ok(text.len());
     }
@@ -223,7 +223,7 @@ async fn below(n: u32, text: &str) -> Result<usize, LockError> {
 #[distributed_lock(key = "other-above:{n}")]
 #[async_recursion::async_recursion]
 async fn above(n: u32, text: &str) -> Result<usize, LockError> {
-    assert!(held(&format!("other-above:{n}")));
+    assert!(is_held(&format!("other-above:{n}")));
     if n == 0 {
         return Ok(text.len());
     }
@@ -256,7 +256,7 @@ impl Native for G {
 }
 
 #[test]
-fn with_other_macros_that_rewrite_functions() {
+fn the_attribute_works_with_async_recursion_and_trait_variant() {
     async fn spawned<T: SendLocalVariant + Send + Sync + 'static>(t: T) -> u8 {
         tokio::spawn(async move { t.go(3).await.unwrap() }).await.unwrap()
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use lockattr::{LockError, distributed_lock};
 
-use crate::support::{held, run};
+use crate::support::{is_held, run};
 
 struct S {
     id: u8,
@@ -16,7 +16,7 @@ struct S {
 impl S {
     #[distributed_lock(key = "receivers:{self.id}")]
     async fn by_ref(&self, other: &u8) -> Result<u8, LockError> {
-        assert!(held("receivers:1"));
+        assert!(is_held("receivers:1"));
         Ok(self.id + other)
     }
 
@@ -89,7 +89,7 @@ impl S {
 }
 
 #[test]
-fn every_receiver() {
+fn methods_work_with_every_receiver_type() {
     let mut s = S { id: 1 };
     assert_eq!(run(s.by_ref(&1)).unwrap(), 2);
     *run(s.by_mut()).unwrap() += 1;
@@ -109,11 +109,11 @@ fn every_receiver() {
 }
 
 #[test]
-fn a_value_self_is_dropped_inside_the_lock() {
+fn self_by_value_is_dropped_while_the_lock_is_held() {
     struct Tx(u8);
     impl Drop for Tx {
         fn drop(&mut self) {
-            assert!(held("receivers-tx:1"), "dropped outside the lock");
+            assert!(is_held("receivers-tx:1"), "dropped outside the lock");
         }
     }
     impl Tx {
@@ -129,5 +129,5 @@ fn a_value_self_is_dropped_inside_the_lock() {
     }
     run(Tx(1).ignored()).unwrap();
     assert_eq!(run(Tx(1).consumed()).unwrap(), 1);
-    assert!(!held("receivers-tx:1"));
+    assert!(!is_held("receivers-tx:1"));
 }

@@ -4,7 +4,7 @@ use lockattr::{LockError, assert_locked, current, distributed_lock, holds, key};
 
 use crate::support::{locker, run};
 
-fn panics(check: impl FnOnce()) -> String {
+fn panic_message(check: impl FnOnce()) -> String {
     let panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(check)).expect_err("the check panics");
     panic.downcast_ref::<String>().cloned().unwrap_or_default()
 }
@@ -49,26 +49,26 @@ fn assert_locked_checks_the_key() {
         Account { id: from }.post();
         Account { id: to }.post();
         assert_locked!("scope-account:{to}",);
-        let text = panics(|| Account { id: other }.post());
+        let text = panic_message(|| Account { id: other }.post());
         assert_eq!(
             text,
             "`scope-account:{self.id}` is not locked here: the current scope holds `scope-account:{to}`, \
              `scope-account:{from}`"
         );
-        let text = panics(|| assert_locked!("scope-account:{from}{{}}"));
+        let text = panic_message(|| assert_locked!("scope-account:{from}{{}}"));
         assert!(text.starts_with("`scope-account:{from}{{}}` is not locked here"), "{text}");
         let from = other;
-        let text = panics(|| assert_locked!("scope-account:{from}"));
+        let text = panic_message(|| assert_locked!("scope-account:{from}"));
         assert!(text.ends_with("`scope-account:{from}` with other values"), "{text}");
         Ok(())
     }
     run(transfer(2, 1, 99)).unwrap();
-    let text = panics(|| Account { id: 1 }.post());
+    let text = panic_message(|| Account { id: 1 }.post());
     assert!(text.contains("the current scope holds no lock"), "{text}");
 }
 
 #[test]
-fn a_reentrant_body_enters_again() {
+fn a_reentrant_call_reuses_the_enclosing_lock() {
     #[distributed_lock(key = "scope-again:{id}", reentrant, lease = lease)]
     async fn countdown(id: u8, left: u8, tokens: &mut Vec<u64>) -> Result<(), LockError> {
         tokens.push(lease.token().get());
@@ -94,12 +94,12 @@ fn a_reentrant_body_enters_again() {
     run(countdown(1, 3, &mut tokens)).unwrap();
     assert_eq!(tokens.len(), 4);
     assert!(tokens.windows(2).all(|pair| pair[0] == pair[1]), "{tokens:?}");
-    assert!(!crate::support::held("scope-again:1"));
+    assert!(!crate::support::is_held("scope-again:1"));
     assert!(run(both(1, 2)).unwrap());
 }
 
 #[test]
-fn a_body_that_waits_for_itself_is_told_where() {
+fn a_self_deadlock_error_names_both_call_sites() {
     let line = line!() + 1;
     #[distributed_lock(key = "scope-places:{id}", wait = "forever")]
     async fn outer(id: u8) -> Result<(), LockError> {
@@ -123,7 +123,7 @@ fn a_lost_lock_is_not_held() {
         locker().force_release(&key!("scope-lost:{id}"), lease.token()).await?;
         lease.lost().await;
         assert!(!holds("scope-lost:1"));
-        let text = panics(|| assert_locked!("scope-lost:{id}"));
+        let text = panic_message(|| assert_locked!("scope-lost:{id}"));
         assert!(text.contains("has been lost"), "{text}");
         Ok(())
     }

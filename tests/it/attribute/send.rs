@@ -5,11 +5,11 @@ use lockattr::{LockError, distributed_lock};
 
 use crate::support::run;
 
-fn send<T: Send>(future: T) -> T {
+fn assert_send<T: Send>(future: T) -> T {
     future
 }
 
-fn sync<T: Sync>(future: T) -> T {
+fn assert_sync<T: Sync>(future: T) -> T {
     future
 }
 
@@ -32,9 +32,9 @@ fn the_future_is_send_and_static_where_the_plain_one_is() {
     }
     run(async {
         assert_eq!(tokio::spawn(owned(1, "ab".into())).await.unwrap().unwrap(), 3);
-        assert_eq!(sync(owned(1, "ab".into())).await.unwrap(), 3);
+        assert_eq!(assert_sync(owned(1, "ab".into())).await.unwrap(), 3);
         let mut list = vec![];
-        assert_eq!(send(borrowed("x", &mut list, &|x| x)).await.unwrap(), 2);
+        assert_eq!(assert_send(borrowed("x", &mut list, &|x| x)).await.unwrap(), 2);
         let task = tokio::spawn(async move {
             let (id, mut list) = (String::from("q"), vec![]);
             borrowed(&id, &mut list, &|x| x).await
@@ -50,11 +50,11 @@ fn an_output_that_is_not_send_needs_a_detached_release() {
         tokio::task::yield_now().await;
         Ok(id)
     }
-    assert_eq!(run(send(go(1))).unwrap(), 1);
+    assert_eq!(run(assert_send(go(1))).unwrap(), 1);
 }
 
 #[test]
-fn the_future_is_at_most_one_point_six_times_the_plain_one() {
+fn the_future_is_at_most_60_percent_larger_than_the_plain_one() {
     async fn plain(a: [u8; 4096], id: u8) -> Result<u8, LockError> {
         let big = [1_u8; 8192];
         tokio::task::yield_now().await;
@@ -73,7 +73,7 @@ fn the_future_is_at_most_one_point_six_times_the_plain_one() {
 }
 
 #[test]
-fn a_chain_of_calls_stays_within_the_limits() {
+fn eight_nested_calls_stay_within_the_recursion_limit() {
     macro_rules! chain {
         ($($name:ident $next:ident)*) => {$(
             #[distributed_lock(key = "send-chain:{id}:{0}", wait = 1)]

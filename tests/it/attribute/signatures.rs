@@ -6,26 +6,26 @@ use std::pin::Pin;
 
 use lockattr::{LockError, distributed_lock};
 
-use crate::support::{held, run};
+use crate::support::{is_held, run};
 
 type Boxed = Box<dyn std::error::Error + Send + Sync>;
 
 #[test]
-fn the_everyday_shape() {
+fn a_typical_function_holds_the_lock_only_while_it_runs() {
     #[distributed_lock(key = "signatures:{id}", expires = 60, wait = 5)]
     async fn transfer(id: u64, amount: &str) -> Result<u64, Boxed> {
-        assert!(held("signatures:7"));
+        assert!(is_held("signatures:7"));
         let amount: u64 = amount.parse()?;
         Ok(amount + id)
     }
     assert_eq!(run(transfer(7, "3")).unwrap(), 10);
-    assert!(!held("signatures:7"));
+    assert!(!is_held("signatures:7"));
     assert!(run(transfer(7, "x")).is_err());
-    assert!(!held("signatures:7"));
+    assert!(!is_held("signatures:7"));
 }
 
 #[test]
-fn opaque_types_in_the_result() {
+fn the_result_may_contain_impl_trait() {
     #[distributed_lock(key = "signatures-closure:{by}")]
     async fn adder(by: u32) -> Result<impl Fn(u32) -> u32, LockError> {
         if by == 0 {
@@ -85,7 +85,7 @@ fn the_declared_type_guides_coercion_and_inference() {
 }
 
 #[test]
-fn lifetimes_of_the_result() {
+fn the_result_may_borrow_from_arguments() {
     struct View<'a>(&'a [u8]);
     struct Buffer(Vec<u8>);
     impl Buffer {
@@ -110,18 +110,18 @@ fn lifetimes_of_the_result() {
 }
 
 #[test]
-fn generics() {
+fn generic_functions_can_be_locked() {
     #[distributed_lock(key = "signatures-generic:{tag}")]
     async fn total<T, const N: usize>(tag: T, list: [u32; N]) -> Result<u32, LockError>
     where
         T: Display + Copy,
     {
-        assert!(held("signatures-generic:9"));
+        assert!(is_held("signatures-generic:9"));
         Ok(list.iter().sum::<u32>() + u32::try_from(N).unwrap())
     }
     #[distributed_lock(key = "signatures-impl:{id}")]
     async fn load(id: impl Display + Into<String>) -> Result<String, LockError> {
-        assert!(held("signatures-impl:ann"));
+        assert!(is_held("signatures-impl:ann"));
         Ok(id.into())
     }
     #[distributed_lock(key = "signatures-dyn:{id}")]
@@ -148,7 +148,7 @@ fn generics() {
 }
 
 #[test]
-fn qualifiers() {
+fn unsafe_and_extern_functions_can_be_locked() {
     unsafe fn raw(x: u8) -> u8 {
         x
     }
@@ -165,10 +165,10 @@ fn qualifiers() {
 }
 
 #[test]
-fn functions_without_a_result_say_what_a_failure_does() {
+fn on_error_panic_supports_functions_that_return_no_result() {
     #[distributed_lock(key = "signatures-unit", on_error = panic)]
     async fn unit() {
-        assert!(held("signatures-unit"));
+        assert!(is_held("signatures-unit"));
     }
     #[distributed_lock(key = "signatures-option", on_error = panic)]
     async fn option(id: u8) -> Option<u8> {
@@ -187,7 +187,7 @@ fn functions_without_a_result_say_what_a_failure_does() {
         unit().await;
     }
     run(unit());
-    assert!(!held("signatures-unit"));
+    assert!(!is_held("signatures-unit"));
     assert_eq!(run(option(255)), None);
     assert_eq!(run(async { ready(2).await.await }), 2);
     assert_eq!(run(opaque(2)).to_string(), "2");
@@ -196,7 +196,7 @@ fn functions_without_a_result_say_what_a_failure_does() {
 }
 
 #[test]
-fn a_function_that_never_returns() {
+fn a_never_returning_function_releases_when_cancelled() {
     #[distributed_lock(key = "signatures-never", on_error = panic)]
     async fn forever() -> ! {
         loop {
@@ -211,7 +211,7 @@ fn a_function_that_never_returns() {
 }
 
 #[test]
-fn aliases_and_own_errors() {
+fn result_aliases_and_custom_error_types_work() {
     type Answer<T> = Result<T, Mine>;
     #[derive(Debug)]
     enum Mine {
@@ -237,7 +237,7 @@ fn aliases_and_own_errors() {
 }
 
 #[test]
-fn a_boxed_error_gives_the_lock_error_back() {
+fn a_boxed_error_downcasts_to_the_lock_error() {
     #[distributed_lock(key = "signatures-boxed")]
     async fn inner() -> Result<u8, Boxed> {
         Ok(1)
@@ -277,7 +277,7 @@ fn names_in_the_body_do_not_change_the_return_type() {
 }
 
 #[test]
-fn self_type_in_the_body() {
+fn the_body_can_use_the_self_type() {
     #[derive(Default)]
     struct Config {
         id: u8,

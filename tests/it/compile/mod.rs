@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 #[test]
-fn every_edition() {
+fn the_expansion_compiles_and_runs_in_every_edition() {
     for edition in ["2018", "2021", "2024"] {
-        Input::new("editions", edition).runs();
+        TestProgram::new("editions", edition).compile_and_run();
     }
     for edition in ["2018", "2021"] {
-        Input::new("older_editions", edition).runs();
+        TestProgram::new("older_editions", edition).compile_and_run();
     }
 }
 
@@ -19,20 +19,20 @@ fn every_edition() {
 fn no_lint_fires_because_of_the_attribute() {
     for edition in ["2021", "2024"] {
         for file in ["quiet_lints", "explicit_returns"] {
-            let output = Input::new(file, edition).clippy();
+            let output = TestProgram::new(file, edition).clippy();
             assert!(output.status.success(), "{file} {edition}: {}", stderr(&output));
         }
     }
 }
 
 #[test]
-fn lints_may_be_forbidden() {
-    Input::new("forbidden_lints", "2024").runs();
+fn the_expansion_compiles_where_lints_are_forbidden() {
+    TestProgram::new("forbidden_lints", "2024").compile_and_run();
 }
 
 #[test]
 fn lints_on_the_users_code_still_fire() {
-    let output = Input::new("loud_lints", "2024").clippy();
+    let output = TestProgram::new("loud_lints", "2024").clippy();
     let errors = stderr(&output);
     for lint in ["missing_errors_doc", "clone_on_copy", "unused_mut", "dead_code"] {
         let at = format!("// {lint}");
@@ -43,32 +43,32 @@ fn lints_on_the_users_code_still_fire() {
 }
 
 #[test]
-fn another_name_and_no_prelude() {
-    Input { name: "locks", ..Input::new("renamed", "2024") }.runs();
+fn the_expansion_works_with_a_renamed_crate_and_no_prelude() {
+    TestProgram { name: "locks", ..TestProgram::new("renamed", "2024") }.compile_and_run();
 }
 
 #[test]
 fn without_a_locker_a_call_fails() {
-    Input::new("not_installed", "2024").runs();
+    TestProgram::new("not_installed", "2024").compile_and_run();
 }
 
 /// A program in `tests/it/compile/`.
 #[derive(Clone, Copy)]
-struct Input {
+struct TestProgram {
     file: &'static str,
     edition: &'static str,
     /// The name under which the program imports the library.
     name: &'static str,
 }
 
-impl Input {
+impl TestProgram {
     fn new(file: &'static str, edition: &'static str) -> Self {
         Self { file, edition, name: "lockattr" }
     }
 
     /// Compiles it without a warning and runs it.
-    fn runs(self) {
-        let program = self.out();
+    fn compile_and_run(self) {
+        let program = self.output_path();
         let compiled = self.command("rustc").arg("-Cdebuginfo=0").arg("-o").arg(&program).output().unwrap();
         assert!(compiled.status.success(), "{} {}: {}", self.file, self.edition, stderr(&compiled));
         let run = Command::new(&program).output().unwrap();
@@ -77,11 +77,16 @@ impl Input {
 
     fn clippy(self) -> Output {
         let mut command = self.command("clippy-driver");
-        command.arg("--emit=metadata").arg("-o").arg(self.out()).output().expect("clippy is installed")
+        command
+            .arg("--emit=metadata")
+            .arg("-o")
+            .arg(self.output_path())
+            .output()
+            .expect("clippy is installed")
     }
 
     fn command(self, tool: &str) -> Command {
-        let deps = deps();
+        let deps = deps_directory();
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/compile").join(self.file);
         let mut command = Command::new(tool);
         command
@@ -90,22 +95,22 @@ impl Input {
             .arg("-L")
             .arg(format!("dependency={}", deps.display()))
             .arg("--extern")
-            .arg(format!("{}={}", self.name, library(&deps).display()));
+            .arg(format!("{}={}", self.name, library_path(&deps).display()));
         command
     }
 
-    fn out(self) -> PathBuf {
+    fn output_path(self) -> PathBuf {
         Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}-{}", self.file, self.edition))
     }
 }
 
-fn deps() -> PathBuf {
+fn deps_directory() -> PathBuf {
     std::env::current_exe().unwrap().parent().unwrap().to_owned()
 }
 
 /// The library that this test was built with: the newest that is older than the test. Cargo may build others meanwhile,
 /// for other features or packages.
-fn library(deps: &Path) -> PathBuf {
+fn library_path(deps: &Path) -> PathBuf {
     let built_at = |path: &PathBuf| fs::metadata(path).unwrap().modified().unwrap();
     let this_test = built_at(&std::env::current_exe().unwrap());
     let built = fs::read_dir(deps).unwrap().map(|entry| entry.unwrap().path());

@@ -25,7 +25,7 @@ pub(super) fn parse(module: &str, text: &str) -> Vec<Import> {
         // rustfmt indents the body of an inline module, so the last line without indentation opens it.
         let item = code[..=at].lines().rfind(|line| line.starts_with(|c: char| !c.is_whitespace()));
         let inline = item.and_then(|item| item.split_once("mod ")?.1.strip_suffix(" {"));
-        for path in paths(&code[at..]) {
+        for path in parse_paths(&code[at..]) {
             // An exported macro is named at the crate root, but belongs to the contract.
             if path == ["crate", "__forward_store"] {
                 imports.push(Import { from: module.to_owned(), to: "store::contract::forward".to_owned() });
@@ -47,7 +47,7 @@ pub(super) fn parse(module: &str, text: &str) -> Vec<Import> {
 }
 
 /// The imports of the runtime, without those of tests, the test kit and the two files that only re-export.
-pub(super) fn of_runtime() -> Vec<Import> {
+pub(super) fn runtime_imports() -> Vec<Import> {
     let root = repository().join("lockattr-runtime/src");
     let mut imports = Vec::new();
     for file in sources(&root) {
@@ -81,15 +81,15 @@ pub(super) fn sources(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Parses the path at the start of `text`. A group in braces yields several paths.
-fn paths(text: &str) -> Vec<Vec<String>> {
+fn parse_paths(text: &str) -> Vec<Vec<String>> {
     let name: String = text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
     let rest = &text[name.len()..];
     if name.is_empty() {
         let Some(group) = text.strip_prefix('{') else { return vec![Vec::new()] };
-        return parts(group).into_iter().flat_map(|part| paths(part.trim())).collect();
+        return split_group(group).into_iter().flat_map(|part| parse_paths(part.trim())).collect();
     }
     let Some(rest) = rest.strip_prefix("::") else { return vec![vec![name]] };
-    let mut all = paths(rest);
+    let mut all = parse_paths(rest);
     for path in &mut all {
         path.insert(0, name.clone());
     }
@@ -97,7 +97,7 @@ fn paths(text: &str) -> Vec<Vec<String>> {
 }
 
 /// Splits a `use` group at its top-level commas, up to its closing brace.
-fn parts(group: &str) -> Vec<&str> {
+fn split_group(group: &str) -> Vec<&str> {
     let (mut depth, mut start, mut parts) = (0, 0, Vec::new());
     for (at, c) in group.char_indices() {
         match c {

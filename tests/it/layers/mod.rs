@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use self::imports::{Import, of_runtime, parse, repository, sources};
+use self::imports::{Import, parse, repository, runtime_imports, sources};
 
 /// Plain data, which every layer may import. A value module imports only those before it.
-const VALUES: [&str; 7] = ["time", "key", "schedule", "options", "lease", "fence", "error"];
+const VALUE_MODULES: [&str; 7] = ["time", "key", "schedule", "options", "lease", "fence", "error"];
 
 /// Each layer, and the other layers that it may import. A module belongs to the layer with the longest matching prefix.
 const LAYERS: &[(&str, &[&str])] = &[
@@ -53,13 +53,13 @@ const ACYCLIC: &[&str] = &[
 ];
 
 /// The modules that a backend with a driver may have.
-const SKELETON: &[&str] = &[
+const BACKEND_MODULES: &[&str] = &[
     "mod", "options", "url", "connection", "records", "codec", "queries", "error", "audit", "watch", "pin",
     "tests",
 ];
 
 fn layer(path: &str) -> Option<&'static str> {
-    let names = VALUES.into_iter().chain(LAYERS.iter().map(|(name, _)| *name));
+    let names = VALUE_MODULES.into_iter().chain(LAYERS.iter().map(|(name, _)| *name));
     names.filter(|name| path == *name || child(name, path).is_some()).max_by_key(|name| name.len())
 }
 
@@ -73,7 +73,7 @@ fn is_allowed(import: &Import) -> bool {
     if from == to {
         return child("store::backend", &import.from) == child("store::backend", &import.to);
     }
-    VALUES.iter().take_while(|value| **value != from).any(|value| *value == to)
+    VALUE_MODULES.iter().take_while(|value| **value != from).any(|value| *value == to)
         || LAYERS.iter().any(|(name, allowed)| *name == from && allowed.contains(&to))
 }
 
@@ -93,21 +93,21 @@ fn cycles<'a>(parent: &str, imports: &'a [Import]) -> BTreeSet<(&'a str, &'a str
 
 #[test]
 fn each_layer_imports_only_what_it_may() {
-    let forbidden: Vec<Import> = of_runtime().into_iter().filter(|import| !is_allowed(import)).collect();
+    let forbidden: Vec<Import> = runtime_imports().into_iter().filter(|import| !is_allowed(import)).collect();
     assert!(forbidden.is_empty(), "{forbidden:?}");
 }
 
 #[test]
 fn every_allowed_import_is_used() {
     let used: BTreeSet<_> =
-        of_runtime().iter().filter_map(|import| layer(&import.from).zip(layer(&import.to))).collect();
+        runtime_imports().iter().filter_map(|import| layer(&import.from).zip(layer(&import.to))).collect();
     let allowed = LAYERS.iter().flat_map(|(from, allowed)| allowed.iter().map(|to| (*from, *to)));
     assert_eq!(allowed.filter(|pair| !used.contains(pair)).collect::<Vec<_>>(), []);
 }
 
 #[test]
 fn the_modules_of_a_layer_form_no_cycle() {
-    let imports = of_runtime();
+    let imports = runtime_imports();
     let mut found = BTreeMap::new();
     for parent in LAYERS.iter().map(|(name, _)| name).chain(ACYCLIC) {
         found.insert(parent, cycles(parent, &imports));
@@ -122,7 +122,7 @@ fn the_modules_of_a_layer_form_no_cycle() {
 /// An import of the parent's own items is no edge between its children, so it could hide a cycle.
 #[test]
 fn no_cycle_passes_through_a_parent() {
-    let imports = of_runtime();
+    let imports = runtime_imports();
     let mut upward = Vec::new();
     for parent in ACYCLIC {
         let directory = repository().join("lockattr-runtime/src").join(parent.replace("::", "/"));
@@ -141,13 +141,13 @@ fn no_cycle_passes_through_a_parent() {
 }
 
 #[test]
-fn backends_share_one_skeleton() {
+fn backends_use_the_same_module_names() {
     let entries = |path: &Path| fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
     let backends = entries(&repository().join("lockattr-runtime/src/store/backend"));
     let modules =
         backends.filter(|path| path.is_dir() && !path.ends_with("quorum")).flat_map(|path| entries(&path));
     let (known, stray): (Vec<_>, Vec<_>) =
-        modules.partition(|path| SKELETON.contains(&path.file_stem().unwrap().to_str().unwrap()));
+        modules.partition(|path| BACKEND_MODULES.contains(&path.file_stem().unwrap().to_str().unwrap()));
     assert!(!known.is_empty() && stray.is_empty(), "{stray:?}");
 }
 

@@ -12,7 +12,7 @@ use crate::examples::example;
 use crate::servers::{Server, redis::Redis};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Tick {
+struct LeaderLogLine {
     at: u64,
     token: u64,
     pid: u32,
@@ -57,12 +57,12 @@ impl Election {
     }
 
     /// Waits for a leader with a larger token, and checks that no two leaders have overlapped.
-    fn term_after(&self, token: u64) -> Tick {
+    fn next_leader(&self, token: u64) -> LeaderLogLine {
         let tick = |line: &str| {
             let [pid, "leads", _, _, token, _, at] = line.split(' ').collect::<Vec<_>>()[..] else {
                 return None;
             };
-            Some(Tick { at: at.parse().ok()?, token: token.parse().ok()?, pid: pid.parse().ok()? })
+            Some(LeaderLogLine { at: at.parse().ok()?, token: token.parse().ok()?, pid: pid.parse().ok()? })
         };
         let mut ticks = self.wait_for(|log| {
             let ticks: Vec<_> = log.lines().filter_map(tick).collect();
@@ -86,49 +86,49 @@ impl Drop for Election {
     }
 }
 
-fn signal(leader: Tick, signal: Signal) {
+fn signal(leader: LeaderLogLine, signal: Signal) {
     kill_process(Pid::from_raw(leader.pid.try_into().unwrap()).unwrap(), signal).unwrap();
 }
 
 #[test]
-fn terms_never_overlap_through_a_pause_an_outage_and_kills() {
+fn leaders_never_overlap_through_a_pause_an_outage_and_kills() {
     survives_faults(Election::start("leader", "1"));
 }
 
 #[test]
-fn flags_never_overlap_through_a_pause_an_outage_and_kills() {
+fn leader_flags_never_overlap_through_a_pause_an_outage_and_kills() {
     survives_faults(Election::start("leader_flag", "1"));
 }
 
 fn survives_faults(mut election: Election) {
-    let paused = election.term_after(0);
+    let paused = election.next_leader(0);
     signal(paused, Signal::STOP);
-    let second = election.term_after(paused.token);
+    let second = election.next_leader(paused.token);
     signal(paused, Signal::CONT);
 
     election.server.kill().unwrap();
     // The outage has to outlast the lease.
     std::thread::sleep(Duration::from_millis(1200));
     election.server.restart().unwrap();
-    let mut leader = election.term_after(second.token);
+    let mut leader = election.next_leader(second.token);
 
     // All three must still be campaigning.
     for _ in 0..2 {
         signal(leader, Signal::KILL);
-        leader = election.term_after(leader.token);
+        leader = election.next_leader(leader.token);
     }
 }
 
 #[test]
 fn a_rolling_restart_does_not_wait_for_expiry() {
     let mut election = Election::start("leader", "3600");
-    let mut leader = election.term_after(0);
+    let mut leader = election.next_leader(0);
     for _ in 0..3 {
         signal(leader, Signal::INT);
         let child = election.candidates.iter_mut().find(|child| child.id() == leader.pid).unwrap();
         assert!(child.wait().unwrap().success());
         election.wait_for(|log| log.find(&format!("{} steps down", leader.pid)));
-        leader = election.term_after(leader.token);
+        leader = election.next_leader(leader.token);
         election.add_candidate();
     }
 }

@@ -108,9 +108,9 @@ async fn candidates_in_one_process_lead_under_their_own_labels() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_established_campaign_outlasts_a_brief_denial() {
+async fn an_established_campaign_survives_brief_permission_errors() {
     let (store, is_denied) = (store(), Arc::new(AtomicBool::new(true)));
-    let locker = Locker::simulated(Guarded(store.clone(), Arc::clone(&is_denied)), &SimMachine::new(1));
+    let locker = Locker::simulated(DenyingStore(store.clone(), Arc::clone(&is_denied)), &SimMachine::new(1));
     let _leader = Locker::simulated(store, &SimMachine::new(2)).lock("k").acquire().await.unwrap();
     let started = Instant::now();
     locker.lock("k").lead(async |_| ()).await.unwrap_err();
@@ -129,9 +129,9 @@ async fn an_established_campaign_outlasts_a_brief_denial() {
 }
 
 /// Denies acquisitions while its flag is set.
-struct Guarded(MemoryStore, Arc<AtomicBool>);
+struct DenyingStore(MemoryStore, Arc<AtomicBool>);
 
-impl Store for Guarded {
+impl Store for DenyingStore {
     lockattr::__forward_store!(0: ttl_range renew release inspect list force_release collect audit);
 
     fn name(&self) -> &'static str {

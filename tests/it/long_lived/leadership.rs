@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use super::{SECOND, lockers, store};
 
 #[tokio::test(start_paused = true)]
-async fn the_flag_follows_an_outage_and_the_last_handle_resigns() {
+async fn is_leader_follows_an_outage_and_dropping_the_last_handle_resigns() {
     let (locker, rival, faults) = lockers();
     let mut first = locker.lock("k").expires(SECOND * 10).campaign().unwrap();
     let token = first.changed().await.unwrap();
@@ -36,7 +36,7 @@ async fn the_flag_follows_an_outage_and_the_last_handle_resigns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_flag_is_false_after_a_pause_before_any_task_has_run() {
+async fn is_leader_is_false_right_after_a_pause_longer_than_the_lease() {
     let machine = SimMachine::new(1);
     let mut leadership = Locker::simulated(store(), &machine).lock("k").expires(SECOND).campaign().unwrap();
     assert!(leadership.changed().await.unwrap().is_some());
@@ -61,7 +61,7 @@ async fn a_shutdown_resigns_and_errors_are_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_term_limit_causes_no_backoff() {
+async fn reaching_max_hold_causes_no_backoff() {
     let (locker, _, _) = lockers();
     let mut leadership = locker.lock("k").max_hold(SECOND).campaign().unwrap();
     let (started, mut terms) = (Instant::now(), 0);

@@ -162,7 +162,7 @@ async fn invalid_tickets_are_rejected_without_being_quoted() {
 #[tokio::test(start_paused = true)]
 async fn a_lease_is_never_shortened_silently() {
     let store = store();
-    let limited = Locker::simulated(Sluggish(store.clone()), &SimMachine::new(1));
+    let limited = Locker::simulated(LateNotifyingStore(store.clone()), &SimMachine::new(1));
     let error = detach(limited.lock("a").expires(SECOND * 61)).await.unwrap_err();
     assert!(error.to_string().contains("at most 60s"), "{error}");
     let unlimited = Locker::simulated(store, &SimMachine::new(2));
@@ -175,7 +175,8 @@ async fn a_late_notification_from_the_queue_does_not_release_a_ticket() {
     let store = store();
     let other = Locker::simulated(store.clone(), &SimMachine::new(2));
     let blocker = other.lock("k").acquire().await.unwrap();
-    let request = Locker::simulated(Sluggish(store), &SimMachine::new(1)).lock("k").wait(Wait::Forever);
+    let request =
+        Locker::simulated(LateNotifyingStore(store), &SimMachine::new(1)).lock("k").wait(Wait::Forever);
     let waiter = tokio::spawn(detach(request));
     sleep(SECOND * 5).await;
     blocker.release().await.unwrap();
@@ -185,16 +186,16 @@ async fn a_late_notification_from_the_queue_does_not_release_a_ticket() {
 }
 
 #[test]
-fn version_1_stays_readable() {
+fn version_1_tickets_still_parse() {
     let text = "lockattr1.AAECAwQFBgcICQoLDA0ODwAAAAAAAAAHAAAAAAAAAAAAAAAN-EdYAAIAAAADYXBwOgpkZXBsb3kMRF9_";
     let ticket: Ticket = text.parse().unwrap();
     assert_eq!((ticket.key(), ticket.token().get(), &*ticket.expose_secret()), ("deploy", 7, text));
 }
 
 /// Keeps leases for at most a minute, and withholds notifications for the first 40 seconds.
-struct Sluggish(MemoryStore);
+struct LateNotifyingStore(MemoryStore);
 
-impl Store for Sluggish {
+impl Store for LateNotifyingStore {
     lockattr::__forward_store!(0: supports acquire join renew release inspect list force_release collect audit);
 
     fn name(&self) -> &'static str {

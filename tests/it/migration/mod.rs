@@ -14,7 +14,7 @@ use self::rollout::{GUIDE, Work};
 use crate::stores;
 
 #[tokio::test]
-async fn from_set_nx() {
+async fn migrating_from_set_nx_keeps_exclusion() {
     let server = stores::redis::server::Server::start(&[]);
     let old = server.client();
     let old_lock = async |work: Work<'_>| set_nx::with_old_lock(&old, work).await.unwrap().flatten();
@@ -22,8 +22,8 @@ async fn from_set_nx() {
 }
 
 #[tokio::test]
-async fn from_postgres() {
-    let url = stores::postgres::server::shared();
+async fn migrating_from_postgres_advisory_locks_keeps_exclusion() {
+    let url = stores::postgres::server::shared_url();
     let old = sqlx::Pool::connect(&url).await.unwrap();
     let url = format!("{url}&lockattr_migrate=true&lockattr_table=migration");
     let old_lock = async |work: Work<'_>| postgres::with_old_lock(&old, work).await.unwrap().flatten();
@@ -31,8 +31,8 @@ async fn from_postgres() {
 }
 
 #[tokio::test]
-async fn from_mysql() {
-    let url = stores::mysql::server::shared();
+async fn migrating_from_mysql_get_lock_keeps_exclusion() {
+    let url = stores::mysql::server::shared_url();
     let old = sqlx::Pool::connect(&url).await.unwrap();
     let url = format!("{url}&lockattr_migrate=true&lockattr_table=migration");
     let old_lock = async |work: Work<'_>| mysql::with_old_lock(&old, work).await.unwrap().flatten();
@@ -43,7 +43,7 @@ async fn from_mysql() {
 async fn the_script_recovers_from_an_empty_prefix() {
     let server = stores::redis::server::Server::start(&[]);
     let script = GUIDE.split("```").find_map(|block| block.strip_prefix("lua")).unwrap();
-    let recover = || server.ask::<bool>(&["EVAL", script, "1", "report"]);
+    let recover = || server.query::<bool>(&["EVAL", script, "1", "report"]);
     let (old, locker) = (server.client(), Locker::new(server.store().await).prefix("").unwrap());
 
     with_new_lock(&locker, async {}).await.unwrap();
@@ -58,6 +58,6 @@ async fn the_script_recovers_from_an_empty_prefix() {
     assert!(!error.is_busy() && !error.is_retryable(), "{error}");
     assert!(error.to_string().contains("guide::recipes::migration"), "{error}");
 
-    server.tell(&["HSET", "report", "pages", "7"]);
+    server.execute(&["HSET", "report", "pages", "7"]);
     assert!(!recover(), "other data stays");
 }

@@ -7,14 +7,14 @@ use lockattr::store::{FaultStore, MemoryStore, QuorumOptions};
 use sqlx::Executor as _;
 use tokio::time::{Instant, sleep};
 
-use super::super::{is_elsewhere, is_lost, lock, overtake};
-use super::{Options, commit_slowly, open, write, written};
+use super::super::{assert_lost, assert_not_pinned, lock, overtake};
+use super::{Options, commit_slowly, count_written, open, write};
 
 const SECOND: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(100);
 
 #[tokio::test]
-async fn a_holder_commits() {
+async fn a_holder_can_pin_and_commit() {
     let (pool, store) = open("holder").await;
     let locker = Locker::new(store.clone());
     let guard = lock(&locker, "k").await;
@@ -32,7 +32,7 @@ async fn a_holder_commits() {
         }
     });
     committed.await.unwrap();
-    assert_eq!(written("holder", &pool).await, 1);
+    assert_eq!(count_written("holder", &pool).await, 1);
     // Another store object on the same table can pin the lock too.
     let other = Options::new().table("pin_holder").unwrap().from_pool(&pool);
     let mut transaction = pool.begin().await.unwrap();
@@ -41,8 +41,8 @@ async fn a_holder_commits() {
 
     guard.release().await.unwrap();
     let mut transaction = pool.begin().await.unwrap();
-    is_lost(store.pin(&held, &mut transaction).await);
-    is_lost(held.pin(&mut transaction).await);
+    assert_lost(store.pin(&held, &mut transaction).await);
+    assert_lost(held.pin(&mut transaction).await);
 }
 
 #[tokio::test]
@@ -58,11 +58,11 @@ async fn a_commit_that_takes_longer_than_the_lease_is_waited_for() {
         next.push(tokio::spawn(async move { lock(&other, "k").await }));
         commit_slowly("slow", 5, transaction).await;
         // The body has seen the commit's result. From here on, the next holder may have the lock.
-        is_lost(held.check());
+        assert_lost(held.check());
     });
     ended.await.expect("the body's own result");
     next.remove(0).await.unwrap().release().await.unwrap();
-    assert_eq!(written("slow", &pool).await, 1);
+    assert_eq!(count_written("slow", &pool).await, 1);
 
     let since = Instant::now();
     let ended = request.run(async |held| {
@@ -78,7 +78,7 @@ async fn a_commit_that_takes_longer_than_the_lease_is_waited_for() {
 }
 
 #[tokio::test]
-async fn only_the_locks_own_store_pins_it_without_being_named() {
+async fn held_pin_fails_on_memory_quorum_and_wrapped_stores() {
     let (pool, store) = open("named").await;
     let mut transaction = pool.begin().await.unwrap();
     let quorum =
@@ -90,7 +90,7 @@ async fn only_the_locks_own_store_pins_it_without_being_named() {
         (Locker::new(wrapped), "uses a wrapper"),
     ] {
         let guard = lock(&locker, "k").await;
-        is_elsewhere(guard.held().pin(&mut transaction).await, expected);
+        assert_not_pinned(guard.held().pin(&mut transaction).await, expected);
         assert!(guard.is_held());
         guard.release().await.unwrap();
     }
@@ -107,9 +107,9 @@ async fn an_overtaken_holder_cannot_commit() {
     let mut transaction = pool.begin().await.unwrap();
     write("overtaken", &mut transaction).await;
     let next = overtake(&other, &guard).await;
-    is_lost(store.pin(&guard.held(), &mut transaction).await);
+    assert_lost(store.pin(&guard.held(), &mut transaction).await);
     transaction.rollback().await.unwrap();
-    assert_eq!(written("overtaken", &pool).await, 0);
+    assert_eq!(count_written("overtaken", &pool).await, 0);
     assert!(!guard.is_held(), "the guard has learned of its loss");
     assert!(next.is_held());
 }
@@ -121,11 +121,11 @@ async fn a_lease_that_expired_on_the_server_is_lost() {
     let guard = lock(&locker, "k").await;
     pool.execute("update pin_expired set expires_at = granted_at").await.unwrap();
     let mut transaction = pool.begin().await.unwrap();
-    is_lost(store.pin(&guard.held(), &mut transaction).await);
+    assert_lost(store.pin(&guard.held(), &mut transaction).await);
 }
 
 #[tokio::test]
-async fn the_clock_is_read_when_the_row_is_locked() {
+async fn expiry_is_checked_after_waiting_for_the_row_lock() {
     let (pool, store) = open("waited").await;
     let locker = Locker::new(store.clone());
     let guard = lock(&locker, "k").await;
@@ -139,7 +139,7 @@ async fn the_clock_is_read_when_the_row_is_locked() {
     sleep(Duration::from_millis(1500)).await;
     assert!(!pinned.is_finished());
     blocking.commit().await.unwrap();
-    is_lost(pinned.await.unwrap());
+    assert_lost(pinned.await.unwrap());
 }
 
 #[tokio::test]
@@ -157,7 +157,7 @@ async fn the_next_grant_comes_after_the_commit() {
     transaction.commit().await.unwrap();
     let next = next.await.unwrap();
     assert!(next.token() > guard.token());
-    assert_eq!(written("next", &pool).await, 1);
+    assert_eq!(count_written("next", &pool).await, 1);
 }
 
 #[tokio::test]
@@ -173,12 +173,12 @@ async fn several_keys_are_pinned_together() {
 
     pool.execute("update pin_several set expires_at = granted_at where lock_key = 'b'").await.unwrap();
     let mut transaction = pool.begin().await.unwrap();
-    is_lost(store.pin(&guard.held(), &mut transaction).await);
+    assert_lost(store.pin(&guard.held(), &mut transaction).await);
 }
 
 /// A server may scan the whole of a small table, and lock every row that it reads.
 #[tokio::test]
-async fn pinned_keys_hold_up_no_others() {
+async fn pinning_locks_no_other_rows() {
     let (pool, store) = open("others").await;
     let locker = Locker::new(store.clone());
     let _other = lock(&locker, "z").await;
@@ -197,12 +197,12 @@ async fn pinned_keys_hold_up_no_others() {
 }
 
 #[tokio::test]
-async fn a_lock_of_another_store_is_not_pinned_and_stays() {
+async fn pinning_a_lock_of_another_store_fails_and_leaves_it_held() {
     let (pool, store) = open("elsewhere").await;
     let memory = Locker::new(MemoryStore::new());
     let guard = lock(&memory, "k").await;
     let mut transaction = pool.begin().await.unwrap();
-    is_elsewhere(store.pin(&guard.held(), &mut transaction).await, "memory");
+    assert_not_pinned(store.pin(&guard.held(), &mut transaction).await, "memory");
     transaction.rollback().await.unwrap();
 
     // The same key is locked in the other table, or has no record there, or the table does not exist.
@@ -213,13 +213,13 @@ async fn a_lock_of_another_store_is_not_pinned_and_stays() {
     for held_there in [true, false] {
         let there = if held_there { Some(lock(&others, "k").await) } else { None };
         let mut transaction = other_pool.begin().await.unwrap();
-        is_elsewhere(other.pin(&guard.held(), &mut transaction).await, "not visible");
+        assert_not_pinned(other.pin(&guard.held(), &mut transaction).await, "not visible");
         drop(transaction);
         drop(there);
     }
     let none = Options::new().table("pin_none").unwrap().from_pool(&pool);
     let mut transaction = pool.begin().await.unwrap();
-    is_elsewhere(none.pin(&guard.held(), &mut transaction).await, "not visible");
+    assert_not_pinned(none.pin(&guard.held(), &mut transaction).await, "not visible");
     transaction.rollback().await.unwrap();
     assert!(guard.is_held());
     guard.release().await.unwrap();

@@ -29,13 +29,13 @@ async fn overtake(other: &Locker, guard: &Guard) -> Guard {
 }
 
 #[track_caller]
-fn is_lost(pinned: Result<(), LockError>) {
+fn assert_lost(pinned: Result<(), LockError>) {
     let error = pinned.unwrap_err();
     assert!(error.is_lost(), "{error}");
 }
 
 #[track_caller]
-fn is_elsewhere(pinned: Result<(), LockError>, expected: &str) {
+fn assert_not_pinned(pinned: Result<(), LockError>, expected: &str) {
     let error = pinned.unwrap_err();
     let LockError::NotPinned { ref reason, .. } = error else { panic!("{error}") };
     assert!(reason.contains(expected), "{error}");

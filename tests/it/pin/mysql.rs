@@ -18,11 +18,11 @@ use crate::stores::mysql::server;
 type Pool = sqlx::Pool<sqlx::MySql>;
 
 /// The SQLSTATE of a pin statement after a loss.
-const LOST: &str = "22003";
+const LOST_SQLSTATE: &str = "22003";
 
 /// A pool, and a store with a dedicated table for this test.
 async fn open(test: &str) -> (MySqlPool, MySqlStore) {
-    let pool = MySqlPoolOptions::new().max_connections(20).connect(&server::shared()).await.unwrap();
+    let pool = MySqlPoolOptions::new().max_connections(20).connect(&server::shared_url()).await.unwrap();
     let options = Options::new().table(&format!("pin_{test}")).unwrap();
     let store = options.from_pool(&pool);
     store.migrate().await.unwrap();
@@ -43,14 +43,14 @@ async fn commit_slowly(_test: &str, seconds: u32, mut transaction: sqlx::Transac
     transaction.commit().await.unwrap();
 }
 
-async fn written(test: &str, pool: &MySqlPool) -> i64 {
+async fn count_written(test: &str, pool: &MySqlPool) -> i64 {
     let count = format!("select count(*) from written_{test}");
     sqlx::query_scalar(AssertSqlSafe(count)).fetch_one(pool).await.unwrap()
 }
 
 /// Pins the lock in a transaction whose snapshot is older than the last renewal. `is_strict` enables
 /// `innodb_snapshot_isolation`.
-async fn pinned_after_a_renewal(test: &str, is_strict: bool) -> Result<(), LockError> {
+async fn pin_after_renewal(test: &str, is_strict: bool) -> Result<(), LockError> {
     let (pool, store) = open(test).await;
     let locker = Locker::new(store.clone());
     let guard = lock(&locker, "k").await;
@@ -70,14 +70,14 @@ async fn pinned_after_a_renewal(test: &str, is_strict: bool) -> Result<(), LockE
 }
 
 #[tokio::test]
-async fn an_old_snapshot_does_not_matter() {
-    pinned_after_a_renewal("snapshot", false).await.unwrap();
+async fn a_pin_succeeds_despite_an_old_snapshot() {
+    pin_after_renewal("snapshot", false).await.unwrap();
 }
 
 /// MySQL has no `innodb_snapshot_isolation`.
 #[tokio::test]
 async fn an_old_snapshot_that_mariadb_keeps_is_explained() {
-    let error = pinned_after_a_renewal("kept_snapshot", true).await.unwrap_err();
+    let error = pin_after_renewal("kept_snapshot", true).await.unwrap_err();
     assert!(matches!(error, LockError::Store { .. }) && error.is_retryable(), "{error}");
     assert!(error.to_string().contains("read committed"), "{error}");
 }

@@ -12,18 +12,18 @@ use lockattr::{LockError, Locker};
 use sqlx::postgres::{PgConnectOptions, PgPool, PgPoolOptions};
 use sqlx::{AssertSqlSafe, Executor as _};
 
-use super::{is_elsewhere, lock, overtake};
+use super::{assert_not_pinned, lock, overtake};
 use crate::servers::{self, postgres::PgBouncer};
 use crate::stores::postgres::server;
 
 type Pool = sqlx::Pool<sqlx::Postgres>;
 
 /// The SQLSTATE of a pin statement after a loss.
-const LOST: &str = "22P02";
+const LOST_SQLSTATE: &str = "22P02";
 
 /// A pool, and a store with a dedicated table for this test.
 async fn open(test: &str) -> (PgPool, PostgresStore) {
-    let pool = PgPoolOptions::new().max_connections(20).connect(&server::shared()).await.unwrap();
+    let pool = PgPoolOptions::new().max_connections(20).connect(&server::shared_url()).await.unwrap();
     let options = Options::new().table(&format!("pin_{test}")).unwrap();
     let store = options.from_pool(&pool);
     store.migrate().await.unwrap();
@@ -50,7 +50,7 @@ async fn commit_slowly(test: &str, seconds: u32, mut transaction: sqlx::Transact
     transaction.commit().await.unwrap();
 }
 
-async fn written(test: &str, pool: &PgPool) -> i64 {
+async fn count_written(test: &str, pool: &PgPool) -> i64 {
     let count = format!("select count(*) from written_{test}");
     sqlx::query_scalar(AssertSqlSafe(count)).fetch_one(pool).await.unwrap()
 }
@@ -92,15 +92,15 @@ async fn an_old_snapshot_is_reported() {
     let mut transaction = pool.begin_with("begin isolation level repeatable read").await.unwrap();
     transaction.execute("select count(*) from written_snapshot").await.unwrap();
     let late = lock(&locker, "late").await;
-    is_elsewhere(store.pin(&late.held(), &mut transaction).await, "begin the transaction after");
+    assert_not_pinned(store.pin(&late.held(), &mut transaction).await, "begin the transaction after");
     assert!(late.is_held());
 }
 
 #[tokio::test]
-async fn a_proxy_that_lends_connections_changes_nothing() {
+async fn pinning_works_behind_pgbouncer() {
     let server = server::Server::start(&["fsync=off"]);
     server.store().await;
-    server.tell("create table counter (n int); insert into counter values (0)").await;
+    server.execute("create table counter (n int); insert into counter values (0)").await;
     let proxy = servers::Server::start(PgBouncer { server: server.0.endpoint.address() }).unwrap();
     // PgBouncer supports no prepared statements, and not the setting that the driver sends with them.
     let options: PgConnectOptions = proxy.url().parse().unwrap();
@@ -127,6 +127,6 @@ async fn a_proxy_that_lends_connections_changes_nothing() {
     for task in tasks.collect::<Vec<_>>() {
         task.await.unwrap();
     }
-    let n: i32 = sqlx::Row::get(&server.tell("select n from counter").await[0], "n");
+    let n: i32 = sqlx::Row::get(&server.execute("select n from counter").await[0], "n");
     assert_eq!(n, 60);
 }

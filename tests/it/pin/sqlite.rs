@@ -9,19 +9,19 @@ use sqlx::{AssertSqlSafe, Executor as _};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use super::{MINUTE, is_elsewhere, is_lost, lock, overtake};
+use super::{MINUTE, assert_lost, assert_not_pinned, lock, overtake};
 
 const SECOND: Duration = Duration::from_secs(1);
 const BEGIN: &str = "begin immediate";
 
 /// An application database and a lock file, in a directory whose name needs URI encoding.
-struct Place {
+struct Fixture {
     directory: TempDir,
     pool: SqlitePool,
     store: SqliteStore,
 }
 
-impl Place {
+impl Fixture {
     async fn new() -> Self {
         let prefix = if cfg!(windows) { "pin #%41é" } else { "pin ?#%41é" };
         let directory = tempfile::Builder::new().prefix(prefix).tempdir().unwrap();
@@ -41,14 +41,14 @@ impl Place {
         transaction
     }
 
-    async fn written(&self) -> i64 {
+    async fn count_written(&self) -> i64 {
         sqlx::query_scalar("select count(*) from written").fetch_one(&self.pool).await.unwrap()
     }
 }
 
 #[tokio::test]
-async fn a_holder_commits() {
-    let fixture = Place::new().await;
+async fn a_holder_can_pin_and_commit() {
+    let fixture = Fixture::new().await;
     let locker = Locker::new(fixture.store.clone());
     for done in 1..=3 {
         let guard = lock(&locker, "k").await;
@@ -62,16 +62,16 @@ async fn a_holder_commits() {
             transaction.commit().await.unwrap();
         });
         committed.await.unwrap();
-        assert_eq!(fixture.written().await, done);
+        assert_eq!(fixture.count_written().await, done);
         let held = guard.held();
         guard.release().await.unwrap();
-        is_lost(fixture.store.pin(&held, &mut fixture.begin().await).await);
+        assert_lost(fixture.store.pin(&held, &mut fixture.begin().await).await);
     }
 }
 
 #[tokio::test]
 async fn a_pool_has_its_lock_file_beside_its_database() {
-    let fixture = Place::new().await;
+    let fixture = Fixture::new().await;
     let store = SqliteStore::beside(&fixture.pool).await.unwrap();
     assert!(fixture.directory.path().join("app.db.locks").is_file());
     let other = Locker::new(SqliteStore::beside(&fixture.pool).await.unwrap());
@@ -90,21 +90,21 @@ async fn a_pool_has_its_lock_file_beside_its_database() {
 
 #[tokio::test]
 async fn an_overtaken_holder_cannot_commit() {
-    let fixture = Place::new().await;
+    let fixture = Fixture::new().await;
     let (locker, other) = (Locker::new(fixture.store.clone()), Locker::new(fixture.store.clone()));
     let guard = lock(&locker, "k").await;
     let mut transaction = fixture.begin().await;
     let next = overtake(&other, &guard).await;
-    is_lost(fixture.store.pin(&guard.held(), &mut transaction).await);
+    assert_lost(fixture.store.pin(&guard.held(), &mut transaction).await);
     transaction.rollback().await.unwrap();
-    assert_eq!(fixture.written().await, 0);
+    assert_eq!(fixture.count_written().await, 0);
     assert!(!guard.is_held(), "the guard has learned of its loss");
     assert!(next.is_held());
 }
 
 #[tokio::test]
 async fn a_lease_that_expired_in_the_file_is_lost() {
-    let fixture = Place::new().await;
+    let fixture = Fixture::new().await;
     let locker = Locker::new(fixture.store.clone());
     let guard = lock(&locker, "k").await;
     let mut transaction = fixture.begin().await;
@@ -112,12 +112,12 @@ async fn a_lease_that_expired_in_the_file_is_lost() {
     let mut admin = fixture.pool.acquire().await.unwrap();
     admin.execute(sqlx::raw_sql(AssertSqlSafe(attach))).await.unwrap();
     admin.execute("update locks.lockattr_lock set expires = 1").await.unwrap();
-    is_lost(fixture.store.pin(&guard.held(), &mut transaction).await);
+    assert_lost(fixture.store.pin(&guard.held(), &mut transaction).await);
 }
 
 #[tokio::test]
 async fn the_next_grant_comes_after_the_commit() {
-    let fixture = Place::new().await;
+    let fixture = Fixture::new().await;
     let locker = Locker::new(fixture.store.clone());
     // This store has its own connection, like another process.
     let other = Locker::new(SqliteStore::open(fixture.directory.path().join("locks.db")).await.unwrap());
@@ -131,12 +131,12 @@ async fn the_next_grant_comes_after_the_commit() {
     transaction.commit().await.unwrap();
     let next = next.await.unwrap();
     assert!(next.token() > guard.token());
-    assert_eq!(fixture.written().await, 1);
+    assert_eq!(fixture.count_written().await, 1);
 }
 
 #[tokio::test]
 async fn a_transaction_that_takes_longer_than_the_lease_is_waited_for() {
-    let fixture = Place::new().await;
+    let fixture = Fixture::new().await;
     let locker = Locker::new(fixture.store.clone());
     let others = Locker::new(SqliteStore::open(fixture.directory.path().join("locks.db")).await.unwrap());
     let request = locker.lock("k").expires(2 * SECOND);
@@ -146,12 +146,12 @@ async fn a_transaction_that_takes_longer_than_the_lease_is_waited_for() {
         held.pin(&mut transaction).await.unwrap();
         next.push(tokio::spawn(async move { lock(&others, "k").await }));
         sleep(12 * SECOND).await;
-        is_lost(held.check());
+        assert_lost(held.check());
         transaction.commit().await.unwrap();
     });
     ended.await.expect("the body's own result");
     next.remove(0).await.unwrap().release().await.unwrap();
-    assert_eq!(fixture.written().await, 1);
+    assert_eq!(fixture.count_written().await, 1);
 
     let ended = request.run(async |held| {
         let mut transaction = fixture.begin().await;
@@ -165,7 +165,7 @@ async fn a_transaction_that_takes_longer_than_the_lease_is_waited_for() {
 
 #[tokio::test]
 async fn several_keys_are_pinned_together() {
-    let fixture = Place::new().await;
+    let fixture = Fixture::new().await;
     let locker = Locker::new(fixture.store.clone());
     let guard = locker.lock_many(["b", "a", "c"]).acquire().await.unwrap();
     let mut transaction = fixture.begin().await;
@@ -174,16 +174,16 @@ async fn several_keys_are_pinned_together() {
 
     let b = locker.inspect("b").await.unwrap().unwrap();
     locker.force_release("b", b.token).await.unwrap();
-    is_lost(fixture.store.pin(&guard.held(), &mut fixture.begin().await).await);
+    assert_lost(fixture.store.pin(&guard.held(), &mut fixture.begin().await).await);
 }
 
 #[tokio::test]
-async fn a_lock_of_another_store_is_not_pinned_and_stays() {
-    let fixture = Place::new().await;
+async fn pinning_a_lock_of_another_store_fails_and_leaves_it_held() {
+    let fixture = Fixture::new().await;
     let memory = Locker::new(MemoryStore::new());
     let guard = lock(&memory, "k").await;
-    is_elsewhere(fixture.store.pin(&guard.held(), &mut fixture.begin().await).await, "memory");
-    is_elsewhere(guard.held().pin(&mut fixture.begin().await).await, "memory");
+    assert_not_pinned(fixture.store.pin(&guard.held(), &mut fixture.begin().await).await, "memory");
+    assert_not_pinned(guard.held().pin(&mut fixture.begin().await).await, "memory");
 
     let locker = Locker::new(fixture.store.clone());
     let guard = lock(&locker, "k").await;
@@ -191,7 +191,7 @@ async fn a_lock_of_another_store_is_not_pinned_and_stays() {
     let others = Locker::new(other.clone());
     for held_there in [true, false] {
         let there = if held_there { Some(lock(&others, "k").await) } else { None };
-        is_elsewhere(other.pin(&guard.held(), &mut fixture.begin().await).await, "not visible");
+        assert_not_pinned(other.pin(&guard.held(), &mut fixture.begin().await).await, "not visible");
         drop(there);
     }
     assert!(guard.is_held());
@@ -206,7 +206,7 @@ async fn a_lock_of_another_store_is_not_pinned_and_stays() {
 #[cfg(unix)]
 #[tokio::test]
 async fn a_file_that_replaces_the_lock_file_is_noticed() {
-    let fixture = Place::new().await;
+    let fixture = Fixture::new().await;
     let path = fixture.directory.path().join("locks.db");
     let locker = Locker::new(fixture.store.clone());
     let guard = lock(&locker, "k").await;
@@ -226,7 +226,7 @@ async fn a_file_that_replaces_the_lock_file_is_noticed() {
 
 #[tokio::test]
 async fn a_file_that_the_application_has_attached_or_open_is_used() {
-    let fixture = Place::new().await;
+    let fixture = Fixture::new().await;
     let path = fixture.directory.path().join(if cfg!(windows) { "LOCKS.DB" } else { "locks.db" });
     let locker = Locker::new(fixture.store.clone());
     let guard = lock(&locker, "k").await;
@@ -251,7 +251,7 @@ async fn a_file_that_the_application_has_attached_or_open_is_used() {
 
 #[tokio::test]
 async fn an_unusable_file_is_a_failure_of_the_store() {
-    let fixture = Place::new().await;
+    let fixture = Fixture::new().await;
     let path = fixture.directory.path();
     let locker = Locker::new(fixture.store.clone());
     let guard = lock(&locker, "k").await;
@@ -281,7 +281,7 @@ async fn an_unusable_file_is_a_failure_of_the_store() {
 
 #[tokio::test]
 async fn a_pinned_lock_is_renewed_after_the_commit() {
-    let fixture = Place::new().await;
+    let fixture = Fixture::new().await;
     let locker = Locker::new(fixture.store.clone());
     let ttl = Duration::from_secs(3);
     let pinned = locker.lock("pinned").expires(ttl).acquire().await.unwrap();

@@ -4,8 +4,8 @@ use lockattr::store::{FaultStore, MemoryStore};
 use lockattr::{Guard, LockError, Locker};
 use sqlx::{AssertSqlSafe, Executor as _};
 
-use super::super::{MINUTE, is_elsewhere, is_lost, lock, overtake};
-use super::{LOST, Pool, commit_slowly, open, write, written};
+use super::super::{MINUTE, assert_lost, assert_not_pinned, lock, overtake};
+use super::{LOST_SQLSTATE, Pool, commit_slowly, count_written, open, write};
 
 #[tokio::test]
 async fn the_statement_pins_like_the_method() {
@@ -32,7 +32,7 @@ async fn the_statement_pins_like_the_method() {
     let held = kept.held();
     let statement = held.pin_statement().unwrap();
     kept.release().await.unwrap();
-    is_lost(held.pin_statement().map(drop));
+    assert_lost(held.pin_statement().map(drop));
     assert!(pool.execute(sqlx::raw_sql(AssertSqlSafe(statement))).await.is_err());
 
     // When a lease is handed off between tasks, each hold has its own token.
@@ -51,7 +51,7 @@ async fn the_statement_pins_like_the_method() {
         task.await.unwrap();
     }
     let memory = Locker::new(MemoryStore::new());
-    is_elsewhere(store.pin_statement(&lock(&memory, "k").await.held()).map(drop), "memory");
+    assert_not_pinned(store.pin_statement(&lock(&memory, "k").await.held()).map(drop), "memory");
 }
 
 #[tokio::test]
@@ -70,7 +70,7 @@ async fn a_slow_commit_after_the_statement_is_waited_for() {
     let (pool, store) = open("attribute").await;
     let locker = Locker::new(store.clone());
     assert!(!pay(&locker, &pool, true).await.expect("the function's own result"));
-    assert_eq!(written("attribute", &pool).await, 1);
+    assert_eq!(count_written("attribute", &pool).await, 1);
     // The lock would have been renewed without a pin.
     assert!(pay(&locker, &pool, false).await.unwrap());
 }
@@ -98,7 +98,7 @@ async fn a_prepared_statement_sees_the_loss_of_one_key() {
             .await
             .unwrap();
         let error = transaction.execute(pin()).await.unwrap_err();
-        assert_eq!(error.as_database_error().unwrap().code().unwrap(), LOST, "{error}");
+        assert_eq!(error.as_database_error().unwrap().code().unwrap(), LOST_SQLSTATE, "{error}");
         transaction.rollback().await.unwrap();
     }
 }
@@ -107,6 +107,6 @@ async fn a_prepared_statement_sees_the_loss_of_one_key() {
 async fn a_wrapped_store_provides_the_statement_itself() {
     let (pool, store) = open("wrapped_statement").await;
     let guard = lock(&Locker::new(FaultStore::new(store.clone())), "k").await;
-    is_elsewhere(guard.held().pin_statement().map(drop), "if it wraps one");
+    assert_not_pinned(guard.held().pin_statement().map(drop), "if it wraps one");
     pool.execute(AssertSqlSafe(store.pin_statement(&guard.held()).unwrap())).await.unwrap();
 }

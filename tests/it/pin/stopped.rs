@@ -16,21 +16,21 @@ use sqlx::postgres::PgPool;
 use sqlx::sqlite::{SqliteConnectOptions, SqlitePool};
 
 use super::MINUTE;
-use crate::children::{Running, put, wait_for};
+use crate::children::{ChildProcess, wait_for_file, write_file};
 use crate::stores::{mysql, postgres};
 
-const PART: &str = "LOCKATTR_TEST_PIN";
+const ROLE_ENV: &str = "LOCKATTR_TEST_PIN";
 const EXPIRES: Duration = Duration::from_secs(1);
 
 /// Where the child waits until it may continue, and whether it pins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stop {
-    Before,
+enum StopPoint {
+    BeforePin,
     Unpinned,
-    After,
+    AfterPin,
 }
 
-const STOPS: [Stop; 3] = [Stop::Before, Stop::Unpinned, Stop::After];
+const STOP_POINTS: [StopPoint; 3] = [StopPoint::BeforePin, StopPoint::Unpinned, StopPoint::AfterPin];
 
 /// A store, and the application's database with one balance in it.
 enum Database {
@@ -59,11 +59,11 @@ impl Database {
     }
 
     /// A new directory, with the files that a child needs to find the database.
-    async fn make(kind: &str) -> (tempfile::TempDir, Self) {
+    async fn create(kind: &str) -> (tempfile::TempDir, Self) {
         let directory = tempfile::Builder::new().prefix(&format!("pin-{kind}-")).tempdir().unwrap();
         match kind {
-            "postgres" => fs::write(directory.path().join("url"), postgres::server::shared()).unwrap(),
-            "mysql" => fs::write(directory.path().join("url"), mysql::server::shared()).unwrap(),
+            "postgres" => fs::write(directory.path().join("url"), postgres::server::shared_url()).unwrap(),
+            "mysql" => fs::write(directory.path().join("url"), mysql::server::shared_url()).unwrap(),
             _ => {}
         }
         let database = Self::open(directory.path()).await;
@@ -129,48 +129,48 @@ impl Database {
 }
 
 /// Runs in the child: adds one cent.
-async fn deposit(directory: &Path, stop: Stop) {
+async fn deposit(directory: &Path, stop: StopPoint) {
     let database = Database::open(directory).await;
     let locker = database.locker();
     // A guard does not interrupt its holder when the lock is lost. Only the pin prevents the write.
     let guard = locker.lock("balance").expires(EXPIRES).acquire().await.unwrap();
     let cents = database.read().await;
     let pause = async || {
-        put(directory, "waits", "");
-        wait_for(directory, "go-on").await;
+        write_file(directory, "waits", "");
+        wait_for_file(directory, "go-on").await;
     };
-    if stop != Stop::After {
+    if stop != StopPoint::AfterPin {
         pause().await;
     }
     let then = async || {
-        if stop == Stop::After {
+        if stop == StopPoint::AfterPin {
             pause().await;
         }
     };
-    let outcome = match database.write(cents + 1, &guard, stop != Stop::Unpinned, then).await {
+    let outcome = match database.write(cents + 1, &guard, stop != StopPoint::Unpinned, then).await {
         Ok(()) => "committed".to_owned(),
         Err(error) if error.is_lost() => format!("lost: {error}"),
         Err(error) => format!("failed: {error}"),
     };
-    put(directory, "outcome", &outcome);
+    write_file(directory, "outcome", &outcome);
 }
 
 /// Stops a child at `stop`, lets its lock expire, and continues the child.
-async fn play(kind: &str, stop: Stop) {
-    let (directory, database) = Database::make(kind).await;
+async fn run_scenario(kind: &str, stop: StopPoint) {
+    let (directory, database) = Database::create(kind).await;
     let directory = directory.path();
-    let child = Running::start(
+    let child = ChildProcess::start(
         "pin::stopped::a_process_that_has_pinned_is_not_overtaken_in_sqlite",
-        PART,
+        ROLE_ENV,
         directory.join(format!("{stop:?}")),
     );
-    wait_for(directory, "waits").await;
+    wait_for_file(directory, "waits").await;
     child.signal(Signal::STOP);
     // One of its threads may run for another moment, and would see the file too soon. So wait until all have stopped.
     waitpid(Some(Pid::from_child(&child.0)), WaitOptions::UNTRACED).unwrap();
-    put(directory, "go-on", "");
+    write_file(directory, "go-on", "");
     let locker = database.locker();
-    if stop == Stop::After {
+    if stop == StopPoint::AfterPin {
         // The child's transaction keeps the lock beyond its lease.
         let busy = locker.lock("balance").wait(4 * EXPIRES).acquire().await.unwrap_err();
         assert!(busy.is_retryable() && !busy.is_lost(), "{busy}");
@@ -179,51 +179,51 @@ async fn play(kind: &str, stop: Stop) {
     let guard = locker.lock("balance").expires(MINUTE).wait(MINUTE).acquire().await.unwrap();
     let cents = database.read().await;
     database.write(cents + 10, &guard, true, async || ()).await.unwrap();
-    if stop != Stop::After {
+    if stop != StopPoint::AfterPin {
         guard.release().await.unwrap();
         // The key is free again, so only the child's own pin can stop it.
         child.signal(Signal::CONT);
     }
-    let outcome = wait_for(directory, "outcome").await;
+    let outcome = wait_for_file(directory, "outcome").await;
     let cents = database.read().await;
     match stop {
-        Stop::Before => {
+        StopPoint::BeforePin => {
             assert!(outcome.starts_with("lost"), "{outcome}");
             assert_eq!(cents, 110);
         }
         // The child overwrote the other process's change with an old value. Pins exist to prevent that.
-        Stop::Unpinned => assert_eq!((outcome.as_str(), cents), ("committed", 101)),
-        Stop::After => assert_eq!((outcome.as_str(), cents), ("committed", 111)),
+        StopPoint::Unpinned => assert_eq!((outcome.as_str(), cents), ("committed", 101)),
+        StopPoint::AfterPin => assert_eq!((outcome.as_str(), cents), ("committed", 111)),
     }
 }
 
 #[tokio::test]
 async fn an_overtaken_process_cannot_commit_in_sqlite() {
-    play("sqlite", Stop::Before).await;
-    play("sqlite", Stop::Unpinned).await;
+    run_scenario("sqlite", StopPoint::BeforePin).await;
+    run_scenario("sqlite", StopPoint::Unpinned).await;
 }
 
 #[tokio::test]
 async fn a_process_that_has_pinned_is_not_overtaken_in_sqlite() {
     // The children of all cases enter through this test.
-    if let Some(part) = std::env::var_os(PART).map(PathBuf::from) {
-        let stop = STOPS.into_iter().find(|stop| part.ends_with(format!("{stop:?}"))).unwrap();
+    if let Some(part) = std::env::var_os(ROLE_ENV).map(PathBuf::from) {
+        let stop = STOP_POINTS.into_iter().find(|stop| part.ends_with(format!("{stop:?}"))).unwrap();
         return deposit(part.parent().unwrap(), stop).await;
     }
-    play("sqlite", Stop::After).await;
+    run_scenario("sqlite", StopPoint::AfterPin).await;
 }
 
 #[tokio::test]
-async fn stopped_processes_in_mysql() {
-    for stop in STOPS {
-        play("mysql", stop).await;
+async fn pinning_prevents_lost_updates_by_stopped_processes_in_mysql() {
+    for stop in STOP_POINTS {
+        run_scenario("mysql", stop).await;
     }
 }
 
 #[tokio::test]
-async fn stopped_processes_in_postgres() {
+async fn pinning_prevents_lost_updates_by_stopped_processes_in_postgres() {
     // The cases share their tables, so they run one after the other.
-    for stop in STOPS {
-        play("postgres", stop).await;
+    for stop in STOP_POINTS {
+        run_scenario("postgres", stop).await;
     }
 }

@@ -8,15 +8,15 @@ use lockattr::store::Store;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::common::{fill_pool, lease, take};
+use super::common::{fill_pool, lease, must_acquire};
 use crate::servers::proxy;
 
-pub(super) struct Balancer {
+pub(super) struct LoadBalancer {
     pub(super) address: SocketAddr,
     failover: Arc<Notify>,
 }
 
-impl Balancer {
+impl LoadBalancer {
     pub(super) async fn start(server: SocketAddr) -> Self {
         let failover = Arc::new(Notify::new());
         let failed_over = Arc::clone(&failover);
@@ -31,13 +31,13 @@ impl Balancer {
         Self { address: proxy::start(server, forward).await.unwrap(), failover }
     }
 
-    pub(super) async fn a_retry_gets_a_new_connection(
+    pub(super) async fn assert_renewal_survives_failover(
         &self,
         store: impl Store + Clone,
         before_failover: impl AsyncFnOnce(),
     ) {
         let job = lease("job");
-        take(&store, &job).await;
+        must_acquire(&store, &job).await;
         fill_pool(&store).await;
         before_failover().await;
 

@@ -12,23 +12,23 @@ use sqlx::Executor as _;
 use tokio::io::{self, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::common::{TTL, lease, take, told};
+use super::common::{TTL, lease, must_acquire, wait_for_wake};
 use crate::servers::{self, postgres::PgBouncer};
 
 const KEYS: usize = 300;
 /// Part of every key, so that the proxy can distinguish requests from handshakes and heartbeats.
-const MARK: &str = "@@@@@@";
+const KEY_TAG: &str = "@@@@@@";
 
 #[derive(Default)]
-struct Wire {
+struct ProxyState {
     requests: AtomicUsize,
     /// Closes a connection instead of forwarding its request.
-    is_cut: AtomicBool,
+    drops_requests: AtomicBool,
 }
 
 /// Returns the proxy and its URL. It runs on the test's thread, so it forwards nothing until the test awaits.
-async fn proxy(server: &servers::Server) -> (Arc<Wire>, String) {
-    let proxy_state = Arc::new(Wire::default());
+async fn proxy(server: &servers::Server) -> (Arc<ProxyState>, String) {
+    let proxy_state = Arc::new(ProxyState::default());
     let shared = Arc::clone(&proxy_state);
     let forward = move |client: TcpStream, server: TcpStream| async move {
         let ((mut requests, mut client), (mut responses, mut server)) =
@@ -37,9 +37,9 @@ async fn proxy(server: &servers::Server) -> (Arc<Wire>, String) {
         let mut buffer = vec![0; 1 << 20];
         while let Ok(length @ 1..) = requests.read(&mut buffer).await {
             let text = String::from_utf8_lossy(&buffer[..length]);
-            if text.contains(MARK) || text.contains(&"40".repeat(MARK.len())) {
+            if text.contains(KEY_TAG) || text.contains(&"40".repeat(KEY_TAG.len())) {
                 shared.requests.fetch_add(1, SeqCst);
-                if shared.is_cut.load(SeqCst) {
+                if shared.drops_requests.load(SeqCst) {
                     break;
                 }
             }
@@ -52,11 +52,11 @@ async fn proxy(server: &servers::Server) -> (Arc<Wire>, String) {
 }
 
 fn leases(name: &str, count: usize) -> Vec<Lease> {
-    (0..count).map(|n| lease(&format!("{MARK}{name}{n}"))).collect()
+    (0..count).map(|n| lease(&format!("{KEY_TAG}{name}{n}"))).collect()
 }
 
 /// Starts all `calls` before any can get a response.
-async fn at_once<F: Future>(calls: impl Iterator<Item = F>) -> Vec<F::Output> {
+async fn run_concurrently<F: Future>(calls: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut calls: Vec<_> = calls.map(Box::pin).collect();
     assert!(
         calls.iter_mut().all(|call| call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending())
@@ -68,25 +68,25 @@ async fn at_once<F: Future>(calls: impl Iterator<Item = F>) -> Vec<F::Output> {
     outputs
 }
 
-async fn granted(store: &impl Store, leases: &[Lease]) -> usize {
-    let all = at_once(leases.iter().map(|lease| store.acquire(lease))).await;
+async fn count_granted(store: &impl Store, leases: &[Lease]) -> usize {
+    let all = run_concurrently(leases.iter().map(|lease| store.acquire(lease))).await;
     all.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count()
 }
 
-async fn renewed(store: &impl Store, leases: &[Lease]) -> usize {
-    let all = at_once(leases.iter().map(|lease| store.renew(lease))).await;
+async fn count_renewed(store: &impl Store, leases: &[Lease]) -> usize {
+    let all = run_concurrently(leases.iter().map(|lease| store.renew(lease))).await;
     all.iter()
         .filter(|response| matches!(response, Ok(Renewed::Renewed { remaining }) if *remaining > TTL / 2))
         .count()
 }
 
-async fn released(store: &impl Store, leases: &[Lease]) -> usize {
-    let all = at_once(leases.iter().map(|lease| store.release(lease, None))).await;
+async fn count_released(store: &impl Store, leases: &[Lease]) -> usize {
+    let all = run_concurrently(leases.iter().map(|lease| store.release(lease, None))).await;
     all.iter().filter(|response| matches!(response, Ok(Released::Released))).count()
 }
 
-impl Wire {
-    async fn batched(&self, calls: impl Future<Output = usize>) -> usize {
+impl ProxyState {
+    async fn assert_batched(&self, calls: impl Future<Output = usize>) -> usize {
         self.requests.store(0, SeqCst);
         let (succeeded, requests) = (calls.await, self.requests.load(SeqCst));
         assert!((1..KEYS / 4).contains(&requests), "{requests} requests for {KEYS} keys");
@@ -94,45 +94,52 @@ impl Wire {
     }
 }
 
-async fn requests_share_messages(store: &impl Store, proxy_state: &Wire, bad_key: &str) {
+async fn assert_requests_are_batched(store: &impl Store, proxy_state: &ProxyState, bad_key: &str) {
     for _new_then_existing in 0..2 {
         let all = leases("key", KEYS);
-        assert_eq!(proxy_state.batched(granted(store, &all)).await, KEYS);
-        assert_eq!(proxy_state.batched(released(store, &leases("key", KEYS))).await, 0, "other owners");
-        assert_eq!(proxy_state.batched(renewed(store, &all)).await, KEYS);
-        assert_eq!(proxy_state.batched(released(store, &all)).await, KEYS);
-        assert_eq!(granted(store, &all[..20]).await, 0, "a late duplicate revived its lease");
+        assert_eq!(proxy_state.assert_batched(count_granted(store, &all)).await, KEYS);
+        assert_eq!(
+            proxy_state.assert_batched(count_released(store, &leases("key", KEYS))).await,
+            0,
+            "other owners"
+        );
+        assert_eq!(proxy_state.assert_batched(count_renewed(store, &all)).await, KEYS);
+        assert_eq!(proxy_state.assert_batched(count_released(store, &all)).await, KEYS);
+        assert_eq!(count_granted(store, &all[..20]).await, 0, "a late duplicate revived its lease");
     }
-    assert_eq!(granted(store, &[leases("twice", 20), leases("twice", 20)].concat()).await, 20);
-    assert_eq!(granted(store, &[leases("a", 20), vec![lease(bad_key)], leases("b", 5)].concat()).await, 25);
+    assert_eq!(count_granted(store, &[leases("twice", 20), leases("twice", 20)].concat()).await, 20);
+    assert_eq!(
+        count_granted(store, &[leases("a", 20), vec![lease(bad_key)], leases("b", 5)].concat()).await,
+        25
+    );
 
     let expired = leases("expired", 20);
     for mut lease in expired.clone() {
         lease.ttl = Duration::from_millis(50);
-        take(store, &lease).await;
+        must_acquire(store, &lease).await;
     }
-    while !store.list(&format!("{MARK}expired"), None, 1).await.unwrap().is_empty() {}
-    assert_eq!(renewed(store, &expired).await, 0);
+    while !store.list(&format!("{KEY_TAG}expired"), None, 1).await.unwrap().is_empty() {}
+    assert_eq!(count_renewed(store, &expired).await, 0);
 }
 
-async fn a_lost_response_is_unknown(store: &impl Store, proxy_state: &Wire) {
-    proxy_state.is_cut.store(true, SeqCst);
-    let all = at_once(leases("lost", 20).iter().map(|lease| store.acquire(lease))).await;
+async fn a_lost_response_is_unknown(store: &impl Store, proxy_state: &ProxyState) {
+    proxy_state.drops_requests.store(true, SeqCst);
+    let all = run_concurrently(leases("lost", 20).iter().map(|lease| store.acquire(lease))).await;
     assert!(all.iter().all(|response| response.as_ref().is_err_and(StoreError::is_unknown)), "{all:?}");
 }
 
 /// A batch that waited for the row would time out, and its requests would be sent one by one.
-async fn a_pinned_row_is_skipped(store: &impl Store, proxy_state: &Wire, pin: impl AsyncFnOnce()) {
+async fn a_pinned_row_is_skipped(store: &impl Store, proxy_state: &ProxyState, pin: impl AsyncFnOnce()) {
     let all = leases("pin", KEYS);
-    assert_eq!(granted(store, &all).await, KEYS);
+    assert_eq!(count_granted(store, &all).await, KEYS);
     pin().await;
-    assert_eq!(proxy_state.batched(renewed(store, &all)).await, KEYS - 1);
-    assert_eq!(proxy_state.batched(released(store, &all)).await, KEYS - 1);
-    assert_eq!(proxy_state.batched(granted(store, &leases("pin", KEYS))).await, KEYS - 1);
+    assert_eq!(proxy_state.assert_batched(count_renewed(store, &all)).await, KEYS - 1);
+    assert_eq!(proxy_state.assert_batched(count_released(store, &all)).await, KEYS - 1);
+    assert_eq!(proxy_state.assert_batched(count_granted(store, &leases("pin", KEYS))).await, KEYS - 1);
 }
 
 #[tokio::test]
-async fn postgres_behind_pgbouncer() {
+async fn requests_are_batched_on_postgres_behind_pgbouncer() {
     let server = super::postgres::server::Server::start(&["fsync=off"]);
     let listener = server.notifying_store().await;
     let bouncer = servers::Server::start(PgBouncer { server: server.0.endpoint.address() }).unwrap();
@@ -141,43 +148,43 @@ async fn postgres_behind_pgbouncer() {
     let mut transaction = server.pool().await.begin().await.unwrap();
     let pin = "select 1 from lockattr_lock where lock_key = '@@@@@@pin99' for share";
     a_pinned_row_is_skipped(&store, &proxy_state, async || _ = transaction.execute(pin).await.unwrap()).await;
-    requests_share_messages(&store, &proxy_state, &"k".repeat(513)).await;
+    assert_requests_are_batched(&store, &proxy_state, &"k".repeat(513)).await;
 
     let (mut watch, all) = (listener.watch().unwrap(), leases("told", 20));
-    told(&mut watch, &Wake::Missed).await;
-    assert_eq!((granted(&store, &all).await, released(&store, &all).await), (20, 20));
-    told(&mut watch, &Wake::Freed(Arc::clone(&all[19].key))).await;
+    wait_for_wake(&mut watch, &Wake::Missed).await;
+    assert_eq!((count_granted(&store, &all).await, count_released(&store, &all).await), (20, 20));
+    wait_for_wake(&mut watch, &Wake::Freed(Arc::clone(&all[19].key))).await;
     a_lost_response_is_unknown(&store, &proxy_state).await;
 }
 
 #[tokio::test]
-async fn mysql() {
+async fn requests_are_batched_on_mysql() {
     let server = super::mysql::server::Server::start(&["innodb-flush-log-at-trx-commit=0"]);
     let (proxy_state, url) = proxy(&server.0).await;
     let store = MySqlStore::connect(&format!("{url}&lockattr_migrate=true")).await.unwrap();
     let mut transaction = server.pool().await.begin().await.unwrap();
     let pin = "select 1 from lockattr_lock where lock_key = '@@@@@@pin99' lock in share mode";
     a_pinned_row_is_skipped(&store, &proxy_state, async || _ = transaction.execute(pin).await.unwrap()).await;
-    requests_share_messages(&store, &proxy_state, &"k".repeat(513)).await;
+    assert_requests_are_batched(&store, &proxy_state, &"k".repeat(513)).await;
 
     // This label fails inside the batch's transaction. If that stayed open, later grants would not be committed.
     transaction.rollback().await.unwrap();
-    server.tell("alter table lockattr_lock modify label varbinary(1) not null").await;
+    server.execute("alter table lockattr_lock modify label varbinary(1) not null").await;
     let mut all = leases("label", 20);
     all[19].holder = Arc::new(Holder::new("", 0, "too long"));
-    assert_eq!(granted(&store, &all).await, 19);
-    assert_eq!(server.store().await.list(&format!("{MARK}label"), None, 20).await.unwrap().len(), 19);
+    assert_eq!(count_granted(&store, &all).await, 19);
+    assert_eq!(server.store().await.list(&format!("{KEY_TAG}label"), None, 20).await.unwrap().len(), 19);
     a_lost_response_is_unknown(&store, &proxy_state).await;
 }
 
 #[tokio::test]
-async fn mongodb() {
+async fn requests_are_batched_on_mongodb() {
     let server = super::mongodb::server::Server::start();
     let (proxy_state, url) = proxy(&server.0).await;
     let store = MongoDbStore::connect(&format!("{url}&lockattr_collection=locks")).await.unwrap();
     let records = super::mongodb::server::database(&server.url()).await.collection("locks");
     let foreign = doc! {"_id": "foreign", "token": "text"};
     records.insert_one(foreign.clone()).await.unwrap();
-    requests_share_messages(&store, &proxy_state, "foreign").await;
+    assert_requests_are_batched(&store, &proxy_state, "foreign").await;
     assert_eq!(records.find_one(doc! {"_id": "foreign"}).await.unwrap(), Some(foreign));
 }

@@ -18,7 +18,7 @@ pub(super) fn lease(key: &str) -> Lease {
 }
 
 /// Acquires a key, which must be free.
-pub(super) async fn take(store: &impl Store, lease: &Lease) -> FencingToken {
+pub(super) async fn must_acquire(store: &impl Store, lease: &Lease) -> FencingToken {
     match store.acquire(lease).await {
         Ok(Acquired::Granted { token, .. }) => token,
         other => panic!("{other:?}"),
@@ -36,7 +36,7 @@ pub(super) async fn fill_pool(store: &(impl Store + Clone)) {
 
 /// The message of a permanent failure.
 #[track_caller]
-pub(super) fn refusal<S>(opened: Result<S, LockError>) -> String {
+pub(super) fn permanent_error<S>(opened: Result<S, LockError>) -> String {
     let error = store_error(opened);
     assert!(!error.is_retryable(), "must not be retryable: {error}");
     error.to_string()
@@ -44,7 +44,7 @@ pub(super) fn refusal<S>(opened: Result<S, LockError>) -> String {
 
 /// The message of a failure that may be temporary.
 #[track_caller]
-pub(super) fn outage<S>(opened: Result<S, LockError>) -> String {
+pub(super) fn retryable_error<S>(opened: Result<S, LockError>) -> String {
     let error = store_error(opened);
     assert!(error.is_retryable(), "must be retryable: {error}");
     error.to_string()
@@ -63,7 +63,7 @@ fn store_error<S>(opened: Result<S, LockError>) -> LockError {
     }
 }
 
-pub(super) fn why(error: &StoreError) -> String {
+pub(super) fn error_cause(error: &StoreError) -> String {
     error.source().map(ToString::to_string).unwrap_or_default()
 }
 
@@ -80,13 +80,13 @@ pub(super) async fn eventually<T>(mut request: impl AsyncFnMut() -> Result<T, St
 }
 
 /// The error message that a user without the privilege `missing` gets, when connecting or when a request needs it.
-pub(super) async fn complaint(opened: Result<impl Store, LockError>, missing: &str) -> String {
+pub(super) async fn missing_privilege_error(opened: Result<impl Store, LockError>, missing: &str) -> String {
     match opened {
-        Err(_) => refusal(opened),
+        Err(_) => permanent_error(opened),
         Ok(store) => {
-            let error = use_all(&store).await.expect_err(missing);
+            let error = call_every_method(&store).await.expect_err(missing);
             assert!(!error.is_unknown() && error.is_lasting(), "{error:?}");
-            why(&error)
+            error_cause(&error)
         }
     }
 }
@@ -107,9 +107,9 @@ pub(super) async fn a_missing_table_fails_at_once(store: impl Store) {
 }
 
 /// Each store logs in again after `change`, which sets a new password and closes the store's connections.
-pub(super) async fn a_password_that_changes_is_followed(stores: [impl Store; 2], change: impl AsyncFnOnce()) {
+pub(super) async fn a_rotated_password_is_picked_up(stores: [impl Store; 2], change: impl AsyncFnOnce()) {
     for store in &stores {
-        use_all(store).await.unwrap();
+        call_every_method(store).await.unwrap();
     }
     change().await;
     for (n, store) in stores.iter().enumerate() {
@@ -137,7 +137,7 @@ pub(super) async fn one_connection_is_enough<S: Store + Clone>(store: &S, leases
 }
 
 /// Uses every method of a store.
-pub(super) async fn use_all(store: &impl Store) -> Result<(), StoreError> {
+pub(super) async fn call_every_method(store: &impl Store) -> Result<(), StoreError> {
     let prefix = store.default_prefix();
     let all = ["a", "b"].map(|key| lease(&format!("{prefix}{key}")));
     store.acquire_many(&all).await?;
@@ -185,9 +185,9 @@ pub(super) async fn a_pinned_key_is_held_beyond_its_lease(
 /// While the server is down, the error must contain one of `words`.
 pub(super) async fn grants_outlive_a_crash(server: &mut servers::Server, store: &impl Store, words: &[&str]) {
     let job = lease("job");
-    let token = take(store, &job).await;
+    let token = must_acquire(store, &job).await;
     server.kill().unwrap();
-    let why = why(&store.renew(&job).await.unwrap_err());
+    let why = error_cause(&store.renew(&job).await.unwrap_err());
     assert!(words.iter().any(|word| why.contains(word)), "{why}");
     server.restart().unwrap();
     // A driver may need a moment to find the server again.
@@ -218,18 +218,18 @@ pub(super) async fn a_server_that_hangs_is_a_store_failure_within_the_wait(
 
 /// If the clock steps back, a lock lasts at most one more TTL. If it steps forward, the lock expires early. Tokens
 /// increase in both cases.
-pub(super) async fn steps_of_the_clock_are_bounded(store: &impl Store, clock: &mut Clock) {
+pub(super) async fn clock_steps_have_a_bounded_effect(store: &impl Store, clock: &mut Clock) {
     let short = Duration::from_secs(2);
     let lease = || Lease::new("job", Owner::random(), short);
     let (first, next) = (lease(), lease());
-    let token = take(store, &first).await;
+    let token = must_acquire(store, &first).await;
     clock.back(Duration::from_secs(3600)).unwrap();
     let Acquired::Taken { remaining, .. } = store.acquire(&next).await.unwrap() else {
         panic!("the key is held")
     };
     assert!(remaining <= short, "{remaining:?}");
     tokio::time::sleep(short + Duration::from_millis(50)).await;
-    let later = take(store, &next).await;
+    let later = must_acquire(store, &next).await;
     assert_eq!(later.get(), token.get() + 1, "the clock is behind the token");
     // The holder may renew its lease, but at most one TTL remains.
     clock.back(Duration::from_secs(600)).unwrap();
@@ -238,7 +238,7 @@ pub(super) async fn steps_of_the_clock_are_bounded(store: &impl Store, clock: &m
     clock.forward(Duration::from_secs(7200)).unwrap();
     let record = match store.inspect("job").await {
         // MongoDB may treat the first request after the step as timed out.
-        Err(error) if why(&error).contains("MaxTimeMSExpired") => store.inspect("job").await,
+        Err(error) if error_cause(&error).contains("MaxTimeMSExpired") => store.inspect("job").await,
         response => response,
     };
     let record = record.unwrap();
@@ -248,7 +248,7 @@ pub(super) async fn steps_of_the_clock_are_bounded(store: &impl Store, clock: &m
 }
 
 /// Four contenders repeatedly acquire one key at the same time, and none sees an error.
-pub(super) async fn many_share_one_key(stores: [impl Store; 4]) {
+pub(super) async fn contend_for_one_key(stores: [impl Store; 4]) {
     let holders = Arc::new(AtomicUsize::new(0));
     let tasks = stores.map(|store| {
         let holders = Arc::clone(&holders);
@@ -296,7 +296,7 @@ pub(super) async fn assert_waiter_polls(holder: &Locker, store: impl Store) {
 }
 
 /// Waits until `watch` yields `expected`.
-pub(super) async fn told(watch: &mut Watch, expected: &Wake) {
+pub(super) async fn wait_for_wake(watch: &mut Watch, expected: &Wake) {
     let notified = async { while watch.next().await.as_ref() != Some(expected) {} };
     tokio::time::timeout(TTL, notified)
         .await

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use super::common::TTL;
 
 #[derive(Default)]
-struct Section {
+struct CriticalSection {
     is_occupied: AtomicBool,
     last_token: AtomicU64,
     completed: AtomicUsize,
@@ -18,13 +18,13 @@ struct Section {
 }
 
 pub(super) struct Contenders {
-    section: Arc<Section>,
+    section: Arc<CriticalSection>,
     tasks: JoinSet<()>,
 }
 
 impl Contenders {
     pub(super) async fn start(url: &str, expires: Duration) -> Self {
-        let (section, mut tasks) = (Arc::<Section>::default(), JoinSet::new());
+        let (section, mut tasks) = (Arc::<CriticalSection>::default(), JoinSet::new());
         let started = Instant::now();
         while tasks.len() < 4 {
             match Locker::connect(url).await {
@@ -37,7 +37,7 @@ impl Contenders {
     }
 
     /// Waits for 20 more critical sections.
-    pub(super) async fn make_progress(&self, when: &str) {
+    pub(super) async fn wait_for_progress(&self, when: &str) {
         let completed = || self.section.completed.load(Ordering::SeqCst);
         let (before, started) = (completed(), Instant::now());
         while completed() < before + 20 {
@@ -53,7 +53,7 @@ impl Contenders {
     }
 }
 
-async fn contend(locker: Locker, expires: Duration, section: Arc<Section>) {
+async fn contend(locker: Locker, expires: Duration, section: Arc<CriticalSection>) {
     while !section.is_closed.load(Ordering::SeqCst) {
         // Requests fail with a store error during an election.
         let Ok(guard) = locker.lock("job").expires(expires).wait(TTL).acquire().await else { continue };

@@ -7,7 +7,7 @@ use lockattr::Locker;
 pub(super) const ROUND_TRIP: Duration = Duration::from_millis(400);
 
 /// Connects, audits, acquires without waiting, excludes a rival, renews and releases.
-pub(super) async fn locks_work(url: &str) {
+pub(super) async fn assert_locks_work(url: &str) {
     let (holder, rival) = tokio::try_join!(Locker::connect(url), Locker::connect(url)).unwrap();
     // Request timeouts shrink with shorter leases.
     let expires = Duration::from_secs(30);

@@ -8,24 +8,22 @@ mod broken;
 mod cells;
 #[cfg(unix)]
 mod certificate;
-#[cfg(all(unix, any(feature = "etcd", feature = "zookeeper")))]
-mod clusters;
 #[cfg(unix)]
 #[allow(dead_code, reason = "which parts are used depends on the enabled stores")]
 mod common;
 #[cfg(all(unix, any(feature = "etcd", feature = "mongodb", feature = "zookeeper")))]
 mod contenders;
-#[cfg(all(unix, any(feature = "etcd", feature = "kubernetes", feature = "zookeeper")))]
-mod copies;
 #[cfg(all(unix, feature = "kubernetes", feature = "mongodb", feature = "mysql", feature = "postgres"))]
 mod dead_connections;
-mod directory;
 #[cfg(all(unix, feature = "etcd"))]
 mod etcd;
+mod file_cells;
 #[cfg(all(unix, feature = "kubernetes"))]
 mod kubernetes;
 #[cfg(any(feature = "etcd-tls", feature = "mongodb", feature = "zookeeper"))]
 mod latency;
+#[cfg(all(unix, any(feature = "etcd", feature = "zookeeper")))]
+mod marker_stores;
 mod model;
 #[cfg(all(unix, feature = "mongodb"))]
 pub(crate) mod mongodb;
@@ -47,6 +45,8 @@ mod philosophers;
 pub(crate) mod postgres;
 #[cfg(all(unix, feature = "redis"))]
 pub(crate) mod redis;
+#[cfg(all(unix, any(feature = "etcd", feature = "kubernetes", feature = "zookeeper")))]
+mod restored;
 mod self_test;
 mod shelf;
 #[cfg(all(unix, feature = "mysql", feature = "postgres"))]

@@ -15,23 +15,23 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::common::{TTL, eventually, lease, take};
+use super::common::{TTL, eventually, lease, must_acquire};
 
 const EXPIRES: Duration = Duration::from_secs(8);
 
 /// Precedes the six digits of a key.
-const MARK: &str = "@@@@";
+const KEY_TAG: &str = "@@@@";
 
 /// The cost of a message to a server that handles 100 keys per second, batched or not. SQL has keys in hexadecimal.
-fn per_key(message: &[u8]) -> Duration {
-    let (text, hex) = (String::from_utf8_lossy(message), "40".repeat(MARK.len()));
+fn delay_per_key(message: &[u8]) -> Duration {
+    let (text, hex) = (String::from_utf8_lossy(message), "40".repeat(KEY_TAG.len()));
     let after = |mark, digits| text.split(mark).skip(1).filter_map(move |rest: &str| rest.get(..digits));
-    let keys: HashSet<_> = after(MARK, 6).chain(after(hex.as_str(), 12)).collect();
+    let keys: HashSet<_> = after(KEY_TAG, 6).chain(after(hex.as_str(), 12)).collect();
     Duration::from_millis(10 * keys.len() as u64)
 }
 
 /// Returns `url` through a proxy that forwards up to `chunk` bytes of requests at a time, each after its `cost`.
-async fn slowed(url: &str, server: SocketAddr, chunk: usize, cost: fn(&[u8]) -> Duration) -> String {
+async fn throttled_url(url: &str, server: SocketAddr, chunk: usize, cost: fn(&[u8]) -> Duration) -> String {
     let link = Arc::new(tokio::sync::Mutex::new(()));
     let forward = move |client: TcpStream, server: TcpStream| async move {
         let ((mut requests, mut client), (mut responses, mut server)) =
@@ -52,7 +52,7 @@ async fn slowed(url: &str, server: SocketAddr, chunk: usize, cost: fn(&[u8]) -> 
     url.replace(&server.to_string(), &proxy.to_string())
 }
 
-async fn overload_costs_no_held_lock(url: &str, expires: Duration) {
+async fn assert_overload_loses_no_held_lock(url: &str, expires: Duration) {
     let locker = Locker::connect(url).await.unwrap();
     let mut tasks = JoinSet::new();
     for task in 0..8 {
@@ -60,7 +60,7 @@ async fn overload_costs_no_held_lock(url: &str, expires: Duration) {
         tasks.spawn(async move {
             let mut guards = Vec::new();
             for n in 0..u32::MAX {
-                let lock = locker.lock(format!("{MARK}{task}{n:05}")).expires(expires);
+                let lock = locker.lock(format!("{KEY_TAG}{task}{n:05}")).expires(expires);
                 match lock.acquire().await {
                     Ok(guard) => guards.push(guard),
                     Err(error @ LockError::Store { .. }) if error.to_string().contains("overloaded") => break,
@@ -79,58 +79,58 @@ async fn overload_costs_no_held_lock(url: &str, expires: Duration) {
 }
 
 #[tokio::test]
-async fn postgres_rejects_the_excess() {
+async fn overloaded_postgres_rejects_new_locks_and_keeps_held_ones() {
     let server = super::postgres::server::Server::start(&["fsync=off"]);
     server.store().await;
-    overload_costs_no_held_lock(
-        &slowed(&server.url(), server.0.endpoint.address(), 1 << 16, per_key).await,
+    assert_overload_loses_no_held_lock(
+        &throttled_url(&server.url(), server.0.endpoint.address(), 1 << 16, delay_per_key).await,
         EXPIRES,
     )
     .await;
 }
 
 #[tokio::test]
-async fn mysql_rejects_the_excess() {
+async fn overloaded_mysql_rejects_new_locks_and_keeps_held_ones() {
     let server = super::mysql::server::Server::start(&["innodb-flush-log-at-trx-commit=0"]);
     server.store().await;
-    overload_costs_no_held_lock(
-        &slowed(&server.url(), server.0.endpoint.address(), 1 << 16, per_key).await,
+    assert_overload_loses_no_held_lock(
+        &throttled_url(&server.url(), server.0.endpoint.address(), 1 << 16, delay_per_key).await,
         EXPIRES,
     )
     .await;
 }
 
 #[tokio::test]
-async fn mongodb_rejects_the_excess() {
+async fn overloaded_mongodb_rejects_new_locks_and_keeps_held_ones() {
     let server = super::mongodb::server::Server::start();
     // Creates the collection.
-    take(&server.store().await, &lease("first")).await;
+    must_acquire(&server.store().await, &lease("first")).await;
     let url = format!("{}&maxPoolSize=4", server.url());
     // On a busy machine this server completes only a few requests per second.
-    overload_costs_no_held_lock(
-        &slowed(&url, server.0.endpoint.address(), 1 << 16, per_key).await,
+    assert_overload_loses_no_held_lock(
+        &throttled_url(&url, server.0.endpoint.address(), 1 << 16, delay_per_key).await,
         2 * EXPIRES,
     )
     .await;
 }
 
 #[tokio::test]
-async fn redis_rejects_the_excess() {
+async fn overloaded_redis_rejects_new_locks_and_keeps_held_ones() {
     let server = super::redis::server::Server::start_with_port(&[]);
     // Loads the scripts, which would otherwise take up the link for seconds.
     let store = server.store().await;
     let warm_up = (0..500).map(|n| {
         let (store, lease) = (store.clone(), lease(&n.to_string()));
         async move {
-            take(&store, &lease).await;
+            must_acquire(&store, &lease).await;
             store.renew(&lease).await.unwrap();
         }
     });
     warm_up.collect::<JoinSet<_>>().join_all().await;
     store.renew(&lease("alone")).await.unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], server.port()));
-    overload_costs_no_held_lock(
-        &slowed(&format!("redis://{address}"), address, 1 << 10, |_| Duration::from_millis(50)).await,
+    assert_overload_loses_no_held_lock(
+        &throttled_url(&format!("redis://{address}"), address, 1 << 10, |_| Duration::from_millis(50)).await,
         EXPIRES,
     )
     .await;
@@ -143,7 +143,7 @@ async fn only_the_release_outlives_its_caller(
     mut stall: impl AsyncFnMut(bool),
 ) {
     let held = lease("held");
-    take(store, &held).await;
+    must_acquire(store, &held).await;
     // Redis needs the caller to load a script that it does not know yet.
     store.release(&lease("other"), None).await.unwrap();
     stall(true).await;
@@ -172,26 +172,26 @@ async fn only_the_release_outlives_its_caller(
     assert!(sent < sample / 2, "{sent} of {sample} cancelled acquisitions were sent");
 }
 
-fn pausing(server: &crate::servers::Server) -> impl AsyncFnMut(bool) {
+fn pause_switch(server: &crate::servers::Server) -> impl AsyncFnMut(bool) {
     async |stalls| if stalls { server.pause() } else { server.resume() }.unwrap()
 }
 
 #[tokio::test]
 async fn postgres_drops_cancelled_requests() {
     let server = super::postgres::server::Server::start(&["fsync=off"]);
-    only_the_release_outlives_its_caller(&server.store().await, 50, pausing(&server.0)).await;
+    only_the_release_outlives_its_caller(&server.store().await, 50, pause_switch(&server.0)).await;
 }
 
 #[tokio::test]
 async fn mysql_drops_cancelled_requests() {
     let server = super::mysql::server::Server::start(&[]);
-    only_the_release_outlives_its_caller(&server.store().await, 50, pausing(&server.0)).await;
+    only_the_release_outlives_its_caller(&server.store().await, 50, pause_switch(&server.0)).await;
 }
 
 #[tokio::test]
 async fn mongodb_drops_cancelled_requests() {
     let server = super::mongodb::server::Server::start();
-    only_the_release_outlives_its_caller(&server.store().await, 50, pausing(&server.0)).await;
+    only_the_release_outlives_its_caller(&server.store().await, 50, pause_switch(&server.0)).await;
 }
 
 #[tokio::test]

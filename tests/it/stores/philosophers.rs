@@ -64,13 +64,13 @@ async fn dine<S: Store + Clone>(store: S, meals: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn philosophers_dine_over_memory() {
+async fn dining_philosophers_do_not_deadlock_on_memory() {
     dine(MemoryStore::new(), 20).await;
 }
 
 /// The locker must acquire several keys one by one, because the store cannot do so atomically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn philosophers_dine_over_a_store_without_a_step_for_all() {
+async fn dining_philosophers_do_not_deadlock_without_atomic_many() {
     let store = FaultStore::new(MemoryStore::new());
     store.faults().hide(Feature::AtomicMany);
     dine(store, 10).await;
@@ -78,7 +78,7 @@ async fn philosophers_dine_over_a_store_without_a_step_for_all() {
 
 #[cfg(feature = "sqlite")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn philosophers_dine_over_sqlite() {
+async fn dining_philosophers_do_not_deadlock_on_sqlite() {
     let directory = tempfile::TempDir::new().unwrap();
     let store = lockattr::store::SqliteStore::open(directory.path().join("locks.db")).await.unwrap();
     dine(store, 5).await;
@@ -86,7 +86,7 @@ async fn philosophers_dine_over_sqlite() {
 
 #[cfg(all(unix, feature = "redis"))]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn philosophers_dine_over_redis() {
+async fn dining_philosophers_do_not_deadlock_on_redis() {
     let server = super::redis::server::Server::start(&[]);
     dine(server.store().await, 10).await;
 }
@@ -100,9 +100,9 @@ fn paused_store() -> MemoryStore {
 }
 
 /// The indices of a task's keys, its start time, and how long it holds them, in milliseconds.
-type Guest = (Vec<usize>, u64, u64);
+type TaskPlan = (Vec<usize>, u64, u64);
 
-fn sit_down(sets: &[Guest], one_by_one: bool) {
+fn run_tasks(sets: &[TaskPlan], one_by_one: bool) {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     runtime.block_on(async {
@@ -135,9 +135,9 @@ fn sit_down(sets: &[Guest], one_by_one: bool) {
 
 /// A task that acquires keys one by one repeatedly releases some of them. That must not cause a livelock of wakeups.
 #[test]
-fn keys_that_are_released_on_the_way_wake_nobody_for_ever() {
+fn rolling_back_partial_acquisitions_causes_no_livelock() {
     let guest = |indices: &[usize], start_ms, hold_ms| (indices.to_vec(), start_ms, hold_ms);
-    sit_down(
+    run_tasks(
         &[
             guest(&[4, 1], 55, 303),
             guest(&[4, 3], 9, 373),
@@ -159,16 +159,16 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_sets_in_any_order_get_in_and_never_share(
+    fn random_key_sets_are_all_acquired_and_stay_exclusive(
         sets in prop::collection::vec((prop::collection::vec(0..KEYS.len(), 1..7), 0..400_u64, 0..400_u64), 1..12),
         one_by_one: bool,
     ) {
-        sit_down(&sets, one_by_one);
+        run_tasks(&sets, one_by_one);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn busy_names_the_key_that_was_taken() {
+async fn a_busy_error_names_the_held_key() {
     let store = paused_store();
     let [here, there] = [1, 2].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
     let _guard = there.lock("c").acquire().await.unwrap();

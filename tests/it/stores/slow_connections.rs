@@ -10,13 +10,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::common::{TTL, fill_pool, lease, take};
+use super::common::{TTL, fill_pool, lease, must_acquire};
 use crate::servers::mariadb::MariaDb;
 use crate::servers::postgres::Postgres;
 use crate::servers::{Server, proxy};
 
 /// Longer than the silence after which the pool distrusts its idle connections.
-const SLOW: Duration = Duration::from_secs(2);
+const SLOW_RESPONSE_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct Network {
@@ -54,40 +54,40 @@ impl Network {
         std::future::ready(if is_sealed { Err("the vault is sealed") } else { Ok(Credentials::password("")) })
     }
 
-    async fn idle_connections_are_kept(&self, store: impl Store + Clone) {
+    async fn assert_idle_connections_are_kept(&self, store: impl Store + Clone) {
         let job = lease("job");
-        take(&store, &job).await;
+        must_acquire(&store, &job).await;
         fill_pool(&store).await;
         let opened = self.opened.load(Ordering::SeqCst);
 
-        *self.delay.lock().unwrap() = Some(SLOW);
+        *self.delay.lock().unwrap() = Some(SLOW_RESPONSE_DELAY);
         store.renew(&job).await.unwrap();
         // The idle connections are pinged in the background.
-        sleep(SLOW / 2).await;
+        sleep(SLOW_RESPONSE_DELAY / 2).await;
         fill_pool(&store).await;
         assert_eq!(self.opened.load(Ordering::SeqCst), opened, "a slow response cost connections");
 
         self.is_vault_sealed.store(true, Ordering::SeqCst);
         *self.delay.lock().unwrap() = Some(TTL);
-        timeout(SLOW, store.renew(&job)).await.unwrap_err();
+        timeout(SLOW_RESPONSE_DELAY, store.renew(&job)).await.unwrap_err();
         store.renew(&job).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn postgres() {
+async fn idle_connections_survive_a_slow_response_on_postgres() {
     let server = Server::start(Postgres::default().migrating()).unwrap();
     let (network, proxy) = Network::start(&server).await;
     let vault = Arc::clone(&network);
     let options = PostgresOptions::new().credentials(move || vault.credentials());
-    network.idle_connections_are_kept(options.connect(&server.url_at(proxy)).await.unwrap()).await;
+    network.assert_idle_connections_are_kept(options.connect(&server.url_at(proxy)).await.unwrap()).await;
 }
 
 #[tokio::test]
-async fn mysql() {
+async fn idle_connections_survive_a_slow_response_on_mysql() {
     let server = Server::start(MariaDb::default().migrating()).unwrap();
     let (network, proxy) = Network::start(&server).await;
     let vault = Arc::clone(&network);
     let options = MySqlOptions::new().credentials(move || vault.credentials());
-    network.idle_connections_are_kept(options.connect(&server.url_at(proxy)).await.unwrap()).await;
+    network.assert_idle_connections_are_kept(options.connect(&server.url_at(proxy)).await.unwrap()).await;
 }

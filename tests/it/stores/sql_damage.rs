@@ -3,30 +3,31 @@
 use lockattr::lease::{Lease, Owner};
 use lockattr::store::{SqliteStore, Store};
 
-use super::common::{TTL, take, why};
+use super::common::{TTL, error_cause, must_acquire};
 use super::mysql::server::Server;
 
-async fn is_not_free_after(store: &impl Store, damage: impl Future) {
+async fn assert_error_after_damage(store: &impl Store, damage: impl Future) {
     let lease = || Lease::new("job", Owner::random(), TTL);
-    take(store, &lease()).await;
+    must_acquire(store, &lease()).await;
     damage.await;
     let error = store.acquire(&lease()).await.unwrap_err();
-    assert!(why(&error).contains("negative"), "{error:?}");
+    assert!(error_cause(&error).contains("negative"), "{error:?}");
     store.inspect("job").await.unwrap_err();
 }
 
 #[tokio::test]
-async fn on_a_server() {
+async fn a_negative_ttl_on_a_sql_server_is_an_error() {
     let server = Server::start(&[]);
-    is_not_free_after(&server.store().await, server.tell("update lockattr_lock set ttl_us = -1")).await;
+    assert_error_after_damage(&server.store().await, server.execute("update lockattr_lock set ttl_us = -1"))
+        .await;
 }
 
 #[tokio::test]
-async fn in_a_file() {
+async fn a_negative_ttl_in_sqlite_is_an_error() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("locks.db");
     let store = SqliteStore::open(&path).await.unwrap();
     let pool = sqlx::SqlitePool::connect(&format!("sqlite:{}", path.display())).await.unwrap();
     let damage = async { sqlx::query("update lockattr_lock set ttl = -1").execute(&pool).await.unwrap() };
-    is_not_free_after(&store, damage).await;
+    assert_error_after_damage(&store, damage).await;
 }

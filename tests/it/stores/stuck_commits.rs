@@ -3,7 +3,7 @@
 use lockattr::store::{MySqlStore, PostgresStore, Store};
 use tokio::task::JoinSet;
 
-use super::common::{eventually, lease, take, why};
+use super::common::{error_cause, eventually, lease, must_acquire};
 
 /// `fresh` simulates a process that starts during the outage.
 async fn no_further_session_is_left_waiting<S: Store + Clone>(
@@ -11,7 +11,7 @@ async fn no_further_session_is_left_waiting<S: Store + Clone>(
     set_standby_away: impl AsyncFn(bool),
     waiting: impl AsyncFn() -> usize,
 ) {
-    take(&store, &lease("before")).await;
+    must_acquire(&store, &lease("before")).await;
     set_standby_away(true).await;
     // Further requests would share the fifth one's batch, and so its session.
     let requests = (0..5).map(|n| {
@@ -23,7 +23,7 @@ async fn no_further_session_is_left_waiting<S: Store + Clone>(
     for store in [&store, &fresh] {
         let error = store.acquire(&lease("more")).await.unwrap_err();
         assert_eq!(waiting().await, 5);
-        assert!(!error.is_unknown() && why(&error).contains("synchronous standby"), "{error:?}");
+        assert!(!error.is_unknown() && error_cause(&error).contains("synchronous standby"), "{error:?}");
         store.inspect("before").await.unwrap().unwrap();
     }
     set_standby_away(false).await;
@@ -46,10 +46,10 @@ async fn postgres_sessions_are_bounded() {
             "select pg_terminate_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'; \
              drop trigger sync on lockattr_lock"
         };
-        server.tell(statements).await;
+        server.execute(statements).await;
     };
     let waiting =
-        async || server.tell("select 1 from pg_stat_activity where wait_event = 'SyncRep'").await.len();
+        async || server.execute("select 1 from pg_stat_activity where wait_event = 'SyncRep'").await.len();
     no_further_session_is_left_waiting(stores, set_away, waiting).await;
 }
 
@@ -59,9 +59,9 @@ async fn mariadb_sessions_are_bounded() {
         super::mysql::server::Server::start(&["log-bin=binlog", "rpl-semi-sync-master-timeout=3600000"]);
     let stores = [server.store().await, MySqlStore::connect(&server.url()).await.unwrap()];
     let set_away = async |is_away| {
-        server.tell(&format!("set global rpl_semi_sync_master_enabled = {is_away}")).await;
+        server.execute(&format!("set global rpl_semi_sync_master_enabled = {is_away}")).await;
     };
     let sessions =
         "select 1 from information_schema.processlist where command = 'Query' and id <> connection_id()";
-    no_further_session_is_left_waiting(stores, set_away, async || server.tell(sessions).await.len()).await;
+    no_further_session_is_left_waiting(stores, set_away, async || server.execute(sessions).await.len()).await;
 }

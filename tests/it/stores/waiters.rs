@@ -9,14 +9,14 @@ const KEYS: usize = 20;
 const WAITERS: usize = 3_000;
 /// Also how long the locker keeps trying to release what a cancelled request may have acquired.
 const EXPIRES: Duration = Duration::from_secs(3);
-const PATIENCE: Duration = Duration::from_secs(30);
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Many tasks wait for a few keys. A third acquire them, a third time out, and a third are cancelled.
-async fn wait_in_every_way(locker: &Locker) {
+async fn run_mixed_waiters(locker: &Locker) {
     let key = |n: usize| format!("k{}", n % KEYS);
     let mut held = Vec::new();
     for n in 0..KEYS {
-        held.push(locker.lock(key(n)).expires(EXPIRES).wait(PATIENCE).acquire().await.unwrap());
+        held.push(locker.lock(key(n)).expires(EXPIRES).wait(STEP_TIMEOUT).acquire().await.unwrap());
     }
     let start = |n: usize| {
         let wait = if n.is_multiple_of(3) { Wait::AtMost(Duration::from_millis(50)) } else { Wait::Forever };
@@ -38,47 +38,47 @@ async fn wait_in_every_way(locker: &Locker) {
 }
 
 /// Waits until `count` returns `wanted`.
-async fn until(what: &str, wanted: i64, mut count: impl AsyncFnMut() -> i64) {
+async fn wait_for_count(what: &str, wanted: i64, mut count: impl AsyncFnMut() -> i64) {
     let started = Instant::now();
     loop {
         let now = count().await;
         if now == wanted {
             return;
         }
-        assert!(started.elapsed() < PATIENCE, "{now} {what}, not {wanted}");
+        assert!(started.elapsed() < STEP_TIMEOUT, "{now} {what}, not {wanted}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[cfg(feature = "redis")]
 #[tokio::test]
-async fn redis_has_one_subscription_of_a_process_and_none_after_it() {
+async fn redis_uses_one_subscription_until_the_locker_is_dropped() {
     let server = super::redis::server::Server::start(&[]);
     let locker = Locker::new(server.store().await);
     let subscribed = async || {
-        let (_, count): (String, i64) = server.ask(&["PUBSUB", "NUMSUB", "lockattr:freed:0"]);
+        let (_, count): (String, i64) = server.query(&["PUBSUB", "NUMSUB", "lockattr:freed:0"]);
         count
     };
     let connected = async || {
-        let clients: String = server.ask(&["CLIENT", "LIST"]);
+        let clients: String = server.query(&["CLIENT", "LIST"]);
         // Do not count the connection that sends this command.
         i64::try_from(clients.lines().count()).unwrap() - 1
     };
-    wait_in_every_way(&locker).await;
-    until("subscriptions", 1, subscribed).await;
-    until("connections", 1, connected).await;
+    run_mixed_waiters(&locker).await;
+    wait_for_count("subscriptions", 1, subscribed).await;
+    wait_for_count("connections", 1, connected).await;
     drop(locker);
-    until("subscriptions", 0, subscribed).await;
-    until("connections", 0, connected).await;
+    wait_for_count("subscriptions", 0, subscribed).await;
+    wait_for_count("connections", 0, connected).await;
 }
 
 #[cfg(feature = "postgres")]
 #[tokio::test]
-async fn postgres_has_one_listener_of_a_process_and_none_after_it() {
+async fn postgres_uses_one_listener_until_the_locker_is_dropped() {
     let server = super::postgres::server::Server::start(&["fsync=off"]);
     let locker = Locker::new(server.notifying_store().await);
-    wait_in_every_way(&locker).await;
-    until("listeners", 1, async || server.listeners().await).await;
+    run_mixed_waiters(&locker).await;
+    wait_for_count("listeners", 1, async || server.count_listeners().await).await;
     drop(locker);
-    until("listeners", 0, async || server.listeners().await).await;
+    wait_for_count("listeners", 0, async || server.count_listeners().await).await;
 }

@@ -10,23 +10,23 @@ use lockattr::store::{Audit, Cell, CellStore, Cells, Change, Level, StoreError};
 /// A key's bytes, its write count, and the session that owns its marker.
 type Record = (Vec<u8>, u64, Option<Weak<()>>);
 
-pub(super) struct Shelf {
+pub(super) struct BrokenCells {
     records: Arc<Mutex<BTreeMap<String, Record>>>,
     /// Lives as long as this handle.
     session: Arc<()>,
 }
 
 /// Opens handles on the same records.
-pub(super) fn storage() -> impl Fn(String) -> Ready<CellStore<Shelf>> {
+pub(super) fn storage() -> impl Fn(String) -> Ready<CellStore<BrokenCells>> {
     let records = Arc::default();
-    move |_| ready(CellStore::new(Shelf { records: Arc::clone(&records), session: Arc::default() }))
+    move |_| ready(CellStore::new(BrokenCells { records: Arc::clone(&records), session: Arc::default() }))
 }
 
 fn cell((bytes, version, mark): &Record) -> Cell<u64> {
     Cell::new(bytes.clone(), *version).marked(mark.as_ref().is_some_and(|session| session.strong_count() > 0))
 }
 
-impl Cells for Shelf {
+impl Cells for BrokenCells {
     type Version = u64;
 
     fn name(&self) -> &'static str {

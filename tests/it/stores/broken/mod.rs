@@ -20,25 +20,25 @@ enum Fault {
     /// Every acquisition fails.
     FailsAlways,
     /// Applies the token floor to the last token of a block instead of the first.
-    FloorIsTheLast,
+    FloorAppliesToLastToken,
     /// Treats an expired lease as not held by its owner, even if nobody else has acquired the key since.
-    ForgetsTheExpired,
+    RejectsExpiredRelease,
     /// An operator cannot force-release an expired lease.
-    KeepsTheExpired,
+    CannotForceExpired,
     /// Aligns all windows to the Unix epoch.
     IgnoresOffsets,
     /// Predates window offsets, and reports that it lacks them. This is not a violation.
-    KnowsNoOffsets,
+    LacksOffsetSupport,
     /// A failed acquisition uses up its window.
     WastesWindows,
     /// Rounds TTLs down to whole seconds.
     WholeSeconds,
     /// Responds to a repeated request with the full TTL instead of the remaining time.
-    SaysTheWholeTtl,
+    ReportsFullTtl,
     /// Reports that a shorter renewal left the lease unchanged, but still expires it early.
     EndsWithTheShorterTtl,
     /// Responds to the release of an overtaken owner with `AlreadyReleased` instead of `NotHeld`.
-    TakesOvertakenForReleased,
+    ReportsOvertakenAsReleased,
 }
 
 /// A memory store with one fault.
@@ -46,14 +46,14 @@ enum Fault {
 struct Broken(MemoryStore, Fault);
 
 impl Broken {
-    async fn is_over(&self, key: &str) -> bool {
+    async fn is_free(&self, key: &str) -> bool {
         let record = self.0.inspect(key).await.unwrap();
         record.is_some_and(|record| record.state == RecordState::Free)
     }
 
-    fn lowered(&self, lease: &Lease) -> Lease {
+    fn apply_fault(&self, lease: &Lease) -> Lease {
         let mut lease = lease.clone();
-        if self.1 == Fault::FloorIsTheLast {
+        if self.1 == Fault::FloorAppliesToLastToken {
             lease.token_floor = lease.token_floor.map(|floor| floor + 1 - u64::from(lease.tokens));
         }
         if self.1 == Fault::WholeSeconds {
@@ -89,7 +89,7 @@ impl Store for Broken {
     }
 
     fn offsets_windows(&self) -> bool {
-        self.1 != Fault::KnowsNoOffsets && self.0.offsets_windows()
+        self.1 != Fault::LacksOffsetSupport && self.0.offsets_windows()
     }
 
     fn supports_rerun_failed(&self) -> bool {
@@ -104,8 +104,8 @@ impl Store for Broken {
         if self.1 == Fault::FailsAlways {
             return Err(StoreError::refused("the table is missing"));
         }
-        let mut response = self.0.acquire(&self.lowered(lease)).await?;
-        if self.1 == Fault::SaysTheWholeTtl
+        let mut response = self.0.acquire(&self.apply_fault(lease)).await?;
+        if self.1 == Fault::ReportsFullTtl
             && let Acquired::Granted { remaining, .. } = &mut response
             && let Some(RecordState::Held { age, .. }) =
                 self.0.inspect(&lease.key).await?.map(|record| record.state)
@@ -129,7 +129,7 @@ impl Store for Broken {
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        let response = self.0.renew(&self.lowered(lease)).await?;
+        let response = self.0.renew(&self.apply_fault(lease)).await?;
         if self.1 == Fault::EndsWithTheShorterTtl
             && let Renewed::Renewed { remaining } = response
             && lease.ttl < remaining
@@ -144,13 +144,13 @@ impl Store for Broken {
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        if self.1 == Fault::ForgetsTheExpired && self.is_over(&lease.key).await {
+        if self.1 == Fault::RejectsExpiredRelease && self.is_free(&lease.key).await {
             return Ok(Released::NotHeld);
         }
         let mut lease = lease.clone();
         lease.is_unused &= self.1 != Fault::WastesWindows;
         let response = self.0.release(&lease, keep).await?;
-        let is_wrong = self.1 == Fault::TakesOvertakenForReleased && response == Released::NotHeld;
+        let is_wrong = self.1 == Fault::ReportsOvertakenAsReleased && response == Released::NotHeld;
         Ok(if is_wrong { Released::AlreadyReleased } else { response })
     }
 
@@ -175,7 +175,7 @@ impl Store for Broken {
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        if self.1 == Fault::KeepsTheExpired && self.is_over(key).await {
+        if self.1 == Fault::CannotForceExpired && self.is_free(key).await {
             return Ok(Forced::Changed);
         }
         self.0.force_release(key, token).await
@@ -198,7 +198,7 @@ impl Store for Broken {
     }
 }
 
-fn with(fault: Fault) -> impl Fn(String) -> Ready<Broken> {
+fn open_with_fault(fault: Fault) -> impl Fn(String) -> Ready<Broken> {
     let records = MemoryStore::new();
     move |_| ready(Broken(records.clone(), fault))
 }
@@ -207,7 +207,7 @@ fn with(fault: Fault) -> impl Fn(String) -> Ready<Broken> {
 /// The case must fail with a message that contains all of `words`.
 macro_rules! finds {
     ($test:ident: $fault:ident, $($case:tt)*) => {
-        finds!($test: with(Fault::$fault), $($case)*);
+        finds!($test: open_with_fault(Fault::$fault), $($case)*);
     };
     ($test:ident: $open:expr, $theme:ident::$case:ident, $words:expr) => {
         #[test]
@@ -230,25 +230,25 @@ finds!(persistent_errors_are_reported: FailsAlways, contention::eight_tasks_neve
     "100 consecutive failures",
     "the table is missing",
 ]);
-finds!(a_wrong_token_floor_is_found: FloorIsTheLast, fencing::a_token_floor_moves_the_whole_block, [
+finds!(a_wrong_token_floor_is_found: FloorAppliesToLastToken, fencing::a_token_floor_moves_the_whole_block, [
     "violates a rule: a token floor moves the whole block",
     "a renewal should move the block of ten tokens to the floor",
     "- acquire \"floor\" by owner 1 for 600s, 10 tokens → Granted",
     "- renew \"floor\" by owner 1 for 600s, 10 tokens, token floor ",
 ]);
-finds!(a_rejected_release_of_an_expired_lease_is_found: ForgetsTheExpired, release::an_expired_lease_is_released_without_a_lock_delay, [
+finds!(a_rejected_release_of_an_expired_lease_is_found: RejectsExpiredRelease, release::an_expired_lease_is_released_without_a_lock_delay, [
     "violates a rule: an expired lease is released without a lock delay",
     "left: NotHeld",
     "release \"late\" by owner 1 for 1s → NotHeld",
 ]);
-finds!(a_lease_that_cannot_be_forced_is_found: KeepsTheExpired, operators::an_expired_lease_can_be_forced, [
+finds!(a_lease_that_cannot_be_forced_is_found: CannotForceExpired, operators::an_expired_lease_can_be_forced, [
     "violates a rule: an expired lease can be forced",
     "force the release of (\"expired\", FencingToken(",
     "→ Changed",
 ]);
 finds!(
     a_wrong_response_to_an_overtaken_owner_is_found:
-    TakesOvertakenForReleased, expiry::an_expired_holder_does_not_disturb_its_successor, [
+    ReportsOvertakenAsReleased, expiry::an_expired_holder_does_not_disturb_its_successor, [
         "violates a rule: an expired holder does not disturb its successor",
         "right: NotHeld",
         "→ AlreadyReleased",
@@ -278,7 +278,7 @@ finds!(a_ttl_rounded_down_to_seconds_is_found: WholeSeconds, expiry::an_expired_
     "taken over after",
 ]);
 finds!(a_whole_ttl_for_a_repeated_request_is_found:
-    SaysTheWholeTtl, duplicates::a_live_owner_gets_its_token_again_and_no_more_time, [
+    ReportsFullTtl, duplicates::a_live_owner_gets_its_token_again_and_no_more_time, [
         "remain of",
     ]
 );
@@ -302,8 +302,8 @@ finds!(
 );
 
 #[test]
-fn a_store_that_knows_no_offsets_is_never_asked_for_one() {
-    let open = |_| async { Broken(MemoryStore::new(), Fault::KnowsNoOffsets) };
+fn a_store_without_offset_support_passes_the_offset_case() {
+    let open = |_| async { Broken(MemoryStore::new(), Fault::LacksOffsetSupport) };
     let case = cases::windows::an_offset_moves_the_windows_or_is_refused;
     run(open, "no_offsets", "it::broken::no_offsets", case);
 }
@@ -311,7 +311,7 @@ fn a_store_that_knows_no_offsets_is_never_asked_for_one() {
 #[tokio::test]
 async fn the_self_test_finds_rounded_leases_and_releases_by_a_wrong_owner() {
     for (fault, words) in
-        [(Fault::WholeSeconds, "expiry failed"), (Fault::TakesOvertakenForReleased, "ownership failed")]
+        [(Fault::WholeSeconds, "expiry failed"), (Fault::ReportsOvertakenAsReleased, "ownership failed")]
     {
         let records = MemoryStore::new();
         super::self_test::assert_fails(

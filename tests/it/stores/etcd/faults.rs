@@ -9,8 +9,8 @@ use lockattr::store::{EtcdStore, Store};
 
 use super::proxy::{Omit, Proxy};
 use crate::servers::{Server, etcd::Etcd};
-use crate::stores::common::{TTL, take, why};
-use crate::stores::{clusters, self_test};
+use crate::stores::common::{TTL, error_cause, must_acquire};
+use crate::stores::{marker_stores, self_test};
 
 fn lease() -> Lease {
     Lease::new("job", Owner::random(), TTL)
@@ -27,17 +27,17 @@ async fn connect(proxy: &Proxy) -> EtcdStore {
 }
 
 #[tokio::test]
-async fn a_held_key_is_refused_when_reads_omit_the_lease() {
+async fn a_held_key_is_not_granted_when_reads_omit_the_lease() {
     for omit in [Omit::LeasesOfKeysOnlyReads, Omit::Leases] {
         let (_server, proxy) = start(omit);
         let (held, other) = (lease(), connect(&proxy).await);
-        take(&connect(&proxy).await, &held).await;
+        must_acquire(&connect(&proxy).await, &held).await;
         let second = other.acquire(&lease()).await.unwrap();
         assert!(matches!(second, Acquired::Taken { .. }), "{omit:?}: {second:?}");
         assert!(matches!(other.inspect("job").await.unwrap().unwrap().state, RecordState::Held { .. }));
         assert_eq!(other.list("", None, 10).await.unwrap().len(), 1);
         other.release(&held, None).await.unwrap();
-        take(&other, &lease()).await;
+        must_acquire(&other, &lease()).await;
     }
 }
 
@@ -56,16 +56,16 @@ async fn the_self_test_catches_a_server_on_which_held_keys_look_free() {
 #[tokio::test]
 async fn a_held_record_without_its_value_is_an_error() {
     let (_server, proxy) = start(Omit::Values);
-    take(&connect(&proxy).await, &lease()).await;
+    must_acquire(&connect(&proxy).await, &lease()).await;
     let error = connect(&proxy).await.acquire(&lease()).await.unwrap_err();
-    assert!(why(&error).contains("did not write"), "{error:?}");
+    assert!(error_cause(&error).contains("did not write"), "{error:?}");
 }
 
 #[tokio::test]
 async fn nothing_is_acquired_without_a_lease_for_its_marker() {
     let (_server, proxy) = start(Omit::GrantedIds);
     let error = connect(&proxy).await.acquire(&lease()).await.unwrap_err();
-    assert!(why(&error).contains("did not grant a lease"), "{error:?}");
+    assert!(error_cause(&error).contains("did not grant a lease"), "{error:?}");
 }
 
 /// Every election resets all leases to their full TTL, and so does a keep-alive.
@@ -75,7 +75,7 @@ async fn a_minimum_hold_ends_although_etcd_extends_its_lease() {
     let mut client = Client::connect([server.endpoint.address().to_string()], None).await.unwrap();
     let (store, held, keep) = (connect(&proxy).await, lease(), Duration::from_secs(3));
     let started = Instant::now();
-    take(&store, &held).await;
+    must_acquire(&store, &held).await;
     store.release(&held, Some(keep)).await.unwrap();
     while !matches!(connect(&proxy).await.acquire(&lease()).await.unwrap(), Acquired::Granted { .. }) {
         assert!(started.elapsed() < Duration::from_secs(25), "the hold does not end");
@@ -91,5 +91,6 @@ async fn a_minimum_hold_ends_although_etcd_extends_its_lease() {
 #[tokio::test]
 async fn abandoned_requests_are_not_sent() {
     let (server, proxy) = start(Omit::Nothing);
-    clusters::abandoned_requests_are_not_sent(&server, &connect(&proxy).await, || proxy.requests()).await;
+    marker_stores::abandoned_requests_are_not_sent(&server, &connect(&proxy).await, || proxy.requests())
+        .await;
 }

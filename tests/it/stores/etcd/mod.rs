@@ -19,8 +19,8 @@ use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 
-use super::clusters;
-use super::common::{self, refusal};
+use super::common::{self, permanent_error};
+use super::marker_stores;
 use crate::servers::{Program, Server, etcd::Etcd, free_port};
 
 const TTL: Duration = Duration::from_secs(2);
@@ -42,7 +42,7 @@ async fn storage(name: String) -> EtcdStore {
             let _creating = crate::servers::shared::lock("etcd-users").unwrap();
             // Another test process may have enabled authentication already.
             if EtcdStore::connect(&format!("etcd://{address}")).await.is_ok() {
-                protect(address).await;
+                enable_auth(address).await;
             }
         })
         .await;
@@ -80,7 +80,7 @@ async fn store(url: &str) -> EtcdStore {
 #[tokio::test]
 async fn a_dead_holders_key_is_free_for_a_process_that_has_never_seen_it() {
     let server = Server::start(Etcd::standalone().unwrap()).unwrap();
-    let waited = clusters::a_dead_holders_key_is_free(async || store(&server.url()).await, TTL).await;
+    let waited = marker_stores::a_dead_holders_key_is_free(async || store(&server.url()).await, TTL).await;
     assert!(waited < TTL * 3, "{waited:?}");
 }
 
@@ -93,13 +93,13 @@ async fn grants_outlive_a_crash_of_the_server() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "it takes most of a minute, and ci/full.sh runs it"]
-async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
+async fn a_fail_over_under_load_admits_no_second_holder() {
     let members = Etcd::cluster(3).unwrap().into_iter().map(|member| Server::start(member).unwrap());
     let mut members: Vec<_> = members.collect();
     let hosts: Vec<_> = members.iter().map(|member| member.endpoint.address().to_string()).collect();
     let url = format!("etcd://{}", hosts.join(","));
     let move_leader = async |_: &[Server]| move_leader(&hosts).await;
-    clusters::a_fail_over_lets_nobody_in(&url, &mut members, TTL * 3, move_leader).await;
+    marker_stores::a_failover_admits_no_second_holder(&url, &mut members, TTL * 3, move_leader).await;
 }
 
 /// Makes another member the leader.
@@ -125,11 +125,11 @@ async fn a_mirrored_record_expires() {
     let server = Server::start(Etcd::standalone().unwrap()).unwrap();
     let mut client = Client::connect([server.endpoint.address().to_string()], None).await.unwrap();
     let mirror = async || drop(client.put("lockattr/mark/job\0", "", None).await.unwrap());
-    super::copies::expires_for_new_processes(async || store(&server.url()).await, mirror).await;
+    super::restored::expires_for_new_processes(async || store(&server.url()).await, mirror).await;
 }
 
 #[tokio::test]
-async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
+async fn a_holder_whose_marker_is_removed_loses_the_key() {
     let server = Server::start(Etcd::standalone().unwrap()).unwrap();
     let (store, held) = (store(&server.url()).await, lease("job"));
     store.acquire(&held).await.unwrap();
@@ -155,13 +155,13 @@ async fn a_full_database_is_reported_with_the_setting_that_prevents_it() {
     let server =
         Server::start(Etcd::standalone().unwrap().args(&["--quota-backend-bytes", "2000000"])).unwrap();
     let (store, held) = (store(&server.url()).await, lease("job"));
-    common::take(&store, &held).await;
+    common::must_acquire(&store, &held).await;
     let mut client = Client::connect([server.endpoint.address().to_string()], None).await.unwrap();
     while client.put("old", vec![0; 500_000], None).await.is_ok() {}
     for error in
         [store.acquire(&lease("other")).await.unwrap_err(), store.release(&held, None).await.unwrap_err()]
     {
-        assert!(common::why(&error).contains("`--auto-compaction-retention=1`"), "{error:?}");
+        assert!(common::error_cause(&error).contains("`--auto-compaction-retention=1`"), "{error:?}");
     }
     // The remedy that the error suggests works.
     let deleted = client.delete("old", None).await.unwrap().take_header().unwrap();
@@ -171,11 +171,11 @@ async fn a_full_database_is_reported_with_the_setting_that_prevents_it() {
     let mut member = AlarmOptions::new();
     member.with_member(deleted.member_id());
     client.alarm(AlarmAction::Deactivate, AlarmType::Nospace, Some(member)).await.unwrap();
-    common::take(&store, &lease("other")).await;
+    common::must_acquire(&store, &lease("other")).await;
 }
 
 /// Adds the users `root` and `ann`, who may use the locks, and enables authentication.
-async fn protect(address: SocketAddr) {
+async fn enable_auth(address: SocketAddr) {
     let client = Client::connect([address.to_string()], None).await.unwrap();
     let mut auth = client.auth_client();
     for (user, role) in [("root", "root"), ("ann", "locks")] {
@@ -189,32 +189,35 @@ async fn protect(address: SocketAddr) {
 }
 
 /// A client that is logged in as `root`.
-async fn root(address: SocketAddr) -> Client {
+async fn root_client(address: SocketAddr) -> Client {
     let root = ConnectOptions::new().with_user("root", "hunter2:@");
     Client::connect([address.to_string()], Some(root)).await.unwrap()
 }
 
 #[tokio::test]
-async fn users_need_their_password_and_the_right_to_the_directory() {
+async fn users_need_their_password_and_permission_for_the_directory() {
     let server = Server::start(Etcd::standalone().unwrap()).unwrap();
     let address = server.endpoint.address();
-    protect(address).await;
+    enable_auth(address).await;
     let locks = store(&format!("etcd://ann:hunter2%3A%40@{address}")).await;
-    common::use_all(&locks).await.unwrap();
+    common::call_every_method(&locks).await.unwrap();
     assert!(
-        refusal(EtcdStore::connect(&format!("etcd://ann:hunter2@{address}")).await)
+        permanent_error(EtcdStore::connect(&format!("etcd://ann:hunter2@{address}")).await)
             .contains("authentication failed")
     );
-    assert!(refusal(EtcdStore::connect(&format!("etcd://{address}")).await).contains("user name is empty"));
+    assert!(
+        permanent_error(EtcdStore::connect(&format!("etcd://{address}")).await)
+            .contains("user name is empty")
+    );
     let elsewhere = EtcdStore::connect(&format!("etcd://ann:hunter2%3A%40@{address}/elsewhere")).await;
-    assert!(refusal(elsewhere).contains("permission denied"));
-    root(address).await.auth_client().user_revoke_role("ann", "locks").await.unwrap();
+    assert!(permanent_error(elsewhere).contains("permission denied"));
+    root_client(address).await.auth_client().user_revoke_role("ann", "locks").await.unwrap();
     let error = locks.acquire(&lease("job")).await.unwrap_err();
-    assert!(error.is_lasting() && common::why(&error).contains("permission denied"), "{error:?}");
+    assert!(error.is_lasting() && common::error_cause(&error).contains("permission denied"), "{error:?}");
 }
 
 /// Starts a proxy to `server` that delays each new connection.
-async fn delayed(server: SocketAddr, by: Duration) -> SocketAddr {
+async fn delaying_proxy(server: SocketAddr, by: Duration) -> SocketAddr {
     let forward = move |mut client: TcpStream, mut server: TcpStream| async move {
         tokio::time::sleep(by).await;
         copy_bidirectional(&mut client, &mut server).await
@@ -227,8 +230,8 @@ async fn a_program_starts_while_members_are_down_and_logins_are_slow() {
     let server = Server::start(Etcd::standalone().unwrap()).unwrap();
     let (address, [one, other]) = (server.endpoint.address(), [(); 2].map(|()| free_port().unwrap()));
     store(&format!("etcd://127.0.0.1:{one},127.0.0.1:{other},{address}")).await;
-    protect(address).await;
-    let slow = delayed(address, Duration::from_secs(1)).await;
+    enable_auth(address).await;
+    let slow = delaying_proxy(address, Duration::from_secs(1)).await;
     store(&format!("etcd://ann:hunter2%3A%40@127.0.0.1:{one},{slow}")).await;
 }
 
@@ -240,11 +243,11 @@ async fn leases_outlive_a_change_of_users() {
     let tokens = format!("jwt,sign-method=HS256,priv-key={}", key.path().display());
     let server = Server::start(Etcd::standalone().unwrap().args(&["--auth-token", &tokens])).unwrap();
     let address = server.endpoint.address();
-    protect(address).await;
+    enable_auth(address).await;
     let store = store(&format!("etcd://ann:hunter2%3A%40@{address}")).await;
     let held = lease("job");
-    common::take(&store, &held).await;
-    root(address).await.user_add("bob", "hunter2", None).await.unwrap();
+    common::must_acquire(&store, &held).await;
+    root_client(address).await.user_add("bob", "hunter2", None).await.unwrap();
     assert!(matches!(store.renew(&held).await.unwrap(), Renewed::Renewed { .. }));
     assert_eq!(store.release(&held, None).await.unwrap(), Released::Released);
 }
@@ -254,8 +257,8 @@ async fn credentials_can_be_deployed_before_authentication_is_enabled() {
     let server = Server::start(Etcd::standalone().unwrap().args(&["--bcrypt-cost", "4"])).unwrap();
     let address = server.endpoint.address();
     let (store, held) = (store(&format!("etcd://ann:hunter2%3A%40@{address}")).await, common::lease("job"));
-    common::take(&store, &held).await;
-    protect(address).await;
+    common::must_acquire(&store, &held).await;
+    enable_auth(address).await;
     assert!(matches!(store.renew(&held).await.unwrap(), Renewed::Renewed { .. }));
     assert_eq!(store.release(&held, None).await.unwrap(), Released::Released);
 }
@@ -267,14 +270,14 @@ async fn keys_start_with_a_slash_only_on_request() {
     for (path, directory) in [("/a", "a/"), ("//b", "b/"), ("/%2Fc", "c/"), ("/d?leading_slash=true", "/d/")]
     {
         let store = store(&(server.url() + path)).await;
-        common::take(&store, &lease("job")).await;
+        common::must_acquire(&store, &lease("job")).await;
         assert_eq!(client.get(format!("{directory}record/job"), None).await.unwrap().count(), 1, "{path}");
         assert_eq!(store.location(), Some(format!("{} (directory {directory})", server.url())));
     }
 }
 
 #[tokio::test]
-async fn the_audit_knows_what_a_single_member_risks() {
+async fn the_audit_warns_about_a_single_member() {
     let server = Server::start(Etcd::standalone().unwrap()).unwrap();
     let audit = store(&server.url()).await.audit().await.unwrap();
     assert!(

@@ -34,7 +34,7 @@ fn kubeconfig(cluster: &str, user: &str) -> String {
     )
 }
 
-fn block(name: &str, data: impl AsRef<[u8]>) -> String {
+fn base64_yaml_block(name: &str, data: impl AsRef<[u8]>) -> String {
     format!("{name}: |\n  {}", BASE64_MIME.encode(data.as_ref()).trim_end().replace("\r\n", "\n  "))
 }
 
@@ -52,12 +52,16 @@ fn identity(version: u8) -> (String, String) {
     (pem, made.signing_key.serialize_pem())
 }
 
-fn certified(cert: &str, key: &str) -> String {
-    format!("{}\n{}", block("client-certificate-data", cert), block("client-key-data", key))
+fn client_certificate_fields(cert: &str, key: &str) -> String {
+    format!(
+        "{}\n{}",
+        base64_yaml_block("client-certificate-data", cert),
+        base64_yaml_block("client-key-data", key)
+    )
 }
 
 /// The files that the kubeconfigs refer to.
-fn directory() -> TempDir {
+fn fixture_directory() -> TempDir {
     let directory = tempfile::tempdir().unwrap();
     let file = |name| directory.path().join(name);
     fs::copy(server().directory.join("apiserver.crt"), file("ca.crt")).unwrap();
@@ -74,8 +78,8 @@ async fn connect(directory: &TempDir, config: &[u8]) -> Result<KubernetesStore, 
 }
 
 #[tokio::test]
-async fn what_kubectl_accepts_works() {
-    let (directory, plain, (cert, key)) = (directory(), kubeconfig(CA, TOKEN), identity(3));
+async fn kubeconfigs_that_kubectl_accepts_work() {
+    let (directory, plain, (cert, key)) = (fixture_directory(), kubeconfig(CA, TOKEN), identity(3));
     let ca = fs::read(directory.path().join("ca.crt")).unwrap();
     let json = json!({
         "current-context": "test",
@@ -91,8 +95,11 @@ async fn what_kubectl_accepts_works() {
     );
     let forms: [(_, Vec<u8>); 14] = [
         ("relative exec", kubeconfig(CA, EXEC).into()),
-        ("CA block", kubeconfig(&block("certificate-authority-data", &ca), TOKEN).into()),
-        ("client blocks", kubeconfig(CA, &format!("{TOKEN}\n{}", certified(&cert, &key))).into()),
+        ("CA block", kubeconfig(&base64_yaml_block("certificate-authority-data", &ca), TOKEN).into()),
+        (
+            "client blocks",
+            kubeconfig(CA, &format!("{TOKEN}\n{}", client_certificate_fields(&cert, &key))).into(),
+        ),
         ("token file with a newline", kubeconfig(CA, "tokenFile: token").into()),
         ("duplicate key", kubeconfig(CA, "token: old\ntoken: app").into()),
         ("empty fields", empty.into()),
@@ -122,18 +129,21 @@ async fn what_kubectl_accepts_works() {
 
 #[tokio::test]
 async fn an_unusable_entry_is_named_without_its_secret() {
-    let (directory, (old, old_key), (cert, key)) = (directory(), identity(1), identity(3));
+    let (directory, (old, old_key), (cert, key)) = (fixture_directory(), identity(1), identity(3));
     let user = |fields: &str| kubeconfig(CA, fields).into_bytes();
     let cluster = |fields: &str| kubeconfig(fields, "token: hunter2").into_bytes();
     let output = json!({ "status": { "clientCertificateData": old, "clientKeyData": old_key } });
-    let key_as_path = format!("{}\nclient-key: hunter2", block("client-certificate-data", &cert));
+    let key_as_path = format!("{}\nclient-key: hunter2", base64_yaml_block("client-certificate-data", &cert));
     let truncated = [utf16("kind: Config", u16::to_le_bytes), vec![0]].concat();
     let cases: [(Vec<u8>, &[&str]); 16] = [
-        (user(&certified(&old, &old_key)), &["`ann`", "client certificate", "version 3"]),
+        (user(&client_certificate_fields(&old, &old_key)), &["`ann`", "client certificate", "version 3"]),
         (user(&format!("exec: {{ command: printf, args: ['%s', '{output}'] }}")), &["`ann`", "version 3"]),
-        (user(&certified(&cert, &old_key)), &["`ann`", "client key", "match"]),
-        (user(&certified(&cert, "-----BEGIN hunter2\n")), &["`ann`", "PEM"]),
-        (user(&certified(&cert, &key.replace("PRIVATE", "ENCRYPTED PRIVATE"))), &["`ann`", "unencrypted"]),
+        (user(&client_certificate_fields(&cert, &old_key)), &["`ann`", "client key", "match"]),
+        (user(&client_certificate_fields(&cert, "-----BEGIN hunter2\n")), &["`ann`", "PEM"]),
+        (
+            user(&client_certificate_fields(&cert, &key.replace("PRIVATE", "ENCRYPTED PRIVATE"))),
+            &["`ann`", "unencrypted"],
+        ),
         (user(&key_as_path), &["`ann`", "`client-key`", "No such file"]),
         (user("client-key-data: hunter2!"), &["`ann`", "`client-key-data`", "base64"]),
         (user("exec: { command: ./absent, args: [hunter2] }"), &["`ann`", "absent", "No such file"]),
@@ -141,7 +151,10 @@ async fn an_unusable_entry_is_named_without_its_secret() {
         (user("token: [hunter2]"), &["malformed", "line 11"]),
         (cluster("certificate-authority: absent"), &["`east`", "`certificate-authority`", "No such file"]),
         (cluster("certificate-authority-data: '!'"), &["`east`", "`certificate-authority-data`", "base64"]),
-        (cluster(&block("certificate-authority-data", &cert)), &["`east`", "`certificate-authority`"]),
+        (
+            cluster(&base64_yaml_block("certificate-authority-data", &cert)),
+            &["`east`", "`certificate-authority`"],
+        ),
         (cluster(&format!("{CA}\ntls-server-name: a b")), &["`east`", "`tls-server-name`"]),
         (
             kubeconfig(CA, TOKEN).replace("https://", "ann:hunter2@").into(),

@@ -10,7 +10,7 @@ mod throttling;
 use lockattr::Locker;
 use lockattr::store::{KubernetesStore, Store};
 
-use super::common::{lease, take, why};
+use super::common::{error_cause, lease, must_acquire};
 use crate::servers::kubernetes::{Kubernetes, kubectl, url};
 use crate::servers::{Endpoint, Server};
 
@@ -18,14 +18,14 @@ pub(super) fn server() -> Endpoint {
     Server::shared("kubernetes", || Box::new(Kubernetes::default())).unwrap()
 }
 
-async fn storage(name: String) -> KubernetesStore {
+async fn open_store(name: String) -> KubernetesStore {
     let names = format!("locks/{}", name.to_lowercase().replace('_', "-").trim_matches('-'));
     KubernetesStore::connect(&url(&server(), &names, "token: app")).await.unwrap()
 }
 
 lockattr::conformance! {
     name: suite,
-    open: storage,
+    open: open_store,
     supports: {
         shared: yes,
         permits: yes,
@@ -57,8 +57,8 @@ async fn kubectl_shows_the_holder_until_the_release() {
 /// Processes that disagree on a name do not exclude each other.
 #[tokio::test]
 async fn lease_names_and_the_location_are_stable() {
-    let store = storage("names".to_owned()).await;
-    take(&store, &lease("Order:7")).await;
+    let store = open_store("names".to_owned()).await;
+    must_acquire(&store, &lease("Order:7")).await;
     let names = kubectl(&server(), "get leases -n locks -l lockattr/set=names -o name", "").unwrap();
     assert_eq!(names.trim(), "lease.coordination.k8s.io/names.order-7.d9c7afadd33382d0857ff1ab95d298ae");
     assert_eq!(store.location(), Some(format!("{}, namespace locks, set names", server().address())));
@@ -68,6 +68,6 @@ async fn lease_names_and_the_location_are_stable() {
 async fn the_lease_of_another_program_is_not_overwritten() {
     let foreign = "apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: { name: foreign.k }\nspec: { holderIdentity: go }";
     kubectl(&server(), "create -n locks --validate=false -f -", foreign).unwrap();
-    let error = storage("foreign".to_owned()).await.acquire(&lease("k")).await.unwrap_err();
-    assert!(why(&error).contains("lockattr did not write"), "{error:?}");
+    let error = open_store("foreign".to_owned()).await.acquire(&lease("k")).await.unwrap_err();
+    assert!(error_cause(&error).contains("lockattr did not write"), "{error:?}");
 }

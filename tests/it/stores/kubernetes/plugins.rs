@@ -19,10 +19,10 @@ use super::responses::listen;
 use super::server;
 use crate::servers::kubernetes::url;
 use crate::servers::{Endpoint, proxy};
-use crate::stores::common::{lease, take, why};
+use crate::stores::common::{error_cause, lease, must_acquire};
 
 const SECOND: Duration = Duration::from_secs(1);
-const NEVER: &str = "2999-01-01T00:00:00Z";
+const FAR_FUTURE: &str = "2999-01-01T00:00:00Z";
 
 /// A plugin that hangs while the file `slow` exists, and fails while `down` does.
 struct Plugin(TempDir);
@@ -48,20 +48,20 @@ impl Plugin {
         );
     }
 
-    fn user(&self) -> String {
+    fn kubeconfig_user(&self) -> String {
         format!(
             "exec: {{ command: sh, args: ['{}/script'], interactiveMode: Never }}",
             self.0.path().display()
         )
     }
 
-    fn runs(&self) -> usize {
+    fn run_count(&self) -> usize {
         fs::read(self.0.path().join("runs")).unwrap().len()
     }
 }
 
 /// Connects to a mock without Leases, which rejects every token while `rejects` is set. Also returns the latest token.
-async fn mock(user: &str, rejects: Arc<AtomicBool>) -> (KubernetesStore, watch::Receiver<String>) {
+async fn connect_to_mock(user: &str, rejects: Arc<AtomicBool>) -> (KubernetesStore, watch::Receiver<String>) {
     let (sender, token) = watch::channel(String::new());
     let respond = move |headers: HeaderMap| {
         sender.send_replace(headers["authorization"].to_str().unwrap().replace("Bearer ", ""));
@@ -75,7 +75,7 @@ async fn mock(user: &str, rejects: Arc<AtomicBool>) -> (KubernetesStore, watch::
 
 #[tokio::test]
 async fn dead_connections_are_replaced_without_the_plugin() {
-    let (plugin, failover) = (Plugin::new("app", NEVER), Arc::new(Notify::new()));
+    let (plugin, failover) = (Plugin::new("app", FAR_FUTURE), Arc::new(Notify::new()));
     let failed_over = Arc::clone(&failover);
     let forward = |mut client, mut server| async move {
         tokio::select! {
@@ -86,9 +86,10 @@ async fn dead_connections_are_replaced_without_the_plugin() {
     // The latency makes the burst overlap, and so fills the pool.
     let distant = proxy::with_latency(server().address(), SECOND / 50).await.unwrap();
     let place = Endpoint { port: proxy::start(distant, forward).await.unwrap().port(), ..server() };
-    let store = KubernetesStore::connect(&url(&place, "locks/plugins", &plugin.user())).await.unwrap();
+    let store =
+        KubernetesStore::connect(&url(&place, "locks/plugins", &plugin.kubeconfig_user())).await.unwrap();
     let job = lease("dead");
-    take(&store, &job).await;
+    must_acquire(&store, &job).await;
     let burst = (0..50).map(|_| {
         let store = store.clone();
         async move { store.inspect("dead").await.unwrap() }
@@ -100,7 +101,7 @@ async fn dead_connections_are_replaced_without_the_plugin() {
     for _ in 0..3 {
         if let Ok(renewed) = timeout(SECOND * 5 / 2, store.renew(&job)).await {
             assert!(matches!(renewed, Ok(Renewed::Renewed { .. })), "{renewed:?}");
-            return assert_eq!(plugin.runs(), 1);
+            return assert_eq!(plugin.run_count(), 1);
         }
     }
     panic!("every attempt used a dead connection");
@@ -138,20 +139,20 @@ async fn a_slow_connection_is_kept_while_no_new_one_works() {
 async fn a_token_is_refreshed_in_the_background() {
     let soon = Command::new("date").args(["-u", "-d", "55 seconds", "+%FT%TZ"]).output().unwrap().stdout;
     let plugin = Plugin::new("old", String::from_utf8(soon).unwrap().trim());
-    let (store, token) = mock(&plugin.user(), Arc::default()).await;
+    let (store, token) = connect_to_mock(&plugin.kubeconfig_user(), Arc::default()).await;
     plugin.write("slow", "");
-    let runs = plugin.runs();
+    let runs = plugin.run_count();
     let request = async || {
         timeout(SECOND * 5, store.inspect("job")).await.expect("it waited for the plugin").unwrap();
         sleep(SECOND / 10).await;
     };
-    while plugin.runs() == runs {
+    while plugin.run_count() == runs {
         request().await;
     }
     request().await;
-    assert_eq!((plugin.runs(), token.borrow().as_str()), (runs + 1, "old"));
+    assert_eq!((plugin.run_count(), token.borrow().as_str()), (runs + 1, "old"));
 
-    plugin.issue("new", NEVER);
+    plugin.issue("new", FAR_FUTURE);
     fs::remove_file(plugin.0.path().join("slow")).unwrap();
     let refreshed = async {
         while *token.borrow() != "new" {
@@ -164,8 +165,8 @@ async fn a_token_is_refreshed_in_the_background() {
 #[tokio::test]
 async fn an_expired_token_is_replaced_before_the_request() {
     let plugin = Plugin::new("old", "2001-01-01T00:00:00Z");
-    let (store, token) = mock(&plugin.user(), Arc::default()).await;
-    plugin.issue("new", NEVER);
+    let (store, token) = connect_to_mock(&plugin.kubeconfig_user(), Arc::default()).await;
+    plugin.issue("new", FAR_FUTURE);
     store.inspect("job").await.unwrap();
     assert_eq!(*token.borrow(), "new");
 }
@@ -173,12 +174,12 @@ async fn an_expired_token_is_replaced_before_the_request() {
 #[tokio::test]
 async fn a_spurious_401_neither_discards_the_token_nor_blocks_renewals() {
     for state in ["down", "slow"] {
-        let (plugin, rejects) = (Plugin::new("valid", NEVER), Arc::new(AtomicBool::new(false)));
-        let (store, _token) = mock(&plugin.user(), Arc::clone(&rejects)).await;
+        let (plugin, rejects) = (Plugin::new("valid", FAR_FUTURE), Arc::new(AtomicBool::new(false)));
+        let (store, _token) = connect_to_mock(&plugin.kubeconfig_user(), Arc::clone(&rejects)).await;
         let renew = async || timeout(SECOND * 5, store.renew(&lease("job"))).await.expect(state);
         plugin.write(state, "");
         rejects.store(true, Ordering::Relaxed);
-        let text = why(&renew().await.unwrap_err());
+        let text = error_cause(&renew().await.unwrap_err());
         assert!(text.contains("401"), "{state}: {text}");
         rejects.store(false, Ordering::Relaxed);
         renew().await.unwrap();

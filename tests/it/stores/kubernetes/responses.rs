@@ -5,7 +5,7 @@ use axum::routing::get;
 use lockattr::LockError;
 use lockattr::store::{KubernetesStore, Level, Store};
 
-use crate::stores::common::{lease, refusal, why};
+use crate::stores::common::{error_cause, lease, permanent_error};
 
 /// Connects to a server that has nothing but `/version`.
 async fn connect(status: StatusCode, version: &'static str) -> Result<KubernetesStore, LockError> {
@@ -48,7 +48,7 @@ async fn credentials_over_plain_http_are_a_warning() {
 
 #[tokio::test]
 async fn an_old_server_is_rejected() {
-    let text = refusal(connect(StatusCode::OK, r#"{"minor": "24+"}"#).await);
+    let text = permanent_error(connect(StatusCode::OK, r#"{"minor": "24+"}"#).await);
     assert!(text.contains("1.25 or later"), "{text}");
 }
 
@@ -62,7 +62,7 @@ async fn a_forbidden_version_is_only_a_finding() {
 #[tokio::test]
 async fn a_404_from_a_proxy_is_not_a_lost_lease() {
     let store = connect(StatusCode::OK, r#"{"minor": "25"}"#).await.unwrap();
-    assert!(why(&store.renew(&lease("k")).await.unwrap_err()).contains("404"));
+    assert!(error_cause(&store.renew(&lease("k")).await.unwrap_err()).contains("404"));
 }
 
 #[tokio::test]
@@ -71,6 +71,6 @@ async fn a_403_is_permanent_only_once_the_server_is_ready() {
         let routes = axum::Router::new().route("/readyz", get(move || async move { readiness }));
         let store = serve(routes.fallback(async || StatusCode::FORBIDDEN)).await.unwrap();
         let error = store.acquire(&lease("k")).await.unwrap_err();
-        assert_eq!(error.is_lasting(), readiness == StatusCode::OK, "{readiness}: {}", why(&error));
+        assert_eq!(error.is_lasting(), readiness == StatusCode::OK, "{readiness}: {}", error_cause(&error));
     }
 }

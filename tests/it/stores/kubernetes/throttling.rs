@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tempfile::TempPath;
 
 use super::responses::listen;
-use crate::stores::common::{outage, refusal};
+use crate::stores::common::{permanent_error, retryable_error};
 
 const SECOND: Duration = Duration::from_secs(1);
 const THROTTLED: StatusCode = StatusCode::TOO_MANY_REQUESTS;
@@ -21,13 +21,13 @@ struct State {
     leases: HashMap<String, Value>,
     version: u64,
     /// The status of every response until that instant.
-    rejects: Option<(StatusCode, Instant)>,
+    reject_until: Option<(StatusCode, Instant)>,
     rejected: usize,
 }
 
 impl State {
     fn respond(&mut self, method: &Method, path: &str, body: &str) -> Response {
-        if let Some((status, _)) = self.rejects.filter(|(_, until)| Instant::now() < *until) {
+        if let Some((status, _)) = self.reject_until.filter(|(_, until)| Instant::now() < *until) {
             self.rejected += 1;
             let retry_after = (status == THROTTLED).then_some([("retry-after", "1")]);
             return (status, retry_after, "Too many requests, please try again later.").into_response();
@@ -72,7 +72,7 @@ impl Mock {
     }
 
     fn reject(&self, status: StatusCode, duration: Duration) {
-        self.state.lock().unwrap().rejects = Some((status, Instant::now() + duration));
+        self.state.lock().unwrap().reject_until = Some((status, Instant::now() + duration));
     }
 }
 
@@ -98,12 +98,12 @@ async fn every_kind_of_call_outlasts_brief_throttling() {
 }
 
 #[tokio::test]
-async fn lasting_throttling_is_named_and_not_retried_early() {
+async fn persistent_throttling_is_reported_and_not_retried_early() {
     let mock = Mock::start().await;
     let locker = Locker::connect(&mock.url).await.unwrap();
     mock.reject(THROTTLED, SECOND * 600);
     let started = Instant::now();
-    let text = outage(locker.lock("job").acquire().await);
+    let text = retryable_error(locker.lock("job").acquire().await);
     assert!(text.contains("throttling") && text.contains("FlowSchema"), "{text}");
     let requests = mock.state.lock().unwrap().rejected;
     assert!(requests <= 1 + usize::try_from(started.elapsed().as_secs()).unwrap(), "{requests}");
@@ -115,5 +115,5 @@ async fn a_401_is_retried_only_within_the_wait() {
     mock.reject(StatusCode::UNAUTHORIZED, SECOND * 2);
     Locker::connect_with_retry(&mock.url, SECOND * 20).await.unwrap();
     mock.reject(StatusCode::UNAUTHORIZED, SECOND * 600);
-    assert!(refusal(Locker::connect(&mock.url).await).contains("401"));
+    assert!(permanent_error(Locker::connect(&mock.url).await).contains("401"));
 }

@@ -11,30 +11,30 @@ use lockattr::lease::{Lease, Mode, Owner, RecordState};
 use lockattr::store::{MemoryStore, Store};
 use proptest::prelude::*;
 
-mod book;
-mod shares;
+mod groups;
+mod reference;
 
-use book::{Ask, Book, ms, token};
-use shares::permits;
+use groups::permits;
+use reference::{Model, Request, ms, token};
 
 const KEYS: [&str; 2] = ["a", "b"];
 const OWNERS: usize = 5;
 /// The wall clock at the start, in milliseconds: just before the end of a ten-second window.
 const EPOCH: u64 = 1_700_000_009_000;
-const BOOT: u64 = 500_000;
+const UPTIME_AT_START: u64 = 500_000;
 
 #[derive(Clone, Debug)]
 enum Op {
-    Acquire(Ask),
-    AcquireBoth(Ask),
-    Renew(Ask),
-    Release(Ask, Option<u64>),
+    Acquire(Request),
+    AcquireBoth(Request),
+    Renew(Request),
+    Release(Request, Option<u64>),
     Force { key: usize, behind: u64 },
     Collect(u64),
-    Pass(u64),
+    AdvanceTime(u64),
 }
 
-fn ask() -> impl Strategy<Value = Ask> {
+fn any_request() -> impl Strategy<Value = Request> {
     let delay = prop_oneof![3 => Just(0_u64), 1 => Just(700)];
     let floor = prop_oneof![4 => Just(None), 1 => Just(Some(1)), 1 => (0..2_000_000_u64).prop_map(|up| Some(EPOCH * 1000 + up))];
     let once = prop_oneof![
@@ -53,14 +53,14 @@ fn ask() -> impl Strategy<Value = Ask> {
         once,
         prop_oneof![Just(0_u64), Just(300), Just(9_000)],
     )
-        .prop_map(|(key, owner, ttl, delay, tokens, floor, once, waits)| Ask {
+        .prop_map(|(key, owner, ttl, delay, tokens, floor, once, waits)| Request {
             key,
             owner,
             ttl,
-            delay,
+            lock_delay: delay,
             tokens,
-            floor,
-            once,
+            token_floor: floor,
+            window: once,
             waits,
         })
 }
@@ -76,13 +76,13 @@ fn modes() -> impl Strategy<Value = Vec<Mode>> {
 
 fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
-        6 => ask().prop_map(Op::Acquire),
-        2 => ask().prop_map(Op::AcquireBoth),
-        3 => ask().prop_map(Op::Renew),
-        4 => (ask(), prop::option::of(0..4000_u64)).prop_map(|(request, keep)| Op::Release(request, keep)),
+        6 => any_request().prop_map(Op::Acquire),
+        2 => any_request().prop_map(Op::AcquireBoth),
+        3 => any_request().prop_map(Op::Renew),
+        4 => (any_request(), prop::option::of(0..4000_u64)).prop_map(|(request, keep)| Op::Release(request, keep)),
         1 => (0..KEYS.len(), 0..2_u64).prop_map(|(key, behind)| Op::Force { key, behind }),
         1 => (0..2000_u64).prop_map(Op::Collect),
-        5 => (1..2500_u64).prop_map(Op::Pass),
+        5 => (1..2500_u64).prop_map(Op::AdvanceTime),
     ]
 }
 
@@ -91,26 +91,26 @@ fn clock(passed: &Arc<AtomicU64>) -> impl Fn() -> (Moment, Duration) + Send + Sy
     let passed = Arc::clone(passed);
     move || {
         let at = passed.load(Ordering::SeqCst);
-        (Moment::default() + ms(BOOT + at), ms(EPOCH + at))
+        (Moment::default() + ms(UPTIME_AT_START + at), ms(EPOCH + at))
     }
 }
 
 async fn check<S: Store>(store: &S, passed: &AtomicU64, modes: Vec<Mode>, ops: &[Op]) {
     let owners: Vec<_> = (0..OWNERS).map(|_| Owner::random()).collect();
-    let lease = |request: &Ask| {
+    let lease = |request: &Request| {
         let mut lease = Lease::new(KEYS[request.key], owners[request.owner], ms(request.ttl));
-        lease.lock_delay = ms(request.delay);
+        lease.lock_delay = ms(request.lock_delay);
         lease.tokens = request.tokens;
-        lease.token_floor = request.floor;
+        lease.token_floor = request.token_floor;
         lease.mode = modes[request.owner];
         // Only exclusive leases have windows.
-        if let Some((once, offset)) = request.once.filter(|_| lease.mode == Mode::Exclusive) {
+        if let Some((once, offset)) = request.window.filter(|_| lease.mode == Mode::Exclusive) {
             (lease.once_per, lease.window_offset) = (Some(ms(once)), ms(offset));
         }
         lease.waits = ms(request.waits);
         lease
     };
-    let mut model = Book { now: 0, records: BTreeMap::new(), groups: 0, modes: modes.clone() };
+    let mut model = Model { now: 0, records: BTreeMap::new(), last_group_id: 0, modes: modes.clone() };
     passed.store(0, Ordering::SeqCst);
     for op in ops {
         match op {
@@ -118,7 +118,7 @@ async fn check<S: Store>(store: &S, passed: &AtomicU64, modes: Vec<Mode>, ops: &
                 assert_eq!(store.acquire(&lease(request)).await.unwrap(), model.acquire(request))
             }
             Op::AcquireBoth(request) => {
-                let requests = [Ask { key: 0, ..request.clone() }, Ask { key: 1, ..request.clone() }];
+                let requests = [Request { key: 0, ..request.clone() }, Request { key: 1, ..request.clone() }];
                 let response = store.acquire_many(&requests.each_ref().map(lease)).await.unwrap();
                 assert_eq!(response, model.acquire_both(&requests));
             }
@@ -136,7 +136,7 @@ async fn check<S: Store>(store: &S, passed: &AtomicU64, modes: Vec<Mode>, ops: &
             Op::Collect(retention) => {
                 assert_eq!(store.collect(ms(*retention), 10).await.unwrap(), model.collect(*retention));
             }
-            Op::Pass(span) => {
+            Op::AdvanceTime(span) => {
                 model.now += span;
                 passed.store(model.now, Ordering::SeqCst);
             }
@@ -161,7 +161,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_memory_store_does_what_the_model_does(modes in modes(), ops in prop::collection::vec(op(), 1..60)) {
+    fn the_memory_store_matches_the_model(modes in modes(), ops in prop::collection::vec(op(), 1..60)) {
         let passed = Arc::new(AtomicU64::new(0));
         run(async { check(&MemoryStore::with_clock(clock(&passed)), &passed, modes, &ops).await });
     }
@@ -172,7 +172,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_sqlite_store_does_what_the_model_does(modes in modes(), ops in prop::collection::vec(op(), 1..60)) {
+    fn the_sqlite_store_matches_the_model(modes in modes(), ops in prop::collection::vec(op(), 1..60)) {
         let directory = tempfile::TempDir::new().unwrap();
         let passed = Arc::new(AtomicU64::new(0));
         run(async {

@@ -14,19 +14,19 @@ use mongodb::event::command::CommandEvent;
 use mongodb::options::{ClientOptions, IndexOptions};
 use mongodb::{Client, Database, IndexModel};
 
-use super::server::{Server, collection, database, shared};
+use super::server::{Server, collection, database, shared_url};
 use crate::servers::{self, mongodb::MongoDb};
-use crate::stores::common::{self, TTL, lease, use_all, why};
+use crate::stores::common::{self, TTL, call_every_method, error_cause, lease};
 
-async fn refusal(url: &str) -> String {
-    common::refusal(MongoDbStore::connect(url).await)
+async fn permanent_error(url: &str) -> String {
+    common::permanent_error(MongoDbStore::connect(url).await)
 }
 
-async fn outage(url: &str) -> String {
-    common::outage(MongoDbStore::connect(url).await)
+async fn retryable_error(url: &str) -> String {
+    common::retryable_error(MongoDbStore::connect(url).await)
 }
 
-async fn tell(database: &Database, command: Document) -> Document {
+async fn run_command(database: &Database, command: Document) -> Document {
     database.run_command(command).await.unwrap()
 }
 
@@ -37,12 +37,12 @@ async fn server_with_users(privileges: &[&str]) -> servers::Server {
     let app = database(&server.url()).await;
     let privilege =
         doc! {"resource": {"db": "lockattr", "collection": "lockattr_lock"}, "actions": privileges.to_vec()};
-    tell(&app, doc! {"createRole": "locks", "privileges": [privilege], "roles": []}).await;
-    tell(&app, doc! {"createUser": "ann", "pwd": "hunter2", "roles": ["locks"]}).await;
+    run_command(&app, doc! {"createRole": "locks", "privileges": [privilege], "roles": []}).await;
+    run_command(&app, doc! {"createUser": "ann", "pwd": "hunter2", "roles": ["locks"]}).await;
     server
 }
 
-fn as_user(server: &servers::Server, user: &str, password: &str, source: &str) -> String {
+fn url_as(server: &servers::Server, user: &str, password: &str, source: &str) -> String {
     format!(
         "mongodb://{user}:{password}@{}/lockattr?directConnection=true&authSource={source}",
         server.endpoint.address()
@@ -50,12 +50,12 @@ fn as_user(server: &servers::Server, user: &str, password: &str, source: &str) -
 }
 
 #[tokio::test]
-async fn the_least_rights_are_enough_and_a_missing_one_is_named() {
+async fn minimal_privileges_suffice_and_a_missing_one_is_named() {
     let privileges = ["find", "insert", "update", "remove"];
     let server = server_with_users(&privileges).await;
-    let url = as_user(&server, "ann", "hunter2", "lockattr");
+    let url = url_as(&server, "ann", "hunter2", "lockattr");
     let store = MongoDbStore::connect(&url).await.unwrap();
-    use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
+    call_every_method(&store).await.unwrap_or_else(|error| panic!("{}", error_cause(&error)));
     let audit = store.audit().await.unwrap();
     assert!(audit.findings.iter().any(|finding| finding.text.contains("listIndexes")), "{audit:?}");
 
@@ -63,21 +63,22 @@ async fn the_least_rights_are_enough_and_a_missing_one_is_named() {
     for missing in privileges {
         let privilege =
             doc! {"resource": {"db": "lockattr", "collection": "lockattr_lock"}, "actions": [missing]};
-        tell(&app, doc! {"revokePrivilegesFromRole": "locks", "privileges": [privilege.clone()]}).await;
-        let message = common::complaint(MongoDbStore::connect(&url).await, missing).await;
+        run_command(&app, doc! {"revokePrivilegesFromRole": "locks", "privileges": [privilege.clone()]})
+            .await;
+        let message = common::missing_privilege_error(MongoDbStore::connect(&url).await, missing).await;
         assert!(message.contains("`find`, `insert`, `update` and `remove`"), "{missing}: {message}");
-        tell(&app, doc! {"grantPrivilegesToRole": "locks", "privileges": [privilege]}).await;
+        run_command(&app, doc! {"grantPrivilegesToRole": "locks", "privileges": [privilege]}).await;
         app.collection::<Document>("lockattr_lock").delete_many(doc! {}).await.unwrap();
     }
 }
 
 /// Vault, for example, drops a user whose credentials have expired. The server then logs out its open connections.
 #[tokio::test]
-async fn a_user_that_is_removed_or_made_anew_needs_no_new_process() {
+async fn the_store_recovers_when_its_user_is_replaced_or_recreated() {
     let server = server_with_users(&["find", "insert", "update", "remove"]).await;
     let app = database(&server.url()).await;
     let create = async |user: &str| {
-        tell(&app, doc! {"createUser": user, "pwd": "hunter2", "roles": ["locks"]}).await;
+        run_command(&app, doc! {"createUser": user, "pwd": "hunter2", "roles": ["locks"]}).await;
     };
     let current = Arc::new(Mutex::new("ann"));
     let provided = Arc::clone(&current);
@@ -85,28 +86,28 @@ async fn a_user_that_is_removed_or_made_anew_needs_no_new_process() {
         let login = Credentials::new(*provided.lock().unwrap(), "hunter2");
         async { Ok::<_, String>(login) }
     });
-    let url = as_user(&server, "ann", "hunter2", "lockattr");
+    let url = url_as(&server, "ann", "hunter2", "lockattr");
     let (with_provider, with_url) =
         (options.connect(&url).await.unwrap(), MongoDbStore::connect(&url).await.unwrap());
     for (store, key) in [(&with_provider, "asks"), (&with_url, "knows")] {
-        common::take(store, &lease(key)).await;
+        common::must_acquire(store, &lease(key)).await;
     }
     create("bob").await;
     *current.lock().unwrap() = "bob";
-    tell(&app, doc! {"dropUser": "ann"}).await;
+    run_command(&app, doc! {"dropUser": "ann"}).await;
     let response = common::eventually(async || with_provider.acquire(&lease("bob")).await).await;
     assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
     let error = with_url.acquire(&lease("ann")).await.unwrap_err();
-    assert!(!error.is_unknown() && !error.is_lasting() && why(&error).contains("user"), "{error:?}");
+    assert!(!error.is_unknown() && !error.is_lasting() && error_cause(&error).contains("user"), "{error:?}");
     create("ann").await;
     let response = common::eventually(async || with_url.acquire(&lease("ann")).await).await;
     assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
 }
 
 #[tokio::test]
-async fn without_the_right_to_the_stream_waiters_poll() {
+async fn waiters_poll_without_the_change_stream_privilege() {
     let server = server_with_users(&["find", "insert", "update", "remove"]).await;
-    let url = format!("{}&lockattr_notify=true", as_user(&server, "ann", "hunter2", "lockattr"));
+    let url = format!("{}&lockattr_notify=true", url_as(&server, "ann", "hunter2", "lockattr"));
     let holder = Locker::new(MongoDbStore::connect(&url).await.unwrap());
     common::assert_waiter_polls(&holder, MongoDbStore::connect(&url).await.unwrap()).await;
 }
@@ -115,25 +116,26 @@ async fn without_the_right_to_the_stream_waiters_poll() {
 async fn a_wrong_password_is_reported_and_never_shown() {
     let server = server_with_users(&["find", "insert", "update", "remove"]).await;
     for url in [
-        as_user(&server, "ann", "hunter22", "lockattr"),
-        as_user(&server, "bob", "hunter2", "lockattr"),
-        as_user(&server, "ann", "hunter2", "admin"),
+        url_as(&server, "ann", "hunter22", "lockattr"),
+        url_as(&server, "bob", "hunter2", "lockattr"),
+        url_as(&server, "ann", "hunter2", "admin"),
     ] {
         let started = Instant::now();
-        let text = refusal(&url).await;
+        let text = permanent_error(&url).await;
         assert!(text.contains("user name and password") && text.contains("authSource"), "{text}");
         assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
     }
-    let text = refusal(&format!("mongodb://{}/?directConnection=true", server.endpoint.address())).await;
+    let text =
+        permanent_error(&format!("mongodb://{}/?directConnection=true", server.endpoint.address())).await;
     assert!(text.contains("no user"), "{text}");
-    let url = as_user(&server, "ann", "hunter2", "lockattr");
+    let url = url_as(&server, "ann", "hunter2", "lockattr");
     let store = MongoDbStore::connect(&url).await.unwrap();
     let shown = format!("{store:?} {:?}", Locker::new(store.clone()));
     assert!(!shown.contains("hunter2"), "{shown}");
 }
 
 #[tokio::test]
-async fn a_password_that_changes_is_asked_for_anew() {
+async fn a_rotated_password_is_fetched_from_the_provider() {
     let server = server_with_users(&["find", "insert", "update", "remove"]).await;
     let current = Arc::new(Mutex::new(Ok("hunter2")));
     let provided = Arc::clone(&current);
@@ -150,14 +152,14 @@ async fn a_password_that_changes_is_asked_for_anew() {
     let job = lease("job");
     store.acquire(&job).await.unwrap();
 
-    let app = database(&as_user(&server, "root", "hunter2", "admin")).await;
-    tell(&app, doc! {"updateUser": "ann", "pwd": "hunter3"}).await;
-    let text = why(&store.renew(&job).await.unwrap_err());
+    let app = database(&url_as(&server, "root", "hunter2", "admin")).await;
+    run_command(&app, doc! {"updateUser": "ann", "pwd": "hunter3"}).await;
+    let text = error_cause(&store.renew(&job).await.unwrap_err());
     assert!(text.contains("user name and password") && !text.contains("hunter"), "{text}");
     *current.lock().unwrap() = Err("the vault is sealed");
     // The store keeps its first client for a second.
     let started = Instant::now();
-    while !why(&store.renew(&job).await.unwrap_err()).contains("the vault is sealed") {
+    while !error_cause(&store.renew(&job).await.unwrap_err()).contains("the vault is sealed") {
         assert!(started.elapsed() < TTL, "nobody is asked");
     }
     *current.lock().unwrap() = Ok("hunter3");
@@ -168,15 +170,15 @@ async fn a_password_that_changes_is_asked_for_anew() {
 #[tokio::test]
 async fn a_missing_server_is_reported_within_seconds() {
     let started = Instant::now();
-    let text = outage("mongodb://ann:hunter2@127.0.0.1:1/app").await;
+    let text = retryable_error("mongodb://ann:hunter2@127.0.0.1:1/app").await;
     assert!(text.contains("refused") && text.contains("127.0.0.1:1"), "{text}");
-    let text = outage("mongodb://ann:hunter2@no-such-host.invalid/app").await;
+    let text = retryable_error("mongodb://ann:hunter2@no-such-host.invalid/app").await;
     assert!(text.contains("resolved"), "{text}");
     assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
 }
 
 /// Starts a server that replies to every request with `respond(request)`.
-fn impostor(respond: impl Fn(&[u8]) -> Vec<u8> + Send + Sync + Clone + 'static) -> SocketAddr {
+fn fake_server(respond: impl Fn(&[u8]) -> Vec<u8> + Send + Sync + Clone + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
@@ -196,8 +198,8 @@ fn impostor(respond: impl Fn(&[u8]) -> Vec<u8> + Send + Sync + Clone + 'static) 
 }
 
 /// Starts a fake MongoDB server that replies to the handshake with `hello`, and rejects everything else.
-fn saying(hello: Document) -> SocketAddr {
-    impostor(move |request| {
+fn fake_mongodb(hello: Document) -> SocketAddr {
+    fake_server(move |request| {
         let int = |at: usize| i32::from_le_bytes(request[at..at + 4].try_into().unwrap());
         let (id, operation) = (int(4), int(12));
         let mentions = |name: &[u8]| request.windows(name.len()).any(|window| window == name);
@@ -226,56 +228,56 @@ fn saying(hello: Document) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn a_secondary_an_old_server_and_another_service_are_told_apart() {
+async fn a_secondary_an_old_server_and_another_service_get_distinct_errors() {
     let secondary = doc! {
         "ok": 1.0, "helloOk": true, "isWritablePrimary": false, "secondary": true, "setName": "rs0",
         "minWireVersion": 0, "maxWireVersion": 25, "maxBsonObjectSize": 16_777_216,
         "maxMessageSizeBytes": 48_000_000, "maxWriteBatchSize": 100_000, "logicalSessionTimeoutMinutes": 30,
     };
     let mut member_hello = secondary.clone();
-    let address = saying(secondary);
-    let text = outage(&format!("mongodb://{address}/?directConnection=true")).await;
+    let address = fake_mongodb(secondary);
+    let text = retryable_error(&format!("mongodb://{address}/?directConnection=true")).await;
     assert!(text.contains("not the primary") && text.contains("directConnection"), "{text}");
 
     member_hello.insert("hosts", vec![address.to_string()]);
     member_hello.insert("me", address.to_string());
-    let listener = saying(member_hello.clone());
+    let listener = fake_mongodb(member_hello.clone());
     member_hello.insert("hosts", vec![listener.to_string()]);
     member_hello.insert("me", listener.to_string());
-    let listener = saying(member_hello.clone());
-    let text = outage(&format!("mongodb://{listener}/?replicaSet=rs0")).await;
+    let listener = fake_mongodb(member_hello.clone());
+    let text = retryable_error(&format!("mongodb://{listener}/?replicaSet=rs0")).await;
     assert!(text.contains("no primary") || text.contains("writable"), "{text}");
 
     // Behind a mapped port, a primary advertises an address that the client cannot reach.
     let inner = format!("127.0.0.1:{}", servers::free_port().unwrap());
     member_hello
         .extend(doc! {"isWritablePrimary": true, "secondary": false, "hosts": [&inner], "me": &inner});
-    let text = outage(&format!("mongodb://{}", saying(member_hello))).await;
+    let text = retryable_error(&format!("mongodb://{}", fake_mongodb(member_hello))).await;
     assert!(text.contains(&inner) && text.contains("`directConnection=true`"), "{text}");
 
-    let old = saying(doc! {
+    let old = fake_mongodb(doc! {
         "ok": 1.0, "isWritablePrimary": true, "ismaster": true, "minWireVersion": 0, "maxWireVersion": 6,
         "maxBsonObjectSize": 16_777_216, "maxMessageSizeBytes": 48_000_000, "maxWriteBatchSize": 100_000,
     });
-    let text = refusal(&format!("mongodb://{old}/?directConnection=true")).await;
+    let text = permanent_error(&format!("mongodb://{old}/?directConnection=true")).await;
     assert!(text.contains("too old"), "{text}");
 
     let server = Server::start();
-    let text = refusal(&server.url().replace("directConnection=true", "replicaSet=rs9")).await;
+    let text = permanent_error(&server.url().replace("directConnection=true", "replicaSet=rs9")).await;
     assert!(text.contains("`replicaSet=`"), "{text}");
 
-    let web = impostor(|_| b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n".to_vec());
+    let web = fake_server(|_| b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n".to_vec());
     let started = Instant::now();
-    let text = refusal(&format!("mongodb://ann:hunter2@{web}/")).await;
+    let text = permanent_error(&format!("mongodb://ann:hunter2@{web}/")).await;
     assert!(text.contains("not in MongoDB's protocol"), "{text}");
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let text = outage(&format!("mongodb://ann:hunter2@{}/", silent.local_addr().unwrap())).await;
+    let text = retryable_error(&format!("mongodb://ann:hunter2@{}/", silent.local_addr().unwrap())).await;
     assert!(text.contains("no MongoDB server is available"), "{text}");
     assert!(started.elapsed() < Duration::from_secs(12), "{:?}", started.elapsed());
 }
 
 #[tokio::test]
-async fn documents_that_are_no_locks_are_left_alone() {
+async fn foreign_documents_are_left_unchanged() {
     let (store, records) = collection("others").await;
     let other = doc! {"_id": "job", "owner": "ann", "token": 7_i64};
     records.insert_one(&other).await.unwrap();
@@ -285,26 +287,27 @@ async fn documents_that_are_no_locks_are_left_alone() {
         store.release(&lease("job"), None).await.map(drop).unwrap_err(),
         store.inspect("job").await.map(drop).unwrap_err(),
     ] {
-        let text = why(&error);
+        let text = error_cause(&error);
         assert!(!error.is_unknown() && text.contains("not a lock"), "{text}");
     }
     assert!(store.list("", None, 10).await.unwrap().is_empty());
     assert_eq!(store.collect(Duration::ZERO, 10).await.unwrap(), 0);
     assert_eq!(records.find_one(doc! {"_id": "job"}).await.unwrap(), Some(other));
     // The store works as usual beside that document.
-    use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
+    call_every_method(&store).await.unwrap_or_else(|error| panic!("{}", error_cause(&error)));
 }
 
 #[tokio::test]
 async fn collections_that_cannot_keep_locks_are_reported() {
-    let database = database(&shared()).await;
+    let database = database(&shared_url()).await;
     for name in ["view", "series", "rules", "folded", "unique"] {
         database.collection::<Document>(name).drop().await.unwrap();
     }
-    tell(&database, doc! {"create": "view", "viewOn": "any", "pipeline": []}).await;
-    tell(&database, doc! {"create": "series", "timeseries": {"timeField": "at"}}).await;
-    tell(&database, doc! {"create": "rules", "validator": {"$jsonSchema": {"required": ["name"]}}}).await;
-    tell(&database, doc! {"create": "folded", "collation": {"locale": "en", "strength": 2}}).await;
+    run_command(&database, doc! {"create": "view", "viewOn": "any", "pipeline": []}).await;
+    run_command(&database, doc! {"create": "series", "timeseries": {"timeField": "at"}}).await;
+    run_command(&database, doc! {"create": "rules", "validator": {"$jsonSchema": {"required": ["name"]}}})
+        .await;
+    run_command(&database, doc! {"create": "folded", "collation": {"locale": "en", "strength": 2}}).await;
     let unique = IndexOptions::builder().unique(true).build();
     let index = IndexModel::builder().keys(doc! {"name": 1}).options(unique).build();
     database.collection::<Document>("unique").create_index(index).await.unwrap();
@@ -316,7 +319,7 @@ async fn collections_that_cannot_keep_locks_are_reported() {
         ("unique", "unique index"),
     ] {
         let options = MongoDbOptions::new().collection(name);
-        let text = match options.connect(&shared()).await {
+        let text = match options.connect(&shared_url()).await {
             Err(error) => error.to_string(),
             Ok(store) => {
                 let error = match store.acquire(&lease("Job")).await {
@@ -324,7 +327,7 @@ async fn collections_that_cannot_keep_locks_are_reported() {
                     Err(error) => error,
                 };
                 assert!(!error.is_unknown(), "{error:?}");
-                why(&error)
+                error_cause(&error)
             }
         };
         assert!(text.contains(word), "{name}: {text}");
@@ -332,24 +335,24 @@ async fn collections_that_cannot_keep_locks_are_reported() {
 }
 
 #[tokio::test]
-async fn a_collation_lets_nobody_take_another_key() {
-    let database = database(&shared()).await;
+async fn keys_that_a_collation_confuses_are_rejected() {
+    let database = database(&shared_url()).await;
     database.collection::<Document>("accents").drop().await.unwrap();
-    tell(&database, doc! {"create": "accents", "collation": {"locale": "en", "strength": 1}}).await;
-    let store = MongoDbOptions::new().collection("accents").connect(&shared()).await.unwrap();
+    run_command(&database, doc! {"create": "accents", "collation": {"locale": "en", "strength": 1}}).await;
+    let store = MongoDbOptions::new().collection("accents").connect(&shared_url()).await.unwrap();
     let job = lease("Job");
-    common::take(&store, &job).await;
+    common::must_acquire(&store, &job).await;
     store.release(&job, None).await.unwrap();
     // The last key has an extra character, which the collation ignores.
     for key in ["job", "Jób", "Job\u{200b}"] {
         let error = store.acquire(&lease(key)).await.expect_err(key);
-        assert!(!error.is_unknown() && why(&error).contains("collation"), "{key}: {error:?}");
+        assert!(!error.is_unknown() && error_cause(&error).contains("collation"), "{key}: {error:?}");
         assert_eq!(store.inspect("Job").await.unwrap().unwrap().state, RecordState::Free, "{key}");
     }
 }
 
 #[tokio::test]
-async fn settings_that_put_a_promise_at_risk_are_found() {
+async fn the_audit_reports_ttl_indexes_and_capped_collections() {
     let server = Server::start();
     let (store, database) = (server.store().await, database(&server.url()).await);
     let audit = store.audit().await.unwrap();
@@ -359,7 +362,7 @@ async fn settings_that_put_a_promise_at_risk_are_found() {
     database.collection::<Document>("lockattr_lock").create_index(index).await.unwrap();
     let audit = store.audit().await.unwrap();
     assert!(audit.findings.iter().any(|found| found.text.contains("TTL index on `expires_at`")), "{audit:?}");
-    tell(&database, doc! {"create": "ring", "capped": true, "size": 65_536}).await;
+    run_command(&database, doc! {"create": "ring", "capped": true, "size": 65_536}).await;
     let ring = MongoDbOptions::new().collection("ring").connect(&server.url()).await.unwrap();
     let audit = ring.audit().await.unwrap();
     assert!(audit.findings.iter().any(|found| found.text.contains("capped")), "{audit:?}");
@@ -369,17 +372,17 @@ async fn settings_that_put_a_promise_at_risk_are_found() {
 async fn a_server_outside_a_replica_set_is_used_and_reported() {
     let server = servers::Server::start(MongoDb::standalone(&[])).unwrap();
     let store = MongoDbStore::connect(&server.url()).await.unwrap();
-    use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
+    call_every_method(&store).await.unwrap_or_else(|error| panic!("{}", error_cause(&error)));
     let audit = store.audit().await.unwrap();
     assert!(audit.findings.iter().any(|found| found.text.contains("standalone")), "{audit:?}");
 }
 
 #[tokio::test]
-async fn a_client_of_the_application_is_used() {
+async fn the_store_can_use_the_applications_client() {
     let server = Server::start();
     let client = Client::with_uri_str(server.url().replace("/?", "/app?")).await.unwrap();
     let store = MongoDbOptions::new().collection("locks").from_client(&client);
-    use_all(&store).await.unwrap_or_else(|error| panic!("{}", why(&error)));
+    call_every_method(&store).await.unwrap_or_else(|error| panic!("{}", error_cause(&error)));
     store.acquire(&lease("job")).await.unwrap();
     let found = client.database("app").collection::<Document>("locks").find_one(doc! {"_id": "job"}).await;
     assert!(found.unwrap().is_some());
@@ -388,7 +391,7 @@ async fn a_client_of_the_application_is_used() {
 
 /// Otherwise a failover could lose a grant. The URL cannot weaken this.
 #[tokio::test]
-async fn every_change_waits_for_the_disks_of_a_majority() {
+async fn every_write_uses_a_journaled_majority_write_concern() {
     let server = Server::start();
     let mut settings = ClientOptions::parse(format!("{}&w=1&journal=false", server.url())).await.unwrap();
     let sent = Arc::new(Mutex::new(Vec::new()));
@@ -398,7 +401,9 @@ async fn every_change_waits_for_the_disks_of_a_majority() {
             seen.lock().unwrap().push(event.command);
         }
     }));
-    use_all(&MongoDbOptions::new().open(settings)).await.unwrap_or_else(|error| panic!("{}", why(&error)));
+    call_every_method(&MongoDbOptions::new().open(settings))
+        .await
+        .unwrap_or_else(|error| panic!("{}", error_cause(&error)));
     let sent = sent.lock().unwrap();
     let changes: Vec<_> = sent
         .iter()
@@ -413,7 +418,7 @@ async fn every_change_waits_for_the_disks_of_a_majority() {
 }
 
 #[tokio::test]
-async fn texts_with_dollars_are_texts() {
+async fn strings_with_dollar_signs_are_stored_literally() {
     let (store, records) = collection("dollars").await;
     let holder = Holder::new("$owner".to_owned(), 7, "$$ROOT".to_owned());
     let mut job = lease("$token");
@@ -426,7 +431,7 @@ async fn texts_with_dollars_are_texts() {
 }
 
 #[tokio::test]
-async fn waiters_change_nothing() {
+async fn a_failed_acquisition_does_not_change_the_record() {
     let (store, records) = collection("waiters").await;
     store.acquire(&lease("job")).await.unwrap();
     let before = records.find_one(doc! {"_id": "job"}).await.unwrap();
@@ -437,7 +442,7 @@ async fn waiters_change_nothing() {
 }
 
 #[tokio::test]
-async fn old_records_are_found_by_an_index() {
+async fn collect_uses_an_index() {
     let (store, records) = collection("old").await;
     let uses = async || {
         let mut indexes = records.aggregate([doc! {"$indexStats": {}}]).await.unwrap();

@@ -47,7 +47,7 @@ async fn a_call_without_a_wait_outlasts_an_election() {
 
 /// Starts a proxy to `server`. While `dropping` is true, it forwards writes but drops their responses. When that ends,
 /// it closes the affected connections.
-async fn that_loses_answers(server: SocketAddr, dropping: watch::Receiver<bool>) -> SocketAddr {
+async fn response_dropping_proxy(server: SocketAddr, dropping: watch::Receiver<bool>) -> SocketAddr {
     proxy::start(server, |client, server| forward(client, server, dropping)).await.unwrap()
 }
 
@@ -85,7 +85,7 @@ async fn forward(client: TcpStream, server: TcpStream, mut dropping: watch::Rece
 
 /// Runs `end`, which releases `job`, and drops its response. The driver's retry is rejected with "not primary", as
 /// after an election.
-async fn unanswered<T: Send + 'static>(
+async fn with_response_lost_in_election<T: Send + 'static>(
     server: &servers::Server,
     dropping: &watch::Sender<bool>,
     end: impl Future<Output = T> + Send + 'static,
@@ -106,26 +106,36 @@ async fn unanswered<T: Send + 'static>(
 }
 
 #[tokio::test]
-async fn an_end_that_an_election_leaves_unanswered_is_not_taken_for_that_of_others() {
+async fn a_release_retried_after_an_election_is_not_attributed_to_others() {
     let server = servers::Server::start(MongoDb::with_faults()).unwrap();
     let (dropping, is_dropping) = watch::channel(false);
-    let address = that_loses_answers(server.endpoint.address(), is_dropping).await;
+    let address = response_dropping_proxy(server.endpoint.address(), is_dropping).await;
     let store = MongoDbStore::connect(&format!("mongodb://{address}/?directConnection=true")).await.unwrap();
     let job = lease("job");
-    common::take(&store, &job).await;
+    common::must_acquire(&store, &job).await;
     let (releaser, released) = (store.clone(), job.clone());
     let response =
-        unanswered(&server, &dropping, async move { releaser.release(&released, None).await }).await;
+        with_response_lost_in_election(
+            &server,
+            &dropping,
+            async move { releaser.release(&released, None).await },
+        )
+        .await;
     assert_eq!(response.unwrap(), Released::Released);
 
-    let token = common::take(&store, &lease("job")).await;
+    let token = common::must_acquire(&store, &lease("job")).await;
     let response =
-        unanswered(&server, &dropping, async move { store.force_release("job", token).await }).await;
+        with_response_lost_in_election(
+            &server,
+            &dropping,
+            async move { store.force_release("job", token).await },
+        )
+        .await;
     assert!(response.as_ref().is_err_and(StoreError::is_unknown), "{response:?}");
 }
 
 /// Starts a proxy to `server` that closes new connections at once while `max` are open, as MongoDB does.
-async fn with_few_connections(server: SocketAddr, max: usize) -> SocketAddr {
+async fn connection_limiting_proxy(server: SocketAddr, max: usize) -> SocketAddr {
     let permits = Arc::new(Semaphore::new(max));
     let forward = |mut client: TcpStream, mut server: TcpStream| async move {
         if let Ok(_permit) = permits.try_acquire() {
@@ -136,16 +146,16 @@ async fn with_few_connections(server: SocketAddr, max: usize) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn a_server_without_another_connection_renews_and_releases() {
+async fn renewal_and_release_work_at_the_connection_limit() {
     let server = Server::start();
     // The driver uses two connections to monitor the server.
-    let address = with_few_connections(server.0.endpoint.address(), 3).await;
+    let address = connection_limiting_proxy(server.0.endpoint.address(), 3).await;
     let store = MongoDbStore::connect(&format!("mongodb://{address}/?directConnection=true")).await.unwrap();
     common::one_connection_is_enough(&store, 2).await;
 }
 
 /// Changes the document in another transaction, which keeps it locked until the session is dropped or ended.
-async fn changed_by_another(server: &Server) -> mongodb::ClientSession {
+async fn lock_in_other_transaction(server: &Server) -> mongodb::ClientSession {
     let client = Client::with_uri_str(server.url()).await.unwrap();
     let mut session = client.start_session().await.unwrap();
     session.start_transaction().await.unwrap();
@@ -159,13 +169,13 @@ async fn changed_by_another(server: &Server) -> mongodb::ClientSession {
 }
 
 #[tokio::test]
-async fn a_document_that_another_transaction_has_is_never_busy() {
+async fn a_document_locked_by_another_transaction_is_an_error_not_busy() {
     let server = Server::start();
     let store = server.store().await;
     let job = lease("job");
     store.acquire(&job).await.unwrap();
     store.release(&job, None).await.unwrap();
-    let mut session = changed_by_another(&server).await;
+    let mut session = lock_in_other_transaction(&server).await;
     let started = Instant::now();
     let error = store.acquire(&lease("job")).await.unwrap_err();
     assert!(started.elapsed() < Duration::from_secs(9), "{error:?} after {:?}", started.elapsed());
@@ -175,13 +185,13 @@ async fn a_document_that_another_transaction_has_is_never_busy() {
 }
 
 #[tokio::test]
-async fn a_release_does_not_overtake_an_acquisition_that_nobody_waits_for() {
+async fn a_release_does_not_overtake_a_cancelled_acquisition() {
     let server = Server::start();
     let store = server.store().await;
     let first = lease("job");
     store.acquire(&first).await.unwrap();
     store.release(&first, None).await.unwrap();
-    let mut session = changed_by_another(&server).await;
+    let mut session = lock_in_other_transaction(&server).await;
     let job = lease("job");
     let timed_out = tokio::time::timeout(Duration::from_millis(300), store.acquire(&job)).await;
     assert!(timed_out.is_err(), "the acquisition waits for the other transaction");
@@ -202,7 +212,7 @@ async fn a_renewal_does_not_wait_for_acquisitions() {
     let (job, held) = (lease("job"), lease("held"));
     store.acquire(&job).await.unwrap();
     store.acquire(&held).await.unwrap();
-    let mut session = changed_by_another(&server).await;
+    let mut session = lock_in_other_transaction(&server).await;
     // These are more requests than may be in flight at once.
     for _ in 0..20 {
         let store = store.clone();
@@ -219,19 +229,19 @@ async fn a_renewal_does_not_wait_for_acquisitions() {
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
-async fn steps_of_the_clock_are_bounded() {
+async fn clock_steps_have_a_bounded_effect() {
     let directory = tempfile::tempdir().unwrap();
     let (program, mut clock) = Clocked::new(MongoDb::for_clock_changes(), directory.path()).unwrap();
     let server = servers::Server::start(program).unwrap();
     let store = MongoDbStore::connect(&server.url()).await.unwrap();
-    common::steps_of_the_clock_are_bounded(&store, &mut clock).await;
+    common::clock_steps_have_a_bounded_effect(&store, &mut clock).await;
 }
 
 /// A queued operation that another one overtakes carries the earlier timestamp. It must not mistake that for a backward
 /// clock step, because the other holder relies on its full lease.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
-async fn a_small_step_back_cuts_no_lease() {
+async fn a_small_backward_clock_step_shortens_no_lease() {
     let directory = tempfile::tempdir().unwrap();
     let (program, mut clock) = Clocked::new(MongoDb::for_clock_changes(), directory.path()).unwrap();
     let server = servers::Server::start(program).unwrap();

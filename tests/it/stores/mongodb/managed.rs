@@ -4,14 +4,14 @@ use lockattr::store::{MongoDbStore, Store as _};
 use mongodb::Client;
 use mongodb::bson::doc;
 
-use super::server::shared;
+use super::server::shared_url;
 use crate::servers::{Server, mongodb::MongoDb, proxy};
 use crate::stores::certificate::{Authority, Identity};
-use crate::stores::common::{lease, outage, refusal, take};
-use crate::stores::latency::{ROUND_TRIP, locks_work};
+use crate::stores::common::{lease, must_acquire, permanent_error, retryable_error};
+use crate::stores::latency::{ROUND_TRIP, assert_locks_work};
 
 /// A server that requires a client certificate.
-fn secured() -> (Server, Authority, Identity) {
+fn start_tls_server() -> (Server, Authority, Identity) {
     let authority = Authority::new();
     let identity = authority.issue(&["127.0.0.1"]);
     let (ca, both) = (authority.ca.to_str().unwrap(), identity.both.to_str().unwrap());
@@ -21,7 +21,7 @@ fn secured() -> (Server, Authority, Identity) {
 
 #[tokio::test]
 async fn tls_is_configured_by_the_url() {
-    let (server, authority, identity) = secured();
+    let (server, authority, identity) = start_tls_server();
     let (ca, both) = (authority.ca.display(), identity.both.display());
     let connect = async |query: &str| MongoDbStore::connect(&format!("{}&{query}", server.url())).await;
     for (query, is_unverified) in [
@@ -33,26 +33,26 @@ async fn tls_is_configured_by_the_url() {
         (format!("sslValidate=false&sslPEMKeyFile={both}"), true),
     ] {
         let store = connect(&query).await.unwrap();
-        take(&store, &lease(&query)).await;
+        must_acquire(&store, &lease(&query)).await;
         let audit = format!("{:?}", store.audit().await.unwrap());
         assert_eq!(audit.contains("verification is disabled"), is_unverified, "{query}");
     }
-    let (anonymous, to_plain) = (format!("ca={ca}"), format!("{}&tls=true", shared()));
+    let (anonymous, to_plain) = (format!("ca={ca}"), format!("{}&tls=true", shared_url()));
     let (untrusted, plain, anonymous, to_plain) =
         tokio::join!(connect("tls=true"), connect(""), connect(&anonymous), MongoDbStore::connect(&to_plain));
     for (text, remedy) in [
-        (refusal(untrusted), "`ca="),
-        (outage(plain), "`tls=true`"),
+        (permanent_error(untrusted), "`ca="),
+        (retryable_error(plain), "`tls=true`"),
         (anonymous.unwrap_err().to_string(), "`tlsCertificateKeyFile=`"),
-        (outage(to_plain), "TLS port"),
+        (retryable_error(to_plain), "TLS port"),
     ] {
         assert!(text.contains(remedy), "{text}");
     }
 }
 
 #[tokio::test]
-async fn parameters_of_other_drivers_work_or_are_named() {
-    let url = shared();
+async fn url_parameters_of_other_drivers_work_or_are_named_in_the_error() {
+    let url = shared_url();
     let options = "socketTimeoutMS=30000&authMechanism=DEFAULT&uuidRepresentation=standard&compressors=zlib\
                    &zlibCompressionLevel=6&appName=MongoDB%20Compass&3t.uriVersion=3&retryWrites=False";
     let location = MongoDbStore::connect(&format!("{url}&{options}")).await.unwrap().location().unwrap();
@@ -107,18 +107,18 @@ async fn missing_diagnostics_are_findings_and_missing_pipelines_are_fatal() {
         }
         std::io::Result::Ok(())
     });
-    let text = refusal(MongoDbStore::connect(&server.url_at(address.await.unwrap())).await);
+    let text = permanent_error(MongoDbStore::connect(&server.url_at(address.await.unwrap())).await);
     assert!(text.contains("pipeline updates"), "{text}");
 }
 
 #[tokio::test]
 #[ignore = "slow; ci/full.sh runs it"]
 async fn works_across_a_slow_link() {
-    let (server, authority, identity) = secured();
+    let (server, authority, identity) = start_tls_server();
     let tls = format!("ca={}&cert={}", authority.ca.display(), identity.both.display());
     let direct = tls.replace("ca=", "tlsCAFile=").replace("cert=", "tlsCertificateKeyFile=");
     let admin = Client::with_uri_str(format!("{}&{direct}", server.url())).await.unwrap().database("admin");
     admin.run_command(doc! {"createUser": "ann", "pwd": "hunter2", "roles": ["root"]}).await.unwrap();
     let address = proxy::with_latency(server.endpoint.address(), ROUND_TRIP).await.unwrap();
-    locks_work(&format!("mongodb://ann:hunter2@{address}/?{tls}")).await;
+    assert_locks_work(&format!("mongodb://ann:hunter2@{address}/?{tls}")).await;
 }

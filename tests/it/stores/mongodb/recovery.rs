@@ -18,18 +18,18 @@ use tokio::time::sleep;
 
 use crate::servers::mongodb::{MongoDb, REPLICA_SET};
 use crate::servers::{Server, proxy};
-use crate::stores::balancer::Balancer;
-use crate::stores::common::{lease, take};
+use crate::stores::balancer::LoadBalancer;
+use crate::stores::common::{lease, must_acquire};
 
 /// Longer than any silence that the store tolerates, and shorter than the server's limit for a request.
-const SLOW: Duration = Duration::from_millis(4500);
+const SLOW_RESPONSE_DELAY: Duration = Duration::from_millis(4500);
 
-async fn run(server: &Server, command: Document) {
+async fn run_admin_command(server: &Server, command: Document) {
     Client::with_uri_str(server.url()).await.unwrap().database("admin").run_command(command).await.unwrap();
 }
 
 /// An address that only the URL knows. Setting the flag makes it unreachable.
-async fn seed(server: &Server) -> (SocketAddr, Arc<AtomicBool>) {
+async fn start_seed_proxy(server: &Server) -> (SocketAddr, Arc<AtomicBool>) {
     let is_gone = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_gone);
     let forward = |mut client: TcpStream, mut server: TcpStream| async move {
@@ -41,17 +41,17 @@ async fn seed(server: &Server) -> (SocketAddr, Arc<AtomicBool>) {
 }
 
 #[tokio::test]
-async fn a_pause_keeps_the_discovered_members() {
+async fn discovered_members_are_kept_after_a_server_pause() {
     let server = Server::start(MongoDb::default()).unwrap();
-    let (seed, is_gone) = seed(&server).await;
+    let (seed, is_gone) = start_seed_proxy(&server).await;
     let store = MongoDbStore::connect(&format!("mongodb://{seed}/?replicaSet={REPLICA_SET}")).await.unwrap();
     let job = lease("job");
-    take(&store, &job).await;
+    must_acquire(&store, &job).await;
     is_gone.store(true, Ordering::SeqCst);
 
     server.pause().unwrap();
     let resume = async {
-        sleep(SLOW).await;
+        sleep(SLOW_RESPONSE_DELAY).await;
         server.resume().unwrap();
     };
     tokio::join!(store.renew(&job), resume).0.unwrap();
@@ -59,7 +59,7 @@ async fn a_pause_keeps_the_discovered_members() {
 }
 
 /// Options whose provider returns the user in the mutex, or fails without one.
-fn provider(user: &'static str) -> (MongoDbOptions, Arc<Mutex<Option<&'static str>>>) {
+fn options_with_provider(user: &'static str) -> (MongoDbOptions, Arc<Mutex<Option<&'static str>>>) {
     let user = Arc::new(Mutex::new(Some(user)));
     let current = Arc::clone(&user);
     let options = MongoDbOptions::new().credentials(move || {
@@ -70,22 +70,22 @@ fn provider(user: &'static str) -> (MongoDbOptions, Arc<Mutex<Option<&'static st
 }
 
 async fn create_user(server: &Server, user: &str) {
-    run(server, doc! {"createUser": user, "pwd": "hunter2", "roles": ["root"]}).await;
+    run_admin_command(server, doc! {"createUser": user, "pwd": "hunter2", "roles": ["root"]}).await;
 }
 
 #[tokio::test]
 async fn new_credentials_keep_the_discovered_members() {
     let server = Server::start(MongoDb::with_users()).unwrap();
     create_user(&server, "ann").await;
-    let (seed, is_gone) = seed(&server).await;
-    let (options, user) = provider("ann");
+    let (seed, is_gone) = start_seed_proxy(&server).await;
+    let (options, user) = options_with_provider("ann");
     let store = options.connect(&format!("mongodb://{seed}/")).await.unwrap();
     let job = lease("job");
-    take(&store, &job).await;
+    must_acquire(&store, &job).await;
     is_gone.store(true, Ordering::SeqCst);
 
     *user.lock().unwrap() = Some("root");
-    run(&server, doc! {"dropUser": "ann"}).await;
+    run_admin_command(&server, doc! {"dropUser": "ann"}).await;
     // A client less than a second old is not replaced.
     sleep(Duration::from_secs(1)).await;
     store.renew(&job).await.unwrap();
@@ -94,36 +94,36 @@ async fn new_credentials_keep_the_discovered_members() {
 #[tokio::test]
 async fn dead_connections_are_replaced_without_the_credentials_provider() {
     let server = Server::start(MongoDb::with_users()).unwrap();
-    let balancer = Balancer::start(server.endpoint.address()).await;
-    let (options, user) = provider("root");
+    let balancer = LoadBalancer::start(server.endpoint.address()).await;
+    let (options, user) = options_with_provider("root");
     let store = options.connect(&server.url_at(balancer.address)).await.unwrap();
-    balancer.a_retry_gets_a_new_connection(store, async || *user.lock().unwrap() = None).await;
+    balancer.assert_renewal_survives_failover(store, async || *user.lock().unwrap() = None).await;
 }
 
 #[tokio::test]
 async fn dead_connections_are_replaced_after_the_credentials_have_changed() {
     let server = Server::start(MongoDb::with_users()).unwrap();
     create_user(&server, "ann").await;
-    let balancer = Balancer::start(server.endpoint.address()).await;
-    let (options, user) = provider("ann");
+    let balancer = LoadBalancer::start(server.endpoint.address()).await;
+    let (options, user) = options_with_provider("ann");
     let store = options.connect(&server.url_at(balancer.address)).await.unwrap();
     let rotate = async || {
         *user.lock().unwrap() = Some("root");
-        run(&server, doc! {"dropUser": "ann"}).await;
+        run_admin_command(&server, doc! {"dropUser": "ann"}).await;
     };
-    balancer.a_retry_gets_a_new_connection(store, rotate).await;
+    balancer.assert_renewal_survives_failover(store, rotate).await;
 }
 
 /// A store whose driver reports to the application's event handlers.
-struct Observed {
+struct ObservedStore {
     server: Server,
     store: MongoDbStore,
-    clients: Arc<AtomicUsize>,
+    clients_created: Arc<AtomicUsize>,
     /// The server's ID for the connection of the last read.
-    connection: Arc<AtomicI64>,
+    last_connection_id: Arc<AtomicI64>,
 }
 
-impl Observed {
+impl ObservedStore {
     async fn start(pool_size: u32) -> Self {
         let server = Server::start(MongoDb::with_faults()).unwrap();
         let (clients, connection) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicI64::new(0)));
@@ -139,50 +139,59 @@ impl Observed {
             }
             _ => {}
         }));
-        Self { server, store: MongoDbOptions::new().open(settings), clients, connection }
+        Self {
+            server,
+            store: MongoDbOptions::new().open(settings),
+            clients_created: clients,
+            last_connection_id: connection,
+        }
     }
 
-    async fn delay(&self, command: &str) {
-        let millis = i64::try_from(SLOW.as_millis()).unwrap();
+    async fn delay_command(&self, command: &str) {
+        let millis = i64::try_from(SLOW_RESPONSE_DELAY.as_millis()).unwrap();
         let data = doc! {"failCommands": [command], "blockConnection": true, "blockTimeMS": millis};
-        run(&self.server, doc! {"configureFailPoint": "failCommand", "mode": "alwaysOn", "data": data}).await;
+        run_admin_command(
+            &self.server,
+            doc! {"configureFailPoint": "failCommand", "mode": "alwaysOn", "data": data},
+        )
+        .await;
     }
 
-    async fn connection(&self) -> i64 {
+    async fn current_connection_id(&self) -> i64 {
         self.store.inspect("job").await.unwrap();
-        self.connection.load(Ordering::SeqCst)
+        self.last_connection_id.load(Ordering::SeqCst)
     }
 }
 
 #[tokio::test]
 async fn a_slow_request_creates_no_client() {
-    let (observed, job) = (Observed::start(10).await, lease("job"));
-    take(&observed.store, &job).await;
-    observed.delay("aggregate").await;
+    let (observed, job) = (ObservedStore::start(10).await, lease("job"));
+    must_acquire(&observed.store, &job).await;
+    observed.delay_command("aggregate").await;
     observed.store.inspect("job").await.unwrap();
     observed.store.renew(&job).await.unwrap();
-    assert_eq!(observed.clients.load(Ordering::SeqCst), 1);
+    assert_eq!(observed.clients_created.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
 async fn a_pool_that_is_full_of_slow_writes_is_kept() {
-    let (observed, job) = (Observed::start(1).await, lease("job"));
-    take(&observed.store, &job).await;
-    let before = observed.connection().await;
-    observed.delay("findAndModify").await;
+    let (observed, job) = (ObservedStore::start(1).await, lease("job"));
+    must_acquire(&observed.store, &job).await;
+    let before = observed.current_connection_id().await;
+    observed.delay_command("findAndModify").await;
     observed.store.renew(&job).await.unwrap();
-    assert_eq!(observed.connection().await, before);
+    assert_eq!(observed.current_connection_id().await, before);
 }
 
 /// The first time, this looks just like a dead connection.
 #[tokio::test]
 async fn a_pool_that_is_full_of_slow_reads_is_not_replaced_repeatedly() {
-    let (observed, job) = (Observed::start(1).await, lease("job"));
-    take(&observed.store, &job).await;
-    observed.delay("aggregate").await;
+    let (observed, job) = (ObservedStore::start(1).await, lease("job"));
+    must_acquire(&observed.store, &job).await;
+    observed.delay_command("aggregate").await;
     for _ in 0..3 {
         observed.store.inspect("job").await.unwrap();
         observed.store.renew(&job).await.unwrap();
     }
-    assert_eq!(observed.clients.load(Ordering::SeqCst), 2);
+    assert_eq!(observed.clients_created.load(Ordering::SeqCst), 2);
 }

@@ -8,7 +8,7 @@ use tokio::sync::OnceCell;
 use crate::servers::{self, Program, mongodb::MongoDb};
 
 /// Gives the URL of an external server, to replace the shared one. Tests may fill a database on it.
-const GIVEN: &str = "LOCKATTR_TEST_MONGODB_URL";
+const URL_ENV: &str = "LOCKATTR_TEST_MONGODB_URL";
 
 /// A dedicated server for one test.
 pub(crate) struct Server(pub(crate) servers::Server);
@@ -28,8 +28,8 @@ impl Server {
 }
 
 /// The URL of a server that tests share.
-pub(crate) fn shared() -> String {
-    if let Ok(url) = std::env::var(GIVEN) {
+pub(crate) fn shared_url() -> String {
+    if let Ok(url) = std::env::var(URL_ENV) {
         return url;
     }
     let program = || -> Box<dyn Program> { Box::new(MongoDb::with_users()) };
@@ -45,18 +45,18 @@ pub(crate) async fn database(url: &str) -> Database {
 
 /// A dedicated collection on the shared server, as a store and as the driver's handle.
 pub(crate) async fn collection(name: &str) -> (MongoDbStore, Collection<Document>) {
-    let records = database(&shared()).await.collection(name);
+    let records = database(&shared_url()).await.collection(name);
     // An external server may still have it from an earlier run.
     records.drop().await.unwrap();
-    (MongoDbOptions::new().collection(name).connect(&shared()).await.unwrap(), records)
+    (MongoDbOptions::new().collection(name).connect(&shared_url()).await.unwrap(), records)
 }
 
 /// Opens a store for the conformance suite, with all features on, in its own collection on the shared server. Unless
 /// that server is external, the user has only the privileges that the guide lists.
 pub(crate) async fn storage(name: String) -> MongoDbStore {
     static USER: OnceCell<()> = OnceCell::const_new();
-    let url = shared();
-    if std::env::var_os(GIVEN).is_none() {
+    let url = shared_url();
+    if std::env::var_os(URL_ENV).is_none() {
         USER.get_or_init(async || {
             let _creating = servers::shared::lock("mongodb-user").unwrap();
             let admin = Client::with_uri_str(&url).await.unwrap().database("admin");

@@ -9,7 +9,7 @@ use mongodb::bson::{Document, doc};
 
 use crate::servers::mongodb::{MongoDb, REPLICA_SET};
 use crate::servers::{Program, Server};
-use crate::stores::common::{TTL, lease, why};
+use crate::stores::common::{TTL, error_cause, lease};
 use crate::stores::contenders::Contenders;
 
 lockattr::conformance! {
@@ -41,7 +41,7 @@ async fn command(member: &Server, command: Document) -> mongodb::error::Result<D
 }
 
 /// Waits until the set has one primary and two secondaries, and returns the primary's index.
-async fn primary(members: &[Server]) -> usize {
+async fn wait_for_primary(members: &[Server]) -> usize {
     let started = Instant::now();
     loop {
         let (mut primary, mut secondaries) = (None, 0);
@@ -66,32 +66,32 @@ async fn a_failover_admits_no_second_holder_and_loses_no_lock() {
     let hosts = members.each_ref().map(|member| member.endpoint.address().to_string());
     let config: Vec<Document> = (0..).zip(&hosts).map(|(id, host)| doc! {"_id": id, "host": host}).collect();
     command(&members[0], doc! {"replSetInitiate": {"_id": REPLICA_SET, "members": config}}).await.unwrap();
-    let killed = primary(&members).await;
+    let killed = wait_for_primary(&members).await;
 
     let url = format!("mongodb://{}/app?replicaSet={REPLICA_SET}", hosts.join(","));
     let (holder, rival) = (Locker::connect(&url).await.unwrap(), Locker::connect(&url).await.unwrap());
     // With the default `expires`, and the default election timeout.
     let guard = holder.lock("leader").acquire().await.unwrap();
     let contenders = Contenders::start(&url, Duration::from_secs(10)).await;
-    contenders.make_progress("at the start").await;
+    contenders.wait_for_progress("at the start").await;
 
     members[killed].kill().unwrap();
-    contenders.make_progress("after the primary was killed").await;
+    contenders.wait_for_progress("after the primary was killed").await;
     members[killed].restart().unwrap();
 
-    let demoted = primary(&members).await;
+    let demoted = wait_for_primary(&members).await;
     command(&members[demoted], doc! {"replSetStepDown": 15}).await.unwrap();
-    contenders.make_progress("after a step-down").await;
+    contenders.wait_for_progress("after a step-down").await;
 
-    let paused = primary(&members).await;
+    let paused = wait_for_primary(&members).await;
     assert_ne!(paused, demoted);
     members[paused].pause().unwrap();
-    contenders.make_progress("while the primary is paused").await;
+    contenders.wait_for_progress("while the primary is paused").await;
     members[paused].resume().unwrap();
-    contenders.make_progress("after the former primary has resumed").await;
+    contenders.wait_for_progress("after the former primary has resumed").await;
     contenders.stop().await;
 
-    primary(&members).await;
+    wait_for_primary(&members).await;
     let error = rival.lock("leader").wait(Duration::from_secs(2)).acquire().await.unwrap_err();
     assert!(error.is_busy(), "{error}");
     guard.check().unwrap();
@@ -116,6 +116,6 @@ async fn an_arbiter_is_reported_and_locks_stay_listable_without_a_majority() {
     assert!(store.audit().await.unwrap().findings.iter().any(|finding| finding.text.contains("arbiter")));
     members[1].kill().unwrap();
     let error = store.acquire(&lease("job")).await.unwrap_err();
-    assert!(why(&error).contains("arbiter"), "{error:?}");
+    assert!(error_cause(&error).contains("arbiter"), "{error:?}");
     MongoDbStore::connect(&members[0].url()).await.unwrap().list("", None, 10).await.unwrap();
 }

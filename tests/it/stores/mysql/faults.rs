@@ -8,7 +8,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Row as _};
 
 use super::server::Server;
 use crate::servers::{self, clock::Clocked, mariadb::MariaDb};
-use crate::stores::common::{self, lease, why};
+use crate::stores::common::{self, error_cause, lease};
 
 #[tokio::test]
 async fn grants_outlive_a_crash() {
@@ -24,7 +24,7 @@ async fn a_server_that_hangs_is_a_store_failure_within_the_wait() {
 }
 
 #[tokio::test]
-async fn a_session_that_is_ended_is_replaced() {
+async fn a_killed_session_is_replaced() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let job = lease("job");
@@ -41,11 +41,11 @@ async fn a_session_that_is_ended_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_server_without_another_connection_renews_and_releases() {
+async fn renewal_and_release_work_at_the_connection_limit() {
     let server = Server::start(&["max-connections=10"]);
     let store = server.store().await;
     server
-        .tell(
+        .execute(
             "create user ann identified by 'hunter2' with max_user_connections 1; grant all on app.* to ann",
         )
         .await;
@@ -65,7 +65,7 @@ async fn a_server_without_another_connection_renews_and_releases() {
 }
 
 #[tokio::test]
-async fn a_row_that_another_transaction_has_is_waited_for_and_never_busy() {
+async fn a_row_locked_by_another_transaction_times_out_and_is_not_busy() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let job = lease("job");
@@ -78,7 +78,7 @@ async fn a_row_that_another_transaction_has_is_waited_for_and_never_busy() {
         (&mut other).execute(sqlx::raw_sql(locked)).await.unwrap();
         let started = Instant::now();
         let error = store.acquire(&lease("job")).await.unwrap_err();
-        assert!(!error.is_unknown() && why(&error).contains("locked"), "{error:?}");
+        assert!(!error.is_unknown() && error_cause(&error).contains("locked"), "{error:?}");
         assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
         (&mut other).execute(sqlx::raw_sql("rollback; unlock tables")).await.unwrap();
     }
@@ -105,7 +105,7 @@ async fn waiters_read_and_do_not_write() {
     let written = async || {
         let status = "show global status where variable_name \
                       in ('innodb_rows_inserted', 'innodb_rows_updated', 'innodb_log_write_requests')";
-        server.tell(status).await.iter().map(|row| row.get::<String, _>(1)).collect::<Vec<_>>()
+        server.execute(status).await.iter().map(|row| row.get::<String, _>(1)).collect::<Vec<_>>()
     };
     // The server itself writes now and then, too.
     let mut rounds = 0;
@@ -132,20 +132,20 @@ async fn waiters_read_and_do_not_write() {
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
-async fn steps_of_the_clock_are_bounded() {
+async fn clock_steps_have_a_bounded_effect() {
     let directory = tempfile::tempdir().unwrap();
     let (program, mut clock) = Clocked::new(MariaDb::default().migrating(), directory.path()).unwrap();
     let server = servers::Server::start(program).unwrap();
     let store = MySqlStore::connect(&server.url()).await.unwrap();
-    common::steps_of_the_clock_are_bounded(&store, &mut clock).await;
+    common::clock_steps_have_a_bounded_effect(&store, &mut clock).await;
 }
 
 #[tokio::test]
-async fn a_release_does_not_overtake_an_acquisition_that_nobody_waits_for() {
+async fn a_release_does_not_overtake_a_cancelled_acquisition() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let slow = "create trigger slow before insert on lockattr_lock for each row set @slept = sleep(0.8)";
-    server.tell(slow).await;
+    server.execute(slow).await;
     let job = lease("job");
     let timed_out = tokio::time::timeout(Duration::from_millis(100), store.acquire(&job)).await;
     assert!(timed_out.is_err(), "the acquisition is still running");

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::server::Server;
 use crate::servers::free_port;
-use crate::stores::common::{lease, take};
+use crate::stores::common::{lease, must_acquire};
 
 /// Starts a node, and returns it with its group port. Without a `peer`, it bootstraps the cluster.
 fn node(peer: Option<u16>) -> (Server, u16) {
@@ -119,7 +119,7 @@ async fn each_node_sees_what_the_other_has_committed() {
     let (_servers, [one, other]) = cluster().await;
     for _ in 0..300 {
         let job = lease("job");
-        take(&one, &job).await;
+        must_acquire(&one, &job).await;
         assert!(matches!(other.renew(&job).await.unwrap(), Renewed::Renewed { .. }));
         assert_eq!(other.release(&job, None).await.unwrap(), Released::Released);
     }

@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::server::Server;
 use crate::servers::proxy;
-use crate::stores::common::{lease, use_all, why};
+use crate::stores::common::{call_every_method, error_cause, lease};
 
 #[tokio::test]
 async fn a_renewal_that_a_backup_blocks_names_the_remedy() {
@@ -20,7 +20,7 @@ async fn a_renewal_that_a_backup_blocks_names_the_remedy() {
     let mut dump = server.connection().await;
     dump.execute("lock tables lockattr_lock read local").await.unwrap();
     let error = store.renew(&job).await.unwrap_err();
-    assert!(why(&error).contains("--single-transaction"), "{error:?}");
+    assert!(error_cause(&error).contains("--single-transaction"), "{error:?}");
 }
 
 #[tokio::test]
@@ -44,7 +44,7 @@ async fn missing_system_tables_become_a_finding() {
         std::io::Result::Ok(())
     });
     let store = MySqlStore::connect(&server.0.url_at(renaming.await.unwrap())).await.unwrap();
-    use_all(&store).await.unwrap();
+    call_every_method(&store).await.unwrap();
     let audit = store.audit().await.unwrap();
     assert!(audit.level == Level::None && audit.findings[0].text.contains("information_schema"), "{audit:?}");
 }

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::server::Server;
 use crate::servers::mariadb::is_mysql;
-use crate::stores::common::{lease, take};
+use crate::stores::common::{lease, must_acquire};
 
 /// A primary that exposes a commit before it is acknowledged, and the prefix of its settings.
 async fn primary(timeout_ms: u32) -> (Server, MySqlStore, &'static str) {
@@ -19,7 +19,7 @@ async fn primary(timeout_ms: u32) -> (Server, MySqlStore, &'static str) {
     let server = Server::start(&[&["log-bin", "sync-binlog=1"], settings].concat());
     let store = server.store().await;
     server
-        .tell(&format!(
+        .execute(&format!(
             "set global {prefix}_timeout = {timeout_ms}, global {prefix}_wait_point = AFTER_COMMIT; \
              set global {prefix}_enabled = 1"
         ))
@@ -34,10 +34,10 @@ async fn a_retry_does_not_accept_an_unacknowledged_grant() {
     assert!(audit.level == Level::P2 && format!("{audit:?}").contains("AFTER_SYNC"), "{audit:?}");
     let job = lease("job");
     // The record exists, so that the grant is the first write that waits.
-    server.tell("set sql_log_bin = 0; insert into lockattr_lock (lock_key, token, ttl_us, granted_at, idle_since, \
+    server.execute("set sql_log_bin = 0; insert into lockattr_lock (lock_key, token, ttl_us, granted_at, idle_since, \
                  host, pid, label) values ('job', 0, 0, '2020-01-01', '2020-01-01', '', 0, '')").await;
     let is_visible = async {
-        while server.tell("select 1 from lockattr_lock where owner is not null").await.is_empty() {
+        while server.execute("select 1 from lockattr_lock where owner is not null").await.is_empty() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -47,8 +47,8 @@ async fn a_retry_does_not_accept_an_unacknowledged_grant() {
     }
     let retry = timeout(Duration::from_secs(2), store.acquire(&job)).await;
     assert!(!matches!(retry, Ok(Ok(_))), "{retry:?}");
-    server.tell(&format!("set global {prefix}_enabled = 0")).await;
-    take(&store, &job).await;
+    server.execute(&format!("set global {prefix}_enabled = 0")).await;
+    must_acquire(&store, &job).await;
 }
 
 #[tokio::test]
@@ -56,5 +56,5 @@ async fn a_short_timeout_grants_without_a_replica_and_lowers_the_level() {
     let (_server, store, _) = primary(200).await;
     let audit = store.audit().await.unwrap();
     assert!(audit.level == Level::None && format!("{audit:?}").contains("_timeout"), "{audit:?}");
-    take(&store, &lease("job")).await;
+    must_acquire(&store, &lease("job")).await;
 }

@@ -9,7 +9,7 @@ use crate::servers::{self, Program};
 
 /// The URL of a database in which tests may create tables and leave them. With this, the conformance suite can run on
 /// a real MySQL, for example.
-const URL: &str = "LOCKATTR_TEST_MYSQL_URL";
+const URL_ENV: &str = "LOCKATTR_TEST_MYSQL_URL";
 
 /// A dedicated server for one test.
 pub(crate) struct Server(pub(crate) servers::Server);
@@ -44,7 +44,7 @@ impl Server {
     }
 
     /// Runs statements as the superuser.
-    pub(crate) async fn tell(&self, statements: &str) -> Vec<MySqlRow> {
+    pub(crate) async fn execute(&self, statements: &str) -> Vec<MySqlRow> {
         let statements = sqlx::raw_sql(AssertSqlSafe(statements.to_owned()));
         self.connection().await.fetch_all(statements).await.unwrap()
     }
@@ -53,7 +53,7 @@ impl Server {
     pub(crate) async fn disconnect(&self, user: &str) {
         let connections =
             format!("select cast(id as char) from information_schema.processlist where user = '{user}'");
-        for connection in self.tell(&connections).await {
+        for connection in self.execute(&connections).await {
             let end = format!("kill {}", connection.get::<String, _>(0));
             // It may have closed already.
             self.connection().await.execute(AssertSqlSafe(end)).await.ok();
@@ -62,8 +62,8 @@ impl Server {
 }
 
 /// The server that is shared by all tests that do not disturb it.
-pub(crate) fn shared() -> String {
-    std::env::var(URL).unwrap_or_else(|_| {
+pub(crate) fn shared_url() -> String {
+    std::env::var(URL_ENV).unwrap_or_else(|_| {
         let program = || -> Box<dyn Program> {
             // The suite does not crash the server, so it need not wait for the disk.
             Box::new(MariaDb::with(&["innodb-flush-log-at-trx-commit=0", "max-connections=400"]))
@@ -76,13 +76,13 @@ pub(crate) fn shared() -> String {
 /// Opens a store for the conformance suite, in its own table on the shared server. Unless that server is external, the
 /// user has only the privileges that the guide lists.
 pub(crate) async fn storage(name: String) -> MySqlStore {
-    let admin = shared();
+    let admin = shared_url();
     let table: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
     // The server rejects longer names. Keep the end, where the names differ.
     let table = format!("t{}", &table[table.len().saturating_sub(60)..]);
     let more = if admin.contains('?') { '&' } else { '?' };
     let migrate = format!("{admin}{more}lockattr_migrate=true&lockattr_table={table}");
-    if std::env::var_os(URL).is_some() {
+    if std::env::var_os(URL_ENV).is_some() {
         return MySqlStore::connect(&migrate).await.unwrap();
     }
     let url = format!("{}{more}lockattr_table={table}", admin.replacen("root@", "locks@", 1));

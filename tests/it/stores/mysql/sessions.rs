@@ -7,11 +7,11 @@ use lockattr::store::{MySqlStore, Store};
 
 use super::server::Server;
 use crate::servers::mariadb::is_mysql;
-use crate::stores::common::{self, TTL, lease, take};
+use crate::stores::common::{self, TTL, lease, must_acquire};
 
 /// Each of these could break a lock: grants in an open or read-only transaction, a frozen clock, reordered assignments,
 /// truncated values.
-const HOSTILE: [&str; 6] = [
+const HOSTILE_SETTINGS: [&str; 6] = [
     "autocommit=0",
     "init-connect=set autocommit = 0, timestamp = 1000000000; set session transaction read only; start transaction",
     "sql-mode=ANSI,NO_BACKSLASH_ESCAPES,HIGH_NOT_PRECEDENCE,PIPES_AS_CONCAT",
@@ -22,7 +22,7 @@ const HOSTILE: [&str; 6] = [
 
 #[tokio::test]
 async fn hostile_settings_change_nothing() {
-    let mut settings = HOSTILE.map(str::to_owned);
+    let mut settings = HOSTILE_SETTINGS.map(str::to_owned);
     if !is_mysql() {
         settings[2] += ",SIMULTANEOUS_ASSIGNMENT";
     }
@@ -30,12 +30,14 @@ async fn hostile_settings_change_nothing() {
     server.store().await;
     // The server skips `init-connect` for the superuser, so the test needs another user.
     server
-        .tell("create user ann identified by 'hunter2'; grant select, insert, update, delete on app.* to ann")
+        .execute(
+            "create user ann identified by 'hunter2'; grant select, insert, update, delete on app.* to ann",
+        )
         .await;
     let url = server.url_as("ann", "hunter2");
     let (one, other) = (MySqlStore::connect(&url).await.unwrap(), MySqlStore::connect(&url).await.unwrap());
     let job = lease("job");
-    let token = take(&one, &job).await;
+    let token = must_acquire(&one, &job).await;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_micros();
     let micros = u128::from(token.get());
     assert!(micros <= now && micros > now - 10_000_000, "{micros} is not the time, {now}");
@@ -60,22 +62,22 @@ async fn a_batch_leaves_no_transaction_open() {
     let store = server.store().await;
     let burst = (0..200).map(|n| {
         let store = store.clone();
-        async move { take(&store, &lease(&format!("burst:{n}"))).await }
+        async move { must_acquire(&store, &lease(&format!("burst:{n}"))).await }
     });
     burst.collect::<tokio::task::JoinSet<_>>().join_all().await;
-    take(&store, &lease("alone")).await;
-    assert_eq!(server.tell("select 1 from lockattr_lock where owner is not null").await.len(), 201);
-    assert!(server.tell("select 1 from information_schema.innodb_trx").await.is_empty());
+    must_acquire(&store, &lease("alone")).await;
+    assert_eq!(server.execute("select 1 from lockattr_lock where owner is not null").await.len(), 201);
+    assert!(server.execute("select 1 from information_schema.innodb_trx").await.is_empty());
 }
 
 #[tokio::test]
-async fn every_isolation_works_with_many_on_one_key() {
+async fn contention_on_one_key_works_at_every_isolation_level() {
     let server = Server::start(&["innodb-flush-log-at-trx-commit=0"]);
     server.store().await;
     for isolation in ["serializable", "repeatable read", "read committed", "read uncommitted"] {
-        server.tell(&format!("set global transaction isolation level {isolation}")).await;
+        server.execute(&format!("set global transaction isolation level {isolation}")).await;
         let open = async || MySqlStore::connect(&server.url()).await.unwrap();
-        common::many_share_one_key([open().await, open().await, open().await, open().await]).await;
+        common::contend_for_one_key([open().await, open().await, open().await, open().await]).await;
     }
 }
 
@@ -85,7 +87,9 @@ async fn fresh_keys_have_one_winner_each_under_every_isolation() {
     server.store().await;
     for isolation in ["serializable", "repeatable read", "read committed"] {
         server
-            .tell(&format!("set global transaction isolation level {isolation}; delete from lockattr_lock"))
+            .execute(&format!(
+                "set global transaction isolation level {isolation}; delete from lockattr_lock"
+            ))
             .await;
         let mut tasks = Vec::new();
         for _ in 0..6 {

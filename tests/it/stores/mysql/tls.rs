@@ -8,7 +8,7 @@ use lockattr::store::{MySqlStore, Store};
 use super::server::Server;
 use crate::servers::proxy::with_latency;
 use crate::stores::certificate::Authority;
-use crate::stores::common::{refusal, use_all};
+use crate::stores::common::{call_every_method, permanent_error};
 
 /// A server for `127.0.0.1` that requires TLS of `ann`, and a client certificate of `bob`.
 async fn start(authority: &Authority) -> Server {
@@ -18,8 +18,8 @@ async fn start(authority: &Authority) -> Server {
         Server::start(&[&format!("ssl-ca={ca}"), &format!("ssl-cert={both}"), &format!("ssl-key={both}")]);
     server.store().await;
     for (user, tls) in [("ann", "ssl"), ("bob", "x509")] {
-        server.tell(&format!("create user {user} identified by 'hunter2' require {tls}")).await;
-        server.tell(&format!("grant all on app.* to {user}")).await;
+        server.execute(&format!("create user {user} identified by 'hunter2' require {tls}")).await;
+        server.execute(&format!("grant all on app.* to {user}")).await;
     }
     server
 }
@@ -41,7 +41,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         ("ssl=true&insecure=true".to_owned(), true),
     ] {
         let store = MySqlStore::connect(&format!("{url}&{query}")).await.expect(&query);
-        use_all(&store).await.unwrap();
+        call_every_method(&store).await.unwrap();
         let findings = store.audit().await.unwrap().findings;
         let warns = findings.iter().any(|finding| finding.is_urgent && finding.text.contains("TLS"));
         assert_eq!(warns, is_unverified, "{query}");
@@ -56,7 +56,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         (format!("{url}&ca={ca}&cert={cert}"), "PEM files"),
         (format!("{url}&ca={ca}&user=bob"), "`cert=`"),
     ] {
-        let text = refusal(MySqlStore::connect(&url).await);
+        let text = permanent_error(MySqlStore::connect(&url).await);
         assert!(text.contains(words) && !text.contains("disable"), "{url}: {text}");
     }
 }

@@ -12,19 +12,19 @@ use sqlx::{Executor as _, Row as _};
 
 use super::server::Server;
 use crate::servers::{self, postgres::PgBouncer};
-use crate::stores::common::{self, TTL, lease, use_all, why};
+use crate::stores::common::{self, TTL, call_every_method, error_cause, lease};
 use crate::support::run;
 
-async fn refusal(url: &str) -> String {
-    common::refusal(PostgresStore::connect(url).await)
+async fn permanent_error(url: &str) -> String {
+    common::permanent_error(PostgresStore::connect(url).await)
 }
 
-async fn outage(url: &str) -> String {
-    common::outage(PostgresStore::connect(url).await)
+async fn retryable_error(url: &str) -> String {
+    common::retryable_error(PostgresStore::connect(url).await)
 }
 
 /// Creates a user with a password, and only these privileges on the table.
-async fn user(server: &Server, name: &str, privileges: &str) {
+async fn create_user(server: &Server, name: &str, privileges: &str) {
     let file = server.0.endpoint.directory.join("data/pg_hba.conf");
     let lines = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("host all {name} 127.0.0.1/32 scram-sha-256\n{lines}")).unwrap();
@@ -34,35 +34,38 @@ async fn user(server: &Server, name: &str, privileges: &str) {
         format!("grant {privileges} on lockattr_lock to {name};")
     };
     server
-        .tell(&format!("create role {name} login password 'hunter2'; {grant} select pg_reload_conf()"))
+        .execute(&format!("create role {name} login password 'hunter2'; {grant} select pg_reload_conf()"))
         .await;
 }
 
 #[tokio::test]
-async fn the_least_rights_are_enough_and_a_missing_one_is_named() {
+async fn minimal_privileges_suffice_and_a_missing_one_is_named() {
     let server = Server::start(&[]);
     server.store().await;
-    user(&server, "ann", "select, insert, update, delete").await;
+    create_user(&server, "ann", "select, insert, update, delete").await;
     let store = PostgresStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
-    use_all(&store).await.unwrap();
+    call_every_method(&store).await.unwrap();
     // Without the `create` privilege, the store still uses an existing table.
     PostgresOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await.unwrap();
     for missing in ["select", "insert", "update", "delete"] {
-        server.tell(&format!("revoke {missing} on lockattr_lock from ann")).await;
-        let message =
-            common::complaint(PostgresStore::connect(&server.url_as("ann", "hunter2")).await, missing).await;
+        server.execute(&format!("revoke {missing} on lockattr_lock from ann")).await;
+        let message = common::missing_privilege_error(
+            PostgresStore::connect(&server.url_as("ann", "hunter2")).await,
+            missing,
+        )
+        .await;
         assert!(message.contains("grant select, insert, update, delete"), "{missing}: {message}");
-        server.tell(&format!("grant {missing} on lockattr_lock to ann; delete from lockattr_lock")).await;
+        server.execute(&format!("grant {missing} on lockattr_lock to ann; delete from lockattr_lock")).await;
     }
 }
 
 #[tokio::test]
 async fn a_wrong_password_is_reported_and_never_shown() {
     let server = Server::start(&[]);
-    user(&server, "ann", "").await;
-    let text = refusal(&server.url_as("ann", "hunter22")).await;
+    create_user(&server, "ann", "").await;
+    let text = permanent_error(&server.url_as("ann", "hunter22")).await;
     assert!(text.contains("password"), "{text}");
-    let text = refusal(&server.url().replace("/postgres?", "/elsewhere?")).await;
+    let text = permanent_error(&server.url().replace("/postgres?", "/elsewhere?")).await;
     assert!(text.contains("database of that name"), "{text}");
     let store = PostgresOptions::new().open(server.url_as("ann", "hunter2").parse().unwrap());
     let shown = format!("{store:?} {:?}", Locker::new(store.clone()));
@@ -70,19 +73,19 @@ async fn a_wrong_password_is_reported_and_never_shown() {
 }
 
 #[tokio::test]
-async fn a_server_that_takes_only_tls_is_not_taken_for_a_wrong_password() {
+async fn a_tls_requirement_is_not_reported_as_a_wrong_password() {
     let server = Server::start(&[]);
     let file = server.0.endpoint.directory.join("data/pg_hba.conf");
     fs::write(&file, format!("hostnossl all eve all reject\n{}", fs::read_to_string(&file).unwrap()))
         .unwrap();
-    server.tell("create role eve login; select pg_reload_conf()").await;
-    let text = refusal(&server.url_as("eve", "hunter2")).await;
+    server.execute("create role eve login; select pg_reload_conf()").await;
+    let text = permanent_error(&server.url_as("eve", "hunter2")).await;
     let remedy = if cfg!(feature = "postgres-tls") { "`sslmode=require`" } else { "feature `postgres-tls`" };
     assert!(text.contains(remedy) && !text.contains("password"), "{text}");
 }
 
 #[tokio::test]
-async fn a_dropped_table_is_not_blamed_on_an_option_that_is_set() {
+async fn the_error_for_a_dropped_table_does_not_suggest_migrate_if_it_is_set() {
     let server = Server::start(&[]);
     let store = PostgresOptions::new()
         .migrate(true)
@@ -91,56 +94,56 @@ async fn a_dropped_table_is_not_blamed_on_an_option_that_is_set() {
         .connect(&server.url())
         .await
         .unwrap();
-    server.tell("drop table new_schema.locks").await;
-    let text = why(&store.acquire(&lease("job")).await.unwrap_err());
+    server.execute("drop table new_schema.locks").await;
+    let text = error_cause(&store.acquire(&lease("job")).await.unwrap_err());
     assert!(text.contains("restart") && !text.contains("`lockattr_"), "{text}");
 }
 
 #[tokio::test]
 async fn the_error_for_a_missing_table_shows_how_to_create_it() {
     let server = Server::start(&[]);
-    let text = refusal(&server.url()).await;
+    let text = permanent_error(&server.url()).await;
     assert!(text.contains("create table") && text.contains("lockattr_migrate=true"), "{text}");
     let pool = server.pool().await;
     let store = PostgresStore::from_pool(&pool);
     let error = store.acquire(&lease("job")).await.unwrap_err();
-    assert!(!error.is_unknown() && why(&error).contains("create table"), "{}", why(&error));
+    assert!(!error.is_unknown() && error_cause(&error).contains("create table"), "{}", error_cause(&error));
     // The statement from the error works, and is idempotent.
     for _ in 0..2 {
-        server.tell(&store.ddl()).await;
+        server.execute(&store.ddl()).await;
         store.migrate().await.unwrap();
     }
-    use_all(&store).await.unwrap();
+    call_every_method(&store).await.unwrap();
     // A user who may not create a table gets an error that explains this.
-    server.tell("drop table lockattr_lock").await;
-    user(&server, "ann", "").await;
+    server.execute("drop table lockattr_lock").await;
+    create_user(&server, "ann", "").await;
     let error = PostgresOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await;
     let text = error.unwrap_err().to_string();
     assert!(text.contains("may not create the table") && text.contains("administrator"), "{text}");
 }
 
 #[tokio::test]
-async fn a_table_of_another_shape_is_left_alone() {
+async fn a_table_with_another_schema_is_rejected_and_left_unchanged() {
     let server = Server::start(&[]);
-    server.tell("create table lockattr_lock (lock_key text, token bigint); insert into lockattr_lock values ('job', 7)").await;
+    server.execute("create table lockattr_lock (lock_key text, token bigint); insert into lockattr_lock values ('job', 7)").await;
     for url in [server.url(), format!("{}&lockattr_migrate=true", server.url())] {
-        let text = refusal(&url).await;
+        let text = permanent_error(&url).await;
         assert!(text.contains("not a lockattr table") && text.contains("lockattr_table"), "{text}");
     }
-    assert_eq!(server.tell("select token from lockattr_lock").await[0].get::<i64, _>(0), 7);
-    server.tell("create schema \"Locks\"").await;
+    assert_eq!(server.execute("select token from lockattr_lock").await[0].get::<i64, _>(0), 7);
+    server.execute("create schema \"Locks\"").await;
     let named = format!("{}&lockattr_migrate=true&lockattr_table=Locks.Jobs", server.url());
-    use_all(&PostgresStore::connect(&named).await.unwrap()).await.unwrap();
+    call_every_method(&PostgresStore::connect(&named).await.unwrap()).await.unwrap();
 }
 
 #[tokio::test]
 async fn read_only_servers_are_not_used() {
     let server = Server::start(&[]);
     server.store().await;
-    server.tell("alter role postgres set default_transaction_read_only = on").await;
+    server.execute("alter role postgres set default_transaction_read_only = on").await;
     let store = PostgresStore::connect(&server.url()).await.unwrap();
     let error = store.acquire(&lease("job")).await.unwrap_err();
-    assert!(!error.is_unknown() && why(&error).contains("read-only"), "{}", why(&error));
+    assert!(!error.is_unknown() && error_cause(&error).contains("read-only"), "{}", error_cause(&error));
     assert_eq!(store.list("", None, 10).await.unwrap(), []);
     let started = Instant::now();
     let error = Locker::new(store).lock("job").wait(TTL).acquire().await.unwrap_err();
@@ -151,14 +154,14 @@ async fn read_only_servers_are_not_used() {
 }
 
 #[tokio::test]
-async fn a_locked_table_is_not_taken_for_a_missing_one() {
+async fn a_locked_table_is_not_reported_as_missing() {
     let server = Server::start(&[]);
     server.store().await;
-    user(&server, "ann", "select, insert, update, delete").await;
+    create_user(&server, "ann", "select, insert, update, delete").await;
     let mut other = server.pool().await.begin().await.unwrap();
     other.execute("lock table lockattr_lock in access exclusive mode").await.unwrap();
     let opened = PostgresOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await;
-    let text = common::outage(opened);
+    let text = common::retryable_error(opened);
     assert!(text.contains("locked") && !text.contains("may not create"), "{text}");
 }
 
@@ -167,8 +170,8 @@ async fn a_locked_table_is_not_taken_for_a_missing_one() {
 fn no_line_of_a_file_with_passwords_is_logged() {
     const CHILD: &str = "LOCKATTR_LOGS";
     const NAME: &str = "stores::postgres::access::no_line_of_a_file_with_passwords_is_logged";
-    struct Printed;
-    impl log::Log for Printed {
+    struct StderrLogger;
+    impl log::Log for StderrLogger {
         fn enabled(&self, _: &log::Metadata<'_>) -> bool {
             true
         }
@@ -178,10 +181,10 @@ fn no_line_of_a_file_with_passwords_is_logged() {
         fn flush(&self) {}
     }
     if std::env::var_os(CHILD).is_some() {
-        log::set_logger(&Printed).unwrap();
+        log::set_logger(&StderrLogger).unwrap();
         log::set_max_level(log::LevelFilter::Warn);
         let opened = run(PostgresStore::connect("postgres://ann@127.0.0.1:1/app"));
-        log::warn!("{}", common::outage(opened));
+        log::warn!("{}", common::retryable_error(opened));
         return;
     }
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -201,10 +204,10 @@ async fn a_missing_table_fails_at_once() {
 }
 
 #[tokio::test]
-async fn a_password_that_changes_is_followed() {
+async fn a_rotated_password_is_picked_up() {
     let server = Server::start(&[]);
     server.store().await;
-    user(&server, "ann", "select, insert, update, delete").await;
+    create_user(&server, "ann", "select, insert, update, delete").await;
     let password = Arc::new(Mutex::new("hunter2"));
     let current = Arc::clone(&password);
     let options = PostgresOptions::new().credentials(move || {
@@ -214,84 +217,92 @@ async fn a_password_that_changes_is_followed() {
     let with_provider = options.connect(&server.url_as("ann", "old")).await.unwrap();
     let pool = sqlx::PgPool::connect(&server.url_as("ann", "hunter2")).await.unwrap();
     let stores = [with_provider, PostgresStore::from_pool(&pool)];
-    common::a_password_that_changes_is_followed(stores, async || {
-        server.tell("alter role ann password 'hunter3'").await;
-        server.tell("select pg_terminate_backend(pid) from pg_stat_activity where usename = 'ann'").await;
+    common::a_rotated_password_is_picked_up(stores, async || {
+        server.execute("alter role ann password 'hunter3'").await;
+        server.execute("select pg_terminate_backend(pid) from pg_stat_activity where usename = 'ann'").await;
         *password.lock().unwrap() = "hunter3";
         pool.set_connect_options(server.url_as("ann", "hunter3").parse().unwrap());
     })
     .await;
     let options =
         PostgresOptions::new().credentials(|| async { Err::<Credentials, _>("the vault is sealed") });
-    let text = common::outage(options.connect(&server.url_as("ann", "hunter3")).await);
+    let text = common::retryable_error(options.connect(&server.url_as("ann", "hunter3")).await);
     assert!(text.contains("the vault is sealed"), "{text}");
 }
 
 #[tokio::test]
-async fn a_user_whom_the_driver_cannot_log_in_is_told_so() {
+async fn a_user_whom_the_driver_cannot_log_in_gets_a_clear_error() {
     let server = Server::start(&[]);
     let file = server.0.endpoint.directory.join("data/pg_hba.conf");
     let lines = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("host all eve 127.0.0.1/32 gss\n{lines}")).unwrap();
-    server.tell("create role eve login; select pg_reload_conf()").await;
-    let text = refusal(&server.url_as("eve", "hunter2")).await;
+    server.execute("create role eve login; select pg_reload_conf()").await;
+    let text = permanent_error(&server.url_as("eve", "hunter2")).await;
     assert!(text.contains("GSSAPI") && text.contains("scram-sha-256"), "{text}");
 }
 
 /// Shadows `version()` to imitate the other databases. The strings are from their documentation.
 #[tokio::test]
-async fn other_programs_with_the_same_protocol_are_named() {
+async fn cockroachdb_and_yugabytedb_are_rejected_by_name() {
     let server = Server::start(&[]);
-    server.tell("create schema other; alter role postgres set search_path = other, public, pg_catalog").await;
+    server
+        .execute("create schema other; alter role postgres set search_path = other, public, pg_catalog")
+        .await;
     for (version, name) in [
         ("CockroachDB CCL v24.1.0 (x86_64-pc-linux-gnu, built 2024/05/15 21:28:29, go1.22.2)", "CockroachDB"),
         ("PostgreSQL 11.2-YB-2.20.1.0-b0 on x86_64-pc-linux-gnu", "YugabyteDB"),
     ] {
         server
-            .tell(&format!(
+            .execute(&format!(
                 "create or replace function other.version() returns text language sql as $$ select '{version}'::text $$"
             ))
             .await;
-        let text = refusal(&server.url()).await;
+        let text = permanent_error(&server.url()).await;
         assert!(text.contains(name) && text.contains("another store"), "{text}");
     }
 }
 
 #[tokio::test]
-async fn a_transaction_that_the_server_ends_changes_nothing() {
+async fn a_transaction_timeout_is_reported_as_having_no_effect() {
     let server = Server::start(&[]);
     let store = server.store().await;
     // `transaction_timeout` needs PostgreSQL 17, so a trigger raises its error.
     server
-        .tell(
+        .execute(
             "create function late() returns trigger language plpgsql as \
              $$ begin raise exception 'terminating connection due to transaction timeout' using errcode = '25P04'; end $$; \
              create trigger late before insert on lockattr_lock for each row execute function late()",
         )
         .await;
     let error = store.acquire(&lease("job")).await.unwrap_err();
-    assert!(!error.is_unknown() && why(&error).contains("`transaction_timeout`"), "{}", why(&error));
+    assert!(
+        !error.is_unknown() && error_cause(&error).contains("`transaction_timeout`"),
+        "{}",
+        error_cause(&error)
+    );
 }
 
 #[tokio::test]
 async fn a_missing_server_is_reported_at_once() {
-    let text = outage("postgres://ann:hunter2@127.0.0.1:1/app").await;
+    let text = retryable_error("postgres://ann:hunter2@127.0.0.1:1/app").await;
     assert!(text.contains("refused") && text.contains("127.0.0.1:1"), "{text}");
 }
 
 #[tokio::test]
-async fn every_isolation_works_with_many_on_one_key() {
+async fn contention_on_one_key_works_at_every_isolation_level() {
     let server = Server::start(&["default_transaction_isolation=serializable", "fsync=off"]);
     server.store().await;
     for isolation in ["serializable", "repeatable read", "read committed"] {
-        server.tell(&format!("alter role postgres set default_transaction_isolation = '{isolation}'")).await;
+        server
+            .execute(&format!("alter role postgres set default_transaction_isolation = '{isolation}'"))
+            .await;
         let open = async || PostgresStore::connect(&server.url()).await.unwrap();
-        common::many_share_one_key([open().await, open().await, open().await, open().await]).await;
+        common::contend_for_one_key([open().await, open().await, open().await, open().await]).await;
     }
 }
 
 #[tokio::test]
-async fn a_proxy_that_lends_connections_changes_nothing() {
+async fn locks_work_behind_pgbouncer() {
     let server = Server::start(&["fsync=off"]);
     server.store().await;
     let proxy = servers::Server::start(PgBouncer { server: server.0.endpoint.address() }).unwrap();
@@ -321,21 +332,21 @@ async fn a_proxy_that_lends_connections_changes_nothing() {
     for task in tasks {
         task.await.unwrap();
     }
-    assert_eq!(server.listeners().await, 0, "a listener's connection would serve other clients too");
-    server.tell("delete from lockattr_lock").await;
-    use_all(&PostgresStore::connect(&proxy.url()).await.unwrap())
+    assert_eq!(server.count_listeners().await, 0, "a listener's connection would serve other clients too");
+    server.execute("delete from lockattr_lock").await;
+    call_every_method(&PostgresStore::connect(&proxy.url()).await.unwrap())
         .await
-        .unwrap_or_else(|error| panic!("{}", why(&error)));
+        .unwrap_or_else(|error| panic!("{}", error_cause(&error)));
 }
 
 #[tokio::test]
-async fn settings_that_lose_grants_are_found() {
+async fn the_audit_reports_settings_that_can_lose_grants() {
     let server = Server::start(&[]);
     let audit = server.store().await.audit().await.unwrap();
     assert_eq!((audit.level, audit.findings.len()), (Level::P2, 0), "{audit:?}");
     let server = Server::start(&["fsync=off", "synchronous_commit=off"]);
     let store = server.store().await;
-    server.tell("alter table lockattr_lock set unlogged").await;
+    server.execute("alter table lockattr_lock set unlogged").await;
     let audit = store.audit().await.unwrap();
     assert_eq!(audit.level, Level::None);
     for word in ["fsync", "synchronous_commit", "unlogged"] {
@@ -348,7 +359,7 @@ async fn settings_that_lose_grants_are_found() {
 }
 
 #[tokio::test]
-async fn a_backup_and_a_change_capture_are_no_replicas() {
+async fn the_audit_does_not_count_backups_or_change_capture_as_replicas() {
     let server = Server::start(&["wal_level=logical"]);
     let store = server.store().await;
     let (place, mut readers) = (&server.0.endpoint, Vec::new());
@@ -366,7 +377,7 @@ async fn a_backup_and_a_change_capture_are_no_replicas() {
         let reading = format!(
             "select 1 from pg_stat_replication where application_name = '{name}' and state = 'streaming'"
         );
-        common::eventually(async || match server.tell(&reading).await.len() {
+        common::eventually(async || match server.execute(&reading).await.len() {
             0 => Err(StoreError::refused("nobody reads")),
             _ => Ok(()),
         })
@@ -381,23 +392,23 @@ async fn a_backup_and_a_change_capture_are_no_replicas() {
 }
 
 #[tokio::test]
-async fn a_schema_in_the_url_that_does_not_have_the_locks_is_refused() {
+async fn a_url_schema_that_differs_from_the_lock_tables_is_rejected() {
     let server = Server::start(&["fsync=off"]);
-    server.tell("create schema app; create schema other").await;
+    server.execute("create schema app; create schema other").await;
     // Other programs put a schema into the URL, which this driver ignores.
     let connect = async |query: &str| {
         PostgresStore::connect(&format!("{}&lockattr_migrate=true&{query}", server.url())).await
     };
-    let text = common::refusal(connect("schema=app").await);
+    let text = common::permanent_error(connect("schema=app").await);
     assert!(text.contains("lockattr_table=public.lockattr_lock"), "{text}");
     let made = "select 1 from pg_tables where tablename = 'lockattr_lock'";
-    assert!(server.tell(made).await.is_empty(), "a refusal changes nothing");
+    assert!(server.execute(made).await.is_empty(), "a refusal changes nothing");
     for query in ["schema=public", "search_path=app,public", "schema=app&lockattr_table=other.lockattr_lock"]
     {
         connect(query).await.unwrap();
     }
-    common::refusal(connect("currentSchema=app").await);
-    server.tell("drop table lockattr_lock; alter role postgres set search_path = app").await;
+    common::permanent_error(connect("currentSchema=app").await);
+    server.execute("drop table lockattr_lock; alter role postgres set search_path = app").await;
     connect("schema=app").await.unwrap();
-    common::refusal(connect("schema=public").await);
+    common::permanent_error(connect("schema=public").await);
 }

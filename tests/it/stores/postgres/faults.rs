@@ -9,7 +9,7 @@ use sqlx::{Connection as _, Executor as _, Row as _};
 
 use super::server::Server;
 use crate::servers::{self, clock::Clocked, postgres::Postgres};
-use crate::stores::common::{self, TTL, lease, told, why};
+use crate::stores::common::{self, TTL, error_cause, lease, wait_for_wake};
 
 #[tokio::test]
 async fn grants_outlive_a_crash() {
@@ -25,11 +25,11 @@ async fn a_server_that_hangs_is_a_store_failure_within_the_wait() {
 }
 
 #[tokio::test]
-async fn requests_without_an_answer_do_not_hold_up_others() {
+async fn hanging_requests_do_not_block_others() {
     let server = Server::start(&[]);
     let store = server.store().await;
     server
-        .tell(
+        .execute(
             "create function sleep() returns trigger language plpgsql as \
              $$ begin perform pg_sleep(60); return new; end $$; \
              create trigger sleep before insert on lockattr_lock for each row when (new.lock_key like 'silent%') \
@@ -50,7 +50,7 @@ async fn requests_without_an_answer_do_not_hold_up_others() {
 
 /// `vacuum full` and `alter table` take such a lock.
 #[tokio::test]
-async fn a_locked_table_keeps_no_request_for_long() {
+async fn a_request_on_a_locked_table_fails_quickly() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let mut maintenance = server.pool().await.begin().await.unwrap();
@@ -59,12 +59,12 @@ async fn a_locked_table_keeps_no_request_for_long() {
     shared.mode = lockattr::lease::Mode::Shared;
     let response = tokio::time::timeout(Duration::from_secs(5), store.acquire(&shared)).await;
     let error = response.expect("it does not wait for the end").unwrap_err();
-    assert!(!error.is_unknown() && why(&error).contains("locked"), "{error:?}");
+    assert!(!error.is_unknown() && error_cause(&error).contains("locked"), "{error:?}");
 }
 
 /// The response to the first request may have been lost because no replica had the grant.
 #[tokio::test]
-async fn shared_keys_that_are_asked_for_again_are_written_again() {
+async fn a_repeated_shared_acquisition_rewrites_its_rows() {
     let server = Server::start(&[]);
     let (store, pool) = (server.store().await, server.pool().await);
     let leases = ["a", "b"].map(|key| {
@@ -85,14 +85,14 @@ async fn shared_keys_that_are_asked_for_again_are_written_again() {
 
 /// A load balancer may drop thousands of clients, each of which had a lock.
 #[tokio::test]
-async fn many_releases_hold_up_no_renewal() {
+async fn a_burst_of_releases_does_not_delay_renewals() {
     let server = Server::start(&[]);
     let locker = Locker::new(server.store().await);
     let slow = "create function slow() returns trigger language plpgsql as \
                 $$ begin perform pg_sleep(0.05); return new; end $$; \
                 create trigger slow before update on lockattr_lock for each row \
                 when (new.expires_at is null) execute function slow()";
-    server.tell(slow).await;
+    server.execute(slow).await;
     let mut guards = Vec::new();
     for n in 0..600 {
         guards.push(locker.lock(format!("session:{n}")).acquire().await.unwrap());
@@ -105,33 +105,36 @@ async fn many_releases_hold_up_no_renewal() {
 
 /// Hosting providers make the primary read-only when its disk is nearly full.
 #[tokio::test]
-async fn a_primary_that_takes_no_writes_is_not_taken_for_a_standby() {
+async fn a_read_only_primary_is_not_reported_as_a_standby() {
     let server = Server::start(&[]);
     let store = server.store().await;
-    server.tell("alter system set default_transaction_read_only = on").await;
-    server.tell("select pg_reload_conf()").await;
+    server.execute("alter system set default_transaction_read_only = on").await;
+    server.execute("select pg_reload_conf()").await;
     let error = loop {
         match store.acquire(&lease("job")).await {
             Err(error) => break error,
             Ok(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
     };
-    assert!(why(&error).contains("primary is read-only") && !why(&error).contains("standby"), "{error:?}");
+    assert!(
+        error_cause(&error).contains("primary is read-only") && !error_cause(&error).contains("standby"),
+        "{error:?}"
+    );
 }
 
 #[tokio::test]
-async fn a_session_that_is_ended_is_replaced() {
+async fn a_terminated_session_is_replaced() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let job = lease("job");
     store.acquire(&job).await.unwrap();
-    server.tell("select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and usename is not null").await;
+    server.execute("select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and usename is not null").await;
     assert!(store.renew(&job).await.unwrap_err().is_unknown());
     assert!(matches!(store.renew(&job).await, Ok(Renewed::Renewed { .. })));
 }
 
 #[tokio::test]
-async fn a_server_without_another_connection_renews_and_releases() {
+async fn renewal_and_release_work_at_the_connection_limit() {
     let server = Server::start(&["fsync=off", "max_connections=8", "superuser_reserved_connections=0"]);
     let store = server.store().await;
     let mut others = Vec::new();
@@ -145,7 +148,7 @@ async fn a_server_without_another_connection_renews_and_releases() {
 }
 
 #[tokio::test]
-async fn a_row_that_another_transaction_has_is_waited_for_and_never_busy() {
+async fn a_row_locked_by_another_transaction_times_out_and_is_not_busy() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let job = lease("job");
@@ -155,7 +158,7 @@ async fn a_row_that_another_transaction_has_is_waited_for_and_never_busy() {
     let mut transaction = other.begin().await.unwrap();
     transaction.execute("select 1 from lockattr_lock for share").await.unwrap();
     let error = store.acquire(&lease("job")).await.unwrap_err();
-    assert!(!error.is_unknown() && why(&error).contains("locked"), "{error:?}");
+    assert!(!error.is_unknown() && error_cause(&error).contains("locked"), "{error:?}");
     transaction.rollback().await.unwrap();
     assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
 }
@@ -179,7 +182,7 @@ async fn waiters_read_and_do_not_write() {
     store.acquire(&lease("job")).await.unwrap();
     let version = async || {
         let row = &server
-            .tell("select xmin::text || ' ' || xmax::text || ' ' || ctid::text from lockattr_lock")
+            .execute("select xmin::text || ' ' || xmax::text || ' ' || ctid::text from lockattr_lock")
             .await[0];
         row.get::<String, _>(0)
     };
@@ -196,7 +199,7 @@ async fn waiters_read_and_do_not_write() {
 }
 
 #[tokio::test]
-async fn some_of_several_keys_are_never_left_behind() {
+async fn a_failed_acquire_many_leaves_no_key_held() {
     let server = Server::start(&["fsync=off"]);
     let mut tasks = Vec::new();
     server.store().await;
@@ -225,28 +228,28 @@ async fn some_of_several_keys_are_never_left_behind() {
     for task in tasks {
         task.await.unwrap();
     }
-    let left = server.tell("select count(*) from lockattr_lock where owner is not null").await;
+    let left = server.execute("select count(*) from lockattr_lock where owner is not null").await;
     assert_eq!(left[0].get::<i64, _>(0), 0);
 }
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
-async fn steps_of_the_clock_are_bounded() {
+async fn clock_steps_have_a_bounded_effect() {
     let directory = tempfile::tempdir().unwrap();
     let (program, mut clock) = Clocked::new(Postgres::default().migrating(), directory.path()).unwrap();
     let server = servers::Server::start(program).unwrap();
     let store = PostgresStore::connect(&server.url()).await.unwrap();
-    common::steps_of_the_clock_are_bounded(&store, &mut clock).await;
+    common::clock_steps_have_a_bounded_effect(&store, &mut clock).await;
 }
 
 #[tokio::test]
-async fn a_release_does_not_overtake_an_acquisition_that_nobody_waits_for() {
+async fn a_release_does_not_overtake_a_cancelled_acquisition() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let slow = "create function slow() returns trigger language plpgsql as \
                 $$ begin perform pg_sleep(0.8); return new; end $$; \
                 create trigger slow before insert on lockattr_lock for each row execute function slow()";
-    server.tell(slow).await;
+    server.execute(slow).await;
     let job = lease("job");
     let timed_out = tokio::time::timeout(Duration::from_millis(100), store.acquire(&job)).await;
     assert!(timed_out.is_err(), "the acquisition is still running");
@@ -259,24 +262,26 @@ async fn a_listener_reports_missed_releases_when_it_reconnects() {
     let mut server = Server::start(&[]);
     let store = server.notifying_store().await;
     let mut watch = store.watch().unwrap();
-    told(&mut watch, &Wake::Missed).await;
-    server.tell("select pg_terminate_backend(pid) from pg_stat_activity where query like 'LISTEN %'").await;
-    told(&mut watch, &Wake::Missed).await;
+    wait_for_wake(&mut watch, &Wake::Missed).await;
+    server
+        .execute("select pg_terminate_backend(pid) from pg_stat_activity where query like 'LISTEN %'")
+        .await;
+    wait_for_wake(&mut watch, &Wake::Missed).await;
     server.0.kill().unwrap();
     server.0.restart().unwrap();
-    told(&mut watch, &Wake::Missed).await;
+    wait_for_wake(&mut watch, &Wake::Missed).await;
     let store = server.notifying_store().await;
     let job = lease("job");
     store.acquire(&job).await.unwrap();
     store.release(&job, None).await.unwrap();
-    told(&mut watch, &Wake::Freed("job".into())).await;
+    wait_for_wake(&mut watch, &Wake::Freed("job".into())).await;
 }
 
 #[tokio::test]
-async fn the_table_is_the_same_by_every_name_and_others_are_not() {
+async fn notifications_are_per_table_however_its_name_is_qualified() {
     let server = Server::start(&["fsync=off"]);
     let mut watch = server.notifying_store().await.watch().unwrap();
-    told(&mut watch, &Wake::Missed).await;
+    wait_for_wake(&mut watch, &Wake::Missed).await;
     for (table, key) in [("elsewhere", "other"), ("public.lockattr_lock", "job")] {
         let url =
             format!("{}&lockattr_migrate=true&lockattr_notify=true&lockattr_table={table}", server.url());
@@ -296,7 +301,7 @@ async fn the_loser_of_a_race_for_a_new_key_finds_it_held() {
     let slow = "create function slow() returns trigger language plpgsql as \
                 $$ begin perform pg_sleep(0.2); return new; end $$; \
                 create trigger slow before insert on lockattr_lock for each row execute function slow()";
-    server.tell(slow).await;
+    server.execute(slow).await;
     let (one, other) = (lease("new"), lease("new"));
     let responses = tokio::join!(first.acquire(&one), second.acquire(&other));
     let responses = [responses.0.unwrap(), responses.1.unwrap()];
@@ -310,7 +315,7 @@ async fn a_reused_transaction_id_does_not_hide_a_new_lease() {
     let server = Server::start(&["fsync=off"]);
     server.store().await;
     server
-        .tell(
+        .execute(
             "alter table lockattr_lock rename to records; \
              create view lockattr_lock as select *, '7'::xid as xmin from records",
         )
@@ -319,7 +324,7 @@ async fn a_reused_transaction_id_does_not_hide_a_new_lease() {
     for round in 0..30 {
         let mut expired = lease(&format!("job:{round}"));
         expired.ttl = Duration::from_millis(1);
-        common::take(&store, &expired).await;
+        common::must_acquire(&store, &expired).await;
         tokio::time::sleep(expired.ttl * 2).await;
         let rivals = (0..3).map(|_| {
             let (store, lease) = (store.clone(), lease(&expired.key));
@@ -334,9 +339,9 @@ async fn a_reused_transaction_id_does_not_hide_a_new_lease() {
 async fn a_list_does_not_fetch_free_records_through_the_index() {
     let server = Server::start(&["fsync=off"]);
     let store = server.store().await;
-    common::take(&store, &lease("zebra")).await;
+    common::must_acquire(&store, &lease("zebra")).await;
     server
-        .tell(
+        .execute(
             "insert into lockattr_lock (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
              select md5(n::text), 1, 0, now(), now(), '', 0, '' from generate_series(1, 50000) n",
         )
@@ -345,12 +350,12 @@ async fn a_list_does_not_fetch_free_records_through_the_index() {
     assert_eq!(reader.list("", None, 10).await.unwrap().len(), 1);
     // A session reports its statistics when it ends.
     server
-        .tell("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'reader'")
+        .execute("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'reader'")
         .await;
     let pages = "select heap_blks_read + heap_blks_hit as pages from pg_statio_user_tables join pg_stat_user_tables \
                  using (relid) where seq_tup_read + idx_tup_fetch >= 50000";
     let rows = loop {
-        let rows = server.tell(pages).await;
+        let rows = server.execute(pages).await;
         if !rows.is_empty() {
             break rows;
         }

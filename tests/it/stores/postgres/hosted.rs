@@ -5,7 +5,7 @@ use lockattr::store::{Level, PostgresStore, Store, StoreError};
 
 use super::server::Server;
 use crate::servers::{self, postgres::Postgres};
-use crate::stores::common::{eventually, lease, outage, refusal, use_all};
+use crate::stores::common::{call_every_method, eventually, lease, permanent_error, retryable_error};
 
 #[tokio::test]
 async fn a_lock_survives_a_failover_between_the_hosts_of_a_url() {
@@ -21,16 +21,20 @@ async fn a_lock_survives_a_failover_between_the_hosts_of_a_url() {
     );
     assert!(matches!(store.acquire(&job).await, Ok(Acquired::Granted { .. })));
     eventually(async || {
-        standby.tell("select 1 from lockattr_lock").await.pop().ok_or(StoreError::refused("not replicated"))
+        standby
+            .execute("select 1 from lockattr_lock")
+            .await
+            .pop()
+            .ok_or(StoreError::refused("not replicated"))
     })
     .await;
 
     primary.0.kill().unwrap();
-    let text = outage(PostgresStore::connect(&url).await);
+    let text = retryable_error(PostgresStore::connect(&url).await);
     assert!(text.contains("no primary") && text.contains("read-only"), "{text}");
-    refusal(PostgresStore::connect(&url.replace("user=postgres", "user=eve")).await);
+    permanent_error(PostgresStore::connect(&url.replace("user=postgres", "user=eve")).await);
 
-    standby.tell("select pg_promote()").await;
+    standby.execute("select pg_promote()").await;
     assert!(matches!(eventually(async || store.renew(&job).await).await, Renewed::Renewed { .. }));
     let other = PostgresStore::connect(&url).await.unwrap();
     assert!(matches!(other.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
@@ -40,15 +44,15 @@ async fn a_lock_survives_a_failover_between_the_hosts_of_a_url() {
 async fn forbidden_diagnostics_become_findings() {
     let server = Server::start(&[]);
     server.store().await;
-    server.tell("create role ann login; grant all on lockattr_lock to ann").await;
+    server.execute("create role ann login; grant all on lockattr_lock to ann").await;
     for (objects, level, words) in [
         ("pg_stat_replication, pg_stat_activity, pg_settings", Level::P2, "`pg_stat_replication`"),
         ("pg_class, pg_namespace", Level::None, "`pg_class`"),
         ("function version(), pg_is_in_recovery(), current_setting(text)", Level::None, "`current_setting`"),
     ] {
-        server.tell(&format!("revoke all on {objects} from public")).await;
+        server.execute(&format!("revoke all on {objects} from public")).await;
         let store = PostgresStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
-        use_all(&store).await.unwrap();
+        call_every_method(&store).await.unwrap();
         let audit = store.audit().await.unwrap();
         assert!(audit.level == level && audit.findings[0].text.contains(words), "{audit:?}");
     }

@@ -38,20 +38,20 @@ impl Server {
     }
 
     /// The number of sessions whose last statement was a `LISTEN`.
-    pub(crate) async fn listeners(&self) -> i64 {
-        let rows = self.tell("select count(*) from pg_stat_activity where query like 'LISTEN %'").await;
+    pub(crate) async fn count_listeners(&self) -> i64 {
+        let rows = self.execute("select count(*) from pg_stat_activity where query like 'LISTEN %'").await;
         rows[0].get(0)
     }
 
     /// Runs statements as the superuser.
-    pub(crate) async fn tell(&self, statements: &str) -> Vec<PgRow> {
+    pub(crate) async fn execute(&self, statements: &str) -> Vec<PgRow> {
         let mut admin = PgConnection::connect(&self.url()).await.unwrap();
         admin.fetch_all(sqlx::raw_sql(AssertSqlSafe(statements.to_owned()))).await.unwrap()
     }
 }
 
 /// The server that is shared by all tests that do not disturb it.
-pub(crate) fn shared() -> String {
+pub(crate) fn shared_url() -> String {
     let program = || -> Box<dyn Program> {
         // The suite does not crash the server, so it need not wait for the disk.
         Box::new(Postgres::with(&["fsync=off", "max_connections=400"]))
@@ -67,7 +67,7 @@ pub(crate) async fn storage(name: String) -> PostgresStore {
 }
 
 pub(crate) async fn storage_with(name: String, parameters: &str) -> PostgresStore {
-    let admin = shared();
+    let admin = shared_url();
     let table: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
     // PostgreSQL truncates longer names. Keep the end, where the names differ.
     let table = format!("t{}", &table[table.len().saturating_sub(60)..]);

@@ -10,7 +10,7 @@ use lockattr::store::{PostgresStore, Store};
 use super::server::Server;
 use crate::servers::proxy::with_latency;
 use crate::stores::certificate::Authority;
-use crate::stores::common::{refusal, use_all};
+use crate::stores::common::{call_every_method, permanent_error};
 
 /// A server for `127.0.0.1` that requires TLS of `ann`, and a client certificate of `bob`.
 async fn start(authority: &Authority) -> Server {
@@ -18,9 +18,11 @@ async fn start(authority: &Authority) -> Server {
     let mut server = Server::start(&["fsync=off", &format!("ssl_ca_file={}", authority.ca.display())]);
     server.store().await;
     server
-        .tell("create user ann password 'hunter2'; create user bob; grant all on lockattr_lock to ann, bob")
+        .execute(
+            "create user ann password 'hunter2'; create user bob; grant all on lockattr_lock to ann, bob",
+        )
         .await;
-    server.tell("alter system set ssl = on").await;
+    server.execute("alter system set ssl = on").await;
     let data = server.0.endpoint.directory.join("data");
     fs::write(data.join("pg_hba.conf"), "hostssl all ann all scram-sha-256\nhostssl all bob all cert\n")
         .unwrap();
@@ -51,7 +53,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         ("ssl=true&insecure=true".to_owned(), true),
     ] {
         let store = PostgresStore::connect(&format!("{url}&{query}")).await.expect(&query);
-        use_all(&store).await.unwrap();
+        call_every_method(&store).await.unwrap();
         let findings = store.audit().await.unwrap().findings;
         let warns = findings.iter().any(|finding| finding.is_urgent && finding.text.contains("TLS"));
         assert_eq!(warns, is_unverified, "{query}");
@@ -72,7 +74,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         (format!("{url}&ca={ca}&cert={cert}"), "PEM files"),
         (format!("{url}&ca={ca}&user=bob"), "`cert=`"),
     ] {
-        let text = refusal(PostgresStore::connect(&url).await);
+        let text = permanent_error(PostgresStore::connect(&url).await);
         assert!(text.contains(words) && !text.contains("disable"), "{url}: {text}");
     }
 }

@@ -15,7 +15,7 @@ use crate::stores::common::{TTL, eventually};
 
 /// Far below `TTL`, for which a lease that nobody releases would block the key.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(20);
-const PLACES: &str =
+const WAITLIST_ENTRIES: &str =
     "lockattr_lock, unnest(string_to_array(label, ' ')) place where lock_key like '_waitlist:%'";
 
 async fn start() -> Server {
@@ -25,7 +25,7 @@ async fn start() -> Server {
 }
 
 async fn count(server: &Server, rows: &str) -> i64 {
-    server.tell(&format!("select count(*) from {rows}")).await[0].get(0)
+    server.execute(&format!("select count(*) from {rows}")).await[0].get(0)
 }
 
 async fn wait_for_count(server: &Server, rows: &str, expected: i64) {
@@ -48,7 +48,7 @@ async fn spawn_waiter(url: &str) -> JoinHandle<Result<Guard, LockError>> {
     tokio::spawn(locker(url).await.lock("k").wait(TTL).acquire())
 }
 
-async fn granted(waiter: JoinHandle<Result<Guard, LockError>>) -> Guard {
+async fn wait_for_grant(waiter: JoinHandle<Result<Guard, LockError>>) -> Guard {
     timeout(GRANT_TIMEOUT, waiter).await.unwrap().unwrap().unwrap()
 }
 
@@ -61,19 +61,19 @@ async fn waiters_are_served_in_order_without_session_state() {
         let mut waiters = Vec::new();
         for entries in 1..=3 {
             waiters.push(spawn_waiter(&url).await);
-            wait_for_count(&server, PLACES, entries).await;
+            wait_for_count(&server, WAITLIST_ENTRIES, entries).await;
         }
-        assert_eq!(server.listeners().await, 0, "{url}");
+        assert_eq!(server.count_listeners().await, 0, "{url}");
         assert_eq!(count(&server, "pg_locks where locktype = 'advisory'").await, 0, "{url}");
         for waiter in waiters {
             let token = guard.token();
             guard.release().await.unwrap();
             // A waiter that had overtaken this one would keep the key.
-            guard = granted(waiter).await;
+            guard = wait_for_grant(waiter).await;
             assert!(guard.token() > token);
         }
         guard.release().await.unwrap();
-        wait_for_count(&server, PLACES, 0).await;
+        wait_for_count(&server, WAITLIST_ENTRIES, 0).await;
     }
     assert_eq!(count(&server, "lockattr_lock").await, 2, "the key and its waitlist");
 }
@@ -86,7 +86,7 @@ async fn a_waiting_process_needs_only_one_connection() {
     let mut waiters = Vec::new();
     for entries in 1..=WAITERS {
         waiters.push(spawn_waiter(&format!("{}&application_name=waiter", server.url())).await);
-        wait_for_count(&server, PLACES, entries).await;
+        wait_for_count(&server, WAITLIST_ENTRIES, entries).await;
     }
     let connections = count(&server, "pg_stat_activity where application_name = 'waiter'").await;
     // A request that stalls for a second, as on a busy machine, leaves a second connection.
@@ -101,11 +101,11 @@ async fn a_notification_grants_nothing() {
     let waiter = spawn_waiter(&url).await;
     wait_for_count(&server, "pg_stat_activity where query like 'LISTEN %'", 1).await;
     for _ in 0..20 {
-        server.tell("select pg_notify('lockattr:' || tableoid, lock_key) from lockattr_lock").await;
+        server.execute("select pg_notify('lockattr:' || tableoid, lock_key) from lockattr_lock").await;
     }
     assert!(!waiter.is_finished());
     guard.release().await.unwrap();
-    drop(granted(waiter).await);
+    drop(wait_for_grant(waiter).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -136,12 +136,12 @@ async fn waiters_that_are_cancelled_or_time_out_leave_nothing_held() {
 async fn a_waiter_gets_the_key_only_once_the_synchronous_standby_has_the_release() {
     let server = start().await;
     let standby = servers::Server::start(Postgres::standby_of(server.url())).unwrap();
-    server.tell("alter system set synchronous_standby_names = '*'").await;
-    server.tell("select pg_reload_conf()").await;
+    server.execute("alter system set synchronous_standby_names = '*'").await;
+    server.execute("select pg_reload_conf()").await;
     wait_for_count(&server, "pg_stat_replication where sync_state = 'sync'", 1).await;
     let guard = hold(&server.url()).await;
     let waiter = spawn_waiter(&server.url()).await;
-    wait_for_count(&server, PLACES, 1).await;
+    wait_for_count(&server, WAITLIST_ENTRIES, 1).await;
     standby.pause().unwrap();
     drop(guard);
     wait_for_count(&server, "(select from pg_stat_activity where wait_event = 'SyncRep' limit 1) one", 1)
@@ -149,7 +149,7 @@ async fn a_waiter_gets_the_key_only_once_the_synchronous_standby_has_the_release
     sleep(Duration::from_millis(300)).await;
     assert!(!waiter.is_finished());
     standby.resume().unwrap();
-    drop(granted(waiter).await);
+    drop(wait_for_grant(waiter).await);
 }
 
 /// The old primary stays up, so the waiter's connection to it keeps working.
@@ -161,14 +161,14 @@ async fn a_waiter_follows_a_switchover() {
     let url = format!("postgres://postgres@{hosts}/postgres?sslmode=disable");
     let guard = hold(&url).await;
     let waiter = spawn_waiter(&url).await;
-    wait_for_count(&new, PLACES, 1).await;
-    new.tell("select pg_promote()").await;
-    old.tell("alter system set default_transaction_read_only = on").await;
-    old.tell("select pg_reload_conf()").await;
+    wait_for_count(&new, WAITLIST_ENTRIES, 1).await;
+    new.execute("select pg_promote()").await;
+    old.execute("alter system set default_transaction_read_only = on").await;
+    old.execute("select pg_reload_conf()").await;
     wait_for_count(&old, "pg_settings where name = 'default_transaction_read_only' and setting = 'on'", 1)
         .await;
     drop(guard);
-    let guard = granted(waiter).await;
+    let guard = wait_for_grant(waiter).await;
     let held = format!("lockattr_lock where owner is not null and token = {}", guard.token());
     assert_eq!(count(&new, &held).await, 1);
 }

@@ -9,43 +9,43 @@ use lockattr::{Locker, Moment, Wait};
 use tokio::task::JoinSet;
 
 use super::server::{Server, lease};
-use crate::stores::common::{self, TTL, take, told, use_all, why};
-use crate::support::Warnings;
+use crate::stores::common::{self, TTL, call_every_method, error_cause, must_acquire, wait_for_wake};
+use crate::support::WarningCounter;
 
 /// The ACL permissions that the store's documentation lists.
-pub(crate) const LEAST: [&str; 17] = [
+pub(crate) const MIN_PERMISSIONS: [&str; 17] = [
     "+ping", "+hello", "+select", "+info", "+eval", "+evalsha", "+time", "+hmget", "+hgetall", "+hset",
     "+hdel", "+persist", "+pexpire", "+scan", "+publish", "+subscribe", "+pubsub|numsub",
 ];
 
-async fn refusal(url: &str) -> String {
-    common::refusal(RedisStore::connect(url).await)
+async fn permanent_error(url: &str) -> String {
+    common::permanent_error(RedisStore::connect(url).await)
 }
 
-async fn outage(url: &str) -> String {
-    common::outage(RedisStore::connect(url).await)
+async fn retryable_error(url: &str) -> String {
+    common::retryable_error(RedisStore::connect(url).await)
 }
 
 /// Creates a user who has only these permissions.
-fn user(server: &Server, name: &str, permissions: &[&str]) {
+fn create_user(server: &Server, name: &str, permissions: &[&str]) {
     let mut command = vec!["ACL", "SETUSER", name, "reset", "on", ">hunter2", "~lockattr:*", "resetchannels"];
     command.push("&lockattr:*");
     command.extend(permissions);
-    server.tell(&command);
+    server.execute(&command);
 }
 
 #[tokio::test]
-async fn the_least_rights_are_enough() {
+async fn the_documented_permissions_suffice() {
     let server = Server::start(&["--databases", "4"]);
-    user(&server, "ann", &LEAST);
+    create_user(&server, "ann", &MIN_PERMISSIONS);
     // This key belongs to another application in the same database.
-    server.tell(&["HSET", "session:7", "user", "bob"]);
+    server.execute(&["HSET", "session:7", "user", "bob"]);
     let manual = include_str!("../../../../docs/stores/redis.md");
-    assert!(manual.contains(&LEAST.join(" ")), "it names other rights");
+    assert!(manual.contains(&MIN_PERMISSIONS.join(" ")), "it names other rights");
     let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
-    use_all(&store).await.unwrap();
+    call_every_method(&store).await.unwrap();
     RedisStore::connect(&format!("{}&db=2", server.url_as("ann", "hunter2"))).await.unwrap();
-    assert_eq!(server.ask::<String>(&["HGET", "session:7", "user"]), "bob");
+    assert_eq!(server.query::<String>(&["HGET", "session:7", "user"]), "bob");
     for permission in ["KEYS *", "GET x", "FLUSHALL", "CONFIG GET *"] {
         let mut ann = redis::Client::open(server.url_as("ann", "hunter2")).unwrap().get_connection().unwrap();
         let words: Vec<_> = permission.split(' ').collect();
@@ -57,30 +57,31 @@ async fn the_least_rights_are_enough() {
 }
 
 #[tokio::test]
-async fn a_right_that_is_missing_is_named() {
+async fn a_missing_permission_is_named_in_the_error() {
     // The store needs `PERSIST` only on a server that can evict keys.
     let server = Server::start(&["--maxmemory-policy", "volatile-lru"]);
     // These permissions are optional, as other tests show.
     let optional = ["+ping", "+hello", "+select", "+info", "+publish", "+subscribe", "+pubsub|numsub"];
-    for missing in LEAST {
+    for missing in MIN_PERMISSIONS {
         if optional.contains(&missing) {
             continue;
         }
-        let permissions: Vec<_> = LEAST.into_iter().filter(|permission| *permission != missing).collect();
-        user(&server, "ann", &permissions);
-        server.tell(&["SCRIPT", "FLUSH"]);
+        let permissions: Vec<_> =
+            MIN_PERMISSIONS.into_iter().filter(|permission| *permission != missing).collect();
+        create_user(&server, "ann", &permissions);
+        server.execute(&["SCRIPT", "FLUSH"]);
         for key in ["lockattr:a", "lockattr:b"] {
-            server.tell(&["DEL", key]);
+            server.execute(&["DEL", key]);
         }
         let name = &missing[1..];
         let message = match RedisStore::connect(&server.url_as("ann", "hunter2")).await {
             Err(error) => error.to_string(),
             Ok(store) => {
-                let error = use_all(&store).await.expect_err(name);
+                let error = call_every_method(&store).await.expect_err(name);
                 let comes_last = ["persist", "pexpire"].contains(&name);
-                assert_eq!(error.is_unknown(), comes_last, "{name}: {}", why(&error));
+                assert_eq!(error.is_unknown(), comes_last, "{name}: {}", error_cause(&error));
                 assert!(error.is_lasting(), "{name}: {error:?}");
-                why(&error)
+                error_cause(&error)
             }
         };
         assert!(
@@ -95,34 +96,36 @@ async fn a_right_that_is_missing_is_named() {
 #[tokio::test]
 async fn a_user_without_dangerous_commands_can_lock() {
     let server = Server::start(&[]);
-    user(&server, "ann", &["+@all", "-@dangerous"]);
+    create_user(&server, "ann", &["+@all", "-@dangerous"]);
     let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
-    use_all(&store).await.unwrap();
+    call_every_method(&store).await.unwrap();
     let audit = store.audit().await.unwrap();
     assert!(audit.level == Level::None && audit.findings[0].text.contains("+info"), "{audit:?}");
     let port = Server::start_with_port(&[]).port().to_string();
-    server.tell(&["REPLICAOF", "127.0.0.1", &port]);
-    assert!(outage(&server.url_as("ann", "hunter2")).await.contains("replica"));
+    server.execute(&["REPLICAOF", "127.0.0.1", &port]);
+    assert!(retryable_error(&server.url_as("ann", "hunter2")).await.contains("replica"));
 }
 
 #[tokio::test]
-async fn a_missing_right_to_a_key_is_reported() {
+async fn a_missing_key_permission_is_reported() {
     let server = Server::start(&[]);
-    user(&server, "ann", &LEAST);
+    create_user(&server, "ann", &MIN_PERMISSIONS);
     let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
     let error = store.acquire(&Lease::new("elsewhere:job", Owner::random(), TTL)).await.unwrap_err();
-    assert!(!error.is_unknown() && error.is_lasting() && why(&error).contains("key"), "{error:?}");
-    assert!(!why(&error).contains("elsewhere"));
+    assert!(!error.is_unknown() && error.is_lasting() && error_cause(&error).contains("key"), "{error:?}");
+    assert!(!error_cause(&error).contains("elsewhere"));
 }
 
 #[tokio::test]
-async fn without_a_right_to_the_channel_waiters_poll() {
+async fn waiters_poll_without_pubsub_permissions() {
     let server = Server::start(&[]);
-    let permissions: Vec<_> =
-        LEAST.into_iter().filter(|permission| !["+publish", "+subscribe"].contains(permission)).collect();
-    user(&server, "ann", &permissions);
+    let permissions: Vec<_> = MIN_PERMISSIONS
+        .into_iter()
+        .filter(|permission| !["+publish", "+subscribe"].contains(permission))
+        .collect();
+    create_user(&server, "ann", &permissions);
     let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
-    use_all(&store).await.unwrap();
+    call_every_method(&store).await.unwrap();
     common::assert_waiter_polls(&Locker::new(store.clone()), store).await;
 }
 
@@ -137,7 +140,7 @@ fn keep_busy(locker: &Locker) -> JoinSet<()> {
 }
 
 /// Acquires the same lock occasionally, for long enough that a busy locker could assume that nobody else waits.
-async fn gets_it_as_well(locker: &Locker) {
+async fn assert_not_starved(locker: &Locker) {
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(4) {
         let guard = locker.lock("job").wait(Duration::from_secs(8)).acquire().await.expect("its turn comes");
@@ -149,16 +152,17 @@ async fn gets_it_as_well(locker: &Locker) {
 /// A locker that may not subscribe does not join the store's queue. It gets no notifications, but must not conclude
 /// that nobody else waits.
 #[tokio::test]
-async fn lockers_with_and_without_the_right_to_listen_leave_each_other_their_turns() {
+async fn lockers_with_and_without_subscribe_permission_do_not_starve_each_other() {
     let server = Server::start(&[]);
-    let permissions: Vec<_> = LEAST.into_iter().filter(|permission| *permission != "+subscribe").collect();
-    user(&server, "ann", &permissions);
+    let permissions: Vec<_> =
+        MIN_PERMISSIONS.into_iter().filter(|permission| *permission != "+subscribe").collect();
+    create_user(&server, "ann", &permissions);
     for ann_is_busy in [true, false] {
         let ann = Locker::connect(&server.url_as("ann", "hunter2")).await.unwrap();
         let bob = Locker::connect(&server.url()).await.unwrap();
         let (busy, other) = if ann_is_busy { (ann, bob) } else { (bob, ann) };
         let _working = keep_busy(&busy);
-        gets_it_as_well(&other).await;
+        assert_not_starved(&other).await;
     }
 }
 
@@ -180,15 +184,15 @@ async fn a_release_by_another_store_is_notified_if_a_caller_waits() {
         there.release(&job, None).await.unwrap();
         assert_eq!(next().await, Some(Wake::Freed(job.key)), "{round}");
         // The store resubscribes by itself.
-        server.tell(&["CLIENT", "KILL", "TYPE", "pubsub"]);
-        server.tell(&["CLIENT", "KILL", "TYPE", "normal"]);
+        server.execute(&["CLIENT", "KILL", "TYPE", "pubsub"]);
+        server.execute(&["CLIENT", "KILL", "TYPE", "normal"]);
         assert_eq!(next().await, Some(Wake::Missed), "{round}");
         while there.inspect("lockattr:job").await.is_err() {}
     }
 }
 
 /// Joins the queue of a key, which must be held.
-async fn is_refused(store: &RedisStore, lease: &Lease) {
+async fn join_held_key(store: &RedisStore, lease: &Lease) {
     let response = store.join(lease, Waiting::new(0, Moment::now(), TTL)).await;
     assert!(matches!(response, Ok(Acquired::Taken { .. })), "{response:?}");
 }
@@ -199,7 +203,7 @@ async fn the_last_holder_of_a_shared_key_notifies_others_only_if_they_wait() {
     let server = Server::start(&[]);
     let (here, there) = (server.store().await, server.store().await);
     let mut watch = here.watch().unwrap();
-    told(&mut watch, &Wake::Missed).await;
+    wait_for_wake(&mut watch, &Wake::Missed).await;
     let one = Mode::Permits(NonZeroU32::MIN);
     for (name, holder, waiter) in [
         ("writer", Mode::Shared, Mode::Exclusive),
@@ -213,9 +217,9 @@ async fn the_last_holder_of_a_shared_key_notifies_others_only_if_they_wait() {
         };
         let (nobody_waits, held) = (of("other", Mode::Shared), of(name, holder));
         for lease in [&nobody_waits, &held] {
-            take(&there, lease).await;
+            must_acquire(&there, lease).await;
         }
-        is_refused(&here, &of(name, waiter)).await;
+        join_held_key(&here, &of(name, waiter)).await;
         there.release(&nobody_waits, None).await.unwrap();
         there.release(&held, None).await.unwrap();
         let wake = tokio::time::timeout(TTL, watch.next()).await.expect("it is woken at once");
@@ -225,11 +229,11 @@ async fn the_last_holder_of_a_shared_key_notifies_others_only_if_they_wait() {
 
 /// The release came after the waiter's failed attempt, and before the record showed that somebody waits.
 #[tokio::test]
-async fn a_release_that_told_nobody_is_told_to_the_next_waiter() {
+async fn a_waiter_is_notified_of_a_release_that_it_just_missed() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let mut watch = store.watch().unwrap();
-    told(&mut watch, &Wake::Missed).await;
+    wait_for_wake(&mut watch, &Wake::Missed).await;
     // Nobody holds the key, but its window still blocks the waiter.
     let daily = |name: &str| {
         let mut lease = lease(name);
@@ -238,11 +242,11 @@ async fn a_release_that_told_nobody_is_told_to_the_next_waiter() {
     };
     for name in ["first", "second"] {
         let job = daily(name);
-        take(&store, &job).await;
+        must_acquire(&store, &job).await;
         store.release(&job, None).await.unwrap();
         // The waiter is notified only once, or it would retry in a busy loop.
         for _ in 0..3 {
-            is_refused(&store, &daily(name)).await;
+            join_held_key(&store, &daily(name)).await;
         }
         let wake = tokio::time::timeout(TTL, watch.next()).await.expect("it is told");
         assert_eq!(wake, Some(Wake::Freed(job.key)));
@@ -252,13 +256,13 @@ async fn a_release_that_told_nobody_is_told_to_the_next_waiter() {
 #[tokio::test]
 async fn a_wrong_password_is_reported_and_never_shown() {
     let server = Server::start(&[]);
-    user(&server, "ann", &LEAST);
-    server.tell(&["ACL", "SETUSER", "default", "resetpass", ">other", "on"]);
+    create_user(&server, "ann", &MIN_PERMISSIONS);
+    server.execute(&["ACL", "SETUSER", "default", "resetpass", ">other", "on"]);
     for (name, password) in [("ann", "hunter22"), ("nobody", "hunter2")] {
-        let text = refusal(&server.url_as(name, password)).await;
+        let text = permanent_error(&server.url_as(name, password)).await;
         assert!(text.contains("password"), "{text}");
     }
-    let text = refusal(&server.url()).await;
+    let text = permanent_error(&server.url()).await;
     assert!(text.contains("password"), "{text}");
     let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
     let shown = format!("{store:?} {:?}", Locker::new(store.clone()));
@@ -275,12 +279,12 @@ async fn databases_are_separate_and_a_missing_one_is_reported() {
     one.acquire(&job).await.unwrap();
     assert_eq!(other.inspect(&job.key).await.unwrap(), None);
     assert!(matches!(other.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
-    let text = refusal(&format!("{url}?db=4")).await;
+    let text = permanent_error(&format!("{url}?db=4")).await;
     assert!(text.contains("cannot select the database"), "{text}");
 }
 
 #[tokio::test]
-async fn two_urls_with_one_database_exclude_each_other_and_no_other_is_ignored() {
+async fn equivalent_database_urls_share_locks_and_ambiguous_ones_are_rejected() {
     let server = Server::start_with_port(&[]);
     let url = format!("redis://127.0.0.1:{}", server.port());
     let one = Locker::connect(&format!("{url}?db=0")).await.unwrap();
@@ -307,55 +311,55 @@ async fn an_address_works_as_well_as_a_socket() {
 }
 
 #[tokio::test]
-async fn a_replica_is_not_used() {
+async fn connecting_to_a_replica_fails() {
     let primary = Server::start_with_port(&[]);
     let port = primary.port().to_string();
     // If a replica accepted locks, nobody else would see them.
     let replica = Server::start(&["--replicaof", "127.0.0.1", &port, "--replica-read-only", "no"]);
-    let text = outage(&replica.url()).await;
+    let text = retryable_error(&replica.url()).await;
     assert!(text.contains("replica of 127.0.0.1"), "{text}");
     primary.store().await;
 }
 
 #[tokio::test]
-async fn a_primary_that_becomes_a_replica_refuses() {
+async fn requests_fail_while_the_primary_is_demoted_to_a_replica() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let job = lease("job");
     store.acquire(&job).await.unwrap();
-    server.tell(&["REPLICAOF", "127.0.0.1", "1"]);
+    server.execute(&["REPLICAOF", "127.0.0.1", "1"]);
     for _ in 0..3 {
         let error = store.renew(&job).await.unwrap_err();
-        assert!(!error.is_unknown() && why(&error).contains("replica"), "{}", why(&error));
+        assert!(!error.is_unknown() && error_cause(&error).contains("replica"), "{}", error_cause(&error));
     }
-    server.tell(&["REPLICAOF", "NO", "ONE"]);
+    server.execute(&["REPLICAOF", "NO", "ONE"]);
     assert!(matches!(common::eventually(async || store.renew(&job).await).await, Renewed::Renewed { .. }));
 }
 
 #[tokio::test]
-async fn a_sentinel_is_not_used() {
+async fn connecting_to_a_sentinel_as_a_plain_server_fails() {
     let directory = tempfile::TempDir::new().unwrap();
     let file = directory.path().join("sentinel.conf");
     std::fs::write(&file, "").unwrap();
     let sentinel = Server::start(&[file.to_str().unwrap(), "--sentinel"]);
-    let text = refusal(&sentinel.url()).await;
+    let text = permanent_error(&sentinel.url()).await;
     assert!(text.contains("Sentinel"), "{text}");
 }
 
 #[tokio::test]
-async fn a_server_that_evicts_held_locks_is_used_only_on_request() {
+async fn a_server_that_evicts_held_locks_requires_allow_eviction() {
     let server = Server::start(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
-    let text = refusal(&server.url()).await;
+    let text = permanent_error(&server.url()).await;
     assert!(text.contains("allkeys-lru") && text.contains("allow_eviction"), "{text}");
     let store = RedisStore::new(&server.client());
-    assert!(why(&store.acquire(&lease("job")).await.unwrap_err()).contains("allkeys-lru"));
+    assert!(error_cause(&store.acquire(&lease("job")).await.unwrap_err()).contains("allkeys-lru"));
 
     let store = RedisOptions::new().allow_eviction(true).connect(&server.url()).await.unwrap();
     store.acquire(&lease("job")).await.unwrap();
     let audit = store.audit().await.unwrap();
     assert_eq!(audit.level, Level::None);
     assert!(audit.findings.iter().any(|finding| finding.text.contains("allkeys-lru")), "{audit:?}");
-    let warnings = Warnings::default();
+    let warnings = WarningCounter::default();
     let _listening = tracing::subscriber::set_default(warnings.clone());
     Locker::connect(&format!("{}?allow_eviction=true", server.url())).await.unwrap();
     assert!(warnings.count() > 0);

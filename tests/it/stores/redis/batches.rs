@@ -5,12 +5,12 @@ use lockattr::lease::{Acquired, Lease, Released};
 use lockattr::store::{RedisStore, Store};
 
 use super::server::Server;
-use crate::stores::common::{lease, take, why};
+use crate::stores::common::{error_cause, lease, must_acquire};
 
-const MANY: usize = 300;
+const REQUESTS: usize = 300;
 
 /// Runs the futures concurrently, and returns their outputs in order.
-async fn at_once<T: Send + 'static>(
+async fn run_concurrently<T: Send + 'static>(
     all: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
 ) -> Vec<T> {
     let tasks: Vec<_> = all.map(tokio::spawn).collect();
@@ -22,53 +22,53 @@ async fn at_once<T: Send + 'static>(
 }
 
 async fn acquire(store: RedisStore, lease: Lease) -> Result<Acquired, String> {
-    store.acquire(&lease).await.map_err(|error| why(&error))
+    store.acquire(&lease).await.map_err(|error| error_cause(&error))
 }
 
 async fn release(store: RedisStore, lease: Lease) -> Released {
     store.release(&lease, None).await.unwrap()
 }
 
-fn calls(server: &Server) -> usize {
-    let commands: String = server.ask(&["INFO", "commandstats"]);
+fn script_calls(server: &Server) -> usize {
+    let commands: String = server.query(&["INFO", "commandstats"]);
     let (_, counts) = commands.split_once("cmdstat_evalsha:calls=").unwrap();
     counts.split(',').next().unwrap().parse().unwrap()
 }
 
 #[tokio::test]
-async fn many_tasks_share_messages() {
+async fn concurrent_requests_are_batched() {
     let server = Server::start(&[]);
     let locker = Locker::new(server.store().await);
     drop(locker.lock("first").acquire().await.unwrap());
-    let before = calls(&server);
-    let tasks = (0..MANY).map(|n| {
+    let before = script_calls(&server);
+    let tasks = (0..REQUESTS).map(|n| {
         let locker = locker.clone();
         async move {
             let held = locker.lock(format!("account:{n}")).acquire().await.unwrap();
             held.release().await.unwrap();
         }
     });
-    at_once(tasks).await;
-    let sent = calls(&server) - before;
+    run_concurrently(tasks).await;
+    let sent = script_calls(&server) - before;
     // The size of the batches depends on how busy the machine is.
-    assert!(sent < 2 * MANY, "{sent} messages for {} requests", 2 * MANY);
-    let held = at_once((0..MANY).map(|n| {
+    assert!(sent < 2 * REQUESTS, "{sent} messages for {} requests", 2 * REQUESTS);
+    let held = run_concurrently((0..REQUESTS).map(|n| {
         let locker = locker.clone();
         async move { locker.lock(format!("account:{n}")).acquire().await.unwrap() }
     }));
-    assert_eq!(held.await.len(), MANY);
+    assert_eq!(held.await.len(), REQUESTS);
 }
 
 #[tokio::test]
-async fn each_request_has_its_own_answer() {
+async fn each_request_in_a_batch_gets_its_own_response() {
     let server = Server::start(&[]);
     let store = server.store().await;
-    let leases: Vec<_> = (0..MANY).map(|n| lease(&format!("key:{n}"))).collect();
+    let leases: Vec<_> = (0..REQUESTS).map(|n| lease(&format!("key:{n}"))).collect();
     let holder = lease("key:1");
-    take(&store, &holder).await;
-    server.tell(&["SET", "key:2", "x"]);
+    must_acquire(&store, &holder).await;
+    server.execute(&["SET", "key:2", "x"]);
 
-    let granted = at_once(leases.iter().map(|lease| acquire(store.clone(), lease.clone()))).await;
+    let granted = run_concurrently(leases.iter().map(|lease| acquire(store.clone(), lease.clone()))).await;
     for (n, response) in granted.iter().enumerate() {
         match (n, response) {
             (1, Ok(Acquired::Taken { .. })) | (0 | 3.., Ok(Acquired::Granted { .. })) => {}
@@ -76,37 +76,37 @@ async fn each_request_has_its_own_answer() {
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(server.ask::<String>(&["GET", "key:2"]), "x");
+    assert_eq!(server.query::<String>(&["GET", "key:2"]), "x");
 
     let strangers = leases.iter().skip(3).map(|held| lease(&held.key));
-    let responses = at_once(strangers.map(|lease| release(store.clone(), lease))).await;
+    let responses = run_concurrently(strangers.map(|lease| release(store.clone(), lease))).await;
     assert!(responses.iter().all(|response| *response == Released::NotHeld), "{responses:?}");
     for expected in [Released::Released, Released::AlreadyReleased] {
         let responses =
-            at_once(leases.iter().skip(3).map(|lease| release(store.clone(), lease.clone()))).await;
+            run_concurrently(leases.iter().skip(3).map(|lease| release(store.clone(), lease.clone()))).await;
         assert!(responses.iter().all(|response| *response == expected), "{responses:?}");
     }
 }
 
 #[tokio::test]
-async fn one_of_many_gets_the_key() {
+async fn exactly_one_batched_request_for_a_key_is_granted() {
     let server = Server::start(&[]);
     let store = server.store().await;
-    let responses = at_once((0..MANY).map(|_| acquire(store.clone(), lease("job")))).await;
+    let responses = run_concurrently((0..REQUESTS).map(|_| acquire(store.clone(), lease("job")))).await;
     let granted =
         responses.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count();
     let taken = responses.iter().filter(|response| matches!(response, Ok(Acquired::Taken { .. }))).count();
-    assert_eq!((granted, taken), (1, MANY - 1));
+    assert_eq!((granted, taken), (1, REQUESTS - 1));
 }
 
 /// The server rejects the whole batch because of one key.
 #[tokio::test]
-async fn a_key_that_the_user_may_not_touch_fails_alone() {
+async fn a_forbidden_key_does_not_fail_the_rest_of_its_batch() {
     let server = Server::start(&[]);
-    server.tell(&["ACL", "SETUSER", "app", "on", ">hunter2", "~key:*", "&*", "+@all"]);
+    server.execute(&["ACL", "SETUSER", "app", "on", ">hunter2", "~key:*", "&*", "+@all"]);
     let store = RedisStore::connect(&server.url_as("app", "hunter2")).await.unwrap();
-    let keys = (0..MANY).map(|n| if n == 99 { "secret".to_owned() } else { format!("key:{n}") });
-    let responses = at_once(keys.map(|key| acquire(store.clone(), lease(&key)))).await;
+    let keys = (0..REQUESTS).map(|n| if n == 99 { "secret".to_owned() } else { format!("key:{n}") });
+    let responses = run_concurrently(keys.map(|key| acquire(store.clone(), lease(&key)))).await;
     for (n, response) in responses.iter().enumerate() {
         assert_eq!(matches!(response, Ok(Acquired::Granted { .. })), n != 99, "{n}: {response:?}");
     }
@@ -114,12 +114,12 @@ async fn a_key_that_the_user_may_not_touch_fails_alone() {
 
 /// New locks need memory, and releases do not, even in the same batch.
 #[tokio::test]
-async fn full_memory_stops_new_locks_and_no_release() {
+async fn full_memory_rejects_acquisitions_but_not_releases() {
     let server = Server::start(&["--maxmemory-policy", "noeviction"]);
     let store = server.store().await;
-    let held: Vec<_> = (0..MANY).map(|n| lease(&format!("key:{n}"))).collect();
-    at_once(held.iter().map(|lease| acquire(store.clone(), lease.clone()))).await;
-    server.tell(&["CONFIG", "SET", "maxmemory", "100000"]);
+    let held: Vec<_> = (0..REQUESTS).map(|n| lease(&format!("key:{n}"))).collect();
+    run_concurrently(held.iter().map(|lease| acquire(store.clone(), lease.clone()))).await;
+    server.execute(&["CONFIG", "SET", "maxmemory", "100000"]);
     let uses = held.into_iter().enumerate().map(|(n, held)| {
         let store = store.clone();
         async move {
@@ -127,9 +127,9 @@ async fn full_memory_stops_new_locks_and_no_release() {
             tokio::join!(store.release(&held, None), store.acquire(&new))
         }
     });
-    for (released, acquired) in at_once(uses).await {
+    for (released, acquired) in run_concurrently(uses).await {
         assert_eq!(released.unwrap(), Released::Released);
         let error = acquired.unwrap_err();
-        assert!(!error.is_unknown() && why(&error).contains("memory is full"), "{error:?}");
+        assert!(!error.is_unknown() && error_cause(&error).contains("memory is full"), "{error:?}");
     }
 }

@@ -7,14 +7,14 @@ use lockattr::store::{Feature, RedisStore, Store, Wake};
 
 use super::server::Server;
 use crate::servers::free_port;
-use crate::stores::common::{TTL, lease, told};
+use crate::stores::common::{TTL, lease, wait_for_wake};
 
 /// A node that has all slots.
 pub(super) async fn node() -> (Server, RedisStore) {
     let port = free_port().unwrap().to_string();
     let server = Server::start_with_port(&["--cluster-enabled", "yes", "--cluster-port", &port]);
-    server.tell(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
-    while !server.ask::<String>(&["CLUSTER", "INFO"]).contains("cluster_state:ok") {
+    server.execute(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    while !server.query::<String>(&["CLUSTER", "INFO"]).contains("cluster_state:ok") {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let store = server.store().await;
@@ -41,14 +41,14 @@ async fn records_in_all_slots_are_listed_and_removed() {
 }
 
 #[tokio::test]
-async fn each_release_is_told() {
+async fn a_release_notifies_watchers() {
     let (server, store) = node().await;
     let other = server.store().await;
     let mut watch = other.watch().unwrap();
-    told(&mut watch, &Wake::Missed).await;
+    wait_for_wake(&mut watch, &Wake::Missed).await;
     let job = lease("job");
     store.acquire(&job).await.unwrap();
     assert!(matches!(other.acquire(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
     store.release(&job, None).await.unwrap();
-    tokio::time::timeout(TTL, told(&mut watch, &Wake::Freed(job.key))).await.unwrap();
+    tokio::time::timeout(TTL, wait_for_wake(&mut watch, &Wake::Freed(job.key))).await.unwrap();
 }

@@ -8,12 +8,12 @@ use lockattr::store::{RedisStore, Store, Watch};
 use lockattr::{Locker, Moment};
 
 use super::server::Server;
-use crate::stores::common::{TTL, lease, take, why};
+use crate::stores::common::{TTL, error_cause, lease, must_acquire};
 
 const WEEK_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
 #[tokio::test]
-async fn eviction_spares_held_and_kept_keys_and_open_windows() {
+async fn eviction_spares_held_keys_minimum_holds_and_used_windows() {
     for policy in ["volatile-lru", "volatile-ttl", "volatile-random", "volatile-lfu"] {
         let server = Server::start(&["--maxmemory-policy", policy]);
         let store = server.store().await;
@@ -27,7 +27,7 @@ async fn eviction_spares_held_and_kept_keys_and_open_windows() {
             );
             window.once_per = Some(TTL * 60 * 24);
             for lease in [&used, &kept, &window, &free] {
-                take(&store, lease).await;
+                must_acquire(&store, lease).await;
             }
             store.release(&kept, Some(TTL)).await.unwrap();
             store.release(&window, None).await.unwrap();
@@ -35,16 +35,17 @@ async fn eviction_spares_held_and_kept_keys_and_open_windows() {
             held.extend([used, kept, window]);
             freed.push(free);
         }
-        server.tell(&["CONFIG", "SET", "maxmemory", "2500000"]);
+        server.execute(&["CONFIG", "SET", "maxmemory", "2500000"]);
         // Write more than fits. These keys have no TTL, so the server cannot evict them, and eventually rejects them.
         for number in 0..2000 {
             let filler = format!("filler:{number}");
             let value = "x".repeat(2000);
-            if server.try_tell(&["SET", &filler, &value]).is_err() {
+            if server.try_execute(&["SET", &filler, &value]).is_err() {
                 break;
             }
         }
-        let evicted: usize = freed.iter().map(|lease| 1 - server.ask::<usize>(&["EXISTS", &lease.key])).sum();
+        let evicted: usize =
+            freed.iter().map(|lease| 1 - server.query::<usize>(&["EXISTS", &lease.key])).sum();
         assert!(evicted > 0, "{policy}: there was no pressure");
         for lease in &held {
             let mut rival = lease.clone();
@@ -57,18 +58,18 @@ async fn eviction_spares_held_and_kept_keys_and_open_windows() {
 
 /// A record in use has a Redis TTL only if that does not make it evictable.
 #[tokio::test]
-async fn records_that_nobody_uses_disappear() {
+async fn unused_records_get_a_redis_ttl() {
     for (policy, is_safe) in [("noeviction", true), ("volatile-ttl", false)] {
         let server = Server::start(&["--maxmemory-policy", policy]);
         let store = server.store().await;
         let lasts = |key: &str, min: i64| {
-            let left = server.ask::<i64>(&["PTTL", key]);
+            let left = server.query::<i64>(&["PTTL", key]);
             assert!((min..=min + 3_070_000).contains(&left), "{policy}: {left}");
         };
         let used = |key: &str| if is_safe { lasts(key, WEEK_MS) } else { lasts(key, -1) };
         for _ in 0..2 {
             let job = lease("job");
-            take(&store, &job).await;
+            must_acquire(&store, &job).await;
             used("job");
             store.renew(&job).await.unwrap();
             used("job");
@@ -77,11 +78,11 @@ async fn records_that_nobody_uses_disappear() {
         }
         let (mut daily, kept) = (lease("daily"), lease("kept"));
         daily.once_per = Some(TTL * 60 * 24 * 30);
-        take(&store, &daily).await;
+        must_acquire(&store, &daily).await;
         store.release(&daily, None).await.unwrap();
-        let left = server.ask::<i64>(&["PTTL", "daily"]);
+        let left = server.query::<i64>(&["PTTL", "daily"]);
         assert!(if is_safe { left > WEEK_MS } else { left == -1 }, "{policy}: {left}");
-        take(&store, &kept).await;
+        must_acquire(&store, &kept).await;
         store.release(&kept, Some(TTL)).await.unwrap();
         used("kept");
     }
@@ -110,10 +111,10 @@ async fn a_waiter_finds_the_key_free_although_the_queue_is_full() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let (watch, held) = (store.watch().unwrap(), lease("job"));
-    take(&store, &held).await;
+    must_acquire(&store, &held).await;
     let late = fill_queue(&store, &watch, TTL).await;
     store.release(&held, None).await.unwrap();
-    take(&store, &late).await;
+    must_acquire(&store, &late).await;
 }
 
 #[tokio::test]
@@ -121,48 +122,48 @@ async fn waiters_that_crashed_leave_room_for_others() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let watch = store.watch().unwrap();
-    take(&store, &lease("job")).await;
+    must_acquire(&store, &lease("job")).await;
     fill_queue(&store, &watch, Duration::from_secs(2)).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     let waiting = Waiting::new(watch.number(), Moment::now(), TTL);
     let response = store.join(&lease("job"), waiting).await.unwrap();
     assert!(matches!(response, Acquired::Taken { queued: true, .. }), "{response:?}");
-    let queue: String = server.ask(&["HGET", "job", "queue"]);
+    let queue: String = server.query(&["HGET", "job", "queue"]);
     assert!(queue.len() < 1_000, "{queue}");
 }
 
 #[tokio::test]
-async fn records_stay_as_long_as_the_options_say() {
+async fn the_retention_option_sets_the_redis_ttl() {
     let server = Server::start(&[]);
     let url = format!("{}?retention=2", server.url());
     let store = RedisStore::connect(&url).await.unwrap();
-    take(&store, &lease("job")).await;
-    let left = server.ask::<i64>(&["PTTL", "job"]);
+    must_acquire(&store, &lease("job")).await;
+    let left = server.query::<i64>(&["PTTL", "job"]);
     assert!((7_200_000..=10_270_000).contains(&left), "{left}");
 
     // The next waiter may run the first release of lockattr, which can hold the key for a day without extending the
     // record's Redis TTL.
     let (watch, held) = (store.watch().unwrap(), lease("next"));
-    take(&store, &held).await;
+    must_acquire(&store, &held).await;
     let next = lease("next");
     let waiting = || Waiting::new(watch.number(), Moment::now(), TTL);
     while !matches!(store.join(&next, waiting()).await, Ok(Acquired::Taken { queued: true, .. })) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     store.release(&held, None).await.unwrap();
-    let left = server.ask::<i64>(&["PTTL", "next"]);
+    let left = server.query::<i64>(&["PTTL", "next"]);
     assert!(left > 86_400_000, "{left}");
 }
 
 /// Other applications may have millions of keys in the database.
 #[tokio::test]
-async fn no_locker_reads_through_the_database() {
+async fn locking_and_default_collection_never_scan_the_database() {
     let server = Server::start(&[]);
     let locker = Locker::new(server.store().await);
     drop(locker.lock("job").acquire().await.unwrap());
     let store = server.store().await;
     assert_eq!(store.collect(TTL * 60 * 24 * 7, 1_000).await.unwrap(), 0);
-    let commands: String = server.ask(&["INFO", "commandstats"]);
+    let commands: String = server.query(&["INFO", "commandstats"]);
     assert!(commands.contains("cmdstat_evalsha") && !commands.contains("cmdstat_scan"), "{commands}");
 }
 
@@ -170,19 +171,19 @@ async fn no_locker_reads_through_the_database() {
 async fn a_record_is_small() {
     let server = Server::start(&[]);
     let store = server.store().await;
-    take(&store, &lease("job")).await;
-    let record: Vec<String> = server.ask(&["HVALS", "job"]);
-    let bytes: usize = server.ask(&["MEMORY", "USAGE", "job"]);
+    must_acquire(&store, &lease("job")).await;
+    let record: Vec<String> = server.query(&["HVALS", "job"]);
+    let bytes: usize = server.query(&["MEMORY", "USAGE", "job"]);
     assert!(bytes < 400, "{bytes} bytes: {record:?}");
 }
 
 #[tokio::test]
-async fn keys_of_others_are_neither_taken_nor_shown_nor_removed() {
+async fn foreign_keys_are_not_acquired_listed_or_removed() {
     let server = Server::start(&[]);
     let store = server.store().await;
-    server.tell(&["SET", "text", "x"]);
-    server.tell(&["HSET", "hash", "owner", "x", "expires", "1", "ttl", "1"]);
-    server.tell(&["HSET", "empty", "", ""]);
+    server.execute(&["SET", "text", "x"]);
+    server.execute(&["HSET", "hash", "owner", "x", "expires", "1", "ttl", "1"]);
+    server.execute(&["HSET", "empty", "", ""]);
     let binary: redis::Value = {
         let mut admin = server.client().get_connection().unwrap();
         redis::cmd("HSET").arg(b"bin\xff\x00").arg("a").arg("b").query(&mut admin).unwrap()
@@ -190,7 +191,7 @@ async fn keys_of_others_are_neither_taken_nor_shown_nor_removed() {
     assert_eq!(binary, redis::Value::Int(1));
     for key in ["text", "hash", "empty"] {
         let error = store.acquire(&lease(key)).await.unwrap_err();
-        assert!(!error.is_unknown() && why(&error).contains("did not write"), "{key}: {error:?}");
+        assert!(!error.is_unknown() && error_cause(&error).contains("did not write"), "{key}: {error:?}");
         assert!(!error.is_retryable(), "{key}: {error:?}");
     }
     let many = [lease("free"), lease("hash")];
@@ -203,8 +204,8 @@ async fn keys_of_others_are_neither_taken_nor_shown_nor_removed() {
     }
     assert_eq!(store.list("", None, 100).await.unwrap(), []);
     assert_eq!(store.collect(Duration::ZERO, 100).await.unwrap(), 0);
-    assert_eq!(server.ask::<usize>(&["DBSIZE"]), 4);
-    assert_eq!(server.ask::<usize>(&["HLEN", "hash"]), 3);
+    assert_eq!(server.query::<usize>(&["DBSIZE"]), 4);
+    assert_eq!(server.query::<usize>(&["HLEN", "hash"]), 3);
 }
 
 #[tokio::test]
@@ -213,12 +214,12 @@ async fn the_record_of_a_crashed_holder_is_collected() {
     let store = server.store().await;
     let mut crashed = lease("order:1");
     crashed.ttl = Duration::from_millis(200);
-    let token = take(&store, &crashed).await;
+    let token = must_acquire(&store, &crashed).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(store.collect(TTL, 10).await.unwrap(), 0);
     assert_eq!(store.collect(Duration::from_millis(50), 10).await.unwrap(), 1);
-    assert_eq!(server.ask::<usize>(&["DBSIZE"]), 0);
-    assert!(take(&store, &lease("order:1")).await > token);
+    assert_eq!(server.query::<usize>(&["DBSIZE"]), 0);
+    assert!(must_acquire(&store, &lease("order:1")).await > token);
 }
 
 #[tokio::test]
@@ -232,7 +233,7 @@ async fn ten_thousand_keys_are_listed_in_pages() {
         wanted.extend(leases.iter().map(|lease| lease.key.clone()));
         store.acquire_many(&leases).await.unwrap();
     }
-    take(&store, &lease("list")).await;
+    must_acquire(&store, &lease("list")).await;
     wanted.sort();
     let (mut seen, mut after) = (Vec::new(), None);
     loop {
@@ -248,14 +249,14 @@ async fn ten_thousand_keys_are_listed_in_pages() {
 }
 
 #[tokio::test]
-async fn odd_keys_and_holders_come_back_as_they_are() {
+async fn unusual_keys_and_holders_round_trip() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let long = "ü".repeat(190);
     for key in ["{a}{b}", "a\u{a0}b", "\u{202e}x", "%s%d", "'\"\\", "🔒", "^-]", &long] {
         let mut lease = lease(key);
         lease.holder = Arc::new(Holder::new("a b\u{e9}", 7, "line\nand {other}\n"));
-        let token = take(&store, &lease).await;
+        let token = must_acquire(&store, &lease).await;
         let record = store.list(key, None, 10).await.unwrap().pop().unwrap();
         assert_eq!((&*record.key, record.token), (key, token));
         match record.state {
@@ -266,18 +267,18 @@ async fn odd_keys_and_holders_come_back_as_they_are() {
 }
 
 #[tokio::test]
-async fn a_clock_that_went_back_holds_nobody_out_for_longer_than_a_ttl() {
+async fn a_backward_clock_step_blocks_a_key_for_at_most_one_ttl() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let (held, free) = (lease("held"), lease("free"));
-    let token = take(&store, &held).await;
-    take(&store, &free).await;
+    let token = must_acquire(&store, &held).await;
+    must_acquire(&store, &free).await;
     store.release(&free, None).await.unwrap();
     // These times are an hour ahead, as if the server had written them before its clock was set back.
-    let ahead: Vec<i64> = server.ask(&["TIME"]);
+    let ahead: Vec<i64> = server.query(&["TIME"]);
     let ahead = ((ahead[0] + 3600) * 1_000_000).to_string();
-    server.tell(&["HSET", "held", "expires", &ahead, "granted", &ahead, "lockattr", &ahead]);
-    server.tell(&["HSET", "free", "expires", &format!("-{ahead}"), "lockattr", &ahead]);
+    server.execute(&["HSET", "held", "expires", &ahead, "granted", &ahead, "lockattr", &ahead]);
+    server.execute(&["HSET", "free", "expires", &format!("-{ahead}"), "lockattr", &ahead]);
     match store.acquire(&lease("held")).await.unwrap() {
         Acquired::Taken { remaining, .. } => assert!(remaining <= TTL, "{remaining:?}"),
         other => panic!("{other:?}"),
@@ -288,24 +289,28 @@ async fn a_clock_that_went_back_holds_nobody_out_for_longer_than_a_ttl() {
     }
     store.release(&held, None).await.unwrap();
     for key in ["held", "free"] {
-        assert_eq!(take(&store, &lease(key)).await.get(), ahead.parse::<u64>().unwrap() + 1, "{token}");
+        assert_eq!(
+            must_acquire(&store, &lease(key)).await.get(),
+            ahead.parse::<u64>().unwrap() + 1,
+            "{token}"
+        );
     }
 }
 
 /// Replicas acknowledge only what the same connection has written, so a repeated request must write again.
 #[tokio::test]
-async fn a_grant_that_is_asked_for_again_is_written_again() {
+async fn a_repeated_acquisition_rewrites_the_record() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let changes = || {
-        let info: String = server.ask(&["INFO", "persistence"]);
+        let info: String = server.query(&["INFO", "persistence"]);
         let changes = info.lines().find_map(|line| line.strip_prefix("rdb_changes_since_last_save:"));
         changes.and_then(|changes| changes.parse::<u64>().ok()).expect("the server counts changes")
     };
     let lease = lease("k");
-    let token = take(&store, &lease).await;
+    let token = must_acquire(&store, &lease).await;
     let before = changes();
-    assert_eq!(take(&store, &lease).await, token);
+    assert_eq!(must_acquire(&store, &lease).await, token);
     assert!(changes() > before);
 }
 
@@ -317,7 +322,7 @@ async fn a_minimum_hold_of_readers_needs_no_lock_delay() {
     let mut readers = [lease("job"), lease("job")];
     for reader in &mut readers {
         reader.mode = Mode::Shared;
-        take(&store, reader).await;
+        must_acquire(&store, reader).await;
     }
     let mut careful = lease("job");
     careful.lock_delay = TTL;
@@ -331,5 +336,5 @@ async fn a_minimum_hold_of_readers_needs_no_lock_delay() {
     store.release(&readers[1], Some(keep)).await.unwrap();
     assert!(left().await <= keep);
     tokio::time::sleep(keep).await;
-    take(&store, &careful).await;
+    must_acquire(&store, &careful).await;
 }

@@ -11,11 +11,11 @@ use lockattr::{LockError, Locker, Moment};
 
 use super::server::{Server, lease};
 use crate::servers::free_port;
-use crate::stores::common::{self, TTL, eventually, take, why};
+use crate::stores::common::{self, TTL, error_cause, eventually, must_acquire};
 
 /// A monitoring client that subscribes to all channels must not make a disconnected waiter look alive.
 #[tokio::test]
-async fn a_waiter_that_is_gone_gets_no_turn() {
+async fn a_disconnected_waiter_is_not_granted_the_key() {
     let server = Server::start(&[]);
     let client = server.client();
     let mut monitor = client.get_connection().unwrap();
@@ -23,34 +23,34 @@ async fn a_waiter_that_is_gone_gets_no_turn() {
     monitor.psubscribe("*").unwrap();
     let (store, gone) = (server.store().await, server.store().await);
     let job = lease("job");
-    take(&store, &job).await;
+    must_acquire(&store, &job).await;
     let watch = gone.watch().unwrap();
     let (waiter, waiting) = (lease("job"), Waiting::new(watch.number(), Moment::now(), TTL));
     while !matches!(gone.join(&waiter, waiting).await.unwrap(), Acquired::Taken { queued: true, .. }) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let connections = || server.ask::<String>(&["CLIENT", "LIST"]).lines().count();
+    let connections = || server.query::<String>(&["CLIENT", "LIST"]).lines().count();
     let before = connections();
     drop((watch, gone));
     while connections() == before {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     store.release(&job, None).await.unwrap();
-    take(&store, &lease("job")).await;
+    must_acquire(&store, &lease("job")).await;
 }
 
 #[tokio::test]
-async fn a_server_without_another_connection_renews_and_releases() {
+async fn renewal_and_release_work_at_the_connection_limit() {
     let server = Server::start(&[]);
     let store = server.store().await;
-    server.tell(&["CONFIG", "SET", "maxclients", "1"]);
+    server.execute(&["CONFIG", "SET", "maxclients", "1"]);
     common::one_connection_is_enough(&store, 8).await;
-    assert!(server.try_tell(&["PING"]).is_err());
+    assert!(server.try_execute(&["PING"]).is_err());
 }
 
 /// Redis remembers the last two owners of a key. After two more holders, a late request looks like a new owner's.
 #[tokio::test]
-async fn a_request_that_arrives_after_its_owner_has_left_keeps_no_key_taken() {
+async fn a_grant_to_a_late_abandoned_request_is_released() {
     let server = Server::start(&[]);
     let late = FaultStore::new(server.store().await);
     late.faults().once(Verb::Acquire, Fault::LateRequest(Duration::from_secs(3)));
@@ -77,37 +77,37 @@ async fn a_request_that_arrives_after_its_owner_has_left_keeps_no_key_taken() {
 }
 
 #[tokio::test]
-async fn scripts_that_the_server_forgot_are_sent_again() {
+async fn scripts_are_reloaded_after_script_flush() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let (one, other) = (lease("one"), lease("other"));
     for _ in 0..2 {
-        server.tell(&["SCRIPT", "FLUSH"]);
-        let token = take(&store, &one).await;
-        server.tell(&["SCRIPT", "FLUSH"]);
+        server.execute(&["SCRIPT", "FLUSH"]);
+        let token = must_acquire(&store, &one).await;
+        server.execute(&["SCRIPT", "FLUSH"]);
         assert!(matches!(store.renew(&one).await, Ok(Renewed::Renewed { .. })));
-        server.tell(&["SCRIPT", "FLUSH"]);
+        server.execute(&["SCRIPT", "FLUSH"]);
         assert_eq!(store.inspect(&one.key).await.unwrap().unwrap().token, token);
-        server.tell(&["SCRIPT", "FLUSH"]);
+        server.execute(&["SCRIPT", "FLUSH"]);
         store.force_release(&one.key, token).await.unwrap();
-        take(&store, &other).await;
-        server.tell(&["SCRIPT", "FLUSH"]);
+        must_acquire(&store, &other).await;
+        server.execute(&["SCRIPT", "FLUSH"]);
         assert_eq!(store.release(&other, None).await.unwrap(), Released::Released);
-        server.tell(&["SCRIPT", "FLUSH"]);
+        server.execute(&["SCRIPT", "FLUSH"]);
         assert_eq!(store.collect(Duration::ZERO, 10).await.unwrap(), 2);
     }
 }
 
 #[tokio::test]
-async fn a_restart_with_nothing_kept_forgets_but_tokens_grow() {
+async fn a_restart_without_persistence_loses_locks_but_tokens_still_increase() {
     let mut server = Server::start(&[]);
     let store = server.store().await;
     let (old, new) = (lease("job"), lease("job"));
-    let token = take(&store, &old).await;
+    let token = must_acquire(&store, &old).await;
     server.kill();
     server.start_again();
     assert_eq!(eventually(async || store.renew(&old).await).await, Renewed::Lost);
-    assert!(take(&store, &new).await > token);
+    assert!(must_acquire(&store, &new).await > token);
     assert_ne!(store.release(&old, None).await.unwrap(), Released::Released);
     assert!(matches!(store.renew(&new).await, Ok(Renewed::Renewed { .. })));
 }
@@ -117,17 +117,17 @@ async fn a_restart_with_the_append_only_file_keeps_what_is_held() {
     let mut server = Server::start(&["--appendonly", "yes", "--appendfsync", "always"]);
     let store = server.store().await;
     let old = lease("job");
-    let token = take(&store, &old).await;
+    let token = must_acquire(&store, &old).await;
     server.kill();
     server.start_again();
     let response = eventually(async || store.acquire(&lease("job")).await).await;
     assert!(matches!(response, Acquired::Taken { .. }), "{response:?}");
     assert!(matches!(store.renew(&old).await, Ok(Renewed::Renewed { .. })));
-    assert_eq!(take(&store, &old).await, token);
+    assert_eq!(must_acquire(&store, &old).await, token);
 }
 
 #[tokio::test]
-async fn without_a_server_a_request_is_refused_at_once_and_says_why() {
+async fn without_a_server_a_request_fails_at_once_with_the_cause() {
     let port = free_port().unwrap();
     let url = format!("redis://:hunter2@127.0.0.1:{port}/3");
     let store = RedisStore::new(&redis::Client::open(url.as_str()).unwrap());
@@ -135,7 +135,7 @@ async fn without_a_server_a_request_is_refused_at_once_and_says_why() {
     for _ in 0..20 {
         let error = store.acquire(&lease("job")).await.unwrap_err();
         assert!(!error.is_unknown(), "nothing was sent");
-        let why = why(&error);
+        let why = error_cause(&error);
         assert!(why.contains("refused") && why.contains(&port.to_string()), "{why}");
         assert!(!why.contains("hunter2") && !format!("{error:?} {store:?}").contains("hunter2"));
     }
@@ -149,7 +149,7 @@ async fn without_a_server_a_request_is_refused_at_once_and_says_why() {
 }
 
 #[tokio::test]
-async fn a_server_that_comes_later_is_found() {
+async fn the_store_connects_to_a_server_that_starts_later() {
     let mut server = Server::start(&[]);
     let store = RedisStore::new(&server.client());
     server.kill();
@@ -157,7 +157,7 @@ async fn a_server_that_comes_later_is_found() {
     server.start_again();
     let job = lease("job");
     eventually(async || store.acquire(&job).await).await;
-    take(&store, &job).await;
+    must_acquire(&store, &job).await;
 }
 
 #[tokio::test]
@@ -182,11 +182,11 @@ async fn a_stopped_server_costs_no_more_than_the_wait_and_leaves_nothing_held() 
 }
 
 #[tokio::test]
-async fn a_connection_that_answers_nothing_is_replaced() {
+async fn an_unresponsive_connection_is_replaced() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let job = lease("job");
-    take(&store, &job).await;
+    must_acquire(&store, &job).await;
     server.pause();
     let started = Instant::now();
     let response = tokio::time::timeout(TTL, store.renew(&job)).await;
@@ -206,7 +206,7 @@ async fn a_holder_keeps_its_lock_while_its_connections_are_killed() {
     let rival = Locker::new(server.store().await);
     let guard = locker.lock("job").expires(Duration::from_secs(2)).acquire().await.unwrap();
     for _ in 0..40 {
-        server.tell(&["CLIENT", "KILL", "TYPE", "normal"]);
+        server.execute(&["CLIENT", "KILL", "TYPE", "normal"]);
         tokio::time::sleep(Duration::from_millis(100)).await;
         if let Ok(other) = rival.lock("job").try_acquire().await {
             assert!(other.is_none(), "two callers hold the lock");
@@ -218,7 +218,7 @@ async fn a_holder_keeps_its_lock_while_its_connections_are_killed() {
 }
 
 #[tokio::test]
-async fn requests_of_a_killed_connection_fail_or_answer_and_the_next_ones_work() {
+async fn retried_requests_succeed_while_connections_are_killed() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let enough = Arc::new(AtomicBool::new(false));
@@ -230,7 +230,7 @@ async fn requests_of_a_killed_connection_fail_or_answer_and_the_next_ones_work()
                 if enough.load(Ordering::Relaxed) {
                     break;
                 }
-                server.tell(&["CLIENT", "KILL", "TYPE", "normal"]);
+                server.execute(&["CLIENT", "KILL", "TYPE", "normal"]);
                 std::thread::sleep(Duration::from_millis(10));
             }
             server
@@ -249,26 +249,26 @@ async fn requests_of_a_killed_connection_fail_or_answer_and_the_next_ones_work()
     }
     enough.store(true, Ordering::Relaxed);
     let _server = killing.await.unwrap();
-    take(&store, &lease("job")).await;
+    must_acquire(&store, &lease("job")).await;
 }
 
 #[tokio::test]
-async fn with_full_memory_nothing_new_is_taken_and_the_rest_goes_on() {
+async fn full_memory_rejects_only_new_acquisitions() {
     let server = Server::start(&["--maxmemory-policy", "noeviction"]);
     let store = server.store().await;
     let held = ["renewed", "released", "kept", "forced"].map(lease);
     let (known, mut tokens) = (lease("known"), Vec::new());
-    take(&store, &known).await;
+    must_acquire(&store, &known).await;
     store.release(&known, None).await.unwrap();
     for lease in &held {
-        tokens.push(take(&store, lease).await);
+        tokens.push(must_acquire(&store, lease).await);
     }
-    server.tell(&["CONFIG", "SET", "maxmemory", "100000"]);
-    assert!(server.try_tell(&["SET", "x", "y"]).is_err(), "memory is not full");
+    server.execute(&["CONFIG", "SET", "maxmemory", "100000"]);
+    assert!(server.try_execute(&["SET", "x", "y"]).is_err(), "memory is not full");
 
     for key in ["new", "known"] {
         let error = store.acquire(&lease(key)).await.unwrap_err();
-        assert!(!error.is_unknown() && why(&error).contains("memory is full"), "{key}: {error:?}");
+        assert!(!error.is_unknown() && error_cause(&error).contains("memory is full"), "{key}: {error:?}");
     }
     let many = [lease("a"), lease("b")];
     assert!(!store.acquire_many(&many).await.unwrap_err().is_unknown());
@@ -290,10 +290,10 @@ async fn with_full_memory_nothing_new_is_taken_and_the_rest_goes_on() {
     let free = store.inspect(&forced.key).await.unwrap().unwrap();
     assert!(free.state == RecordState::Free && free.token > tokens[3], "{free:?}");
 
-    server.tell(&["CONFIG", "SET", "maxmemory", "0"]);
+    server.execute(&["CONFIG", "SET", "maxmemory", "0"]);
     assert_eq!(store.inspect(&many[0].key).await.unwrap(), None);
-    take(&store, &lease("new")).await;
-    take(&store, &lease("released")).await;
+    must_acquire(&store, &lease("new")).await;
+    must_acquire(&store, &lease("released")).await;
 }
 
 #[tokio::test]
@@ -312,7 +312,7 @@ async fn a_holder_survives_a_connection_that_goes_silent() {
     let mut job = lease("job");
     // Shorter than the time after which any silent connection is closed.
     job.ttl = Duration::from_secs(9);
-    take(&store, &job).await;
+    must_acquire(&store, &job).await;
     silence.notify_waiters();
     let renewed = eventually(async || store.renew(&job).await).await;
     assert!(matches!(renewed, Renewed::Renewed { .. }));

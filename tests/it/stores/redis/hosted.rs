@@ -6,13 +6,13 @@ use tokio::net::TcpStream;
 
 use super::server::{Server, lease};
 use crate::servers::proxy;
-use crate::stores::common::{outage, refusal, take, use_all};
+use crate::stores::common::{call_every_method, must_acquire, permanent_error, retryable_error};
 
 #[tokio::test]
 async fn a_missing_command_is_rejected_at_connect() {
     for (command, reason) in [("TIME", "`TIME`"), ("EVAL", "Lua"), ("WAIT", "`WAIT`"), ("HELLO", "RESP3")] {
         let server = Server::start(&["--rename-command", command, "HIDDEN"]);
-        let text = refusal(RedisStore::connect(&format!("{}?replicas=1", server.url())).await);
+        let text = permanent_error(RedisStore::connect(&format!("{}?replicas=1", server.url())).await);
         assert!(text.contains(reason), "{text}");
     }
 }
@@ -23,13 +23,13 @@ async fn a_proxy_that_disconnects_at_hello_is_explained() {
     let server = Server::start_with_port(&[]);
     let disconnect = |mut client: TcpStream, _| async move { client.read(&mut [0; 256]).await };
     let proxy = proxy::start(([127, 0, 0, 1], server.port()).into(), disconnect).await.unwrap();
-    let text = outage(RedisStore::connect(&format!("redis://{proxy}")).await);
+    let text = retryable_error(RedisStore::connect(&format!("redis://{proxy}")).await);
     assert!(text.contains("RESP3") && text.contains("twemproxy"), "{text}");
 }
 
 /// Like Redis Enterprise.
 #[tokio::test]
-async fn a_server_that_hides_its_shards_is_used_key_by_key() {
+async fn hidden_sharding_is_detected_and_disables_atomic_many() {
     let (server, _) = super::cluster::node().await;
     let hide = |client: TcpStream, server: TcpStream| async move {
         let (mut client, mut server) = (client.into_split(), server.into_split());
@@ -43,11 +43,11 @@ async fn a_server_that_hides_its_shards_is_used_key_by_key() {
     };
     let url =
         format!("redis://{}", proxy::start(([127, 0, 0, 1], server.port()).into(), hide).await.unwrap());
-    use_all(&RedisStore::connect(&url).await.unwrap()).await.unwrap();
+    call_every_method(&RedisStore::connect(&url).await.unwrap()).await.unwrap();
 
     let store = RedisStore::connect(&url).await.unwrap();
-    take(&store, &lease("a")).await;
-    take(&store, &lease("b")).await;
+    must_acquire(&store, &lease("a")).await;
+    must_acquire(&store, &lease("b")).await;
     assert!(store.supports(Feature::AtomicMany));
     assert_eq!(store.list("", None, 9).await.unwrap().len(), 2);
     assert!(!store.supports(Feature::AtomicMany));

@@ -8,14 +8,14 @@ use lockattr::lease::Acquired;
 use lockattr::store::{Credentials, QuorumOptions, RedisOptions, Store};
 
 use super::server::Server;
-use crate::stores::common::{eventually, lease, outage, refusal, use_all};
+use crate::stores::common::{call_every_method, eventually, lease, permanent_error, retryable_error};
 
 #[tokio::test]
-async fn a_password_that_changes_is_followed() {
+async fn a_rotated_password_is_picked_up() {
     let server = Server::start(&[]);
     let change = |password: &str| {
         let password = format!(">{password}");
-        server.tell(&["ACL", "SETUSER", "ann", "reset", "on", &password, "~*", "&*", "+@all"]);
+        server.execute(&["ACL", "SETUSER", "ann", "reset", "on", &password, "~*", "&*", "+@all"]);
     };
     change("hunter2");
     let password = Arc::new(Mutex::new("hunter2"));
@@ -25,11 +25,11 @@ async fn a_password_that_changes_is_followed() {
         async move { Ok::<_, String>(Credentials::password(password)) }
     });
     let store = options.connect(&server.url_as("ann", "old")).await.unwrap();
-    use_all(&store).await.unwrap();
+    call_every_method(&store).await.unwrap();
     for next in ["hunter3", "hunter4"] {
         change(next);
         *password.lock().unwrap() = next;
-        server.tell(&["CLIENT", "KILL", "USER", "ann"]);
+        server.execute(&["CLIENT", "KILL", "USER", "ann"]);
         // The first request may find the connection broken.
         let response = eventually(async || store.acquire(&lease(next)).await).await;
         assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
@@ -37,32 +37,32 @@ async fn a_password_that_changes_is_followed() {
 
     let options =
         RedisOptions::new().credentials(|| async { Ok::<_, String>(Credentials::new("ann", "old")) });
-    assert!(refusal(options.connect(&server.url()).await).contains("password"));
+    assert!(permanent_error(options.connect(&server.url()).await).contains("password"));
     let options = RedisOptions::new().credentials(|| async { Err::<Credentials, _>("the vault is sealed") });
-    assert!(outage(options.connect(&server.url()).await).contains("the vault is sealed"));
+    assert!(retryable_error(options.connect(&server.url()).await).contains("the vault is sealed"));
 }
 
 #[tokio::test]
 async fn renewals_and_waiters_outlast_a_rejected_password() {
     let server = Server::start(&[]);
     let allow =
-        |password| server.tell(&["ACL", "SETUSER", "ann", "reset", "on", password, "~*", "&*", "+@all"]);
+        |password| server.execute(&["ACL", "SETUSER", "ann", "reset", "on", password, "~*", "&*", "+@all"]);
     let rejections = async || {
-        server.tell(&["ACL", "LOG", "RESET"]);
-        while server.ask::<Vec<redis::Value>>(&["ACL", "LOG"]).is_empty() {
+        server.execute(&["ACL", "LOG", "RESET"]);
+        while server.query::<Vec<redis::Value>>(&["ACL", "LOG"]).is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     allow(">hunter2");
     let locker = Locker::connect(&server.url_as("ann", "hunter2")).await.unwrap();
     let guard = locker.lock("held").expires(Duration::from_secs(6)).acquire().await.unwrap();
-    let expiry = || server.ask::<String>(&["HGET", "lockattr:held", "expires"]);
+    let expiry = || server.query::<String>(&["HGET", "lockattr:held", "expires"]);
     allow(">hunter3");
-    server.tell(&["CLIENT", "KILL", "USER", "ann"]);
+    server.execute(&["CLIENT", "KILL", "USER", "ann"]);
     let before = expiry();
     // Only the renewal has a reason to reconnect.
     rejections().await;
-    assert!(refusal(locker.inspect("held").await).contains("password"));
+    assert!(permanent_error(locker.inspect("held").await).contains("password"));
 
     let (waiter, ()) = tokio::join!(locker.lock("free").wait(Duration::from_secs(30)).acquire(), async {
         rejections().await;
@@ -84,7 +84,7 @@ async fn a_quorum_is_retryable_while_a_majority_can_recover() {
         let quorum = QuorumOptions::new().node_timeout(Duration::from_secs(2)).connect(&urls).await.unwrap();
         Locker::new(quorum).lock("job").wait(Duration::from_millis(300)).acquire().await
     };
-    assert!(refusal(acquire().await).contains("password"));
+    assert!(permanent_error(acquire().await).contains("password"));
     servers[2].kill();
-    outage(acquire().await);
+    retryable_error(acquire().await);
 }

@@ -5,7 +5,7 @@ use lockattr::lease::{Mode, Released, Renewed};
 use lockattr::store::{Level, Store};
 
 use super::server::{Server, lease};
-use crate::stores::common::{eventually, take, why};
+use crate::stores::common::{error_cause, eventually, must_acquire};
 
 #[tokio::test]
 async fn a_policy_that_turns_unsafe_stops_new_locks_and_spares_held_ones() {
@@ -18,19 +18,19 @@ async fn a_policy_that_turns_unsafe_stops_new_locks_and_spares_held_ones() {
     };
     let (held, new) = (leases("held"), leases("new"));
     for lease in &held {
-        take(&store, lease).await;
+        must_acquire(&store, lease).await;
     }
-    server.tell(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
-    server.tell(&["CLIENT", "KILL", "TYPE", "normal"]);
+    server.execute(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
+    server.execute(&["CLIENT", "KILL", "TYPE", "normal"]);
     for (held, new) in held.iter().zip(&new) {
         assert_ne!(eventually(async || store.renew(held).await).await, Renewed::Lost);
         let error = store.acquire(new).await.unwrap_err();
-        assert!(!error.is_unknown() && why(&error).contains("maxmemory-policy"), "{error:?}");
+        assert!(!error.is_unknown() && error_cause(&error).contains("maxmemory-policy"), "{error:?}");
         assert_eq!(store.release(held, None).await.unwrap(), Released::Released);
     }
     // An audit reads the policy over the open connection, as the store does once a minute.
     for (policy, is_safe) in [("noeviction", true), ("allkeys-lru", false)] {
-        server.tell(&["CONFIG", "SET", "maxmemory-policy", policy]);
+        server.execute(&["CONFIG", "SET", "maxmemory-policy", policy]);
         store.audit().await.unwrap();
         assert_eq!(store.acquire(&lease(policy)).await.is_ok(), is_safe, "{policy}");
     }
@@ -48,9 +48,9 @@ async fn a_disabled_info_command_is_a_finding_and_locks_work() {
 async fn a_record_that_may_not_be_read_is_not_reported_as_free() {
     let server = Server::start(&[]);
     let (store, job) = (server.store().await, lease("job"));
-    take(&store, &job).await;
-    server.tell(&["ACL", "SETUSER", "default", "-hmget"]);
+    must_acquire(&store, &job).await;
+    server.execute(&["ACL", "SETUSER", "default", "-hmget"]);
     let error = store.inspect(&job.key).await.unwrap_err();
-    assert!(why(&error).contains("hmget"), "{error:?}");
+    assert!(error_cause(&error).contains("hmget"), "{error:?}");
     store.list("", None, 10).await.unwrap_err();
 }

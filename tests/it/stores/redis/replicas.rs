@@ -9,10 +9,10 @@ use lockattr::store::{RedisStore, Store};
 use super::server;
 use crate::servers::Server;
 use crate::servers::redis::Redis;
-use crate::stores::common::{TTL, eventually, why};
-use crate::support::Warnings;
+use crate::stores::common::{TTL, error_cause, eventually};
+use crate::support::WarningCounter;
 
-const MISSING: &str = "0 of the 1 replicas";
+const MISSING_REPLICA_MESSAGE: &str = "0 of the 1 replicas";
 
 /// A primary and its replica, and a store that waits for both.
 async fn servers() -> (Server, Server, RedisStore) {
@@ -28,17 +28,17 @@ fn lease(key: &str, mode: Mode) -> Lease {
     lease
 }
 
-async fn take(store: &RedisStore, lease: &Lease) {
+async fn acquire_eventually(store: &RedisStore, lease: &Lease) {
     let response = eventually(async || store.acquire(lease).await).await;
     assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
 }
 
 #[tokio::test]
-async fn a_reader_leaves_while_a_replica_is_missing() {
+async fn a_reader_can_release_while_a_replica_is_missing() {
     let (_primary, mut replica, store) = servers().await;
     let readers = [(); 2].map(|()| lease("job", Mode::Shared));
     for reader in &readers {
-        take(&store, reader).await;
+        acquire_eventually(&store, reader).await;
     }
     replica.kill().unwrap();
     for reader in &readers {
@@ -48,15 +48,16 @@ async fn a_reader_leaves_while_a_replica_is_missing() {
 
 /// After each failure the store retries on a new connection, which has no earlier write for the replica to acknowledge.
 #[tokio::test]
-async fn a_minimum_hold_that_is_asked_for_again_still_needs_the_replica() {
+async fn a_retried_release_with_a_minimum_hold_still_needs_the_replica() {
     let (_primary, replica, store) = servers().await;
     for (key, mode) in [("alone", Mode::Exclusive), ("shared", Mode::Shared)] {
         let job = lease(key, mode);
-        take(&store, &job).await;
+        acquire_eventually(&store, &job).await;
         replica.pause().unwrap();
         for attempt in 1..=3 {
             let response = store.release(&job, Some(TTL)).await;
-            let is_missing = response.as_ref().is_err_and(|error| why(error).contains(MISSING));
+            let is_missing =
+                response.as_ref().is_err_and(|error| error_cause(error).contains(MISSING_REPLICA_MESSAGE));
             assert!(is_missing, "{key}, attempt {attempt}: {response:?}");
         }
         replica.resume().unwrap();
@@ -66,7 +67,7 @@ async fn a_minimum_hold_that_is_asked_for_again_still_needs_the_replica() {
 }
 
 #[tokio::test]
-async fn a_caller_hears_after_its_wait_that_a_replica_is_missing() {
+async fn a_timed_out_wait_reports_the_missing_replica() {
     let (_primary, mut replica, store) = servers().await;
     replica.kill().unwrap();
     let locker = Locker::new(store);
@@ -80,16 +81,16 @@ async fn a_caller_hears_after_its_wait_that_a_replica_is_missing() {
     });
     for call in calls.collect::<Vec<_>>() {
         let (text, waited) = call.await.unwrap();
-        assert!(text.contains(MISSING), "{text}");
+        assert!(text.contains(MISSING_REPLICA_MESSAGE), "{text}");
         assert!(waited < wait + Duration::from_secs(1), "{waited:?}");
     }
 }
 
 /// Releases succeed without the replica.
 #[tokio::test]
-async fn the_log_says_that_the_store_works_again_when_it_grants_again() {
+async fn recovery_is_logged_only_after_a_successful_grant() {
     let (_primary, mut replica, store) = servers().await;
-    let warnings = Warnings::default();
+    let warnings = WarningCounter::default();
     let _default = tracing::subscriber::set_default(warnings.clone());
     let locker = Locker::new(store);
     let held = [locker.lock("a").acquire().await.unwrap(), locker.lock("b").acquire().await.unwrap()];

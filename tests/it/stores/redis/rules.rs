@@ -36,18 +36,18 @@ const REQUESTS: u64 = 40;
 const START: u64 = 1_700_000_009_000;
 
 /// A store, and the watch on which it delivers queue grants.
-struct Side<S> {
+struct WatchedStore<S> {
     store: S,
     watch: Watch,
 }
 
-impl<S: Store> Side<S> {
+impl<S: Store> WatchedStore<S> {
     fn new(store: S) -> Self {
         let watch = store.watch().unwrap();
         Self { store, watch }
     }
 
-    async fn turn(&mut self, timeout: Duration) -> Option<Turn> {
+    async fn next_queue_grant(&mut self, timeout: Duration) -> Option<Turn> {
         let grant = async {
             loop {
                 if let Wake::Granted(grant) = self.watch.next().await? {
@@ -69,20 +69,20 @@ impl<S: Store> Side<S> {
 }
 
 struct Sequence<'a> {
-    chance: Rng,
+    rng: Rng,
     clock: &'a Clock,
     /// Milliseconds since 1970.
     now: Arc<AtomicU64>,
     keys: [Arc<str>; 2],
     owners: [Owner; 5],
     /// The owners that have held each key, oldest first.
-    had: BTreeMap<Arc<str>, Vec<Owner>>,
+    past_owners: BTreeMap<Arc<str>, Vec<Owner>>,
     trace: Vec<String>,
 }
 
 impl Sequence<'_> {
     fn lease(&mut self) -> Lease {
-        let rng = &mut self.chance;
+        let rng = &mut self.rng;
         let key = Arc::clone(&self.keys[rng.below(2)]);
         let ttl = Duration::from_millis(rng.pick(&[100, 900, 2_500, 60_000]));
         let mut lease = Lease::new(key, rng.pick(&self.owners), ttl);
@@ -97,13 +97,13 @@ impl Sequence<'_> {
         lease
     }
 
-    fn pass(&mut self, span: u64) {
+    fn advance_time(&mut self, span: u64) {
         let now = self.now.fetch_add(span, Ordering::SeqCst) + span;
         self.clock.freeze_at(Duration::from_millis(now)).unwrap();
     }
 
-    fn granted(&mut self, lease: &Lease) {
-        let had = self.had.entry(Arc::clone(&lease.key)).or_default();
+    fn record_grant(&mut self, lease: &Lease) {
+        let had = self.past_owners.entry(Arc::clone(&lease.key)).or_default();
         if had.last() != Some(&lease.owner) {
             had.push(lease.owner);
         }
@@ -111,26 +111,30 @@ impl Sequence<'_> {
 
     /// Whether only Redis still remembers that this owner has held the key.
     fn is_forgotten(&self, lease: &Lease) -> bool {
-        self.had.get(&lease.key).is_some_and(|had| had.iter().rev().nth(1) == Some(&lease.owner))
+        self.past_owners.get(&lease.key).is_some_and(|had| had.iter().rev().nth(1) == Some(&lease.owner))
     }
 
     #[track_caller]
-    fn same<T: Debug + PartialEq>(&mut self, what: &str, redis: &T, memory: &T) {
+    fn assert_same<T: Debug + PartialEq>(&mut self, what: &str, redis: &T, memory: &T) {
         self.trace.push(format!("{what}: {redis:?}"));
         assert!(redis == memory, "{:#?}\nbut `step` says {memory:?}", self.trace);
     }
 
     /// Sends one random request to both stores. Returns whether the sequence can continue.
-    async fn ask(&mut self, redis: &mut Side<RedisStore>, memory: &mut Side<MemoryStore>) -> bool {
+    async fn send_random_request(
+        &mut self,
+        redis: &mut WatchedStore<RedisStore>,
+        memory: &mut WatchedStore<MemoryStore>,
+    ) -> bool {
         let (lease, entry_ttl) =
-            (self.lease(), Duration::from_millis(self.chance.pick(&[0, 400, 60_000, 60_000])));
+            (self.lease(), Duration::from_millis(self.rng.pick(&[0, 400, 60_000, 60_000])));
         let sent_at = Moment::from_nanos(self.now.load(Ordering::SeqCst));
         let (one, other) = (&redis.store, &memory.store);
         let is_forgotten = self.is_forgotten(&lease);
-        match self.chance.below(16) {
+        match self.rng.below(16) {
             0..=3 => {
-                let span = self.chance.pick(&[1, 90, 450, 1_400, 3_000]);
-                self.pass(span);
+                let span = self.rng.pick(&[1, 90, 450, 1_400, 3_000]);
+                self.advance_time(span);
                 self.trace.push(format!("{span} ms pass"));
             }
             choice @ 4..=8 => {
@@ -151,13 +155,13 @@ impl Sequence<'_> {
                 if is_forgotten && responses.0 == Acquired::Spent && responses.1 != Acquired::Spent {
                     return false;
                 }
-                self.same(&format!("{lease:?}, {entry_ttl:?}"), &responses.0, &responses.1);
+                self.assert_same(&format!("{lease:?}, {entry_ttl:?}"), &responses.0, &responses.1);
                 match lease.take_remark() {
                     Some(Remark::WindowUsed(_)) if redis_remark == Some(Remark::WindowUsed(None)) => {}
-                    remark => self.same("remark", &redis_remark, &remark),
+                    remark => self.assert_same("remark", &redis_remark, &remark),
                 }
                 if matches!(responses.1, Acquired::Granted { .. }) {
-                    self.granted(&lease);
+                    self.record_grant(&lease);
                 }
             }
             9 => {
@@ -175,41 +179,41 @@ impl Sequence<'_> {
                 {
                     return false;
                 }
-                self.same(&format!("both: {lease:?}"), &responses.0, &responses.1);
+                self.assert_same(&format!("both: {lease:?}"), &responses.0, &responses.1);
                 if matches!(responses.1, AcquiredMany::Granted { .. }) {
                     for lease in &leases {
-                        self.granted(lease);
+                        self.record_grant(lease);
                     }
-                } else if memory.turn(Duration::ZERO).await.is_some() {
+                } else if memory.next_queue_grant(Duration::ZERO).await.is_some() {
                     return false;
                 }
             }
             10 | 11 => {
                 let responses = (one.renew(&lease).await.unwrap(), other.renew(&lease).await.unwrap());
-                self.same(&format!("renew {lease:?}"), &responses.0, &responses.1);
+                self.assert_same(&format!("renew {lease:?}"), &responses.0, &responses.1);
             }
             12..=14 => {
-                let keep = self.chance.pick(&[None, None, Some(Duration::from_millis(700)), Some(TTL)]);
+                let keep = self.rng.pick(&[None, None, Some(Duration::from_millis(700)), Some(TTL)]);
                 let responses =
                     (one.release(&lease, keep).await.unwrap(), other.release(&lease, keep).await.unwrap());
-                self.same(&format!("release {lease:?}, {keep:?}"), &responses.0, &responses.1);
-                if let Some(grant) = memory.turn(Duration::ZERO).await {
-                    self.same("turn", &redis.turn(TTL).await, &Some(grant.clone()));
-                    self.granted(&Lease::new(grant.key, grant.owner, TTL));
+                self.assert_same(&format!("release {lease:?}, {keep:?}"), &responses.0, &responses.1);
+                if let Some(grant) = memory.next_queue_grant(Duration::ZERO).await {
+                    self.assert_same("turn", &redis.next_queue_grant(TTL).await, &Some(grant.clone()));
+                    self.record_grant(&Lease::new(grant.key, grant.owner, TTL));
                 }
-                if responses.1 == Released::Released && self.chance.percent(60) {
+                if responses.1 == Released::Released && self.rng.percent(60) {
                     let next = Owner::random();
                     self.owners = self.owners.map(|owner| if owner == lease.owner { next } else { owner });
                 }
             }
             _ => {
                 let token = other.inspect(&lease.key).await.unwrap().map_or(1, |record| record.token.get());
-                let token = FencingToken::new(token - self.chance.pick(&[0, 0, 1]));
+                let token = FencingToken::new(token - self.rng.pick(&[0, 0, 1]));
                 let responses = (
                     one.force_release(&lease.key, token).await,
                     other.force_release(&lease.key, token).await,
                 );
-                self.same(
+                self.assert_same(
                     &format!("force {} {token}", lease.key),
                     &responses.0.unwrap(),
                     &responses.1.unwrap(),
@@ -217,7 +221,7 @@ impl Sequence<'_> {
             }
         }
         let records = (redis.records(&self.keys).await, memory.records(&self.keys).await);
-        self.same("records", &records.0, &records.1);
+        self.assert_same("records", &records.0, &records.1);
         true
     }
 }
@@ -237,7 +241,7 @@ async fn compare(pending: usize) -> bool {
     let directory = tempfile::TempDir::new().unwrap();
     let (program, clock) = Clocked::new(Redis::default(), directory.path()).unwrap();
     let server = Server::start(program).unwrap();
-    let mut redis = Side::new(RedisStore::connect(&server.url()).await.unwrap());
+    let mut redis = WatchedStore::new(RedisStore::connect(&server.url()).await.unwrap());
     // Nobody is queued until the server has confirmed the subscription.
     let (holder, waiter) = (crate::stores::common::lease("held"), crate::stores::common::lease("held"));
     redis.store.acquire(&holder).await.unwrap();
@@ -260,23 +264,23 @@ async fn compare(pending: usize) -> bool {
     for seed in chosen.map_or(0..SEQUENCES, |seed| seed..seed + 1) {
         let now = Arc::new(AtomicU64::new(START + seed * 1_000_000));
         let read = Arc::clone(&now);
-        let mut memory = Side::new(MemoryStore::with_clock(move || {
+        let mut memory = WatchedStore::new(MemoryStore::with_clock(move || {
             let now = Duration::from_millis(read.load(Ordering::SeqCst));
             (Moment::default() + now, now)
         }));
         let mut sequence = Sequence {
-            chance: Rng::new(seed),
+            rng: Rng::new(seed),
             clock: &clock,
             now,
             keys: ["a", "b"].map(|key| format!("{seed}:{key}").into()),
             owners: std::array::from_fn(|_| Owner::random()),
-            had: BTreeMap::new(),
+            past_owners: BTreeMap::new(),
             trace: vec![format!("LOCKATTR_RULES_SEED={seed}")],
         };
-        sequence.pass(0);
+        sequence.advance_time(0);
         for _ in 0..REQUESTS {
             requests += 1;
-            if !sequence.ask(&mut redis, &mut memory).await {
+            if !sequence.send_random_request(&mut redis, &mut memory).await {
                 break;
             }
         }

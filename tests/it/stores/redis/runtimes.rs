@@ -16,13 +16,13 @@ fn runtime(threads: usize) -> Runtime {
 }
 
 /// Runs `work` on one of the runtime's own threads.
-fn on<T: Send + 'static>(runtime: &Runtime, work: impl Future<Output = T> + Send + 'static) -> T {
+fn run_on<T: Send + 'static>(runtime: &Runtime, work: impl Future<Output = T> + Send + 'static) -> T {
     runtime.block_on(runtime.spawn(work)).unwrap()
 }
 
 /// The server's number of connections, excluding the one that sends this command.
 fn connections(server: &Server) -> usize {
-    server.ask::<String>(&["CLIENT", "LIST"]).lines().count() - 1
+    server.query::<String>(&["CLIENT", "LIST"]).lines().count() - 1
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn runtimes_share_one_connection_that_outlives_them() {
     let job = lease("job");
     for runtime in [&first, &second] {
         let (store, job) = (store.clone(), job.clone());
-        let acquired = on(runtime, async move { store.acquire(&job).await.unwrap() });
+        let acquired = run_on(runtime, async move { store.acquire(&job).await.unwrap() });
         assert!(matches!(acquired, Acquired::Granted { .. }));
     }
     assert_eq!(connections(&server), 1);
@@ -59,17 +59,17 @@ fn a_blocked_runtime_loses_no_lock() {
         guard.check()?;
         guard.release().await
     };
-    let done: Result<(), LockError> = on(&runtime, work);
+    let done: Result<(), LockError> = run_on(&runtime, work);
     done.unwrap();
 }
 
 #[test]
-fn a_blocked_runtime_holds_up_no_release_of_its_main_task() {
+fn a_blocked_worker_does_not_delay_a_release_in_block_on() {
     let server = Server::start(&[]);
     let runtime = runtime(1);
     let locker = Locker::new(runtime.block_on(server.store()));
-    drop(on(&runtime, locker.lock("warm").acquire()));
-    let guard = on(&runtime, locker.lock("job").acquire()).unwrap();
+    drop(run_on(&runtime, locker.lock("warm").acquire()));
+    let guard = run_on(&runtime, locker.lock("job").acquire()).unwrap();
     let (blocks, is_blocked) = channel();
     runtime.spawn(async move {
         blocks.send(()).unwrap();
@@ -83,15 +83,15 @@ fn a_blocked_runtime_holds_up_no_release_of_its_main_task() {
 
 /// The waiter is granted the key while its runtime is blocked, so it cannot accept the grant.
 #[test]
-fn a_blocked_runtime_keeps_no_key_from_others() {
+fn a_waiter_on_a_blocked_runtime_does_not_block_others() {
     let server = Server::start(&[]);
     let (blocked, other) = (runtime(1), runtime(2));
     let waiter = Locker::new(blocked.block_on(server.store()));
-    drop(on(&blocked, waiter.lock("warm").acquire()));
+    drop(run_on(&blocked, waiter.lock("warm").acquire()));
     let locker = Locker::new(other.block_on(server.store()));
     let guard = other.block_on(locker.lock("job").acquire()).unwrap();
     let waiting = blocked.spawn(async move { waiter.lock("job").wait(TTL).acquire().await });
-    let queue = || server.ask::<Option<String>>(&["HGET", "lockattr:job", "queue"]);
+    let queue = || server.query::<Option<String>>(&["HGET", "lockattr:job", "queue"]);
     while queue().is_none_or(|queue| queue.is_empty()) {
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -111,7 +111,7 @@ fn a_blocked_runtime_keeps_no_key_from_others() {
 
 /// The release is sent in the background, and the next request may overtake it.
 #[test]
-fn a_key_can_be_had_at_once_after_its_guard_or_its_call_was_dropped() {
+fn a_key_can_be_acquired_at_once_after_its_guard_or_call_is_dropped() {
     let server = Server::start(&[]);
     let runtime = runtime(2);
     let locker = Locker::new(runtime.block_on(server.store()));
@@ -123,7 +123,7 @@ fn a_key_can_be_had_at_once_after_its_guard_or_its_call_was_dropped() {
         }
         Ok(())
     };
-    let done: Result<(), LockError> = on(&runtime, work);
+    let done: Result<(), LockError> = run_on(&runtime, work);
     done.unwrap();
 }
 

@@ -10,7 +10,7 @@ use super::server::{self, Server, lease};
 use crate::servers::redis::Redis;
 use crate::servers::sentinel::{self, Sentinel, SentinelGroup};
 use crate::servers::{self, Program};
-use crate::stores::common::{self, eventually, refusal, why};
+use crate::stores::common::{self, error_cause, eventually, permanent_error};
 
 /// Opens a store for the conformance suite, in its own database on a primary with one replica and three Sentinels.
 async fn storage(name: String) -> RedisStore {
@@ -22,8 +22,8 @@ async fn storage(name: String) -> RedisStore {
         shared(&format!("redis-sentinel-{name}"), Box::new(sentinel)).address()
     }));
     let primary = format!("redis://{}", primary.address());
-    server::make_user(&primary, &["+wait"]);
-    let (url, number) = (url.replacen("//", "//locks:any@", 1), server::number(&primary, &name));
+    server::create_suite_user(&primary, &["+wait"]);
+    let (url, number) = (url.replacen("//", "//locks:any@", 1), server::database_number(&primary, &name));
     RedisStore::connect(&format!("{url}/{number}?replicas=1")).await.unwrap()
 }
 
@@ -49,7 +49,7 @@ lockattr::conformance! {
 
 /// A paused primary resumes as a primary until it is reconfigured, and serves the connections that stayed open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_former_primary_grants_nothing_that_counts() {
+async fn a_former_primary_cannot_grant_when_a_replica_is_required() {
     let watched = SentinelGroup::start(1).unwrap();
     let url = watched.url();
     let open = async |url: &str| RedisStore::connect(url).await.unwrap();
@@ -75,7 +75,7 @@ async fn a_former_primary_grants_nothing_that_counts() {
     assert!(matches!(unsafe_.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
     let late = lease("other");
     let error = safe.acquire(&late).await.unwrap_err();
-    assert!(error.is_unknown() && why(&error).contains("0 of the 1 replicas"), "{error:?}");
+    assert!(error.is_unknown() && error_cause(&error).contains("0 of the 1 replicas"), "{error:?}");
     let response = eventually(async || safe.acquire(&late).await).await;
     assert!(matches!(response, Acquired::Taken { .. }), "{response:?}");
 
@@ -88,16 +88,16 @@ async fn a_former_primary_grants_nothing_that_counts() {
 
 /// A former primary that was partitioned from its replicas is reachable again, before it has learned of the new one.
 #[tokio::test]
-async fn a_primary_that_takes_no_writes_is_left_for_the_next() {
+async fn the_store_moves_from_a_primary_that_rejects_writes_to_the_new_one() {
     let [former, next] = [(); 2].map(|()| Server::start_with_port(&[]));
     let sentinel = Sentinel { primary: former.port(), quorum: 1, options: Vec::new() };
     let sentinel = servers::Server::start(sentinel).unwrap();
     let store = RedisStore::connect(&sentinel.url()).await.unwrap();
-    former.tell(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    former.execute(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     let refused = async || {
         let error = store.acquire(&lease("job")).await.unwrap_err();
-        assert!(!error.is_unknown() && why(&error).contains("`min-replicas-to-write`"), "{error:?}");
-        let clients: String = former.ask(&["CLIENT", "LIST"]);
+        assert!(!error.is_unknown() && error_cause(&error).contains("`min-replicas-to-write`"), "{error:?}");
+        let clients: String = former.query(&["CLIENT", "LIST"]);
         // `cmd` is the last command, which may be a health check by now.
         let others = ["name=sentinel", "cmd=client", "cmd=config"];
         let ours = clients.lines().find(|client| !others.iter().any(|other| client.contains(other)));
@@ -119,7 +119,7 @@ async fn a_primary_that_takes_no_writes_is_left_for_the_next() {
 
 /// A former primary is partitioned from the Sentinels and its replicas, but still responds to this process.
 #[tokio::test]
-async fn a_primary_that_was_replaced_is_left_though_it_answers() {
+async fn the_store_leaves_a_replaced_primary_that_still_responds() {
     let [former, next] = [(); 2].map(|()| Server::start_with_port(&[]));
     let sentinel = Sentinel { primary: former.port(), quorum: 1, options: Vec::new() };
     let sentinel = servers::Server::start(sentinel).unwrap();
@@ -156,15 +156,15 @@ async fn a_lock_outlives_its_primary() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_sentinels_is_named() {
+async fn sentinel_misconfigurations_are_explained() {
     let primary = Server::start_with_port(&["--requirepass", "hunter2"]);
     let port = primary.port();
     let sentinel =
         servers::Server::start(Sentinel { primary: port, quorum: 1, options: Vec::new() }).unwrap();
     let address = sentinel.endpoint.address();
     let named = |name: &str| format!("redis+sentinel://:hunter2@{address}/{name}");
-    common::use_all(&RedisStore::connect(&named("locks")).await.unwrap()).await.unwrap();
-    let refused = async |url: &str| refusal(RedisStore::connect(url).await);
+    common::call_every_method(&RedisStore::connect(&named("locks")).await.unwrap()).await.unwrap();
+    let refused = async |url: &str| permanent_error(RedisStore::connect(url).await);
     assert!(refused(&named("lock")).await.contains("no primary named `lock`"));
     assert!(refused(&format!("redis+sentinel://{address}/locks")).await.contains("password"));
     assert!(refused(&format!("redis://{address}")).await.contains("redis+sentinel://"));
@@ -173,7 +173,9 @@ async fn what_is_wrong_with_sentinels_is_named() {
     assert!(text.contains("not a Sentinel"), "{text}");
     let down = format!("127.0.0.1:{}", other.port());
     other.kill();
-    let text = common::outage(RedisStore::connect(&format!("redis+sentinel://:hunter2@{down}/locks")).await);
+    let text = common::retryable_error(
+        RedisStore::connect(&format!("redis+sentinel://:hunter2@{down}/locks")).await,
+    );
     assert!(text.contains(&format!("the Sentinel at {down}")) && text.contains("refused"), "{text}");
 
     // Sentinels have their own users and passwords.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockattr::lease::Lease;
 use lockattr::store::{Quorum, QuorumOptions, RedisStore};
 
-use super::access::LEAST;
+use super::access::MIN_PERMISSIONS;
 use crate::servers::{self, Program, redis::Redis};
 use crate::stores::common;
 
@@ -43,18 +43,18 @@ impl Server {
     }
 
     /// Sends a command as the superuser.
-    pub(crate) fn tell(&self, command: &[&str]) -> redis::Value {
-        self.try_tell(command).unwrap_or_else(|error| panic!("{command:?}: {error}"))
+    pub(crate) fn execute(&self, command: &[&str]) -> redis::Value {
+        self.try_execute(command).unwrap_or_else(|error| panic!("{command:?}: {error}"))
     }
 
-    pub(crate) fn try_tell(&self, command: &[&str]) -> redis::RedisResult<redis::Value> {
+    pub(crate) fn try_execute(&self, command: &[&str]) -> redis::RedisResult<redis::Value> {
         let mut admin = self.client().get_connection()?;
         redis::cmd(command[0]).arg(&command[1..]).query(&mut admin)
     }
 
     /// Sends a command, and converts its reply to `T`.
-    pub(crate) fn ask<T: redis::FromRedisValue>(&self, command: &[&str]) -> T {
-        redis::from_redis_value(self.tell(command)).unwrap()
+    pub(crate) fn query<T: redis::FromRedisValue>(&self, command: &[&str]) -> T {
+        redis::from_redis_value(self.execute(command)).unwrap()
     }
 
     pub(crate) async fn store(&self) -> RedisStore {
@@ -92,16 +92,16 @@ fn url(directory: &Path) -> String {
 /// Opens a store for the conformance suite, in its own database on the shared server. Its user has only the permissions
 /// that the guide lists.
 pub(crate) async fn storage(name: String) -> RedisStore {
-    let url = database("redis", &name);
-    make_user(&url, &[]);
+    let url = database_url("redis", &name);
+    create_suite_user(&url, &[]);
     RedisStore::connect(&format!("{url}&user=locks&pass=any")).await.unwrap()
 }
 
 /// Creates the conformance suite's user, with the minimal permissions and `more`.
-pub(crate) fn make_user(url: &str, more: &[&str]) {
+pub(crate) fn create_suite_user(url: &str, more: &[&str]) {
     let mut user = redis::cmd("ACL");
     user.arg(&["SETUSER", "locks", "on", "nopass", "~conformance:*", "resetchannels", "&lockattr:*"]);
-    user.arg(&LEAST)
+    user.arg(&MIN_PERMISSIONS)
         .arg(more)
         .exec(&mut redis::Client::open(url).unwrap().get_connection().unwrap())
         .unwrap();
@@ -111,19 +111,19 @@ pub(crate) fn make_user(url: &str, more: &[&str]) {
 pub(crate) async fn quorum(name: String) -> Quorum {
     let servers = ["redis-a", "redis-b", "redis-c", "redis-d", "redis-e"];
     let quorum = QuorumOptions::new().node_timeout(Duration::from_secs(1));
-    quorum.connect(servers.map(|server| database(server, &name))).await.unwrap()
+    quorum.connect(servers.map(|server| database_url(server, &name))).await.unwrap()
 }
 
 /// The URL of the database for `name`, on a server that this process shares with its children.
-fn database(server: &str, name: &str) -> String {
+fn database_url(server: &str, name: &str) -> String {
     let program = || -> Box<dyn Program> { Box::new(Redis::with(&["--databases", "1000"])) };
     let url = url(&servers::Server::shared(server, program).unwrap().directory);
-    let number = number(&url, name);
+    let number = database_number(&url, name);
     format!("{url}?db={number}")
 }
 
 /// The number of the database for `name` on the server at `url`, allocated on first use.
-pub(crate) fn number(url: &str, name: &str) -> i64 {
+pub(crate) fn database_number(url: &str, name: &str) -> i64 {
     let mut names = redis::Client::open(url).unwrap().get_connection().unwrap();
     let number = "local n = redis.call('HGET', KEYS[1], ARGV[1]) \
          if not n then n = redis.call('HLEN', KEYS[1]) + 1 redis.call('HSET', KEYS[1], ARGV[1], n) end return n";

@@ -12,7 +12,7 @@ use crate::servers::cluster::{join, node, send_checked};
 use crate::servers::free_port;
 use crate::servers::sentinel::Sentinel;
 use crate::stores::certificate::{Authority, Identity, certificate};
-use crate::stores::common::{self, use_all};
+use crate::stores::common::{self, call_every_method};
 
 /// The options of a server that uses TLS on `port`.
 fn options(certificate: &Path, port: u16) -> Vec<String> {
@@ -33,27 +33,27 @@ fn client(certificate: &Path, port: u16) -> Client {
     Client::build_with_tls(format!("rediss://127.0.0.1:{port}").as_str(), trusted).unwrap()
 }
 
-async fn refusal(url: &str) -> String {
-    common::refusal(RedisStore::connect(url).await)
+async fn permanent_error(url: &str) -> String {
+    common::permanent_error(RedisStore::connect(url).await)
 }
 
-async fn outage(url: &str) -> String {
-    common::outage(RedisStore::connect(url).await)
+async fn retryable_error(url: &str) -> String {
+    common::retryable_error(RedisStore::connect(url).await)
 }
 
-fn texts(options: &[String]) -> Vec<&str> {
+fn as_strs(options: &[String]) -> Vec<&str> {
     options.iter().map(String::as_str).collect()
 }
 
 #[tokio::test]
 async fn tls_works_and_its_absence_is_reported() {
     let (certificate, port) = (certificate(), free_port().unwrap());
-    let _server = Server::start(&texts(&options(&certificate, port)));
-    use_all(&RedisStore::new(&client(&certificate, port))).await.unwrap();
+    let _server = Server::start(&as_strs(&options(&certificate, port)));
+    call_every_method(&RedisStore::new(&client(&certificate, port))).await.unwrap();
 
-    let text = refusal(&format!("rediss://localhost:{port}")).await;
+    let text = permanent_error(&format!("rediss://localhost:{port}")).await;
     assert!(text.contains("certificate is not trusted"), "{text}");
-    let text = outage(&format!("redis://:hunter2@localhost:{port}")).await;
+    let text = retryable_error(&format!("redis://:hunter2@localhost:{port}")).await;
     assert!(text.contains("use `rediss:`"), "{text}");
 }
 
@@ -61,12 +61,12 @@ async fn tls_works_and_its_absence_is_reported() {
 async fn the_primary_that_sentinels_name_is_used_over_tls() {
     let certificate = certificate();
     let (primary, sentinel) = (free_port().unwrap(), free_port().unwrap());
-    let _server = Server::start(&texts(&options(&certificate, primary)));
+    let _server = Server::start(&as_strs(&options(&certificate, primary)));
     let mut options = options(&certificate, sentinel);
     options.extend(["--tls-replication", "yes"].map(str::to_owned));
     let _sentinel = crate::servers::Server::start(Sentinel { primary, quorum: 1, options }).unwrap();
     let (any, sentinels) = (client(&certificate, 1), [client(&certificate, sentinel)]);
-    use_all(&RedisOptions::new().open_sentinel(&any, "locks", sentinels)).await.unwrap();
+    call_every_method(&RedisOptions::new().open_sentinel(&any, "locks", sentinels)).await.unwrap();
 }
 
 #[tokio::test]
@@ -75,23 +75,24 @@ async fn the_nodes_of_a_cluster_are_used_over_tls() {
     let ports = [free_port().unwrap(), free_port().unwrap()];
     let start = |port| {
         // Without `--tls-cluster`, the nodes announce their plaintext ports.
-        let node = node().unwrap().args(&texts(&options(&certificate, port))).args(&["--tls-cluster", "yes"]);
+        let node =
+            node().unwrap().args(&as_strs(&options(&certificate, port))).args(&["--tls-cluster", "yes"]);
         crate::servers::Server::start(node).unwrap()
     };
     let nodes = ports.map(start);
     join(&nodes.each_ref().map(|node| node.endpoint.address()), 2).unwrap();
-    use_all(&RedisOptions::new().open_cluster(&client(&certificate, ports[0]), &[])).await.unwrap();
+    call_every_method(&RedisOptions::new().open_cluster(&client(&certificate, ports[0]), &[])).await.unwrap();
 }
 
 #[tokio::test]
 async fn tls_to_a_server_without_it_is_reported() {
     let server = Server::start_with_port(&[]);
-    let text = outage(&format!("rediss://:hunter2@127.0.0.1:{}", server.port())).await;
+    let text = retryable_error(&format!("rediss://:hunter2@127.0.0.1:{}", server.port())).await;
     assert!(text.contains("TLS"), "{text}");
 }
 
 /// The options of a server with a certificate from `authority`, which uses TLS between servers too.
-fn signed(authority: &Authority, identity: &Identity, port: u16) -> Vec<String> {
+fn ca_signed_options(authority: &Authority, identity: &Identity, port: u16) -> Vec<String> {
     let more = [
         "--tls-ca-cert-file",
         authority.ca.to_str().unwrap(),
@@ -107,15 +108,15 @@ fn signed(authority: &Authority, identity: &Identity, port: u16) -> Vec<String> 
 async fn the_url_takes_a_ca_and_a_client_certificate() {
     let (authority, port) = (Authority::new(), free_port().unwrap());
     let (identity, client) = (authority.issue(&["localhost"]), authority.issue(&["client"]));
-    let server = Server::start(&texts(&signed(&authority, &identity, port)));
-    server.tell(&["CONFIG", "SET", "tls-auth-clients", "yes"]);
+    let server = Server::start(&as_strs(&ca_signed_options(&authority, &identity, port)));
+    server.execute(&["CONFIG", "SET", "tls-auth-clients", "yes"]);
     let [ca, cert, key, both] =
         [&authority.ca, &client.cert, &client.key, &client.both].map(|path| path.display());
     for url in [
         format!("rediss://localhost:{port}?ca={ca}&cert={both}"),
         format!("redis://localhost:{port}?ssl=true&ssl_ca_certs={ca}&ssl_certfile={cert}&ssl_keyfile={key}"),
     ] {
-        use_all(&RedisStore::connect(&url).await.unwrap()).await.unwrap();
+        call_every_method(&RedisStore::connect(&url).await.unwrap()).await.unwrap();
     }
     let error = RedisStore::connect(&format!("rediss://localhost:{port}?ca={ca}")).await.unwrap_err();
     assert!(error.to_string().contains("`cert=` and `key=`"), "{error}");
@@ -136,8 +137,8 @@ async fn a_bad_certificate_is_explained_and_requires_an_opt_out() {
         ),
     ] {
         let port = free_port().unwrap();
-        let _server = Server::start(&texts(&signed(&authority, &identity, port)));
-        let text = refusal(&format!("rediss://localhost:{port}?ca={}", authority.ca.display())).await;
+        let _server = Server::start(&as_strs(&ca_signed_options(&authority, &identity, port)));
+        let text = permanent_error(&format!("rediss://localhost:{port}?ca={}", authority.ca.display())).await;
         assert!(text.contains(cause) && !text.contains("`redis"), "{text}");
         let store = RedisStore::connect(&format!("rediss://localhost:{port}/0{opt_out}")).await.unwrap();
         let audit = store.audit().await.unwrap();
@@ -151,19 +152,21 @@ async fn nodes_that_announce_an_ip_address_are_verified_by_name() {
     let identities =
         ["localhost", "second.invalid"].map(|name| (authority.issue(&[name]), free_port().unwrap()));
     let nodes = identities.each_ref().map(|(identity, port)| {
-        crate::servers::Server::start(node().unwrap().args(&texts(&signed(&authority, identity, *port))))
-            .unwrap()
+        crate::servers::Server::start(
+            node().unwrap().args(&as_strs(&ca_signed_options(&authority, identity, *port))),
+        )
+        .unwrap()
     });
     let addresses = nodes.each_ref().map(|node| node.endpoint.address());
     join(&addresses, 2).unwrap();
     let url = format!("rediss+cluster://localhost:{}?ca={}", identities[0].1, authority.ca.display());
     let store = RedisStore::connect(&url).await.unwrap();
-    let text = common::why(&store.audit().await.unwrap_err());
+    let text = common::error_cause(&store.audit().await.unwrap_err());
     assert!(text.contains("does not match"), "{text}");
 
     send_checked(addresses[1], "CONFIG SET cluster-announce-hostname second.invalid").unwrap();
     common::eventually(async || store.audit().await).await;
-    use_all(&store).await.unwrap();
+    call_every_method(&store).await.unwrap();
 }
 
 #[tokio::test]
@@ -175,15 +178,15 @@ async fn every_topology_works_at_a_round_trip_of_400_ms() {
         let port = free_port().unwrap();
         let proxy =
             crate::servers::proxy::with_latency(([127, 0, 0, 1], port).into(), Duration::from_millis(400));
-        (signed(&authority, &identity, port), proxy.await.unwrap().port())
+        (ca_signed_options(&authority, &identity, port), proxy.await.unwrap().port())
     };
     let servers = [distant().await, distant().await, distant().await]
-        .map(|(options, port)| (Server::start(&texts(&options)), port));
+        .map(|(options, port)| (Server::start(&as_strs(&options)), port));
     let (options, sentinel) = distant().await;
     let _sentinel =
         crate::servers::Server::start(Sentinel { primary: servers[0].1, quorum: 2, options }).unwrap();
     let (options, seed) = distant().await;
-    let node = node().unwrap().args(&texts(&options)).args(&[
+    let node = node().unwrap().args(&as_strs(&options)).args(&[
         "--cluster-announce-ip",
         "127.0.0.1",
         "--cluster-announce-tls-port",

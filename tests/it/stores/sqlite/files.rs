@@ -23,7 +23,7 @@ pub(super) async fn is_granted(store: &SqliteStore, lease: &Lease) -> bool {
 }
 
 /// Connects to the file directly, as another program would.
-async fn raw(path: &Path) -> SqliteConnection {
+async fn raw_connection(path: &Path) -> SqliteConnection {
     SqliteConnectOptions::new().filename(path).create_if_missing(true).connect().await.unwrap()
 }
 
@@ -34,7 +34,7 @@ pub(super) fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Asserts that opening the path fails with `words`, and changes nothing in its directory.
-pub(super) async fn refused(path: &Path, words: &str) {
+pub(super) async fn assert_open_fails(path: &Path, words: &str) {
     let directory = path.parent().unwrap();
     let before = directory.is_dir().then(|| contents(directory));
     let text = SqliteStore::open(path).await.expect_err("it must be refused").to_string();
@@ -44,7 +44,7 @@ pub(super) async fn refused(path: &Path, words: &str) {
 }
 
 /// Creates a valid lock file, and closes it.
-pub(super) async fn ours(path: &Path) {
+pub(super) async fn create_lock_file(path: &Path) {
     let store = SqliteStore::open(path).await.unwrap();
     assert!(is_granted(&store, &lease("k")).await);
     drop(store);
@@ -60,61 +60,65 @@ fn patch(path: &Path, offset: usize, bytes: &[u8]) {
 }
 
 #[tokio::test]
-async fn a_file_that_is_no_database_is_left_alone() {
+async fn a_file_that_is_not_a_database_is_left_unchanged() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("notes.txt");
     fs::write(&path, "milk, eggs, and more text than a header of a database has: ".repeat(40)).unwrap();
-    refused(&path, "is not a SQLite database").await;
+    assert_open_fails(&path, "is not a SQLite database").await;
     fs::write(&path, "x").unwrap();
-    refused(&path, "is not a SQLite database").await;
+    assert_open_fails(&path, "is not a SQLite database").await;
 }
 
 #[tokio::test]
 async fn a_database_of_another_application_is_left_alone() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("shop.db");
-    let mut shop = raw(&path).await;
+    let mut shop = raw_connection(&path).await;
     shop.execute("create table orders (id integer primary key); insert into orders values (1)")
         .await
         .unwrap();
-    refused(&path, "another application").await;
+    assert_open_fails(&path, "another application").await;
     // The database has a log beside it, with changes that are not in the file yet.
     shop.execute("pragma journal_mode = wal").await.unwrap();
     shop.execute("insert into orders values (2)").await.unwrap();
-    refused(&path, "another application").await;
+    assert_open_fails(&path, "another application").await;
     assert_eq!(contents(directory.path()).len(), 3);
 }
 
 #[tokio::test]
-async fn other_layouts_and_damage_are_told_apart() {
+async fn other_schemas_and_corruption_get_distinct_errors() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
-    ours(&path).await;
+    create_lock_file(&path).await;
     let good = fs::read(&path).unwrap();
     assert_eq!(&good[68..72], b"lkat");
     assert_eq!(good[18..20], [2, 2], "the write-ahead log is on");
 
     patch(&path, 60, &[0, 0, 0, 9]);
-    refused(&path, "schema version 9").await;
+    assert_open_fails(&path, "schema version 9").await;
     fs::write(&path, &good).unwrap();
     patch(&path, 68, b"abcd");
-    refused(&path, "another application").await;
+    assert_open_fails(&path, "another application").await;
     for length in [600, 4096] {
         fs::write(&path, &good[..length]).unwrap();
-        refused(&path, "malformed").await;
+        assert_open_fails(&path, "malformed").await;
     }
     fs::write(&path, &good).unwrap();
     assert!(SqliteStore::open(&path).await.is_ok());
 }
 
 #[tokio::test]
-async fn a_path_that_is_no_file_is_refused() {
+async fn a_path_that_is_not_a_regular_file_is_rejected() {
     let directory = TempDir::new().unwrap();
     fs::create_dir(directory.path().join("sub")).unwrap();
-    refused(&directory.path().join("sub"), "is a directory").await;
-    refused(&directory.path().join("missing/locks.db"), "missing is not a directory; create it first").await;
+    assert_open_fails(&directory.path().join("sub"), "is a directory").await;
+    assert_open_fails(
+        &directory.path().join("missing/locks.db"),
+        "missing is not a directory; create it first",
+    )
+    .await;
     #[cfg(unix)]
-    refused(Path::new("/dev/null"), "is not a regular file").await;
+    assert_open_fails(Path::new("/dev/null"), "is not a regular file").await;
     assert!(!directory.path().join("missing").exists());
     for (path, word) in
         [("", "not a valid file path"), (":memory:", "`memory:`"), ("a\0b", "not a valid file path")]
@@ -125,7 +129,7 @@ async fn a_path_that_is_no_file_is_refused() {
 }
 
 #[tokio::test]
-async fn a_file_that_many_open_at_once_is_made_once() {
+async fn concurrent_opens_create_the_file_once() {
     let directory = TempDir::new().unwrap();
     for round in 0..5 {
         let path = directory.path().join(format!("locks{round}.db"));
@@ -157,7 +161,7 @@ async fn records_outlive_the_store_that_wrote_them() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_that_was_killed_half_way_costs_nothing() {
+async fn an_interrupted_checkpoint_loses_no_lock() {
     let directory = TempDir::new().unwrap();
     let (path, copy) = (directory.path().join("locks.db"), directory.path().join("copy.db"));
     let store = SqliteStore::open(&path).await.unwrap();
@@ -176,11 +180,11 @@ async fn a_checkpoint_that_was_killed_half_way_costs_nothing() {
 }
 
 #[tokio::test]
-async fn a_locked_database_is_refused_in_time_and_works_again() {
+async fn requests_time_out_on_a_locked_database_and_work_afterwards() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
     let store = SqliteOptions::new().busy_timeout(Duration::from_millis(200)).open(&path).await.unwrap();
-    let mut shell = raw(&path).await;
+    let mut shell = raw_connection(&path).await;
     shell.execute("begin immediate").await.unwrap();
     let requests: Vec<_> = (0..10).map(|n| lease(&n.to_string())).collect();
     let mut waiting = tokio::task::JoinSet::new();
@@ -203,8 +207,8 @@ async fn a_locked_database_is_refused_in_time_and_works_again() {
 async fn a_file_that_is_locked_while_it_is_opened_is_a_store_failure() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
-    ours(&path).await;
-    let mut shell = raw(&path).await;
+    create_lock_file(&path).await;
+    let mut shell = raw_connection(&path).await;
     shell.execute("begin immediate").await.unwrap();
     let error = SqliteOptions::new().busy_timeout(Duration::from_millis(100)).open(&path).await.unwrap_err();
     assert!(error.is_retryable(), "{error}");
@@ -237,7 +241,7 @@ async fn a_renewal_does_not_wait_behind_all_other_requests() {
     let store = SqliteOptions::new().busy_timeout(Duration::from_secs(60)).open(&path).await.unwrap();
     let held = lease("k");
     assert!(is_granted(&store, &held).await);
-    let mut shell = raw(&path).await;
+    let mut shell = raw_connection(&path).await;
     shell.execute("begin immediate").await.unwrap();
     let mut others = tokio::task::JoinSet::new();
     for n in 0..3_000 {
@@ -258,13 +262,13 @@ async fn a_renewal_does_not_wait_behind_all_other_requests() {
 }
 
 #[tokio::test]
-async fn a_missing_table_or_a_damaged_record_is_an_error_and_never_a_lock_that_is_taken() {
+async fn a_missing_table_or_a_damaged_record_is_an_error_not_busy() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
     let store = SqliteStore::open(&path).await.unwrap();
     let held = lease("k");
     assert!(is_granted(&store, &held).await);
-    let mut shell = raw(&path).await;
+    let mut shell = raw_connection(&path).await;
     shell.execute("update lockattr_lock set owner = x'0102'").await.unwrap();
     assert!(store.acquire(&lease("k")).await.is_err());
     assert!(store.release(&held, None).await.is_err());
@@ -292,7 +296,7 @@ async fn audit_names_the_file_and_its_settings() {
 }
 
 #[tokio::test]
-async fn a_url_names_a_file() {
+async fn a_percent_encoded_url_opens_the_right_file() {
     let directory = TempDir::new().unwrap();
     // Windows does not allow `?` in a file name.
     let (name, encoded) =

@@ -1,7 +1,7 @@
 //! The SQLite store: the conformance suite, and what is specific to it.
 
-mod boots;
 mod files;
+mod reboots;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]

@@ -10,8 +10,8 @@ use lockattr::lease::{Released, Renewed};
 use lockattr::store::{SqliteStore, Store, Wake};
 use tempfile::TempDir;
 
-use super::files::{contents, is_granted, lease, ours, refused};
-use crate::stores::common::told;
+use super::files::{assert_open_fails, contents, create_lock_file, is_granted, lease};
+use crate::stores::common::wait_for_wake;
 
 /// Root may do anything, so the test runs itself again as `nobody` if it is root.
 #[test]
@@ -47,7 +47,7 @@ fn a_file_that_may_not_be_written_is_refused() {
     runtime.block_on(async {
         let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         let path = directory.path().join("locks.db");
-        ours(&path).await;
+        create_lock_file(&path).await;
         set(&path, 0o000);
         let text = SqliteStore::open(&path).await.unwrap_err().to_string();
         assert!(text.contains("is not writable"), "{text}");
@@ -55,16 +55,16 @@ fn a_file_that_may_not_be_written_is_refused() {
         let text = SqliteStore::open(&path).await.unwrap_err().to_string();
         assert!(text.contains("file and directory permissions"), "{text}");
         set(&path, 0o444);
-        refused(&path, "is not writable").await;
+        assert_open_fails(&path, "is not writable").await;
         set(&path, 0o644);
         let log = directory.path().join("locks.db-wal");
         fs::write(&log, "").unwrap();
         set(&log, 0o444);
-        refused(&path, "locks.db-wal is not writable").await;
+        assert_open_fails(&path, "locks.db-wal is not writable").await;
         fs::remove_file(&log).unwrap();
         set(directory.path(), 0o555);
-        refused(&path, "is not writable").await;
-        refused(&directory.path().join("new.db"), "is not writable").await;
+        assert_open_fails(&path, "is not writable").await;
+        assert_open_fails(&directory.path().join("new.db"), "is not writable").await;
         set(directory.path(), 0o755);
         set(&path, 0o644);
         assert!(SqliteStore::open(&path).await.is_ok());
@@ -72,7 +72,7 @@ fn a_file_that_may_not_be_written_is_refused() {
 }
 
 #[tokio::test]
-async fn a_file_deleted_under_a_store_has_one_holder_a_key() {
+async fn each_key_has_one_holder_after_the_open_file_is_deleted() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
     let old = SqliteStore::open(&path).await.unwrap();
@@ -94,7 +94,7 @@ async fn a_file_deleted_under_a_store_has_one_holder_a_key() {
 }
 
 #[tokio::test]
-async fn a_log_deleted_under_a_store_is_noticed_and_costs_nothing() {
+async fn a_deleted_write_ahead_log_is_noticed_and_loses_no_lock() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
     let store = SqliteStore::open(&path).await.unwrap();
@@ -142,11 +142,11 @@ async fn waiters_are_notified_without_an_extra_file_even_after_a_deletion() {
     let (holder, waiter) = (SqliteStore::open(&path).await.unwrap(), SqliteStore::open(&path).await.unwrap());
     let mut watch = waiter.watch().unwrap();
     for _ in 0..2 {
-        told(&mut watch, &Wake::Missed).await;
+        wait_for_wake(&mut watch, &Wake::Missed).await;
         let job = lease("job");
         assert!(is_granted(&holder, &job).await && !is_granted(&waiter, &lease("job")).await);
         assert_eq!(holder.release(&job, None).await.unwrap(), Released::Released);
-        told(&mut watch, &Wake::Freed("job".into())).await;
+        wait_for_wake(&mut watch, &Wake::Freed("job".into())).await;
         let files = contents(directory.path());
         assert_eq!(files.len(), 3, "the database, its log and the index: {:?}", files.keys());
         // Delete the files. A store that only listens must not create them again.
@@ -167,13 +167,13 @@ async fn waiters_are_notified_after_their_directory_was_replaced() {
     fs::create_dir(&here).unwrap();
     let waiter = SqliteStore::open(here.join("locks.db")).await.unwrap();
     let mut watch = waiter.watch().unwrap();
-    told(&mut watch, &Wake::Missed).await;
+    wait_for_wake(&mut watch, &Wake::Missed).await;
     fs::rename(&here, old).unwrap();
     fs::create_dir(&here).unwrap();
     let holder = SqliteStore::open(here.join("locks.db")).await.unwrap();
-    told(&mut watch, &Wake::Missed).await;
+    wait_for_wake(&mut watch, &Wake::Missed).await;
     let job = lease("job");
     assert!(is_granted(&holder, &job).await && !is_granted(&waiter, &lease("job")).await);
     assert_eq!(holder.release(&job, None).await.unwrap(), Released::Released);
-    told(&mut watch, &Wake::Freed("job".into())).await;
+    wait_for_wake(&mut watch, &Wake::Freed("job".into())).await;
 }

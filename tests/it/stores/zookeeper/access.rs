@@ -3,13 +3,13 @@
 use lockattr::store::{Store as _, ZooKeeperStore};
 use lockattr::zookeeper_client::{Acls, Client, CreateMode};
 
-use super::{ANN, shared, store};
+use super::{ANN_DIGEST, shared_url, store};
 use crate::servers::{Server, proxy, zookeeper::ZooKeeper};
-use crate::stores::common::{lease, outage, refusal, take};
-use crate::stores::latency::{ROUND_TRIP, locks_work};
+use crate::stores::common::{lease, must_acquire, permanent_error, retryable_error};
+use crate::stores::latency::{ROUND_TRIP, assert_locks_work};
 
 fn address() -> String {
-    shared().replace("zookeeper://", "")
+    shared_url().replace("zookeeper://", "")
 }
 
 fn url(login: &str, root: &str) -> String {
@@ -23,13 +23,13 @@ async fn a_user_makes_only_the_root_private() {
     for path in ["/company/other", "/company/unit/other"] {
         other.create(path, b"", &CreateMode::Persistent.with_acls(Acls::anyone_all())).await.unwrap();
     }
-    refusal(ZooKeeperStore::connect(&url("", "/company/unit/locks")).await);
+    permanent_error(ZooKeeperStore::connect(&url("", "/company/unit/locks")).await);
 }
 
 #[tokio::test]
 async fn a_user_does_not_shut_anonymous_clients_out_of_their_root() {
     let anonymous = store(&url("", "/public")).await;
-    take(&store(&url("ann:hunter2@", "/public")).await, &lease("job")).await;
+    must_acquire(&store(&url("ann:hunter2@", "/public")).await, &lease("job")).await;
     assert_eq!(anonymous.list("", None, 10).await.unwrap().len(), 1);
 }
 
@@ -37,15 +37,15 @@ async fn a_user_does_not_shut_anonymous_clients_out_of_their_root() {
 async fn two_passwords_share_locks_during_a_rotation() {
     let [old, new] = ["app:old@", "app:new@"].map(|login| url(login, "/rotated"));
     store(&old).await;
-    assert!(refusal(ZooKeeperStore::connect(&new).await).contains("setAcl -R"));
+    assert!(permanent_error(ZooKeeperStore::connect(&new).await).contains("setAcl -R"));
     let admin = Client::connector().with_auth("digest", b"app:old").with_auth("digest", b"app:new");
     let admin = admin.connect(&address()).await.unwrap();
     for path in ["/rotated", "/rotated/record", "/rotated/mark"] {
         admin.set_acl(path, &Acls::creator_all(), None).await.unwrap();
     }
     let stores = [store(&old).await, store(&new).await];
-    take(&stores[0], &lease("a")).await;
-    take(&stores[1], &lease("b")).await;
+    must_acquire(&stores[0], &lease("a")).await;
+    must_acquire(&stores[1], &lease("b")).await;
     for store in stores {
         assert_eq!(store.list("", None, 10).await.unwrap().len(), 2);
     }
@@ -53,7 +53,8 @@ async fn two_passwords_share_locks_during_a_rotation() {
 
 #[tokio::test]
 async fn a_forbidden_config_node_is_a_finding() {
-    let server = ZooKeeper::standalone().setting(&format!("DigestAuthenticationProvider.superDigest={ANN}"));
+    let server =
+        ZooKeeper::standalone().setting(&format!("DigestAuthenticationProvider.superDigest={ANN_DIGEST}"));
     let server = Server::start(server).unwrap();
     let admin = Client::connector().with_auth("digest", b"ann:hunter2:@");
     let admin = admin.connect(&server.endpoint.address().to_string()).await.unwrap();
@@ -63,9 +64,9 @@ async fn a_forbidden_config_node_is_a_finding() {
 }
 
 #[tokio::test]
-async fn the_connection_limit_is_named() {
+async fn the_error_names_the_connection_limit() {
     let server = Server::start(ZooKeeper::standalone().setting("maxClientCnxns=1")).unwrap();
-    let text = outage(ZooKeeperStore::connect(&server.url()).await);
+    let text = retryable_error(ZooKeeperStore::connect(&server.url()).await);
     assert!(text.contains("maxClientCnxns"), "{text}");
 }
 
@@ -90,7 +91,7 @@ async fn the_location_has_every_host_and_no_login() {
 #[ignore = "slow; ci/full.sh runs it"]
 async fn works_across_a_slow_link() {
     let address = proxy::with_latency(address().parse().unwrap(), ROUND_TRIP).await.unwrap();
-    locks_work(&format!("zookeeper://ann:hunter2@{address}/far/away")).await;
+    assert_locks_work(&format!("zookeeper://ann:hunter2@{address}/far/away")).await;
 }
 
 #[tokio::test]
@@ -101,6 +102,6 @@ async fn a_stopped_member_does_not_hide_that_the_others_have_no_leader() {
         crate::servers::free_port().unwrap(),
         member.endpoint.address()
     );
-    let text = outage(ZooKeeperStore::connect(&url).await);
+    let text = retryable_error(ZooKeeperStore::connect(&url).await);
     assert!(text.contains("has a leader"), "{text}");
 }

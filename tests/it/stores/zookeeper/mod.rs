@@ -11,32 +11,32 @@ use lockattr::lease::{Acquired, Lease, Mode, Owner, RecordState, Released, Renew
 use lockattr::store::{Cells as _, Level, Store, ZooKeeperOptions, ZooKeeperStore};
 use lockattr::zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
-use super::clusters;
-use super::common::{self, refusal};
-use crate::children::Running;
+use super::common::{self, permanent_error};
+use super::marker_stores;
+use crate::children::ChildProcess;
 use crate::servers::zookeeper::{ZooKeeper, describe};
 use crate::servers::{Program, Server};
 
 const TTL: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// ZooKeeper's digest of the login `ann:hunter2:@`.
-const ANN: &str = "ann:RP1pMBkJ+wlBhdSGVgQeYmzE8SM=";
+const ANN_DIGEST: &str = "ann:RP1pMBkJ+wlBhdSGVgQeYmzE8SM=";
 /// Set in the child process that holds a key until it is killed.
-const HOLDER: &str = "LOCKATTR_TEST_HOLDER";
+const HOLDER_ENV: &str = "LOCKATTR_TEST_HOLDER";
 
 /// The server that is shared by all tests that do not disturb it.
-fn shared() -> String {
+fn shared_url() -> String {
     let place = Server::shared("zookeeper", || Box::new(ZooKeeper::standalone())).unwrap();
     ZooKeeper::standalone().url(place.address())
 }
 
-async fn at(root: &str) -> ZooKeeperStore {
-    ZooKeeperOptions::new().root(root).connect(&shared()).await.unwrap()
+async fn store_at(root: &str) -> ZooKeeperStore {
+    ZooKeeperOptions::new().root(root).connect(&shared_url()).await.unwrap()
 }
 
 lockattr::conformance! {
     name: suite,
-    open: |storage: String| async move { at(&storage).await },
+    open: |storage: String| async move { store_at(&storage).await },
     supports: {
         shared: yes,
         permits: yes,
@@ -64,32 +64,33 @@ async fn store(url: &str) -> ZooKeeperStore {
 
 /// The holder's process stays alive, and so does its session.
 #[tokio::test]
-async fn a_key_that_nobody_gives_back_is_free_for_a_process_that_has_never_seen_it() {
-    clusters::a_dead_holders_key_is_free(async || at("forgotten").await, TTL).await;
+async fn an_unreleased_key_expires_for_a_process_that_has_never_seen_it() {
+    marker_stores::a_dead_holders_key_is_free(async || store_at("forgotten").await, TTL).await;
 }
 
 /// The holder is a child process that runs this same test.
 #[tokio::test]
 async fn a_killed_holders_key_is_free_for_a_process_that_has_never_seen_it() {
-    let store = at("killed").await;
-    if std::env::var_os(HOLDER).is_some() {
+    let store = store_at("killed").await;
+    if std::env::var_os(HOLDER_ENV).is_some() {
         let _guard = Locker::new(store).lock("job").expires(TTL).acquire().await.unwrap();
         return std::future::pending().await;
     }
     let test = "stores::zookeeper::a_killed_holders_key_is_free_for_a_process_that_has_never_seen_it";
-    let holder = Running::start(test, HOLDER, "");
+    let holder = ChildProcess::start(test, HOLDER_ENV, "");
     let started = Instant::now();
     while store.inspect("job").await.unwrap().is_none() {
-        assert!(started.elapsed() < PATIENCE, "nobody holds the key");
+        assert!(started.elapsed() < STEP_TIMEOUT, "nobody holds the key");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     // The child keeps renewing, so the key stays held.
     tokio::time::sleep(TTL * 2).await;
-    assert!(matches!(at("killed").await.acquire(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
+    assert!(matches!(store_at("killed").await.acquire(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
     drop(holder);
     let killed = Instant::now();
-    while !matches!(at("killed").await.acquire(&lease("job")).await.unwrap(), Acquired::Granted { .. }) {
-        assert!(killed.elapsed() < PATIENCE, "its session does not end");
+    while !matches!(store_at("killed").await.acquire(&lease("job")).await.unwrap(), Acquired::Granted { .. })
+    {
+        assert!(killed.elapsed() < STEP_TIMEOUT, "its session does not end");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -103,7 +104,7 @@ async fn grants_outlive_a_crash_of_the_server() {
 
 /// The restart resets the session's timeout, although the holder's process has abandoned the session meanwhile.
 #[tokio::test]
-async fn a_key_whose_server_was_away_is_free_in_time() {
+async fn a_key_expires_on_time_across_a_server_restart() {
     let mut server = Server::start(ZooKeeper::standalone()).unwrap();
     let store = store(&server.url()).await;
     let (started, held) = (Instant::now(), Lease::new("job", Owner::random(), TTL * 4));
@@ -125,15 +126,15 @@ async fn a_key_whose_server_was_away_is_free_in_time() {
 /// One member after the other is killed, or paused until another becomes the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "it takes most of a minute, and ci/full.sh runs it"]
-async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
+async fn a_fail_over_under_load_admits_no_second_holder() {
     let members = ZooKeeper::ensemble(3).unwrap().into_iter().map(|member| Server::start(member).unwrap());
     let mut members: Vec<_> = members.collect();
     let hosts: Vec<_> = members.iter().map(|member| member.endpoint.address().to_string()).collect();
     let url = format!("zookeeper://{}", hosts.join(","));
-    clusters::a_fail_over_lets_nobody_in(&url, &mut members, TTL * 5, replace_leader).await;
+    marker_stores::a_failover_admits_no_second_holder(&url, &mut members, TTL * 5, replace_leader).await;
 }
 
-fn leads(member: &Server) -> bool {
+fn is_leader(member: &Server) -> bool {
     describe(member.endpoint.address()).is_ok_and(|response| response.contains("Mode: leader"))
 }
 
@@ -141,15 +142,15 @@ fn leads(member: &Server) -> bool {
 async fn replace_leader(members: &[Server]) {
     let started = Instant::now();
     let first = loop {
-        if let Some(first) = members.iter().position(leads) {
+        if let Some(first) = members.iter().position(is_leader) {
             break first;
         }
-        assert!(started.elapsed() < PATIENCE, "nobody leads");
+        assert!(started.elapsed() < STEP_TIMEOUT, "nobody leads");
     };
     members[first].pause().unwrap();
     let others: Vec<_> = members.iter().enumerate().filter(|(member, _)| *member != first).collect();
-    while !others.iter().any(|(_, member)| leads(member)) {
-        assert!(started.elapsed() < PATIENCE, "nobody else leads");
+    while !others.iter().any(|(_, member)| is_leader(member)) {
+        assert!(started.elapsed() < STEP_TIMEOUT, "nobody else leads");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     members[first].resume().unwrap();
@@ -158,7 +159,7 @@ async fn replace_leader(members: &[Server]) {
 /// Copy tools turn ephemeral nodes into persistent ones.
 #[tokio::test]
 async fn a_copied_record_expires() {
-    let client = Client::connect(shared().trim_start_matches("zookeeper://")).await.unwrap();
+    let client = Client::connect(shared_url().trim_start_matches("zookeeper://")).await.unwrap();
     let copy = async || {
         let mut changes = client.new_multi_writer();
         changes.add_delete("/copied/mark/job", None).unwrap();
@@ -167,14 +168,14 @@ async fn a_copied_record_expires() {
             .unwrap();
         changes.commit().await.unwrap();
     };
-    super::copies::expires_for_new_processes(async || at("copied").await, copy).await;
+    super::restored::expires_for_new_processes(async || store_at("copied").await, copy).await;
 }
 
 #[tokio::test]
-async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
-    let (store, held) = (at("marks").await, lease("a/b"));
+async fn a_holder_whose_marker_is_removed_loses_the_key() {
+    let (store, held) = (store_at("marks").await, lease("a/b"));
     store.acquire(&held).await.unwrap();
-    let client = Client::connect(shared().trim_start_matches("zookeeper://")).await.unwrap();
+    let client = Client::connect(shared_url().trim_start_matches("zookeeper://")).await.unwrap();
     client.delete("/marks/mark/a%2Fb", None).await.unwrap();
     assert_eq!(store.inspect("a/b").await.unwrap().unwrap().state, RecordState::Free);
     assert_eq!(store.renew(&held).await.unwrap(), Renewed::Lost);
@@ -187,7 +188,7 @@ async fn a_holder_whose_mark_has_gone_has_lost_the_key() {
 }
 
 /// How many requests the server has received.
-fn received(server: &Server) -> usize {
+fn requests_received(server: &Server) -> usize {
     let response = describe(server.endpoint.address()).unwrap();
     response.lines().find_map(|line| line.strip_prefix("Received: ")).unwrap().parse().unwrap()
 }
@@ -196,21 +197,23 @@ fn received(server: &Server) -> usize {
 async fn abandoned_requests_are_not_sent() {
     let server = Server::start(ZooKeeper::standalone()).unwrap();
     // Reading a key takes four requests.
-    clusters::abandoned_requests_are_not_sent(&server, &store(&server.url()).await, || received(&server) / 4)
-        .await;
+    marker_stores::abandoned_requests_are_not_sent(&server, &store(&server.url()).await, || {
+        requests_received(&server) / 4
+    })
+    .await;
 }
 
 #[tokio::test]
-async fn the_pages_of_a_list_come_from_one_look_at_the_directories() {
+async fn a_paged_scan_lists_the_directories_only_once() {
     const PAGE: usize = 10;
     let server = Server::start(ZooKeeper::standalone()).unwrap();
     let store = store(&server.url()).await;
     let mut keys: Vec<_> = (0..10 * PAGE).map(|number| format!("job:{number}")).collect();
     for key in &keys {
-        common::take(&store, &lease(key)).await;
+        common::must_acquire(&store, &lease(key)).await;
     }
     keys.sort_unstable();
-    let (before, mut seen, mut after) = (received(&server), Vec::new(), None::<String>);
+    let (before, mut seen, mut after) = (requests_received(&server), Vec::new(), None::<String>);
     loop {
         let page = store.cells().scan("job:", after.as_deref(), PAGE).await.unwrap();
         let Some((last, _)) = page.last() else { break };
@@ -219,32 +222,32 @@ async fn the_pages_of_a_list_come_from_one_look_at_the_directories() {
     }
     assert_eq!(seen, keys);
     // Two for each record, one for each directory, and some session heartbeats.
-    let sent = received(&server) - before;
+    let sent = requests_received(&server) - before;
     assert!(sent < 4 * keys.len(), "{sent}");
     // A new scan sees keys that were added since.
-    common::take(&store, &lease("job:")).await;
+    common::must_acquire(&store, &lease("job:")).await;
     assert_eq!(store.cells().scan("job:", None, PAGE).await.unwrap()[0].0, "job:");
 }
 
 #[tokio::test]
-async fn a_store_opens_whatever_key_is_held() {
-    let (first, held) = (at("opened").await, Lease::new("check", Owner::random(), common::TTL));
-    common::take(&first, &held).await;
-    let second = at("opened").await;
+async fn connecting_does_not_disturb_a_key_named_check() {
+    let (first, held) = (store_at("opened").await, Lease::new("check", Owner::random(), common::TTL));
+    common::must_acquire(&first, &held).await;
+    let second = store_at("opened").await;
     assert!(matches!(second.acquire(&lease("check")).await.unwrap(), Acquired::Taken { .. }));
     assert_eq!(first.release(&held, None).await.unwrap(), Released::Released);
 }
 
 /// The recreated record reaches the same version number as the removed one.
 #[tokio::test]
-async fn a_record_that_was_removed_and_made_again_is_not_taken_for_the_one_before() {
-    let (one, other) = (at("again").await, at("again").await);
+async fn a_recreated_record_is_not_mistaken_for_the_removed_one() {
+    let (one, other) = (store_at("again").await, store_at("again").await);
     let first = lease("job");
     one.acquire(&first).await.unwrap();
     one.release(&first, None).await.unwrap();
     let started = Instant::now();
     while other.collect(Duration::ZERO, 10).await.unwrap() == 0 {
-        assert!(started.elapsed() < PATIENCE, "it is not removed");
+        assert!(started.elapsed() < STEP_TIMEOUT, "it is not removed");
     }
     // After as many writes as before, the key is held.
     let (second, third) = (lease("job"), lease("job"));
@@ -284,7 +287,7 @@ async fn a_long_minimum_hold_outlives_its_process_and_ends() {
             store(&server.url()).await.acquire(&lease(key)).await.unwrap(),
             Acquired::Granted { .. }
         ) {
-            assert!(started.elapsed() < PATIENCE, "{key}: it does not end");
+            assert!(started.elapsed() < STEP_TIMEOUT, "{key}: it does not end");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         assert!(started.elapsed() >= keep, "{key}: {:?}", started.elapsed());
@@ -292,22 +295,23 @@ async fn a_long_minimum_hold_outlives_its_process_and_ends() {
 }
 
 #[tokio::test]
-async fn users_need_the_right_to_create_below_the_root_and_own_what_they_make() {
-    let url = shared();
+async fn users_need_create_permission_on_the_root_and_own_their_nodes() {
+    let url = shared_url();
     let address = url.trim_start_matches("zookeeper://");
     let admin = Client::connect(address).await.unwrap();
-    let acls = [Acl::new(Permission::CREATE, AuthId::new("digest", ANN))];
+    let acls = [Acl::new(Permission::CREATE, AuthId::new("digest", ANN_DIGEST))];
     admin.create("/team", b"", &CreateMode::Persistent.with_acls(Acls::new(&acls))).await.unwrap();
     let locks = store(&format!("zookeeper://ann:hunter2%3A%40@{address}/team")).await;
-    common::use_all(&locks).await.unwrap();
+    common::call_every_method(&locks).await.unwrap();
     for user in ["ann:hunter2@", "bob:hunter2%3A%40@", ""] {
-        let error = refusal(ZooKeeperStore::connect(&format!("zookeeper://{user}{address}/team")).await);
+        let error =
+            permanent_error(ZooKeeperStore::connect(&format!("zookeeper://{user}{address}/team")).await);
         assert!(error.contains("denied permission"), "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_server_alone_is_audited_and_a_server_that_hangs_fails() {
+async fn a_single_server_is_an_audit_finding_and_a_hang_is_a_store_failure() {
     let server = Server::start(ZooKeeper::standalone()).unwrap();
     let store = store(&server.url()).await;
     let audit = store.audit().await.unwrap();

@@ -9,14 +9,14 @@ use lockattr::zookeeper_client::Client;
 
 use crate::servers::Server;
 use crate::servers::zookeeper::ZooKeeper;
-use crate::stores::common::take;
+use crate::stores::common::must_acquire;
 
 fn lease(key: impl Into<std::sync::Arc<str>>) -> Lease {
     Lease::new(key, Owner::random(), Duration::from_secs(600))
 }
 
 /// The total length of the markers' paths in each session.
-async fn sessions(server: &Server, root: &str) -> HashMap<i64, usize> {
+async fn marker_bytes_by_session(server: &Server, root: &str) -> HashMap<i64, usize> {
     let client = Client::connect(&server.endpoint.address().to_string()).await.unwrap();
     let mut sessions = HashMap::new();
     for name in client.list_children(&format!("/{root}/mark")).await.unwrap() {
@@ -32,13 +32,13 @@ async fn sessions(server: &Server, root: &str) -> HashMap<i64, usize> {
 async fn a_session_gets_no_more_markers_after_a_pause_of_the_leader() {
     let server = Server::start(ZooKeeper::standalone()).unwrap();
     let store = ZooKeeperStore::connect(&server.url()).await.unwrap();
-    take(&store, &lease("before")).await;
+    must_acquire(&store, &lease("before")).await;
     server.pause().unwrap();
     // More than half a tick, and too short for the driver to disconnect.
     tokio::time::sleep(Duration::from_millis(1_200)).await;
     server.resume().unwrap();
-    take(&store, &lease("after")).await;
-    assert_eq!(sessions(&server, "lockattr").await.len(), 2);
+    must_acquire(&store, &lease("after")).await;
+    assert_eq!(marker_bytes_by_session(&server, "lockattr").await.len(), 2);
 }
 
 /// ZooKeeper closes a session in one transaction that lists all its paths, and cannot read back more than a megabyte.
@@ -49,12 +49,12 @@ async fn the_markers_of_a_session_fit_in_one_transaction() {
     let store = ZooKeeperOptions::new().root(&root).connect(&server.url()).await.unwrap();
     let held: Vec<_> = (0..60).map(|number| lease(format!("job{number}"))).collect();
     for lease in &held {
-        take(&store, lease).await;
+        must_acquire(&store, lease).await;
     }
     for lease in &held {
         assert!(matches!(store.renew(lease).await.unwrap(), Renewed::Renewed { .. }));
     }
-    let sessions = sessions(&server, &root).await;
+    let sessions = marker_bytes_by_session(&server, &root).await;
     assert!(sessions.values().sum::<usize>() > held.len() * root.len(), "markers are missing: {sessions:?}");
     assert!(sessions.values().all(|bytes| *bytes <= 512 << 10), "{sessions:?}");
 }

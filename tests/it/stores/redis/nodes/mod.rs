@@ -14,14 +14,14 @@ use lockattr::redis::Client;
 use lockattr::store::{Feature, Level, RedisOptions, RedisStore, Store, Wake};
 use tokio::task::JoinSet;
 
-use super::access::LEAST;
+use super::access::MIN_PERMISSIONS;
 use super::server::{self, lease};
 use crate::servers::cluster::{self, Cluster};
 use crate::servers::redis::Redis;
 use crate::servers::{Program, Server};
-use crate::stores::common::{self, eventually, outage, refusal, told};
+use crate::stores::common::{self, eventually, permanent_error, retryable_error, wait_for_wake};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Opens a store for the conformance suite, on a shared cluster with one replica per primary. A cluster has only one
 /// database, so a case that collects old records gets a dedicated cluster.
@@ -38,7 +38,10 @@ async fn storage(name: String) -> RedisStore {
         if !Redis::send(nodes[0], &["CLUSTER", "INFO"]).unwrap().contains("cluster_state:ok") {
             cluster::join(&nodes, primaries).unwrap();
             for node in &nodes {
-                server::make_user(&format!("redis://{node}"), &["+cluster|slots", "+asking", "+wait"]);
+                server::create_suite_user(
+                    &format!("redis://{node}"),
+                    &["+cluster|slots", "+asking", "+wait"],
+                );
             }
         }
         format!("redis+cluster://locks:any@{}?replicas=1", nodes[0])
@@ -78,12 +81,12 @@ async fn keys_of_all_nodes_are_used_listed_and_removed() {
     let listed = other.list("lockattr:job:", None, 100).await.unwrap();
     assert!(listed.iter().map(|record| &record.key).eq(leases.iter().map(|lease| &lease.key)), "{listed:?}");
     let mut watch = other.watch().unwrap();
-    told(&mut watch, &Wake::Missed).await;
+    wait_for_wake(&mut watch, &Wake::Missed).await;
     assert!(store.release_many(&leases, None).await.unwrap().iter().all(|one| *one == Released::Released));
     // The notifications of different nodes arrive in any order.
     let mut pending: BTreeSet<_> = leases.iter().map(|lease| Arc::clone(&lease.key)).collect();
     while !pending.is_empty() {
-        let wake = tokio::time::timeout(PATIENCE, watch.next()).await.expect("each release is told");
+        let wake = tokio::time::timeout(STEP_TIMEOUT, watch.next()).await.expect("each release is told");
         if let Some(Wake::Freed(key)) = wake {
             pending.remove(&key);
         }
@@ -96,27 +99,29 @@ async fn keys_of_all_nodes_are_used_listed_and_removed() {
     assert_eq!(store.audit().await.unwrap().level, Level::P2);
 
     let single = server::Server::start_with_port(&[]);
-    let text = refusal(RedisStore::connect(&format!("redis+cluster://127.0.0.1:{}", single.port())).await);
+    let text =
+        permanent_error(RedisStore::connect(&format!("redis+cluster://127.0.0.1:{}", single.port())).await);
     assert!(text.contains("not a Redis Cluster node"), "{text}");
 }
 
 #[tokio::test]
-async fn the_least_rights_are_enough() {
+async fn the_documented_permissions_suffice() {
     let cluster = Cluster::start(2, false).unwrap();
     let user =
-        ["ACL SETUSER ann on >hunter2 ~lockattr:* resetchannels &lockattr:*", &LEAST.join(" ")].join(" ");
+        ["ACL SETUSER ann on >hunter2 ~lockattr:* resetchannels &lockattr:*", &MIN_PERMISSIONS.join(" ")]
+            .join(" ");
     for node in &cluster.nodes {
         cluster::send_checked(node.endpoint.address(), &format!("{user} +cluster|slots +asking")).unwrap();
     }
     let url = cluster.url().replacen("//", "//ann:hunter2@", 1);
-    common::use_all(&RedisStore::connect(&url).await.unwrap()).await.unwrap();
+    common::call_every_method(&RedisStore::connect(&url).await.unwrap()).await.unwrap();
     let rejected = RedisStore::connect(&url.replacen("hunter2", "hunter22", 1)).await;
-    assert!(refusal(rejected).contains("password"));
+    assert!(permanent_error(rejected).contains("password"));
 }
 
 /// A slot moves from one node to another while its keys are used.
 #[tokio::test]
-async fn keys_are_followed_to_another_node() {
+async fn locks_survive_a_slot_migration() {
     let cluster = Cluster::start(2, false).unwrap();
     let (mover, store) = (
         RedisStore::connect(&cluster.url()).await.unwrap(),
@@ -156,7 +161,7 @@ async fn keys_are_followed_to_another_node() {
 }
 
 /// Removes a node from a cluster of two, as `redis-cli --cluster del-node` does: it keeps running, outside any cluster.
-fn remove(cluster: &Cluster, node: usize) {
+fn remove_node(cluster: &Cluster, node: usize) {
     let [removed, other] = [node, 1 - node].map(|node| cluster.nodes[node].endpoint.address());
     let send = |node, command: &str| cluster::send_checked(node, command).unwrap();
     let id = send(removed, "CLUSTER MYID");
@@ -164,62 +169,62 @@ fn remove(cluster: &Cluster, node: usize) {
     send(removed, "FLUSHALL");
     send(removed, "CLUSTER RESET SOFT");
     send(other, &format!("CLUSTER FORGET {}", id.lines().nth(1).unwrap()));
-    take_over(other, ["0 8191", "8192 16383"][node]);
+    assign_slots(other, ["0 8191", "8192 16383"][node]);
 }
 
 /// Assigns to `node` the slots of another node that it has forgotten.
-fn take_over(node: SocketAddr, slots: &str) {
+fn assign_slots(node: SocketAddr, slots: &str) {
     cluster::send_checked(node, &format!("CLUSTER ADDSLOTSRANGE {slots}")).unwrap();
     let started = Instant::now();
     while !cluster::send_checked(node, "CLUSTER INFO").unwrap().contains("cluster_state:ok") {
-        assert!(started.elapsed() < PATIENCE, "the node does not take over");
+        assert!(started.elapsed() < STEP_TIMEOUT, "the node does not take over");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 /// Hash tags that map to the first and the second node of a cluster of two.
-const PLACES: [&str; 2] = ["{b}", "{a}"];
+const HASH_TAGS: [&str; 2] = ["{b}", "{a}"];
 
-async fn take(store: &RedisStore, tag: &str) {
-    static TAKEN: AtomicUsize = AtomicUsize::new(0);
-    let lease = lease(&format!("{tag}:{}", TAKEN.fetch_add(1, Ordering::Relaxed)));
+async fn acquire_new_key(store: &RedisStore, tag: &str) {
+    static NEXT_KEY: AtomicUsize = AtomicUsize::new(0);
+    let lease = lease(&format!("{tag}:{}", NEXT_KEY.fetch_add(1, Ordering::Relaxed)));
     let response = eventually(async || store.acquire(&lease).await).await;
     assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
 }
 
 #[tokio::test]
-async fn a_node_that_was_removed_keeps_no_keys() {
+async fn keys_of_a_removed_node_are_acquired_on_the_remaining_one() {
     let cluster = Cluster::start(2, false).unwrap();
     let store = RedisStore::connect(&cluster.url()).await.unwrap();
-    for tag in PLACES {
-        take(&store, tag).await;
+    for tag in HASH_TAGS {
+        acquire_new_key(&store, tag).await;
     }
-    remove(&cluster, 1);
-    for tag in PLACES {
-        take(&store, tag).await;
+    remove_node(&cluster, 1);
+    for tag in HASH_TAGS {
+        acquire_new_key(&store, tag).await;
     }
 }
 
 /// The store reads the slot map from the first node in the URL.
 #[tokio::test]
-async fn a_node_that_was_removed_is_not_asked_for_the_others() {
+async fn a_removed_node_is_not_used_for_the_slot_map() {
     let cluster = Cluster::start(2, false).unwrap();
     let store = RedisStore::connect(&cluster.url()).await.unwrap();
-    take(&store, PLACES[0]).await;
-    remove(&cluster, 0);
+    acquire_new_key(&store, HASH_TAGS[0]).await;
+    remove_node(&cluster, 0);
     let new = RedisStore::connect(&cluster.url()).await.unwrap();
-    for tag in PLACES {
-        take(&store, tag).await;
-        take(&new, tag).await;
+    for tag in HASH_TAGS {
+        acquire_new_key(&store, tag).await;
+        acquire_new_key(&new, tag).await;
     }
     let removed = format!("redis+cluster://{}", cluster.nodes[0].endpoint.address());
-    let text = outage(RedisStore::connect(&removed).await);
+    let text = retryable_error(RedisStore::connect(&removed).await);
     assert!(text.contains("not part of a Redis Cluster"), "{text}");
 }
 
 /// One primary after the other is killed or paused, and its replica is promoted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
+async fn a_fail_over_under_load_admits_no_second_holder() {
     let mut cluster = Cluster::start(3, true).unwrap();
     let url = format!("{}?replicas=1", cluster.url());
     let audit = RedisStore::connect(&url).await.unwrap().audit().await.unwrap();
@@ -241,7 +246,7 @@ async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
         let key = number % keys.len();
         tasks.spawn(async move {
             while !is_over.load(Ordering::Relaxed) {
-                let wanted = locker.lock(keys[key]).expires(Duration::from_secs(5)).wait(PATIENCE);
+                let wanted = locker.lock(keys[key]).expires(Duration::from_secs(5)).wait(STEP_TIMEOUT);
                 let Ok(guard) = wanted.acquire().await else { continue };
                 assert!(!inside[key].swap(true, Ordering::SeqCst), "two hold {}", keys[key]);
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -255,7 +260,7 @@ async fn a_fail_over_under_load_lets_nobody_in_beside_the_holder() {
     let goes_on = async |what: &str| {
         let (before, started) = (grants.load(Ordering::SeqCst), Instant::now());
         while grants.load(Ordering::SeqCst) < before + 50 {
-            assert!(started.elapsed() < PATIENCE, "nobody gets a key {what}");
+            assert!(started.elapsed() < STEP_TIMEOUT, "nobody gets a key {what}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 use lockattr::lease::{Acquired, Lease, Owner};
 use lockattr::store::Store;
 
-use super::common::{lease, take};
+use super::common::{lease, must_acquire};
 
 const TTL: Duration = Duration::from_secs(2);
 
 /// Acquires `job`, lets `copy` strip its record, and then polls like cron: with a new client each time.
 pub(super) async fn expires_for_new_processes<S: Store>(open: impl AsyncFn() -> S, copy: impl AsyncFnOnce()) {
     let (holder, started) = (open().await, Instant::now());
-    take(&holder, &Lease::new("job", Owner::random(), TTL)).await;
+    must_acquire(&holder, &Lease::new("job", Owner::random(), TTL)).await;
     copy().await;
     while !matches!(open().await.acquire(&lease("job")).await.unwrap(), Acquired::Granted { .. }) {
         assert!(started.elapsed() < TTL * 15, "the record never expires");

@@ -25,13 +25,13 @@ impl Machine {
         Self(Arc::new(Mutex::new((up, wall))))
     }
 
-    fn pass(&self, span: Duration) {
+    fn advance(&self, span: Duration) {
         let mut clocks = self.0.lock().unwrap();
         clocks.0 += span;
         clocks.1 += span;
     }
 
-    fn set_back(&self, span: Duration) {
+    fn set_uptime_back(&self, span: Duration) {
         self.0.lock().unwrap().0 -= span;
     }
 
@@ -53,7 +53,7 @@ fn lease(key: &str) -> Lease {
     Lease::new(key, Owner::random(), TTL)
 }
 
-async fn granted(store: &SqliteStore, lease: &Lease) -> Option<FencingToken> {
+async fn try_acquire(store: &SqliteStore, lease: &Lease) -> Option<FencingToken> {
     match store.acquire(lease).await.unwrap() {
         Acquired::Granted { token, .. } => Some(token),
         _ => None,
@@ -70,8 +70,8 @@ async fn after_a_reboot_every_key_is_free_at_once() {
     // This machine has a long uptime, so its expiry times are far ahead of the next boot's clock.
     let old = Machine::new(Duration::from_secs(1_000_000), NOON).open(&path, "old").await;
     let (dead, waiting) = (lease("k"), lease("k"));
-    let token = granted(&old, &dead).await.unwrap();
-    assert!(granted(&old, &waiting).await.is_none());
+    let token = try_acquire(&old, &dead).await.unwrap();
+    assert!(try_acquire(&old, &waiting).await.is_none());
 
     let rebooted = Machine::new(5 * SECOND, NOON + 20 * SECOND);
     let new = rebooted.open(&path, "new").await;
@@ -80,8 +80,8 @@ async fn after_a_reboot_every_key_is_free_at_once() {
     assert_eq!(new.acquire(&dead).await.unwrap(), Acquired::Spent);
     let mut careful = waiting;
     careful.lock_delay = SECOND;
-    assert!(granted(&new, &careful).await.is_some_and(|next| next > token));
-    assert!(granted(&new, &lease("k")).await.is_none());
+    assert!(try_acquire(&new, &careful).await.is_some_and(|next| next > token));
+    assert!(try_acquire(&new, &lease("k")).await.is_none());
     assert_eq!(new.audit().await.unwrap().level, super::BEST_LEVEL);
 }
 
@@ -90,7 +90,7 @@ async fn collect_removes_records_that_a_reboot_freed() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
     let old = Machine::new(Duration::from_secs(1_000_000), NOON).open(&path, "old").await;
-    granted(&old, &lease("k")).await.unwrap();
+    try_acquire(&old, &lease("k")).await.unwrap();
     let new = Machine::new(5 * SECOND, NOON + 2 * TTL).open(&path, "new").await;
     assert_eq!(new.collect(TTL * 2, 10).await.unwrap(), 0);
     assert_eq!(new.collect(TTL / 2, 10).await.unwrap(), 1);
@@ -107,7 +107,7 @@ async fn a_minimum_hold_outlives_a_reboot() {
         lease
     };
     for done in [lease("k"), limited()] {
-        granted(&old, &done).await.unwrap();
+        try_acquire(&old, &done).await.unwrap();
         assert_eq!(old.release(&done, Some(TTL)).await.unwrap(), Released::Released);
     }
 
@@ -115,13 +115,13 @@ async fn a_minimum_hold_outlives_a_reboot() {
     let new = rebooted.open(&path, "new").await;
     let record = new.inspect("k").await.unwrap().unwrap();
     assert_eq!(record.state, RecordState::Kept { remaining: TTL / 2 });
-    assert!(granted(&new, &lease("k")).await.is_none() && granted(&new, &limited()).await.is_none());
-    rebooted.pass(TTL / 2);
-    assert!(granted(&new, &lease("k")).await.is_some());
+    assert!(try_acquire(&new, &lease("k")).await.is_none() && try_acquire(&new, &limited()).await.is_none());
+    rebooted.advance(TTL / 2);
+    assert!(try_acquire(&new, &lease("k")).await.is_some());
 }
 
 #[tokio::test]
-async fn a_minimum_hold_of_one_of_several_ends_in_time_after_a_reboot() {
+async fn a_permits_minimum_hold_ends_on_time_after_a_reboot() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
     let machine = Machine::new(Duration::from_secs(1_000_000), NOON);
@@ -133,15 +133,15 @@ async fn a_minimum_hold_of_one_of_several_ends_in_time_after_a_reboot() {
     };
     let [brief, long] = [two(), two()];
     for lease in [&brief, &long] {
-        granted(&old, lease).await.unwrap();
+        try_acquire(&old, lease).await.unwrap();
     }
     old.release(&brief, Some(TTL)).await.unwrap();
-    machine.pass(TTL * 5 / 6);
+    machine.advance(TTL * 5 / 6);
     old.release(&long, None).await.unwrap();
 
     let new = Machine::new(5 * SECOND, NOON + TTL).open(&path, "new").await;
     for _ in 0..2 {
-        assert!(granted(&new, &two()).await.is_some());
+        assert!(try_acquire(&new, &two()).await.is_some());
     }
 }
 
@@ -152,36 +152,36 @@ async fn a_wall_clock_that_is_behind_after_a_reboot_costs_one_ttl_at_most() {
     let path = directory.path().join("locks.db");
     let old = Machine::new(1000 * SECOND, NOON).open(&path, "old").await;
     for key in ["alone", "one of several"] {
-        granted(&old, &lease(key)).await.unwrap();
+        try_acquire(&old, &lease(key)).await.unwrap();
     }
     let rebooted = Machine::new(5 * SECOND, YESTERDAY);
     let new = rebooted.open(&path, "new").await;
     let (alone, several) = (lease("alone"), [lease("free"), lease("one of several")]);
-    assert!(granted(&new, &alone).await.is_none());
+    assert!(try_acquire(&new, &alone).await.is_none());
     assert!(matches!(new.acquire_many(&several).await.unwrap(), AcquiredMany::Taken { .. }));
-    rebooted.pass(TTL);
-    assert!(granted(&new, &alone).await.is_some());
+    rebooted.advance(TTL);
+    assert!(try_acquire(&new, &alone).await.is_some());
     assert!(matches!(new.acquire_many(&several).await.unwrap(), AcquiredMany::Granted { .. }));
 }
 
 #[tokio::test]
-async fn another_kernel_at_work_on_the_file_is_waited_for() {
+async fn a_live_lease_from_another_kernel_is_respected() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
     // Two virtual machines with long uptimes share one file.
     let (one, other) = (Machine::new(1000 * SECOND, NOON), Machine::new(9000 * SECOND, NOON));
     let (here, there) = (one.open(&path, "one").await, other.open(&path, "other").await);
     let held = lease("k");
-    granted(&here, &held).await.unwrap();
+    try_acquire(&here, &held).await.unwrap();
     let attempt = lease("k");
     for _ in 0..5 {
-        assert!(granted(&there, &attempt).await.is_none());
-        one.pass(TTL / 2);
-        other.pass(TTL / 2);
+        assert!(try_acquire(&there, &attempt).await.is_none());
+        one.advance(TTL / 2);
+        other.advance(TTL / 2);
         assert!(matches!(here.renew(&held).await.unwrap(), Renewed::Renewed { .. }));
     }
-    other.pass(TTL + SECOND);
-    assert!(granted(&there, &attempt).await.is_some());
+    other.advance(TTL + SECOND);
+    assert!(try_acquire(&there, &attempt).await.is_some());
     let audit = here.audit().await.unwrap();
     let is_reported = audit.findings.iter().any(|finding| finding.text.contains("another boot id"));
     assert!(audit.level == Level::P1 && is_reported, "{audit:?}");
@@ -192,17 +192,17 @@ async fn a_clock_that_goes_back_costs_one_ttl_at_most() {
     let directory = TempDir::new().unwrap();
     let machine = Machine::new(100_000 * SECOND, NOON);
     let store = machine.open(&directory.path().join("locks.db"), "boot").await;
-    granted(&store, &lease("k")).await.unwrap();
-    machine.set_back(3600 * SECOND);
+    try_acquire(&store, &lease("k")).await.unwrap();
+    machine.set_uptime_back(3600 * SECOND);
     let attempt = lease("k");
     match store.acquire(&attempt).await.unwrap() {
         Acquired::Taken { remaining, .. } => assert_eq!(remaining, TTL),
         other => panic!("{other:?}"),
     }
-    machine.pass(59 * SECOND);
-    assert!(granted(&store, &attempt).await.is_none());
-    machine.pass(SECOND);
-    assert!(granted(&store, &attempt).await.is_some());
+    machine.advance(59 * SECOND);
+    assert!(try_acquire(&store, &attempt).await.is_none());
+    machine.advance(SECOND);
+    assert!(try_acquire(&store, &attempt).await.is_some());
 }
 
 #[tokio::test]
@@ -211,11 +211,11 @@ async fn a_wall_clock_that_goes_back_does_not_shrink_tokens() {
     let path = directory.path().join("locks.db");
     let now = Machine::new(10 * SECOND, NOON).open(&path, "boot").await;
     let first = lease("k");
-    let token = granted(&now, &first).await.unwrap();
+    let token = try_acquire(&now, &first).await.unwrap();
     assert_eq!(token.get(), u64::try_from(NOON.as_micros()).unwrap());
     now.release(&first, None).await.unwrap();
     let earlier = Machine::new(20 * SECOND, YESTERDAY).open(&path, "boot").await;
-    assert_eq!(granted(&earlier, &lease("k")).await.map(FencingToken::get), Some(token.get() + 1));
+    assert_eq!(try_acquire(&earlier, &lease("k")).await.map(FencingToken::get), Some(token.get() + 1));
 }
 
 #[tokio::test]
@@ -224,9 +224,9 @@ async fn a_wall_clock_that_jumps_ahead_ends_and_forgets_no_lease() {
     let machine = Machine::new(10 * SECOND, NOON);
     let store = machine.open(&directory.path().join("locks.db"), "boot").await;
     let held = lease("k");
-    let token = granted(&store, &held).await;
+    let token = try_acquire(&store, &held).await;
     machine.set_wall_ahead(Duration::from_secs(30 * 24 * 3600));
     assert_eq!(store.collect(SECOND, 10).await.unwrap(), 0);
-    assert!(granted(&store, &lease("k")).await.is_none());
-    assert_eq!(granted(&store, &held).await, token);
+    assert!(try_acquire(&store, &lease("k")).await.is_none());
+    assert_eq!(try_acquire(&store, &held).await, token);
 }

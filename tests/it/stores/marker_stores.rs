@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use lockattr::lease::{Acquired, Lease, Owner};
 use lockattr::store::Store;
 
-use super::common::{TTL, take};
+use super::common::{TTL, must_acquire};
 use super::contenders::Contenders;
 use crate::servers::Server;
 
@@ -18,7 +18,7 @@ pub(super) async fn a_dead_holders_key_is_free<S: Store>(
 ) -> Duration {
     let lease = || Lease::new("job", Owner::random(), ttl);
     let (holder, started) = (open().await, Instant::now());
-    let token = take(&holder, &lease()).await;
+    let token = must_acquire(&holder, &lease()).await;
     assert!(token.get() > 1_700_000_000_000_000, "a fence that knew another store refuses {token}");
     let next = loop {
         match open().await.acquire(&lease()).await.unwrap() {
@@ -34,25 +34,25 @@ pub(super) async fn a_dead_holders_key_is_free<S: Store>(
 }
 
 /// Four lockers compete for one key while each member in turn is killed, paused, or replaced as the leader.
-pub(super) async fn a_fail_over_lets_nobody_in(
+pub(super) async fn a_failover_admits_no_second_holder(
     url: &str,
     members: &mut [Server],
     expires: Duration,
     move_leader: impl AsyncFn(&[Server]),
 ) {
     let contenders = Contenders::start(url, expires).await;
-    contenders.make_progress("at the start").await;
+    contenders.wait_for_progress("at the start").await;
     for member in 0..members.len() {
         members[member].kill().unwrap();
-        contenders.make_progress("while a member is dead").await;
+        contenders.wait_for_progress("while a member is dead").await;
         members[member].restart().unwrap();
-        contenders.make_progress("after a member has come back").await;
+        contenders.wait_for_progress("after a member has come back").await;
         members[member].pause().unwrap();
-        contenders.make_progress("while a member is stopped").await;
+        contenders.wait_for_progress("while a member is stopped").await;
         members[member].resume().unwrap();
-        contenders.make_progress("after a member was stopped").await;
+        contenders.wait_for_progress("after a member was stopped").await;
         move_leader(members).await;
-        contenders.make_progress("after the leader has changed").await;
+        contenders.wait_for_progress("after the leader has changed").await;
     }
     contenders.stop().await;
 }

@@ -9,7 +9,7 @@ use lockattr::store::{Audit, Cell, CellStore, Cells, Change, Finding, Level, Sto
 use sha2::{Digest as _, Sha256};
 
 /// The resolution of the file server's timestamps.
-const TICK: Duration = Duration::from_millis(20);
+const TIMESTAMP_RESOLUTION: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Debug)]
 struct Directory(PathBuf);
@@ -40,7 +40,7 @@ impl Directory {
         clock.write_all(b".")?;
         let now = clock.metadata()?.modified()?;
         let written = fs::metadata(self.file(key))?.modified()?;
-        Ok(now.duration_since(written).unwrap_or_default().saturating_sub(TICK))
+        Ok(now.duration_since(written).unwrap_or_default().saturating_sub(TIMESTAMP_RESOLUTION))
     }
 
     fn cell(&self, key: &str) -> io::Result<Cell<Vec<u8>>> {
@@ -51,7 +51,7 @@ impl Directory {
     }
 
     #[allow(clippy::incompatible_msrv, reason = "the tests need sqlx, and so a newer compiler")]
-    fn swap(&self, key: &str, seen: &[u8], new: &[u8]) -> io::Result<bool> {
+    fn compare_and_swap(&self, key: &str, seen: &[u8], new: &[u8]) -> io::Result<bool> {
         let guard = File::create(self.0.join("guard"))?;
         // The file stays locked until `guard` is dropped.
         guard.lock()?;
@@ -111,7 +111,7 @@ impl Cells for Directory {
         change: Change<'_>,
     ) -> Result<Option<Vec<u8>>, StoreError> {
         let (key, seen, new) = (key.to_owned(), seen.clone(), change.bytes().to_vec());
-        let work = move |directory: &Self| Ok(directory.swap(&key, &seen, &new)?.then_some(new));
+        let work = move |directory: &Self| Ok(directory.compare_and_swap(&key, &seen, &new)?.then_some(new));
         self.run(work).await.map_err(StoreError::unknown)
     }
 
