@@ -179,23 +179,20 @@ impl<'a> Acquisition<'a> {
         self.locker.shared.contention.watch_id().filter(|_| self.accepts_queue_grants).unwrap_or_default()
     }
 
-    /// Returns the last attempt's claim, or a new one if its token count or ranks are outdated. The claim is never
-    /// replaced while the store may hold something for it.
+    /// Returns the last attempt's claim, or a new one if more tokens are needed. The claim is never replaced while the
+    /// store may hold something for it.
     fn claim_for_attempt(&mut self, tokens: u16) -> Claim {
         let shared = &self.locker.shared;
-        let now = shared.env.now();
-        let rank = |index| self.queue_handle.as_ref().map_or(0, |queued| queued.waiter.rank(index, now));
-        let has_ranks =
-            |claim: &Claim| claim.leases().iter().enumerate().all(|(index, lease)| lease.rank == rank(index));
-        let same = self
-            .claim
-            .take()
-            .filter(|claim| !claim.is_idle() || claim.has_tokens(tokens) && has_ranks(claim));
-        same.unwrap_or_else(|| {
+        let same = self.claim.take().filter(|claim| !claim.is_idle() || claim.has_tokens(tokens));
+        let mut claim = same.unwrap_or_else(|| {
             let wake = self.queue_handle.as_ref().map(|queued| Arc::clone(&queued.waiter.notify));
-            let leases = self.request.leases(shared.env.owner(), tokens, rank);
-            Claim::new(shared, leases, &self.request.names[0], wake)
-        })
+            Claim::new(shared, self.request.leases(shared.env.owner(), tokens), &self.request.names[0], wake)
+        });
+        if let Some(queued) = self.queue_handle.as_ref().filter(|_| self.request.keys.len() > 1) {
+            let now = shared.env.now();
+            claim.set_ranks(|index| queued.waiter.rank(index, now));
+        }
+        claim
     }
 
     /// How many fencing tokens to request: one for each local task that may get the lease by handoff.

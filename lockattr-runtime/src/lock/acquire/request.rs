@@ -131,19 +131,17 @@ impl<'a> LockRequest<'a> {
         LockError::InvalidOptions { locked: self.names[index].clone(), reason }
     }
 
-    /// The leases for one owner, each with a block of `tokens` and the `rank` of its index.
-    pub(crate) fn leases(&self, owner: Owner, tokens: u16, rank: impl Fn(usize) -> u8) -> Arc<[Lease]> {
+    /// The leases for one owner, each with a block of `tokens`.
+    pub(crate) fn leases(&self, owner: Owner, tokens: u16) -> Arc<[Lease]> {
         let is_provisional = self.options.rerun_failed && self.options.once_per.is_some();
         let owner = if is_provisional { owner.into_provisional() } else { owner };
         self.keys
             .iter()
-            .enumerate()
-            .map(|(index, key)| {
+            .map(|key| {
                 let mut lease = Lease::new(Arc::clone(key), owner, self.policy.ttl);
                 lease.mode = self.mode;
                 lease.lock_delay = self.lock_delay;
                 lease.tokens = tokens;
-                lease.rank = rank(index);
                 lease.once_per = self.options.once_per;
                 lease.window_offset = self.options.window_offset;
                 lease.waits = match self.options.wait {

@@ -4,7 +4,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lockattr::{LockBuilder, LockError, Locker, Wait};
+use lockattr::store::{Fault, FaultStore, MemoryStore, Verb};
+use lockattr::{LockBuilder, LockError, Locker, SimMachine, Wait};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -253,6 +254,24 @@ async fn a_writer_of_two_keys_lets_the_reader_that_it_waits_for_read_the_other()
         drop((read("a").await.unwrap(), outer));
         drop(both.await.unwrap().unwrap());
     }
+}
+
+/// After a lost response, the writer has to keep its owner.
+#[tokio::test(start_paused = true)]
+async fn a_lost_response_does_not_make_a_writer_block_that_reader_forever() {
+    let machine = SimMachine::new(1);
+    let (clock, start) = (machine.clone(), Instant::now());
+    let store = MemoryStore::with_clock(move || (clock.now(), SECOND * 1_700_000_000 + start.elapsed()));
+    let faulty = FaultStore::new(store.clone());
+    faulty.faults().once(Verb::Acquire, Fault::LoseAnswer);
+    let (reader, writer) = (Locker::simulated(store, &machine), Locker::simulated(faulty, &machine));
+    let read = |key| reader.lock(key).read(true).wait(SHARER_RESERVATION + SECOND * 2).acquire();
+    read("a").await.unwrap().release().await.unwrap();
+    let outer = read("b").await.unwrap();
+    let both = tokio::spawn(writer.lock_many(["a", "b"]).wait(Wait::Forever).acquire());
+    sleep(SECOND).await;
+    drop((read("a").await.unwrap(), outer));
+    drop(both.await.unwrap().unwrap());
 }
 
 #[tokio::test(start_paused = true)]

@@ -131,6 +131,13 @@ impl Claim {
         self.leases[0].tokens >= tokens
     }
 
+    /// Sets the [rank](Lease::rank) of each key, by its index, for the next attempts.
+    pub(crate) fn set_ranks(&mut self, rank: impl Fn(usize) -> u8) {
+        for (index, lease) in Arc::make_mut(&mut self.leases).iter_mut().enumerate() {
+            lease.rank = rank(index);
+        }
+    }
+
     /// Records that an attempt is about to be sent.
     pub(crate) fn on_send(&mut self, sent: Moment) {
         self.outstanding.on_send(expires_at(sent, &self.leases[0]));
