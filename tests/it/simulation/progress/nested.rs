@@ -276,8 +276,11 @@ async fn a_lost_response_does_not_make_a_writer_block_that_reader_forever() {
 
 #[tokio::test(start_paused = true)]
 async fn a_call_for_two_keys_is_served_between_long_holds_that_never_end_together() {
-    for (is_read, is_remote) in [(false, false), (false, true), (true, false), (true, true)] {
-        let (hold, mut database) = (SECOND * 8, StoreKind::Waitlist.database(1, &mut Rng::new(1)));
+    let cases = [(false, false), (false, true), (true, false), (true, true)];
+    for (hold, (is_read, is_remote)) in
+        [8, 40].into_iter().flat_map(|secs| cases.map(|case| (SECOND * secs, case)))
+    {
+        let mut database = StoreKind::Waitlist.database(1, &mut Rng::new(1));
         let (locker, mut holders) = (database.new_process().0, JoinSet::new());
         for key in ["a", "b", "a", "b"] {
             let locker = if is_remote { database.new_process().0 } else { locker.clone() };
@@ -288,7 +291,7 @@ async fn a_call_for_two_keys_is_served_between_long_holds_that_never_end_togethe
             sleep(hold / 4).await;
         }
         let both = locker.lock_many(["a", "b"]).wait(hold * 12).acquire().await;
-        assert!(both.is_ok(), "readers: {is_read}, other processes: {is_remote}: {both:?}");
+        assert!(both.is_ok(), "{hold:?}, readers: {is_read}, other processes: {is_remote}: {both:?}");
         assert!(holders.try_join_next().is_none(), "a holder has failed");
     }
 }

@@ -24,10 +24,10 @@ use crate::time::Moment;
 /// The front of a queue is skipped if it is not polled for this long.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a call reserves its earlier keys while it waits at a later one. Busy keys are rarely free together, so this
-/// doubles each time it expires. The route changes too, so a wait cycle alone cannot keep it growing.
+/// grows each time it expires. The route changes too, so a wait cycle alone cannot keep it growing.
 pub(super) const INITIAL_RESERVATION: Duration = Duration::from_millis(250);
 /// The minimum time for which a writer keeps new readers and permit holders out of its earlier keys. Once admitted,
-/// they would take a whole hold to drain again.
+/// they would take a whole hold to drain again, so this grows to the time for which the writer has already waited.
 pub(super) const MIN_SHARER_EXCLUSION: Duration = Duration::from_secs(10);
 /// The front's usual poll interval, plus jitter. If its last response is older when a call begins, the store may be down.
 const MAX_RESPONSE_AGE: Duration = retry::FALLBACK_POLL_INTERVAL.saturating_add(Duration::from_millis(100));
@@ -35,6 +35,7 @@ const MAX_RESPONSE_AGE: Duration = retry::FALLBACK_POLL_INTERVAL.saturating_add(
 pub(crate) struct Waiter {
     pub(crate) notify: Arc<Notify>,
     arrival: u64,
+    arrived_at: Moment,
     route: Route,
     /// The keys that the enclosing bodies hold.
     outer_keys: Box<[Arc<str>]>,
@@ -85,6 +86,7 @@ impl Waiter {
         Self {
             notify: Arc::default(),
             arrival: 0,
+            arrived_at: Moment::default(),
             route: Route::new(keys, class),
             outer_keys,
             mode,
@@ -123,7 +125,7 @@ impl Waiter {
         let mut state = queues.0.lock();
         if self.arrival == 0 {
             state.last_arrival += 1;
-            self.arrival = state.last_arrival;
+            (self.arrival, self.arrived_at) = (state.last_arrival, now);
         }
         let reserved_until = self.update_reservation(&mut state, now);
         let fifo = self.join_queue(&mut state, self.current_stop, now);
@@ -323,7 +325,10 @@ impl Waiter {
         if self.route.window_stop_count() > 0 || self.first_stop == self.current_stop {
             return Moment::NEVER;
         }
-        let until = since + INITIAL_RESERVATION * (1 << self.expired_reservations);
+        // It doubles at least, and grows faster once the call's own wait shows that holds are long.
+        let (waited, factor) = (since.since(self.arrived_at), 1 << self.expired_reservations);
+        let doubled = INITIAL_RESERVATION * factor;
+        let until = since + waited.clamp(doubled, doubled * factor);
         if now < until && !is_cycle {
             return until;
         }
@@ -334,7 +339,7 @@ impl Waiter {
             .is_some_and(|fifo| matches!(fifo.response, LastResponse::Busy(_)));
         self.expired_reservations = (self.expired_reservations + u8::from(is_held && !is_cycle)).min(20);
         self.needs_reroute |= is_held || is_cycle;
-        self.excludes_sharers_until = if is_cycle { now } else { since + MIN_SHARER_EXCLUSION };
+        self.excludes_sharers_until = if is_cycle { now } else { since + waited.max(MIN_SHARER_EXCLUSION) };
         for stop in std::mem::replace(&mut self.first_stop, self.current_stop)..self.current_stop {
             self.leave_queue(state, stop, now);
         }
