@@ -61,18 +61,20 @@ impl Frame {
 }
 
 /// Finds the lock through which the running body holds `key` of this store, and the key's name in that lock.
-///
-/// A lock whose body has ended does not count: a task that was given a scope may outlive the lock.
 pub(crate) fn find_hold(store: usize, key: &str) -> Option<(Arc<HeldState>, Locked)> {
     let holds = |hold: &Arc<HeldState>| {
-        let has_ended = || hold.status() == Status::Closed || hold.guards.is_empty();
-        if hold.store_id() != store || has_ended() {
+        if hold.store_id() != store || has_ended(hold) {
             return None;
         }
         let index = hold.leases.iter().position(|lease| &*lease.key == key)?;
         Some((Arc::clone(hold), hold.names.get(index)?.clone()))
     };
     held_locks().find_map(|held| held.holds().find_map(holds))
+}
+
+/// A task that was given a scope may outlive the lock.
+fn has_ended(hold: &HeldState) -> bool {
+    hold.status() == Status::Closed || hold.guards.is_empty()
 }
 
 /// Returns the lock of the innermost running body, or `None` outside a locked body.
@@ -124,7 +126,7 @@ pub(crate) fn held_locks() -> impl Iterator<Item = Held> {
 pub(crate) fn held_keys(store: usize) -> Vec<Arc<str>> {
     let mut keys = Vec::new();
     for held in held_locks() {
-        let here = held.holds().filter(|hold| hold.store_id() == store);
+        let here = held.holds().filter(|hold| hold.store_id() == store && !has_ended(hold));
         keys.extend(here.flat_map(|hold| hold.leases.iter().map(|lease| Arc::clone(&lease.key))));
     }
     keys
