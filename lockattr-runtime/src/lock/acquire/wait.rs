@@ -49,7 +49,7 @@ impl<'a> QueueHandle<'a> {
         executor::mark_current_thread();
         let window = request.options.once_per.map(|length| (length, request.options.window_offset));
         let class = QueueClass { is_blocking: executor::blocked_thread().is_some(), window };
-        let outer_keys = scope::held_keys(shared.store_id()).into();
+        let outer_keys = scope::held_keys(shared.store_id());
         let waiter = Waiter::new(
             Arc::clone(&request.keys),
             outer_keys,

@@ -2,13 +2,14 @@
 //!
 //! Invariant: only the front is woken, along with the *sharers* (readers or permit holders) that are admitted with it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::KeySet;
 use crate::error::StoreError;
 use crate::lease::{Holder, Mode, Owner};
 use crate::time::Moment;
@@ -60,8 +61,8 @@ pub(super) struct WaiterEntry {
 pub(super) struct Fifo {
     /// By arrival number.
     pub(super) entries: BTreeMap<u64, WaiterEntry>,
-    /// The keys that each waiter's enclosing bodies hold, paired with the waiter's arrival number.
-    outer_keys: BTreeSet<(Arc<str>, u64)>,
+    /// The keys that a nested waiter's enclosing bodies hold, by its arrival number.
+    outer_keys: BTreeMap<u64, KeySet>,
     /// Readers and permit holders up to this arrival number may attempt along with the front.
     admitted_up_to: u64,
     /// How many more readers or permit holders may be admitted.
@@ -84,10 +85,16 @@ pub(super) struct Fifo {
 }
 
 impl Fifo {
-    pub(super) fn insert(&mut self, arrival: u64, entry: WaiterEntry, outer_keys: &[Arc<str>], now: Moment) {
-        self.outer_keys.extend(outer_keys.iter().map(|key| (Arc::clone(key), arrival)));
+    pub(super) fn insert(
+        &mut self,
+        arrival: u64,
+        entry: WaiterEntry,
+        outer_keys: Option<&KeySet>,
+        now: Moment,
+    ) {
+        self.outer_keys.extend(outer_keys.map(|keys| (arrival, Arc::clone(keys))));
         // The front may be reserving this key while it waits for one of `outer_keys`.
-        if let Some(front) = self.front().filter(|_| !outer_keys.is_empty()) {
+        if let Some(front) = self.front().filter(|_| outer_keys.is_some()) {
             front.notify.notify_one();
         }
         if self.entries.is_empty() {
@@ -102,10 +109,8 @@ impl Fifo {
         self.admit_sharers();
     }
 
-    pub(super) fn remove(&mut self, arrival: u64, outer_keys: &[Arc<str>], now: Moment) {
-        for key in outer_keys {
-            self.outer_keys.remove(&(Arc::clone(key), arrival));
-        }
+    pub(super) fn remove(&mut self, arrival: u64, now: Moment) {
+        self.outer_keys.remove(&arrival);
         let was_front = self.is_front(arrival);
         self.entries.remove(&arrival);
         if was_front {
@@ -139,7 +144,7 @@ impl Fifo {
 
     /// Whether a body that holds `key` waits in this queue.
     pub(super) fn has_waiter_holding(&self, key: &Arc<str>) -> bool {
-        self.outer_keys.range((Arc::clone(key), 0)..).next().is_some_and(|(held, _)| held == key)
+        self.outer_keys.values().any(|keys| keys.contains(key))
     }
 
     /// Whether so many writers are ahead that the key counts as busy even between two holders. Otherwise a long queue

@@ -38,9 +38,9 @@ impl Route {
     }
 
     pub(super) fn stop_for_key(&self, index: usize) -> u8 {
-        (self.window_stop_count()..self.stop_count())
-            .find(|stop| self.key_index(*stop) == index)
-            .unwrap_or_default()
+        let position =
+            self.order.as_ref().and_then(|order| order.iter().position(|key| usize::from(*key) == index));
+        u8::try_from(position.unwrap_or(index)).unwrap_or(u8::MAX).saturating_add(self.window_stop_count())
     }
 
     /// Moves these stops to the start.

@@ -38,7 +38,7 @@ pub(crate) struct Waiter {
     arrived_at: Moment,
     route: Route,
     /// The keys that the enclosing bodies hold.
-    outer_keys: Box<[Arc<str>]>,
+    outer_keys: Option<KeySet>,
     mode: Mode,
     handoff_requirements: Option<HandoffRequirements>,
     /// The call is in the queues of `first_stop..=current_stop`, and waits in the last of them.
@@ -78,7 +78,7 @@ pub(crate) struct QueuePosition {
 impl Waiter {
     pub(crate) fn new(
         keys: KeySet,
-        outer_keys: Box<[Arc<str>]>,
+        outer_keys: Vec<Arc<str>>,
         class: QueueClass,
         mode: Mode,
         handoff_requirements: Option<HandoffRequirements>,
@@ -88,7 +88,7 @@ impl Waiter {
             arrival: 0,
             arrived_at: Moment::default(),
             route: Route::new(keys, class),
-            outer_keys,
+            outer_keys: (!outer_keys.is_empty()).then(|| outer_keys.into()),
             mode,
             handoff_requirements: handoff_requirements.filter(|_| class == QueueClass::default()),
             first_stop: 0,
@@ -377,7 +377,7 @@ impl Waiter {
                 (Arc::clone(&self.notify), self.mode, self.handoff_requirements);
             let entry =
                 WaiterEntry { notify, mode, handoff_requirements, is_woken: true, is_in_flight: false };
-            fifo.insert(self.arrival, entry, &self.outer_keys, now);
+            fifo.insert(self.arrival, entry, self.outer_keys.as_ref(), now);
         }
         fifo
     }
@@ -385,7 +385,7 @@ impl Waiter {
     fn leave_queue(&self, state: &mut State, stop: u8, now: Moment) -> Option<Owner> {
         let (key, class) = self.route.queue_at(stop);
         let fifo = state.get(key, class)?;
-        fifo.remove(self.arrival, &self.outer_keys, now);
+        fifo.remove(self.arrival, now);
         let unused = fifo.handoff.filter(|(_, offered)| !fifo.front_accepts(*offered));
         fifo.handoff.take_if(|_| unused.is_some());
         if fifo.entries.is_empty() {
