@@ -31,6 +31,10 @@ impl LoadBalancer {
         Self { address: proxy::start(server, forward).await.unwrap(), failover }
     }
 
+    pub(super) fn fail_over(&self) {
+        self.failover.notify_waiters();
+    }
+
     pub(super) async fn assert_renewal_survives_failover(
         &self,
         store: impl Store + Clone,
@@ -41,7 +45,7 @@ impl LoadBalancer {
         fill_pool(&store).await;
         before_failover().await;
 
-        self.failover.notify_waiters();
+        self.fail_over();
         // A holder with `expires = 15` has time for three attempts.
         for _ in 0..3 {
             if let Ok(Ok(_)) = timeout(Duration::from_millis(2500), store.renew(&job)).await {

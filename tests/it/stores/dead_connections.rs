@@ -2,9 +2,11 @@
 
 use std::net::SocketAddr;
 
+use lockattr::lease::Renewed;
 use lockattr::store::{KubernetesStore, MongoDbStore, MySqlStore, PostgresStore, Store};
 
 use super::balancer::LoadBalancer;
+use super::common::{fill_pool, lease, must_acquire};
 use crate::servers::mariadb::MariaDb;
 use crate::servers::mongodb::MongoDb;
 use crate::servers::postgres::Postgres;
@@ -37,6 +39,18 @@ async fn a_retry_gets_a_new_connection_on_mongodb() {
     let server = Server::start(MongoDb::default()).unwrap();
     let connect = async |proxy| MongoDbStore::connect(&server.url_at(proxy)).await.unwrap();
     assert_retry_gets_a_new_connection(server.endpoint.address(), connect).await;
+}
+
+/// With a short lease, the retry starts before the new client is ready, and takes another dead connection.
+#[tokio::test]
+async fn a_renewal_in_flight_moves_to_the_new_mongodb_client() {
+    let server = Server::start(MongoDb::default()).unwrap();
+    let balancer = LoadBalancer::start(server.endpoint.address()).await;
+    let (store, job) = (MongoDbStore::connect(&server.url_at(balancer.address)).await.unwrap(), lease("job"));
+    must_acquire(&store, &job).await;
+    fill_pool(&store).await;
+    balancer.fail_over();
+    assert!(matches!(store.renew(&job).await.unwrap(), Renewed::Renewed { .. }));
 }
 
 #[tokio::test]

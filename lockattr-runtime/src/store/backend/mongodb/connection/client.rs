@@ -1,13 +1,15 @@
 //! Caches the driver's client, whose credentials are fixed when it is created.
 //!
 //! Invariant: a client is replaced only if the server rejected its credentials and the provider returns different ones,
-//! if the server dropped its authentication, or by `recovery`. Requests in flight finish on their original client.
+//! if the server dropped its authentication, or by `recovery`. Requests in flight finish on their original client,
+//! except for renewals, which `recovery` moves.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use mongodb::Client;
 use mongodb::options::{ClientOptions, Credential, Tls};
+use tokio::sync::Notify;
 
 use super::seeds::Seeds;
 use crate::error::StoreError;
@@ -38,6 +40,8 @@ pub(crate) struct ClientCache {
 pub(crate) struct CachedClient {
     pub(crate) client: Client,
     pub(crate) stalls: Arc<StallDetector>,
+    /// Notified when `recovery` has replaced this client.
+    pub(super) replaced: Notify,
     /// The credentials that the provider returned for this client.
     credentials: Option<Credentials>,
     created_at: Moment,
@@ -54,6 +58,7 @@ impl ClientCache {
             Arc::new(CachedClient {
                 client,
                 stalls: Arc::default(),
+                replaced: Notify::new(),
                 credentials: None,
                 created_at: Moment::now(),
             })
@@ -119,6 +124,7 @@ impl ClientCache {
     pub(super) fn swap(&self, old: &Arc<CachedClient>, new: Arc<CachedClient>) {
         if let Some(cached) = self.current.lock().as_mut().filter(|cached| Arc::ptr_eq(cached, old)) {
             *cached = new;
+            old.replaced.notify_waiters();
         }
     }
 
@@ -188,7 +194,13 @@ impl ClientCache {
             }
         }
         let client = Client::with_options(settings).map_err(|error| error::request_error(&error))?;
-        Ok(Arc::new(CachedClient { client, stalls: Arc::default(), credentials, created_at: Moment::now() }))
+        Ok(Arc::new(CachedClient {
+            client,
+            stalls: Arc::default(),
+            replaced: Notify::new(),
+            credentials,
+            created_at: Moment::now(),
+        }))
     }
 
     /// Leaks the client after a fork. Its tasks stayed in the parent process, so their queues may be locked forever

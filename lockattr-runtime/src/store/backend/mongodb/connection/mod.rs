@@ -1,7 +1,7 @@
 //! Sends requests to the server. The first request creates the client, on the keeper.
 //!
 //! Invariant: all of the driver's work for the store's own client runs on the keeper. A request that was sent runs to
-//! completion even if its caller has stopped waiting.
+//! completion even if its caller has stopped waiting. A renewal may instead be repeated on a new client.
 
 pub(crate) mod client;
 mod recovery;
@@ -9,6 +9,7 @@ mod seeds;
 
 use std::fmt;
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use self::client::ClientCache;
 use self::recovery::Silence;
 use super::error;
 use crate::error::StoreError;
+use crate::rt::future::run_until;
 use crate::store::adapter::cas::StripedMutex;
 use crate::store::dispatch::{Dispatcher, Limits, Priority};
 use crate::store::support::batch::Batcher;
@@ -134,7 +136,16 @@ impl Connection {
         let sent = Moment::now();
         let cached = self.clients.get().await?;
         let request = with_timeout(work.clone()(self.collection_of(&cached.client)));
-        let response = cached.stalls.watch(request, || self.recover(&cached)).await;
+        let response = {
+            let mut request = pin!(cached.stalls.watch(request, || self.recover(&cached)));
+            match run_until(pin!(cached.replaced.notified()), &mut request).await {
+                Some(response) => Some(response),
+                // On a dead connection, it would use up one of the few attempts that fit into a short lease.
+                None if Priority::current() == Priority::Renewal => None,
+                None => Some(request.await),
+            }
+        };
+        let Some(response) = response else { return with_timeout(work(self.collection().await?)).await };
         match response.as_ref().err().and_then(error::auth_failure) {
             Some(why) if self.clients.replace_after_auth_failure(&cached, why, sent).await? => {
                 with_timeout(work(self.collection().await?)).await
