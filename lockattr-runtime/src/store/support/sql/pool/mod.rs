@@ -97,7 +97,7 @@ impl<DB: SqlDriver> Pool<DB> {
             Err(_) => permit,
         };
         // A response shows that the server was merely slow.
-        request.await.inspect(|_| _ = self.check_suspects())
+        request.await.inspect(|_| _ = self.check_suspects(RESPONSE_TIMEOUT))
     }
 
     async fn execute(
@@ -172,7 +172,9 @@ impl<DB: SqlDriver> Pool<DB> {
                 Ok(connection) => return unless_cancelled(connection),
                 Err(not_connected) => not_connected,
             };
-            let deadline = match (self.check_suspects(), is_from_server) {
+            // A server that has just rejected a connection is not slow, so a silent suspect is dead.
+            let ping_timeout = if is_from_server { SILENCE_THRESHOLD } else { RESPONSE_TIMEOUT };
+            let deadline = match (self.check_suspects(ping_timeout), is_from_server) {
                 (_, true) => end,
                 (true, false) => end.min(Instant::now() + SILENCE_THRESHOLD),
                 (false, false) => return Err(why),
