@@ -3,6 +3,7 @@
 //! Invariant: the store listens only in a session that was opened for it. If a pooler gave that session to another
 //! client, it would still receive notifications, and that client's driver might mistake them for a response.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use crate::store::support::sql::{Pool, SqlDriver, TableName};
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the store checks that the connection still works and the table is still the same.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// A pooler either drops the listener's setting, or rejects it with these words.
+const POOLER_ERROR: &str = "unsupported startup parameter";
 
 /// Receives notifications until that fails, and returns the reason.
 pub(super) async fn listen(pool: Arc<Pool<Postgres>>, table: TableName, wakes: Broadcast) -> StoreError {
@@ -29,6 +32,11 @@ pub(super) async fn listen(pool: Arc<Pool<Postgres>>, table: TableName, wakes: B
     let address = Postgres::address(&options);
     StoreError::refused(match receive(options, &table, &wakes).await {
         Ok(()) => "the `LISTEN` connection was lost".to_owned(),
+        // Reconnecting would not help.
+        Err(error) if error.to_string().contains(POOLER_ERROR) => {
+            tracing::debug!("`LISTEN` does not work through a connection pooler, so waiters poll");
+            pending().await
+        }
         Err(error) => Postgres::explain_connect_error(&error, &address).0,
     })
 }
@@ -48,9 +56,7 @@ async fn receive(options: PgConnectOptions, table: &TableName, wakes: &Broadcast
         let query = sqlx::raw_sql(AssertSqlSafe(queries::select_channel(table)));
         let row = timeout(TIMEOUT, listener.fetch_one(query)).await.map_err(|_| timed_out())??;
         if !row.try_get::<bool, _>("is_own")? {
-            return Err(Error::Io(std::io::Error::other(
-                "`LISTEN` does not work through a connection pooler",
-            )));
+            return Err(Error::Io(std::io::Error::other(POOLER_ERROR)));
         }
         let channel: String = row.try_get("channel")?;
         if channel != subscribed {
