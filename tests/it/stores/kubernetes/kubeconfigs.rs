@@ -93,7 +93,7 @@ async fn kubeconfigs_that_kubectl_accepts_work() {
         &format!("{CA}\ncertificate-authority-data: ''\ntls-server-name: ''\nproxy-url: ''"),
         "token: ''\ntokenFile: token\nclient-certificate: ''\nclient-key: ''\nusername: ''\npassword: ''\nas: ''",
     );
-    let forms: [(_, Vec<u8>); 14] = [
+    let forms: [(_, Vec<u8>); 16] = [
         ("relative exec", kubeconfig(CA, EXEC).into()),
         ("CA block", kubeconfig(&base64_yaml_block("certificate-authority-data", &ca), TOKEN).into()),
         (
@@ -104,6 +104,8 @@ async fn kubeconfigs_that_kubectl_accepts_work() {
         ("duplicate key", kubeconfig(CA, "token: old\ntoken: app").into()),
         ("empty fields", empty.into()),
         ("unused context", plain.replace("contexts: [", "contexts: [{ name: a, context: {} }, ").into()),
+        ("unnamed user", plain.replace("name: ann", "name: ''").replace("user: ann", "user: ''").into()),
+        ("unnamed context", plain.replace(": test", ": ''").into()),
         ("unverified", kubeconfig("insecure-skip-tls-verify: true", TOKEN).into()),
         ("CRLF", plain.replace('\n', "\r\n").into()),
         ("BOM", format!("\u{feff}{plain}").into()),
@@ -135,7 +137,7 @@ async fn an_unusable_entry_is_named_without_its_secret() {
     let output = json!({ "status": { "clientCertificateData": old, "clientKeyData": old_key } });
     let key_as_path = format!("{}\nclient-key: hunter2", base64_yaml_block("client-certificate-data", &cert));
     let truncated = [utf16("kind: Config", u16::to_le_bytes), vec![0]].concat();
-    let cases: [(Vec<u8>, &[&str]); 16] = [
+    let cases: [(Vec<u8>, &[&str]); 17] = [
         (user(&client_certificate_fields(&old, &old_key)), &["`ann`", "client certificate", "version 3"]),
         (user(&format!("exec: {{ command: printf, args: ['%s', '{output}'] }}")), &["`ann`", "version 3"]),
         (user(&client_certificate_fields(&cert, &old_key)), &["`ann`", "client key", "match"]),
@@ -147,6 +149,7 @@ async fn an_unusable_entry_is_named_without_its_secret() {
         (user(&key_as_path), &["`ann`", "`client-key`", "No such file"]),
         (user("client-key-data: hunter2!"), &["`ann`", "`client-key-data`", "base64"]),
         (user("exec: { command: ./absent, args: [hunter2] }"), &["`ann`", "absent", "No such file"]),
+        (user("exec: { command: absent --secret=hunter2 }"), &["`ann`", "absent", "No such file"]),
         (user("exec: { command: echo, args: ['[hunter2'] }"), &["`ann`", "ExecCredential"]),
         (user("token: [hunter2]"), &["malformed", "line 11"]),
         (cluster("certificate-authority: absent"), &["`east`", "`certificate-authority`", "No such file"]),

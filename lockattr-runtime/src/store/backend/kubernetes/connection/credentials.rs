@@ -63,8 +63,10 @@ impl Credentials {
         let program =
             exec.command.as_ref().ok_or_else(|| failure("has no `command`".into()).not_retryable())?;
         let output = plugin_command(program, exec).output();
+        // Arguments may have been put into `command` by mistake.
+        let name = program.split_whitespace().next().unwrap_or_default();
         let output =
-            output.map_err(|error| failure(format!("`{program}` cannot be run: {error}")).not_retryable())?;
+            output.map_err(|error| failure(format!("`{name}` cannot be run: {error}")).not_retryable())?;
         if !output.status.success() {
             return Err(failure(format!("failed ({}); run `kubectl` to see why", output.status)));
         }

@@ -24,6 +24,9 @@ pub(super) fn load(path: Option<&str>, context: Option<&str>) -> Result<(Config,
         None => merge(&default_paths())?,
     };
     file.current_context = context.map(str::to_owned).or(file.current_context);
+    if file.contexts.iter().any(|context| context.name.is_empty()) {
+        file.current_context.get_or_insert_default();
+    }
     let entries = ConfigEntryNames::from_kubeconfig(&file);
     let clusters = file.clusters.iter().filter_map(|named| named.cluster.as_ref());
     let proxies: Vec<_> = clusters.filter_map(|each| each.proxy_url.as_ref()?.parse().ok()).collect();
@@ -107,8 +110,9 @@ fn normalize(file: &mut Value, directory: &Path) {
         for entry in named.filter_map(|named| named.get_mut(kind)?.as_object_mut()) {
             normalize_fields(entry, directory);
             if kind == "context" {
-                // The driver requires it even of a context that is not selected.
+                // An absent reference selects the entry with an empty name.
                 entry.entry("cluster").or_insert("".into());
+                entry.entry("user").or_insert("".into());
             }
         }
     }
