@@ -78,7 +78,7 @@ impl<S: Store> BrokenStore<S> {
             (Fault::EndsEarly, _) => lease.ttl /= 2,
             (Fault::EndsLate, _) => lease.lock_delay += Duration::from_secs(3),
             (Fault::CountsWrong, Mode::Permits(permits)) => {
-                lease.mode = Mode::Permits(permits.saturating_add(1))
+                lease.mode = Mode::Permits(permits.saturating_add(1));
             }
             _ => {}
         }

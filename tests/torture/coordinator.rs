@@ -210,7 +210,7 @@ impl<'a> Coordinator<'a> {
             let status = loop {
                 match client.try_wait()? {
                     None if started.elapsed() < CLIENT_TIMEOUT => {
-                        std::thread::sleep(Duration::from_millis(5))
+                        std::thread::sleep(Duration::from_millis(5));
                     }
                     status => break status,
                 }

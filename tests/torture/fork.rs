@@ -38,7 +38,7 @@ pub(crate) fn fork_with_guard(context: &CallContext, guard: Guard, key: &str) ->
     match wait_for_child(child) {
         Some(EXIT_OK) => {}
         Some(EXIT_STILL_HELD) => {
-            context.recorder.report_violation("a forked child believes in its parent's lock")
+            context.recorder.report_violation("a forked child believes in its parent's lock");
         }
         Some(EXIT_NOT_REJECTED) => context.recorder.report_violation("a forked child was not refused a lock"),
         Some(code) => context.recorder.report_violation(format!("a forked child ended with {code}")),

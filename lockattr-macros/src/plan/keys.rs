@@ -42,7 +42,7 @@ pub(crate) struct ResolvedTemplate {
 pub(crate) fn keys(args: &Args, names: &ArgumentScope<'_>, errors: &mut Errors) -> Vec<Key> {
     match (&args.key, &args.keys) {
         (Some(_), Some(keys)) => {
-            errors.push_spanned(&keys.name, "`key` and `keys` are mutually exclusive; remove one")
+            errors.push_spanned(&keys.name, "`key` and `keys` are mutually exclusive; remove one");
         }
         (Some(Arg { value: Value::Expr(expr), .. }), None) => {
             return parse_key(expr, names, errors).into_iter().collect();

@@ -56,7 +56,7 @@ struct State {
     drift_ppm: i64,
     paused: bool,
     paused_tasks: Vec<Waker>,
-    rng_state: u64,
+    rng: u64,
 }
 
 impl SimMachine {
@@ -74,7 +74,7 @@ impl SimMachine {
                 drift_ppm: 0,
                 paused: false,
                 paused_tasks: Vec::new(),
-                rng_state: seed ^ random::INCREMENT,
+                rng: seed ^ random::INCREMENT,
             }),
             jumped: Notify::new(),
         }))
@@ -126,7 +126,7 @@ impl SimMachine {
     /// Returns the machine's next random number (splitmix64).
     #[must_use]
     pub fn chance(&self) -> u64 {
-        random::next(&mut self.state().rng_state)
+        random::next(&mut self.state().rng)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -60,7 +60,7 @@ fn inject(world: &Arc<World>, fault: Fault, machine: usize, time: Duration, rng:
             note("is cut off for");
             world.with_host(machine, |host| host.network.set_partitioned(true));
             run_after(world, time, move |world| {
-                world.with_host(machine, |host| host.network.set_partitioned(false))
+                world.with_host(machine, |host| host.network.set_partitioned(false));
             });
         }
         Fault::Pause => {

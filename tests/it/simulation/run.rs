@@ -65,7 +65,7 @@ async fn run_workload(world: &Arc<World>, rng: &mut Rng) {
             Ok(Ok(())) => {}
             Ok(Err(error)) => std::panic::resume_unwind(error.into_panic()),
             Err(_) => {
-                world.history.record_violation(Violation::Stuck, || format!("a task of machine {machine}"))
+                world.history.record_violation(Violation::Stuck, || format!("a task of machine {machine}"));
             }
         }
     }

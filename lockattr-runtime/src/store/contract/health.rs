@@ -108,7 +108,7 @@ impl Health {
         in_flight.since = None;
         match &response {
             Ok(response) if self.has_outage.load(Ordering::Relaxed) => {
-                self.record_success(response.proven_capability())
+                self.record_success(response.proven_capability());
             }
             Ok(_) => {}
             Err(error) => self.record_failure(error.failed_capability(), &ErrorChain(error)),

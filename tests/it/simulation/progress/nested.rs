@@ -126,7 +126,9 @@ impl Run {
 }
 
 fn allow_busy(result: Result<(), LockError>) {
-    assert!(result.as_ref().err().is_none_or(LockError::is_busy), "{result:?}");
+    if let Err(error) = result {
+        assert!(error.is_busy(), "{error:?}");
+    }
 }
 
 async fn lock_one(run: Arc<Run>, locker: Locker, level: usize, mut rng: Rng) {
@@ -156,7 +158,7 @@ async fn lock_nested(run: Arc<Run>, locker: Locker, level: usize, mut rng: Rng) 
         }
         .await
     } else {
-        outer.run(async |_| section.await).await
+        Box::pin(outer.run(async |_| section.await)).await
     });
 }
 

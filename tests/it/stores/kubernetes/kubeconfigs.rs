@@ -121,7 +121,7 @@ async fn kubeconfigs_that_kubectl_accepts_work() {
         kubectl(&server(), &arguments, "").expect(name);
         match store {
             Ok(store) => {
-                failures.extend(store.inspect("k").await.err().map(|error| format!("{name}: {error:?}")))
+                failures.extend(store.inspect("k").await.err().map(|error| format!("{name}: {error:?}")));
             }
             Err(error) => failures.push(format!("{name}: {error}")),
         }

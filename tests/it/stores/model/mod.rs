@@ -110,35 +110,35 @@ async fn check<S: Store>(store: &S, passed: &AtomicU64, modes: Vec<Mode>, ops: &
         lease.waits = ms(request.waits);
         lease
     };
-    let mut model = Model { now: 0, records: BTreeMap::new(), last_group_id: 0, modes: modes.clone() };
+    let mut reference = Model { now: 0, records: BTreeMap::new(), last_group_id: 0, modes: modes.clone() };
     passed.store(0, Ordering::SeqCst);
     for op in ops {
         match op {
             Op::Acquire(request) => {
-                assert_eq!(store.acquire(&lease(request)).await.unwrap(), model.acquire(request))
+                assert_eq!(store.acquire(&lease(request)).await.unwrap(), reference.acquire(request));
             }
             Op::AcquireBoth(request) => {
                 let requests = [Request { key: 0, ..request.clone() }, Request { key: 1, ..request.clone() }];
                 let response = store.acquire_many(&requests.each_ref().map(lease)).await.unwrap();
-                assert_eq!(response, model.acquire_both(&requests));
+                assert_eq!(response, reference.acquire_both(&requests));
             }
             Op::Renew(request) => {
-                assert_eq!(store.renew(&lease(request)).await.unwrap(), model.renew(request))
+                assert_eq!(store.renew(&lease(request)).await.unwrap(), reference.renew(request));
             }
             Op::Release(request, keep) => {
                 let response = store.release(&lease(request), keep.map(ms)).await.unwrap();
-                assert_eq!(response, model.release(request, *keep));
+                assert_eq!(response, reference.release(request, *keep));
             }
             Op::Force { key, behind } => {
-                let seen = token(model.records.get(key).map_or(1, |record| record.token) - behind);
-                assert_eq!(store.force_release(KEYS[*key], seen).await.unwrap(), model.force(*key, seen));
+                let seen = token(reference.records.get(key).map_or(1, |record| record.token) - behind);
+                assert_eq!(store.force_release(KEYS[*key], seen).await.unwrap(), reference.force(*key, seen));
             }
             Op::Collect(retention) => {
-                assert_eq!(store.collect(ms(*retention), 10).await.unwrap(), model.collect(*retention));
+                assert_eq!(store.collect(ms(*retention), 10).await.unwrap(), reference.collect(*retention));
             }
             Op::AdvanceTime(span) => {
-                model.now += span;
-                passed.store(model.now, Ordering::SeqCst);
+                reference.now += span;
+                passed.store(reference.now, Ordering::SeqCst);
             }
         }
         // The model's clock starts at zero, the store's at its boot.
@@ -146,7 +146,7 @@ async fn check<S: Store>(store: &S, passed: &AtomicU64, modes: Vec<Mode>, ops: &
         for (key, name) in KEYS.iter().enumerate() {
             let record = store.inspect(name).await.unwrap();
             let seen = record.clone().map(|record| (record.token, record.state));
-            assert_eq!(seen, model.state(key), "after {op:?}");
+            assert_eq!(seen, reference.state(key), "after {op:?}");
             listed.extend(record.filter(|record| record.state != RecordState::Free));
         }
         assert_eq!(store.list("", None, 10).await.unwrap(), listed);

@@ -113,14 +113,11 @@ async fn a_release_retried_after_an_election_is_not_attributed_to_others() {
     let store = MongoDbStore::connect(&format!("mongodb://{address}/?directConnection=true")).await.unwrap();
     let job = lease("job");
     common::must_acquire(&store, &job).await;
-    let (releaser, released) = (store.clone(), job.clone());
-    let response =
-        with_response_lost_in_election(
-            &server,
-            &dropping,
-            async move { releaser.release(&released, None).await },
-        )
-        .await;
+    let (releaser, to_release) = (store.clone(), job.clone());
+    let response = with_response_lost_in_election(&server, &dropping, async move {
+        releaser.release(&to_release, None).await
+    })
+    .await;
     assert_eq!(response.unwrap(), Released::Released);
 
     let token = common::must_acquire(&store, &lease("job")).await;

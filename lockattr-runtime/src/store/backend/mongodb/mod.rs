@@ -122,7 +122,7 @@ impl MongoDbStore {
                     match update.await {
                         Ok(document) => return Ok(document),
                         Err(error) if error::is_conflict(&error) && attempt < MAX_CONFLICT_ATTEMPTS => {
-                            attempt += 1
+                            attempt += 1;
                         }
                         Err(error) => return Err(error::request_error(&error)),
                     }

@@ -18,7 +18,7 @@ impl MongoDbOptions {
         for (name, value) in ours {
             match (name.as_str(), value.as_str()) {
                 ("lockattr_collection", name) if is_valid_collection_name(name) => {
-                    name.clone_into(&mut self.collection)
+                    name.clone_into(&mut self.collection);
                 }
                 ("lockattr_notify", "true") => self.notify = true,
                 ("lockattr_notify", "false") => self.notify = false,

@@ -136,7 +136,7 @@ impl<DB: SqlDriver> Pool<DB> {
                 match error.as_database_error() {
                     // The server has skipped the message's `commit`. Closing the connection rolls back.
                     Some(cause) if opens_transaction && !DB::should_close_connection(cause) => {
-                        drop(connection)
+                        drop(connection);
                     }
                     Some(cause) if !DB::should_close_connection(cause) => connection.return_to_pool(),
                     // Whatever ended this connection has probably ended the others.

@@ -98,7 +98,7 @@ fn encode(node: &Node, name: &str, script: &str, requests: &[BatchItem]) -> Cmd 
                 codec::put_lease_args(command.arg("acquire").arg(group.len()).arg(ttl), rules);
             }
             BatchSection::Release { min_hold: keep } => {
-                _ = command.arg("release").arg(group.len()).arg(keep).arg("")
+                _ = command.arg("release").arg(group.len()).arg(keep).arg("");
             }
         }
         for request in group {
