@@ -129,7 +129,7 @@ fn measure(options: &Options) -> Result<(), Failure> {
     let foreign = Foreign::install(&libraries::target_directory()?.join("peers"), &languages);
     let (server, proxy) = start_apart(|| {
         let server = Server::start(Redis::default())?;
-        let proxy = network::start(server.place.address())?;
+        let proxy = network::start(server.endpoint.address())?;
         Ok((server, proxy))
     })?;
     let setting = setting(&format!("Redis {}", redis_version(&server)?))?;
@@ -140,7 +140,7 @@ fn measure(options: &Options) -> Result<(), Failure> {
         let comparison = Comparison {
             libraries: &libraries,
             worker: &|library| library.worker(&foreign),
-            redis: Some(server.place.address()),
+            redis: Some(server.endpoint.address()),
             url: &if workload.delayed { server.url_at(proxy) } else { server.url() },
         };
         let rows = runtime.block_on(comparison.run(&options.resize(workload)))?;
@@ -188,7 +188,7 @@ fn start_apart<T>(start: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failu
 }
 
 fn redis_version(server: &Server) -> Result<String, Failure> {
-    let info = Redis::ask(server.place.address(), &["INFO", "server"])?;
+    let info = Redis::send(server.endpoint.address(), &["INFO", "server"])?;
     Ok(info.lines().find_map(|line| line.strip_prefix("redis_version:")).unwrap_or("?").to_owned())
 }
 

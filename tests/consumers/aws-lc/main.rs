@@ -38,15 +38,15 @@ async fn run(name: &str, url: &str) -> Result<(), Failure> {
 }
 
 async fn etcd(pem: &str) -> Result<(), Failure> {
-    let server = Server::start(Etcd::alone()?.secured(pem, pem))?;
-    Locker::connect(&format!("etcds://{}?insecure=true", server.place.address())).await?;
-    run("etcd", &format!("etcds://{}?ca={pem}", server.place.address())).await
+    let server = Server::start(Etcd::standalone()?.with_tls(pem, pem))?;
+    Locker::connect(&format!("etcds://{}?insecure=true", server.endpoint.address())).await?;
+    run("etcd", &format!("etcds://{}?ca={pem}", server.endpoint.address())).await
 }
 
 async fn redis(pem: &str) -> Result<(), Failure> {
     let port = free_port()?.to_string();
     let redis = Redis::with(&["--tls-port", &port, "--tls-auth-clients", "no"]);
-    let _server = Server::start(redis.and(&["--tls-cert-file", pem, "--tls-key-file", pem]))?;
+    let _server = Server::start(redis.args(&["--tls-cert-file", pem, "--tls-key-file", pem]))?;
     let url = format!("rediss://127.0.0.1:{port}");
     let error = Locker::connect(&url).await.unwrap_err();
     assert!(format!("{error:?}").contains("certificate"), "{error:?}");
@@ -65,17 +65,17 @@ async fn postgres(pem: &str) -> Result<(), Failure> {
     let files = [format!("ssl_cert_file={pem}"), format!("ssl_key_file={}", key.path().display())];
     let server = Server::start(Postgres::with(&["ssl=on", &files[0], &files[1]]))?;
     let options = format!("lockattr_migrate=true&sslmode=verify-full&sslrootcert={pem}");
-    run("PostgreSQL", &format!("postgres://postgres@{}/postgres?{options}", server.place.address())).await
+    run("PostgreSQL", &format!("postgres://postgres@{}/postgres?{options}", server.endpoint.address())).await
 }
 
 async fn mysql(pem: &str) -> Result<(), Failure> {
     let server = Server::start(MariaDb::with(&[&format!("ssl-cert={pem}"), &format!("ssl-key={pem}")]))?;
     let options = format!("lockattr_migrate=true&ssl-mode=verify_identity&ssl-ca={pem}");
-    run("MySQL", &format!("mysql://root@{}/app?{options}", server.place.address())).await
+    run("MySQL", &format!("mysql://root@{}/app?{options}", server.endpoint.address())).await
 }
 
 async fn mongodb(pem: &str) -> Result<(), Failure> {
-    let server = Server::start(MongoDb::alone(&[
+    let server = Server::start(MongoDb::standalone(&[
         "--tlsMode=requireTLS",
         "--tlsAllowConnectionsWithoutCertificates",
         "--tlsCertificateKeyFile",
@@ -90,7 +90,7 @@ async fn mongodb(pem: &str) -> Result<(), Failure> {
 
 async fn zookeeper(pem: &str) -> Result<(), Failure> {
     let port = free_port()?;
-    let _server = Server::start(ZooKeeper::alone().and(&format!(
+    let _server = Server::start(ZooKeeper::standalone().setting(&format!(
         "secureClientPort={port}\nsecureClientPortAddress=127.0.0.1\n\
          serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n\
          ssl.keyStore.location={pem}\nssl.keyStore.type=PEM\n\
@@ -98,8 +98,8 @@ async fn zookeeper(pem: &str) -> Result<(), Failure> {
     )))?;
     let error = Locker::connect(&format!("zookeepers://127.0.0.1:{port}?ca={pem}")).await.unwrap_err();
     assert!(error.to_string().contains("`cert=`"), "{error}");
-    let distant = servers::proxy::distant(([127, 0, 0, 1], port).into(), latency::ROUND_TRIP).await?;
-    latency::locks_work(&format!("zookeepers://{distant}?ca={pem}&cert={pem}")).await;
+    let distant = servers::proxy::with_latency(([127, 0, 0, 1], port).into(), latency::ROUND_TRIP).await?;
+    latency::assert_locks_work(&format!("zookeepers://{distant}?ca={pem}&cert={pem}")).await;
     let pem = &fs::read_to_string(pem)?;
     let tls = zookeeper_client::TlsOptions::new().with_pem_ca(pem)?.with_pem_identity(pem, pem)?;
     let connect = async || {

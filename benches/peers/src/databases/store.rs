@@ -55,11 +55,11 @@ impl Store {
                     ["max-connections=300", "innodb-buffer-pool-size=128M", "innodb-log-file-size=96M"];
                 Server::start(MariaDb::with(&settings).migrating())
             }
-            Self::Mongodb => Server::start(MongoDb::alone(&[])),
+            Self::Mongodb => Server::start(MongoDb::standalone(&[])),
             Self::Redis => Server::start(Redis::default()),
             Self::Sqlite => return Ok(Running::File(tempfile::tempdir()?)),
         }?;
-        Ok(Running::Server { proxy: network::start(server.place.address())?, server })
+        Ok(Running::Server { proxy: network::start(server.endpoint.address())?, server })
     }
 }
 

@@ -6,7 +6,7 @@ use lockattr::Locker;
 use lockattr::store::SqliteStore;
 use tempfile::TempDir;
 
-use super::files::{is_granted, lease, ours, refused};
+use super::files::{assert_open_fails, create_lock_file, is_granted, lease};
 
 #[tokio::test]
 async fn every_spelling_of_a_path_opens_the_same_file() {
@@ -35,12 +35,12 @@ async fn every_spelling_of_a_path_opens_the_same_file() {
 async fn a_read_only_file_is_rejected() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
-    ours(&path).await;
+    create_lock_file(&path).await;
     let writable = fs::metadata(&path).unwrap().permissions();
     let mut read_only = writable.clone();
     read_only.set_readonly(true);
     fs::set_permissions(&path, read_only).unwrap();
-    refused(&path, "locks.db is not writable").await;
+    assert_open_fails(&path, "locks.db is not writable").await;
     fs::set_permissions(&path, writable).unwrap();
     SqliteStore::open(&path).await.unwrap();
 }
