@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A module and an item that it refers to, both as paths from the crate root, such as `store::rules::entry`.
+/// A module and an item that it refers to, both as paths from the crate root, such as `store::rules::record_data`.
 #[derive(Debug)]
 pub(super) struct Import {
     pub(super) from: String,
