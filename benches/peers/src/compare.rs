@@ -9,8 +9,8 @@ use tokio::process::Command;
 use crate::libraries::Library;
 use crate::measure::Round;
 use crate::monitor::Monitor;
-use crate::play::play;
 use crate::results::Row;
+use crate::runner::run_round;
 use crate::workload::Workload;
 
 pub(crate) struct Comparison<'a> {
@@ -22,58 +22,60 @@ pub(crate) struct Comparison<'a> {
 }
 
 /// A library's version and its rounds so far, or the error that ended them.
-type Played = Result<(String, Vec<Round>), Failure>;
+type Progress = Result<(String, Vec<Round>), Failure>;
 
 impl Comparison<'_> {
     /// A library that fails is skipped in the remaining rounds.
     pub(crate) async fn run(&self, workload: &Workload) -> Result<Vec<Row>, Failure> {
         let libraries = self.libraries.iter().filter(|library| library.waits || workload.is_alone());
-        let mut all: Vec<(&Library, Played)> =
+        let mut all: Vec<(&Library, Progress)> =
             libraries.map(|library| (library, Ok(Default::default()))).collect();
         if workload.together {
-            join_all(all.iter_mut().map(|(library, played)| self.go_on(library, workload, None, played)))
-                .await;
+            join_all(
+                all.iter_mut().map(|(library, progress)| self.add_round(library, workload, None, progress)),
+            )
+            .await;
         } else {
             for _ in 0..workload.rounds {
-                for (library, played) in &mut all {
-                    self.go_on(library, workload, None, played).await;
+                for (library, progress) in &mut all {
+                    self.add_round(library, workload, None, progress).await;
                 }
             }
         }
         if let Some(redis) = workload.counted.and(self.redis) {
             let monitor = Monitor::start(redis).await?;
-            for (library, played) in &mut all {
-                self.go_on(library, workload, Some(&monitor), played).await;
+            for (library, progress) in &mut all {
+                self.add_round(library, workload, Some(&monitor), progress).await;
             }
         }
-        let row = |(library, played): (&Library, Played)| match played {
+        let row = |(library, progress): (&Library, Progress)| match progress {
             Ok((version, rounds)) => Row::new(library.name, version, workload.measures, &rounds),
             Err(error) => {
-                Row { library: library.name.into(), left_out: Some(error.to_string()), ..Row::default() }
+                Row { library: library.name.into(), skip_reason: Some(error.to_string()), ..Row::default() }
             }
         };
         Ok(all.into_iter().map(row).collect())
     }
 
-    async fn go_on(
+    async fn add_round(
         &self,
         library: &Library,
         workload: &Workload,
         monitor: Option<&Monitor>,
-        played: &mut Played,
+        progress: &mut Progress,
     ) {
-        let Ok((version, rounds)) = played else { return };
+        let Ok((version, rounds)) = progress else { return };
         let worker = || {
             let mut command = (self.worker)(library)?;
             command.arg(library.name).arg(self.url).arg(workload.expiry.as_millis().to_string());
             Ok(command)
         };
-        match play(workload, worker, monitor).await {
-            Ok((round, told)) => {
+        match run_round(workload, worker, monitor).await {
+            Ok((round, reported_version)) => {
                 rounds.push(round);
-                *version = told;
+                *version = reported_version;
             }
-            Err(error) => *played = Err(error),
+            Err(error) => *progress = Err(error),
         }
     }
 }

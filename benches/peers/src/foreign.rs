@@ -84,6 +84,6 @@ fn run(command: &mut process::Command) -> Result<(), Failure> {
     if ended.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&ended.stderr);
-    Err(format!("{program}: {}", said.lines().next_back().unwrap_or("it failed")).into())
+    let errors = String::from_utf8_lossy(&ended.stderr);
+    Err(format!("{program}: {}", errors.lines().next_back().unwrap_or("it failed")).into())
 }

@@ -8,9 +8,9 @@ mod libraries;
 mod measure;
 mod monitor;
 mod network;
-mod play;
 mod report;
 mod results;
+mod runner;
 #[path = "../../../tests/servers/mod.rs"]
 mod servers;
 mod workload;
@@ -53,7 +53,7 @@ struct Options {
     #[arg(long, global = true)]
     results: Option<PathBuf>,
     #[command(subcommand)]
-    instead: Option<Instead>,
+    action: Option<Action>,
 }
 
 impl Options {
@@ -64,7 +64,7 @@ impl Options {
 
     /// Applies `--seconds` and `--rounds`.
     fn resize(&self, mut workload: Workload) -> Workload {
-        if !workload.is_scene() {
+        if !workload.is_scenario() {
             workload.lasts = self.seconds.map_or(workload.lasts, |seconds| workload.warm_up + seconds);
         }
         if workload.rounds > 0 {
@@ -80,7 +80,7 @@ fn seconds(text: &str) -> Result<Duration, Failure> {
 }
 
 #[derive(Debug, Subcommand)]
-enum Instead {
+enum Action {
     /// Compares lockattr with the databases' native locks
     Databases(databases::Options),
     /// Writes the report again from the existing results
@@ -93,8 +93,8 @@ enum Instead {
 
 fn main() -> Result<(), Failure> {
     let options = Options::parse();
-    match &options.instead {
-        Some(Instead::Worker { library, url, expiry }) => {
+    match &options.action {
+        Some(Action::Worker { library, url, expiry }) => {
             let version = libraries::version(library);
             if let Err(error) = lockattr_peers::work(library, version, url, Duration::from_millis(*expiry)) {
                 // A worker's last line is reported as the reason for skipping its library.
@@ -103,12 +103,12 @@ fn main() -> Result<(), Failure> {
             }
             Ok(())
         }
-        Some(Instead::Databases(own)) => databases::run(&options, own),
-        Some(Instead::Report) => {
+        Some(Action::Databases(own)) => databases::run(&options, own),
+        Some(Action::Report) => {
             let directory = options.directory("peers");
             report::write(&Results::read(&directory)?, &directory)
         }
-        Some(Instead::List) => {
+        Some(Action::List) => {
             for library in libraries::ALL {
                 println!("{:?}: {}", library.language, library.name);
             }
@@ -194,16 +194,16 @@ fn redis_version(server: &Server) -> Result<String, Failure> {
 
 /// The date, the machine and the versions of a measurement.
 fn setting(server: &str) -> Result<String, Failure> {
-    let said = |program: &str, arguments: &[&str]| -> Result<String, Failure> {
+    let output_of = |program: &str, arguments: &[&str]| -> Result<String, Failure> {
         Ok(String::from_utf8(Command::new(program).args(arguments).output()?.stdout)?.trim().to_owned())
     };
-    let kernel = said("uname", &["-r"])?;
+    let kernel = output_of("uname", &["-r"])?;
     let kernel: Vec<&str> = kernel.split(['.', '-']).take(2).collect();
-    let processors = said("nproc", &["--all"])?;
+    let processors = output_of("nproc", &["--all"])?;
     Ok(format!(
         "on {}, on a machine of {processors} cores, with {server} and {} {}; the idle proxy added {:.1} ms",
-        said("date", &["+%F"])?,
-        said("uname", &["-s"])?,
+        output_of("date", &["+%F"])?,
+        output_of("uname", &["-s"])?,
         kernel.join("."),
         network::added_delay()?.as_secs_f64() * 1e3
     ))

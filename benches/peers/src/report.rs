@@ -87,7 +87,7 @@ pub(crate) fn table(workload: &Workload, measured: &Measured) -> String {
         workload.measures.iter().map(|measure| best(*measure, &measured.rows)).collect();
     for row in &measured.rows {
         write!(text, "\n| {} |", format!("{} {}", row.library, row.version).trim_end()).ok();
-        if let Some(reason) = &row.left_out {
+        if let Some(reason) = &row.skip_reason {
             write!(text, " skipped: {reason} |").ok();
             continue;
         }

@@ -36,7 +36,8 @@ pub(crate) struct Row {
     #[serde(default)]
     pub(crate) failures: usize,
     /// The reason why there are no figures.
-    pub(crate) left_out: Option<String>,
+    #[serde(rename = "left_out")]
+    pub(crate) skip_reason: Option<String>,
 }
 
 impl Results {
@@ -69,7 +70,7 @@ impl Row {
             sections: rounds.iter().map(Round::sections).sum(),
             overlaps: rounds.iter().map(Round::overlaps).sum(),
             failures: rounds.iter().map(Round::failures).sum(),
-            left_out: None,
+            skip_reason: None,
         }
     }
 }

@@ -57,7 +57,7 @@ pub(crate) struct Workload {
 
 impl Workload {
     /// Whether events have fixed times, so that the workload cannot be shorter or longer.
-    pub(crate) fn is_scene(&self) -> bool {
+    pub(crate) fn is_scenario(&self) -> bool {
         self.crews.iter().any(|crew| crew.times > 0)
     }
 
@@ -124,7 +124,7 @@ pub(crate) const CONTENDED: Workload = Workload {
 const ALONE: Workload = Workload { lasts: ms(500), rounds: 5, counted: None, ..CONTENDED };
 
 /// Events at fixed times.
-const SCENE: Workload = Workload { counted: None, ..CONTENDED };
+const SCENARIO: Workload = Workload { counted: None, ..CONTENDED };
 
 /// A workload with work under the lock, and network latency between the application and the server.
 const REALISTIC: Workload = Workload {
@@ -247,7 +247,7 @@ pub(crate) const ALL: [Workload; 15] = [
         expiry: ms(1000),
         lasts: ms(2000),
         signals: &[(ms(200), 0, Signal::KILL)],
-        ..SCENE
+        ..SCENARIO
     },
     Workload {
         name: "dead-waiter",
@@ -261,7 +261,7 @@ pub(crate) const ALL: [Workload; 15] = [
         ],
         lasts: ms(1500),
         signals: &[(ms(300), 1, Signal::KILL)],
-        ..SCENE
+        ..SCENARIO
     },
     Workload {
         name: "long-section",
@@ -273,7 +273,7 @@ pub(crate) const ALL: [Workload; 15] = [
         lasts: ms(9000),
         rounds: 1,
         together: true,
-        ..SCENE
+        ..SCENARIO
     },
     Workload {
         name: "stopped-holder",
@@ -289,6 +289,6 @@ pub(crate) const ALL: [Workload; 15] = [
         rounds: 1,
         together: true,
         signals: &[(ms(100), 0, Signal::STOP), (ms(2000), 0, Signal::CONT)],
-        ..SCENE
+        ..SCENARIO
     },
 ];

@@ -14,7 +14,7 @@ use sea_orm::{ActiveModelTrait as _, DbErr, EntityTrait as _, IntoActiveModel as
 
 use crate::{Bank, Error, Outcome, account};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Moves money. Tries for up to a minute, until both accounts are free and stay unchanged.
 ///
@@ -25,7 +25,7 @@ pub async fn transfer(bank: &Bank, from: i64, to: i64, cents: i64) -> Result<Out
     if from == to {
         return Ok(Outcome::SameAccount);
     }
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + RETRY_TIMEOUT;
     loop {
         match lockattr::unit(attempt(bank, from, to, cents)).await? {
             Err(DbErr::Custom(why))

@@ -18,20 +18,20 @@ use sea_orm::{
 };
 use servers::postgres::Postgres;
 
-const PART: &str = "LOCKATTR_TEST_SEA_ORM";
+const URL_ENV: &str = "LOCKATTR_TEST_SEA_ORM";
 
 /// Runs the tests of a database in a process of its own, because all hooks of a process share one locker.
-fn in_process_of_its_own(test: &str, url: &str) {
+fn run_in_child_process(test: &str, url: &str) {
     let mut child = std::process::Command::new(std::env::current_exe().unwrap());
     let ended =
-        child.args(["--exact", "scenes", "--ignored", "--nocapture"]).env(PART, url).status().unwrap();
+        child.args(["--exact", "scenes", "--ignored", "--nocapture"]).env(URL_ENV, url).status().unwrap();
     assert!(ended.success(), "{test}: {ended}");
 }
 
 #[test]
 fn on_sqlite() {
     let directory = tempfile::tempdir().unwrap();
-    in_process_of_its_own(
+    run_in_child_process(
         "sqlite",
         &format!("sqlite:{}?mode=rwc", directory.path().join("bank.db").display()),
     );
@@ -41,14 +41,14 @@ fn on_sqlite() {
 #[test]
 fn on_postgres() {
     let server = servers::Server::start(Postgres::with(&["fsync=off"])).unwrap();
-    in_process_of_its_own("postgres", &server.url());
+    run_in_child_process("postgres", &server.url());
 }
 
 /// The tests that each of these processes runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "the entry point of the other tests' child processes"]
 async fn scenes() {
-    let url = std::env::var(PART).unwrap();
+    let url = std::env::var(URL_ENV).unwrap();
     let bank = open(&url).await.unwrap();
     account::lock_with(bank.locker.clone());
     for id in 1..=4 {

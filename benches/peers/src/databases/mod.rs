@@ -28,11 +28,11 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',')]
     links: Vec<Link>,
     #[command(subcommand)]
-    instead: Option<Instead>,
+    action: Option<Action>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Instead {
+enum Action {
     /// Writes the report again from the existing results
     Report,
 }
@@ -40,7 +40,7 @@ enum Instead {
 pub(crate) fn run(common: &crate::Options, options: &Options) -> Result<(), Failure> {
     let directory = common.directory("databases");
     let mut results = Results::read(&directory)?;
-    if let Some(Instead::Report) = options.instead {
+    if let Some(Action::Report) = options.action {
         return report::write(&results, &directory);
     }
     let plan = plan(common, options)?;
@@ -60,7 +60,7 @@ pub(crate) fn run(common: &crate::Options, options: &Options) -> Result<(), Fail
             let url = running.url(*link);
             let comparison = Comparison { libraries: &libraries, worker: &worker, redis: None, url: &url };
             let rows = runtime.block_on(comparison.run(&common.resize(case.workload)))?;
-            is_sound &= rows.iter().all(|row| row.left_out.is_none() && row.overlaps == 0);
+            is_sound &= rows.iter().all(|row| row.skip_reason.is_none() && row.overlaps == 0);
             print!("{}", report::table(&case.workload, &[(store, *link, &rows)]));
             results
                 .workloads

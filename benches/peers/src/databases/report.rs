@@ -81,7 +81,7 @@ fn problem(row: &Row) -> Option<String> {
     } else if row.failures > 0 {
         Some(format!("{} calls failed or lost their lock", row.failures))
     } else {
-        row.left_out.clone()
+        row.skip_reason.clone()
     }
 }
 

@@ -16,13 +16,13 @@ use crate::monitor::Monitor;
 use crate::workload::{Crew, Workload};
 
 /// How long a worker may take to get ready, or to exit after its deadline.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WORKER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for all workers to read their jobs.
 const PREPARATION: Duration = Duration::from_millis(50);
 
 /// `worker` makes the command that starts a worker. Commands are counted if there is a monitor. Also returns the
 /// library's version.
-pub(crate) async fn play(
+pub(crate) async fn run_round(
     workload: &Workload,
     worker: impl Fn() -> Result<Command, Failure>,
     monitor: Option<&Monitor>,
@@ -71,7 +71,7 @@ impl Workers {
         for number in 0..self.processes.len() {
             let output = self.processes[number].stdout.take().ok_or("it has no output")?;
             line.clear();
-            let read = timeout(PATIENCE, BufReader::new(output).read_line(&mut line)).await;
+            let read = timeout(WORKER_TIMEOUT, BufReader::new(output).read_line(&mut line)).await;
             read.map_err(|_| self.failed(number, "it hangs"))??;
             if !line.starts_with("ready ") {
                 return Err(self.failed(number, "it does not start"));
@@ -120,8 +120,8 @@ impl Workers {
     async fn end(&mut self, workload: &Workload, until: u64) -> Result<Vec<Section>, Failure> {
         let mut all = Vec::new();
         for number in 0..self.processes.len() {
-            let patience = Duration::from_nanos(until.saturating_sub(now())) + PATIENCE;
-            let ended = timeout(patience, self.processes[number].wait()).await;
+            let time_limit = Duration::from_nanos(until.saturating_sub(now())) + WORKER_TIMEOUT;
+            let ended = timeout(time_limit, self.processes[number].wait()).await;
             let ended = ended.map_err(|_| self.failed(number, "it does not end"))??;
             if !ended.success() && !workload.signals.iter().any(|(_, of, _)| *of == number) {
                 return Err(self.failed(number, "it fails"));
@@ -139,7 +139,7 @@ impl Workers {
         let errors = std::fs::read_to_string(self.directory.path().join(format!("{number}.errors")));
         let errors = errors.unwrap_or_default();
         match errors.lines().rfind(|line| !line.trim().is_empty()) {
-            Some(said) => format!("{what}: {}", said.trim()).into(),
+            Some(last_line) => format!("{what}: {}", last_line.trim()).into(),
             None => what.into(),
         }
     }
