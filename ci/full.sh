@@ -45,7 +45,7 @@ contention() {
 again() {
     local round
     for ((round = 1; round <= rounds; round++)); do
-        waiting stores processes
+        waiting stores:: processes:: stopped_processes
     done
 }
 
