@@ -71,7 +71,7 @@ pub(crate) async fn measure(store: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// How many calls a steady load completes in `WINDOW`.
+/// How many calls a steady load completes in `STEADY_DURATION`.
 async fn capacity(locker: &Locker, (_, request): CallKind) -> Result<u128, LockError> {
     let (started, mut tasks) = (Instant::now(), JoinSet::new());
     for task in 0..STEADY_TASKS {

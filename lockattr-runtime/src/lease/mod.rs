@@ -49,7 +49,7 @@ impl Owner {
     /// Returns `true` for the owner of a run that uses its `once_per` window only if it succeeds. See
     /// [`Store::supports_rerun_failed`](crate::store::Store::supports_rerun_failed).
     ///
-    /// Such an owner is a UUID of version 8, and all others have version 4, so every record format can hold the mark.
+    /// Such an owner is a UUID of version 8, and all others have version 4, so every record format can store the flag.
     #[must_use]
     pub const fn is_provisional(&self) -> bool {
         self.0.get_version_num() == 8

@@ -102,7 +102,7 @@ impl LockBuilder {
         self.run_reporting(body, |_| true).await
     }
 
-    /// Like [`run`](Self::run), but tells [`rerun_failed`](Self::rerun_failed) whether `body` returned `Ok`.
+    /// Like [`run`](Self::run), but reports to [`rerun_failed`](Self::rerun_failed) whether `body` returned `Ok`.
     ///
     /// # Errors
     ///

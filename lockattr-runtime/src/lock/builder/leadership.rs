@@ -99,7 +99,7 @@ impl Leadership {
 }
 
 impl LockBuilder {
-    /// Campaigns for leadership in the background, and returns a handle that tells whether this process leads.
+    /// Campaigns for leadership in the background, and returns a handle that shows whether this process leads.
     ///
     /// The campaign follows the rules of [`lead`](Self::lead), and needs no runtime. As with a guard, the lease is renewed
     /// even while the application is stuck.

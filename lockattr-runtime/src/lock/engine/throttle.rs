@@ -23,7 +23,7 @@ type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
 #[derive(Default)]
 pub(crate) struct Throttle {
-    /// A `Moment` in nanoseconds, or `OFF`.
+    /// A `Moment` in nanoseconds, or `NOT_ENGAGED`.
     engaged_until: AtomicU64,
     limiter: AdaptiveLimiter,
 }

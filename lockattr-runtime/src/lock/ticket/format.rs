@@ -1,4 +1,4 @@
-//! A ticket's text: `lockattr1.` and these fields in unpadded base64url. Numbers are big-endian.
+//! A ticket as a string: `lockattr1.` and these fields in unpadded base64url. Numbers are big-endian.
 //!
 //! | bytes | field |
 //! |---|---|

@@ -19,7 +19,8 @@ use crate::time::Moment;
 
 /// A waiter reads the list at least this often, to restore its entry if others suspect it to have crashed.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(300);
-/// How often a waiter refreshes an entry that reserves a key. The list only extends it in the second half of [`GRACE`].
+/// How often a waiter refreshes an entry that reserves a key. The list only extends it in the second half of
+/// [`GRACE_PERIOD`].
 pub(super) const RESERVE_INTERVAL: Duration = Duration::from_millis(100);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -135,7 +135,7 @@ pub(super) fn driver_error(error: &Error, entries: &ConfigEntryNames) -> StoreEr
             format!("{cluster}: `proxy-url` is not supported; use an `http:` proxy")
         }
         Error::Service(_) | Error::HyperError(_) if !cause.contains("invalid peer certificate") => {
-            // Only the text of the driver's error shows that a request was never sent.
+            // Only the message of the driver's error shows that a request was never sent.
             let is_unsent = error.to_string().contains("(Connect)");
             return if is_unsent { StoreError::refused(cause) } else { StoreError::unknown(cause) };
         }

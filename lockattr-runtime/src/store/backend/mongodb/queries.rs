@@ -1,7 +1,7 @@
 //! The update pipelines that the server runs. Each changes a document atomically, using the server's clock.
 //!
 //! A document always has all its fields, with `null` for those without a value; only
-//! [`LEFT_AT`](super::records::LEFT_AT) may be missing. Its times are dates from the server's clock.
+//! [`LEFT_AT_FIELD`](super::records::LEFT_AT_FIELD) may be missing. Its times are dates from the server's clock.
 //!
 //! Invariant: a pipeline never changes a document that this store did not write, or that the request only inspects.
 //! External values are wrapped in `$literal`, so that the server never evaluates them as expressions.

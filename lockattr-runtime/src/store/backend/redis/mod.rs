@@ -1,6 +1,6 @@
 //! The Redis store: one hash per key on one server. Scripts read and write it, by the server's clock.
 //!
-//! A record's fields: `lockattr` is the last token that was given out, `owner` the owner of the last grant and
+//! A record's fields: `lockattr` is the last token that was issued, `owner` the owner of the last grant and
 //! `previous` the owner before that. `expires` is when the lease ends; with a minus the key is free, since then or
 //! earlier. `ttl` and `granted` belong to the last grant. `window` is the time until which `once_per` forbids another
 //! grant, and is missing if no request had `once_per`. `holder` describes the holder, and is missing while a minimum

@@ -12,7 +12,7 @@ pub(super) const CANTOPEN: i64 = 14;
 const CONSTRAINT: i64 = 19;
 pub(super) const NOTADB: i64 = 26;
 
-// The driver's errors repeat their causes, so only their text is passed on.
+// The driver's errors repeat their causes, so only their message is passed on.
 
 /// Classifies an error before the commit. It has no effect, because closing the connection rolls back.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]

@@ -75,7 +75,7 @@ async fn request_latency_is_subtracted_from_the_remaining_time() {
 async fn a_minority_grant_is_released_and_its_owner_is_spent() {
     let fixture = FiveNodes::with_clocks([1, 2, 3, 4, 5]);
     let quorum = fixture.quorum();
-    // Two other owners have two nodes each, as can happen when they ask at the same time.
+    // Two other owners have two nodes each, as can happen when their requests race.
     for (node, owner) in [(0, "a"), (1, "a"), (2, "b"), (3, "b")] {
         let mut other = lease("k");
         other.holder = Arc::new(crate::lease::Holder::new("host", 1, owner));

@@ -1,4 +1,4 @@
-//! The scripts. Their texts are constant; everything that varies goes into KEYS and ARGV.
+//! The scripts. Their source is constant; everything that varies goes into KEYS and ARGV.
 //!
 //! Invariant: every key that a script touches is one of its KEYS, and no line has more than one command. The
 //! error messages find the failed command by its line.
@@ -26,7 +26,7 @@ impl Script {
         [&ACQUIRE, &JOIN, &GRANT].iter().any(|script| std::ptr::eq(self, LazyLock::force(script)))
     }
 
-    /// The Redis command in a line of the text. Lines count from one.
+    /// The Redis command in a line of the script. Lines count from one.
     pub(super) fn command_at_line(&self, line: usize) -> Option<&str> {
         let line = self.text.lines().nth(line.checked_sub(1)?)?;
         let (_, call) = line.split_once("call('")?;

@@ -277,7 +277,7 @@ impl Node {
         self.wakeups.notify_lagged();
     }
 
-    /// Drops link `number` and resubscribes. A process that only listens would otherwise miss all notifications until
+    /// Drops `link_id` and resubscribes. A process that only listens would otherwise miss all notifications until
     /// its next request.
     pub(crate) fn drop_link_and_resubscribe(self: &Arc<Self>, link_id: u64) {
         self.drop_link(link_id);
