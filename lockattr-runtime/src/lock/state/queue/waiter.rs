@@ -37,8 +37,8 @@ pub(crate) struct Waiter {
     arrival: u64,
     arrived_at: Moment,
     route: Route,
-    /// The keys that the enclosing bodies hold.
-    outer_keys: Option<KeySet>,
+    /// The keys that the enclosing bodies hold. Boxed to keep the future of every waiting task small.
+    outer_keys: Option<Box<KeySet>>,
     mode: Mode,
     handoff_requirements: Option<HandoffRequirements>,
     /// The call is in the queues of `first_stop..=current_stop`, and waits in the last of them.
@@ -88,7 +88,7 @@ impl Waiter {
             arrival: 0,
             arrived_at: Moment::default(),
             route: Route::new(keys, class),
-            outer_keys: (!outer_keys.is_empty()).then(|| outer_keys.into()),
+            outer_keys: (!outer_keys.is_empty()).then(|| Box::new(outer_keys.into())),
             mode,
             handoff_requirements: handoff_requirements.filter(|_| class == QueueClass::default()),
             first_stop: 0,
@@ -377,7 +377,7 @@ impl Waiter {
                 (Arc::clone(&self.notify), self.mode, self.handoff_requirements);
             let entry =
                 WaiterEntry { notify, mode, handoff_requirements, is_woken: true, is_in_flight: false };
-            fifo.insert(self.arrival, entry, self.outer_keys.as_ref(), now);
+            fifo.insert(self.arrival, entry, self.outer_keys.as_deref(), now);
         }
         fifo
     }
