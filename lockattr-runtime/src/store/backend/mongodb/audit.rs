@@ -18,7 +18,7 @@ pub(super) struct ServerSettings {
     pub(super) ttl_index_fields: Option<Vec<String>>,
     /// The commands whose response had an unknown shape.
     pub(super) unreadable_commands: Vec<&'static str>,
-    /// The host names, which identify some services that are not MongoDB.
+    /// The servers' host names, from which some services that only emulate MongoDB can be recognized.
     pub(super) hosts: Vec<String>,
 }
 
@@ -67,7 +67,8 @@ fn none_if_forbidden(response: Result<Document, Error>) -> Result<Option<Documen
     }
 }
 
-/// One batch is enough: it holds more indexes than a collection can have.
+/// The documents in the first batch of a cursor response. Later batches are never needed, because one batch holds more
+/// indexes than a collection can have.
 fn first_batch(response: &Document) -> Option<Vec<&Document>> {
     let batch = response.get_document("cursor").and_then(|cursor| cursor.get_array("firstBatch"));
     batch.ok()?.iter().map(Bson::as_document).collect()
@@ -111,7 +112,8 @@ impl ServerSettings {
             );
             add_finding(Level::None, text);
         }
-        // The documented minimum permissions do not include these commands, so they leave the level as it is.
+        // The documented minimum permissions do not include these commands, so being denied one does not lower the
+        // audit's level.
         for (is_forbidden, command, question) in [
             (self.build_info.is_none(), "buildInfo", "the server is MongoDB itself"),
             (
@@ -197,10 +199,10 @@ impl ServerSettings {
                 return Some(name.to_owned());
             }
         }
-        // MongoDB names the commit from which it was built, or says that it was built from an archive. Other servers
-        // have an extra field with their own version.
+        // In `gitVersion`, real MongoDB reports the commit from which it was built, or `nogitversion` if it was built
+        // from an archive. Emulators have an extra field with their own version.
         let build = self.build_info.as_ref()?;
-        // FerretDB reports a commit too.
+        // FerretDB also reports a commit in `gitVersion`, so check for FerretDB first.
         if build.keys().any(|name| name.starts_with("ferretdb")) {
             return Some("FerretDB".to_owned());
         }

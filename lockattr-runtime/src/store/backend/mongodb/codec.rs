@@ -18,7 +18,8 @@ use crate::time::Moment;
 #[derive(Debug)]
 pub(crate) struct LockDocument {
     pub(crate) record: RecordData,
-    /// When the server read the document. If the response lacks that time, the time of the last change.
+    /// The server's time when it read the document. If the response does not include that time, this is the document's
+    /// `changed_at`.
     pub(crate) server_time: ClockReading,
 }
 
@@ -41,8 +42,8 @@ impl LockDocument {
         })
     }
 
-    /// The time remaining on the lease. The server's clock counts whole milliseconds, so up to one more may have
-    /// passed.
+    /// The time remaining on the lease, or `None` if the key is free or the lease has expired. Subtracts a millisecond,
+    /// because the server's clock counts whole milliseconds and up to one more may have passed.
     pub(super) fn remaining_ttl(&self) -> Option<Duration> {
         let remaining = self.server_time.now.until(self.record.expires?).min(self.record.ttl);
         (!remaining.is_zero()).then(|| remaining.saturating_sub(Duration::from_millis(1)))
@@ -54,8 +55,8 @@ fn decode_fields(document: &Document) -> Option<LockDocument> {
     let now = match document.get("now") {
         Some(now) => {
             let now = decode_date(now)??;
-            // As in `queries::update_pipeline`: a change further in the future was written before the clock jumped
-            // back.
+            // Use `changed_at` as the current time if it is slightly ahead, as `queries::update_pipeline` does. If it
+            // is far ahead, it was written before the server's clock jumped back, and is ignored.
             if changed <= now + Duration::from_millis(MAX_REQUEST_DELAY_MILLIS.unsigned_abs()) {
                 now.max(changed)
             } else {
@@ -90,7 +91,7 @@ fn decode_fields(document: &Document) -> Option<LockDocument> {
     })
 }
 
-/// Decodes a date as the time since 1970. The inner `None` represents null.
+/// Decodes a date as the time since 1970. Returns `Some(None)` for null, and `None` for an invalid value.
 #[allow(clippy::option_option, reason = "a wrong type is not a missing time")]
 fn decode_date(value: &Bson) -> Option<Option<Duration>> {
     match value {

@@ -22,13 +22,14 @@ const NOT_SUPPORTED_ON_VIEW: i32 = 166;
 const NOT_SUPPORTED_ON_TIME_SERIES: i32 = 7_314_600;
 const DOCUMENT_VALIDATION_FAILURE: i32 = 121;
 const AUTHENTICATION_FAILED: i32 = 18;
-/// The server is not the primary, or stepped down while processing the request.
+/// The error codes which mean that the server is not the primary, or stepped down while processing the request.
 const NOT_PRIMARY: [i32; 7] = [10107, 13435, 10058, 189, 11602, 11600, 91];
 /// Errors that the server raises before it writes: invalid values, unknown commands and options, failed conversions.
 const NO_EFFECT_CODES: [i32; 19] =
     [2, 9, 14, 17, 20, 26, 40, 59, 72, 73, 115, 168, 238, 241, 303, 323, 17276, 40324, 40415];
 
-/// The replica set may be electing a new primary, so the same request may succeed in a moment.
+/// An error message which marks a failure as possibly caused by the election of a new primary, so that the same request
+/// may succeed in a moment.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct NoPrimary(String);
@@ -65,12 +66,11 @@ pub(super) fn is_dns_failure(error: &Error) -> bool {
     matches!(*error.kind, ErrorKind::DnsResolve { .. })
 }
 
-/// Whether the connection broke. Another one may work.
+/// Whether the connection broke, in which case a retry on another connection may work.
 pub(super) fn is_connection_broken(error: &Error) -> bool {
     matches!(*error.kind, ErrorKind::Io(_) | ErrorKind::ConnectionPoolCleared { .. })
 }
 
-/// Whether the collection does not exist.
 pub(super) fn is_collection_missing(error: &Error) -> bool {
     matches!(code(error), Some((NAMESPACE_NOT_FOUND, _)))
 }
@@ -99,7 +99,8 @@ pub(super) fn request_error(error: &Error) -> StoreError {
     match &*error.kind {
         ErrorKind::Authentication { .. } => StoreError::refused(AuthFailure::Rejected).not_retryable(),
         ErrorKind::ServerSelection { message, .. } => server_selection_error(message),
-        // The driver also reports this for a request in flight, when it marks the server as unreachable.
+        // The outcome is unknown, because the driver also fails requests that were already sent with this error when it
+        // marks the server as unreachable.
         ErrorKind::ConnectionPoolCleared { .. } => {
             StoreError::unknown("the connections to MongoDB broke; reconnecting")
         }
@@ -134,7 +135,8 @@ fn write_concern_error(code: i32, code_name: &str) -> StoreError {
     ))
 }
 
-/// Fails if the outcome of an `update` command is unknown. One rejected document does not fail the others.
+/// Fails if the response to an `update` command leaves its outcome unknown. A document that the server definitely
+/// rejected is not an error, so that it does not fail the requests for the other documents.
 pub(super) fn check_update(response: &Document) -> Result<(), StoreError> {
     fn code(error: &Document) -> (i32, &str) {
         (error.get_i32("code").unwrap_or_default(), error.get_str("codeName").unwrap_or_default())
@@ -154,13 +156,14 @@ pub(super) fn check_update(response: &Document) -> Result<(), StoreError> {
         .map_or(Ok(()), Err)
 }
 
-/// If `error` was caused by an election, returns a copy that `is_election` still recognizes.
+/// If `error` was caused by an election, returns a copy that `is_caused_by_election` still recognizes.
 pub(super) fn clone_election_error(error: &StoreError) -> Option<StoreError> {
     let why = NoPrimary(std::error::Error::source(error)?.downcast_ref::<NoPrimary>()?.0.clone());
     Some(if error.is_unknown() { StoreError::unknown(why) } else { StoreError::refused(why) })
 }
 
-/// The error of a command that follows a write of the same request. An election is still retried.
+/// Marks the outcome as unknown, for a command that failed after an earlier command of the same request had written. An
+/// error caused by an election stays recognizable as such, so that the request is still retried.
 pub(super) fn unknown_after_write(error: StoreError) -> StoreError {
     match std::error::Error::source(&error).and_then(|why| why.downcast_ref()) {
         Some(NoPrimary(why)) => StoreError::unknown(NoPrimary(why.clone())),
@@ -173,7 +176,8 @@ const BAD_PASSWORD_MESSAGE: &str = "MongoDB rejected the user name and password;
 
 fn server_error(code: i32, code_name: &str) -> StoreError {
     if NOT_PRIMARY.contains(&code) {
-        // The driver may already have sent the request to the previous primary, and lost the response.
+        // The outcome is unknown: the driver may already have sent the request to the previous primary, and lost the
+        // response.
         return StoreError::unknown(NoPrimary(
             "the MongoDB server is not the primary; unless an election is in progress, list all members \
              in the URL and remove `directConnection`"
@@ -210,10 +214,11 @@ fn server_error(code: i32, code_name: &str) -> StoreError {
     }
 }
 
-/// The driver found no writable server. Its message describes the state of each server.
+/// Converts the driver's error for finding no writable server. `message` is the driver's, and describes the state of
+/// each server.
 fn server_selection_error(message: &str) -> StoreError {
-    // The driver treats a server that rejected a login as unreachable until its next check, so a replica set then
-    // appears to have no primary.
+    // Check for a rejected login first. The driver treats a server that rejected a login as unreachable until its next
+    // check, which would make a wrong password look like an election.
     let text = message.to_ascii_lowercase();
     if text.contains("authentication failed") || text.contains("authenticationfailed") {
         StoreError::refused(AuthFailure::Rejected).not_retryable()
@@ -222,19 +227,21 @@ fn server_selection_error(message: &str) -> StoreError {
     } else if server_descriptions(message)
         .any(|server| server.contains("Type: Unknown") && !server.contains("Error"))
     {
-        // The first handshake with a distant server takes longer than one selection.
+        // A server of unknown type without an error is still in its first handshake, which can outlast the server
+        // selection timeout if the server is distant. `NoPrimary` makes the request retry.
         StoreError::refused(NoPrimary(unreachable_message(message)))
     } else {
         StoreError::refused(unreachable_message(message)).not_retryable_if(is_misconfigured(message))
     }
 }
 
-/// The driver's description of each server, starting with its address.
+/// Splits the driver's server selection message into one description per server, each starting with the address.
 fn server_descriptions(message: &str) -> impl Iterator<Item = &str> {
     message.split("Address: ").skip(1)
 }
 
-/// Whether the version, the replica set's name, or every server's certificate or protocol is wrong.
+/// Whether the driver's server selection message shows a problem that retrying cannot fix: an incompatible version, a
+/// wrong replica set name, or a wrong certificate or protocol on every server.
 fn is_misconfigured(message: &str) -> bool {
     if message.contains(" wire version ") {
         return true;
@@ -247,13 +254,13 @@ fn is_misconfigured(message: &str) -> bool {
         .all(|server| tls::explain_certificate_error(server).is_some() || server.contains("wire protocol"))
 }
 
-/// Whether a member that could become the primary responds. The driver may not have noticed yet that the primary is
-/// gone.
+/// Whether the driver's server selection message lists a reachable secondary, which could become the primary. A listed
+/// primary does not rule out an election, since the driver may not have noticed yet that it is gone.
 fn is_electing(message: &str) -> bool {
     message.contains("Type: ReplicaSet") && message.contains("Type: RsSecondary")
 }
 
-/// Extracts the cause from the driver's message, which contains only addresses and names but is long.
+/// Builds a short explanation from the driver's server selection message, which has no secrets but is too long to show.
 fn unreachable_message(message: &str) -> String {
     let mentions = |words: &str| message.contains(words);
     let why = if mentions("Connection refused") || mentions("ConnectionRefused") {

@@ -88,7 +88,7 @@ impl MongoDbStore {
     async fn check_permissions(&self) -> Result<(), StoreError> {
         self.connection
             .send(|collection| async move {
-                // A repeat is safe, because the requests change nothing.
+                // Retrying after a broken connection is safe, because the requests change nothing.
                 let checked = match send_no_op_requests(&collection).await {
                     Err(error) if error::is_connection_broken(&error) => {
                         send_no_op_requests(&collection).await
@@ -100,8 +100,8 @@ impl MongoDbStore {
             .await
     }
 
-    /// Runs one `findAndModify`, and retries it after a write conflict. A pipeline is large, so it is not built while
-    /// the request is queued.
+    /// Runs one `findAndModify`, and retries it after a write conflict. `pipeline` is a closure because pipelines are
+    /// large, and should not take up memory while the request is queued.
     async fn find_and_modify(
         &self,
         key: &str,
@@ -325,7 +325,7 @@ impl Store for MongoDbStore {
         let indexed = self.connection.send(|collection| async move {
             collection.create_index(by_age).await.map_err(|error| error::read_error(&error))
         });
-        // Creating the index needs an extra privilege. Without the index, the server scans every record.
+        // Ignore a failure: creating the index needs an extra privilege, and without it the server just scans.
         indexed.await.ok();
         let mut removed = 0;
         while removed < limit {
@@ -338,8 +338,8 @@ impl Store for MongoDbStore {
             let found = self.aggregate(pipeline, batch_size, ReadConcern::local()).await?;
             let Some(now) = found.first().and_then(|found| found.get("now")).cloned() else { break };
             let keys: Vec<Bson> = found.into_iter().filter_map(|mut found| found.remove("_id")).collect();
-            // The deletion checks each record again. MongoDB 4.4 has no clock there, so it uses the time of the search;
-            // an earlier time only deletes fewer records.
+            // The deletion checks again that each record is idle. MongoDB 4.4 has no `$$NOW` in a deletion, so this
+            // uses the time of the search above. Using that earlier time is safe: it can only delete fewer records.
             let mut filter = queries::idle_filter(&now, retention);
             filter.insert("_id", doc! {"$in": keys});
             let deleted = self.connection.send(|collection| async move {
@@ -384,10 +384,10 @@ async fn send_no_op_requests(collection: &Collection<Document>) -> Result<(), Er
     // A sharded collection needs a filter on one `_id`. An `ObjectId` matches no lock, because keys are strings.
     let no_match = doc! {"_id": ObjectId::new()};
     collection.find_one(no_match.clone()).max_time(MAX_TIME).await?;
-    // A real pipeline, because some compatible services support only plain updates.
+    // Use a real acquisition pipeline, to detect MongoDB-compatible services that support only plain updates.
     let update =
         queries::pipeline_for_lease(&Lease::new("check", Owner::random(), MAX_TIME), queries::try_acquire);
-    // Nothing is written, and locks should be listable while no majority is available.
+    // Do not wait for a majority: nothing is written, and connecting to list locks should work without one.
     let primary = || WriteConcern::nodes(1);
     collection
         .find_one_and_update(no_match.clone(), update)

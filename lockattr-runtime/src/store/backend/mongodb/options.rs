@@ -18,10 +18,10 @@ use crate::store::support::tls;
 /// How long a request waits for a writable server. Shorter than every timeout of the locker, which then retries.
 const SERVER_SELECTION_TIMEOUT: Duration = Duration::from_millis(900);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The driver's default.
+/// The driver's default for the maximum number of connections to one server.
 const DEFAULT_POOL_SIZE: u32 = 10;
-/// How often the driver retries a request, with backoff, if the server rejects a new connection for it. One of the
-/// store's existing connections is free by then.
+/// How many times the driver retries a request, with backoff, if the server rejects the new connection that the request
+/// needed. By the time of a retry, one of the store's existing connections is free.
 const MAX_ADAPTIVE_RETRIES: u32 = 4;
 
 /// Options for opening a [`MongoDbStore`].
@@ -126,7 +126,7 @@ impl MongoDbOptions {
         settings.server_selection_timeout.get_or_insert(SERVER_SELECTION_TIMEOUT);
         settings.connect_timeout.get_or_insert(CONNECT_TIMEOUT);
         settings.max_adaptive_retries.get_or_insert(MAX_ADAPTIVE_RETRIES);
-        // The change stream occupies one connection. Zero means no limit.
+        // The change stream occupies one connection, so enlarge the pool by one, unless it is unlimited (size zero).
         if self.notify && settings.max_pool_size != Some(0) {
             settings.max_pool_size =
                 Some(settings.max_pool_size.unwrap_or(DEFAULT_POOL_SIZE).saturating_add(1));
@@ -141,7 +141,7 @@ impl MongoDbOptions {
     #[must_use]
     pub fn from_client(self, client: &Client) -> MongoDbStore {
         let mut settings = ClientOptions::default();
-        // Only the database's name is used.
+        // For an existing client, only the default database name is needed from `settings`.
         settings.default_database = client.default_database().map(|database| database.name().to_owned());
         settings.hosts.clear();
         self.build_store(settings, Some(client.clone()))

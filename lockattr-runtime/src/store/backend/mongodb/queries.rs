@@ -13,14 +13,14 @@ use mongodb::bson::{Binary, Bson, Document, bson, doc};
 
 use crate::lease::{Lease, Owner};
 
-/// How far a record's last change may lie after a request's own time. The server reads `$$NOW` when the request
-/// arrives, and the request may then wait for others until [`MAX_TIME`](super::MAX_TIME) stops it. A larger difference
-/// means that the clock jumped back.
+/// How far a record's `changed_at` may be ahead of a request's `$$NOW` in normal operation. The server reads `$$NOW`
+/// when the request arrives, and the request may then wait behind other writes for up to
+/// [`COMMAND_TIMEOUT`](super::COMMAND_TIMEOUT). A larger difference means that the server's clock jumped back.
 pub(super) const MAX_REQUEST_DELAY_MILLIS: i64 = 8_000;
 const MAX_TOKEN: i64 = (1 << 53) - 1;
 pub(super) const ROOT_DOCUMENT: &str = "$$ROOT";
 
-/// The values of a request, as expressions.
+/// The fields of a [`Lease`] request, each as a MongoDB expression that a pipeline can use.
 pub(super) struct LeaseArgs {
     key: Bson,
     owner: Bson,
@@ -44,12 +44,13 @@ impl LeaseArgs {
     }
 }
 
-/// The pipeline for the document of `lease`.
+/// Builds the update pipeline that replaces the document of `lease` with the result of the expression `body`.
 pub(super) fn pipeline_for_lease(lease: &Lease, body: fn(LeaseArgs) -> Bson) -> Vec<Document> {
     update_pipeline(body(LeaseArgs::new(|value| bson!({"$literal": value(lease)}))))
 }
 
-/// One pipeline for the documents of all `leases`, in which each looks up its own values.
+/// Builds one update pipeline for the documents of all `leases`. For each document, the pipeline uses `_id` to look up
+/// the values of the matching lease.
 pub(super) fn pipeline_for_batch(leases: &[Lease], body: fn(LeaseArgs) -> Bson) -> Vec<Document> {
     let args = LeaseArgs::new(|value| {
         let values: Vec<_> = leases.iter().map(value).collect();
@@ -64,8 +65,9 @@ pub(super) fn pipeline_for_batch(leases: &[Lease], body: fn(LeaseArgs) -> Bson) 
     )
 }
 
-/// Grants a key that was released or never used, unless this owner was the last to hold it. If this owner already holds
-/// the key, stamps the document with the current time, so that the caller can compute the time remaining.
+/// The expression for the document after an acquisition. It grants a key that was released or never used, unless the
+/// requesting owner was the last to hold the key. If that owner already holds the key, it sets `changed_at` to the
+/// current time, from which the caller computes the time remaining.
 pub(super) fn try_acquire(LeaseArgs { key, owner: me, ttl, extra_tokens: block, holder }: LeaseArgs) -> Bson {
     let token = bson!({"$add": [
         {"$max": [{"$add": [integer_field("token"), 1_i64]}, {"$multiply": ["$$now", 1000_i64]}]}, block,
@@ -95,8 +97,9 @@ pub(super) fn try_acquire(LeaseArgs { key, owner: me, ttl, extra_tokens: block, 
     ]}})
 }
 
-/// Extends a live lease, and never shortens it. Stamps the owner's document with the current time, from which the
-/// caller learns whether the lease has expired.
+/// The expression for the document after a renewal. It extends a live lease, and never shortens one. If the document
+/// belongs to `owner`, it also sets `changed_at` to the current time, from which the caller learns whether the lease
+/// has expired.
 pub(super) fn try_renew(LeaseArgs { owner, ttl, .. }: LeaseArgs) -> Bson {
     let moved = bson!({"$add": ["$$now", ttl.clone()]});
     let is_longer = bson!({"$and": [{"$gt": ["$$end", "$$now"]}, {"$gt": [moved.clone(), "$$end"]}]});
@@ -112,12 +115,12 @@ pub(super) fn try_release(LeaseArgs { owner, .. }: LeaseArgs) -> Bson {
     bson!({"$cond": [is_owned_by(owner), freed, ROOT_DOCUMENT]})
 }
 
-/// Adds the server's time to a document that is read.
+/// A pipeline stage that adds the server's current time to each document, as the field `now`.
 pub(super) fn add_server_time() -> Document {
     doc! {"$set": {"now": "$$NOW"}}
 }
 
-/// Matches records that are not free.
+/// A filter that matches lock records whose expiry is still in the future.
 pub(super) fn held_filter() -> Document {
     doc! {"$expr": {"$and": [is_lock_document(), {"$gt": ["$expires_at", "$$NOW"]}]}}
 }
@@ -127,7 +130,7 @@ pub(super) fn idle_filter(now: &Bson, retention: Duration) -> Document {
     let now = bson!({"$toLong": now.clone()});
     let since = bson!({"$subtract": [now.clone(), millis_rounded_up(retention)]});
     doc! {"$expr": {"$and": [
-        // The server uses the index only for a field that is compared as it is.
+        // Compare `changed_at` without converting it, or the server cannot use the index on that field.
         {"$lt": ["$changed_at", date_from_millis(since.clone())]},
         is_lock_document(),
         {"$lt": [date_field_millis("expires_at"), since]},
@@ -152,7 +155,7 @@ pub(super) fn update_pipeline(body: Bson) -> Vec<Document> {
     vec![doc! {"$replaceWith": outer}]
 }
 
-/// The document with `fields` merged in, and `changed_at` set to now.
+/// An expression for the current document with `fields` merged in, and `changed_at` set to the current time.
 fn with_changed_fields(mut fields: Document) -> Bson {
     fields.insert("changed_at", date_from_millis("$$now".into()));
     bson!({"$mergeObjects": [ROOT_DOCUMENT, fields]})
@@ -167,7 +170,7 @@ fn has_exact_key(key: &Bson) -> Bson {
     ]})
 }
 
-/// Whether the record belongs to `owner`, even if its lease has expired.
+/// An expression for whether the record belongs to `owner`, even if the lease has expired.
 fn is_owned_by(owner: Bson) -> Bson {
     bson!({"$and": [is_lock_document(), {"$eq": ["$owner", owner]}]})
 }
@@ -199,7 +202,8 @@ fn integer_field(field: &str) -> Bson {
     bson!({"$cond": [is_type(field, &["long", "int"]), format!("${field}"), 0_i64]})
 }
 
-// `$add` of a date and a number would work, but some MongoDB-compatible servers do not support it.
+// Converts milliseconds since 1970 to a date. The pipelines calculate with numbers and convert at the end, because some
+// MongoDB-compatible servers cannot `$add` a number to a date.
 pub(super) fn date_from_millis(millis: Bson) -> Bson {
     bson!({"$toDate": millis})
 }
@@ -216,7 +220,7 @@ fn millis(span: Duration) -> i64 {
     i64::try_from(span.as_millis()).unwrap_or(i64::MAX / 4).min(i64::MAX / 4)
 }
 
-/// Rounds up: a time that keeps other holders out must not become shorter.
+/// Converts `span` to milliseconds. Rounds up, because a period that excludes other holders must not become shorter.
 pub(super) fn millis_rounded_up(span: Duration) -> i64 {
     i64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(i64::MAX / 4).min(i64::MAX / 4)
 }

@@ -13,7 +13,7 @@ use super::records::LEFT_AT_FIELD;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
-/// How long the server delays a response when there is nothing to report.
+/// How long the server waits for a change before it sends an empty response on the change stream.
 const MAX_AWAIT_TIME: Duration = Duration::from_secs(10);
 
 /// Sends wakeups until the stream fails, and returns the reason. After a transient failure the driver resumes the
@@ -42,7 +42,8 @@ async fn receive(connection: &Connection, wakeups: &Broadcast) -> Result<(), Sto
     Ok(())
 }
 
-/// The server reports a change by the fields that have changed, or by the whole document if that is shorter.
+/// The change stream pipeline that selects releases. It matches both `update` and `replace` events, because the server
+/// reports a change as the whole document if that is shorter than the changed fields.
 fn release_events_pipeline() -> [Document; 2] {
     let freed = [
         doc! {"operationType": "update", format!("updateDescription.updatedFields.{LEFT_AT_FIELD}"): {"$type": "date"}},

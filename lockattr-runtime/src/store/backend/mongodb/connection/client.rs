@@ -19,8 +19,8 @@ use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::stall::StallDetector;
 use crate::time::Moment;
 
-/// Without this limit, a provider that returns a new password each time would open ever more connections to a server
-/// that rejects them all.
+/// How old a client must be before an authentication failure replaces it. Without this limit, a provider that returns a
+/// new password each time would open ever more connections to a server that rejects them all.
 const MIN_CLIENT_AGE_TO_REPLACE: Duration = Duration::from_secs(1);
 
 /// When the credentials provider was called, and what it returned.
@@ -33,7 +33,8 @@ pub(crate) struct ClientCache {
     current: Mutex<Option<Arc<CachedClient>>>,
     /// Whether the application supplied the client.
     is_user_supplied: bool,
-    /// The provider's latest result. The lock lets only one request at a time call the provider and create a client.
+    /// The credentials provider's latest result. The mutex lets only one request at a time call the provider and create
+    /// a client.
     last_credentials: tokio::sync::Mutex<Option<CachedCredentials>>,
 }
 
@@ -48,7 +49,8 @@ pub(crate) struct CachedClient {
 }
 
 impl ClientCache {
-    /// Does not create a client yet. `client` is the application's own, if it supplied one.
+    /// Creates the cache without building a driver client. `client` is the application's own client, if it supplied
+    /// one.
     pub(crate) fn new(
         settings: ClientOptions,
         provider: Option<CredentialsProvider>,
@@ -102,12 +104,13 @@ impl ClientCache {
         }
     }
 
-    /// Whether `client` is the current one, and was created by the store.
+    /// Whether `client` is the current client, and was created by the store rather than supplied by the application.
     pub(super) fn is_replaceable(&self, client: &Arc<CachedClient>) -> bool {
         !self.is_user_supplied && self.current_client().is_some_and(|cached| Arc::ptr_eq(&cached, client))
     }
 
-    /// Creates a client with the same credentials, so that it does not depend on their provider.
+    /// Creates a new client with the credentials of `client`, so that reconnecting works even if the credentials
+    /// provider is unavailable.
     pub(super) fn duplicate(&self, client: &CachedClient) -> Result<Arc<CachedClient>, StoreError> {
         self.build(client.credentials.clone())
     }
@@ -128,15 +131,16 @@ impl ClientCache {
         }
     }
 
-    /// Handles an authentication failure of a request that was `sent` at that time. Returns whether `rejected` has been
-    /// replaced, so that a retry may succeed.
+    /// Replaces the client `rejected` after an authentication failure, if a new client might succeed. `sent` is when
+    /// the failed request was sent. Returns whether the client has been replaced, so that a retry may succeed.
     pub(crate) async fn replace_after_auth_failure(
         &self,
         rejected: &Arc<CachedClient>,
         why: AuthFailure,
         sent: Moment,
     ) -> Result<bool, StoreError> {
-        // The store does not know the credentials of a client that the application supplied.
+        // Without a provider, logging in again needs the credentials in `settings`. There are none there if the
+        // application supplied the client.
         let may_log_in_again = why == AuthFailure::LoggedOut && self.settings.credential.is_some();
         if self.provider.is_none() && !may_log_in_again {
             return Ok(false);
@@ -156,8 +160,8 @@ impl ClientCache {
         Ok(true)
     }
 
-    /// Calls the provider, unless it has been called since the request was `sent`. A request therefore waits for at
-    /// most two calls, however many requests are waiting.
+    /// Returns credentials from the provider, if there is one. Reuses the result in `last` if that call began after the
+    /// request was `sent`. A request therefore waits for at most two calls, however many requests are waiting.
     async fn fetch_credentials(
         &self,
         last: &mut Option<CachedCredentials>,
@@ -203,8 +207,9 @@ impl ClientCache {
         }))
     }
 
-    /// Leaks the client after a fork. Its tasks stayed in the parent process, so their queues may be locked forever
-    /// here. The same goes for the mutex around the client, so this does not lock it.
+    /// Leaks the client in a forked child instead of dropping it. The client's tasks stayed in the parent process, so
+    /// their queues may be locked forever in the child. The mutex around the client may be locked forever too, so this
+    /// uses `get_mut` instead of locking.
     pub(crate) fn leak_client(&mut self) {
         std::mem::forget(self.current.get_mut().take());
     }
@@ -231,7 +236,7 @@ mod tests {
         let clients = ClientCache::new(ClientOptions::default(), Some(provider), None);
         let get = async || clients.get().await.is_err();
         assert_eq!(tokio::join!(get(), get(), get(), get()), (true, true, true, true));
-        // The first request had called the provider before the others started.
+        // Two calls: the first request made one before the others started, and the other three shared the second.
         assert_eq!(calls.load(Ordering::Relaxed), 2);
         assert!(get().await);
         assert_eq!(calls.load(Ordering::Relaxed), 3);

@@ -27,18 +27,20 @@ use crate::store::dispatch::{Dispatcher, Limits, Priority};
 use crate::store::support::batch::Batcher;
 use crate::time::Moment;
 
-/// Longer than the locker's own five-second timeout, and than [`MAX_TIME`](super::MAX_TIME).
+/// How long to wait for the server's response. Longer than the locker's own five-second timeout, and than
+/// [`COMMAND_TIMEOUT`](super::COMMAND_TIMEOUT).
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The limit on concurrent acquisitions and other non-urgent requests. The driver opens up to ten connections by
-/// default, so a renewal waits behind a few of them at most.
+/// default, so a renewal waits behind only a few such requests.
 const MAX_CONCURRENT_REQUESTS: usize = 8;
-/// Attempts per request while the replica set elects a primary. The driver waits for a primary each time, so together
-/// they take nearly the locker's five-second timeout.
+/// Attempts per request while the replica set elects a primary. The driver waits for a primary in each attempt, so all
+/// attempts together take nearly the locker's five-second timeout.
 const MAX_ELECTION_ATTEMPTS: u32 = 5;
 
 pub(super) struct Connection {
     clients: ClientCache,
-    /// The silence that last caused a replacement. Locked during a recovery.
+    /// The period without responses that last caused the client to be replaced. The mutex is held during an attempt to
+    /// replace the client, so that only one attempt runs at a time.
     last_replacement: Arc<tokio::sync::Mutex<Option<Silence>>>,
     database: String,
     collection: String,
@@ -48,9 +50,11 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Does not connect yet, though a client supplied by the application may already be connected.
+    /// Creates the `Connection` without contacting the server. A client supplied by the application may already be
+    /// connected.
     pub(super) fn new(clients: ClientCache, database: String, collection: String) -> Self {
-        // Renewals that hang on a former primary must leave room for those to the new one, which has its own pool.
+        // Allow more renewals than one pool has connections. The driver has a pool per server, and renewals that hang
+        // on a former primary must not use up the slots that renewals to the new primary need.
         let renewals = clients.pool_size().saturating_mul(4).clamp(4 * MAX_CONCURRENT_REQUESTS, 4096);
         Self {
             clients,
@@ -140,7 +144,8 @@ impl Connection {
             let mut request = pin!(cached.stalls.watch(request, || self.recover(&cached)));
             match run_until(pin!(cached.replaced.notified()), &mut request).await {
                 Some(response) => Some(response),
-                // On a dead connection, it would use up one of the few attempts that fit into a short lease.
+                // The client was replaced while the request was waiting. Resend a renewal on the new client: waiting on
+                // a dead connection would use up one of the few attempts that fit into a short lease.
                 None if Priority::current() == Priority::Renewal => None,
                 None => Some(request.await),
             }
@@ -172,8 +177,8 @@ impl Connection {
     }
 }
 
-/// Retries `send` while the replica set elects a primary, after errors that `may_repeat` allows. Also returns whether
-/// an earlier attempt may have had an effect.
+/// Retries `send` while the replica set elects a primary, after errors that `may_repeat` allows. The returned `bool` is
+/// whether a failed attempt may have had an effect.
 pub(super) async fn retry_during_election<T, W>(
     send: impl Fn() -> W,
     may_repeat: impl Fn(&StoreError) -> bool,
@@ -206,7 +211,7 @@ impl Drop for Connection {
 
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The driver's options contain the password.
+        // Show only the location, because the driver's options contain the password.
         f.debug_struct("Connection").field("place", &self.describe()).finish_non_exhaustive()
     }
 }

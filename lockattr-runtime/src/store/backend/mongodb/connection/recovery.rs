@@ -1,8 +1,10 @@
 //! Replaces a client whose pooled connections are dead.
 //!
-//! A slow server or a failover is just as silent, but there a new client would only add handshakes.
+//! A client also receives no responses from a slow server or during a failover, but in those cases a new client would
+//! only add handshakes.
 //!
-//! Invariant: a silent client stays in use until another one has completed a write during its silence.
+//! Invariant: a client that receives no responses stays in use until a new client has completed a write while the old
+//! one still receives none.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +19,18 @@ use crate::store::backend::mongodb::{MAX_TIME, error};
 use crate::store::support::stall::StallDetector;
 use crate::time::Moment;
 
-/// How long the silent client has for its ping before another client is created.
+/// How long an unresponsive client gets to complete a ping before a replacement client is created.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
-/// A server that resumes after a stall may respond to a new connection slightly before an old one.
+/// How long to wait after a new client works, before replacing the old one. A server that resumes after a stall may
+/// respond on a new connection slightly before it does on an old one.
 const SWAP_GRACE_PERIOD: Duration = Duration::from_millis(200);
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the server counts as slow after a replacement that proved needless.
+/// If a replaced client later receives a response, the server was only slow. For this long afterwards, a ping gets more
+/// time before a client is replaced again.
 const SLOW_SERVER_PERIOD: Duration = Duration::from_secs(60);
 
-/// A period in which a client has received no response. It does not keep the client open.
+/// A period in which a client has received no response. Holds only the client's stall detector, so that it does not
+/// keep the client's connections open.
 pub(super) struct Silence {
     stalls: Arc<StallDetector>,
     responses: u64,
@@ -47,7 +52,8 @@ impl Silence {
 }
 
 impl Connection {
-    /// Starts trying to replace `stalled`, unless that is already in progress. Must run on the keeper.
+    /// Spawns a task that replaces the client `stalled` if it stays unresponsive while a new client works. Does nothing
+    /// if such a task is already running. Must run on the keeper.
     pub(super) fn recover(self: &Arc<Self>, stalled: &Arc<CachedClient>) {
         if !self.clients.is_replaceable(stalled) {
             return;
@@ -56,7 +62,8 @@ impl Connection {
         let (this, stalled, silence) = (Arc::clone(self), Arc::clone(stalled), Silence::new(stalled));
         tokio::spawn(async move {
             tokio::spawn(ping(Arc::clone(&stalled)));
-            // On a slow server, the ping may be queued behind a full pool.
+            // If the previously replaced client got a response after all, the server is slow. Give the ping more time
+            // then, since it may be waiting for a connection from a full pool.
             let is_slow = last.as_ref().is_some_and(|last| {
                 last.has_ended() && silence.noticed_at.since(last.noticed_at) < SLOW_SERVER_PERIOD
             });
@@ -74,7 +81,8 @@ impl Connection {
         });
     }
 
-    /// Returns a new client once it works, or `None` if the silence ends first.
+    /// Creates a new client, and returns it once it has reached the server. Returns `None` if `stalled` receives a
+    /// response first, or if the new client cannot log in.
     async fn find_working_client(
         &self,
         stalled: &Arc<CachedClient>,
@@ -86,11 +94,12 @@ impl Connection {
         let mut candidate = self.clients.duplicate(stalled).ok()?;
         let mut may_log_in_again = true;
         while !silence.has_ended() {
-            // Matches no document, but waits for the journal and a majority like any write. A ping would overtake those.
+            // Probe with a deletion that matches no document, but waits for the journal and a majority like any write.
+            // A ping could succeed while the server is too slow for writes.
             let records = self.collection_of(&candidate.client);
             match records.find_one_and_delete(doc! {"_id": ObjectId::new()}).max_time(MAX_TIME).await {
                 Ok(_) => return Some(candidate),
-                // A user that may only read has reached the server too.
+                // A denial, as for a read-only user, also proves that the new client reaches the server.
                 Err(error) if error::is_denied_or_unsupported(&error) => return Some(candidate),
                 Err(error) if error::auth_failure(&error::request_error(&error)).is_none() => {
                     sleep(PROBE_INTERVAL).await;
@@ -105,7 +114,8 @@ impl Connection {
     }
 }
 
-/// An error ends the silence too: the driver has then noticed the failure, and reconnects by itself.
+/// Pings the primary, so that the client's stall detector sees a response if the client still works. An error counts as
+/// a response too: the driver has then noticed the failure, and reconnects by itself.
 async fn ping(cached: Arc<CachedClient>) {
     let admin = cached.client.database("admin");
     let ping = admin.run_command(doc! {"ping": 1}).selection_criteria(ReadPreference::Primary.into());

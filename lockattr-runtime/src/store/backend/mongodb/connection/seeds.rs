@@ -1,6 +1,6 @@
-//! Passes the servers that one client has discovered on to the next.
+//! Passes the servers that one driver client has discovered on to the client that replaces it.
 //!
-//! A URL is only a seed list. Its hosts may be gone by the time that a client is replaced.
+//! The hosts in the URL are only a starting point for discovery, and may be gone by the time that a client is replaced.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ struct Discovered {
 }
 
 impl Seeds {
-    /// Makes a client with these settings start from the known servers, and report those that it discovers.
+    /// Adds the servers that earlier clients discovered to `settings`, and installs an event handler that records the
+    /// servers which the new client discovers.
     pub(super) fn apply(&self, settings: &mut ClientOptions) {
         let known = self.0.lock();
         for host in &known.hosts {
@@ -29,7 +30,8 @@ impl Seeds {
                 settings.hosts.push(host.clone());
             }
         }
-        // The address of a former member may belong to another replica set by now.
+        // Require the known replica set name, because the address of a former member may belong to another replica set
+        // by now.
         settings.repl_set_name = settings.repl_set_name.take().or_else(|| known.set_name.clone());
 
         let (known, application) = (Arc::clone(&self.0), settings.sdam_event_handler.take());
@@ -44,7 +46,8 @@ impl Seeds {
 
 impl Discovered {
     fn update(&mut self, topology: &TopologyDescription) {
-        // In any other state the list is incomplete, or the client may have only one host.
+        // Record the servers only for a replica set with a primary, or a sharded cluster. In any other topology the
+        // list is incomplete, or the driver may allow the client only one host.
         if matches!(topology.topology_type(), TopologyType::ReplicaSetWithPrimary | TopologyType::Sharded) {
             self.hosts = topology.servers().into_keys().cloned().collect();
             self.set_name = topology.set_name().cloned();
@@ -52,7 +55,8 @@ impl Discovered {
     }
 }
 
-/// The driver takes one handler, and has no public way to call another.
+/// Passes `event` on to the application's own handler. The driver takes only one handler, and has no public method for
+/// calling an `EventHandler`.
 fn forward(handler: Option<&EventHandler<SdamEvent>>, event: SdamEvent) {
     match handler {
         Some(EventHandler::Callback(callback)) => callback(event),

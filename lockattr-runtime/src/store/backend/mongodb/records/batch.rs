@@ -1,6 +1,7 @@
-//! Acquires, renews or releases many keys in one `update`, with the pipelines of the single requests.
+//! Acquires, renews or releases many keys in one `update` command, using the same expressions as unbatched requests.
 //!
-//! An `update` is atomic per document and returns only counts, so a read determines which requests were applied.
+//! An `update` is atomic per document and returns only counts, so a separate read determines which requests were
+//! applied.
 
 use std::sync::Arc;
 
@@ -37,7 +38,8 @@ impl BatchBackend for MongoDbStore {
         };
         match kind {
             BatchKind::Release => self.connection.send(work).await,
-            // `route` retries these, unless their callers have gone.
+            // No retry here: after an election, each caller that is still waiting retries its own request in
+            // `route_with_election_retry`.
             BatchKind::Acquire | BatchKind::Renew => self.connection.send_once(work).await,
         }
     }
@@ -55,7 +57,8 @@ impl BatchBackend for MongoDbStore {
     }
 }
 
-/// [`batch::route`], retried during an election. Also returns whether an earlier attempt may have had an effect.
+/// Sends the request in a batch, or returns that the caller must send it alone (see [`batch::route`]). Retries while
+/// the replica set elects a primary. The `bool` is whether a failed attempt may have had an effect.
 pub(super) async fn route_with_election_retry<'a>(
     store: &'a MongoDbStore,
     kind: BatchKind,
@@ -74,16 +77,18 @@ async fn acquire(records: &LockCollection, leases: &[Lease]) -> BatchResult {
 }
 
 async fn renew(records: &LockCollection, leases: &[Lease]) -> BatchResult {
-    // A rejected document stops the statement, and the leases after it would look live without having been renewed.
+    // If the server rejects one document, it skips the rest of the statement. The skipped leases would look live
+    // without having been renewed, so report none as renewed.
     if run_update(records, vec![update_statement(leases, queries::try_renew)], "n").await? == 0 {
         return Ok(Vec::new());
     }
     read_live_leases(records, leases).await
 }
 
-/// Reads before writing: afterwards, the next holder may already have overwritten the evidence of who held the lease.
+/// Releases `leases`. Reads the records before writing, to learn which leases were held: after the write, the next
+/// holder may already have overwritten that information.
 async fn release(records: &LockCollection, leases: &[Lease]) -> BatchResult {
-    // A grant that has not yet reached a majority must be released too.
+    // Use the `local` read concern, because a grant that has not yet reached a majority must be released too.
     let found = read_records(records, leases, ReadConcern::local()).await?;
     let (mut held, mut others): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|(index, found)| found.record.owner == Some(leases[*index].owner));
@@ -100,7 +105,7 @@ async fn release(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     Ok(held.into_iter().map(|(index, _)| (index, Applied::default())).chain(not_held).collect())
 }
 
-/// The leases that are live after a write.
+/// Reads the records after a write, and returns the token and remaining time of each of `leases` that is live.
 async fn read_live_leases(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     let applied = |(index, found): (usize, LockDocument)| {
         Some((index, Applied::new(found.record.token, found.remaining_ttl()?)))
@@ -113,7 +118,7 @@ async fn read_live_leases(records: &LockCollection, leases: &[Lease]) -> BatchRe
         .collect())
 }
 
-/// The valid records that belong to the owners of `leases`.
+/// Reads the valid records that belong to the owners of `leases`, each with the index of its lease.
 async fn read_owned_records(
     records: &LockCollection,
     leases: &[Lease],
@@ -123,7 +128,7 @@ async fn read_owned_records(
     Ok(found)
 }
 
-/// The valid records of the keys of `leases`.
+/// Reads the records of the keys of `leases`, each with the index of its lease. Skips documents that cannot be decoded.
 async fn read_records(
     records: &LockCollection,
     leases: &[Lease],
@@ -147,7 +152,7 @@ fn update_statement(leases: &[Lease], body: fn(LeaseArgs) -> Bson) -> Document {
     doc! {"q": keys_filter(leases), "u": queries::pipeline_for_batch(leases, body), "multi": true}
 }
 
-/// Creates a free record if there is none.
+/// An `update` statement that creates a free record for the key of `lease`, if the key has no document.
 fn insert_if_absent(lease: &Lease) -> Document {
     let never = DateTime::from_millis(0);
     doc! {"q": {"_id": &*lease.key}, "upsert": true, "u": {"$setOnInsert": {
@@ -156,9 +161,11 @@ fn insert_if_absent(lease: &Lease) -> Document {
     }}}
 }
 
-/// Returns the response's field `count`, or zero if a document was rejected.
+/// Runs `statements` as one `update` command. Returns the number in the response field named by `count`, or zero if the
+/// server rejected a document.
 ///
-/// The driver's `update_many` lacks the time limit that `queries::MAX_REQUEST_DELAY_MILLIS` relies on.
+/// Uses a raw command because the driver's `update_many` cannot set the time limit that
+/// `queries::MAX_REQUEST_DELAY_MILLIS` relies on.
 async fn run_update(
     records: &LockCollection,
     statements: Vec<Document>,

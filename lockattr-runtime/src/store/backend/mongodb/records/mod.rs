@@ -23,12 +23,12 @@ use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{Applied, BatchKind, Route, release};
 use crate::time::Moment;
 
-/// The field with the time at which a permit was last released while other holders kept theirs. The change stream
-/// detects such a release by this field.
+/// The field with the time at which one sharer last released the key while other sharers still held it. Such a release
+/// does not clear `expires_at`, so the change stream watches this field to detect it.
 pub(super) const LEFT_AT_FIELD: &str = "left_at";
 
 impl CasBackend for MongoDbStore {
-    /// The document's own fields serve as its version.
+    /// Documents have no version number: a conditional write compares the record's own fields instead.
     type Version = ();
 
     const WINDOW_RESOLUTION: Duration = Duration::from_millis(1);
@@ -38,10 +38,12 @@ impl CasBackend for MongoDbStore {
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<()>, StoreError> {
-        // A response that needs no write relies on this read alone, so a failover must not roll the record back.
+        // Read with `majority`: an operation that needs no write bases its response on this read alone, so a failover
+        // must not roll the record back.
         let mut found = self.read_document(key, ReadConcern::majority()).await?;
         if found.is_none() && matches!(Priority::current(), Priority::Acquisition(_)) {
-            // The server returns its time only with a document, so there must be one.
+            // An acquisition needs the server's time, which a read returns only as part of a document. So create a free
+            // record, and read again.
             self.find_and_modify(key, insert_if_absent, ReturnDocument::After).await?;
             found = self.read_document(key, ReadConcern::majority()).await?;
         }
@@ -56,7 +58,8 @@ impl CasBackend for MongoDbStore {
         after: &RecordData,
         event: Option<&Event>,
     ) -> Result<CasResult, StoreError> {
-        // Without a document the read had no server time, and a lease based on it would have expired in 1970.
+        // A zero time means that the read found no document, and so got no server time. A lease computed from that time
+        // would have expired in 1970.
         if snapshot.at.wall.is_zero() {
             return Ok(CasResult::Conflict);
         }
@@ -81,7 +84,8 @@ impl CasBackend for MongoDbStore {
     async fn try_acquire(&self, lease: &Lease) -> Result<FastAcquire<()>, StoreError> {
         let Some(applied) = update_as_owner(self, BatchKind::Acquire, lease, queries::try_acquire).await?
         else {
-            // The reason for a rejection is only advisory, so it may come from data that has not reached a majority.
+            // The key was not granted, so read who holds it. That information is only advisory, so it may come from
+            // data that has not reached a majority.
             let found = self.read_document(&lease.key, ReadConcern::local()).await?;
             let is_held_by_other = |found: &LockDocument| {
                 found.record.expires.is_some() && found.record.owner != Some(lease.owner)
@@ -104,8 +108,8 @@ impl CasBackend for MongoDbStore {
     }
 }
 
-/// Runs a pipeline that stamps the document with the current time if this owner holds the key. Returns the last fencing
-/// token, and the time remaining on the lease.
+/// Runs the acquisition or renewal expression `body` on the key's document, in a batch or alone. If the owner holds the
+/// key afterwards, returns the last fencing token and the time remaining on the lease; otherwise `None`.
 async fn update_as_owner(
     store: &MongoDbStore,
     kind: BatchKind,
@@ -126,8 +130,8 @@ async fn update_as_owner(
     Ok(held.and_then(|found| Some(Applied::new(found.record.token, found.remaining_ttl()?))))
 }
 
-/// Creates a free record if there is none. `granted_at` is zero, because the store's first version treats a record that
-/// was granted within a window as having used that window.
+/// An update pipeline that creates a free record if the key has no document. `granted_at` is zero, because the first
+/// version of this store treats any grant time within a `once_per` window as having used that window.
 fn insert_if_absent() -> Vec<Document> {
     let free = bson!({
         "_id": "$_id", "owner": null, "last_owner": null, "token": {"$literal": 0_i64}, "expires_at": null,

@@ -12,7 +12,8 @@ use crate::rt::keeper::Keeper;
 use crate::store::support::url::{extract_lockattr_parameters, split, unknown_parameter_error};
 
 impl MongoDbOptions {
-    /// Errors must not repeat any part of the URL: the password may be anywhere in it.
+    /// Applies the URL's `lockattr_` parameters to these options, and parses the rest for the driver. Errors must not
+    /// repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn parse_url(&mut self, url: &str) -> Result<ConnectionString, String> {
         let (for_driver, ours) = extract_lockattr_parameters(url)?;
         for (name, value) in ours {
@@ -33,7 +34,8 @@ impl MongoDbOptions {
             }
         }
         let url = for_driver;
-        // The application may have enabled the driver's `dns-resolver` itself. Parsing does not query DNS.
+        // Test for SRV support by parsing a sample URL, which does not query DNS. Checking lockattr's feature is not
+        // enough, since the application may have enabled the driver's `dns-resolver` itself.
         if url.starts_with("mongodb+srv:") && ConnectionString::parse("mongodb+srv://db.example.net").is_err()
         {
             return Err("`mongodb+srv:` is not supported by this build; enable lockattr's `mongodb-srv` \
@@ -46,8 +48,8 @@ impl MongoDbOptions {
         if self.credentials_provider.is_none() || names_user {
             return ConnectionString::parse(url).map_err(|_| INVALID_URL_MESSAGE.to_owned());
         }
-        // The driver reads `authSource=` only if the URL has a user, so add a placeholder. The provider supplies the
-        // real one.
+        // The driver reads `authSource=` only if the URL has a user, so add a placeholder user. The credentials
+        // provider supplies the real user.
         let url = url.replacen("://", "://user@", 1);
         let mut parsed = ConnectionString::parse(url).map_err(|_| INVALID_URL_MESSAGE.to_owned())?;
         if let Some(credential) = &mut parsed.credential {
@@ -61,7 +63,8 @@ const INVALID_URL_MESSAGE: &str = "invalid MongoDB URL or parameters; expected \
                      `mongodb://user:password@host:27017/database?authSource=admin`, with each special \
                      character in the credentials percent-encoded";
 
-/// Looks up the hosts of a `mongodb+srv:` URL in DNS. Runs on the keeper, since that needs tokio.
+/// Converts the URL to client options, which looks up the hosts of a `mongodb+srv:` URL in DNS. Runs on the keeper,
+/// since the lookup needs a tokio runtime.
 pub(super) async fn resolve_client_options(url: ConnectionString) -> Result<ClientOptions, LockError> {
     let failed = |source| LockError::store_error("mongodb+srv:", Step::Connect, "mongodb", source);
     let keeper = Keeper::get().map_err(|error| failed(StoreError::refused(error)))?;
@@ -75,7 +78,8 @@ pub(super) async fn resolve_client_options(url: ConnectionString) -> Result<Clie
     }
 }
 
-/// The driver would report a missing client certificate as a broken connection.
+/// Checks that the TLS files can be opened. Otherwise the driver would report a missing client certificate as a broken
+/// connection.
 pub(super) fn check_tls_files(settings: &ClientOptions) -> Result<(), String> {
     let Some(Tls::Enabled(options)) = &settings.tls else { return Ok(()) };
     for (name, path) in

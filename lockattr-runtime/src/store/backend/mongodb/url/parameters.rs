@@ -5,7 +5,8 @@ use mongodb::options::ConnectionString;
 use crate::store::support::tls::{Tls, parse_flag};
 use crate::store::support::url::{normalize_name, split, warn_ignored};
 
-/// Parameters that affect neither where locks are stored nor how they are protected.
+/// Parameters of other drivers that are ignored, because they affect neither where locks are stored nor how they are
+/// protected.
 const IGNORED: &[&str] = &[
     "autoreconnect", "compressors", "connect", "family", "ipv6", "keepalive", "maxlifetimems", "poolsize",
     "safe", "serverselectiontryonce", "slaveok", "socketcheckintervalms", "streamtype", "timeoutms",
@@ -31,7 +32,8 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
         let lowercase = value.to_ascii_lowercase();
         match &*key {
             "authmechanism" if lowercase == "default" => {}
-            // These are only valid in combination with others.
+            // The driver accepts these parameters only together with others, so `driver_accepts` cannot test them
+            // alone.
             "authmechanismproperties"
             | "maxstalenessseconds"
             | "readpreferencetags"
@@ -40,15 +42,16 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
             _ if !UNIMPLEMENTED.contains(&&*key) && driver_accepts(&key, value) => {
                 kept.push(format!("{key}={value}"));
             }
-            // This may be the end of a password. If it were dropped, the password's start would be parsed as a port.
+            // A value with `@` may really be the end of a password that contains an unencoded `?`. If the parameter
+            // were dropped, the start of the password would be parsed as a port.
             _ if value.contains('@') => return Err(unsupported()),
             "connect" if lowercase == "direct" => kept.push("directconnection=true".to_owned()),
             key if IGNORED.contains(&key) || UNIMPLEMENTED.contains(&key) || key.starts_with("3t.") => {
                 ignored.push(name);
             }
-            // Python writes `True`.
+            // Try the value in lowercase, because URLs written for Python have `True` and `False`.
             _ if driver_accepts(&key, &lowercase) => kept.push(format!("{key}={lowercase}")),
-            // Ignoring these only makes verification stricter.
+            // These parameters turn off the host name check, so ignoring them only makes verification stricter.
             "tlsallowinvalidhostnames" | "sslinvalidhostnameallowed" => {
                 ignored.push(name);
                 if !split::parameters(query).any(|(name, _)| matches!(&*normalize_name(name), "tls" | "ssl"))
@@ -79,7 +82,8 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
     Ok(if kept.is_empty() { base.to_owned() } else { format!("{base}?{}", kept.join("&")) })
 }
 
-/// Lets the driver decide, since the result depends on its version and features. Parsing does not connect.
+/// Whether the driver accepts the URL parameter `key=value`. The answer depends on the driver's version and features,
+/// so this parses a sample URL, which does not connect.
 fn driver_accepts(key: &str, value: &str) -> bool {
     // Some parameters are only valid together with others.
     let context = match key {
@@ -89,7 +93,7 @@ fn driver_accepts(key: &str, value: &str) -> bool {
         "proxypassword" => "&proxyhost=h&proxyusername=u",
         _ => "",
     };
-    // The key is decoded, and must not turn into several parameters.
+    // `key` has been percent-decoded, so reject characters such as `&` that would split it into several parameters.
     key.bytes().all(|byte| byte.is_ascii_alphanumeric())
         && ConnectionString::parse(format!("mongodb://u:p@localhost/?{key}={value}{context}")).is_ok()
 }
