@@ -8,8 +8,9 @@ use super::connection::Connection;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 
-/// Rejects a server that may not update the time in `managedFields`, where a renewed lease would look expired.
-/// Returns `false` if the version is unavailable.
+/// Fails if the server is older than 1.25, and may therefore not update the write time in `managedFields`, which would
+/// make a renewed lease look expired. Returns `true` if the version was checked, and `false` if the server does not
+/// report it.
 pub(super) async fn check_version(connection: &Arc<Connection>) -> Result<bool, StoreError> {
     let response = connection.get("/version".to_owned()).await?;
     if matches!(response.status, 403 | 404) {

@@ -1,6 +1,8 @@
-//! Maps keys and records to Leases. Both are annotations; `spec` is only for display.
+//! Maps keys and records to Lease objects. The key and the record are stored in annotations; `spec` is only for
+//! display.
 //!
-//! Invariant: an age is never too large while the API servers' clocks agree within one second.
+//! Invariant: the time since a record was written is never overestimated, as long as the API servers' clocks agree
+//! within one second.
 
 use std::time::Duration;
 
@@ -13,16 +15,19 @@ use super::url::{Url, to_dns_label};
 use crate::error::StoreError;
 use crate::store::adapter::cells::{Cell, Change, format};
 
-/// The entry of `managedFields` in which the API server records the time of our last write.
+/// Our field manager name. The API server records the time of our last write in the `managedFields` entry with this
+/// name.
 pub(super) const FIELD_MANAGER: &str = "lockattr";
-/// Set by a write that frees the key, so that a watch can skip renewals.
+/// The label that a write sets to `true` if it frees the key, so that a watch can select releases and skip renewals.
 pub(super) const FREED_LABEL: &str = "lockattr/freed";
 const SET_LABEL: &str = "lockattr/set";
 const KEY_ANNOTATION: &str = "lockattr/key";
 const RECORD_ANNOTATION: &str = "lockattr/record";
-/// `HASH SECONDS`: the record with this hash was already stored at this time, by the API server's clock.
+/// The annotation that says when a record without a write time was first seen. Its value is `HASH SECONDS`: the
+/// record's hash, and the Unix time by the API server's clock.
 const SEEN_ANNOTATION: &str = "lockattr/seen";
-/// One second because timestamps are truncated, and one for clock skew between API servers.
+/// Subtracted from the time since a Lease was written, so that it never expires early: one second because timestamps
+/// are truncated, and one for clock skew between API servers.
 const AGE_MARGIN: Duration = Duration::from_secs(2);
 
 /// The `resourceVersion`, if the Lease exists.
@@ -57,7 +62,8 @@ impl Codec {
         }
     }
 
-    /// The request body: the precondition of a deletion, a new Lease, or a merge patch in which `null` removes a field.
+    /// The body of the request that applies `change`. For a deletion it is the version precondition. Otherwise it is a
+    /// Lease, which serves both to create one and as a merge patch, in which `null` removes a field.
     pub(super) fn write_body(&self, key: &str, seen: Option<&str>, change: Change<'_>) -> Value {
         if change.bytes().is_empty() {
             return json!({ "preconditions": { "resourceVersion": seen } });
@@ -80,8 +86,8 @@ impl Codec {
     }
 }
 
-/// A patch that stores when `record` was first seen. Any later record has a different hash, whichever version of
-/// lockattr writes it, so the time never applies to that one.
+/// A patch that stores `now` as the time when `record` was first seen, along with the record's hash. Any later record
+/// has a different hash, whichever version of lockattr writes it, so the time is never applied to a later record.
 pub(super) fn first_seen_patch(version: Option<&str>, record: &[u8], now: Duration) -> Value {
     let seen = format!("{} {}", hash(record), now.as_secs());
     json!({ "metadata": { "resourceVersion": version, "annotations": { SEEN_ANNOTATION: seen } } })
@@ -103,13 +109,15 @@ pub(super) fn resource_version(object: &Value) -> Result<String, StoreError> {
 /// Decodes a Lease from a response that the server sent at `now`.
 pub(super) fn decode_cell(lease: &Value, now: Option<Timestamp>) -> Result<Cell<Version>, StoreError> {
     let meta = &lease["metadata"];
-    // Another program's holder is not a valid record, so its Lease is rejected instead of overwritten.
+    // Without our record annotation, use `holderIdentity` as the record. It fails to decode, so a Lease that another
+    // program holds is rejected instead of overwritten.
     let bytes = meta["annotations"][RECORD_ANNOTATION].as_str().or(lease["spec"]["holderIdentity"].as_str());
     let bytes = bytes.unwrap_or_default().as_bytes();
     let cell = Cell::new(bytes, Some(resource_version(lease)?));
     let Some(now) = now else { return Ok(cell) };
     let written = last_write(meta, |entry| entry["manager"] == FIELD_MANAGER).or_else(|| {
-        // Only a lease is timed from the restore. A minimum hold would restart, so it ends by the wall clock instead.
+        // There is no time for our own write, as after a restore from a backup. Use the fallback time only for a record
+        // with a lease. It would restart a minimum hold, so that ends by the wall clock instead.
         format::lease_duration(bytes)?;
         restored_at(meta, bytes)
     });
@@ -123,9 +131,11 @@ fn last_write(meta: &Value, is_relevant: impl Fn(&&Value) -> bool) -> Option<Tim
     entries.filter_map(|entry| entry["time"].as_str()?.parse().ok()).max()
 }
 
-/// Since when `record` has been unchanged, in a Lease that another program wrote or stripped.
+/// A time since which `record` has been unchanged, for a Lease that another program wrote or whose `managedFields` was
+/// cleared.
 ///
-/// `creationTimestamp` would expire a live holder: once `managedFields` is cleared, renewals leave no time there.
+/// `creationTimestamp` is not a safe fallback: once `managedFields` is cleared, renewals record no time there, so a
+/// live holder would look expired.
 fn restored_at(meta: &Value, record: &[u8]) -> Option<Timestamp> {
     let field = format!("f:{RECORD_ANNOTATION}");
     last_write(meta, |entry| entry["fieldsV1"]["f:metadata"]["f:annotations"].get(&field).is_some()).or_else(

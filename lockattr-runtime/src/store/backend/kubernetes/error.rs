@@ -9,7 +9,7 @@ use kube_client::config::{Kubeconfig, KubeconfigError, LoadDataError};
 
 use crate::error::StoreError;
 
-/// For a response without `Retry-After`.
+/// How long to wait before retrying after a 401 or 429 response that has no `Retry-After` header.
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// How error messages refer to the selected cluster and user.
@@ -36,7 +36,7 @@ impl ConfigEntryNames {
 pub(super) fn status_error(status: u16, message: &str) -> StoreError {
     let text = format!("the API server returned {status}: {message}");
     match status {
-        // The server also returns this while its authenticator is unavailable.
+        // Suggest a retry delay, because the server also returns 401 while its authenticator is unavailable.
         401 => StoreError::refused(format!("{text}; check the token or client certificate"))
             .not_retryable()
             .with_retry_after(DEFAULT_RETRY_AFTER),
@@ -51,7 +51,8 @@ pub(super) fn status_error(status: u16, message: &str) -> StoreError {
     }
 }
 
-/// A 403 from a server that does not report itself as ready.
+/// The error for a 403 response from a server that does not report itself as ready, and so may not have loaded its
+/// Roles yet.
 pub(super) fn server_not_ready_error(message: &str) -> StoreError {
     StoreError::refused(format!(
         "the API server returned 403 and may still be starting: {message}; if this persists, check the namespace's Role"
@@ -62,7 +63,7 @@ pub(super) fn kubeconfig_error_message(
     error: &KubeconfigError,
     ConfigEntryNames { cluster, user }: &ConfigEntryNames,
 ) -> String {
-    // A path is not shown, because it may be a key that was pasted into the wrong field.
+    // Do not show the file's path, because the value may be a private key that was pasted into the wrong field.
     let unloadable = |entry: &str, field: &str, cause: &LoadDataError| match cause {
         LoadDataError::DecodeBase64(_) => format!("{entry}: `{field}-data` is not valid base64"),
         LoadDataError::ReadFile(cause, _) => format!("{entry}: cannot read the file in `{field}`: {cause}"),
@@ -88,7 +89,8 @@ fn tls_error_message(
     ConfigEntryNames { cluster, user }: &ConfigEntryNames,
 ) -> String {
     match error {
-        // The TLS library uses the same error for our certificate as for the peer's.
+        // `InvalidCertificate` here is about our client certificate, although the TLS library uses the same error for
+        // the peer's.
         RustlsTlsError::InvalidPrivateKey(rustls::Error::InvalidCertificate(cause)) => {
             let cause = match format!("{cause:?}") {
                 cause if cause.contains("UnsupportedCertVersion") => "it is not X.509 version 3".to_owned(),
@@ -135,7 +137,8 @@ pub(super) fn driver_error(error: &Error, entries: &ConfigEntryNames) -> StoreEr
             format!("{cluster}: `proxy-url` is not supported; use an `http:` proxy")
         }
         Error::Service(_) | Error::HyperError(_) if !cause.contains("invalid peer certificate") => {
-            // Only the message of the driver's error shows that a request was never sent.
+            // The driver has no error variant for a failure to connect, so only its message shows that the request was
+            // never sent.
             let is_unsent = error.to_string().contains("(Connect)");
             return if is_unsent { StoreError::refused(cause) } else { StoreError::unknown(cause) };
         }

@@ -89,7 +89,8 @@ impl Cells for Kubernetes {
     }
 
     fn ttl_range(&self) -> TtlRange {
-        // An API server may take a second for a write and still meet its latency objective.
+        // The minimum is two seconds because even a healthy API server may take one second for a write, according to
+        // its latency objective.
         TtlRange { min: Duration::from_secs(2), ..TtlRange::default() }
     }
 
@@ -111,7 +112,7 @@ impl Cells for Kubernetes {
         let (method, path) = match (seen, deletes) {
             (None, true) => return Ok(Some(None)),
             (None, false) => (Method::POST, self.codec.leases_path.clone()),
-            // PUT would recreate a deleted Lease, whatever version it names.
+            // Use PATCH, because PUT would recreate a deleted Lease regardless of the `resourceVersion` in the request.
             (Some(_), false) => (Method::PATCH, self.codec.lease_path(key)),
             (Some(_), true) => (Method::DELETE, self.codec.lease_path(key)),
         };

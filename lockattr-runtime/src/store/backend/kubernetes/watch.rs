@@ -23,7 +23,8 @@ pub(super) async fn listen(connection: Arc<Connection>, codec: Codec, wakeups: B
 }
 
 async fn receive(connection: &Arc<Connection>, codec: &Codec, wakeups: &Broadcast) -> Result<(), StoreError> {
-    // Without a version to start from, the server would first send every free Lease.
+    // Get the current `resourceVersion` to start the watch from. Without one, the server would first send every free
+    // Lease.
     let version = codec::resource_version(
         connection.get(format!("{}?limit=1", codec.leases_path)).await?.success_body()?,
     )?;
@@ -38,7 +39,8 @@ async fn receive(connection: &Arc<Connection>, codec: &Codec, wakeups: &Broadcas
         buffer.extend(frame.map_err(StoreError::refused)?.into_data().unwrap_or_default());
         while let Some(end) = buffer.iter().position(|&byte| byte == b'\n') {
             let event: Value = serde_json::from_slice(buffer.drain(..=end).as_slice()).unwrap_or_default();
-            // A Lease that is acquired again leaves the selection, which is reported as a deletion.
+            // Ignore `DELETED` events. The server sends one when a Lease is acquired again and so stops matching the
+            // label selector.
             if let Some(key) = codec::decode_key(&event["object"]).filter(|_| event["type"] != "DELETED") {
                 wakeups.notify_freed(&key.into());
             }

@@ -1,7 +1,7 @@
 //! The current credentials and connection pool, which are replaced independently. Everything here runs on the keeper.
 //!
-//! Invariants: each stays in use until its replacement exists. A request waits for new credentials only if the current
-//! ones have expired or were rejected, and a renewal only briefly.
+//! Invariants: the credentials and the pool each stay in use until their replacement exists. A request waits for new
+//! credentials only if the current ones have expired or were rejected, and a renewal waits only briefly.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,9 +22,11 @@ use crate::store::support::stall::StallDetector;
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(24);
 /// How long a renewal waits for new credentials before it tries the current ones.
 const RENEWAL_RELOAD_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause between background refreshes, because a plugin may fail or return its cached token.
+/// The minimum time between background refreshes of the credentials. Without it, a plugin that fails or returns its
+/// cached token would be run for every request.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// Probes overlap, so that neither a slow server nor a connection lost during a failover prevents a replacement.
+/// The time between the requests that test a new pool. Each starts without waiting for the previous one, so that
+/// neither a slow server nor a connection lost during a failover prevents replacing the pool.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_PROBES: usize = 8;
 
@@ -32,7 +34,8 @@ pub(super) struct ClientCache {
     pub(super) config: Config,
     entry_names: Arc<ConfigEntryNames>,
     current: Mutex<Option<Client>>,
-    /// Locked during a reload. Holds the earliest time for the next one in the background.
+    /// The earliest time for the next background refresh of the credentials. The mutex is held while credentials are
+    /// loaded, so that only one load runs at a time.
     next_refresh: Arc<AsyncMutex<Option<Instant>>>,
 }
 
@@ -53,7 +56,8 @@ struct Pool {
 #[derive(Clone, Copy, PartialEq)]
 enum ReloadReason {
     Expiry,
-    /// The cause may also be a client certificate, whose file only a new pool reads.
+    /// The server returned 401. This also replaces the pool, because the cause may be a client certificate, whose file
+    /// is read only when a pool is created.
     Rejection,
 }
 
@@ -82,7 +86,8 @@ impl ClientCache {
             && let Ok(next_refresh) = Arc::clone(&self.next_refresh).try_lock_owned()
             && next_refresh.is_none_or(|at| at <= Instant::now())
         {
-            // A failure is reported once the credentials have expired.
+            // Refresh in the background and ignore a failure. Once the credentials have expired, a request loads them
+            // itself and reports the error.
             tokio::spawn(Arc::clone(self).load(next_refresh, ReloadReason::Expiry));
         }
         Ok(client)
@@ -102,12 +107,14 @@ impl ClientCache {
         if !matches!(Priority::current(), Priority::Renewal) {
             return reload.await;
         }
-        // The old ones may still work: the server also returns 401 while its authenticator is down.
+        // A renewal waits only briefly, and then uses the old credentials. They may still work, since the server also
+        // returns 401 while its authenticator is down.
         let reloaded = timeout(RENEWAL_RELOAD_TIMEOUT, reload).await;
         Ok(reloaded.ok().and_then(Result::ok).unwrap_or(old))
     }
 
-    /// Loads new credentials, unless another request has replaced those of `old`.
+    /// Loads new credentials and returns the updated client. If another request has already replaced the credentials of
+    /// `old`, returns the current client instead.
     async fn reload(
         self: &Arc<Self>,
         old: Option<&Client>,
@@ -120,7 +127,7 @@ impl ClientCache {
             return Ok(client);
         }
         dispatch::check_caller()?;
-        // The task outlives a renewal that stops waiting for it.
+        // Load in a separate task, so that loading continues if a renewal stops waiting for it.
         tokio::spawn(Arc::clone(self).load(next_refresh, reason)).await.map_err(StoreError::refused)?
     }
 
@@ -148,7 +155,7 @@ impl ClientCache {
         Ok(current.insert(Client { credentials, pool }).clone())
     }
 
-    /// Blocks to read certificates.
+    /// Creates a connection pool that uses `credentials`. Blocks the thread to read certificate files.
     fn new_pool(&self, credentials: &Credentials) -> Result<Arc<Pool>, StoreError> {
         let driver = kube_client::Client::try_from(credentials.apply(self.config.clone()));
         Ok(Arc::new(Pool {
@@ -217,14 +224,15 @@ impl Client {
         response.map_err(|error| driver_error(&error, &self.pool.entry_names))
     }
 
-    /// Whether the API server responds. A load balancer without a backend returns a server error.
+    /// Whether the API server responds to a request. A 5xx status does not count, since a load balancer without a
+    /// backend returns one.
     async fn probe(self) -> bool {
         let exchange = async {
             let (head, body) = self.send(&Method::GET, "/version", "").await?.into_parts();
             // Reading the body returns the connection to the pool.
             body.collect_bytes().await.map(|_| head.status).map_err(StoreError::unknown)
         };
-        // The detector only watches a pool that has had a response.
+        // Send the probe through the stall detector, which detects stalls only on a pool that has had a response.
         self.stalls().watch(exchange, || ()).await.is_ok_and(|status| !status.is_server_error())
     }
 }

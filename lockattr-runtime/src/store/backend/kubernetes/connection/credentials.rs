@@ -1,6 +1,7 @@
 //! Loads the credentials that rotate, from a token file or an `exec` plugin.
 //!
-//! The driver would tie them to one connection pool, and make requests wait while it refreshes them.
+//! The driver could load them too, but it would tie them to one connection pool, and make requests wait during a
+//! refresh.
 
 use std::process::{Command, Stdio};
 
@@ -23,16 +24,18 @@ pub(super) struct Credentials {
     pub(super) authorization: Option<HeaderValue>,
     /// A client certificate and its key, in PEM.
     pub(super) identity: Option<(String, String)>,
-    /// In Unix seconds.
+    /// When the credentials expire, in Unix seconds; `None` if they never do.
     expires: Option<i64>,
 }
 
 impl Credentials {
-    /// Blocks. `entry` names the user in errors.
+    /// Loads the credentials of `user` from its token file or plugin, and blocks the thread to do so. `entry` names the
+    /// user in error messages.
     pub(super) fn load(user: &AuthInfo, entry: &str, previous: Option<&Self>) -> Result<Self, StoreError> {
         let has_password = user.username.is_some() && user.password.is_some();
         if has_password || user.token.is_some() || user.auth_provider.is_some() {
-            // These take precedence, and the driver sends them.
+            // A password, inline token or auth provider takes precedence over a token file or plugin. The driver sends
+            // those itself, so there is nothing to load.
             return Ok(Self::default());
         }
         match (&user.token_file, &user.exec) {
@@ -45,7 +48,8 @@ impl Credentials {
     fn from_file(path: &str, entry: &str, previous: Option<&Self>) -> Result<Self, StoreError> {
         let authorization = match (std::fs::read_to_string(path).map(|token| bearer_header(&token)), previous)
         {
-            // The file is being rewritten, or was removed after the start to limit its exposure.
+            // Keep the previous token if the file is empty or unreadable: it is being rewritten, or was removed after
+            // startup to limit the token's exposure.
             (Ok(None) | Err(_), Some(previous)) => previous.authorization.clone(),
             (Ok(authorization), _) => authorization,
             (Err(error), None) => {
@@ -56,14 +60,15 @@ impl Credentials {
         Ok(Self { authorization, identity: None, expires: Some(unix_seconds_now() + TOKEN_FILE_TTL_SECS) })
     }
 
-    /// No error quotes the plugin's arguments or output, which may be secret.
+    /// Runs the `exec` credential plugin and parses its output. Errors never quote the plugin's arguments or output,
+    /// which may be secret.
     fn from_plugin(exec: &ExecConfig, entry: &str) -> Result<Self, StoreError> {
         let failure =
             |problem: String| StoreError::refused(format!("{entry}: the credential plugin {problem}"));
         let program =
             exec.command.as_ref().ok_or_else(|| failure("has no `command`".into()).not_retryable())?;
         let output = plugin_command(program, exec).output();
-        // Arguments may have been put into `command` by mistake.
+        // Show only the first word in errors, because secret arguments may have been put into `command` by mistake.
         let name = program.split_whitespace().next().unwrap_or_default();
         let output =
             output.map_err(|error| failure(format!("`{name}` cannot be run: {error}")).not_retryable())?;
@@ -81,7 +86,8 @@ impl Credentials {
         let expires = field("expirationTimestamp").map(str::parse::<Timestamp>).transpose().ok()?;
         let authorization = field("token").and_then(bearer_header);
         let identity = pem("clientCertificateData").zip(pem("clientKeyData"));
-        // Empty credentials would replace valid ones for good: anonymous requests get no 401 that reloads them.
+        // Reject output with neither a token nor a certificate. Requests would become anonymous permanently, since the
+        // server does not send anonymous requests the 401 that triggers a reload.
         let is_usable = authorization.is_some() || identity.is_some();
         is_usable.then(|| Self { authorization, identity, expires: expires.map(Timestamp::as_second) })
     }
@@ -94,7 +100,8 @@ impl Credentials {
         self.expires.is_some_and(|expires| expires <= unix_seconds_now())
     }
 
-    /// The configuration for a driver that uses this identity, and loads no rotating credentials itself.
+    /// Returns `config` with our client certificate, if there is one, and without the token file and plugin, so that
+    /// the driver does not load those itself.
     pub(super) fn apply(&self, mut config: Config) -> Config {
         let user = &mut config.auth_info;
         (user.token_file, user.exec) = (None, None);
@@ -122,7 +129,7 @@ fn plugin_command(program: &str, exec: &ExecConfig) -> Command {
     command
 }
 
-/// Returns `None` for a blank token.
+/// Builds the `Authorization` header value for `token`. Returns `None` if the token is blank.
 fn bearer_header(token: &str) -> Option<HeaderValue> {
     let token = Some(token.trim().replace(char::is_control, "")).filter(|token| !token.is_empty())?;
     let mut header = HeaderValue::try_from(format!("Bearer {token}")).ok()?;

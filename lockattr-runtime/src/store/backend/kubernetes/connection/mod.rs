@@ -19,9 +19,10 @@ use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher, Limits};
 use crate::store::rules::server_clock::ServerClock;
 
-/// Longer than the locker's own five seconds.
+/// How long to wait for a response. Longer than the locker's own five-second timeout.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
-/// Each request in flight needs a connection, and an API server gains nothing from more.
+/// The limits on concurrent requests. They are low because each request in flight needs its own connection, and an API
+/// server gains nothing from more of them.
 const LIMITS: Limits = Limits { releases: 32, others: 32, ..Limits::MULTIPLEXED };
 
 pub(super) struct Connection {
@@ -52,7 +53,7 @@ impl Response {
         self.body["message"].as_str().unwrap_or("unexpected response")
     }
 
-    /// A 404 for the namespace or from a proxy says nothing about the Lease.
+    /// Whether the response says that the Lease does not exist. A 404 for the namespace or from a proxy does not count.
     pub(super) fn is_lease_missing(&self) -> bool {
         self.status == 404 && self.body["details"]["kind"] == "leases"
     }
@@ -60,7 +61,7 @@ impl Response {
 
 impl Connection {
     pub(super) fn new(mut config: Config, entries: ConfigEntryNames) -> Self {
-        // The driver panics if two providers are compiled in and neither is installed.
+        // Install a default rustls crypto provider: the driver panics if two are compiled in and neither is installed.
         #[cfg(feature = "kubernetes")]
         #[allow(deprecated, reason = "the provider that rustls prefers needs more tools to build")]
         rustls::crypto::ring::default_provider().install_default().ok();
@@ -82,7 +83,7 @@ impl Connection {
         self.request(Method::GET, path, String::new()).await
     }
 
-    /// Returns the response without reading its body. Must run on the keeper.
+    /// Sends a GET request, and returns the response without reading its body. Must run on the keeper.
     pub(super) async fn stream(&self, path: &str) -> Result<http::Response<Body>, StoreError> {
         self.clients.get().await?.send(&Method::GET, path, "").await
     }
@@ -102,7 +103,8 @@ impl Connection {
                     this.attempt(&client, &method, &path, &body).await
                 }
                 Ok(response) if response.status == 403 && path != "/version" => {
-                    // A starting server denies everything until it has loaded the Roles, even this check.
+                    // A server that is starting returns 403 for everything, even `/readyz`, until it has loaded the
+                    // Roles. Check its readiness to distinguish that from a missing permission.
                     let readiness = this.attempt(&client, &Method::GET, "/readyz", "").await;
                     if readiness.ok().is_none_or(|readiness| matches!(readiness.status, 403 | 500..)) {
                         return Err(server_not_ready_error(response.message()));
@@ -152,7 +154,8 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         if self.dispatcher.is_forked() {
-            // The driver's tasks stayed in the parent, and may have left its queues locked.
+            // Leak the client in a forked child: the driver's tasks stayed in the parent, and may have left their
+            // queues locked.
             std::mem::forget(Arc::clone(&self.clients));
         }
     }

@@ -11,7 +11,8 @@ use serde_saphyr::DuplicateKeyPolicy;
 
 use crate::store::backend::kubernetes::error::{ConfigEntryNames, kubeconfig_error_message};
 
-/// Unlike `Config::infer`, never falls back from a broken kubeconfig to what may be another cluster.
+/// Loads the configuration from a kubeconfig or the pod's service account. Unlike `Config::infer`, this fails on a
+/// broken kubeconfig instead of falling back to the service account, which may belong to another cluster.
 pub(super) fn load(path: Option<&str>, context: Option<&str>) -> Result<(Config, ConfigEntryNames), String> {
     let is_set = |name| var_os(name).is_some_and(|value| !value.is_empty());
     let mut file = match path {
@@ -31,14 +32,16 @@ pub(super) fn load(path: Option<&str>, context: Option<&str>) -> Result<(Config,
     let clusters = file.clusters.iter().filter_map(|named| named.cluster.as_ref());
     let proxies: Vec<_> = clusters.filter_map(|each| each.proxy_url.as_ref()?.parse().ok()).collect();
     let mut config = Config::try_from(file).map_err(|error| kubeconfig_error_message(&error, &entries))?;
-    // The driver panics without a scheme.
+    // The driver panics if the server's URL has no scheme.
     if !matches!(config.cluster_url.scheme_str(), Some("http" | "https")) {
         return Err(format!("{}: `server` must start with `https://` or `http://`", entries.cluster));
     }
-    // It also reads `HTTPS_PROXY`, but ignores the exceptions in `NO_PROXY`.
+    // Keep a proxy only if the kubeconfig names it. The driver also takes one from `HTTPS_PROXY`, but ignores the
+    // exceptions in `NO_PROXY`.
     config.proxy_url = config.proxy_url.filter(|proxy| proxies.contains(proxy));
     if config.accept_invalid_certs {
-        // It would require the system's root certificates, which a minimal image lacks.
+        // Set an empty list of root certificates. Otherwise the driver would require the system's, which a minimal
+        // container image lacks.
         config.root_cert.get_or_insert_default();
     }
     Ok((config, entries))
@@ -53,7 +56,8 @@ fn default_paths() -> Vec<PathBuf> {
     paths
 }
 
-/// The first file to define an entry wins. Missing files are skipped, unless all of them are missing.
+/// Reads and merges the kubeconfigs at `paths`. The first file to define an entry wins. Missing files are skipped,
+/// unless all of them are missing.
 fn merge(paths: &[PathBuf]) -> Result<Kubeconfig, String> {
     let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
     let has_file = !paths.iter().all(|path| is_missing(path));
@@ -70,12 +74,13 @@ fn read(path: &Path) -> Result<Kubeconfig, String> {
     };
     let text = fs::read(path).and_then(decode).map_err(unreadable)?;
     let path = absolute(path).map_err(unreadable)?;
-    // The parser's messages quote the file, and so its secrets.
+    // Report only the line number, because the parser's messages quote the file, which contains secrets.
     let malformed = |error: Option<serde_saphyr::Error>| {
         let line = error.and_then(|error| error.location()).map(|at| format!(" at line {}", at.line()));
         format!("the kubeconfig `{name}` is malformed{}; run `kubectl config view`", line.unwrap_or_default())
     };
-    // Only the driver's parser reads `name: 1` as a string, and only the second attempt allows duplicate keys.
+    // Try the driver's parser first, since only that one reads `name: 1` as a string. If it fails, use a parser that
+    // allows duplicate keys.
     let mut file = if let Ok(file) = Kubeconfig::from_yaml(&text) {
         json!(file)
     } else {
@@ -83,11 +88,13 @@ fn read(path: &Path) -> Result<Kubeconfig, String> {
         serde_saphyr::from_str_with_options(&text, options).map_err(|error| malformed(Some(error)))?
     };
     normalize(&mut file, path.parent().unwrap_or(&path));
-    // Parsed again for the line, since the driver's error may be that of another version of the parser.
+    // On failure, parse the text again to get a line number. The driver's own error cannot be used for that, since its
+    // type may come from another version of the parser crate.
     serde_json::from_value(file).map_err(|_| malformed(serde_saphyr::from_str::<Kubeconfig>(&text).err()))
 }
 
-/// The driver's decoder panics on truncated UTF-16.
+/// Decodes a file as UTF-16 if it has that byte order mark, and otherwise as UTF-8. The driver's own decoder panics on
+/// truncated UTF-16.
 fn decode(bytes: Vec<u8>) -> io::Result<String> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|pair| pair.try_into().ok().map(unit));
@@ -110,7 +117,7 @@ fn normalize(file: &mut Value, directory: &Path) {
         for entry in named.filter_map(|named| named.get_mut(kind)?.as_object_mut()) {
             normalize_fields(entry, directory);
             if kind == "context" {
-                // An absent reference selects the entry with an empty name.
+                // A context that names no cluster or user selects the entry whose name is empty.
                 entry.entry("cluster").or_insert("".into());
                 entry.entry("user").or_insert("".into());
             }
@@ -119,12 +126,12 @@ fn normalize(file: &mut Value, directory: &Path) {
 }
 
 fn normalize_fields(fields: &mut Map<String, Value>, directory: &Path) {
-    // The driver needs these two even if they are empty.
+    // Remove empty fields, except `name` and `password`, which the driver needs even if they are empty.
     fields.retain(|name, value| matches!(name.as_str(), "name" | "password") || !is_unset(value));
     for (name, value) in fields {
         match (name.as_str(), value) {
             ("exec" | "auth-provider" | "config", Value::Object(inner)) => normalize_fields(inner, directory),
-            // A YAML block leaves newlines behind, and the driver panics on one in a token.
+            // A YAML block scalar leaves newlines in the value, and the driver panics on a newline in a token.
             ("token" | "id-token", Value::String(token)) => token.retain(|c| !c.is_control()),
             (
                 "certificate-authority-data" | "client-certificate-data" | "client-key-data",
@@ -142,12 +149,13 @@ fn normalize_fields(fields: &mut Map<String, Value>, directory: &Path) {
     }
 }
 
-/// kubectl does not distinguish an empty field from an absent one.
+/// Whether `value` is null or an empty string, both of which kubectl treats like an absent field.
 fn is_unset(value: &Value) -> bool {
     value.is_null() || value.as_str() == Some("")
 }
 
-/// A bare name is looked up in `PATH`. A path that only exists in the working directory is also left alone.
+/// Whether a plugin's `command` should be resolved against `directory`, the kubeconfig's. False for a bare name, which
+/// is looked up in `PATH`, and for a path that exists only in the working directory.
 fn is_relative_to_kubeconfig(command: &Path, directory: &Path) -> bool {
     command.components().count() > 1 && (directory.join(command).exists() || !command.exists())
 }
