@@ -10,7 +10,7 @@ use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::audit::FEW_MEMBERS_FINDING;
 
-/// The first releases in which a former leader cannot revoke leases; see etcd's issue 15247.
+/// The first release of each series in which a former leader cannot revoke leases; see etcd's issue 15247.
 const SAFE_LEADERS: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
 pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreError> {
@@ -31,7 +31,8 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
     let (version, is_restricted, members) = connection.read(request).await?;
     let mut findings = Vec::new();
     if is_restricted {
-        // Every release that restricts `Status` is newer than `SAFE_LEADERS`.
+        // The level is not lowered, because every release that restricts the `Status` call to root is newer than
+        // `FIRST_SAFE_VERSIONS`.
         findings.push(Finding::new(
             Level::P2,
             "the version was not checked: this etcd reports it only to the root role",

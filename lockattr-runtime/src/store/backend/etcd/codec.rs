@@ -1,11 +1,12 @@
-//! The etcd keys ("names") of records and markers.
+//! Maps lock keys to the etcd keys of their records and markers.
 //!
-//! Invariant: a lock key appears verbatim in a name. Lock keys have no control characters, so one can terminate a key.
+//! Invariant: a lock key appears verbatim in its etcd keys. Lock keys have no control characters, so a control byte can
+//! serve as an unambiguous suffix.
 
-/// The first byte after those that terminate a marker's name.
+/// A marker's etcd key ends in the byte 0 or 1. This is the exclusive upper bound of that suffix.
 const MARKER_SUFFIX_END: u8 = 2;
 
-/// A half-open range of names.
+/// A half-open range of etcd keys.
 type Range = (Vec<u8>, Vec<u8>);
 
 #[derive(Clone, Debug)]
@@ -35,12 +36,13 @@ impl Codec {
         self.under_record_prefix(key)
     }
 
-    /// One of the two names that a key's marker alternates between.
-    pub(super) fn marker_name(&self, key: &str, mark: u8) -> Vec<u8> {
-        with_suffix(self.under_marker_prefix(key), mark)
+    /// The etcd key of the marker of `key`. A marker alternates between two etcd keys, which end in the byte `suffix`,
+    /// 0 or 1.
+    pub(super) fn marker_name(&self, key: &str, suffix: u8) -> Vec<u8> {
+        with_suffix(self.under_marker_prefix(key), suffix)
     }
 
-    /// The range that covers both names of a key's marker.
+    /// The range that covers both etcd keys that the marker of `key` can have.
     pub(super) fn marker_range(&self, key: &str) -> Range {
         (self.marker_name(key, 0), self.marker_name(key, MARKER_SUFFIX_END))
     }
@@ -69,10 +71,10 @@ impl Codec {
         std::str::from_utf8(name.strip_prefix(&*self.under_record_prefix(""))?).ok()
     }
 
-    /// The lock key of a marker, and which of its two names it has.
+    /// Splits a marker's etcd key into the lock key and the suffix byte.
     pub(super) fn parse_marker_name<'a>(&self, name: &'a [u8]) -> Option<(&'a str, u8)> {
-        let (mark, key) = name.strip_prefix(&*self.under_marker_prefix(""))?.split_last()?;
-        Some((std::str::from_utf8(key).ok()?, *mark))
+        let (suffix, key) = name.strip_prefix(&*self.under_marker_prefix(""))?.split_last()?;
+        Some((std::str::from_utf8(key).ok()?, *suffix))
     }
 }
 
@@ -81,7 +83,8 @@ fn with_suffix(mut name: Vec<u8>, end: u8) -> Vec<u8> {
     name
 }
 
-/// The first name after all that begin with `name`. No byte of UTF-8 is 255.
+/// The exclusive upper bound of the etcd keys that begin with `name`. Appending 255 works because UTF-8 never contains
+/// that byte.
 fn prefix_end(name: Vec<u8>) -> Vec<u8> {
     with_suffix(name, u8::MAX)
 }

@@ -22,12 +22,12 @@ pub(super) enum ErrorKind {
 
 /// The gRPC codes with which etcd rejects a request: invalid argument, not found, permission denied, resource
 /// exhausted, failed precondition, out of range, unimplemented, unauthenticated. The driver uses the same codes for
-/// some broken connections, but only its own statuses have a `source`.
+/// some broken connections; those statuses have a `source`, whereas etcd's have none.
 const REJECTION_CODES: [i32; 8] = [3, 5, PERMISSION_DENIED, 8, 9, 11, UNIMPLEMENTED, 16];
 const PERMISSION_DENIED: i32 = 7;
 const UNIMPLEMENTED: i32 = 12;
-/// etcd checks its quota before a write, and again while applying it. In the second case it returns this error although
-/// the write took effect.
+/// etcd's message for an exceeded storage quota. etcd checks the quota before a write, and again while applying it. In
+/// the second case it returns this error although the write took effect.
 const DATABASE_FULL: &str = "etcdserver: mvcc: database space exceeded";
 const THROTTLED: &str = "etcdserver: too many requests";
 
@@ -63,7 +63,8 @@ pub(super) fn is_login_required(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message() == "etcdserver: user name is empty")
 }
 
-/// Whether a connection could not be made. One that breaks later may have carried the request.
+/// Whether the error is a failure to connect, so that nothing was sent. A connection that broke later does not count,
+/// since it may have carried the request.
 fn is_connect_error(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut causes = std::iter::successors(Some(error), |error| (**error).source());
     causes.any(|cause| {
@@ -105,12 +106,13 @@ pub(super) fn is_denied(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.source().is_none() && status.code() as i32 == PERMISSION_DENIED)
 }
 
-/// Whether the login, a certificate or the kind of server is wrong. An expired token is not: the driver replaces it.
+/// Whether retrying cannot help, because the login, a certificate or the kind of server is wrong. An expired token does
+/// not count, since the driver replaces it.
 pub(super) fn is_permanent(error: &Error) -> bool {
     match error {
         Error::InvalidArgs(_) | Error::InvalidUri(_) | Error::InvalidMetadataValue(_) => true,
         Error::GRpcStatus(status) if status.code() as i32 == UNIMPLEMENTED => true,
-        // These share their status codes with transient failures.
+        // Login and certificate errors share their status codes with transient failures, so check the message.
         _ => {
             let text = error_message(error).to_ascii_lowercase();
             ["etcdserver: authentication", "etcdserver: user name", "certificate", "unknownca"]
@@ -135,7 +137,9 @@ pub(super) fn request_error(error: &Error) -> StoreError {
     .not_retryable_if(is_permanent(error))
 }
 
-/// In TLS 1.3 the server rejects a client certificate after the handshake, and the driver often loses the alert.
+/// If the server closed the connection, adds a hint to check the TLS port and the client certificate. In TLS 1.3 the
+/// server rejects a client certificate only after the handshake, and the driver often loses the alert that gives the
+/// reason.
 pub(super) fn tls_connect_error(error: StoreError) -> StoreError {
     let why = error.source().map(ToString::to_string).unwrap_or_default();
     if !error.is_retryable() || !["closed", "pipe", "reset"].iter().any(|word| why.contains(word)) {

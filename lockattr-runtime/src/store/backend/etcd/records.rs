@@ -21,9 +21,10 @@ pub struct Revision {
     /// The revision in which the record was written; 0 if there is none.
     record: i64,
     is_marked: bool,
-    /// The lease of the marker; 0 if there is none, or if etcd did not report it.
+    /// The ID of the etcd lease that the marker is attached to; 0 if there is no marker, or if etcd did not report the
+    /// ID.
     lease: i64,
-    /// Which of its two names the marker has.
+    /// The last byte of the marker's etcd key, which alternates between 0 and 1.
     mark: u8,
 }
 
@@ -35,7 +36,7 @@ pub(super) struct EtcdCells {
 impl EtcdCells {
     pub(super) async fn read(&self, key: &str) -> Result<Cell<Revision>, StoreError> {
         let (first, end) = self.codec.marker_range(key);
-        // Not keys-only: etcd 3.7 omits the lease from those reads.
+        // Do not use the `keys_only` option, although markers have no value: etcd 3.7 then omits their lease IDs.
         let marks = TxnOp::get(first, Some(GetOptions::new().with_range(end)));
         let found = self.read_cells(TxnOp::get(self.codec.record_name(key), None), marks).await?;
         Ok(found.into_iter().next().map_or_else(|| Cell::new([], Revision::default()), |(_, cell)| cell))
@@ -51,8 +52,8 @@ impl EtcdCells {
             Some(span) => self.connection.grant_lease(span).await?,
             None => 0,
         };
-        // Waiters are notified when a marker is deleted. So if a write frees capacity but keeps the marker, the marker
-        // switches to its other name.
+        // Waiters are woken only when a marker is deleted. So if a sharer releases the key while others still hold it,
+        // move the marker to its other etcd key, which deletes the old one.
         let mark = if change.frees() && seen.is_marked { 1 - seen.mark } else { seen.mark };
         let (record, name) = (self.codec.record_name(key), |mark| self.codec.marker_name(key, mark));
         let is_seen = Compare::mod_revision(record.clone(), CompareOp::Equal, seen.record);
@@ -74,7 +75,8 @@ impl EtcdCells {
                 }
             })?;
         let is_done = response.succeeded();
-        // Revokes the etcd lease that has no marker now, which would only burden the server.
+        // Revoke the etcd lease that is left without a marker, since it would only burden the server: the old one if
+        // the write succeeded, and otherwise the new one.
         self.connection.revoke_lease(if is_done { seen.lease } else { lease });
         let revision = response.header().ok_or_else(unexpected_response)?.revision();
         let record = if change.bytes().is_empty() { 0 } else { revision };
@@ -88,7 +90,8 @@ impl EtcdCells {
         limit: usize,
     ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-        // Markers sort like their records, and no record has two. So the first `limit` markers cover this page.
+        // Markers sort in the same order as their records, and each record has at most one. So the first `limit`
+        // markers include those of the first `limit` records.
         let [records, marks] = self
             .codec
             .page_ranges(prefix, after)
@@ -125,12 +128,13 @@ impl EtcdCells {
         for record in records.kvs() {
             let Some(key) = self.codec.parse_record_name(record.key()) else { continue };
             let is_marked = marks.contains_key(key);
-            // An empty value would mean a free key. An unreadable one is an error for this key alone.
+            // A record that has a marker must not be empty, which would read as a free key. Substitute an undecodable
+            // value, which causes an error for this key alone.
             let bytes = if is_marked && record.value().is_empty() { b"?" } else { record.value() };
             let (lease, mark) = marks.get(key).copied().unwrap_or_default();
             let cell = Cell::new(bytes, Revision { record: record.mod_revision(), is_marked, lease, mark });
             let cell = if is_marked && lease == 0 { cell.untimed() } else { cell };
-            // A truncated response says nothing about the markers after its last one.
+            // If the list of markers was truncated, it is unknown whether keys after the last listed marker have one.
             let is_known = !is_truncated || Some(key) <= last_marked;
             cells.push((key.to_owned(), if is_known { cell.marked(is_marked) } else { cell }));
         }
@@ -145,8 +149,9 @@ impl EtcdCells {
         self.connection.write(write).await
     }
 
-    /// Checks permissions with a write whose condition never holds, since etcd checks them before it compares. Reads
-    /// first, because only a read searches for a responsive member and waits for a slow login.
+    /// Checks write permission with a transaction whose condition never holds: etcd checks permissions before it
+    /// evaluates the condition. Sends a read first, because only a read searches for a responsive member and waits for
+    /// a slow login.
     pub(super) async fn check_permissions(&self) -> Result<(), StoreError> {
         self.scan("", None, 1).await?;
         let (record, mark) = (self.codec.record_name("check"), self.codec.marker_name("check", 0));

@@ -19,7 +19,7 @@ const GO_AWAY: u8 = 7;
 
 struct FakeMember {
     address: String,
-    /// The kinds of the frames that it has received.
+    /// The kinds of the HTTP/2 frames that this member has received.
     frames: Arc<Mutex<Vec<u8>>>,
 }
 
@@ -32,14 +32,14 @@ impl FakeMember {
         let frames = Arc::clone(&member.frames);
         thread::spawn(move || {
             for stream in listener.incoming() {
-                // The client may end it at any time.
+                // Ignore errors, because the client may close the connection at any time.
                 serve(stream.unwrap(), &frames, response.as_deref()).ok();
             }
         });
         member
     }
 
-    /// Waits until it has received a frame of this kind.
+    /// Waits until this member has received a frame of the given kind.
     async fn wait_for_frame(&self, kind: u8) {
         while !self.has_received(kind) {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -140,7 +140,7 @@ async fn only_a_connection_with_a_request_in_flight_is_pinged() {
     member.wait_for_frame(HEADERS).await;
     cancelled.abort();
     member.wait_for_frame(RESET).await;
-    // A minute passes at once.
+    // Pause tokio's clock, so that the minute of sleep passes instantly.
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(60)).await;
     tokio::time::resume();

@@ -8,8 +8,8 @@ use etcd_client::{Client, ConnectOptions, Error};
 use crate::store::support::tls::Tls;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a connection with a request in flight is pinged. etcd closes one that is pinged more often than every five
-/// seconds, or while it is idle.
+/// How often a connection with a request in flight is pinged. etcd closes a connection that is pinged more often than
+/// every five seconds, or while it is idle.
 const HTTP2_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(6);
 const HTTP2_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often TCP probes an idle connection, so that firewalls do not drop it.
@@ -30,7 +30,7 @@ impl Connector {
             .with_keep_alive(HTTP2_KEEPALIVE_INTERVAL, HTTP2_KEEPALIVE_TIMEOUT)
             .with_keep_alive_while_idle(false)
             .with_tcp_keepalive(TCP_KEEPALIVE)
-            // A member without a leader then rejects requests instead of waiting for one.
+            // Makes a member that has no leader reject requests, instead of waiting for a leader.
             .with_require_leader(true)
             .with_auto_token_refresh(true);
         let connector = Self {
@@ -72,7 +72,7 @@ impl Connector {
         Self { user: None, ..self.clone() }
     }
 
-    /// The driver's futures are boxed because they are large.
+    /// Creates a client for the member at `address`. The driver's futures are boxed because they are large.
     pub(crate) async fn connect(&self, address: &str) -> Result<Arc<Client>, Error> {
         let settings = Some(match &self.user {
             Some((name, password)) => self.settings.clone().with_user(name, password),

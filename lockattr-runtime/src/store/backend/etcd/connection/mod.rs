@@ -26,11 +26,13 @@ use crate::store::dispatch::{self, Dispatcher, Limits};
 
 /// How long a response may take. It exceeds the locker's own timeout of five seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
-/// After this long without a response, later requests go to the next member, and a read is retried there.
+/// The minimum time to wait for a member's response before later requests go to the next member, and a read is retried
+/// there.
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(400);
-/// The limit to which [`MIN_HEDGE_DELAY`] grows for a distant cluster.
+/// The maximum time to wait for a member's response before switching to the next member. The wait grows from
+/// [`MIN_HEDGE_DELAY`] with the cluster's latency.
 const MAX_HEDGE_DELAY: Duration = Duration::from_secs(3);
-/// How many unused leases are revoked at a time. Any others expire by themselves.
+/// How many unused etcd leases may be revoked concurrently. Any beyond this limit are left to expire.
 const MAX_REVOCATIONS: usize = 1_024;
 
 pub(super) struct Connection {
@@ -47,7 +49,7 @@ pub(super) struct Connection {
 struct Member {
     address: String,
     client: OnceCell<Arc<Client>>,
-    /// Used instead of `client` until authentication is enabled.
+    /// A client without credentials, which is used instead of `client` while the cluster has authentication disabled.
     anonymous: OnceCell<Arc<Client>>,
     /// When the last refresh of an outdated token began.
     last_token_refresh: Mutex<Option<Instant>>,
@@ -81,7 +83,8 @@ impl Member {
             response => return response,
         }
         let mut login = self.last_token_refresh.lock().await;
-        // One login is enough for all requests that were rejected.
+        // Refresh the token only if no refresh has begun since this request was sent, so that all rejected requests
+        // share one login.
         if login.is_none_or(|began| began < sent_at) {
             let began = Instant::now();
             client.refresh_token().await?;
@@ -93,7 +96,7 @@ impl Member {
 }
 
 impl Connection {
-    /// Does not connect yet.
+    /// Creates a `Connection` to the members at `addresses`, without contacting them yet.
     pub(super) fn new(addresses: Vec<String>, connector: Connector) -> Self {
         let members = addresses.into_iter().map(|address| Member::new(address, OnceCell::new())).collect();
         Self::from_members(members, connector)
@@ -135,7 +138,7 @@ impl Connection {
         self.current.compare_exchange(member, next, Ordering::Relaxed, Ordering::Relaxed).ok();
     }
 
-    /// Must run on the keeper.
+    /// Returns the client for the member with this index, and connects on first use. Must run on the keeper.
     pub(super) async fn client(&self, member: usize) -> Result<Arc<Client>, Error> {
         let member = &self.members[member];
         if let Some(client) = member.client.get().or(member.anonymous.get()) {
@@ -172,7 +175,8 @@ impl Connection {
             for round in 0..2 * members {
                 dispatch::check_caller()?;
                 let (member, sent_at) = (this.current_member(), Instant::now());
-                // If no member responded in the first pass, the second allows the full timeout.
+                // The first pass over the members uses a short timeout. If none responded, the second pass allows the
+                // full timeout.
                 let limit = if round < members { this.hedge_delay() } else { RESPONSE_TIMEOUT };
                 let response = async {
                     this.members[member].send(&this.connector, this.client(member).await?, &request).await
@@ -195,7 +199,8 @@ impl Connection {
                     }
                 }
                 this.switch_from(member);
-                // Until the latency is known, the first pass may have been too short for every member.
+                // In the second pass, give up after one member has failed slowly, but only if the cluster's latency is
+                // known. Otherwise the first pass may have been too short for every member.
                 let knows_latency = this.latency_ms.load(Ordering::Relaxed) > 0;
                 if knows_latency && round >= members && sent_at.elapsed() >= MAX_HEDGE_DELAY / 2 {
                     break;
@@ -254,7 +259,7 @@ impl Connection {
         let granted =
             self.read(move |client| async move { client.lease_client().grant(seconds, None).await });
         let granted = granted.await?;
-        // Without a marker that lasts, the held key would look free.
+        // Reject a missing or shorter etcd lease: the marker would disappear early, and the held key would look free.
         if granted.id() == 0 || granted.ttl() < seconds {
             return Err(StoreError::refused(format!(
                 "the server did not grant a lease of {seconds} s; use etcd 3.4 or later"
@@ -264,7 +269,8 @@ impl Connection {
         Ok(granted.id())
     }
 
-    /// Revokes an etcd lease in the background. If that fails, the lease expires.
+    /// Revokes an etcd lease in the background; an ID of 0 is ignored. If the revocation fails, the lease expires by
+    /// itself.
     pub(super) fn revoke_lease(self: &Arc<Self>, lease: i64) {
         let Some(keeper) = Keeper::get().ok().filter(|_| lease != 0) else { return };
         let Ok(slot) = Arc::clone(&self.revocations).try_acquire_owned() else { return };
@@ -281,7 +287,8 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         if self.is_forked() {
-            // The driver's tasks stayed in the parent process. Their queues may be locked forever here.
+            // Leak the clients in a forked child: the driver's tasks stayed in the parent process, so their queues may
+            // be locked forever here.
             std::mem::forget(std::mem::take(&mut self.members));
         }
     }

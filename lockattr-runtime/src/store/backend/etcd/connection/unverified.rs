@@ -12,7 +12,8 @@ use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use tokio::sync::mpsc;
 use tonic::transport::{self, Endpoint, Uri, channel::Change};
 
-/// Replaces the verifier of the one endpoint that the driver adds to its channel.
+/// Builds a channel that skips certificate verification, by replacing the verifier of the one endpoint that the driver
+/// adds.
 #[derive(Clone)]
 pub(super) struct Unverified(pub(super) TlsOptions);
 
@@ -28,7 +29,8 @@ impl BalancedChannelBuilder for Unverified {
         let verifier = Arc::new(AnyCertificate(algorithms()));
         tokio::spawn(async move {
             while let Some(Change::Insert(uri, endpoint)) = changes.recv().await {
-                // The driver has already validated the options on this endpoint.
+                // This is not expected to fail, because the driver has already validated the same TLS options on this
+                // endpoint.
                 let unverified = endpoint.clone().tls_config_with_verifier(self.0.clone(), verifier.clone());
                 endpoints.send(Change::Insert(uri, unverified.unwrap_or(endpoint))).await.ok();
             }
