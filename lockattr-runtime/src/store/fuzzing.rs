@@ -21,12 +21,12 @@ use crate::lease::{FencingToken, Holder, Lease, Mode, Owner};
 use crate::time::Moment;
 
 const TTL: Duration = Duration::from_secs(10);
-/// The seeds have live leases at this time.
+/// A time at which the leases in the fuzz targets' seed inputs are live.
 const AT: ClockReading =
     ClockReading { now: Moment::from_nanos(5_000), wall: Duration::from_secs(1_700_000_000) };
-/// The owner of a record in the seeds.
+/// The owner of a record in the seed inputs.
 const OWNER: Owner = Owner::from_uuid(Uuid::from_u128(1));
-/// A member of a group in the seeds.
+/// A member of a group in the seed inputs.
 const MEMBER: Owner = Owner::from_uuid(Uuid::from_u128(2));
 
 /// Parses the URL of any store, and returns the error message if it is rejected.
@@ -98,7 +98,8 @@ pub fn mongodb_record(document: &mongodb::bson::Document) {
     }
 }
 
-/// The record after each kind of request. None may lower its token.
+/// Applies each kind of request to its own copy of `record`, and returns the copies. Panics if a request lowers the
+/// fencing token.
 fn records_after_each_request(record: &RecordData, at: ClockReading) -> Vec<RecordData> {
     let mut all = Vec::new();
     let mut apply = |request: &dyn Fn(&mut RecordData)| {
