@@ -26,14 +26,16 @@ use crate::store::rules::ops::{
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
-/// The maximum number of tries per step. Each conflict means that another request has succeeded.
+/// How many times a rule's compare-and-swap is tried before the operation fails. Each conflict means that another
+/// request has succeeded.
 pub(crate) const MAX_CAS_ATTEMPTS: usize = 64;
 
-/// The maximum number of tries to reserve a key for a waiting writer. They delay a response that is already known.
+/// How many times to try the write that reserves a key for a waiting writer. The limit is low because the writer's
+/// rejection is already known, and these tries delay it.
 const MAX_RESERVATION_ATTEMPTS: usize = 2;
 
-/// How long a request waits for a stripe before replacing it. The timeout of an acquisition attempt is a second or
-/// more.
+/// How long a request waits for a stripe (one mutex of a [`StripedMutex`]) before replacing it with a new one. This is
+/// well below the timeout of an acquisition attempt, which is a second or more.
 const STRIPE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Serializes this process's requests to join a group, using one mutex per hash bucket of keys. If many requests read a
@@ -47,7 +49,8 @@ pub(crate) struct StripedMutex([Mutex<Arc<Stripe>>; 32]);
 type Stripe = tokio::sync::Mutex<()>;
 
 impl StripedMutex {
-    /// Returns `None` if no timer is available, because the wait might then never end.
+    /// Locks the mutex for `key`. Returns `None` instead of waiting if the keeper cannot provide a timer, because the
+    /// wait might then never end.
     async fn lock(&self, key: &str) -> Option<OwnedMutexGuard<()>> {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
@@ -102,7 +105,8 @@ pub(crate) enum CasResult {
 pub(crate) trait CasBackend: Sync {
     type Version: Send + Sync;
 
-    /// `once_per` windows are truncated to a multiple of this, for compatibility with the first release.
+    /// The precision with which the store handles `once_per` periods. A period is rounded down to a multiple of this,
+    /// for compatibility with lockattr's first version.
     const WINDOW_RESOLUTION: Duration = Duration::from_nanos(1);
 
     fn key_locks(&self) -> &StripedMutex;
@@ -118,13 +122,13 @@ pub(crate) trait CasBackend: Sync {
         event: Option<&Event>,
     ) -> impl Future<Output = Result<CasResult, StoreError>> + Send;
 
-    /// Whether an unchanged record must be written anyway, because the store cannot otherwise confirm what the response
-    /// depends on.
+    /// Whether to write the record even though the rule left it unchanged. A store needs this if only a successful
+    /// write can confirm the response's assumption, `depends_on`.
     fn must_write(&self, _key: &str, _snapshot: &Snapshot<Self::Version>, _depends_on: DependsOn) -> bool {
         false
     }
 
-    /// Grants a released or never used key to an owner that has not held it before.
+    /// Fast path: grants a released or never used key to an owner that has not held it before.
     fn try_acquire(
         &self,
         _lease: &Lease,
@@ -132,12 +136,12 @@ pub(crate) trait CasBackend: Sync {
         async { Ok(Err(None)) }
     }
 
-    /// Extends a live lease, and returns its remaining time.
+    /// Fast path: extends a live lease, and returns its remaining time. `None` falls back to reading the record.
     fn try_renew(&self, _lease: &Lease) -> impl Future<Output = Result<Option<Duration>, StoreError>> + Send {
         async { Ok(None) }
     }
 
-    /// Ends a lease. Returns `None` if the outcome has to be read from the record.
+    /// Fast path: ends a lease. Returns `None` if the outcome has to be read from the record.
     fn try_release(
         &self,
         _lease: &Lease,
@@ -188,7 +192,8 @@ pub(crate) async fn apply_rule<R: Rule>(
 
 pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result<Acquired, StoreError> {
     if lease.mode != Mode::Exclusive {
-        // An operation that has a dispatcher slot must not wait here: the stripe's holder may be waiting for that slot.
+        // Skip the per-key mutex if this operation already has a dispatcher slot. The mutex's holder may be waiting for
+        // that slot, so waiting for the mutex could deadlock.
         let lock = backend.key_locks().lock(&lease.key);
         let _guard = if dispatch::has_slot() { None } else { Some(dispatch::wait_in_queue(lock).await?) };
         return apply_rule(backend, &lease.key, Acquire(lease)).await;
@@ -246,7 +251,8 @@ pub(crate) async fn release<S: CasBackend>(
     apply_rule(backend, &lease.key, Release(unused.as_ref().unwrap_or(lease), keep)).await
 }
 
-/// If a group blocks `leases` at index `blocked`, temporarily blocks new members on that key and those of lower rank.
+/// Called when the key at index `blocked` was unavailable. If a group holds that key and `leases` are a waiting
+/// writer's, temporarily keeps new members out of that key and out of the keys of lower rank.
 ///
 /// Errors are ignored: the response to this attempt is already known, and the next attempt tries again.
 pub(crate) async fn reserve_keys_for_writer(backend: &impl CasBackend, leases: &[Lease], blocked: usize) {

@@ -14,7 +14,7 @@ use crate::store::rules::ops::{ForceRelease, Reopen};
 pub(crate) trait DispatchedStore: Store + Clone {
     fn cas_backend(&self) -> &impl CasBackend;
 
-    /// `None` runs operations on the caller's task.
+    /// The dispatcher that runs the store's operations. With `None`, they run on the caller's task.
     fn dispatcher(&self) -> Option<&Dispatcher>;
 
     fn acquisition_priority(owner: Owner) -> Priority {

@@ -21,21 +21,23 @@ use crate::store::rules::group;
 use crate::store::rules::ops::{self, Acquire};
 use crate::store::rules::record_data::RecordData;
 
-/// Further waiters get an entry once there is room, still in arrival order.
+/// The maximum length of a waitlist. Further waiters get an entry once there is room, still in arrival order.
 pub(crate) const MAX_WAITLIST_ENTRIES: usize = 128;
 /// An entry expires after this long unless its waiter refreshes it.
 pub(crate) const WAITLIST_ENTRY_TTL: Duration = Duration::from_secs(60);
-/// If a key stays available for longer than this, the waiters ahead are suspected to have crashed.
+/// If a key stays available for this long per waiter ahead (up to 12), the caller suspects that those waiters have
+/// crashed.
 const IDLE_SUSPICION_THRESHOLD: Duration = Duration::from_millis(40);
-/// The minimum time that a suspected waiter gets to refresh its entry.
+/// A waiter that is suspected to have crashed gets at least this long to refresh its entry before it is evicted.
 const MIN_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
-/// The key of the waitlist's record. Lock keys have no control characters, and the longest leaves no room for a prefix.
+/// The key of the record that stores the waitlist of `key`. It starts with a control character, which no lock key
+/// contains. It uses a hash of `key`, because the longest lock key leaves no room for a prefix.
 pub(crate) fn record_key(key: &str) -> String {
     format!("\u{1}waitlist:{}", HEXLOWER.encode(&Sha256::digest(key)[..16]))
 }
 
-/// Times are microseconds of the store's wall clock.
+/// One waiter in a waitlist. Times are microseconds of the store's wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WaitlistEntry {
     arrival: u64,
@@ -44,7 +46,7 @@ pub(crate) struct WaitlistEntry {
     is_shared: bool,
 }
 
-/// Skips malformed entries.
+/// Parses the waitlist that is stored in a record's label, skipping malformed entries.
 pub(crate) fn decode(label: &str) -> Vec<WaitlistEntry> {
     let entry = |text: &str| {
         let mut fields = text.split(':');
@@ -66,7 +68,8 @@ pub(crate) fn encode(entries: &[WaitlistEntry]) -> String {
     entries.iter().map(text).collect::<Vec<_>>().join(" ")
 }
 
-/// Applies `request` to the waitlist `list` of the key whose record is `lock`. Most polls leave it unchanged.
+/// Applies `request` to the waitlist record `list`, and returns the waiter's status. `lock` is the record of the key
+/// itself. Most polls leave `list` unchanged.
 pub(crate) fn step(
     lock: &RecordData,
     list: &mut RecordData,
@@ -78,7 +81,8 @@ pub(crate) fn step(
     let now = after(Duration::ZERO);
     let since = |micros: u64| Duration::from_micros(now.saturating_sub(micros));
     let mut entries = decode(&list.holder.label);
-    // A later expiry was written before the clock went back.
+    // Drop expired entries, and those that expire implausibly late because they were written before the clock went
+    // back.
     entries.retain(|entry| now < entry.expires && entry.expires <= after(WAITLIST_ENTRY_TTL * 2));
     // Drop waiters that were already granted the key: they remove their own entries only later, in the background.
     let is_served = |entry: &WaitlistEntry| {
@@ -99,12 +103,14 @@ pub(crate) fn step(
 
     let (key, must_attempt) = dry_run(lock, lease, at);
     let is_available = matches!(key, KeyState::Available { .. });
-    // Callers that add no entry check concurrently, and would all count on the same spare permits.
+    // A caller that adds no entry (`ttl` is zero) skips nobody. Many such callers may check at once, and they would all
+    // count on the same spare permits.
     let mut passable = 0..if ttl.is_zero() { 0 } else { skippable_shared_waiters(lock, lease, at) };
     let (passed, mut waiters_ahead): (Vec<_>, Vec<_>) = (entries.iter_mut().filter(|entry| **entry < own))
         .partition(|entry| entry.is_shared && passable.next().is_some());
-    // A dead waiter is evicted by shortening its entry's expiry, which all versions honor and a live waiter restores.
-    // This is stored in the list, so the grace period is paid only once, however many callers give up in the meantime.
+    // To evict a waiter that seems dead, shorten its entry's expiry. All versions of lockattr honor the expiry, and a
+    // live waiter extends it again. The shorter expiry is stored in the list, so the grace period runs only once,
+    // however many callers give up in the meantime.
     let shorten = |entry: &mut WaitlistEntry, left: Duration| entry.expires = entry.expires.min(after(left));
     if let Some(first) =
         waiters_ahead.first().filter(|first| first.expires > after(GRACE_PERIOD) && !request.is_cleanup)
@@ -112,7 +118,8 @@ pub(crate) fn step(
         let idle = if let KeyState::Available { idle } = key { idle } else { Duration::ZERO };
         let suspected = request.suspected_waiter.filter(|(id, _)| *id == first.id).map(|(_, time)| time);
         let unused = suspected.unwrap_or_default().max(idle).min(since(first.arrival));
-        // The nearest live waiter acts first, because each shortened entry costs its waiter a write.
+        // The threshold grows with the number of waiters ahead, so that the live waiter nearest to the front acts
+        // first. That shortens the fewest entries, each of which costs its waiter a write to restore.
         if unused >= IDLE_SUSPICION_THRESHOLD * saturating_u32(waiters_ahead.len()).min(12) {
             let left = GRACE_PERIOD.saturating_sub(unused).max(MIN_GRACE_PERIOD);
             for entry in &mut waiters_ahead {
@@ -120,7 +127,8 @@ pub(crate) fn step(
             }
         }
     } else if waiters_ahead.is_empty() && is_available && matches!(lease.mode, Mode::Permits(_)) {
-        // A dead waiter would otherwise keep a permit unused.
+        // The caller is about to skip these waiters, for whom permits are set aside. Shorten their entries, or a dead
+        // one would keep its permit unused.
         for entry in passed {
             shorten(entry, GRACE_PERIOD);
         }
@@ -133,7 +141,8 @@ pub(crate) fn step(
         waiters_ahead: ahead,
         first_waiter: first.map(|first| (first.id, Duration::from_micros(first.expires - now))),
         other_waiters: saturating_u32(entries.len()),
-        // In a steady state, the first waiter has waited for one grant per entry in the list.
+        // Estimate the time between grants: in a steady state, the first waiter has waited for one grant per entry in
+        // the list.
         grant_interval: entries
             .first()
             .map_or(Duration::ZERO, |first| since(first.arrival) / saturating_u32(entries.len())),
@@ -159,9 +168,10 @@ fn saturating_u32(entries: usize) -> u32 {
 /// How many of the earlier readers and permit waiters `lease` need not wait for.
 fn skippable_shared_waiters(lock: &RecordData, lease: &Lease, at: ClockReading) -> usize {
     match lease.mode {
-        // After a group, a writer goes next, because its reservation blocks new readers and permit holders.
+        // A writer waits for earlier sharers, unless a group holds the key. In that case it goes next anyway, because
+        // its reservation blocks new readers and permit holders.
         Mode::Exclusive if !group::is_group(&lock.holder) => 0,
-        // As many as there are free permits besides its own.
+        // A permit waiter may skip one earlier waiter for each free permit besides the one that it needs.
         Mode::Permits(permits) => usize::try_from(permits.get() - 1)
             .unwrap_or(usize::MAX)
             .saturating_sub(group::permits_in_use(lock, lease, at.now)),
@@ -169,8 +179,11 @@ fn skippable_shared_waiters(lock: &RecordData, lease: &Lease, at: ClockReading) 
     }
 }
 
-/// What an attempt would find, and whether one is needed regardless of the waitlist: to block new readers, to shorten a
-/// lease after the clock went back, to report a conflicting mode, or to learn of a grant whose response was lost.
+/// Simulates an acquisition on a copy of `lock`. Returns the key's state, and whether the caller must make a real
+/// attempt even if it is not first in the waitlist.
+///
+/// A real attempt is needed to block new readers, to shorten a lease after the clock went back, to report a conflicting
+/// mode, or to learn of a grant whose response was lost.
 fn dry_run(lock: &RecordData, lease: &Lease, at: ClockReading) -> (KeyState, bool) {
     let mut trial = lock.clone();
     let outcome = ops::step(&mut trial, Acquire(lease), at).map(|(acquired, _)| acquired);
@@ -186,12 +199,14 @@ fn dry_run(lock: &RecordData, lease: &Lease, at: ClockReading) -> (KeyState, boo
     (KeyState::Available { idle }, conflicts || is_own)
 }
 
-/// The request's dispatcher priority. A cleanup is ordered after its owner's earlier requests.
+/// The dispatcher priority of a waitlist request. Removing an entry counts as a release, so that it runs after its
+/// owner's earlier requests.
 pub(crate) fn priority(lease: &Lease, request: WaitlistRequest) -> Priority {
     if request.is_cleanup { Priority::Release(lease.owner) } else { Priority::Acquisition(lease.owner) }
 }
 
-/// Runs [`step`] by compare-and-swap. `snapshots` has the records of the key and of its waitlist, read in one request.
+/// Runs [`apply_request`] and writes the waitlist by compare-and-swap. `snapshots` has the records of the key and of
+/// its waitlist, read in one request.
 pub(crate) async fn update<S: CasBackend>(
     backend: &S,
     lease: &Lease,

@@ -18,7 +18,8 @@ use crate::time::Moment;
 /// After this many new keys, those that were not used meanwhile are evicted.
 const MAX_KEYS_PER_GENERATION: usize = 10_000;
 
-/// A record's own clock. It showed `base` at the local time `since`, and advances with this process's clock.
+/// The clock on which a record's times are measured, since the store has none. It showed `base` when this process's
+/// clock showed `since`, and both advance at the same rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordClock {
     pub(super) base: Moment,
@@ -36,8 +37,8 @@ impl RecordClock {
 pub(super) struct Observation {
     stamp: Uuid,
     pub(super) clock: RecordClock,
-    /// Whether this process wrote it. The clock then started before the write and not at the first read, so it also
-    /// bounds how long the owner may consider its lease valid.
+    /// Whether this process wrote this version. If so, `clock` started before the write and not at the first read, so
+    /// it can also tell the owner how long its lease is still valid.
     pub(super) is_own_write: bool,
     /// Whether this process had not seen the record before.
     pub(super) is_first_read: bool,
@@ -107,7 +108,8 @@ impl<V: Clone> RecordCache<V> {
         done
     }
 
-    /// Records that the key had this record at `moment`, and returns the observation with the record's clock.
+    /// Notes that `stored` was read from the key at the local time `moment`. Returns what is known about this version
+    /// of the record, including its clock.
     pub(super) fn observe(&self, key: &str, stored: &StoredRecord, moment: Moment) -> Observation {
         self.with_entry(key, |entry| {
             let stamp = stored.stamp;
@@ -152,7 +154,8 @@ impl<V: Clone> RecordCache<V> {
         });
     }
 
-    /// Returns `true` at most once per `interval` for a key.
+    /// Returns whether the key's timer cell is due for a check, and if so records the check. This returns `true` at
+    /// most once per `interval` for a key.
     pub(super) fn claim_timer_check(&self, key: &str, now: Moment, interval: Duration) -> bool {
         self.with_entry(key, |entry| {
             let is_due = entry.last_timer_check.is_none_or(|last| now.since(last) >= interval);
@@ -163,7 +166,7 @@ impl<V: Clone> RecordCache<V> {
         })
     }
 
-    /// Call this before sending the write.
+    /// Registers `write` as in flight. Call this before sending it.
     pub(super) fn begin_write(&self, key: &str, write: PendingWrite) {
         self.with_entry(key, |entry| entry.pending_writes.push(write));
     }
@@ -194,11 +197,12 @@ impl<V: Clone> RecordCache<V> {
         self.with_entry(key, |entry| entry.pending_writes.iter().any(|pending| pending.replaces == stamp))
     }
 
-    /// What this process wrote last, if it is probably unchanged.
+    /// The record that this process last wrote to the key, with its version. `None` if another process has probably
+    /// changed it since.
     pub(super) fn last_write(&self, key: &str) -> Option<(RecordData, V, Observation)> {
         self.with_entry(key, |entry| {
             let (record, version) = entry.last_written.as_ref()?;
-            // Other processes do not write a held key, but may have acquired a free one.
+            // Other processes rarely write a held key. If the key is free and contended, one has probably acquired it.
             let is_likely = !entry.is_contended || record.expires.is_some();
             is_likely.then(|| Some((record.clone(), version.clone(), entry.observation?)))?
         })

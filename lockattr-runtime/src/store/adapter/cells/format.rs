@@ -25,7 +25,6 @@ use crate::time::Moment;
 const MAGIC: &str = "lockattr";
 const FORMAT_VERSION: &str = "1";
 const MISSING: &str = "-";
-/// The number of fields before the host.
 const FIELDS_BEFORE_HOST: usize = 14;
 
 /// A record, with the metadata of its last write.
@@ -33,7 +32,7 @@ const FIELDS_BEFORE_HOST: usize = 14;
 pub(crate) struct StoredRecord {
     /// Unique to each write. Nil for a missing key.
     pub(super) stamp: Uuid,
-    /// The record's own time at that write.
+    /// The time of that write, on the record's own clock.
     pub(crate) at: Moment,
     pub(crate) record: RecordData,
 }
@@ -60,7 +59,7 @@ pub(crate) fn encode(stored: &StoredRecord) -> Vec<u8> {
     .into_bytes()
 }
 
-/// Empty bytes decode as the record of a key that was never used.
+/// Parses the bytes of a cell. Empty bytes decode as the record of a key that was never used.
 pub(crate) fn decode(bytes: &[u8]) -> Result<StoredRecord, StoreError> {
     if bytes.is_empty() {
         return Ok(StoredRecord { stamp: Uuid::nil(), at: Moment::default(), record: RecordData::default() });

@@ -152,8 +152,8 @@ impl<V> Cell<V> {
         Self { is_marked: Some(is_there), ..self }
     }
 
-    /// Reports that the value has lost its age or its marker's lifetime, as a copy does. If it is a lease, the adapter
-    /// writes the same bytes again.
+    /// Reports that the server no longer tracks this value's age or its marker's lifetime, as happens when it is copied
+    /// or restored. If the value is a lease, the adapter writes the same bytes again to restart the timing.
     pub(crate) fn untimed(self) -> Self {
         Self { is_untimed: true, ..self }
     }
@@ -173,7 +173,7 @@ impl<'a> Change<'a> {
         Self { bytes, mark, frees, only_starts_timing: false }
     }
 
-    /// Whether this rewrites an [untimed](Cell::untimed) value unchanged.
+    /// Whether this writes an [untimed](Cell::untimed) value back unchanged, only so that the server starts timing it.
     pub(crate) const fn only_starts_timing(&self) -> bool {
         self.only_starts_timing
     }
@@ -219,7 +219,7 @@ impl<'a> Change<'a> {
     }
 }
 
-// The bytes contain the owner, which is a capability.
+// `Debug` omits the bytes, because they contain the owner, with which anyone could release the lease.
 impl<V> fmt::Debug for Cell<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { bytes, age, is_marked, .. } = self;

@@ -21,11 +21,14 @@ use crate::store::rules::ops::{self, Acquire, DependsOn, Event, MAX_CLOCK_SKEW, 
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
-/// How long a marker may outlast a minimum hold by the wall clock. With less clock skew than this, the server ends the hold.
+/// If the wall clock shows that a minimum hold ended this long ago, the hold is treated as over even though its marker
+/// still exists. With less clock skew than this, the server ends the hold first, by removing the marker.
 const MARKER_GRACE: Duration = Duration::from_secs(5);
-/// More skew than this between clients is logged.
+/// A warning is logged if the last `once_per` grant is dated further than this in the future, which shows clock skew
+/// between clients.
 const MAX_SKEW: Duration = Duration::from_secs(5);
-/// Keeps wall clocks that are decades off from overflowing a record's time.
+/// A cap on how long ago the wall clock may claim that a lease ended. Without it, a clock that is decades off would
+/// overflow the record's time.
 const MAX_OVERDUE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// What all clones of a store share.
@@ -42,7 +45,7 @@ pub(super) struct CellStoreInner<C: Cells> {
 pub(super) struct RecordVersion<V> {
     cell_version: V,
     pub(super) stamp: Uuid,
-    /// The record's time at its last write.
+    /// The time of the last write, on the record's own clock.
     pub(super) written_at: Moment,
     /// This process's time at the read.
     read_time: Moment,
@@ -54,7 +57,7 @@ pub(super) struct RecordVersion<V> {
 }
 
 impl<V: Clone> RecordVersion<V> {
-    /// The same version, for a record's time that was measured at `moment`.
+    /// A copy of this version, with `moment` as the local time at which the record's clock was read.
     pub(super) fn with_read_time(&self, moment: Moment) -> Self {
         Self { read_time: moment, ..self.clone() }
     }
@@ -169,7 +172,8 @@ impl<C: Cells> CellStoreInner<C> {
         Some(Snapshot { record, version, at })
     }
 
-    /// Applies `request` to the cached record, skipping the read. `None` if it had no effect.
+    /// Applies `request` to the cached record and writes the result, skipping the read. Returns `None` if nothing was
+    /// written, in which case the caller must read the record.
     async fn apply_from_cache<R: Rule>(
         &self,
         key: &str,
@@ -197,7 +201,8 @@ impl<C: Cells> CellStoreInner<C> {
     }
 }
 
-/// The record's time if all its leases and minimum holds are known to have ended.
+/// If the marker or the wall clock shows that all of the record's leases and minimum holds have ended, returns the time
+/// that the record's clock must therefore have reached.
 fn known_end_time(
     stored: &StoredRecord,
     wall: Duration,
@@ -207,13 +212,16 @@ fn known_end_time(
 ) -> Option<Moment> {
     let record = &stored.record;
     let end = record.expires?.max(stored.at);
-    // A store's own clock is better than this machine's.
+    // How long ago the record's leases ended by this machine's wall clock. Unused if the store reports the cell's age,
+    // which is more reliable.
     let overdue = wall.checked_sub(record.idle_since).filter(|_| age.is_none());
     match is_marked {
-        // The server does not report when it removed the marker, and a lock delay must not restart in each new process.
+        // The marker is gone, but the server does not report since when. Estimate that by the wall clock, or the lock
+        // delay would restart in each new process.
         Some(false) if is_first_read => Some(end + overdue.unwrap_or_default().min(MAX_OVERDUE)),
         Some(false) => Some(end),
-        // A marker may last much too long: etcd restarts all leases at each election.
+        // The marker still exists, but it may last much too long: etcd restarts all its leases at each election. So let
+        // the wall clock end a minimum hold.
         Some(true) => (overdue? >= MARKER_GRACE && has_no_holder(record)).then_some(end),
         None => (overdue.is_some() && has_no_holder(record)).then_some(end),
     }
@@ -283,11 +291,12 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
 
     fn must_write(&self, key: &str, snapshot: &Snapshot<Self::Version>, depends_on: DependsOn) -> bool {
         match depends_on {
-            // The write shortens the marker, so that a crashed holder's key is freed on time. A live holder is
-            // unaffected.
+            // Store the removal of expired minimum holds. That shortens the marker, so that a crashed holder's key is
+            // freed on time. A live holder is unaffected.
             _ if snapshot.version.has_pruned_holds => true,
             DependsOn::Record => false,
-            // A group's timer may have counted more time than its record shows.
+            // A lease's remaining time is reliable only if this process wrote the record. For a group it never is,
+            // because the key's timer cell may have counted more time than the record shows.
             DependsOn::Clock => {
                 !snapshot.version.is_timed_from_write
                     || aging::holder_times(&snapshot.record, snapshot.at.now).is_some()

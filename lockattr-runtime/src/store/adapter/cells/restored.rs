@@ -10,13 +10,14 @@ use super::{Cell, Cells, Change, OPERATOR_TARGET, format};
 use crate::error::StoreError;
 
 impl<C: Cells> CellStoreInner<C> {
-    /// Reads a cell, and makes sure that the server times it for later readers.
+    /// Reads a cell. If it holds a lease whose age the server has lost, writes it back unchanged, so that the server
+    /// times it for later readers.
     pub(super) async fn read_and_restore_timing(&self, key: &str) -> Result<Cell<C::Version>, StoreError> {
         let mut cell = self.cells.read(key).await?;
         let span = cell.is_untimed.then(|| format::lease_duration(&cell.bytes)).flatten();
         let Some(span) = span.filter(|span| *span <= self.cells.ttl_range().max) else { return Ok(cell) };
         let change = Change { only_starts_timing: true, ..Change::new(&cell.bytes, Some(span), false) };
-        // After a conflict, the next reader tries again.
+        // Ignore a write conflict: the next reader tries again.
         if let Some(version) = Box::pin(self.cells.replace(key, &cell.version, change)).await? {
             cell.version = version;
             self.restored_warning.call_once(|| {

@@ -43,7 +43,7 @@ const PAGE_SIZE: usize = 1000;
 /// A key shared by multiple processes uses a second cell, `KEY:timer:HASH`, to expire crashed holders.
 pub struct CellStore<C: Cells> {
     inner: Arc<CellStoreInner<C>>,
-    /// Set only by built-in stores.
+    /// Runs the store's operations on the keeper. Only built-in stores have one.
     dispatcher: Option<Dispatcher>,
     /// Caches [`Cells::has_watch`].
     has_watch: Arc<OnceLock<bool>>,
@@ -118,7 +118,8 @@ impl<C: Cells> DispatchedStore for CellStore<C> {
         self.dispatcher.as_ref()
     }
 
-    /// A release invalidates its owner's late writes, so it need not wait for them.
+    /// Does not make a release wait for its owner's acquisitions. On this store a release changes the cell's version,
+    /// so an acquisition that arrives late fails with a conflict.
     fn acquisition_priority(_: Owner) -> Priority {
         Priority::Other
     }
@@ -229,7 +230,7 @@ impl<C: Cells> Store for CellStore<C> {
             let (page, is_last) = self.scan_page("", after.as_deref()).await?;
             after = page.last().map(|(key, _)| key.clone());
             for (key, cell) in page {
-                // An empty value is as deleted as this store allows.
+                // Some stores represent a deleted key as an empty value, so there is nothing left to remove.
                 if cell.bytes.is_empty() {
                     continue;
                 }

@@ -29,14 +29,16 @@ use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
-/// How much of the key its timer's name starts with, so that permissions on a prefix cover both.
+/// A timer cell's name starts with up to this many bytes of its lock's key, so that access permissions on a key prefix
+/// cover both cells.
 const PREFIX_BYTES: usize = 300;
-/// How often to try to update a contended record. A later request tries again.
+/// How many times to try writing a timer's elapsed time to a contended record. A later request tries again.
 const MAX_ATTEMPTS: usize = 8;
 
 type CellSnapshot<C> = Snapshot<RecordVersion<<C as Cells>::Version>>;
 
-/// The half of a stamp that consecutive writes may share.
+/// The first half of a stamp (the unique ID of a write). Consecutive writes to a group's record share this half for as
+/// long as the key's timer stays valid.
 fn stamp_series(stamp: Uuid) -> u64 {
     stamp.as_u64_pair().0
 }
@@ -45,16 +47,18 @@ fn next_in_series(stamp: Uuid) -> Uuid {
     Uuid::from_u64_pair(stamp_series(stamp), Uuid::new_v4().as_u64_pair().1)
 }
 
-/// The stamp and the record's time for the write that replaces `snapshot` with `after`.
+/// Chooses the stamp (unique ID) for the write that replaces `snapshot` with `after`, and the time on the record's
+/// clock to store with it.
 pub(super) fn next_stamp<V>(snapshot: &Snapshot<RecordVersion<V>>, after: &RecordData) -> (Uuid, Moment) {
     let now = snapshot.at.now;
     if aging::holder_times(after, now).is_none() {
         return (Uuid::new_v4(), now);
     }
-    // A write that leaves the group as it is may confirm a lease without showing whose.
+    // Continue the stamp series only if the group changed. A write that leaves the group as it is may confirm a
+    // member's lease without recording whose, so it must invalidate the timer.
     let continues = !snapshot.version.stamp.is_nil() && after.holder != snapshot.record.holder;
     let stamp = if continues { next_in_series(snapshot.version.stamp) } else { Uuid::new_v4() };
-    // The tick orders the renewals in this write before all later ones.
+    // Add a nanosecond, so that the renewals in this write are strictly earlier than those in any later write.
     (stamp, now + Duration::from_nanos(1))
 }
 
@@ -65,9 +69,9 @@ fn timer_key(key: &str) -> String {
 
 struct Timer<V> {
     version: V,
-    /// Belongs to the same series as the stamp of the timed record.
+    /// The ID of the timer's write. It is in the same [`stamp_series`] as the lock record was when the timer started.
     stamp: Uuid,
-    /// The record's time when the timer started.
+    /// The time on the lock record's clock when the timer started.
     start: Moment,
     duration: Duration,
     /// A lower bound on the time since the timer started.
@@ -75,7 +79,8 @@ struct Timer<V> {
 }
 
 impl<V> Timer<V> {
-    /// The record's holders, if one of them has not renewed since this timer started.
+    /// The renewal times of the record's holders, if this timer is still valid for the record and some holder has not
+    /// renewed since it started.
     fn stale_holders(&self, snapshot: &Snapshot<RecordVersion<V>>) -> Option<HolderTimes> {
         let is_valid = stamp_series(self.stamp) == stamp_series(snapshot.version.stamp)
             && self.start <= snapshot.version.written_at;
@@ -85,18 +90,20 @@ impl<V> Timer<V> {
 }
 
 impl<C: Cells> CellStoreInner<C> {
-    /// Applies or starts the key's timer if that is due, and returns the record as it is afterwards.
+    /// Checks the key's timer cell, at most twice per TTL: applies its elapsed time to the record, or starts it.
+    /// Returns the record as it is afterwards.
     pub(super) async fn check_timer_if_due(
         &self,
         key: &str,
         mut snapshot: CellSnapshot<C>,
     ) -> CellSnapshot<C> {
-        // No time is lost between two writes by this process.
+        // The timer is not needed if this process wrote the record last, because it has measured all the time since.
         let is_due = !snapshot.version.is_timed_from_write
             && aging::holder_times(&snapshot.record, snapshot.at.now).is_some_and(|holders| {
                 self.cache.claim_timer_check(key, self.clock.read().now, holders.shortest_ttl / 2)
             });
-        // A failure only delays an expiry, so it must not fail a renewal or a release.
+        // Only log a failure. It merely delays the expiry of a crashed holder, so it must not fail a renewal or a
+        // release.
         if is_due && let Err(error) = Box::pin(self.check_timer(key, &mut snapshot)).await {
             let why = error.source().map(tracing::field::display);
             tracing::warn!(
@@ -114,7 +121,8 @@ impl<C: Cells> CellStoreInner<C> {
         let restarts = match timer.stale_holders(snapshot) {
             None => true,
             Some(holders) if timer.elapsed < timer.duration => holders.shortest_ttl < timer.duration,
-            // A store may read the marker just after the bytes. The second read shows that both belong to one write.
+            // The timer has run out. A store may read a cell's marker just after its bytes, so read the timer again to
+            // confirm that both came from the same write.
             Some(_) => {
                 self.read_timer(&name).await?.stamp == timer.stamp
                     && self.apply_timer(key, &timer, snapshot).await?
@@ -184,7 +192,7 @@ impl<C: Cells> CellStoreInner<C> {
         };
         let bytes =
             format::encode(&StoredRecord { stamp: next_in_series(snapshot.version.stamp), at, record });
-        // If another process was first, its timer serves as well.
+        // Ignore a conflict: it means that another process has started the timer, which works just as well.
         self.cells.replace(name, version, Change::new(&bytes, Some(ttl), false)).await.map(drop)
     }
 }
