@@ -55,7 +55,8 @@ pub(crate) async fn connect_quorum_member(url: &str) -> Result<Arc<dyn ErasedSto
     connect_single(url).await
 }
 
-/// Boxed as `dyn`. Otherwise the compiler would process the futures of all stores again for each caller.
+/// Opens a store that is not a quorum. The future is boxed as `dyn`, because the compiler would otherwise process the
+/// futures of all stores again for each caller.
 fn connect_single(url: &str) -> BoxFuture<'_, Result<Arc<dyn ErasedStore>, LockError>> {
     Box::pin(async move {
         let url = &*normalize(url);

@@ -17,7 +17,7 @@ pub(super) struct StoreEntry {
 
 type ConnectFuture<'a> = BoxFuture<'a, Result<Arc<dyn ErasedStore>, LockError>>;
 
-/// Each function takes a URL, and the part after its scheme.
+/// How to open one kind of store. Each function takes the whole URL, and the part after its scheme.
 #[derive(Clone, Copy)]
 pub(super) struct Driver {
     pub(super) connect: for<'a> fn(&'a str, &'a str) -> ConnectFuture<'a>,
@@ -35,7 +35,8 @@ macro_rules! driver {
     };
 }
 
-/// Each row has the user-facing Cargo feature, `if` the feature that compiles the code, the schemes, and the driver.
+/// Defines `STORES`. A row reads: the Cargo feature that users enable, `if` the feature that compiles the driver, the
+/// URL schemes, and the driver.
 macro_rules! stores {
     ($($feature:literal if $compiled:literal: [$($scheme:literal),+] => $driver:expr;)+) => {
         pub(super) const STORES: &[StoreEntry] = &[
@@ -60,7 +61,8 @@ stores! {
         backend::kubernetes::KubernetesStore::connect(url).await
     );
     "mongodb" if "mongodb-core": ["mongodb"] => MONGODB;
-    // The application may enable the driver's `dns-resolver` itself, which only the store can detect.
+    // `mongodb+srv` is accepted even without our `mongodb-srv` feature, because the application may enable the driver's
+    // `dns-resolver` itself. Only the store can detect that.
     "mongodb-srv" if "mongodb-core": ["mongodb+srv"] => MONGODB;
     "mysql" if "mysql": ["mysql", "mariadb"] => driver!(
         |url, _| backend::mysql::MySqlOptions::new().parse_url(url).map_err(setup_error),
