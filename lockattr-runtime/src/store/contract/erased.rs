@@ -74,8 +74,8 @@ pub(crate) fn erase(store: impl Store) -> Arc<dyn ErasedStore> {
 
 struct Erased<S> {
     store: S,
-    /// Tracks only acquisitions, renewals and releases: a client without permission to list or delete records can still
-    /// lock.
+    /// Tracks only acquisitions, renewals and releases. Other failures are no outage: a client that lacks permission to
+    /// list or delete records can still lock.
     health: Health,
 }
 

@@ -17,9 +17,10 @@ use crate::error::{Capability, StoreError};
 use crate::lease::{Acquired, AcquiredMany, Released, Renewed};
 use crate::rt::sync::Mutex;
 
-/// A request dropped sooner than this does not count as a timeout: its caller may simply have been cancelled.
+/// A request that is dropped after waiting this long counts as a timeout. If it is dropped sooner, its caller may
+/// simply have been cancelled.
 const SILENCE_THRESHOLD: Duration = Duration::from_millis(900);
-/// A shorter outage is not logged, because a retry usually succeeds.
+/// An outage is logged only once it has lasted this long, because a retry usually succeeds sooner.
 const MIN_LOGGED_OUTAGE: Duration = Duration::from_secs(1);
 /// At most one outage is logged per interval. Otherwise a store that fails for only one key would flood the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -40,7 +41,8 @@ impl HealthSignal for Released {}
 impl HealthSignal for Vec<Released> {}
 
 impl HealthSignal for Renewed {
-    /// The timeout is a fraction of the TTL, and may be shorter than [`SILENCE_THRESHOLD`].
+    /// A renewal reports its own timeout, which is a fraction of the TTL and may be shorter than
+    /// [`MIN_WAIT_TO_COUNT_AS_TIMEOUT`].
     const CALLER_REPORTS_TIMEOUT: bool = true;
 
     fn proven_capability(&self) -> Capability {
@@ -71,7 +73,8 @@ pub(crate) struct Health {
 
 #[derive(Debug, Default)]
 struct State {
-    /// One per [`Capability`]: a store that cannot grant leases may still renew them.
+    /// The ongoing outage of each [`Capability`]. They are separate because a store that cannot grant leases may still
+    /// renew them.
     outages: [Option<Outage>; 3],
     last_logged: Option<Instant>,
 }
@@ -121,7 +124,8 @@ impl Health {
         self.record_failure(Capability::Respond, &format_args!("no response within {waited:.1?}"));
     }
 
-    /// The duration of the current outage, if it puts held locks at risk.
+    /// How long the store has been failing to respond or to renew, which puts held locks at risk. A failure to grant
+    /// does not count.
     pub(crate) fn outage_duration(&self) -> Option<Duration> {
         let state = self.state.lock();
         let outages = state.outages[..Capability::Grant as usize].iter().flatten();
@@ -145,8 +149,8 @@ impl Health {
         let (mut state, now) = (self.state.lock(), Instant::now());
         let may_log = state.last_logged.is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL);
         let outage = &mut state.outages[capability as usize];
-        // Discard a stale outage. The store may have recovered unnoticed, because a process that is waiting for a key
-        // sees no grants.
+        // Forget an unlogged outage that has had no failure for a long time. The store may have recovered unnoticed:
+        // only a grant ends an outage of grants, and a process that is waiting for a held key gets none.
         if outage
             .as_ref()
             .is_some_and(|outage| !outage.is_logged && outage.last_failure.elapsed() >= LOG_INTERVAL)

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use crate::lease::{Holder, Owner};
 
-/// The longest time between two polls. It leaves room to refresh a waitlist entry within two requests per second.
+/// The longest time between two polls of a waitlist. It is just over half a second, so that the polls plus an
+/// occasional write to refresh the entry stay within two requests per second.
 pub(crate) const MAX_POLL_INTERVAL: Duration = Duration::from_millis(550);
-/// How long an available key is reserved for the waiters ahead, which may be polling at the slowest rate.
+/// How long an available key is left for the waiters at the front of its waitlist before they are evicted as dead. It
+/// allows for waiters that poll at the slowest rate.
 pub(crate) const GRACE_PERIOD: Duration = Duration::from_millis(700);
 
 /// Identifies a waitlist entry. Its low four bytes come from the waiter's owner, so that others can detect when it has
@@ -17,7 +19,8 @@ pub(crate) const GRACE_PERIOD: Duration = Duration::from_millis(700);
 pub(crate) struct WaiterId(pub(crate) u64);
 
 impl WaiterId {
-    /// The high byte, which signals to release 0.1.3 that this waiter neither expects nor performs a handoff.
+    /// Set in the high byte of every ID. It tells lockattr 0.1.3 that this waiter only polls, and neither expects nor
+    /// performs a handoff.
     const POLL_ONLY_FLAG: u64 = 0x80 << 56;
 
     pub(crate) fn new(owner: Owner) -> Self {
@@ -38,12 +41,14 @@ pub struct WaitlistRequest {
     pub(crate) arrival: Option<u64>,
     /// How much longer the caller will wait. Zero adds no entry, and removes an existing one.
     pub(crate) remaining: Duration,
-    /// The first waiter at an earlier poll, which may have crashed, and for how long the key may have been available to
-    /// it.
+    /// A waiter that may have crashed: the one that was first in the list at an earlier poll, and for how long it may
+    /// have left the key unused.
     pub(crate) suspected_waiter: Option<(WaiterId, Duration)>,
-    /// The caller will almost certainly need an entry, so the store may append one without reading the list.
+    /// Whether the caller will almost certainly need an entry. If so, the store may append one without reading the
+    /// list.
     pub(crate) is_contended: bool,
-    /// The request must run after its owner's earlier requests, even if its caller has been cancelled.
+    /// Whether this request removes the entry of a caller that has stopped waiting. It must then run after its owner's
+    /// earlier requests, even if the caller has been cancelled.
     pub(crate) is_cleanup: bool,
 }
 
@@ -74,7 +79,8 @@ pub struct WaitlistStatus {
 
 #[derive(Clone, Debug)]
 pub(crate) enum KeyState {
-    /// `idle` is zero if unknown, as for a free permit.
+    /// The key could be granted now. `idle` is how long it has been available, or zero if that is unknown, as for a
+    /// free permit.
     Available {
         idle: Duration,
     },

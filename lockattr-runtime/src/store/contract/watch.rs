@@ -64,13 +64,14 @@ impl Watch {
         (self.poll)(cx)
     }
 
-    /// Sets the slot in which [`Watch::set_inline_handler`] stores its handler.
+    /// Supplies the `OnceLock` in which [`Watch::set_inline_handler`] stores its handler. The store keeps a clone,
+    /// through which it calls the handler.
     pub(crate) fn with_handler_slot(self, inline_handler: Arc<OnceLock<Box<InlineHandler>>>) -> Self {
         Self { inline_handler, ..self }
     }
 
-    /// Passes notifications to `handler` first, if the store supports that. The stream yields only those that it
-    /// returns.
+    /// Makes the store call `handler` for each notification on the thread that receives it, if the store supports that.
+    /// The stream then yields only the notifications that `handler` returns as `Err`.
     pub(crate) fn set_inline_handler(
         &self,
         handler: impl Fn(Wake) -> Result<(), Wake> + Send + Sync + 'static,
