@@ -35,7 +35,7 @@ use crate::rt::queue_timeout;
 
 /// The maximum number of pending releases, and separately of other operations. Renewals are unlimited.
 const MAX_PENDING: usize = 32_768;
-/// For a caller that sets no [`queue_timeout`].
+/// How long an operation may wait in the queue if its caller sets no [`queue_timeout`].
 const DEFAULT_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_FULL_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -52,7 +52,8 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// For a driver that multiplexes requests. It cannot cancel submitted requests, and renewals queue behind them.
+    /// The limits for a driver that multiplexes its requests. Limits are still needed, because the
+    /// driver cannot cancel submitted requests, and renewals queue behind them.
     pub(crate) const MULTIPLEXED: Self = Self { renewals: 256, releases: 64, others: 64 };
 }
 
@@ -120,7 +121,8 @@ impl Dispatcher {
         self.0.fork_guard.is_forked()
     }
 
-    /// Runs `work` as one operation, or as part of the current one. It sends its requests with [`send`](Self::send).
+    /// Runs `work` on the keeper as one operation, or inline if the task is already in one of this dispatcher's
+    /// operations. `work` must send its requests with [`send`](Self::send).
     pub(crate) fn run<T: Send + 'static, E: From<StoreError> + Send + 'static>(
         &self,
         priority: Priority,
@@ -130,7 +132,8 @@ impl Dispatcher {
         async move { if operation::belongs_to(&self.0) { work.await } else { self.spawn(priority, work)?.await } }
     }
 
-    /// Sends one request, once the current operation has its slot. Outside of an operation, it runs as a new one.
+    /// Sends one request, once the current operation has its slot. Outside of an operation, the request runs as an
+    /// operation of its own.
     pub(crate) fn send<T: Send + 'static, E: From<StoreError> + Send + 'static>(
         &self,
         request: impl Future<Output = Result<T, E>> + Send + 'static,
@@ -143,7 +146,8 @@ impl Dispatcher {
         async move { self.run(Priority::current(), admitted).await }
     }
 
-    /// Like [`run`](Self::run), but the error reports whether none of the keys can have been granted.
+    /// Like [`run`](Self::run), for a multi-key acquisition. If it fails before any request was sent, the error is
+    /// marked as applying to all keys, so that the caller knows that none was granted.
     pub(crate) async fn acquire_many(
         &self,
         priority: Priority,
@@ -171,7 +175,7 @@ impl Dispatcher {
         let pending = pending.map_err(|_| overloaded().with_retry_after(QUEUE_FULL_BACKOFF))?;
         let acquisition = inner.acquisitions.register(priority);
         let timeout = queue_timeout::current().or((!is_release).then_some(DEFAULT_QUEUE_TIMEOUT));
-        let (mut is_waiting, caller) = (!is_release).then(|| watch::channel(())).unzip();
+        let (mut cancel_on_drop, caller) = (!is_release).then(|| watch::channel(())).unzip();
         let operation = Operation::new(&inner, caller, timeout.map(|timeout| keeper.now() + timeout));
         let mut task = keeper.spawn(operation.scope(async move {
             let _guards = (pending, acquisition);
@@ -182,14 +186,15 @@ impl Dispatcher {
         }));
         Ok(poll_fn(move |cx| {
             if ABANDONED.try_with(|()| ()).is_ok() {
-                drop(is_waiting.take());
+                drop(cancel_on_drop.take());
             }
             Pin::new(&mut task).poll(cx).map(|ended| ended.map_err(StoreError::unknown)?)
         }))
     }
 }
 
-/// Awaits a store call whose caller was cancelled. Queued requests are dropped, and sent ones report their outcome.
+/// Awaits a store call as if its caller had been cancelled: requests that are still queued are dropped, and those
+/// already sent report their outcome.
 pub(crate) fn abandoned<F: Future>(call: F) -> impl Future<Output = F::Output> {
     ABANDONED.scope((), call)
 }

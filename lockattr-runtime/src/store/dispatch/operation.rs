@@ -15,7 +15,7 @@ use super::{DispatcherInner, Priority, overloaded};
 use crate::error::StoreError;
 use crate::rt::future::race;
 
-/// An operation that timed out in the queue has already waited, so it may be retried almost immediately.
+/// The retry delay for an operation that timed out in the queue. It is short because the operation has already waited.
 const REQUEUE_AFTER: Duration = Duration::from_millis(10);
 
 tokio::task_local! {
@@ -25,12 +25,12 @@ tokio::task_local! {
 pub(super) struct Operation {
     dispatcher: Arc<DispatcherInner>,
     sequence: u64,
-    /// How many of the dispatcher's requests had succeeded when this one arrived.
+    /// How many of the dispatcher's requests had succeeded when this operation was created.
     succeeded_before: u64,
     slot: Cell<Option<OwnedSemaphorePermit>>,
     is_admitted: Cell<bool>,
     has_started: Cell<bool>,
-    /// Closed when the caller is cancelled. `None` for a release.
+    /// A channel that closes when the caller is cancelled. `None` for a release, which runs regardless.
     caller: Option<watch::Receiver<()>>,
     /// When to reject the operation if it has not started.
     deadline: Option<Instant>,
@@ -68,7 +68,8 @@ impl Operation {
     }
 }
 
-/// Reads the current operation. Outside of one, as in a watch, returns the default, so nothing is queued or cancelled.
+/// Calls `read` with the current task's operation. Outside of an operation, as in a watch's task, returns the default
+/// value, so that nothing is queued or cancelled.
 fn with_current<T: Default>(read: impl FnOnce(&Operation) -> T) -> T {
     CURRENT.try_with(read).unwrap_or_default()
 }
@@ -77,7 +78,8 @@ pub(super) fn belongs_to(dispatcher: &Arc<DispatcherInner>) -> bool {
     with_current(|operation| Arc::ptr_eq(&operation.dispatcher, dispatcher))
 }
 
-/// Waits for the operation's slot before its first request. Before later requests, fails if the caller was cancelled.
+/// Call this before each request. For an operation's first request it waits for a slot. For later requests it only
+/// fails if the caller was cancelled.
 pub(super) async fn admit(slots: &Arc<Semaphore>) -> Result<(), StoreError> {
     if has_slot() {
         return check_caller();
@@ -95,7 +97,8 @@ pub(crate) fn has_slot() -> bool {
     with_current(|operation| operation.is_admitted.get())
 }
 
-/// Lets the next operation start while this one waits for a connection that may be dead.
+/// Gives up the current operation's slot, so that the next operation can start while this one waits for a connection
+/// that may be dead.
 pub(crate) fn yield_slot() {
     with_current(|operation| drop(operation.slot.take()));
 }
@@ -116,9 +119,9 @@ pub(crate) fn sequence() -> u64 {
 
 /// Awaits `ready`. Fails if the caller is cancelled or the operation's deadline passes first.
 ///
-/// An operation that need not wait always proceeds, even if cancelled. A locker cannot know that an acquisition was
-/// never sent, so it retries the release until the lease would have expired, whereas a granted lease needs only one
-/// release.
+/// If `ready` completes immediately, the operation proceeds even if its caller was cancelled, because that is cheaper
+/// to clean up. A granted lease needs one release. A locker cannot know that an acquisition was never sent, so it would
+/// retry the release until the lease would have expired.
 pub(crate) async fn wait_in_queue<T>(ready: impl Future<Output = T>) -> Result<T, StoreError> {
     let mut ready = pin!(ready);
     if let Poll::Ready(output) = poll_fn(|cx| Poll::Ready(ready.as_mut().poll(cx))).await {
@@ -153,12 +156,14 @@ fn cancelled() -> StoreError {
     StoreError::refused("the request was cancelled before it was sent")
 }
 
-/// The caller of an operation, for a task that sends a request on its behalf.
+/// A handle that detects whether an operation's caller was cancelled, for another task that sends a request on the
+/// operation's behalf.
 pub(crate) struct Caller(Option<watch::Receiver<()>>);
 
 impl Caller {
     pub(crate) fn current() -> Self {
-        // An acquisition releases its earlier keys when a later one is busy.
+        // A release is never cancelled, even inside another operation: a multi-key acquisition releases its earlier
+        // keys when a later one is busy.
         let is_release = matches!(Priority::current(), Priority::Release(_));
         Self(with_current(|operation| operation.caller.clone().filter(|_| !is_release)))
     }

@@ -15,13 +15,14 @@ tokio::task_local! {
     static CURRENT: Priority;
 }
 
-/// Selects an operation's queue.
+/// The kind of an operation, which selects the dispatcher queue that it waits in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Priority {
-    /// A held lease depends on it. Its queue has no size limit, because the held locks bound it.
+    /// Renews a held lease. The renewal queue has no size limit, because the number of held locks bounds it.
     Renewal,
-    /// Runs even if its caller was cancelled, and only after this owner's acquisitions. Otherwise it could overtake a
-    /// cancelled acquisition on another connection, and leak that lease.
+    /// Releases this owner's lease. A release runs even if its caller was cancelled, and only after the owner's
+    /// acquisitions have finished. Otherwise it could overtake a cancelled acquisition on another connection, and leak
+    /// that lease.
     Release(Owner),
     Acquisition(Owner),
     Other,
@@ -53,7 +54,7 @@ pub(super) struct InFlightGuard {
 }
 
 impl InFlightAcquisitions {
-    /// Registers the request if it is an acquisition.
+    /// If `priority` is that of an acquisition, counts it as in flight until the returned guard is dropped.
     pub(super) fn register(&self, priority: Priority) -> Option<InFlightGuard> {
         let Priority::Acquisition(owner) = priority else { return None };
         self.owners().entry(owner).or_default().0 += 1;
