@@ -136,7 +136,8 @@ impl<S: Store> Store for FaultStore<S> {
     }
 
     async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
-        // Bypass `join` only to hide a real queue. A store without a queue uses it to learn of waiters.
+        // If the test hides the inner store's queue, call `acquire` so that nobody is queued. A store that has no queue
+        // still gets `join`, which tells it that someone is waiting.
         if self.inner.supports(Feature::Queue) && !self.supports(Feature::Queue) {
             return self.acquire(lease).await;
         }

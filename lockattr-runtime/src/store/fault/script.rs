@@ -98,10 +98,10 @@ impl Faults {
 
     /// Clears all faults. Requests that are already hanging or delayed are unaffected.
     pub fn heal(&self) {
-        let mut script = self.state();
-        script.partition = None;
-        script.queued.clear();
-        script.always.clear();
+        let mut state = self.state();
+        state.partition = None;
+        state.queued.clear();
+        state.always.clear();
     }
 
     /// Makes the store report that it does not support `feature`.
@@ -128,14 +128,14 @@ impl Faults {
         self.state().hidden_features.contains(&feature)
     }
 
-    /// Counts a request, and returns its fault.
+    /// Counts a `verb` request, and returns the fault to inject into it, if any. A queued fault is used up.
     pub(super) fn next_fault(&self, verb: Verb) -> Option<Fault> {
-        let mut script = self.state();
-        *script.calls.entry(verb).or_default() += 1;
-        script
+        let mut state = self.state();
+        *state.calls.entry(verb).or_default() += 1;
+        state
             .partition
-            .or_else(|| script.queued.get_mut(&verb).and_then(VecDeque::pop_front))
-            .or_else(|| script.always.get(&verb).copied())
+            .or_else(|| state.queued.get_mut(&verb).and_then(VecDeque::pop_front))
+            .or_else(|| state.always.get(&verb).copied())
     }
 
     fn state(&self) -> MutexGuard<'_, FaultState> {
