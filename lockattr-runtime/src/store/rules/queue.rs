@@ -9,8 +9,8 @@ use crate::lease::{Lease, Owner, Waiting};
 use crate::time::Moment;
 
 const MAX_ENTRIES: usize = 1024;
-/// A waiter that cannot be queued polls every second. For this long after each poll, a released key is left free
-/// instead of granted to the queue. Otherwise that waiter would starve.
+/// How long the queue stops granting after a request by a waiter that cannot be queued. Such a waiter polls every
+/// second, and would starve if a released key always went straight to the queue.
 const QUEUE_SUSPENSION: Duration = Duration::from_millis(1_500);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl GrantQueue {
     /// Pops the first unexpired entry, unless grants are suspended.
     pub(crate) fn pop_next(&mut self, now: Moment) -> Option<QueueEntry> {
         let suspended_for = now.until(self.suspended_until);
-        // A longer suspension was set before the clock went back, and is ignored.
+        // Ignore a suspension that is longer than `suspend` can set: it dates from before the clock went back.
         if !suspended_for.is_zero() && suspended_for <= QUEUE_SUSPENSION {
             return None;
         }

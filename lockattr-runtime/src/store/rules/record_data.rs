@@ -8,7 +8,7 @@ use super::queue::GrantQueue;
 use crate::lease::{Holder, Owner};
 use crate::time::Moment;
 
-/// The largest integer up to which an `f64` is exact.
+/// The largest fencing token. Up to this value, an `f64` represents every integer exactly.
 pub(crate) const MAX_TOKEN: u64 = (1 << 53) - 1;
 
 /// A key's record. It is free if it has no expiry, and in a minimum hold if it has an expiry but no owner. A missing
@@ -44,7 +44,8 @@ impl RecordData {
         self.expires = self.expires.map(|expires| expires.min(now + self.ttl));
     }
 
-    /// Whether `collect` may remove it.
+    /// Whether `collect` may delete the record: it has been unused for `retention`, and its `once_per` window has
+    /// ended.
     pub(crate) fn is_idle(&self, retention: Duration, at: ClockReading) -> bool {
         self.remaining(at.now).is_zero()
             && self.idle_since.saturating_add(retention) <= at.wall

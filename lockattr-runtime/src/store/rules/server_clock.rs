@@ -5,22 +5,24 @@ use std::time::{Duration, SystemTime};
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 
-/// The local wall clock, shifted as little as the server's responses allow.
+/// An estimate of a server's wall clock: the local wall clock, plus an offset that is adjusted only as far as the
+/// server's responses require.
 #[derive(Debug, Default)]
 pub(crate) struct ServerClock {
     offset_micros: AtomicI64,
 }
 
 impl ServerClock {
-    /// The server's clock was within the second `date` at some instant between `sent` and `received`.
+    /// Adjusts the offset to agree with a response. `date` is the server's time in whole seconds, read at some point
+    /// between the local times `sent` and `received`.
     pub(crate) fn observe(&self, date: SystemTime, sent: SystemTime, received: SystemTime) {
         let (min, max) = (micros(date) - micros(received), micros(date) + MICROS_PER_SECOND - micros(sent));
-        // Not `clamp`, which panics if the local clock was set back meanwhile.
+        // `clamp` would panic if `min > max`, which happens if the local clock was set back during the request.
         let adjust = |offset: i64| Some(offset.min(max).max(min));
         let _ = self.offset_micros.fetch_update(Ordering::Relaxed, Ordering::Relaxed, adjust);
     }
 
-    /// The time since 1970, which is not earlier than any `date` that was observed.
+    /// The server's estimated time since 1970. It is not earlier than any `date` that was observed.
     pub(crate) fn now(&self) -> Duration {
         let now = micros(SystemTime::now()) + self.offset_micros.load(Ordering::Relaxed);
         Duration::from_micros(now.try_into().unwrap_or_default())

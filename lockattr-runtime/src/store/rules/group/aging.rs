@@ -10,27 +10,29 @@ use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 impl Member {
-    /// When its expiry was last set.
+    /// When the member's lease was granted or last renewed.
     fn last_renewed(&self) -> Moment {
         self.expires - self.ttl
     }
 
-    /// When its minimum hold ends by the wall clock. A token is at least the wall time of its grant in microseconds.
+    /// When the member's minimum hold ends by the wall clock. The token stands in for the time of the grant, because a
+    /// token is at least the wall-clock time of its grant in microseconds.
     fn min_hold_end(&self) -> Duration {
         Duration::from_micros(self.token).saturating_add(self.expires.since(self.granted))
     }
 }
 
-/// The members that have not released the key, including those whose lease has expired.
+/// The shortest TTL and the oldest renewal among a group's members that have not released the key, including those
+/// whose lease has expired.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HolderTimes {
     pub(crate) shortest_ttl: Duration,
     pub(crate) oldest_renewal: Moment,
 }
 
-/// `None` unless the record belongs to a group with at least one holder.
-pub(crate) fn holder_times(entry: &RecordData, now: Moment) -> Option<HolderTimes> {
-    let group = Group::from_record(entry, now)?;
+/// Summarizes the leases of the record's group. `None` unless the record belongs to a group with at least one holder.
+pub(crate) fn holder_times(record: &RecordData, now: Moment) -> Option<HolderTimes> {
+    let group = Group::from_record(record, now)?;
     let shortest_ttl = group.holders().map(|member| member.ttl).min()?;
     let oldest_renewal = group.holders().map(Member::last_renewed).min()?;
     Some(HolderTimes { shortest_ttl, oldest_renewal })
@@ -38,30 +40,30 @@ pub(crate) fn holder_times(entry: &RecordData, now: Moment) -> Option<HolderTime
 
 /// Removes the minimum holds that are over by the wall clock. Returns whether holders remain and the record now expires
 /// earlier.
-pub(crate) fn prune_min_holds(entry: &mut RecordData, at: ClockReading) -> bool {
-    let Some(mut group) = Group::from_record(entry, at.now) else { return false };
+pub(crate) fn prune_min_holds(record: &mut RecordData, at: ClockReading) -> bool {
+    let Some(mut group) = Group::from_record(record, at.now) else { return false };
     let is_overdue = |member: &Member| {
         member.owner.is_none()
             && member.expires > at.now
-            && member.min_hold_end().min(entry.idle_since) <= at.wall
+            && member.min_hold_end().min(record.idle_since) <= at.wall
     };
     if !group.members.iter().any(is_overdue) {
         return false;
     }
     group.members.retain(|member| !is_overdue(member));
-    let (has_holders, expires) = (group.holders().next().is_some(), entry.expires);
-    group.save(entry, at);
-    has_holders && entry.expires < expires
+    let (has_holders, expires) = (group.holders().next().is_some(), record.expires);
+    group.save(record, at);
+    has_holders && record.expires < expires
 }
 
-/// Moves the record's time from `now` to `to`. Only members last renewed before `cutoff` age; the others keep the time that
-/// they have left.
-pub(crate) fn advance(entry: &mut RecordData, now: Moment, to: ClockReading, cutoff: Moment) {
-    let Some(mut group) = Group::from_record(entry, now) else { return };
+/// Moves the record's clock forward from `now` to `to`. Only the members last renewed before `cutoff` lose that time;
+/// the others keep the time that they have left.
+pub(crate) fn advance(record: &mut RecordData, now: Moment, to: ClockReading, cutoff: Moment) {
+    let Some(mut group) = Group::from_record(record, now) else { return };
     let lag = now.until(to.now);
     for member in group.members.iter_mut().filter(|member| member.last_renewed() >= cutoff) {
         (member.expires, member.granted) = (member.expires + lag, member.granted + lag);
     }
     group.reserved_until = group.reserved_until + lag;
-    group.save(entry, to);
+    group.save(record, to);
 }

@@ -40,10 +40,10 @@ pub(crate) struct Group {
 struct Member {
     /// `None` if the member has released the key and is in a minimum hold.
     owner: Option<Owner>,
-    /// The first token of its block.
+    /// The first fencing token of this member's token block.
     token: u64,
     expires: Moment,
-    /// The longest time from now to `expires` while the clock runs forward.
+    /// An upper bound on the time until `expires`. More remaining time means that the clock went back.
     ttl: Duration,
     granted: Moment,
     holder: Arc<Holder>,
@@ -59,7 +59,8 @@ impl Member {
 
 impl Group {
     pub(super) fn new(lease: &Lease) -> Self {
-        // As random as the first member's owner, and no caller knows it.
+        // Derive the group's synthetic owner by inverting the first member's. It is just as random, and no caller uses
+        // it.
         let owner = Owner::from_uuid(Uuid::from_u128(!lease.owner.as_uuid().as_u128()));
         Self {
             owner,
@@ -71,19 +72,20 @@ impl Group {
     }
 
     /// The group that holds the record, or that was the last to hold it.
-    pub(super) fn from_record(entry: &RecordData, now: Moment) -> Option<Self> {
-        let mut group = encoding::decode(&entry.holder.label)?;
-        if entry.owner.or(entry.last_owner) != Some(group.owner) {
+    pub(super) fn from_record(record: &RecordData, now: Moment) -> Option<Self> {
+        let mut group = encoding::decode(&record.holder.label)?;
+        if record.owner.or(record.last_owner) != Some(group.owner) {
             // A caller gave its own lease a label that looks like a group's.
             return None;
         }
-        if let Some(end) = entry.expires {
-            // The group's lease may have been shortened because a reboot reset its clock.
+        if let Some(end) = record.expires {
+            // No member outlasts the record's expiry or its own TTL. The record's expiry may have been shortened
+            // because a reboot reset the clock.
             for member in &mut group.members {
                 member.expires = member.expires.min(end).min(now + member.ttl);
             }
         } else {
-            // The group's lease may have been force-released.
+            // The record is free, so any members still listed were force-released.
             let members = std::mem::take(&mut group.members);
             members.iter().filter_map(|member| member.owner).for_each(|owner| group.add_former_member(owner));
         }
@@ -108,7 +110,7 @@ impl Group {
         self.members.iter().position(|member| member.owner == Some(owner))
     }
 
-    /// The response to `lease` if it gets no new grant: a rejection, or its existing grant.
+    /// The response if `lease` cannot get a new grant: a rejection, or the grant that it already has. `None` if it can.
     pub(super) fn response_without_grant(&self, lease: &Lease, now: Moment) -> Option<Acquired> {
         if let Some(at) = self.position(lease.owner) {
             let Member { token, expires, .. } = self.members[at];
@@ -127,7 +129,8 @@ impl Group {
             return Some(Acquired::OtherMode { mode: self.mode, holder });
         }
         let reservation = now.until(self.reserved_until);
-        // A longer reservation was made before the clock went back, and is ignored.
+        // A waiting writer blocks new members. Ignore a reservation that is longer than any writer can make: it dates
+        // from before the clock went back.
         if !reservation.is_zero() && reservation <= WRITER_RESERVATION {
             return Some(Acquired::Taken { remaining: reservation, holder, queued: false });
         }
@@ -139,7 +142,7 @@ impl Group {
         Some(Acquired::Taken { remaining, holder, queued: false })
     }
 
-    /// Adds a member, and removes the expired members that no longer block it.
+    /// Adds `lease` as a member, and removes the members whose leases have expired and whose lock delay has passed.
     pub(super) fn admit(&mut self, lease: &Lease, token: u64, now: Moment) {
         self.mode = lease.mode;
         let is_expired = |member: &Member| member.blocks_for(lease, now).is_zero();
@@ -158,36 +161,38 @@ impl Group {
     }
 
     /// Temporarily blocks new members on behalf of a writer that will wait for `waits`.
-    fn block_new_members(mut self, entry: &mut RecordData, waits: Duration, at: ClockReading) {
+    fn block_new_members(mut self, record: &mut RecordData, waits: Duration, at: ClockReading) {
         let reservation = waits.min(WRITER_RESERVATION);
-        // Do not extend the reservation on every attempt: each write delays the members' renewals.
+        // Rewrite the reservation only if less than half of it is left, or it is implausibly long. A write on every
+        // attempt would delay the members' renewals.
         if !(reservation / 2..=WRITER_RESERVATION).contains(&at.now.until(self.reserved_until)) {
             self.reserved_until = at.now + reservation;
-            self.save(entry, at);
+            self.save(record, at);
         }
     }
 
-    /// Writes the group into the record, as the single holder that others see.
-    pub(super) fn save(self, entry: &mut RecordData, at: ClockReading) {
+    /// Writes the group into the record, where an exclusive request sees it as a single holder. Frees the record if no
+    /// members are left.
+    pub(super) fn save(self, record: &mut RecordData, at: ClockReading) {
         if let Some(end) = self.members.iter().map(|member| member.expires).max() {
-            if entry.owner != Some(self.owner) {
-                entry.last_owner = entry.owner.or(entry.last_owner);
-                entry.owner = Some(self.owner);
+            if record.owner != Some(self.owner) {
+                record.last_owner = record.owner.or(record.last_owner);
+                record.owner = Some(self.owner);
             }
-            entry.expires = Some(end);
-            entry.ttl = self.members.iter().map(|member| member.ttl).max().unwrap_or_default();
-            entry.idle_since = at.wall.saturating_add(at.now.until(end));
+            record.expires = Some(end);
+            record.ttl = self.members.iter().map(|member| member.ttl).max().unwrap_or_default();
+            record.idle_since = at.wall.saturating_add(at.now.until(end));
         } else {
-            entry.free(at);
+            record.free(at);
         }
         let first = self.first_holder().unwrap_or_default();
-        entry.holder = Arc::new(Holder::new(first.host.clone(), first.pid, encoding::encode(&self)));
+        record.holder = Arc::new(Holder::new(first.host.clone(), first.pid, encoding::encode(&self)));
     }
 }
 
-/// Renews a member's lease. Call `clamp_expiry` on `entry` first.
-pub(crate) fn renew(entry: &mut RecordData, lease: &Lease, at: ClockReading) -> Renewed {
-    let Some(mut group) = Group::from_record(entry, at.now) else { return Renewed::Lost };
+/// Renews a member's lease. Call `clamp_expiry` on `record` first.
+pub(crate) fn renew(record: &mut RecordData, lease: &Lease, at: ClockReading) -> Renewed {
+    let Some(mut group) = Group::from_record(record, at.now) else { return Renewed::Lost };
     let Some(index) = group.position(lease.owner) else { return Renewed::Lost };
     let member = &mut group.members[index];
     if member.expires <= at.now {
@@ -198,18 +203,18 @@ pub(crate) fn renew(entry: &mut RecordData, lease: &Lease, at: ClockReading) -> 
         (member.expires, member.ttl) = (new_expiry, lease.ttl);
     }
     let remaining = at.now.until(member.expires);
-    group.save(entry, at);
+    group.save(record, at);
     Renewed::Renewed { remaining }
 }
 
-/// Releases a member's lease. Call `clamp_expiry` on `entry` first.
+/// Releases a member's lease. Call `clamp_expiry` on `record` first.
 pub(crate) fn release(
-    entry: &mut RecordData,
+    record: &mut RecordData,
     lease: &Lease,
     keep: Option<Duration>,
     at: ClockReading,
 ) -> Released {
-    let Some(mut group) = Group::from_record(entry, at.now) else { return Released::NotHeld };
+    let Some(mut group) = Group::from_record(record, at.now) else { return Released::NotHeld };
     let Some(index) = group.position(lease.owner) else {
         let has_left = group.former_members.contains(&lease.owner);
         return if has_left { Released::AlreadyReleased } else { Released::NotHeld };
@@ -223,7 +228,7 @@ pub(crate) fn release(
             group.members.push(member);
         }
     }
-    group.save(entry, at);
+    group.save(record, at);
     Released::Released
 }
 
@@ -231,27 +236,27 @@ pub(crate) fn is_group(holder: &Holder) -> bool {
     encoding::is_group(&holder.label)
 }
 
-pub(crate) fn is_member(entry: &RecordData, owner: Owner, now: Moment) -> bool {
-    Group::from_record(entry, now).is_some_and(|group| group.position(owner).is_some())
+pub(crate) fn is_member(record: &RecordData, owner: Owner, now: Moment) -> bool {
+    Group::from_record(record, now).is_some_and(|group| group.position(owner).is_some())
 }
 
 /// How many permits are unavailable to `lease`.
-pub(crate) fn permits_in_use(entry: &RecordData, lease: &Lease, now: Moment) -> usize {
-    let members = Group::from_record(entry, now).map(|group| group.members).unwrap_or_default();
+pub(crate) fn permits_in_use(record: &RecordData, lease: &Lease, now: Moment) -> usize {
+    let members = Group::from_record(record, now).map(|group| group.members).unwrap_or_default();
     members.iter().filter(|member| !member.blocks_for(lease, now).is_zero()).count()
 }
 
 /// Whether the record belongs to a group whose members are all in a minimum hold.
-pub(crate) fn has_only_min_holds(entry: &RecordData) -> bool {
-    encoding::decode(&entry.holder.label)
-        .is_some_and(|group| entry.owner == Some(group.owner) && group.holders().next().is_none())
+pub(crate) fn has_only_min_holds(record: &RecordData) -> bool {
+    encoding::decode(&record.holder.label)
+        .is_some_and(|group| record.owner == Some(group.owner) && group.holders().next().is_none())
 }
 
 /// Whether any member is in an unexpired minimum hold.
 #[cfg(any(test, feature = "redis"))]
-pub(crate) fn has_min_hold(entry: &RecordData, now: Moment) -> bool {
+pub(crate) fn has_min_hold(record: &RecordData, now: Moment) -> bool {
     let is_min_hold = |member: &Member| member.owner.is_none() && member.expires > now;
-    Group::from_record(entry, now).is_some_and(|group| group.members.iter().any(is_min_hold))
+    Group::from_record(record, now).is_some_and(|group| group.members.iter().any(is_min_hold))
 }
 
 /// Whether a permit was released between `before` and `after`.
@@ -273,38 +278,39 @@ fn group_after_leave(before: &Holder, after: &Holder) -> Option<Group> {
 
 /// Whether a permit can be granted now.
 #[cfg(any(test, feature = "sqlite-system"))]
-pub(crate) fn has_free_permit(entry: &RecordData, now: Moment) -> bool {
-    Group::from_record(entry, now).is_some_and(|group| {
+pub(crate) fn has_free_permit(record: &RecordData, now: Moment) -> bool {
+    Group::from_record(record, now).is_some_and(|group| {
         let in_use = group.members.iter().filter(|member| member.expires > now).count();
         let Mode::Permits(permits) = group.mode else { return false };
         now >= group.reserved_until && in_use < usize::try_from(permits.get()).unwrap_or(usize::MAX)
     })
 }
 
-/// If `lease` is an exclusive request that will retry and the group blocks it, temporarily blocks new members and
-/// returns `true`.
-pub(crate) fn reserve_for_writer(entry: &mut RecordData, lease: &Lease, at: ClockReading) -> bool {
+/// If `lease` is a writer that will keep waiting and a member of the group blocks it, temporarily keeps new members out
+/// and returns `true`.
+pub(crate) fn reserve_for_writer(record: &mut RecordData, lease: &Lease, at: ClockReading) -> bool {
     if lease.waits.is_zero() || lease.mode != Mode::Exclusive {
         return false;
     }
-    let Some(group) = Group::from_record(entry, at.now) else { return false };
-    // It may be blocked only by its `once_per` window, and not by a member.
+    let Some(group) = Group::from_record(record, at.now) else { return false };
+    // The writer may have been rejected only because its `once_per` window is used. No reservation is made then.
     let is_blocked = group.members.iter().any(|member| !member.blocks_for(lease, at.now).is_zero());
     if is_blocked {
-        group.block_new_members(entry, lease.waits, at);
+        group.block_new_members(record, lease.waits, at);
     }
     is_blocked
 }
 
-/// Blocks new members on an earlier key of a multi-key request that is blocked by a group. If readers kept coming and
-/// going on each key, the keys would rarely all be free at once.
-pub(crate) fn reserve_earlier_key(entry: &mut RecordData, waits: Duration, at: ClockReading) {
-    if let Some(group) = Group::from_record(entry, at.now) {
-        group.block_new_members(entry, waits, at);
+/// Keeps new members out of a lower-ranked key of a multi-key writer, while a group blocks one of the writer's later
+/// keys. If readers kept coming and going on each key, the keys would rarely all be free at once.
+pub(crate) fn reserve_earlier_key(record: &mut RecordData, waits: Duration, at: ClockReading) {
+    if let Some(group) = Group::from_record(record, at.now) {
+        group.block_new_members(record, waits, at);
     }
 }
 
-/// Applies both rules to `leases`, which were rejected because of the one at `blocked`. Each has its record.
+/// Called when a multi-key request was rejected at the index `blocked`. If it is a writer that a group blocks, keeps
+/// new members out of that key and out of the keys of lower rank. `records[i]` is the record of `leases[i]`.
 pub(crate) fn reserve_keys_for_writer(
     records: &mut [RecordData],
     leases: &[Lease],
@@ -319,15 +325,17 @@ pub(crate) fn reserve_keys_for_writer(
     }
 }
 
-/// The indexes of the keys that come before the one at `blocked`. A member of its group may be waiting for one of the
-/// others. It would then wait for the writer, and the writer for it.
+/// The indexes of the keys that rank before the one at `blocked`, which are the keys that a blocked writer may reserve.
+///
+/// Reserving a later key could deadlock: a member of the blocking group may be waiting for that key, so the member
+/// would wait for the writer, and the writer for the member.
 pub(crate) fn reserved(leases: &[Lease], blocked: usize) -> impl Iterator<Item = usize> {
     (0..leases.len()).filter(move |&index| (leases[index].rank, index) < (leases[blocked].rank, blocked))
 }
 
-/// The state that people see of a group's record; `None` if no group holds it.
-pub(crate) fn state(entry: &RecordData, now: Moment) -> Option<RecordState> {
-    let group = Group::from_record(entry, now)?;
+/// The state of a group's record as `inspect` and `list` report it. `None` if no group holds the record.
+pub(crate) fn state(record: &RecordData, now: Moment) -> Option<RecordState> {
+    let group = Group::from_record(record, now)?;
     let live = |member: &&Member| member.expires > now;
     let holders: Vec<_> = group.holders().filter(live).map(|member| Arc::clone(&member.holder)).collect();
     let remaining = group.members.iter().map(|member| now.until(member.expires)).max()?;

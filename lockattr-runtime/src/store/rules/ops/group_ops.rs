@@ -9,28 +9,29 @@ use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::{Group, reserve_earlier_key, reserve_for_writer};
 use crate::store::rules::record_data::RecordData;
 
-/// Adds `lease` to the key's group. Call `clamp_expiry` on `entry` first.
+/// Acquires a shared lease: adds its owner to the key's group, unless something blocks it. Call `clamp_expiry` on
+/// `record` first.
 pub(crate) fn acquire(
-    entry: &mut RecordData,
+    record: &mut RecordData,
     lease: &Lease,
     at: ClockReading,
 ) -> Result<Acquired, StoreError> {
     if lease.once_per.is_some() {
         return Err(StoreError::refused("`once_per` requires an exclusive lock").not_retryable());
     }
-    let group = Group::from_record(entry, at.now);
+    let group = Group::from_record(record, at.now);
     let response = match &group {
         Some(group) => group.response_without_grant(lease, at.now),
-        None => super::response_without_grant(entry, lease, at),
+        None => super::response_without_grant(record, lease, at),
     };
     if let Some(response) = response {
         return Ok(response);
     }
-    let (first, last) = super::next_token_block(entry, lease, at)?;
+    let (first, last) = super::next_token_block(record, lease, at)?;
     let mut group = group.unwrap_or_else(|| Group::new(lease));
     group.admit(lease, first, at.now);
-    (entry.token, entry.granted, entry.granted_wall) = (last, at.now, at.wall);
-    group.save(entry, at);
+    (record.token, record.granted, record.granted_wall) = (last, at.now, at.wall);
+    group.save(record, at);
     Ok(Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl })
 }
 
@@ -46,7 +47,7 @@ impl Rule for ReserveForWriter<'_> {
     }
 }
 
-/// [`reserve_earlier_key`] as a separate request.
+/// [`reserve_earlier_key`] as a separate request. The field is how long the writer will wait.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReserveEarlierKey(pub(crate) Duration);
 

@@ -33,7 +33,8 @@ pub(crate) fn acquire_many(
             Acquired::OtherMode { mode, holder } => AcquiredMany::OtherMode { index, mode, holder },
             Acquired::Spent => AcquiredMany::Spent { index },
         };
-        // The trial is discarded, but an earlier attempt by the same owner may still hold keys.
+        // One key was rejected, so the grants in `trial` are discarded. Release any keys that an earlier attempt by the
+        // same owner still holds.
         let mut events = Vec::new();
         for (lease, record) in leases.iter().zip(&mut *records) {
             if lease.mode != Mode::Exclusive || record.owner == Some(lease.owner) {

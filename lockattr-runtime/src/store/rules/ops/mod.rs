@@ -129,7 +129,7 @@ impl Rule for Acquire<'_> {
     }
 }
 
-/// The response to `lease` if it gets no new grant: a rejection, or its existing grant.
+/// The response if `lease` cannot get a new grant: a rejection, or the grant that it already has. `None` if it can.
 pub(crate) fn response_without_grant(
     record: &RecordData,
     lease: &Lease,
@@ -152,7 +152,7 @@ pub(crate) fn response_without_grant(
     if !blocked.is_zero() {
         return Some(Acquired::Taken { remaining: blocked, holder, queued: false });
     }
-    // A provisional lease that has expired belongs to a run that did not report its success.
+    // An expired provisional lease is a `rerun_failed` run that never reported success, so its window is unused.
     if lease.owner.is_provisional() && record.owner.is_some_and(|owner| owner.is_provisional()) {
         return None;
     }
@@ -162,8 +162,8 @@ pub(crate) fn response_without_grant(
     Some(Acquired::Taken { remaining, holder: None, queued: false })
 }
 
-/// An upper bound on clock skew between machines, and on clock adjustments. A timestamp further in the future is
-/// treated as an error, and not waited for.
+/// An upper bound on clock skew between machines, and on clock adjustments. A timestamp that is further in the future
+/// than this is assumed to be wrong, and is not waited for.
 pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 
 /// The time left in the `once_per` window that contains `wall`. `None` if `granted` is in another window, or `lease`
@@ -176,7 +176,7 @@ fn window_remaining(lease: &Lease, granted: Duration, wall: Duration) -> Option<
     let ahead = if ahead < length.min(MAX_CLOCK_SKEW) { ahead } else { Duration::ZERO };
     let wall = wall + ahead;
     let offset = lease.window_offset.as_nanos() % window;
-    // Add one window to avoid underflow.
+    // Shift both times by the window offset. Adding one whole window avoids an underflow.
     let [granted, wall] = [granted, wall].map(|time| time.as_nanos() + window - offset);
     if granted / window != wall / window {
         return None;
@@ -237,7 +237,8 @@ impl Rule for Join<'_> {
         if !queued {
             record.queue.suspend(at.now);
         }
-        // A waiter that cannot be queued needs the holder to release the key, so notify its own process too.
+        // Notify the waiter's own process too if it cannot be queued: the holder may be there, and must release the
+        // key.
         let except_watch = if can_be_queued { waiting.watch } else { 0 };
         Ok((held(queued), Some(Event::Wanted(Arc::clone(&lease.key), except_watch))))
     }
@@ -319,7 +320,7 @@ impl Rule for Release<'_> {
         let event = if record.expires.is_none() {
             grant_to_next(record, at).or_else(|| Some(Event::Freed(Arc::clone(&lease.key))))
         } else {
-            // The remaining members may all have crashed.
+            // Members remain, but they may all have crashed and expired, in which case the key is available.
             let is_over = record.remaining(at.now).is_zero();
             let notifies = lease.mode == Mode::Exclusive
                 || is_over

@@ -12,10 +12,11 @@ use crate::store::rules::record_data::RecordData;
 /// The coarsest resolution at which a store keeps times.
 const CLOCK_RESOLUTION: Duration = Duration::from_millis(1);
 
-/// Reopens the window that was used by the grant of `lease`, which must be the record's last grant.
+/// Reopens the `once_per` window that the grant of `lease` used, which must be the record's last grant.
 ///
-/// The time of the previous grant has been overwritten, so this assumes the latest possible one. An earlier time would
-/// reopen that grant's window for a machine with a slow clock, or for a caller with a longer window.
+/// The grant is backdated to just before the window starts. The real time of the previous grant has been overwritten,
+/// so this assumes the latest possible one. An earlier time would also reopen the previous grant's window for a machine
+/// with a slow clock, or for a caller with a longer window.
 pub(super) fn reopen_window(record: &mut RecordData, lease: &Lease) {
     let granted = record.granted_wall;
     if let Some((length, left)) = lease.once_per.zip(window_remaining(lease, granted, granted)) {
@@ -28,7 +29,8 @@ fn backdate(record: &mut RecordData, by: Duration) {
     record.granted_wall = record.granted_wall.saturating_sub(by);
 }
 
-/// Reopens the windows of every length, if the key is free and its record has this token.
+/// Forgets when the key was last granted, so that `once_per` allows another grant whatever its period. The key must be
+/// free, and its record must have this token.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reopen(pub(crate) FencingToken);
 
@@ -47,7 +49,8 @@ impl Rule for Reopen {
             return Ok((Reopened::Taken, None));
         }
         backdate(record, record.granted_wall);
-        // Some stores detect a concurrent write by the token, and do not compare the time of the grant.
+        // Increment the token, because some stores detect a concurrent write by the token and do not compare the time
+        // of the grant.
         record.token = record.token.saturating_add(1);
         Ok((Reopened::Reopened, None))
     }
