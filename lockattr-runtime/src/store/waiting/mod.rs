@@ -38,7 +38,7 @@ pub(crate) struct WaitClient {
 /// The parameters of an attempt by a caller that waits.
 #[derive(Clone, Copy)]
 pub(crate) struct WaitParams {
-    /// `stays` is zero for the last attempt, and for one that leaves the queue.
+    /// The argument for `Store::join`. Its `stays` is zero for the last attempt, and for one that leaves the queue.
     pub(crate) waiting: Waiting,
     pub(crate) started: Moment,
     pub(crate) deadline: Moment,
@@ -48,7 +48,7 @@ pub(crate) struct WaitParams {
 
 pub(crate) struct JoinResponse {
     pub(crate) acquired: AcquiredMany,
-    /// A release may grant the key to this owner.
+    /// Whether the owner is now in the store's queue, so that a release may grant it the key.
     pub(crate) is_queued: bool,
     pub(crate) next_poll: Option<NextPoll>,
 }
@@ -56,7 +56,8 @@ pub(crate) struct JoinResponse {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NextPoll {
     pub(crate) after: Duration,
-    /// `false` far back in a waitlist, where a release changes nothing.
+    /// Whether a release of the key should end the sleep early. `false` far back in a waitlist, where a release changes
+    /// nothing.
     pub(crate) wakes_on_release: bool,
 }
 
@@ -66,12 +67,14 @@ pub(crate) struct WaitlistEntries(Option<Box<State>>);
 
 #[derive(Default)]
 struct State {
-    /// The caller waits at the last, and reserves the others.
+    /// One handle per waitlist. The last is for the key that the caller is waiting for; the others keep its position at
+    /// its other keys.
     handles: Vec<WaitlistHandle>,
-    /// The same in all waitlists, so that callers with several keys never wait for each other in a cycle.
+    /// The caller's arrival time. It is the same in all its waitlists, so that callers with several keys never wait for
+    /// each other in a cycle.
     arrival: Option<u64>,
-    /// Whether an earlier key was found held after the caller had waited at a later one. Only then does it keep its
-    /// entries at earlier keys.
+    /// Whether the caller keeps its entries at other keys when it starts waiting for a different one. It does so only
+    /// once it has waited for a later key and then found an earlier key held.
     keeps_earlier_entries: bool,
 }
 
@@ -81,11 +84,12 @@ impl WaitlistEntries {
         self.0.iter_mut().for_each(|state| state.handles.clear());
     }
 
-    /// Keeps the entry at which the caller waits, and those whose key's index `is_reserved`.
+    /// Keeps the entry for the key that the caller is waiting for, and those whose key index satisfies `is_reserved`.
+    /// Removes the others.
     pub(crate) fn retain_reserved(&mut self, is_reserved: impl Fn(usize) -> bool) {
-        if let Some(State { handles: places, .. }) = self.0.as_deref_mut() {
-            let awaited = places.last().map(|handle| handle.key_index);
-            places.retain(|handle| Some(handle.key_index) == awaited || is_reserved(handle.key_index));
+        if let Some(State { handles, .. }) = self.0.as_deref_mut() {
+            let awaited = handles.last().map(|handle| handle.key_index);
+            handles.retain(|handle| Some(handle.key_index) == awaited || is_reserved(handle.key_index));
         }
     }
 }
@@ -125,7 +129,8 @@ impl WaitClient {
         if is_last || !self.store.has_waitlist() {
             return self.attempt(leases, Some(params.waiting).filter(|_| is_last || params.is_front)).await;
         }
-        // Boxed, so that other stores do not pay for its size.
+        // Box the large waitlist future, so that it does not enlarge this function's future on stores without a
+        // waitlist.
         let mut response = Box::pin(self.join_waitlist(entries, leases, params)).await?;
         if let Some(poll) = &mut response.next_poll
             && entries.0.as_ref().is_some_and(|state| state.handles.len() > 1)
@@ -157,7 +162,8 @@ impl WaitClient {
         params: WaitParams,
     ) -> Result<JoinResponse, StoreError> {
         let (sent, mut probe) = (params.waiting.asked, None);
-        // A waiting writer keeps readers out, so they need not check for one.
+        // A caller with no entry yet reads the waitlist first if a key is known to be contended, or is due for a check.
+        // Readers skip this, because a waiting writer's reservation already keeps them out.
         if entries.0.as_ref().is_none_or(|state| state.handles.is_empty()) && leases[0].mode != Mode::Shared {
             let mut pacing = self.pacing.lock();
             let contended = leases.iter().position(|lease| pacing.is_contended(&lease.key, sent));
@@ -197,7 +203,8 @@ impl WaitClient {
 }
 
 impl State {
-    /// Waits at the key at `index` from now on. `None` if the locker has reached its limit of entries.
+    /// Makes the key at `index` the one that the caller waits for, and returns its handle. `None` if the locker has
+    /// reached its limit of entries.
     fn wait_at(
         &mut self,
         client: &Arc<WaitClient>,
@@ -219,7 +226,8 @@ impl State {
         self.handles.last_mut()
     }
 
-    /// Returns `None` if the caller should attempt now.
+    /// Refreshes the entries at the caller's other keys, then polls the waitlist of the key that it is waiting for.
+    /// Returns `None` if the caller should attempt to acquire now.
     async fn poll(&mut self, leases: &[Lease], params: WaitParams) -> Option<JoinResponse> {
         let (handle, earlier) = self.handles.split_last_mut()?;
         for reserved in earlier {

@@ -7,20 +7,24 @@ use crate::store::contract::waitlist::{GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL
 use crate::time::Moment;
 
 pub(super) const MS: Duration = Duration::from_millis(1);
-/// The average time between the polls of one locker, however many keys it waits for.
+/// A locker's waitlist polls are at least this far apart on average, however many keys it waits for.
 const MIN_POLL_SPACING: Duration = Duration::from_millis(2);
-/// For this long after a key was seen to be contended, a call checks for waiters before it attempts.
+/// For this long after a key was seen to be contended, a call reads the key's waitlist before it attempts to acquire
+/// it.
 const CONTENTION_TTL: Duration = Duration::from_millis(1_500);
-/// Probes (checks for waiters on keys without known contention) take at most 1/N of a locker's time.
+/// A locker spends at most 1/N of its time on probes, which are reads of the waitlist of a key that is not known to be
+/// contended.
 const PROBE_TIME_DIVISOR: u32 = 40;
 const CACHED_KEYS: usize = 256;
 
-/// The shortest interval between polls, which reaches its maximum within a minute.
+/// The minimum interval between the polls of a caller that has waited for `waited`. It is zero for three seconds, and
+/// then grows to its maximum within a minute.
 pub(super) fn backoff(waited: Duration) -> Duration {
     (waited.saturating_sub(Duration::from_secs(3)) / 100).min(MAX_POLL_INTERVAL)
 }
 
-/// The backoff after `count` rejected attempts. Its maximum is shorter than a writer's reservation against readers.
+/// The delay after `count` rejected attempts in a row. Its maximum is shorter than a writer's reservation against new
+/// readers, so that the writer retries before the reservation ends.
 pub(super) fn rejection_backoff(count: u32, waited: Duration) -> Duration {
     (MS * 5 * (1 << count.min(7))).max(backoff(waited) * 4)
 }
@@ -39,9 +43,10 @@ pub(super) fn poll_interval(status: &WaitlistStatus, elapsed: Duration) -> Durat
 #[derive(Default)]
 pub(super) struct Pacing {
     next_poll: Moment,
-    /// For short, medium and long holds, so that a tight loop on one key does not use up the probes of others.
+    /// The earliest time for the next probe (a check for waiters), separately for keys that were held for a short,
+    /// medium or long time. A tight loop on one key thus cannot use up the probes of other keys.
     next_probe: [Moment; 3],
-    /// A cache indexed by the key's hash.
+    /// What is known about recently used keys, in a fixed-size cache indexed by the key's hash.
     keys: Vec<KeyHistory>,
 }
 
@@ -49,12 +54,13 @@ pub(super) struct Pacing {
 struct KeyHistory {
     hash: u64,
     contended_until: Moment,
-    /// When this locker last released it, and the class of that hold.
+    /// When this locker last released the key, and whether that hold was short (0), medium (1) or long (2).
     last_release: Option<(Moment, usize)>,
 }
 
 impl Pacing {
-    /// Extends `interval` if the locker polls for many keys. Short bursts are not delayed, and the debt is bounded.
+    /// Counts one poll against the locker's rate limit, and returns the delay before it: `interval`, or longer if the
+    /// locker is polling for many keys. Short bursts are not delayed, and the added delay is bounded.
     pub(super) fn reserve_poll(&mut self, interval: Duration, now: Moment) -> Duration {
         self.next_poll = (self.next_poll.max(now) + MIN_POLL_SPACING).min(now + MAX_POLL_INTERVAL);
         interval.max(now.until(self.next_poll).saturating_sub(MIN_POLL_SPACING * 32))
@@ -62,7 +68,8 @@ impl Pacing {
 
     pub(super) fn observe(&mut self, key: &str, status: &WaitlistStatus, is_first_read: bool, now: Moment) {
         let is_contended = status.other_waiters > 0 || matches!(status.key_state, KeyState::Held { .. });
-        // A waiter always finds the key available eventually, which predicts nothing about the next call.
+        // Only a caller's first read may clear the contention. Every waiter finds the key available in the end, which
+        // says nothing about what the next call will find.
         if is_contended || is_first_read {
             self.entry(key).contended_until = if is_contended { now + CONTENTION_TTL } else { now };
         }
@@ -74,7 +81,7 @@ impl Pacing {
 
     pub(super) fn record_release(&mut self, key: &str, held_for: Duration, at: Moment) {
         let class = usize::from(held_for >= MS * 20) + usize::from(held_for >= MS * 500);
-        // A stream of uncontended keys must not displace a contended one.
+        // Keys share cache entries. Do not evict a contended key's entry to record the release of another key.
         if self.keys.get(hash_and_slot(key).1).is_none_or(|other| other.contended_until <= at)
             || self.get(key).is_some()
         {
@@ -82,8 +89,10 @@ impl Pacing {
         }
     }
 
-    /// A process that keeps reacquiring a key may never find it held, so it has to check for waiters now and then. If a
-    /// check is due, returns the class to pass to [`record_probe`](Self::record_probe).
+    /// Decides whether to probe, that is, to read the waitlist of a key that this locker released recently. A process
+    /// that keeps reacquiring a key may never find it held, and would otherwise not notice its waiters.
+    ///
+    /// If a probe is due, returns the hold class to pass to [`record_probe`](Self::record_probe).
     pub(super) fn reserve_probe(&mut self, key: &str, now: Moment) -> Option<usize> {
         let (released, class) = self.get(key)?.last_release?;
         let next = &mut self.next_probe[class];

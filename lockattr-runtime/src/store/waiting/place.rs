@@ -19,14 +19,14 @@ use crate::time::Moment;
 
 /// A waiter reads the list at least this often, to restore its entry if others suspect it to have crashed.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(300);
-/// How often a waiter refreshes an entry that reserves a key. The list only extends it in the second half of
-/// [`GRACE_PERIOD`].
+/// How often a multi-key caller refreshes its entry at one key while it waits for another. This must be frequent: the
+/// entry lasts for [`EVICTION_GRACE_PERIOD`], and a refresh extends it only in the second half of that time.
 pub(super) const RESERVE_INTERVAL: Duration = Duration::from_millis(100);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to a waitlist entry. Dropping it removes the entry in the background.
 pub(super) struct WaitlistHandle {
-    /// The index of its key among the caller's.
+    /// The index of this waitlist's key among the caller's leases.
     pub(super) key_index: usize,
     client: Arc<WaitClient>,
     permit: Option<OwnedSemaphorePermit>,
@@ -36,13 +36,13 @@ pub(super) struct WaitlistHandle {
     started: Moment,
     is_contended: bool,
     entry_may_exist: bool,
-    /// The last request has failed, or was abandoned.
+    /// Whether the last waitlist request failed or was cancelled.
     last_request_failed: bool,
-    /// The last response, and when it came.
+    /// The last waitlist response, and when it arrived.
     status: Option<(WaitlistStatus, Moment)>,
-    /// The first waiter, and since when the key may have been available to it.
+    /// The first waiter in the list if it may have crashed, and since when it may have left the key unused.
     suspected_waiter: Option<(WaiterId, Moment)>,
-    /// How many attempts in a row were rejected although the list had called for them.
+    /// How many times in a row the waitlist told the caller to attempt, without the attempt succeeding.
     rejections: u32,
 }
 
@@ -55,7 +55,8 @@ impl WaitlistHandle {
         is_contended: bool,
     ) -> Option<Self> {
         let permit = Arc::clone(&client.entry_permits).try_acquire_owned().ok()?;
-        // Others ignore the entry of an owner that has held the key, which a multi-key attempt may do briefly.
+        // Other waiters drop an entry whose ID matches an owner that has held the key. A failed multi-key attempt may
+        // hold the key briefly, so such a caller derives its ID from a fresh owner.
         let owner = if leases.len() == 1 { leases[0].owner } else { client.env.owner() };
         Some(Self {
             key_index: index,
@@ -73,7 +74,8 @@ impl WaitlistHandle {
         })
     }
 
-    /// Returns `None` if the caller should attempt now.
+    /// Polls the waitlist, and returns a "key is held" response if the caller must keep waiting. Returns `None` if the
+    /// caller should attempt to acquire now.
     pub(super) async fn poll(
         &mut self,
         leases: &[Lease],
@@ -84,7 +86,8 @@ impl WaitlistHandle {
             .status
             .as_ref()
             .is_some_and(|(status, _)| status.waiters_ahead == 0 && status.arrival.is_some());
-        // An attempt at several keys may write to the earlier ones.
+        // The first waiter polls by attempting instead of reading the list, but only for a single key: a failed attempt
+        // at several keys may write to the earlier ones.
         let is_cheap = leases.len() == 1;
         if std::mem::take(&mut self.last_request_failed) || is_first && is_cheap && !self.needs_refresh() {
             return None;
@@ -104,7 +107,8 @@ impl WaitlistHandle {
         Some(JoinResponse { acquired, is_queued: false, next_poll })
     }
 
-    /// Adds or refreshes the entry. `None` if the waitlist is unavailable.
+    /// Sends a waitlist request that adds or refreshes the entry, and returns the response. `None` if the request
+    /// fails.
     pub(super) async fn read(
         &mut self,
         leases: &[Lease],
@@ -112,7 +116,7 @@ impl WaitlistHandle {
         arrival: &mut Option<u64>,
     ) -> Option<WaitlistStatus> {
         let (client, sent) = (Arc::clone(&self.client), self.client.env.now());
-        // Only an attempt reports a used window.
+        // Omit `once_per`, so that the waitlist ignores the window. The caller learns of a used window by attempting.
         self.lease = Lease { once_per: None, ..leases[self.key_index].clone() };
         let remaining = if params.is_front { sent.until(params.deadline) } else { Duration::ZERO };
         let request = WaitlistRequest {
@@ -135,8 +139,10 @@ impl WaitlistHandle {
         Some(status)
     }
 
-    /// Keeps the entry while the caller waits at another key. Others evict a first waiter that leaves its key unused as
-    /// dead, unless its entry expires within the grace period anyway.
+    /// Keeps this entry alive while the caller waits for another of its keys.
+    ///
+    /// The entry is given a short expiry. Other waiters assume that a first waiter which leaves its key unused is dead,
+    /// and evict it, unless its entry expires within the grace period anyway.
     pub(super) async fn reserve(&mut self, leases: &[Lease], params: WaitParams, arrival: &mut Option<u64>) {
         let now = self.client.env.now();
         if self.status.as_ref().is_none_or(|(_, at)| now.since(*at) >= RESERVE_INTERVAL) {
@@ -149,18 +155,20 @@ impl WaitlistHandle {
         }
     }
 
-    /// An attempt has found the key unavailable for `remaining`.
+    /// Schedules the next poll after an attempt found the key unavailable for `remaining`.
     pub(super) fn on_rejected(&mut self, remaining: Duration, sent: Moment) -> NextPoll {
         let waited = self.client.env.now().since(self.started);
-        // If the list showed the key as available, the attempt has probably lost a race.
-        let is_chronic = |status: &WaitlistStatus| {
+        // One rejection calls for a backoff only after a long wait for a held key. If the list showed the key as
+        // available, the attempt has probably just lost a race.
+        let is_long_wait_for_held_key = |status: &WaitlistStatus| {
             matches!(status.key_state, KeyState::Held { .. }) && !pacing::backoff(waited).is_zero()
         };
         let after = match &self.status {
             _ if self.last_request_failed => pacing::rejection_backoff(1, waited),
             None => Duration::ZERO,
-            // This recurs behind readers and on a pinned key, and costs up to four requests each time.
-            Some((status, _)) if self.rejections > 1 || self.rejections == 1 && is_chronic(status) => {
+            // Back off after repeated rejections. They occur behind readers and on a pinned key, and each costs up to
+            // four requests.
+            Some((status, _)) if self.rejections > 1 || self.rejections == 1 && is_long_wait_for_held_key(status) => {
                 pacing::rejection_backoff(self.rejections, waited)
             }
             Some((status, _)) if status.arrival.is_none() => Duration::ZERO,
@@ -174,8 +182,9 @@ impl WaitlistHandle {
         self.status.as_ref().is_none_or(|(_, at)| self.client.env.now().since(*at) >= REFRESH_INTERVAL)
     }
 
-    /// Suspects the first waiter if the key is available, or was granted to a caller without an entry. Otherwise such
-    /// callers could hide a dead waiter indefinitely.
+    /// Starts to suspect that the first waiter has crashed if it leaves the key available, or if the key was granted to
+    /// someone else while it stayed first. Without the second check, callers that have no entry could keep the key busy
+    /// and hide a dead waiter indefinitely.
     fn update_suspect(&mut self, status: &WaitlistStatus, now: Moment) {
         let first = status.first_waiter.map(|(id, _)| id);
         let before =
@@ -195,12 +204,12 @@ impl WaitlistHandle {
         let Some((status, at)) = &self.status else { return NextPoll { after: MS, wakes_on_release: true } };
         let waited = now.since(self.started);
         let interval = pacing::poll_interval(status, now.since(*at));
-        // The interval includes the round trip. Far back in the list it also grows with latency, to relieve a slow
-        // store.
+        // Subtract the last request's latency from the interval. Waiters far back in the list instead wait longer as
+        // latency grows, to relieve a slow store.
         let latency = now.since(sent);
         let relief = (latency * status.waiters_ahead.saturating_sub(2)).min(MAX_POLL_INTERVAL);
         let mut after = interval.saturating_sub(latency).max(relief).max(pacing::backoff(waited));
-        // Readers all poll as if they were first.
+        // Readers do not wait for each other, so they would all poll at the first waiter's fast rate. Slow them down.
         if self.lease.mode == Mode::Shared {
             after = after.max(MS * 20);
         }
@@ -232,7 +241,7 @@ impl Drop for WaitlistHandle {
         let request = WaitlistRequest { is_cleanup: true, ..WaitlistRequest::new(self.id, Duration::ZERO) };
         self.client.env.spawn(Box::pin(async move {
             let timeout = client.env.sleep_until(client.env.now() + CLEANUP_TIMEOUT);
-            // If this fails, the entry expires.
+            // If the removal fails, the entry expires by itself.
             run_until(timeout, pin!(client.store.waitlist(&lease, request))).await;
             drop(permit);
         }));
