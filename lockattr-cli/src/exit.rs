@@ -21,9 +21,9 @@ pub(crate) const UNAVAILABLE: u8 = 69;
 pub(crate) const INTERNAL_ERROR: u8 = 70;
 /// The lock was lost: `EX_TEMPFAIL`.
 pub(crate) const LOST: u8 = 75;
-/// The same code as in shells.
+/// The command exists but could not be executed. Shells use the same exit code.
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
-/// The same code as in shells.
+/// The command was not found. Shells use the same exit code.
 pub(crate) const NOT_FOUND: u8 = 127;
 /// Shells add this to the number of the signal that terminated a process.
 pub(crate) const SIGNAL_EXIT_BASE: u8 = 128;
@@ -76,7 +76,8 @@ impl From<LockError> for Failure {
             && let Some((problem, rest)) = text.split_once(" the Cargo feature `")
             && let Some((feature, _)) = rest.split_once(['-', '`'])
         {
-            // The CLI has one feature per store, which includes TLS.
+            // The error names a Cargo feature of the library, which may have a TLS suffix. Suggest the CLI's feature
+            // instead: it has one per store, with TLS included.
             text = format!("{problem} a store that this build lacks; install with `--features {feature}`");
         }
         Self { code, message: text }
@@ -132,7 +133,7 @@ pub(crate) fn report_clap_error(error: &clap::Error) -> ExitCode {
     }
     let text = match error.kind() {
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => text,
-        // A misplaced URL may still contain a password.
+        // The error may quote an argument, which could be a URL with a password.
         _ => redact_urls(&text),
     };
     let _ = write!(anstream::stderr(), "{text}");

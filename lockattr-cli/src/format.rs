@@ -49,7 +49,7 @@ pub(crate) fn describe_holder(holder: &Holder, key: &str) -> String {
     format!("process {} on {}{label}", holder.pid, escape_control(&holder.host))
 }
 
-/// Describes a key's state, in a phrase that follows its name. `None` if it is free.
+/// Describes a key's state as a phrase such as "held for 3s by process 7 on web1". `None` if the key is free.
 pub(crate) fn describe_state(record: &Record, key: &str) -> Option<String> {
     match &record.state {
         RecordState::Held { age, holder: by, .. } => {

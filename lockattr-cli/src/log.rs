@@ -1,4 +1,5 @@
-//! Prints the library's warnings about a skipped or repeated job. Its other events would repeat the CLI's own messages.
+//! Prints the library's warnings about a skipped or repeated job. The library's other tracing events are dropped,
+//! because they would repeat the CLI's own messages.
 
 use std::fmt;
 

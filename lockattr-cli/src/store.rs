@@ -12,7 +12,8 @@ use crate::args::StoreArguments;
 use crate::exit::{Failure, print_error};
 use crate::store_url::{redacted_location, split_quorum, sqlite_path};
 
-/// A backstop for a driver that hangs on an unresponsive server. It leaves time for a distant quorum.
+/// The time allowed for connecting, on top of `--wait`, in case a driver hangs on an unresponsive server. It is long
+/// enough for a quorum of distant servers.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) const NO_WAIT: Wait = Wait::AtMost(Duration::ZERO);
@@ -61,7 +62,8 @@ pub(crate) fn check_exists(store: &StoreArguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The store's location and key prefix. Output names them, since the wrong store looks like one without locks.
+/// Describes the store's location and key prefix. Messages include both, because a user who selected the wrong store
+/// would otherwise just see no locks.
 pub(crate) fn describe_store(locker: &Locker) -> String {
     let location = locker.location().unwrap_or_else(|| "the store".to_owned());
     match locker.key_prefix() {
@@ -73,7 +75,8 @@ pub(crate) fn describe_store(locker: &Locker) -> String {
 /// Connects to the store at `url`, retrying transient failures for up to `wait`.
 pub(crate) async fn connect(url: &str, wait: Wait) -> Result<Locker, Failure> {
     normalized_urls(url)?;
-    // With TLS, the ZooKeeper driver compiles in a second provider, and panics unless one is installed.
+    // With TLS, the ZooKeeper driver compiles in a second rustls crypto provider. rustls then panics unless one
+    // provider is installed as the default.
     #[cfg(feature = "zookeeper")]
     #[allow(deprecated, reason = "the other stores use ring")]
     rustls::crypto::ring::default_provider().install_default().ok();
@@ -90,7 +93,7 @@ pub(crate) async fn connect(url: &str, wait: Wait) -> Result<Locker, Failure> {
     }
 }
 
-/// The normalized URL of each store.
+/// Returns the normalized URL of the store, or of each store in a quorum. Rejects `memory:` URLs.
 pub(crate) fn normalized_urls(url: &str) -> Result<Vec<String>, Failure> {
     let urls = split_quorum(url).1.into_iter().map(normalize_url).collect::<Result<Vec<_>, _>>()?;
     if urls.iter().any(|url| url.starts_with("memory:")) {
@@ -101,7 +104,8 @@ pub(crate) fn normalized_urls(url: &str) -> Result<Vec<String>, Failure> {
     Ok(urls)
 }
 
-/// The database that is used without a URL, in a directory that only this user can access.
+/// Returns the path of the SQLite file that is used without a URL. Creates its directory if necessary, accessible only
+/// to this user.
 pub(crate) fn default_database_path() -> Result<PathBuf, Failure> {
     // The XDG Base Directory Specification requires ignoring relative paths.
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());

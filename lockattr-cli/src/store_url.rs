@@ -18,7 +18,8 @@ use crate::format::escape_control;
 /// The environment variable for the store's URL. It is also set for commands that run under a lock.
 pub(crate) const URL_VARIABLE: &str = "LOCKATTR_URL";
 
-/// The characters that would end a URL's path, or one URL in a quorum's list.
+/// The characters to percent-encode in a SQLite path. Unencoded, they would end the URL's path, start an escape, or
+/// split a quorum's list of URLs.
 const PATH_ESCAPES: AsciiSet = CONTROLS.add(b' ').add(b'#').add(b'%').add(b'?');
 
 /// If the store's URL is on the command line, where every local user can read it, re-executes this program with the URL
@@ -76,7 +77,8 @@ pub(crate) fn redacted_location(url: &str) -> String {
     let hidden = format!("{scheme}:…");
     let Ok(url) = Url::parse(url) else { return hidden };
     if url[Position::BeforePath..].contains('@') && !scheme.eq_ignore_ascii_case("sqlite") {
-        // The URL is malformed before its host, so this part contains the password.
+        // An `@` after the host means that the URL is malformed, and that its path, query or fragment may contain the
+        // password.
         return hidden;
     }
     let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();

@@ -25,7 +25,8 @@ const GUARANTEES: [(Level, &str); 2] = [
     (Level::P1, "P1 exclusive grant: one holder at a time, by the store's clock"),
     (Level::P2, "P2 mutual exclusion: no two processes consider the lock valid at once"),
 ];
-/// This guarantee depends on the protected resource, not on the store.
+/// The fencing guarantee, which is never ticked in the report, because it depends on the protected resource and not on
+/// the store.
 const FENCING_GUARANTEE: &str = "P3 fencing: stale writes are rejected if the resource checks LOCKATTR_TOKEN";
 
 pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<CommandOutput, Failure> {
@@ -39,7 +40,8 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
     let round_trips = sample_latencies(async || inspect_probe_key(&locker).await).await.map_err(not_run)?;
     let report = locker.self_test(&open_quietly(store, NO_WAIT).await.map_err(not_run)?).await?;
     let mut audit = locker.audit().await.unwrap_or_else(|error| {
-        // The self-test shows exclusive grants, but not what survives a crash.
+        // Without an audit, report only level P1: the self-test shows that grants are exclusive, but not whether they
+        // survive a server crash.
         let text = format!("the server's settings are unverified: {error}");
         Audit::new(Level::P1, vec![Finding::new(Level::P1, text)])
     });
@@ -55,7 +57,8 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
         }
         None => ("sqlite".to_owned(), default_database_path()?.display().to_string()),
     };
-    // Scripts rely on the format of earlier releases, so it is replaced only if it omits the hosts or the database.
+    // Scripts rely on the JSON `place` field that earlier releases printed, which is the redacted URL. The locker's own
+    // location is used instead only if the redacted URL lacks the hosts or the database.
     let is_partial = location.ends_with('…')
         || scheme.starts_with("mongodb") && location.split('/').nth(3).is_none_or(str::is_empty);
     let location = locker.location().filter(|_| is_partial).unwrap_or(location);
@@ -93,7 +96,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
     Ok(CommandOutput { text, code })
 }
 
-/// Whether the self-test neither passed nor failed.
+/// Whether the self-test could not finish: it did not pass, but none of its checks failed either.
 fn is_incomplete(report: &SelfTest) -> bool {
     !report.passed() && report.failures().next().is_none()
 }

@@ -37,8 +37,10 @@ pub(crate) async fn list(store: &StoreArguments, prefix: &str, json: bool) -> Re
     Ok(format_list(&locker, prefix, &records, json).into())
 }
 
-/// The URL is easily lost under sudo or cron, and the default file then looks like a store without locks. The notice is
-/// omitted when a script reads JSON, because it may have merged stdout and stderr.
+/// Warns that no URL is set, so the default SQLite file is in use. `LOCKATTR_URL` is easily lost under sudo or cron,
+/// and the default file then looks like a store without locks.
+///
+/// With `--json`, the warning is printed only on a terminal, because a script may parse stdout and stderr together.
 fn warn_if_default_store(store: &StoreArguments, locker: &Locker, json: bool) {
     if store.url.is_none() && (!json || std::io::stderr().is_terminal()) {
         print_error(&format!("neither --url nor LOCKATTR_URL is set; using {}", describe_store(locker)));
@@ -49,7 +51,7 @@ fn format_list(locker: &Locker, prefix: &str, records: &[Record], json: bool) ->
     if json {
         records.iter().map(record_json).collect::<Value>().to_string()
     } else if records.is_empty() {
-        // The prefix is not repeated, because it may be a misplaced URL.
+        // The message does not quote the prefix, which may be a URL with a password that the user passed by mistake.
         let which = if prefix.is_empty() { "" } else { " with that prefix" };
         format!("No locks{which} are held in {}.", describe_store(locker))
     } else {
@@ -149,7 +151,7 @@ pub(crate) async fn force_release(
     json: bool,
 ) -> Result<CommandOutput, Failure> {
     let locker = open_existing(store).await?;
-    // Read first, so that the output can name the holder of the lease with this token.
+    // Read the record before releasing it, so that the output can name who held the lease with this token.
     let before = locker.inspect(key).await?.filter(|record| record.token == token);
     let is_released = locker.force_release(key, token).await? == Forced::Released;
     if !is_released {

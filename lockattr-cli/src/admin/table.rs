@@ -33,7 +33,7 @@ fn new_table() -> Table {
     let has_width = table.width().is_some_and(|width| width > 0);
     let arrangement = if has_width { ContentArrangement::Dynamic } else { ContentArrangement::Disabled };
     table.load_style(NOTHING).set_content_arrangement(arrangement);
-    // The output stream strips the styles if colours are disabled.
+    // Always emit styles. The output stream strips them if colours are disabled.
     table.enforce_styling();
     table
 }

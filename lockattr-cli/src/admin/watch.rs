@@ -34,14 +34,15 @@ pub(crate) async fn watch(
     json: bool,
 ) -> Result<CommandOutput, Failure> {
     let has_screen = !json && stdout().is_terminal();
-    // Ctrl-Z must wait until the main screen is restored. Block it before other threads start, so that they inherit the
-    // mask.
+    // On Ctrl-Z, the main screen must be restored before the process stops, so SIGTSTP is blocked and handled below.
+    // Block it before other threads start, so that they inherit the signal mask.
     let suspend = SigSet::from(Signal::SIGTSTP);
     if has_screen {
         suspend.thread_block().map_err(terminal_error)?;
     }
     let locker = open_existing(store).await?;
-    // The table would overwrite the notice, and names the store itself when it is empty.
+    // Warn about the default store only with `--json`. Text output already names the store when there are no locks, and
+    // would overwrite the warning.
     if json {
         warn_if_default_store(store, &locker, json);
     }
@@ -57,10 +58,10 @@ pub(crate) async fn watch(
                 _ = spawn_blocking(move || suspend.wait()) => {}
             }
             drop(screen);
-            // The kernel ignores this signal if no shell could resume the process.
+            // Now stop the process, as Ctrl-Z asked. The kernel ignores SIGTSTP if no shell could resume it.
             let suspended = raise(Signal::SIGTSTP).and_then(|()| suspend.thread_unblock());
             suspended.and_then(|()| suspend.thread_block()).map_err(terminal_error)?;
-            // After `bg`, the shell owns the terminal.
+            // If the user resumed this process with `bg`, the shell owns the terminal, so wait for `fg` to draw.
             while Terminal::open().is_some_and(|terminal| !terminal.is_foreground()) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -81,7 +82,7 @@ async fn print_changes(locker: &Locker, prefix: &str, json: bool) -> Result<(), 
     while has_reader() {
         let records = match list_all(locker, prefix).await {
             Ok(records) => records,
-            // The outage may be temporary.
+            // An earlier poll succeeded, so the outage may be temporary: report it once and keep polling.
             Err(failure) if before.is_some() => {
                 if !is_unreachable {
                     print_error(&failure.message);
@@ -103,7 +104,7 @@ async fn print_changes(locker: &Locker, prefix: &str, json: bool) -> Result<(), 
     Ok(())
 }
 
-/// Whether the other end of a pipe or a socket is still open.
+/// Whether stdout still has a reader. `false` once the other end of its pipe or socket is closed.
 fn has_reader() -> bool {
     let stdout = stdout();
     let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
@@ -111,8 +112,9 @@ fn has_reader() -> bool {
         || !polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
-/// The parts of a record that a renewal does not change. The token is not enough: it stays the same when one of several
-/// holders releases, and when a minimum hold begins.
+/// The parts of a record that `watch` compares to detect a change, which exclude those that a renewal updates.
+/// Comparing only tokens is not enough: a token stays the same when one of several holders releases, and when a minimum
+/// hold begins.
 fn change_fingerprint(record: &Record) -> impl PartialEq + use<> {
     let holders: Vec<_> = holders(&record.state).into_iter().cloned().collect();
     (record.key.clone(), record.token, discriminant(&record.state), holders)
@@ -131,7 +133,7 @@ impl AlternateScreen {
         loop {
             let text = match list_all(locker, prefix).await {
                 Ok(records) => format_list(locker, prefix, &records, false),
-                // The outage may be temporary.
+                // Show the error and keep polling, because the outage may be temporary.
                 Err(failure) => failure.message,
             };
             draw(&text).map_err(terminal_error)?;

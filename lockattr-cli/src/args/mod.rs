@@ -180,12 +180,13 @@ pub(crate) enum Command {
     },
 }
 
-/// How `run` starts this program again. It is a parser of its own, so that no completion or page shows it.
+/// The internal subcommands with which `lockattr run` spawns its helper processes. They have a separate parser, so that
+/// shell completions and man pages do not list them.
 #[derive(Debug, Parser)]
 pub(crate) enum HiddenCommand {
-    /// Becomes the command that `run` runs.
+    /// Replaces itself with the user's command, by calling `exec`.
     Child(ChildArguments),
-    /// Ends that command when `run` cannot.
+    /// Kills the user's command if `lockattr run` dies, or stalls for longer than its lease.
     Watchdog,
 }
 
@@ -279,19 +280,20 @@ pub(crate) enum OnLost {
     Warn,
 }
 
-/// The arguments of the process that becomes the command.
+/// The arguments of the hidden `child` subcommand, which executes the user's command.
 #[derive(Debug, Args)]
 pub(crate) struct ChildArguments {
-    /// The process that must still be its parent.
+    /// The process ID of `lockattr run`. The command is not executed if that process has already died.
     pub(crate) parent: i32,
-    /// Whether it takes the terminal.
+    /// Whether to move the command to the terminal's foreground.
     #[arg(long)]
     pub(crate) terminal: bool,
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
 }
 
-/// Warns of each duration with the unit `M`, since most people who type it mean minutes.
+/// Returns a warning for each duration option that uses the unit `M`. It means months, but most people who type it mean
+/// minutes.
 fn month_unit_warnings(options: &ArgMatches) -> Vec<String> {
     let has_months = |id: &&Id| {
         let id = id.as_str();

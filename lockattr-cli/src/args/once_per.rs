@@ -12,7 +12,7 @@ const AVERAGE_MONTH_SECONDS: u64 = 2_630_016;
 #[derive(Clone, Debug)]
 pub(crate) enum OncePer {
     Window(Duration),
-    /// An unparsed schedule, until [`resolve_schedule`] combines it with `--time-zone`.
+    /// An unparsed schedule, until [`parse_schedule_and_cap_wait`] combines it with `--time-zone`.
     Expression(String),
     Schedule(Schedule),
 }
@@ -38,7 +38,8 @@ pub(super) fn parse(text: &str) -> Result<OncePer, String> {
     }
 }
 
-/// Parses a schedule before the store is contacted.
+/// Parses a cron expression in `--once-per` with its `--time-zone`, and caps `--wait` at the schedule's maximum wait.
+/// It runs with argument parsing, so that a mistake is reported before the store is contacted.
 pub(super) fn resolve_schedule(run: &mut Run) -> Result<(), String> {
     let schedule = match (&run.once_per, &run.time_zone) {
         (Some(OncePer::Expression(_)), _) if run.window_offset.is_some() => {
@@ -52,7 +53,8 @@ pub(super) fn resolve_schedule(run: &mut Run) -> Result<(), String> {
         (_, None) => return Ok(()),
     };
     let schedule = schedule.map_err(|error| error.to_string())?;
-    // The wait also covers connecting, which the library does not limit.
+    // Cap `--wait` here, because it also covers connecting to the store, and the library caps only the wait for the
+    // lock.
     run.wait = Wait::AtMost(match run.wait {
         Wait::AtMost(limit) => limit.min(schedule.max_wait()),
         _ => schedule.max_wait(),

@@ -49,7 +49,7 @@ pub(crate) struct Acquire {
     label: Option<String>,
 
     /// Exit code if the lock is busy
-    // With 0, a script would carry on without the lock.
+    // Unlike `run`, this rejects exit code 0, with which a script would continue without the lock.
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = crate::exit::BUSY)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..))]
     conflict_exit_code: u8,
@@ -59,7 +59,8 @@ pub(crate) struct Acquire {
     verbose: bool,
 }
 
-/// `acquire` waits like a `run` without a command.
+/// Converts the options of `acquire` to those of a `run` without a command, so that both share the code that waits for
+/// the lock.
 impl From<Acquire> for Run {
     fn from(options: Acquire) -> Self {
         let Acquire { key, nonblock, wait, expires, lock_delay, permits, label, conflict_exit_code, verbose } =
@@ -93,7 +94,8 @@ pub(crate) struct TicketArguments {
     #[arg(short, long, alias = "timeout", value_name = "TIME", default_value = "30s", value_parser = parse_wait)]
     pub(crate) wait: Wait,
 
-    // Catches a ticket passed as an argument, which clap's own error would quote.
+    // Collects stray positional arguments, to reject them later. One may be a secret ticket, which clap would print in
+    // its own error message.
     #[arg(hide = true)]
     pub(crate) misplaced: Vec<OsString>,
 }

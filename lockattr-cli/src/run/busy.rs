@@ -7,13 +7,15 @@ use lockattr::{Locker, UsedWindow};
 
 use crate::format::{describe_holder, describe_state, exact_duration, rounded_duration, shell_quote};
 
-/// The record only improves the message, so an unresponsive store must not delay the exit for long.
+/// The timeout for reading a busy key's record. The record only adds detail to the error message, so an unresponsive
+/// store must not delay the exit for long.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) const NEAR_BOUNDARY_WARNING: &str = "warning: this run was skipped close to a --once-per window boundary, where the job \
     can run twice and then miss a run; pass its cron schedule to --once-per, or set --window-offset";
 
-/// Only windows of a minute or more, because a job in a shorter one is often near a boundary by chance.
+/// Whether the current time is close to the start or the end of the `--once-per` window. Always `false` for a window
+/// shorter than a minute, where a job is often near a boundary by chance.
 pub(super) fn is_near_boundary(used: &UsedWindow) -> bool {
     let distance = used.next_in.min(used.length.saturating_sub(used.next_in));
     used.length >= Duration::from_secs(60) && distance < (used.length / 20).min(Duration::from_secs(30))
@@ -33,7 +35,8 @@ pub(super) fn used_window_message(key: &str, used: &UsedWindow, is_scheduled: bo
     )
 }
 
-/// Returns the text that follows `KEY is`. A busy error only names a holder, so this reads the details from the record.
+/// Describes why `key` is busy, as a phrase such as "held by process 7 on web1". A busy error only names a holder, so
+/// this reads further details from the key's record.
 pub(super) async fn reason(locker: &Locker, key: &str, blocker: Option<&Holder>, delay: Duration) -> String {
     let by = by_holder_suffix(blocker, key);
     let detail = match tokio::time::timeout(INSPECT_TIMEOUT, locker.inspect(key)).await {

@@ -60,8 +60,8 @@ pub(crate) struct Child {
 impl Child {
     /// Starts `command` as the leader of a new process group.
     ///
-    /// The kernel sends the parent-death signal when the spawning thread exits, so that thread lives as long as the
-    /// process.
+    /// A dedicated thread spawns the child and runs until the child exits, because Linux sends the child its
+    /// parent-death signal (SIGKILL) as soon as the spawning thread exits.
     pub(crate) async fn start(mut command: Command) -> io::Result<Self> {
         let (start_sender, started) = oneshot::channel();
         let (event_sender, events) = mpsc::unbounded_channel();
@@ -85,7 +85,7 @@ impl Child {
                     _ => continue,
                 };
                 let event = status.stopping_signal().map_or(Event::Exited(status), Event::Stopped);
-                // This thread must keep running even if the receiver was dropped.
+                // Ignore a dropped receiver: if this thread exited, the parent-death signal would kill the child.
                 let _ = event_sender.send(event);
                 if matches!(event, Event::Exited(_)) {
                     return;

@@ -19,7 +19,7 @@ use super::terminal::Terminal;
 use crate::args::ChildArguments;
 use crate::exit::{Failure, NOT_EXECUTABLE, NOT_FOUND, print_error};
 
-/// Returns only if the command cannot be executed.
+/// Replaces this process with the user's command. Returns only if the command cannot be executed.
 pub(crate) fn exec_command(child: &ChildArguments) -> ExitCode {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
@@ -27,7 +27,7 @@ pub(crate) fn exec_command(child: &ChildArguments) -> ExitCode {
         print_error(&format!("the command was not started: failed to set its parent-death signal: {error}"));
         return ExitCode::from(NOT_EXECUTABLE);
     }
-    // The signal is not sent if the parent has already died.
+    // If the parent died before the parent-death signal was set, that signal will never arrive, so exit now.
     if getppid().map(Pid::as_raw_pid) != Some(child.parent) {
         return ExitCode::from(NOT_EXECUTABLE);
     }

@@ -11,8 +11,8 @@ use rustix::process::{Pid, Signal};
 
 use super::child::ProcessGroup;
 
-/// The name of a new environment variable that tags a job's processes. Unlike ancestry, it survives the death of a
-/// parent, `lockattr run` included.
+/// Returns a unique name for the environment variable that marks a job's processes. Descendants inherit the variable,
+/// so they can be identified even after their parent, or `lockattr run` itself, has died.
 pub(super) fn new_tag() -> String {
     format!("LOCKATTR_JOB_{}_{}", std::process::id(), Moment::now().as_nanos())
 }
@@ -21,7 +21,8 @@ pub(super) struct Job {
     /// The command's own group.
     pub(super) group: ProcessGroup,
     pub(super) tag: String,
-    /// The result of the last scan. It keeps track of orphans that have cleared their environment.
+    /// The job's processes, as found by the last scan of `/proc`. Remembering them lets the next scan recognize a
+    /// process that has since lost its parent and cleared its environment.
     members: Vec<Process>,
 }
 
@@ -32,7 +33,8 @@ impl Job {
 
     /// Signals every group of the job.
     pub(super) fn send(&mut self, signal: Signal) -> io::Result<()> {
-        // Kill the main group first: a scan takes time, and the lease is about to expire.
+        // Send SIGKILL to the command's own group right away: scanning `/proc` for the other groups takes time, and the
+        // lease may be about to expire.
         if signal == Signal::KILL {
             let _ = self.group.send(signal);
         }
@@ -41,7 +43,8 @@ impl Job {
         results.fold(self.group.send(signal), Result::and)
     }
 
-    /// Signals the groups that have no parent left in the job to forward the signal.
+    /// Signals the job's orphaned process groups: those with no parent left in the job that could forward the signal to
+    /// them. The command's own group is not signalled.
     pub(super) fn send_to_orphans(&mut self, signal: Signal) -> io::Result<()> {
         self.scan();
         let is_orphaned = |group: &ProcessGroup| {
@@ -53,13 +56,14 @@ impl Job {
         results.reduce(Result::and).unwrap_or(Ok(()))
     }
 
-    /// Whether the groups of the last scan are gone. Much cheaper than [`has_exited`](Self::has_exited).
+    /// Whether all process groups found by the last scan of `/proc` are gone. This misses newer groups, but is much
+    /// cheaper than [`has_exited`](Self::has_exited).
     pub(super) fn may_have_exited(&self) -> bool {
         self.group.is_reaped() && self.other_groups().all(ProcessGroup::is_reaped)
     }
 
     pub(super) fn has_exited(&mut self) -> bool {
-        // A process that forks and exits during one scan hides its child from that scan.
+        // Scan twice: if a process forks and exits during one scan, that scan may miss its child.
         (0..2).all(|_| match self.scan() {
             Some(()) => self.members.is_empty(),
             None => self.group.is_reaped(),
@@ -93,7 +97,7 @@ impl Job {
 
 /// The live processes of this session, other than those of this process's group.
 fn session_processes() -> Option<impl Iterator<Item = Process>> {
-    // The IDs in the `/proc` of another PID namespace are meaningless here.
+    // Give up if `/proc` belongs to another PID namespace, because its process IDs are meaningless in this one.
     let this = Process::read("self").filter(|this| u32::try_from(this.pid) == Ok(std::process::id()))?;
     let all =
         fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| Process::read(entry.file_name().to_str()?));
@@ -105,15 +109,16 @@ struct Process {
     parent: i32,
     group: i32,
     session: i32,
-    /// Distinguishes processes that reuse an id.
+    /// The process's start time, which distinguishes it from a later process that reuses its ID.
     started: u64,
 }
 
 impl Process {
-    /// Parses `proc_pid_stat(5)`. `None` for a zombie too: a container's first process may never reap it.
+    /// Reads `/proc/{name}/stat`. Returns `None` if that fails, or if the process is a zombie: in a container, PID 1
+    /// may never reap a zombie, so it must count as exited.
     fn read(name: &str) -> Option<Self> {
         let stat = fs::read(format!("/proc/{name}/stat")).ok()?;
-        // The program's name may contain any bytes.
+        // Decode lossily, because the file includes the program's name, which need not be UTF-8.
         let stat = String::from_utf8_lossy(&stat);
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let [state, parent, group, session, ..] = fields[..] else { return None };

@@ -74,8 +74,8 @@ async fn run_locked(
     output: Output,
     stats: &mut RunStats,
 ) -> Result<RunReport, RunReport> {
-    // The program may be created while this run waits, so it is only checked early if a failed start would leave the
-    // key reserved.
+    // With `--min-hold` or `--once-per`, the key stays reserved even if the command fails to start, so check the
+    // program before acquiring. Otherwise skip the check, because the program may be created while this run waits.
     let stays_reserved = options.min_hold.is_some() || options.once_per.is_some();
     if let Some(program) = options.command.first().filter(|_| stays_reserved) {
         check_executable(program)?;
@@ -160,7 +160,8 @@ async fn release_lock(
         Ok(()) => output.print_verbose(&format!("released {}", quoted_keys(options))),
         Err(LockError::Lost { cause, .. }) => {
             if options.rerun_failed {
-                // The release in the background records the outcome, unless another host has taken over.
+                // The library still sends a release in the background, which records whether this run succeeded unless
+                // another host has acquired the key. Wait for it before exiting.
                 signals.interruptible(flush_releases(locker, CLEANUP_TIMEOUT)).await.ok();
             }
             return Some(supervise::describe_loss(cause.to_string(), &held));
@@ -172,7 +173,7 @@ async fn release_lock(
                 CLEANUP_TIMEOUT
             });
             output.print_verbose(&format!("{error}; retrying for up to {}", rounded_duration(limit)));
-            // The library retries for as long as this process lives.
+            // The library retries the release in the background, but only while this process lives, so wait for it.
             if signals.interruptible(flush_releases(locker, limit)).await != Ok(true) {
                 output.print(&format!(
                     "{error}\nIf the release did not reach the store, the lock expires within {}.",

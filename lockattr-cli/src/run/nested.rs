@@ -55,7 +55,8 @@ pub(super) fn check_keys_fit_environment(keys: &[String]) -> Result<(), Failure>
 
 /// Rejects a key that an enclosing `lockattr run` holds, because waiting for it would deadlock.
 ///
-/// The record is checked too, since the enclosing run may use another store or may have lost its lock.
+/// The key's record in the store must confirm the holder, since the enclosing run may use another store or may have
+/// lost its lock.
 pub(super) async fn check_deadlock(locker: &Locker, keys: &[String]) -> Result<(), Failure> {
     let outer = std::env::var(HELD_VARIABLE).unwrap_or_default();
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();

@@ -19,7 +19,8 @@ const HANDLED_SIGNALS: [Signal; 6] =
 #[derive(Debug)]
 pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
-    /// Some parents leave SIGCHLD ignored, which makes the kernel discard a child's exit status.
+    /// Never read; it only keeps a SIGCHLD handler installed. If this process inherited SIGCHLD as ignored, the kernel
+    /// would otherwise discard the command's exit status.
     _sigchld: unix::Signal,
 }
 

@@ -23,7 +23,8 @@ use crate::store_url::current_executable;
 
 /// How often to check whether the process groups that the command left behind have exited.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// How often to scan `/proc` for the individual processes, which is more expensive.
+/// How often to scan `/proc` for the job's remaining processes, which costs more than checking its known process
+/// groups.
 const PROC_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for killed processes to disappear.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,7 +42,8 @@ pub(super) struct ChildExit {
 }
 
 impl ChildExit {
-    /// A command that was asked to stop may exit with 0 although its work is unfinished.
+    /// Whether the command exited with 0 without being asked to stop. A command that was asked to stop may exit with 0
+    /// although its work is unfinished.
     pub(super) fn is_success(&self) -> bool {
         self.status.exit_status() == Some(0) && !self.was_terminated_on_loss && !self.was_cancelled
     }
@@ -57,9 +59,9 @@ pub(super) async fn run_job(
 ) -> io::Result<ChildExit> {
     let terminal = Terminal::open();
     let watchdog = Watchdog::start()?;
-    // In a pipeline the terminal stays with the other processes, because `less` reads keys from it. The same applies
-    // when a script runs this in the background, with stdin redirected. If the command does read from the terminal, it
-    // is handed over then.
+    // Move the command to the terminal's foreground only if both stdin and stdout are the terminal. In a pipeline,
+    // another process such as `less` may need to read keys, and so may a script that runs `lockattr` in the background
+    // with stdin redirected. The command still gets the terminal later if it tries to read from it.
     let is_interactive = stdin().is_terminal() && stdout().is_terminal();
     let takes_terminal = is_interactive && terminal.as_ref().is_some_and(Terminal::is_foreground);
     let (mut command, tag) = (child_command(held, options, store, takes_terminal)?, new_tag());
@@ -127,7 +129,8 @@ struct Supervisor<'a> {
     job: Job,
     terminal: Option<Terminal>,
     watchdog: Watchdog,
-    /// The lease's effective TTL. It may be shorter than requested, because ZooKeeper has a limit.
+    /// The TTL that the store granted, estimated from the lock's remaining validity. It may be shorter than
+    /// `--expires`, because ZooKeeper caps the TTL.
     effective_ttl: Duration,
     loss_reason: Option<String>,
     was_cancelled: bool,
@@ -157,16 +160,18 @@ impl Supervisor<'_> {
                     self.forward_signal(signal);
                 }
                 event = child.next_event() => match event {
-                    // A forwarded signal may have resumed it since.
+                    // Check that the command is still stopped: a forwarded signal may have resumed it since this event.
                     Event::Stopped(signal) if self.job.group.is_stopped() => self.on_child_stopped(signal).await,
                     Event::Stopped(_) => {}
                     Event::Exited(status) => {
-                        // The watchdog may have killed it for a lost lock while this process was stopped.
+                        // Check for a loss first: while this process was suspended, the lease may have run out and the
+                        // watchdog may have killed the command.
                         self.check_lock();
                         exit = Some((status, self.loss_reason.is_some() && self.options.on_lost == OnLost::Kill));
                         self.reclaim_terminal(status);
                         if self.stage == TerminationStage::Running {
-                            // A shell that dies of a signal does not forward it.
+                            // A shell that is killed by a signal does not forward it to its children's process groups,
+                            // so send it to them here.
                             let signal = status.terminating_signal().and_then(Signal::from_named_raw);
                             if let Some(signal) = signal.filter(|signal| TERMINATION_SIGNALS.contains(signal)) {
                                 self.deliver(signal, Job::send_to_orphans);
@@ -181,13 +186,14 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Starts terminating the job if the lock is lost, or about to be.
+    /// Checks whether the lock is lost. If so, reports the loss and, with `--on-lost kill`, starts terminating the job;
+    /// that mode also counts a lease that is about to expire as lost. Otherwise updates the watchdog's deadline.
     fn check_lock(&mut self) {
         if self.loss_reason.is_some() {
             return;
         }
         let remaining = self.held.remaining();
-        // This process considers the lock valid for nine tenths of the TTL.
+        // Estimate the granted TTL: right after a grant or renewal, `remaining` is nine tenths of it.
         self.effective_ttl = self.effective_ttl.max(remaining * 10 / 9).min(self.options.expires);
         let grace = self.grace_period();
         let kills = self.options.on_lost == OnLost::Kill;
@@ -197,13 +203,15 @@ impl Supervisor<'_> {
                 remaining,
             ),
             Ok(()) => {
-                // The lease outlasts the local validity by a tenth of the TTL. The watchdog waits for half of that
-                // margin.
+                // The lease expires in the store a tenth of the TTL after `remaining` runs out. Set the watchdog's
+                // deadline halfway between the two, so that it acts after this process should have, but before the
+                // expiry.
                 let deadline =
                     if kills { Moment::now() + remaining + self.effective_ttl / 20 } else { Moment::NEVER };
                 return self.watchdog.set_deadline(&self.job, deadline);
             }
-            // Another holder may have the lock already. The command still gets its grace period, as `break` warns.
+            // The lease was removed, for example by `lockattr break`, so another holder may have the lock already. The
+            // command still gets its grace period; `break` warns that the holder may keep running.
             Err(LockError::Lost { cause: cause @ LossCause::NotOurs, .. }) => (cause.to_string(), grace),
             Err(LockError::Lost { cause, .. }) => (cause.to_string(), Duration::ZERO),
             Err(error) => (error.to_string(), Duration::ZERO),
@@ -247,7 +255,7 @@ impl Supervisor<'_> {
                 self.stage = TerminationStage::Killed(now);
                 self.deliver(Signal::KILL, Job::send);
             }
-            // A process may have changed its group during the scan.
+            // Repeat SIGKILL, which misses a process that changes its group while `/proc` is being scanned.
             TerminationStage::Killed(_) => drop(self.job.send(Signal::KILL)),
             _ => {}
         }
@@ -264,7 +272,8 @@ impl Supervisor<'_> {
         self.job.has_exited()
     }
 
-    /// Whether the job has outlived SIGKILL, as processes of another user do.
+    /// Whether the wait for the job to exit after SIGKILL has timed out. Processes of another user cannot be killed, so
+    /// the supervisor then stops waiting for them.
     fn kill_timed_out(&self) -> bool {
         matches!(self.stage, TerminationStage::Killed(at) if Moment::now().since(at) >= KILL_TIMEOUT)
     }
@@ -279,14 +288,16 @@ impl Supervisor<'_> {
             {
                 Duration::MAX
             }
-            // Often enough to extend the watchdog's deadline in time after each renewal.
+            // Wake when only the grace period is left, and at least every quarter of the TTL, so that the watchdog's
+            // deadline is extended in time after each renewal.
             TerminationStage::Running | TerminationStage::Lingering(_) => {
                 self.held.remaining().saturating_sub(self.grace_period()).min(self.effective_ttl / 4)
             }
         }
     }
 
-    /// Forwards a signal. A group whose parent still runs is left to that parent, which may stop it in its own order.
+    /// Forwards a signal to the command's process group and to the job's orphaned groups. Any other group has a running
+    /// parent, which may want to stop its children in a particular order.
     fn forward_signal(&mut self, signal: Signal) {
         self.deliver(signal, |job, signal| job.send_to_orphans(signal).and(job.group.send(signal)));
     }
@@ -301,13 +312,15 @@ impl Supervisor<'_> {
             self.output.print(&format!("failed to send signal {} to the command: {error}", signal.as_raw()));
         }
         if TERMINATION_SIGNALS.contains(&signal) {
-            // A stopped process would not handle it.
+            // Also send SIGCONT, because a stopped process does not handle a termination signal until it resumes.
             let _ = send(&mut self.job, Signal::CONT);
         }
     }
 
-    /// Handles a stop of the command. Ctrl-Z is meant for the shell's whole job, so this process's group stops too. The
-    /// shell then notices, and can resume them all.
+    /// Handles the command being stopped by `signal`, after Ctrl-Z or because it needs the terminal.
+    ///
+    /// Ctrl-Z reaches only the command's process group, but the shell watches this process. So this process's group
+    /// stops too, and resumes the command once the shell has resumed it.
     async fn on_child_stopped(&mut self, signal: i32) {
         let Some(terminal) = &self.terminal else { return };
         let tty_signal =
@@ -317,9 +330,11 @@ impl Supervisor<'_> {
             if terminal.is_foreground_group(self.job.group.0) {
                 terminal.set_foreground(getpgrp());
             }
-            // The session leader's group may get the terminal once another command in its pipeline has exited.
+            // If this group leads the session, no shell can resume it, but it may still get the terminal once another
+            // command in its pipeline has exited. So the command is not terminated in that case.
             let is_session_leader = getsid(None).ok() == Some(getpgrp());
-            // Stop with the same signal: `timeout` ignores SIGTTIN and SIGTTOU, so its timer keeps running.
+            // Stop this process's group with the signal that stopped the command, rather than always SIGTSTP. An
+            // enclosing `timeout` ignores SIGTTIN and SIGTTOU, so its timer keeps running.
             let signal = tty_signal.unwrap_or(Signal::TSTP);
             if !suspend(signal).await && wants_terminal && !terminal.is_foreground() && !is_session_leader {
                 return self.hang_up();

@@ -22,7 +22,7 @@ const TICKET_VARIABLE: &str = "LOCKATTR_TICKET";
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 pub(crate) async fn acquire(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
-    // Only stdout has JSON.
+    // `--json` only changes the ticket on stdout. Messages on stderr stay plain text.
     let output = Output { json: false, verbose: options.verbose };
     match issue_ticket(options, store, output, json).await {
         Ok(()) => ExitCode::SUCCESS,
@@ -47,7 +47,7 @@ async fn issue_ticket(
     if json {
         text = json!({ "ticket": text, "key": ticket.key(), "token": ticket.token().get() }).to_string();
     }
-    // Even a broken pipe is an error here, because nobody else could release the lock.
+    // Even a broken pipe is an error here: without the ticket nobody could release the lock, so release it now.
     if let Err(error) = writeln!(stdout(), "{text}") {
         release_held(&locker, &ticket, Moment::now() + RELEASE_RETRY_TIMEOUT).await?;
         return Err(
@@ -104,8 +104,8 @@ async fn connect_and_renew(
     Ok((locker, remaining))
 }
 
-/// Releases a ticket that has just been renewed. It covered the caller's work, so a loss after that does not matter, and
-/// may be the effect of an earlier attempt.
+/// Releases a ticket that has just been renewed, and ignores a "lock lost" error. The renewal proved that the lock was
+/// held throughout the caller's work, and the error may only mean that an earlier release attempt succeeded.
 async fn release_held(locker: &Locker, ticket: &Ticket, deadline: Moment) -> Result<(), Failure> {
     match retry(deadline, async || locker.release(ticket).await).await {
         Err(error) if !error.is_lost() => Err(error.into()),
@@ -149,7 +149,8 @@ fn ticket_from_env(arguments: &TicketArguments) -> Result<Ticket, Failure> {
     }
 }
 
-/// The wrong store looks like a lost lock, so the message names it.
+/// Converts a renewal error to a `Failure`. For a lost lock the message names the store, because renewing in the wrong
+/// store gives the same error.
 fn explain_renewal_error(
     error: LockError,
     ticket: &Ticket,

@@ -26,7 +26,8 @@ use crate::store::{NO_WAIT, open};
 
 /// The delay before the first progress message, and between updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Even a distant store connects within this time, so cron normally has no output to mail.
+/// How long connecting may take before a "still connecting" message is printed. Even a distant store connects sooner,
+/// so a cron job normally has no output for cron to mail.
 const SLOW_CONNECT_THRESHOLD: Duration = Duration::from_secs(15);
 /// How long to wait for the store to clean up after an abandoned acquisition.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(4);
@@ -42,7 +43,7 @@ fn total_wait(options: &Run) -> Wait {
 }
 
 fn shows_progress(options: &Run, output: Output) -> bool {
-    // With `-E 0`, a run that may be skipped silently writes no progress to a log.
+    // `-E 0` asks to skip a busy lock silently, so show progress then only on a terminal or with `--verbose`.
     let has_reader = options.conflict_exit_code != 0 || options.verbose || stderr().is_terminal();
     output.is_human_readable() && has_reader && total_wait(options) != NO_WAIT
 }
@@ -91,7 +92,8 @@ pub(super) async fn acquire(
         Ok(Err(error)) => AcquireError::Error(error),
         Err(signal) => AcquireError::Signal(signal),
     };
-    // The store may have granted the last request, so wait for its release.
+    // The store may still have granted the abandoned request. The library releases such a grant in the background, so
+    // wait for that before exiting.
     if !flush_releases(locker, CLEANUP_TIMEOUT).await
         && options.once_per.is_some()
         && !options.rerun_failed
@@ -106,9 +108,10 @@ pub(super) async fn acquire(
     Err(failure)
 }
 
-/// Whether all pending releases reach the store within `limit`.
+/// Shuts the locker down and waits for its pending releases. Returns whether they all reached the store within `limit`.
 pub(super) async fn flush_releases(locker: &Locker, limit: Duration) -> bool {
-    // `shutdown` gives up after five seconds, and its result omits leases that were only requested.
+    // `shutdown` gives up after five seconds, and its result does not count leases that were requested but never
+    // confirmed. So restart it with a shorter timeout, until one call finishes in time.
     let flushed = async {
         while tokio::time::timeout(CLEANUP_TIMEOUT, locker.shutdown(Duration::ZERO)).await.is_err() {}
     };
@@ -138,7 +141,8 @@ fn lock_request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
     }
 }
 
-/// Reports who holds the lock: in a status line while in the terminal's foreground, otherwise once, as for a log.
+/// Reports who holds the lock while this run waits. In the terminal's foreground it keeps a status line up to date;
+/// otherwise it prints one line, which suits a log.
 async fn show_progress(locker: &Locker, options: &Run, started: Moment, output: Output) -> Infallible {
     tokio::time::sleep(PROGRESS_INTERVAL).await;
     let max_wait = match options.wait {
@@ -171,7 +175,7 @@ async fn find_blocker<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String
     let mut guess = (&*options.keys[0], "but the store is slow to respond".to_owned());
     for key in &options.keys {
         let record = match locker.inspect(key).await {
-            // The store may have granted the key to this process, with the response still in flight.
+            // Skip a key that this process holds: the store has granted it, but the response has not arrived yet.
             Ok(Some(record)) if !holders(&record.state).into_iter().any(is_this_process) => record,
             Ok(_) => continue,
             Err(error) => {
@@ -209,7 +213,8 @@ struct StatusLine {
 }
 
 impl StatusLine {
-    /// Whether this process is in the terminal's foreground. Otherwise the line would overwrite what the user types.
+    /// Whether stderr is a terminal with this process in its foreground. In the background, the status line would
+    /// overwrite what the user types.
     fn can_draw() -> bool {
         stderr().is_terminal() && Terminal::process_is_in_foreground()
     }
@@ -218,7 +223,7 @@ impl StatusLine {
         if self.is_writing.swap(true, Ordering::Relaxed) {
             return;
         }
-        let is_busy = Arc::clone(&self.is_writing);
+        let is_writing = Arc::clone(&self.is_writing);
         write_with_timeout(move || {
             let mut stderr = stderr();
             // Let the terminal truncate text that is too long for the line.
@@ -226,7 +231,7 @@ impl StatusLine {
             let _ = write!(anstream::stderr(), "{text}");
             let _ =
                 queue!(stderr, Clear(ClearType::UntilNewLine), EnableLineWrap).and_then(|()| stderr.flush());
-            is_busy.store(false, Ordering::Relaxed);
+            is_writing.store(false, Ordering::Relaxed);
         });
     }
 }

@@ -19,7 +19,8 @@ use super::child::{ProcessGroup, time_until};
 use super::job::Job;
 use crate::store_url::current_executable;
 
-/// Timers pause while the machine is suspended, so the clock is checked this often.
+/// How often the watchdog compares the clock with its deadline. One long sleep would end late, because timers pause
+/// while the machine is suspended.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The process name, chosen so that `pkill -9 lockattr` does not match it. Linux keeps 15 bytes.
 const PROCESS_NAME: &str = "lock-watchdog";
@@ -39,7 +40,7 @@ impl Watchdog {
     /// Instructs the watchdog to kill `job` at `at`, unless a later call moves the deadline.
     pub(super) fn set_deadline(&mut self, job: &Job, at: Moment) {
         if let Some(orders) = &mut self.0.stdin {
-            // A killed watchdog matters only if this process is killed as well.
+            // Ignore a write error, which means that the watchdog was killed. This process still supervises the job.
             let _ = orders.write_all(
                 format!("{} {} {}\n", job.group.0.as_raw_pid(), job.tag, at.as_nanos()).as_bytes(),
             );
@@ -57,7 +58,7 @@ impl Drop for Watchdog {
 pub(crate) fn run() -> ExitCode {
     // Only SIGKILL or the end of stdin may terminate this process. All threads inherit the mask.
     let _ = SigSet::all().thread_block();
-    // Only Linux has this file. Its default content is the executable's name.
+    // Rename the process, whose name defaults to the executable's. Only Linux has this file.
     let _ = fs::write("/proc/self/comm", PROCESS_NAME);
     let (sender, orders) = mpsc::channel();
     thread::spawn(move || {
@@ -83,7 +84,7 @@ pub(crate) fn run() -> ExitCode {
             continue;
         };
         if is_orphaned || time_until(*at).is_zero() {
-            // Twice, since a process may change its group during a scan.
+            // Kill twice, because one pass misses a process that changes its group while `/proc` is being scanned.
             for _ in 0..2 {
                 let _ = job.send(Signal::KILL);
             }
