@@ -1,7 +1,7 @@
 //! First stage: parses the attribute's tokens into arguments, with their spans.
 //!
-//! Invariant: every known argument that was written fills its slot, even if its value is invalid, so it is never also
-//! reported as missing.
+//! Invariant: every known argument that the user wrote is recorded in `Args`, even if its value is invalid, so it is
+//! never also reported as missing.
 
 use proc_macro2::{Ident, Span, TokenStream, TokenTree};
 use syn::ext::IdentExt as _;
@@ -11,7 +11,7 @@ use syn::{Expr, MacroDelimiter, MetaList, Token, token};
 use crate::diag::Errors;
 use crate::suggest;
 
-/// An argument as it was written.
+/// One argument of the attribute, such as `wait = 5`, before validation.
 pub(crate) struct Arg {
     pub(crate) name: Ident,
     pub(crate) value: Value,
@@ -91,7 +91,7 @@ impl Args {
                     errors.push(error);
                     skip_to_next_argument(input)?;
                 }
-                // A missing comma has already been reported.
+                // The comma is optional here, because `parse_argument` has already reported a missing one.
                 input.parse::<Option<Token![,]>>()?;
             }
             Ok(())
@@ -164,7 +164,8 @@ fn parse_assigned_expr(name: &Ident, text: &str, input: ParseStream<'_>) -> syn:
         return Err(input.error(format!("expected `,` or `= ..` after `{text}`")));
     }
     let equals: Token![=] = input.parse()?;
-    // An unfinished argument on the line above another one has no comma yet.
+    // In `wait = key = "a"`, the user has not typed the value of `wait` or its comma yet. Report the missing value
+    // instead of parsing the next argument as an assignment expression.
     if at_argument_end(input) || starts_argument(input) {
         return Err(syn::Error::new_spanned(
             equals,

@@ -5,8 +5,8 @@
 //! So no borrow lives across an await, the body is dropped before the release, and `?` and `return` only exit the body.
 //! In a plain `fn`, the body is a closure instead of a future.
 //!
-//! Invariant: generated names have macro hygiene, paths are absolute, only the probe for futures is called as a
-//! method, and no item is generated; the user's tokens keep their spans.
+//! Invariant: generated names have macro hygiene, paths are absolute, and no item is generated. The only method call is
+//! the check that a plain `fn` returns no future. The user's tokens keep their spans.
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
@@ -50,7 +50,8 @@ fn declared_output(plan: &Plan) -> TokenStream {
     }
 }
 
-/// The signature, without the parts that move into the body.
+/// The signature of the generated function. An argument's `mut`, and any `#[expect]` of an unused lint, are removed,
+/// because they move to the `let` that rebinds the argument in the body.
 fn outer_signature(sig: &Signature, form: &FnKind) -> Signature {
     let mut sig = sig.clone();
     if matches!(form, FnKind::Async | FnKind::Blocking) {
@@ -68,7 +69,8 @@ fn outer_signature(sig: &Signature, form: &FnKind) -> Signature {
     sig
 }
 
-/// The statements from the keys to the return; `body` is the future or closure to run under the lock.
+/// Generates the function's statements: build the keys, acquire the lock, run `body`, release the lock and return.
+/// `body` is the future or closure to run under the lock.
 fn locked_block(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
     let private = private_path(plan);
@@ -80,7 +82,7 @@ fn locked_block(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenS
     let name = plan.item.sig.ident.to_string();
     let busy = busy_match_arm(plan, output);
     let fail = if never {
-        // This is not a `return`, which would be unreachable.
+        // `panicked` never returns, so a `return` in front of it would be reported as unreachable code.
         quote_spanned!(span=> #private::panicked(__lockattr_error))
     } else {
         quote_spanned!(span=> return __lockattr_failed(__lockattr_error))
@@ -222,8 +224,8 @@ fn owning_body(plan: &Plan, output: &TokenStream) -> TokenStream {
     let own = plan.item.receiver.as_ref().map(|own| quote_spanned!(span=> let _ = &#own;));
     let rebound =
         plan.item.bindings.iter().map(|binding| params::rebind_statement(binding, &plan.used_arguments));
-    // Make the declared type the first one that the compiler sees in the block, so that coercions, inference and error
-    // locations are the same as without the attribute.
+    // Start the block with a `return` of the declared type that never runs. The compiler infers the block's type from
+    // it, so coercions, inference and error locations are the same as without the attribute.
     let declared = (!plan.never_returns()).then(|| {
         quote_spanned! {span=>
             if let ::core::option::Option::Some(__lockattr_out) = ::core::option::Option::None::<#output> {
@@ -266,7 +268,8 @@ fn key_statement(plan: &Plan, key: &Key) -> TokenStream {
     let private = private_path(plan);
     let receiver = plan.item.receiver.iter().map(|_| "self".to_owned());
     let names = plan.item.bindings.iter().map(|binding| binding.ident.unraw().to_string());
-    // Already interpolated text may still look like a placeholder, as a web framework's route does.
+    // The runtime gets the argument names to detect a key expression with a forgotten `{name}` placeholder. Pass none
+    // if `format!` or `key!` built the key: braces in the result are then data, such as a web framework's route.
     let names = receiver.chain(names).filter(|_| !is_interpolated(key));
     match key {
         Key::Template { literal, rendered, .. } => {
@@ -303,7 +306,7 @@ fn is_interpolated(key: &Key) -> bool {
     ["format!", "key!"].iter().any(|filled| text.contains(filled))
 }
 
-/// The formatted value of a placeholder.
+/// Generates the `format_args!` call that formats a placeholder's value with its format spec.
 pub(crate) fn format_placeholder(private: &TokenStream, (spec, expr): &(String, TokenStream)) -> TokenStream {
     let span = Span::mixed_site();
     let format = if spec.is_empty() { "{}".to_owned() } else { format!("{{:{spec}}}") };

@@ -31,23 +31,23 @@ pub(crate) enum FnKind {
     /// `fn .. -> Pin<Box<dyn Future<Output = T> + ..>>` whose body is `Box::pin(future)`, as `#[async_trait]`
     /// and `#[async_recursion]` generate it.
     Boxed {
-        /// `Box::pin`.
+        /// The path `Box::pin`, as the body spells it.
         pin: TokenStream,
-        /// The contents of the parentheses.
+        /// The argument of `Box::pin(..)`.
         future: TokenStream,
-        /// `T`.
+        /// The future's output type, `T`.
         output: TokenStream,
     },
 }
 
-/// A name that an argument binds.
+/// A variable that one of the function's arguments binds. A pattern such as `(a, b)` binds several.
 pub(crate) struct Binding {
     pub(crate) ident: Ident,
-    /// The `mut` in front of it.
+    /// The `mut` in front of the variable's name, if any.
     pub(crate) mutability: Option<Token![mut]>,
     /// Whether the argument's pattern is only this name.
     pub(crate) is_whole_pattern: bool,
-    /// The attributes of its argument.
+    /// The attributes of the function argument that binds this variable.
     pub(crate) attrs: Vec<Attribute>,
 }
 
@@ -79,10 +79,10 @@ impl Item {
         let body = body_group(input.parse()?)?;
         let (inner, body) = hoist_inner_attributes(body)?;
         attrs.extend(inner);
-        let form = fn_kind(&sig, &body)?;
+        let kind = fn_kind(&sig, &body)?;
         let receiver = sig.receiver().map(|receiver| Ident::new("self", receiver.self_token.span));
         let bindings = bindings(&sig);
-        Ok(Self { attrs, vis, sig, body, kind: form, receiver, bindings })
+        Ok(Self { attrs, vis, sig, body, kind, receiver, bindings })
     }
 
     /// The binding that `name` refers to in a placeholder or an expression.
@@ -152,7 +152,8 @@ fn hoist_inner_attributes(body: Group) -> syn::Result<(Vec<Attribute>, Group)> {
     Ok((attrs, without))
 }
 
-/// Braces that lints and other macros treat as those of `body`.
+/// Wraps `stream` in braces with the span of `body`, so that lints and other macros treat them as the user's own
+/// braces.
 pub(crate) fn braced(stream: TokenStream, body: &Group) -> Group {
     let mut braces = Group::new(Delimiter::Brace, stream);
     braces.set_span(body.span());
@@ -175,7 +176,8 @@ fn fn_kind(sig: &Signature, body: &Group) -> syn::Result<FnKind> {
 }
 
 fn check_blocking_fn(sig: &Signature, body: &Group) -> syn::Result<FnKind> {
-    // Tokio's macros have already removed `async`, so only their expansion shows that the user wrote it.
+    // Detect `#[tokio::main]` or `#[tokio::test]` above this attribute. They have already turned the `async fn` into a
+    // plain `fn`, so the only evidence is the code that they generated.
     if without_whitespace(body).contains(r#".expect("FailedbuildingtheRuntime").block_on(body)"#) {
         return Err(syn::Error::new_spanned(
             sig.fn_token,
@@ -196,7 +198,8 @@ fn check_blocking_fn(sig: &Signature, body: &Group) -> syn::Result<FnKind> {
     }
 }
 
-/// Whether `ty` mentions a future or stream. Type aliases are left to a check in the generated code.
+/// Whether the text of `ty` mentions a future or stream. This cannot see through type aliases, so the generated code
+/// has another check for futures.
 fn mentions_future(ty: &syn::Type) -> bool {
     let text = without_whitespace(ty);
     ["Future<Output=", "Stream<Item=", "BoxFuture<", "BoxStream<"].iter().any(|name| text.contains(name))
@@ -206,7 +209,7 @@ fn without_whitespace(tokens: &impl ToTokens) -> String {
     tokens.to_token_stream().to_string().replace(char::is_whitespace, "")
 }
 
-/// `T` of `Pin<Box<dyn Future<Output = T> + ..>>`.
+/// If the return type is `Pin<Box<dyn Future<Output = T> + ..>>`, returns `T`.
 fn boxed_output(output: &ReturnType) -> Option<TokenStream> {
     let ReturnType::Type(_, pin) = output else { return None };
     let syn::Type::TraitObject(object) = type_argument(type_argument(pin, "Pin")?, "Box")? else {
@@ -225,7 +228,7 @@ fn boxed_output(output: &ReturnType) -> Option<TokenStream> {
     })
 }
 
-/// `T` of `name<T>`.
+/// If `ty` is the generic type `name<T>`, such as `Box<T>`, returns `T`.
 fn type_argument<'a>(ty: &'a syn::Type, name: &str) -> Option<&'a syn::Type> {
     match ty {
         syn::Type::Group(group) => type_argument(&group.elem, name),
@@ -242,7 +245,7 @@ fn type_argument<'a>(ty: &'a syn::Type, name: &str) -> Option<&'a syn::Type> {
     }
 }
 
-/// `Box::pin` and the contents of its parentheses, if the body is nothing else.
+/// If the whole body is `Box::pin(future)`, returns the tokens of `Box::pin` and of `future`.
 fn boxed_body(body: &Group) -> Option<(TokenStream, TokenStream)> {
     let mut trees: Vec<_> = body.stream().into_iter().collect();
     let TokenTree::Group(future) = trees.pop()? else { return None };

@@ -38,7 +38,8 @@ struct ExpandedTemplate {
     rendered: TokenStream,
 }
 
-/// Parses the runtime's path, a semicolon and a template.
+/// Parses the macro's input, `path::to::__private; "template"`, and generates the expression that renders the key. On
+/// failure, returns the compile errors.
 fn expand_template(name: &str, input: TokenStream) -> Result<ExpandedTemplate, TokenStream> {
     let mut errors = Errors::default();
     let found = match (|input: ParseStream<'_>| parse_input(name, input)).parse2(input) {

@@ -41,7 +41,8 @@ pub fn assert_locked(input: TokenStream) -> TokenStream {
     key_macro::assert_locked(input.into()).into()
 }
 
-/// Runs the three stages. After an error the item is still emitted, so that the compiler reports no follow-up errors.
+/// Expands `#[distributed_lock]`: parses, validates and generates. After an error the function is still emitted, so
+/// that the compiler reports no follow-up errors.
 fn attribute(arguments: TokenStream2, item: TokenStream2) -> TokenStream2 {
     let mut errors = Errors::default();
     let args = Args::parse(arguments, &mut errors);

@@ -32,8 +32,10 @@ impl<'a> ArgumentScope<'a> {
         self.item.bindings.iter().map(|binding| binding.ident.unraw().to_string())
     }
 
-    /// Resolves a placeholder's root to its name and an identifier. The identifier has the argument's hygiene, even if
-    /// either comes from a `macro_rules`, and its errors point at the literal.
+    /// Finds the function argument that a placeholder's root refers to, and returns its name and an identifier for it.
+    ///
+    /// The identifier has the argument's hygiene, so it resolves even if the template or the function comes from a
+    /// `macro_rules` macro. Compiler errors about it point at the template literal.
     pub(crate) fn resolve(
         &self,
         root: &Root,

@@ -50,9 +50,9 @@ fn skip_bounds(trees: &mut std::iter::Peekable<proc_macro2::token_stream::IntoIt
 
 /// Prepares the body for nesting inside another block.
 ///
-/// The `unused_braces` lint would blame the user for a nested block with a single one-line expression. Adding a
-/// statement prevents that. It is only added if there is none, because only the original group keeps the spans of both
-/// braces.
+/// The `unused_braces` lint would blame the user for a nested block with a single one-line expression, so this adds a
+/// dummy statement. A body that already has a statement is returned unchanged, because rebuilding its group would lose
+/// the separate spans of its two braces.
 pub(crate) fn suppress_unused_braces(body: &Group) -> Group {
     let is_end = |tree| matches!(tree, TokenTree::Punct(punct) if punct.as_char() == ';');
     let has_statement = body.stream().into_iter().any(is_end);

@@ -10,20 +10,20 @@ use syn::{Attribute, Meta, Token};
 
 use crate::item::Binding;
 
-/// The statement that moves a name into the body, as the compiler does for the arguments of an `async fn`.
+/// Generates `let name = name;`, which moves an argument into the body, as the compiler does in an `async fn`.
 ///
-/// Both identifiers are the user's, so that warnings about the argument point at it.
+/// Both identifiers keep the user's span, so that warnings about the variable point at the argument.
 pub(crate) fn rebind_statement(binding: &Binding, used: &BTreeSet<String>) -> TokenStream {
     let span = Span::mixed_site();
     let Binding { ident, mutability, is_whole_pattern: whole, attrs } = binding;
     let config = attrs.iter().filter(|attr| is_one_of(attr, &["cfg", "cfg_attr"]));
-    // A `mut` nested in a pattern cannot be moved without changing the pattern's binding mode, so the name is only
-    // captured.
+    // For a binding such as `a` in `(mut a, b)`, moving the `mut` to a new `let` would change the pattern's binding
+    // mode. So the variable is not rebound, only referenced so that the body captures it.
     if mutability.is_some() && !whole {
         return quote_spanned!(span=> #(#config)* let _ = &#ident;);
     }
     let lints = attrs.iter().filter_map(lints_of_binding);
-    // The user did not write this line, but clippy would report it to them.
+    // Allow the lints that the generated `let x = x;` triggers, which clippy would report to the user.
     let allow = if ident.to_string().starts_with('_') {
         quote_spanned! {span=>
             #[allow(clippy::shadow_same, clippy::used_underscore_binding, clippy::no_effect_underscore_binding)]
@@ -41,8 +41,8 @@ pub(crate) fn rebind_statement(binding: &Binding, used: &BTreeSet<String>) -> To
     }
 }
 
-/// The part of an argument's attribute that stays on the argument. An `expect` about the argument's use is
-/// fulfilled by its binding in the body instead.
+/// Returns the part of an argument's attribute that stays in the signature. Unused lints are removed from an
+/// `#[expect(..)]`, because they now fire on the `let` that rebinds the argument in the body.
 pub(crate) fn lints_of_argument(attr: &Attribute) -> Option<Attribute> {
     if is_one_of(attr, &["expect"]) {
         filter_lints(attr, |lint| !is_unused_lint(lint))
@@ -88,8 +88,8 @@ fn is_one_of(attr: &Attribute, names: &[&str]) -> bool {
     attr.path().get_ident().is_some_and(|ident| names.iter().any(|name| ident == name))
 }
 
-/// Inserts a use after each `let id = id;` in a boxed function's future, if the options use `id`. Otherwise an argument
-/// that only the key uses would be reported as unused.
+/// Inserts `let _ = &id;` after each `let id = id;` that `#[async_trait]` generated in `future`, if the lock's options
+/// use `id`. Otherwise an argument that only the key uses would be reported as unused.
 pub(crate) fn mark_arguments_used(future: TokenStream, used: &BTreeSet<String>) -> TokenStream {
     let mut trees: Vec<_> = future.into_iter().collect();
     if let Some(TokenTree::Group(block)) = trees.last_mut() {
@@ -122,7 +122,7 @@ fn insert_uses(stream: TokenStream, used: &BTreeSet<String>) -> TokenStream {
     out
 }
 
-/// The name of `let name = name;` or `let mut name = name;`.
+/// If `statement` is `let name = name;` or `let mut name = name;`, returns the name.
 fn rebound_name(statement: &[TokenTree]) -> Option<String> {
     let words: Vec<_> = statement.iter().map(ToString::to_string).collect();
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {

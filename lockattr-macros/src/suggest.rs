@@ -123,7 +123,8 @@ fn advice_for_foreign_name(normalized: &str) -> Option<String> {
     FOREIGN_NAMES.iter().find(|(theirs, _)| theirs.iter().any(known)).map(|(_, advice)| (*advice).to_owned())
 }
 
-/// The advice for a name that was `normalized` followed by a unit.
+/// The advice for an unknown option that ends in a unit, such as `wait_ms`. `normalized` is its normalized name without
+/// the unit.
 fn advice_for_unit_suffix(normalized: &str) -> Option<String> {
     match ARGUMENTS.iter().find(|(name, _)| normalize(name) == normalized) {
         Some((ours, _)) => Some(format!("put the unit in the value: `{ours} = \"500ms\"`")),

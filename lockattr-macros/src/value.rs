@@ -28,7 +28,8 @@ pub(crate) fn string_literal(expr: &Expr) -> Option<&syn::LitStr> {
     }
 }
 
-/// The suffix for an error message about a keyword, if the user has quoted it.
+/// Returns ", without quotes" if the user wrote a string literal where a keyword is expected, for appending to the
+/// error message. Otherwise returns an empty string.
 pub(crate) fn quotes_advice(expr: &Expr) -> &'static str {
     if string_literal(expr).is_some() { ", without quotes" } else { "" }
 }
@@ -105,7 +106,7 @@ fn literal_duration(name: &str, literal: &Lit) -> Result<Duration, String> {
 
 fn parse_seconds(digits: &str) -> Option<Duration> {
     let seconds: u64 = digits.parse().ok()?;
-    // Limited to what fits as milliseconds, which is far above any lock's life.
+    // Reject a duration whose milliseconds overflow `u64`. No lock is held for that long.
     seconds.checked_mul(1000).map(Duration::from_millis)
 }
 

@@ -13,7 +13,7 @@ pub(crate) struct Template {
     pub(crate) placeholders: Vec<Placeholder>,
 }
 
-/// `{root.field.0:spec}`.
+/// A placeholder such as `{order.items.0:x}`: a root (`order`), a path of fields, and a format spec (`x`).
 pub(crate) struct Placeholder {
     pub(crate) root: Root,
     pub(crate) fields: Vec<Field>,
@@ -66,7 +66,8 @@ impl Template {
         (Self { texts, placeholders }, errors)
     }
 
-    /// The first characters of the texts between two placeholders. Values must not contain them unencoded.
+    /// The first character of each literal text that lies between two placeholders. These characters are
+    /// percent-encoded in placeholder values, so that different values cannot render the same key.
     pub(crate) fn separators(&self) -> String {
         let between = self.texts.iter().skip(1).take(self.placeholders.len().saturating_sub(1));
         let mut separators: Vec<char> = between.filter_map(|text| text.chars().next()).collect();
@@ -76,7 +77,7 @@ impl Template {
     }
 }
 
-/// Splits a template at its placeholders, whose contents are returned unchanged.
+/// Splits a template into its literal texts and the unparsed contents of its placeholders, in that order.
 fn split(text: &str, errors: &mut Vec<String>) -> (Vec<String>, Vec<String>) {
     let (mut texts, mut inside) = (vec![String::new()], Vec::new());
     let mut rest = text;

@@ -26,7 +26,7 @@ pub(crate) enum Key {
     Each {
         expr: Expr,
         source: String,
-        /// Whether this is a place expression, which must be borrowed.
+        /// Whether `expr` is a place expression such as `self.ids`, which must be borrowed rather than moved.
         is_place: bool,
     },
 }
@@ -133,7 +133,8 @@ fn template_key(literal: &LitStr, names: &ArgumentScope<'_>, errors: &mut Errors
     Some(Key::Template { literal: literal.clone(), rendered, names: used })
 }
 
-/// Parses a template, and replaces each placeholder's root with the result of `resolve`.
+/// Parses a template into a `ResolvedTemplate`. `resolve` maps the root of each placeholder, such as `user` in
+/// `{user.id}`, to the variable that it refers to.
 fn resolve_template(
     literal: &LitStr,
     errors: &mut Errors,

@@ -35,7 +35,7 @@ pub(crate) struct Plan {
     pub(crate) used_arguments: BTreeSet<String>,
 }
 
-/// A call of the runtime's function `name`.
+/// A generated call that sets one lock option: `__private::<name>(&mut options, value)`.
 pub(crate) struct Setting {
     pub(crate) name: &'static str,
     pub(crate) value: Option<OptionValue>,
@@ -51,9 +51,9 @@ pub(crate) enum OnBusy {
 pub(crate) enum OnError {
     Return,
     Panic,
-    /// A function that converts it to the locked function's error type.
+    /// A function that converts the lock error to the locked function's error type.
     Map(Expr),
-    /// A function that converts it to the whole return value.
+    /// A function that converts the lock error to the locked function's return value.
     Handle(Expr),
 }
 
@@ -114,7 +114,8 @@ impl Plan {
         }
     }
 
-    /// Reports a return type that can never hold an error, regardless of type aliases.
+    /// Reports an error if the function returns `!` or `impl Trait` but has to return a lock error. Other return types
+    /// may be aliases of `Result`, so they are left to the compiler.
     fn check_output(&self, errors: &mut Errors) {
         let syn::ReturnType::Type(_, ty) = &self.item.sig.output else { return };
         if matches!(self.item.kind, FnKind::Boxed { .. }) {
@@ -175,7 +176,7 @@ fn report_invalid_keyword(name: &str, expr: &Expr, errors: &mut Errors) {
     );
 }
 
-/// The argument of `word(argument)`.
+/// If `expr` is a call of `word` with one argument, such as `map(f)`, returns that argument.
 fn call_argument<'a>(expr: &'a Expr, word: &str) -> Option<&'a Expr> {
     match value::unwrap_groups(expr) {
         Expr::Call(call) if value::keyword(&call.func).as_deref() == Some(word) && call.args.len() == 1 => {

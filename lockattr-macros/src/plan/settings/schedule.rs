@@ -10,7 +10,8 @@ use crate::value::{self, OptionValue};
 const SCHEDULE_ALIASES: [&str; 7] =
     ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
 
-/// Whether `expr` is a literal that is meant as a schedule. A duration has a unit in each field.
+/// Whether `expr` is a string literal meant as a cron schedule: it contains `@` or `*`, or has at least five fields and
+/// is not a valid duration.
 pub(super) fn is_schedule(expr: &Expr) -> bool {
     value::string_literal(expr).map(syn::LitStr::value).is_some_and(|text| {
         text.contains(['@', '*'])
@@ -18,7 +19,10 @@ pub(super) fn is_schedule(expr: &Expr) -> bool {
     })
 }
 
-/// Checks only the shape. The fields are parsed at run time, so that no user has to compile the parser twice.
+/// Returns the setter calls for a cron schedule in `once_per` and for its `time_zone`.
+///
+/// This only checks that the schedule is an alias or has five or six fields. The fields are parsed at run time, so that
+/// users do not compile the cron parser for both the macro and the runtime.
 pub(super) fn settings(args: &Args, errors: &mut Errors) -> Vec<Setting> {
     let Some(schedule) = arg_expr(args.once_per.as_ref()).filter(|expr| is_schedule(expr)) else {
         if let Some(arg) = &args.time_zone {
