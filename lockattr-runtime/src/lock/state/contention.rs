@@ -14,12 +14,13 @@ use crate::time::Moment;
 pub(crate) const MAX_TASKS_PER_LEASE: u16 = 64;
 /// How many tasks may use one lease in turn once another process is known to be waiting.
 pub(crate) const MAX_TASKS_WHILE_CONTENDED: u16 = 16;
-/// How long a report of a remote waiter stays valid. The waiter polls every second, and the store reports each poll.
+/// How long the store's report that another process waits for a key stays valid. Such a waiter polls every second, and
+/// the store reports each poll.
 const CONTENTION_TTL: Duration = Duration::from_millis(1_500);
 
 #[derive(Debug, Default)]
 pub(crate) struct Contention {
-    /// The ID under which the store notifies this locker, or 0 if it does not.
+    /// The ID of the `Watch` through which the store sends this locker queue grants, or 0 if there is none.
     watch_id: AtomicU64,
     remote_waiters: Mutex<RemoteWaiters>,
 }
@@ -40,7 +41,7 @@ impl Contention {
         self.watch_id.store(watch_id, Ordering::Release);
     }
 
-    /// Whether the store reports remote waiters to a holder.
+    /// Whether the store notifies this locker when another process waits for a key that it holds.
     pub(crate) fn reports_waiters(&self) -> bool {
         self.watch_id().is_some()
     }

@@ -12,11 +12,11 @@ use crate::time::Moment;
 /// How long handoffs may continue once another process is, or may be, waiting.
 pub(super) const MAX_HANDOFF_SPAN: Duration = Duration::from_millis(5);
 
-/// How many tokens to request: one for each task that may receive the lease. `waiters` tasks are queued locally, and
-/// their previous lease was held for `last_span`.
+/// How many fencing tokens a request should reserve: one for each task that may use the lease through handoffs.
+/// `waiters` tasks are queued locally, and the key's previous lease was held for `last_span`.
 ///
 /// Tokens come from the store's clock, in microseconds. If a lease reserved more tokens than the microseconds it lasts,
-/// they would run ahead of that clock, and would not increase after the store loses its data.
+/// the tokens would run ahead of that clock, and a store that lost its data would then issue smaller ones.
 pub(crate) fn token_block_size(waiters: usize, last_span: Duration, contention: &Contention) -> u16 {
     let waiters = u16::try_from(waiters).unwrap_or(u16::MAX).saturating_add(1).min(MAX_TASKS_PER_LEASE);
     if waiters == 1 || !contention.reports_waiters() {
@@ -37,7 +37,7 @@ impl HandoffBudget {
     /// The budget that remains after a handoff at `now`. `None` if the lease must be released instead.
     pub(crate) fn after_handoff(self, key: &str, now: Moment, contention: &Contention) -> Option<Self> {
         let token = self.token.get() + 1;
-        // If the store does not report remote waiters, they may have been waiting since the grant.
+        // If the store does not report waiters in other processes, assume that one has been waiting since the grant.
         let since = if contention.reports_waiters() { now } else { self.granted_at };
         let bound = self
             .limit

@@ -1,9 +1,10 @@
-//! Flow control for renewals, and the overload signal that it yields.
+//! Limits how many renewals are in flight, and detects when the store cannot keep up with them.
 //!
 //! A renewal that is queued inside a store spends its timeout there, so under overload every renewal would time out
 //! just before its response. Renewals therefore wait here, earliest deadline first, and only a limited number is in
-//! flight. The limit grows until latency does. A lease is due after a third of its TTL, so the held locks survive more
-//! than twice the load at which this queue starts to grow.
+//! flight. That limit is raised until response times start to rise. A renewal is due after a third of the lease's TTL
+//! and can wait for most of the rest, so the held locks survive more than twice the load at which this queue starts to
+//! grow.
 //!
 //! Invariant: only successful responses count as evidence of overload. A store that fails or stalls is not overloaded.
 
@@ -21,14 +22,15 @@ use crate::time::Moment;
 
 /// The lowest concurrency limit, in keys. A locker that holds no more than this never queues a renewal.
 pub(crate) const MIN_LIMIT: u64 = 16;
-/// Extra latency up to this much counts as noise rather than as queueing in the store.
+/// Latency may rise by up to this much without being taken as a sign that requests are queueing in the store.
 const LATENCY_NOISE: Duration = Duration::from_millis(25);
-/// Renewals are behind when draining the queue takes more than this fraction of their interval.
+/// The store is overloaded if sending all queued renewals would take more than `1 / MAX_BACKLOG_DIVISOR` of the time
+/// between two renewals of a lease.
 const LAG_DIVISOR: u64 = 16;
-/// Throughput is the best of this many round trips, so that one stall does not lower it.
+/// Throughput is estimated as the best of this many recent round trips, so that one stall does not lower the estimate.
 const THROUGHPUT_ROUNDS: usize = 4;
 
-/// Renewals per hour. The unit keeps the rate of a long lease an integer.
+/// A rate of renewals. It is counted per hour so that even a lease with a long TTL has a nonzero integer rate.
 pub(crate) type Rate = u64;
 
 /// The rate of `count` renewals in each `period`.
@@ -36,18 +38,18 @@ fn rate(count: u64, period: Duration) -> Rate {
     count.saturating_mul(3_600_000_000) / u64::try_from(period.as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
-/// The rate at which the leases of one lock need renewals: three in each ttl.
+/// How often the leases of one lock need renewing in total: each is renewed three times per TTL.
 pub(crate) fn renewal_rate(leases: &[Lease]) -> Rate {
     rate(3 * leases.len() as u64, leases[0].ttl)
 }
 
-/// The cost and time limits of one request.
+/// What the limiter needs to know about a request: the load that it causes, and its time limits.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestCost {
     pub(crate) keys: u64,
-    /// The rate at which its lock needs renewals.
+    /// How often the lock that this request renews needs renewals. Zero if the request is not a renewal.
     pub(crate) renewal_rate: Rate,
-    /// When it is too late to send it.
+    /// The time after which it is too late to send the request.
     pub(crate) deadline: Moment,
     pub(crate) timeout: Duration,
 }
@@ -60,17 +62,18 @@ pub(crate) struct RenewalLimiters {
 }
 
 impl RenewalLimiters {
-    /// The store's measured throughput, if renewals are falling behind although it responds.
+    /// Returns the store's measured throughput if the store responds but too slowly to keep up with the queued
+    /// renewals. Otherwise returns `None`.
     pub(crate) fn capacity_if_saturated(&self, now: Moment) -> Option<Rate> {
         self.first_attempts.capacity_if_saturated(now).or_else(|| self.retries.capacity_if_saturated(now))
     }
 }
 
-/// A concurrency limit that adapts to latency, and the queue of requests waiting for it.
+/// A limit on concurrent requests that adapts to latency, and the queue of requests that wait for room under it.
 #[derive(Default)]
 pub(crate) struct AdaptiveLimiter {
     state: Mutex<State>,
-    /// Lets acquisitions skip the mutex while nothing is queued.
+    /// Whether any request is queued. Acquisitions read this to avoid locking `state` when the queue is empty.
     has_queue: AtomicBool,
 }
 
@@ -83,21 +86,22 @@ struct State {
     in_flight: VecDeque<(u64, u64)>,
     keys_in_flight: u64,
     last_sent: Moment,
-    /// How far the limit exceeds `MIN_LIMIT`.
+    /// How far the concurrency limit currently exceeds `MIN_CONCURRENCY_LIMIT`.
     limit_above_min: u64,
     latency: Duration,
-    /// The lowest latency since the limit was last at its minimum.
+    /// The lowest latency since the concurrency limit was last at its minimum: an estimate of the latency without load.
     base_latency: Duration,
     keys_completed: u64,
     last_response: Moment,
     /// The best throughput in each of the latest round trips, newest first.
     throughput: [Rate; THROUGHPUT_ROUNDS],
     round_started: Moment,
-    /// Until when `throughput` counts as the store's capacity. It only does if it was measured at the limit.
+    /// Until this time, `throughput` is taken as the most that the store can serve. Only a response to a request that
+    /// had to queue extends it, because only then was the concurrency limit fully used.
     measured_until: Moment,
 }
 
-/// A request's entry in the limiter, first queued and then in flight. Dropping it makes room for the next.
+/// A request's entry in the limiter, first queued and then in flight. Dropping it makes room for the next request.
 pub(crate) struct Slot<'a> {
     limiter: &'a AdaptiveLimiter,
     env: &'a Env,
@@ -169,7 +173,8 @@ impl State {
 
     fn admit_queued(&mut self, now: Moment) {
         while self.has_room() {
-            // Serving leases that will expire in flight anyway would make all those behind them late too.
+            // Prefer the most urgent request that can still complete before its deadline. Sending requests whose leases
+            // will expire in flight anyway would make all those behind them late too.
             let viable = self.queue.range((now + self.latency * 2, 0)..).next();
             let Some((&queue_key, _)) = viable.or_else(|| self.queue.last_key_value()) else { return };
             if let Some((cost, ready)) = self.dequeue(queue_key) {
@@ -181,10 +186,11 @@ impl State {
 
     fn adjust_limit(&mut self, cost: RequestCost, latency: Duration) {
         self.latency = latency;
-        // Latency at the minimum limit is the link's own, which may have risen.
+        // At the minimum concurrency limit, latency is due to the network rather than to load. It replaces the baseline
+        // even if it is higher, because the network may have become slower.
         self.base_latency = if self.limit_above_min == 0 { latency } else { self.base_latency.min(latency) };
         let target = self.base_latency * 3 / 2 + LATENCY_NOISE.min(cost.timeout / 8);
-        // Leave half of the remaining timeout as a margin.
+        // Lower the limit if latency exceeds the target, or is more than halfway from the baseline to the timeout.
         if latency > target.min((self.base_latency + cost.timeout) / 2) {
             self.limit_above_min = self.limit_above_min.saturating_sub(cost.keys);
         } else if !self.queue.is_empty() {
@@ -194,27 +200,30 @@ impl State {
 }
 
 impl Slot<'_> {
-    /// Whether the request may be sent. If nothing has been sent for `stall_timeout`, one request is sent regardless:
-    /// those in flight may be stuck, with timeouts longer than this lease lasts.
+    /// Returns whether the request has left the queue and may be sent. If the limiter has sent nothing for
+    /// `stall_timeout`, this request is admitted despite the limit: the requests in flight may be stuck, and their
+    /// timeouts may be longer than this request's lease lasts.
     pub(crate) fn try_start(&mut self, stall_timeout: Duration) -> bool {
         let (mut state, now) = (self.limiter.state.lock(), self.env.now());
         let queue_key = (self.cost.deadline, self.id);
         if now.since(state.last_sent) >= stall_timeout && state.dequeue(queue_key).is_some() {
             state.send(self.id, self.cost.keys, now);
-            // Its response says nothing about capacity.
+            // The request bypassed the limit, so its response must not count as a measurement of capacity.
             self.ready = None;
         }
         self.completed_before = state.keys_completed;
         !state.queue.contains_key(&queue_key)
     }
 
-    /// Whether responses are still arriving for requests from about the time when this one was `sent`.
+    /// Whether the store is still working through a backlog that includes this request, which was sent at `sent`: the
+    /// latest response is recent, and answered a request that was sent before this one or shortly after it.
     pub(crate) fn is_advancing(&self, sent: Moment, now: Moment) -> bool {
         let (state, timeout) = (self.limiter.state.lock(), self.cost.timeout);
         now.since(state.last_response) < timeout && state.last_response - state.latency < sent + timeout / 4
     }
 
-    /// Raises the latency up to which this request increases the limit, if the link alone is about that slow.
+    /// Raises this request's timeout to at least twice the baseline latency. The concurrency limit only grows while
+    /// latency is well below that timeout, so it could otherwise never grow on a slow network.
     pub(crate) fn allow_for_base_latency(mut self) -> Self {
         self.cost.timeout = self.cost.timeout.max(self.limiter.state.lock().base_latency * 2);
         self
@@ -224,8 +233,8 @@ impl Slot<'_> {
     pub(crate) fn succeeded(mut self, sent: Moment, now: Moment) {
         self.has_succeeded = true;
         let mut state = self.limiter.state.lock();
-        // Requests that this one has overtaken are not waiting for the link, so they stop counting against the limit
-        // too.
+        // Requests that were sent before this one and are still unanswered are delayed by something other than the
+        // connection's capacity, so they stop counting against the concurrency limit too.
         if let Some(position) = state.position(self.id) {
             let keys: u64 = state.in_flight.drain(..=position).map(|(_, keys)| keys).sum();
             state.keys_in_flight -= keys;
@@ -244,7 +253,8 @@ impl Slot<'_> {
         }
     }
 
-    /// Records a timeout, which lowers the limit unless later requests have succeeded.
+    /// Records that the request timed out. This lowers the concurrency limit, unless a request that was sent later has
+    /// already succeeded.
     pub(crate) fn timed_out(self) {
         let mut state = self.limiter.state.lock();
         if state.position(self.id).is_some() {
@@ -255,7 +265,7 @@ impl Slot<'_> {
 
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
-        // In a forked child, the thread that held the mutex is not there to unlock it.
+        // In a forked child, the mutex may be locked forever by a thread that exists only in the parent.
         if self.env.is_forked() {
             return;
         }

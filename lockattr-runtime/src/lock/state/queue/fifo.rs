@@ -17,7 +17,7 @@ use crate::time::Moment;
 /// How many writers at the front of a queue may make a last attempt when they time out.
 const MAX_FINAL_ATTEMPTS: usize = 4;
 
-/// What another task's lease must match to be handed off to a waiter.
+/// The settings that a lease must have for a waiter to accept it in a handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HandoffRequirements {
     pub(crate) ttl: Duration,
@@ -38,8 +38,8 @@ pub(crate) struct ExhaustedWindow {
     pub(crate) last_holder: Option<Arc<Holder>>,
 }
 
-/// The store's last response. While it is recent, waiters that time out in the queue report it instead of sending a
-/// request.
+/// The store's last response to a request for a queue's key. While it is recent, a waiter that times out in the queue
+/// reports this response instead of sending a request itself.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum LastResponse {
     #[default]
@@ -52,35 +52,35 @@ pub(super) struct WaiterEntry {
     pub(super) notify: Arc<Notify>,
     pub(super) mode: Mode,
     pub(super) handoff_requirements: Option<HandoffRequirements>,
-    /// Since its last poll, the waiter has reached the front or the key may have been released.
+    /// Whether, since its last poll, the waiter has reached the front or the key may have been released.
     pub(super) is_woken: bool,
     pub(super) is_in_flight: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Fifo {
-    /// By arrival number.
+    /// The waiters, keyed by arrival number.
     pub(super) entries: BTreeMap<u64, WaiterEntry>,
-    /// The keys that a nested waiter's enclosing bodies hold, by its arrival number.
+    /// For each waiter that runs inside other locked bodies, the keys that those bodies hold. Keyed by arrival number.
     outer_keys: BTreeMap<u64, KeySet>,
-    /// Readers and permit holders up to this arrival number may attempt along with the front.
+    /// Readers and permit holders up to this arrival number may contact the store at the same time as the front.
     admitted_up_to: u64,
-    /// How many more readers or permit holders may be admitted.
+    /// How many more readers or permit holders may be allowed to contact the store at the same time as the front.
     admission_credits: u32,
     pub(super) response: LastResponse,
     /// When `response` was last known to be true.
     pub(super) response_at: Moment,
-    /// The store has granted or denied the key to one of these waiters.
+    /// Whether the store has granted the key to one of these waiters, or has reported it as busy.
     pub(super) is_contended: bool,
-    /// A task of this process holds the key exclusively, and will wake the front.
+    /// Whether a task of this process holds the key exclusively. That task wakes the front when it is done.
     pub(super) is_held_locally: bool,
-    /// Since when the key has been reserved by fronts that wait at a later key.
+    /// Since when the front of this queue has been a multi-key call that reserves this key while it waits for another.
     pub(super) reserved_since: Option<Moment>,
     /// When the front was last polled, or became the front.
     pub(super) front_polled_at: Moment,
     /// The lease that the last holder has handed off to the front. If nobody accepts it, the keeper releases it.
     pub(super) handoff: Option<(Owner, HandoffRequirements)>,
-    /// How long the last lease was handed off from task to task.
+    /// For how long the key's previous lease was passed from task to task before it was released.
     pub(super) last_handoff_span: Duration,
 }
 
@@ -93,7 +93,8 @@ impl Fifo {
         now: Moment,
     ) {
         self.outer_keys.extend(outer_keys.map(|keys| (arrival, Arc::clone(keys))));
-        // The front may be reserving this key while it waits for one of `outer_keys`.
+        // Wake the front so that it can detect a deadlock: it may be reserving this key while it waits for one of the
+        // keys that the new waiter holds.
         if let Some(front) = self.front().filter(|_| outer_keys.is_some()) {
             front.notify.notify_one();
         }
@@ -142,13 +143,14 @@ impl Fifo {
         arrival <= self.admitted_up_to || self.is_front(arrival)
     }
 
-    /// Whether a body that holds `key` waits in this queue.
+    /// Whether any waiter in this queue runs inside a locked body that holds `key`.
     pub(super) fn has_waiter_holding(&self, key: &Arc<str>) -> bool {
         self.outer_keys.values().any(|keys| keys.contains(key))
     }
 
-    /// Whether so many writers are ahead that the key counts as busy even between two holders. Otherwise a long queue
-    /// that times out at that moment would flood the store with last attempts.
+    /// Whether so many writers are ahead of this waiter that it may report the key as busy without contacting the
+    /// store, even in the gap between two holders. Otherwise a long queue that times out in such a gap would flood the
+    /// store with last attempts.
     pub(super) fn is_far_from_front(&self, arrival: u64) -> bool {
         let mut writers = self
             .entries
@@ -170,8 +172,9 @@ impl Fifo {
         (self.admitted_up_to, self.admission_credits) = (0, 0);
     }
 
-    /// A reader or permit holder has acquired the key, so there may be room for more. Permits ramp up like a congestion
-    /// window: if all waiters tried after each grant, a full semaphore would get a request from each of them.
+    /// Lets more readers or permit holders contact the store, now that one of them has acquired the key. All readers
+    /// may follow, but permit holders are let through gradually, as in TCP slow start: if all waiters tried after each
+    /// grant, a full semaphore would get a request from each of them.
     pub(super) fn on_shared_grant(&mut self, mode: Mode, had_to_wait: bool) {
         let extra = if mode == Mode::Shared { u32::MAX } else { 2 - u32::from(had_to_wait) };
         self.admission_credits = self.admission_credits.saturating_add(extra).min(max_holders(mode) - 1);

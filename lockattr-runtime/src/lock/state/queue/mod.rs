@@ -4,6 +4,7 @@
 
 mod fifo;
 mod route;
+mod status;
 #[cfg(test)]
 mod tests;
 mod waiter;
@@ -14,7 +15,8 @@ use std::time::Duration;
 
 use self::fifo::Fifo;
 pub(crate) use self::fifo::{Blocker, ExhaustedWindow, HandoffRequirements, LastResponse};
-pub(crate) use self::waiter::{QueuePosition, Waiter, WaiterStatus};
+pub(crate) use self::status::{QueuePosition, WaiterStatus};
+pub(crate) use self::waiter::Waiter;
 use crate::lease::Owner;
 use crate::rt::sync::Mutex;
 
@@ -24,10 +26,11 @@ pub(crate) type KeySet = Arc<[Arc<str>]>;
 /// Selects one of a key's queues. The default is its main queue; the others are rare.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QueueClass {
-    /// For callers that block an executor thread, which a task ahead of them might need.
+    /// Selects the separate queue for callers that block an executor thread. In the main queue, such a caller could end
+    /// up behind a task that needs the blocked thread to make progress.
     pub(crate) is_blocking: bool,
-    /// The length and offset of a `once_per` window. Callers with one queue here first, so that waiting for the next
-    /// window does not block the main queue.
+    /// The length and offset of the caller's `once_per` window, if any. Such a caller first passes a separate queue for
+    /// that window, so that it does not block the main queue while it waits for the next window.
     pub(crate) window: Option<(Duration, Duration)>,
 }
 
@@ -50,13 +53,14 @@ impl WaitQueues {
     pub(crate) fn wake_all(&self) {
         let mut state = self.0.lock();
         let mut all: Vec<_> = state.by_key.values_mut().flatten().collect();
-        // A hash map's order would make simulations unrepeatable.
+        // Wake in arrival order. The hash map's random order would make simulations unrepeatable.
         all.sort_by_key(|(_, fifo)| fifo.entries.keys().next().copied());
         all.into_iter().for_each(wake);
     }
 
     /// Offers the lease of `owner` to the front of `key`'s queue, and returns whether the front can accept it. A front
-    /// with a request in flight cannot: with a distant store it would accept too late.
+    /// with a request in flight cannot: if the store is slow to respond, the offer would expire before the front takes
+    /// it.
     pub(crate) fn hand_off(&self, key: &str, requirements: HandoffRequirements, owner: Owner) -> bool {
         let mut state = self.0.lock();
         let Some(fifo) = state.get(key, QueueClass::default()) else { return false };
@@ -68,7 +72,7 @@ impl WaitQueues {
         true
     }
 
-    /// Records how long a lease of `key` was handed off from task to task before its release.
+    /// Records for how long a lease of `key` was passed from task to task before its release.
     pub(crate) fn record_handoff_span(&self, key: &str, duration: Duration) {
         if let Some(fifo) = self.0.lock().get(key, QueueClass::default()) {
             fifo.last_handoff_span = duration;

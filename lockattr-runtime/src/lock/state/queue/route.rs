@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use super::{KeySet, QueueClass};
 
-/// Every waiting task has a route, so the rarely used fields are boxed.
+/// The sequence of queues that one call passes through. A position in the sequence is called a *stop*. Every waiting
+/// task has a route, so the rarely used fields are boxed.
 pub(super) struct Route {
     keys: KeySet,
     side_class: Option<Box<QueueClass>>,
-    /// The key index for each stop; `None` means byte order. A call with a window has only one key.
+    /// For each position in the route, the index of its key in `keys`. `None` means that the keys are visited in byte
+    /// order. A call with a `once_per` window has only one key, so it is never reordered.
     order: Option<Box<[u8; 256]>>,
 }
 
@@ -31,7 +33,8 @@ impl Route {
         (&self.keys[self.key_index(stop)], QueueClass { window: class.window.filter(|_| stop == 0), ..class })
     }
 
-    /// The index of the stop's key in byte order, which is how the store identifies it.
+    /// The index in `keys`, which are in byte order, of the key at position `stop`. The store identifies keys by this
+    /// index.
     pub(super) fn key_index(&self, stop: u8) -> usize {
         let stop = stop.saturating_sub(self.window_stop_count());
         self.order.as_ref().map_or(stop, |order| order[usize::from(stop)]).into()
@@ -43,7 +46,7 @@ impl Route {
         u8::try_from(position.unwrap_or(index)).unwrap_or(u8::MAX).saturating_add(self.window_stop_count())
     }
 
-    /// Moves these stops to the start.
+    /// Reorders the route so that the queues at the positions `stops` come first.
     pub(super) fn move_to_start(&mut self, stops: RangeInclusive<u8>) {
         let in_byte_order = || Box::new(std::array::from_fn(|index| u8::try_from(index).unwrap_or(u8::MAX)));
         let order = self.order.get_or_insert_with(in_byte_order);

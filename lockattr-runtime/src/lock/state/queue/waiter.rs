@@ -1,11 +1,13 @@
 //! One call's progress through the queues of its keys.
 //!
-//! A call passes the queues of its [`Route`], its *stops*, in order, and then waits at whichever key the store reports
-//! as busy. It has one arrival number for all queues, so waiters never form a cycle.
+//! A call passes through the queues of its [`Route`] in order. Each of these queues is called a *stop*. Once the call
+//! has reached the front of them all, it waits at whichever key the store reports as busy. It has the same arrival
+//! number in every queue, so waiters never form a cycle.
 //!
-//! Meanwhile it *reserves* the earlier stops, by staying in their queues. The holder of the busy key may need one of
-//! them, so a reservation ends when that holder's body requests the reserved key, or else after a timeout. The busy key
-//! then moves to the start of the route, which thus comes to follow the order in which the application nests its locks.
+//! While it waits at one stop, the call *reserves* the earlier stops by staying in their queues. The holder of the busy
+//! key may need one of those keys, so a reservation ends when that holder's body requests the reserved key, or else
+//! after a timeout. The busy key then moves to the start of the route. Over time, the route therefore matches the order
+//! in which the application nests its locks.
 //!
 //! Invariant: a call is in no queue after the one where it waits.
 
@@ -16,20 +18,24 @@ use tokio::sync::Notify;
 
 use super::fifo::{Fifo, WaiterEntry};
 use super::route::Route;
+use super::status::{QueuePosition, WaiterStatus};
 use super::{Blocker, HandoffRequirements, KeySet, LastResponse, QueueClass, State, WaitQueues};
 use crate::lease::{Holder, Mode, Owner};
 use crate::lock::state::retry;
 use crate::time::Moment;
 
-/// The front of a queue is skipped if it is not polled for this long.
+/// If the task at the front of a queue is not polled for this long, the waiters behind it skip it.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a call reserves its earlier keys while it waits at a later one. Busy keys are rarely free together, so this
-/// grows each time it expires. The route changes too, so a wait cycle alone cannot keep it growing.
+/// How long a multi-key call at first stays in the queues of its earlier keys while it waits at a later key. Busy keys
+/// are rarely all free at once, so the time grows whenever it runs out. The call also reorders its keys then, so a
+/// cycle of calls that wait for each other cannot alone keep the time growing.
 pub(super) const INITIAL_RESERVATION: Duration = Duration::from_millis(250);
-/// The minimum time for which a writer keeps new readers and permit holders out of its earlier keys. Once admitted,
-/// they would take a whole hold to drain again, so this grows to the time for which the writer has already waited.
+/// The minimum time for which a multi-key writer keeps new readers and permit holders out of its earlier keys. If they
+/// were admitted, the writer would have to wait for their holds to end all over again. The time therefore grows to
+/// however long the writer has already waited.
 pub(super) const MIN_SHARER_EXCLUSION: Duration = Duration::from_secs(10);
-/// The front's usual poll interval, plus jitter. If its last response is older when a call begins, the store may be down.
+/// How long the store's last response to a queue counts as recent: the front's usual poll interval, plus jitter. If the
+/// response is older when a call begins, the store may be down.
 const MAX_RESPONSE_AGE: Duration = retry::FALLBACK_POLL_INTERVAL.saturating_add(Duration::from_millis(100));
 
 pub(crate) struct Waiter {
@@ -37,42 +43,22 @@ pub(crate) struct Waiter {
     arrival: u64,
     arrived_at: Moment,
     route: Route,
-    /// The keys that the enclosing bodies hold. Boxed to keep the future of every waiting task small.
+    /// The keys already held by the locked bodies that enclose this call. Boxed to keep each waiting future small.
     outer_keys: Option<Box<KeySet>>,
     mode: Mode,
     handoff_requirements: Option<HandoffRequirements>,
-    /// The call is in the queues of `first_stop..=current_stop`, and waits in the last of them.
+    /// The call is in the queues at positions `first_stop..=current_stop` of its route, and waits in the last of them.
     first_stop: u8,
     current_stop: u8,
-    /// How many of its reservations have expired.
+    /// How often the call has left the queues of its earlier keys because a later key stayed held for too long.
     expired_reservations: u8,
-    /// The call has given up a reservation because the awaited key is held, so its next move changes the route.
+    /// Set when the call gives up its earlier keys because the key that it waits for is held. The next time that it
+    /// changes queues, that key moves to the start of its route.
     needs_reroute: bool,
     /// Until when the call keeps new readers and permit holders out of the keys that it no longer reserves.
     excludes_sharers_until: Moment,
     has_passed_all_stops: bool,
     is_counted: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WaiterStatus {
-    /// The previous holder has handed off its lease to this call.
-    Handoff,
-    /// The call is at the front, or admitted to share the key with the front.
-    Ready { is_woken: bool, is_held_locally: bool },
-    Behind {
-        /// The store will reject the call, so it can make its attempt without waiting.
-        will_be_rejected: bool,
-        /// This call and the front are both readers, so a grant to this call cannot block the front.
-        reads_with_front: bool,
-    },
-}
-
-/// A call's position in its queue when it starts an attempt.
-pub(crate) struct QueuePosition {
-    pub(crate) is_front: bool,
-    pub(crate) waiters_behind: usize,
-    pub(crate) last_handoff_span: Duration,
 }
 
 impl Waiter {
@@ -163,20 +149,21 @@ impl Waiter {
         (status, reserved_until.min(now + STALL_TIMEOUT / 2))
     }
 
-    /// Moves a [`Ready`](WaiterStatus::Ready) call to its next stop. Returns `false` if it has passed them all.
+    /// Moves a [`Ready`](WaiterStatus::Ready) call to the next queue of its route. Returns `false` if it has passed
+    /// them all.
     pub(crate) fn advance(&mut self) -> bool {
         self.has_passed_all_stops |= self.current_stop + 1 == self.route.stop_count();
         self.current_stop += u8::from(!self.has_passed_all_stops);
         !self.has_passed_all_stops
     }
 
-    /// Whether the call waits at or reserves the key with this index.
+    /// Whether the call is in the queue of the key with this index, either waiting there or reserving the key.
     pub(crate) fn is_queued_at(&self, index: usize) -> bool {
         (self.first_stop..=self.current_stop).contains(&self.route.stop_for_key(index))
     }
 
-    /// The [rank](crate::lease::Lease::rank) of the key with this index. Keys that the call no longer reserves come
-    /// last, once `excludes_sharers_until` has passed.
+    /// The [rank](crate::lease::Lease::rank) of the key with this index, which is the key's position in the route. Once
+    /// `excludes_sharers_until` has passed, keys whose queues the call has left are ranked last.
     pub(crate) fn rank(&self, index: usize, now: Moment) -> u8 {
         self.route.stop_for_key(index).wrapping_sub(if now < self.excludes_sharers_until {
             0
@@ -237,7 +224,8 @@ impl Waiter {
                 fifo.response = LastResponse::None;
             }
         }
-        // An attempt that was made before reaching the front of every queue does not move the call.
+        // Move to the queue of the key that blocked the attempt, but only if the call had reached the front of every
+        // queue of its route. An attempt that was made out of turn does not move the call.
         if self.has_passed_all_stops && stop != self.current_stop {
             self.move_to(&mut state, stop, now);
             (stop, self.has_passed_all_stops) = (self.current_stop, !awaits_window);
@@ -249,7 +237,8 @@ impl Waiter {
         }
     }
 
-    /// Records a grant for the waiters behind this call, which are woken when it [leaves](Self::leave).
+    /// Records in each key's queue that this call has acquired the key. The waiters behind it are woken later, when it
+    /// [leaves](Self::leave_all_queues).
     pub(crate) fn on_granted(
         &self,
         queues: &WaitQueues,
@@ -273,7 +262,8 @@ impl Waiter {
         }
     }
 
-    /// The last response about any of the keys, with that key's index, for a call that began at `started`.
+    /// Returns the store's last response about any of this call's keys, with that key's index, unless the response is
+    /// out of date for a call that began at `started`. A call far back in its queue is told that the key is busy.
     pub(crate) fn last_response(
         &self,
         queues: &WaitQueues,
@@ -308,7 +298,8 @@ impl Waiter {
             .fold(None, |unused, stop| self.leave_queue(&mut state, stop, now).or(unused))
     }
 
-    /// Keeps reserving the earlier stops, or gives them up. Returns when the reservation expires.
+    /// Keeps the call in the queues of its earlier keys, or leaves them if its reservation has expired or blocks the
+    /// holder of the key that it waits for. Returns when the reservation expires, or `NEVER` if there is none.
     fn update_reservation(&mut self, state: &mut State, now: Moment) -> Moment {
         let (mut since, mut is_cycle) = (now, false);
         for stop in 0..self.current_stop {
@@ -325,15 +316,16 @@ impl Waiter {
         if self.route.window_stop_count() > 0 || self.first_stop == self.current_stop {
             return Moment::NEVER;
         }
-        // It doubles at least, and grows faster once the call's own wait shows that holds are long.
+        // The reservation time at least doubles after each expiry. It grows faster if the call has already waited for
+        // long, which shows that the keys are held for long.
         let (waited, factor) = (since.since(self.arrived_at), 1 << self.expired_reservations);
         let doubled = INITIAL_RESERVATION * factor;
         let until = since + waited.clamp(doubled, doubled * factor);
         if now < until && !is_cycle {
             return until;
         }
-        // If the awaited key is free, another call is reserving it. Counting that would let such calls prolong each
-        // other's reservations.
+        // Count the expiry only if the awaited key is really held. If it is free, another call is merely reserving it,
+        // and counting that would let such calls prolong each other's reservations.
         let is_held = self
             .fifo_at(state, self.current_stop)
             .is_some_and(|fifo| matches!(fifo.response, LastResponse::Busy(_)));
@@ -348,7 +340,8 @@ impl Waiter {
 
     fn move_to(&mut self, state: &mut State, mut stop: u8, now: Moment) {
         let index = self.route.key_index(stop);
-        // The store reports the first busy key in byte order.
+        // The store reports the first busy key in byte order. If the current key precedes that one, it must be free, so
+        // forget its last response.
         if let Some(fifo) =
             self.fifo_at(state, self.current_stop).filter(|_| self.route.key_index(self.current_stop) < index)
         {
@@ -368,7 +361,8 @@ impl Waiter {
         (self.first_stop, self.current_stop) = (0, stop);
     }
 
-    /// A new entry counts as woken, because it may have missed a release.
+    /// Joins the queue at `stop`, unless the call is already in it, and returns the queue. A new entry counts as woken,
+    /// because it may have missed a release.
     fn join_queue<'a>(&self, state: &'a mut State, stop: u8, now: Moment) -> &'a mut Fifo {
         let (key, class) = self.route.queue_at(stop);
         let fifo = state.get_or_insert(key, class);

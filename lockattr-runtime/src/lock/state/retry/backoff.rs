@@ -6,9 +6,10 @@ use super::full_jitter;
 use crate::error::StoreError;
 use crate::time::Moment;
 
-/// A throttled request is retried for this long, even if its caller does not wait.
+/// A request that the store throttles is retried for at least this long, even if its caller does not wait for the lock.
 const THROTTLING_GRACE: Duration = Duration::from_secs(5);
-/// A rejection that is usually permanent, but may be brief, is retried for at most this long.
+/// How long to retry an error that is marked as not retryable but carries a `retry_after` delay. Such a rejection is
+/// usually permanent, but may be brief.
 const REJECTION_GRACE: Duration = Duration::from_secs(30);
 
 pub(crate) struct Backoff {
@@ -22,12 +23,13 @@ impl Backoff {
         Self { started, deadline, failures: 0 }
     }
 
-    /// The deadline of a throttled request.
+    /// Until when a request is retried if the store throttles it. This can be later than the caller's deadline.
     pub(super) fn throttled_until(&self) -> Moment {
         self.deadline.max(self.started + THROTTLING_GRACE)
     }
 
-    /// Returns `None` if `error` is final. A retry is never earlier than the error's `retry_after`.
+    /// Counts a failure, and returns when to retry, or `None` to give up. A retry is never earlier than the error's
+    /// `retry_after`.
     pub(crate) fn retry_at(&mut self, error: &StoreError, now: Moment, random: u64) -> Option<Moment> {
         self.failures = self.failures.saturating_add(1);
         let at = now + full_jitter(self.failures, random);

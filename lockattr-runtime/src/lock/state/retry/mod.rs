@@ -27,17 +27,18 @@ const EXPIRY_JITTER: Duration = Duration::from_millis(25);
 pub(super) const FALLBACK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the store keeps the queue entry of a waiter that stops polling.
 const QUEUE_ENTRY_TTL: Duration = Duration::from_secs(3);
-/// How often a waiter for the next window checks whether the current one has been reopened.
+/// How often a call that waits for the next `once_per` window checks whether the used window has been reopened.
 const WINDOW_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// A longer wait is logged, and sends at most two requests a second. A crashed holder's lease has usually expired by
-/// then.
+/// A wait that lasts longer than this is logged, and slows down to at most two requests a second. A crashed holder's
+/// lease has usually expired by then.
 pub(crate) const LONG_WAIT: Duration = Duration::from_secs(60);
-/// The attempt at which the backoff stops growing.
+/// The number of attempts after which the backoff stops growing.
 const MAX_BACKOFF_STEP: u32 = 6;
-/// When the key has a new holder, the backoff restarts from this step, 100 ms. The key was briefly free, and a process
-/// that keeps reacquiring it would otherwise win every time.
+/// When the key has a new holder, the backoff is reset to that of this attempt number, at most 100 ms. A new holder
+/// shows that the key was briefly free, and a process that keeps reacquiring it would always beat a waiter that polls
+/// slowly.
 const NEW_HOLDER_BACKOFF_STEP: u32 = 2;
-/// The expiry of one lease may appear to move by this much, because response times vary.
+/// The expiry time computed for one lease may differ by this much between responses, because their latency varies.
 const LATENCY_TOLERANCE: Duration = Duration::from_millis(10);
 /// A store that returns `Spent` more often than this to one call violates its contract.
 const MAX_SPENT_RESPONSES: u32 = 3;
@@ -50,15 +51,15 @@ pub(crate) enum AttemptOutcome {
     },
     Held {
         remaining: Duration,
-        /// Other keys of the same attempt were granted and then released.
+        /// The store granted other keys of this multi-key attempt, which were then released again.
         rolled_back: bool,
         wakeup: WakeupKind,
     },
     Spent,
     /// The request was rejected, timed out, or has an unknown outcome.
     Failed {
-        /// Keys of the same attempt may have been released, and that release may still be in flight. It would end the
-        /// lease of a later attempt with the same owner.
+        /// The keys of this multi-key attempt may have been released again, and that release may still be in flight.
+        /// The owner must not be reused, because the release would end the lease of a later attempt too.
         rolled_back: bool,
     },
 }
@@ -66,17 +67,18 @@ pub(crate) enum AttemptOutcome {
 /// Which wakeup a waiter for a held key can expect from the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum WakeupKind {
-    /// None: the waiter must poll.
+    /// No wakeup: the waiter must poll.
     None,
     /// A notification that the key may be free.
     Freed,
     /// A grant from the store's queue.
     QueueGrant,
-    /// None, but polling is rarely needed: a window ends at a known time, unless it is reopened.
+    /// No wakeup, because the key's `once_per` window is used. Polling is rarely needed: the window ends at a known
+    /// time, unless it is reopened.
     Window,
 }
 
-/// What to do next.
+/// What an acquisition does after an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum NextStep {
     Acquired(Validity),
@@ -105,15 +107,16 @@ pub(crate) struct Retry {
     deadline: Moment,
     attempts: u32,
     failures: u32,
-    /// The last attempt has failed.
+    /// Whether the last attempt failed with an error or a timeout.
     has_just_failed: bool,
     spent_responses: u32,
-    /// The last outcome was `Spent`.
+    /// Whether the store has returned `Spent` since it last reported the key as held.
     was_spent: bool,
-    /// Until then, the key may be held by an owner that this same call has abandoned, which must not be reported as
-    /// busy.
+    /// Until this time, the key may be held by an earlier owner that this same call has abandoned. A key that blocks
+    /// the call for that reason must not be reported as busy.
     self_blocked_until: Moment,
-    /// Why that owner was abandoned. It is reported instead of `Busy`.
+    /// Why this call abandoned its earlier owner. If that owner blocks the key, the call reports this instead of
+    /// `Busy`.
     self_blocked_reason: GiveUpReason,
     /// When the lease that blocked the last attempt expires, according to the store.
     holder_expires_at: Moment,
@@ -153,13 +156,15 @@ impl Retry {
         self.attempts > 0
     }
 
-    /// How long the store should keep this waiter in its queue after an attempt sent at `now`.
+    /// How long the store should keep this waiter in its queue after an attempt sent at `now`. Zero for the last
+    /// attempt, which removes the entry.
     pub(crate) fn entry_ttl(&self, now: Moment) -> Duration {
         if now < self.deadline { QUEUE_ENTRY_TTL } else { Duration::ZERO }
     }
 
-    /// The validity of a queue grant. It is a late response to the request sent at `sent`, so the lease counts from
-    /// then. `None` if too little seems to remain at `now`, in which case another attempt must fetch the actual expiry.
+    /// The validity of a lease that the store's queue has granted. The grant is a late response to the request sent at
+    /// `sent`, so the TTL counts from then. Returns `None` if this call did not send that request, or if too little of
+    /// the lease seems to remain at `now`. Another attempt must then fetch the actual expiry.
     pub(crate) fn validity_of_queue_grant(&self, sent: Moment, now: Moment, random: u64) -> Option<Validity> {
         let validity = Validity::granted(self.policy, sent, now, self.policy.ttl, random);
         // The lease counts from `sent`, but `max_hold` counts from `now`.
@@ -167,8 +172,8 @@ impl Retry {
             .then(|| validity.handed_off(self.policy, now))
     }
 
-    /// The timeout of an attempt sent at `now`, if the store responds to nothing. The last attempt gets at least a
-    /// second.
+    /// The timeout of an attempt sent at `now`. It applies if the store responds to no other request meanwhile. Even an
+    /// attempt close to the deadline gets at least a second.
     pub(crate) fn attempt_timeout(&self, now: Moment) -> Duration {
         let max = max_attempt_timeout(self.policy.ttl);
         if self.deadline == self.started {
@@ -177,7 +182,7 @@ impl Retry {
         max.min(now.until(self.deadline).max(Duration::from_secs(1)))
     }
 
-    /// How long an attempt sent at `now` may wait in the store's queue.
+    /// How long an attempt sent at `now` may be queued in the store's dispatcher before it is rejected unsent.
     pub(crate) fn queue_timeout(&self, now: Moment) -> Duration {
         let max = queue_timeout::for_call_timeout(max_attempt_timeout(self.policy.ttl));
         now.until(Backoff::new(self.started, self.deadline).throttled_until()).clamp(max / 16, max)
@@ -205,7 +210,8 @@ impl Retry {
                 }
             }
             AttemptOutcome::Held { remaining, rolled_back, wakeup } => {
-                // `Held` right after `Spent` means that an earlier owner of this call has used the window.
+                // If the window is reported as used right after a `Spent` response, an earlier owner of this same call
+                // has used it.
                 let is_own = std::mem::take(&mut self.was_spent) && wakeup == WakeupKind::Window;
                 let reason = if is_own || sent < self.self_blocked_until {
                     self.self_blocked_reason
@@ -254,7 +260,8 @@ impl Retry {
                 if self.deadline == self.started && self.failures == 1 {
                     NextStep::Retry { at: now, new_owner: rolled_back }
                 } else if now >= self.deadline && had_failed {
-                    // Another attempt could take as long as this one.
+                    // The deadline has passed and two attempts in a row have failed. Skip the final attempt, which
+                    // could take just as long to fail.
                     NextStep::GiveUp(GiveUpReason::Store)
                 } else {
                     self.retry_with_backoff(sent, now, GiveUpReason::Store, rolled_back, random)
@@ -280,14 +287,15 @@ impl Retry {
         }
     }
 
-    /// Whether the key, now held for another `remaining`, has a different holder than at the last attempt.
+    /// Records that the key is held for another `remaining`, and guesses from the change in its expiry whether it has a
+    /// different holder than at the last attempt.
     fn has_changed_hands(&mut self, now: Moment, remaining: Duration) -> bool {
         if remaining.is_zero() {
             return false;
         }
         let before = std::mem::replace(&mut self.holder_expires_at, now + remaining);
-        // A renewal moves the end of a lease by a third of its ttl, and all holders usually have the same
-        // ttl. A smaller move means a new holder.
+        // A renewal postpones a lease's expiry by a third of its TTL, and all holders usually have the same TTL. If the
+        // expiry has moved by less than that, the lease must belong to a new holder.
         before + LATENCY_TOLERANCE < self.holder_expires_at
             && self.holder_expires_at < before + self.policy.ttl / 4
     }
@@ -323,10 +331,10 @@ pub(crate) fn max_attempt_timeout(ttl: Duration) -> Duration {
     (ttl / 6).clamp(Duration::from_secs(1), Duration::from_secs(5))
 }
 
-/// The delay before polling a key that is held in this process. `reports_waiters` is whether the store reports remote
-/// waiters to the holder.
+/// The delay before polling the store for a key that another task of this process holds. `reports_waiters` is whether
+/// the store notifies a holder of waiters in other processes.
 pub(crate) fn local_holder_delay(reports_waiters: bool, random: u64) -> Duration {
-    // A request in flight would prevent a handoff.
+    // Leave the holder time to hand off its lease: a waiter that has a request in flight cannot accept a handoff.
     if reports_waiters { fallback_poll_interval(random) } else { MAX_HANDOFF_SPAN + full_jitter(0, random) }
 }
 

@@ -8,7 +8,8 @@ use crate::error::Locked;
 use crate::held::HeldState;
 use crate::lease::{Lease, Owner};
 
-/// Whether the keeper can repeat a lease's release.
+/// Who is releasing a lease. If a blocked thread stalls the task that is releasing it, the keeper sends the release
+/// again.
 pub(super) enum ReleaseState {
     /// The task that held this lock is releasing it.
     ByHolder(Arc<HeldState>),
@@ -17,7 +18,7 @@ pub(super) enum ReleaseState {
 }
 
 impl LeaseTable {
-    /// The locks on any of `keys`.
+    /// The holds of this locker that include any of `keys`.
     pub(crate) fn holders(&self, keys: &[Arc<str>]) -> Vec<Arc<HeldState>> {
         self.table()
             .entries
@@ -48,7 +49,8 @@ impl LeaseTable {
         withdrawn
     }
 
-    /// Returns the locks on any of `keys` that `thread` is releasing, and marks their releases as repeated.
+    /// Returns the holds on any of `keys` that a task on `thread` is releasing, and records that the keeper sends those
+    /// releases again.
     pub(crate) fn releases_to_repeat(&self, thread: ThreadId, keys: &[Arc<str>]) -> Vec<Arc<HeldState>> {
         let mut ended = Vec::new();
         for entry in self.table().entries.values_mut().filter(|entry| entry.overlaps(keys)) {
@@ -62,7 +64,7 @@ impl LeaseTable {
         ended
     }
 
-    /// The leases whose release the store has not confirmed, each with its lock if it was held.
+    /// The leases whose release the store has not confirmed: the name of each, and its hold if a task held it.
     pub(crate) fn unconfirmed_releases(&self) -> Vec<(Locked, Option<Arc<HeldState>>)> {
         let table = self.table();
         let releasing = table.entries.values().filter(|entry| matches!(entry.stage, Stage::Releasing));
@@ -80,7 +82,8 @@ impl LeaseTable {
         )
     }
 
-    /// The repeated release found nothing, so the response to the original one stands.
+    /// Records that the keeper's repeat of a release had no effect, so the response to the original release is
+    /// accurate.
     pub(crate) fn forget_repeated_release(&self, owner: Owner) {
         if let Some(entry) = self.table().entries.get_mut(&owner) {
             entry.release = ReleaseState::Other;

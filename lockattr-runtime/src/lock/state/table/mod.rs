@@ -5,6 +5,8 @@
 //! taken in time is released. Nothing here sends a request: `engine::renewal` does the due work.
 
 mod blocked_thread;
+#[cfg(test)]
+mod tests;
 mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,10 +29,11 @@ use crate::rt::executor;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
-/// How long a task has to take an offer. If the task is not being polled, other processes should not have to wait for
-/// it.
+/// How long a task has to take an offered lease before it is released. The task may not be getting polled, and other
+/// processes should not have to wait for it.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(20);
-/// A locker that holds more keys than this spreads their first renewals.
+/// A locker that holds more keys than this renews each new lease at a random earlier time, so that renewals do not come
+/// in bursts.
 const MANY_KEYS_THRESHOLD: usize = 64;
 
 #[derive(Default)]
@@ -39,7 +42,7 @@ pub(crate) struct LeaseTable {
     holds_many_keys: AtomicBool,
     /// Notified when work becomes due before the renewal task would wake, and when the locker is dropped.
     pub(crate) schedule_changed: Arc<Notify>,
-    /// Notified when a lease is not held any more, or has left the table.
+    /// Notified when a lease is no longer held, or has left the table.
     pub(crate) changed: Notify,
 }
 
@@ -52,7 +55,7 @@ struct Table {
     releasing: BTreeSet<(Arc<str>, Owner)>,
     /// When each lease must next be checked.
     due: BTreeSet<(Moment, Owner)>,
-    /// When the renewal task's timer fires. Only work due before that needs to wake it.
+    /// When the renewal task's timer next fires. Only work that is due earlier needs to wake the task.
     next_timer_at: Moment,
 }
 
@@ -65,21 +68,21 @@ struct LeaseEntry {
     thread: ThreadId,
     stage: Stage,
     release: ReleaseState,
-    /// Its time in `Table::due`, or `NEVER` if it is not scheduled.
+    /// The time of this lease's next check, as listed in `Table::scheduled_checks`, or `NEVER` if none is scheduled.
     due: Moment,
 }
 
 /// The stage of a lease's life, which determines who is responsible for it.
 enum Stage {
-    /// A task is requesting it. The store's queue may grant it at any time.
+    /// A task is requesting the lease. The store's queue may grant it at any time.
     Requested,
     /// The requesting task has accepted the grant, and is about to start its hold.
     Granted,
-    /// It is waiting, until the given deadline, for a task to take it.
+    /// The lease is waiting, until the given deadline, for a task to take it.
     Offered(Box<Offer>, Moment),
-    /// It is held by guards, or by the keeper for the rest of its minimum hold.
+    /// The lease is held by guards, or by the keeper for the rest of its minimum hold.
     Held(Arc<HeldState>),
-    /// Its last guard or a background task is releasing it.
+    /// The lease is being released, by its last guard or by a background task.
     Releasing,
 }
 
@@ -117,7 +120,7 @@ impl LeaseTable {
     pub(crate) fn deliver_queue_grant(&self, turn: Turn, now: Moment) -> Result<(), Turn> {
         let mut table = self.table();
         let Some(entry) = table.entries.get(&turn.owner) else { return Err(turn) };
-        // In any other stage, whoever holds or releases the lease also covers this grant.
+        // In any other stage the grant can be ignored: the lease is already in use or being released under this owner.
         if matches!(entry.stage, Stage::Requested) {
             let wake = entry.wake.clone();
             self.offer(&mut table, turn.owner, Offer::QueueGrant(turn), now);
@@ -133,13 +136,14 @@ impl LeaseTable {
         self.changed.notify_waiters();
     }
 
-    /// Whether the lease of `owner` has left the `Requested` stage, so that its task need not wait for a response.
+    /// Whether the lease of `owner` has left the `Requested` stage, usually because the store's queue has granted it.
+    /// Its task then need not wait for a response.
     pub(crate) fn has_offer(&self, owner: Owner) -> bool {
         !matches!(self.table().entries.get(&owner), Some(LeaseEntry { stage: Stage::Requested, .. }))
     }
 
-    /// Accepts the granted lease of `owner`, and returns its offer, if any. From then on, only the caller can start its
-    /// release.
+    /// Moves the lease of `owner` to the `Granted` stage, and returns its pending offer, if any. From then on, only the
+    /// caller can start the lease's release. Fails if the lease is already being released.
     pub(crate) fn accept(&self, owner: Owner) -> Result<Option<Offer>, OfferExpired> {
         let mut table = self.table();
         let entry = table.entries.get_mut(&owner).ok_or(OfferExpired)?;
@@ -171,8 +175,8 @@ impl LeaseTable {
         self.schedule_locked(&mut self.table(), hold.owner(), at);
     }
 
-    /// Marks the lease of `owner` as being released, so that no hold can start under it. Returns false if it already
-    /// was.
+    /// Marks the lease of `owner` as being released, so that no hold can start under it. Returns `false` if the lease
+    /// was already being released, or is not in the table.
     pub(crate) fn start_release(&self, owner: Owner) -> bool {
         let mut table = self.table();
         let is_first =
@@ -202,8 +206,8 @@ impl LeaseTable {
         owners.iter().any(|owner| table.entries.contains_key(owner))
     }
 
-    /// Records that the task requesting the lease of `owner` is gone. Returns whether a release is needed: if the store
-    /// `may_hold` the lease, or if its queue has granted it meanwhile.
+    /// Records that the task requesting the lease of `owner` is gone. Returns whether the lease must be released, which
+    /// is the case if the store may have granted it (`may_hold`) or if it was offered to the task meanwhile.
     pub(crate) fn abandon(&self, owner: Owner, may_hold: bool) -> bool {
         let mut table = self.table();
         let was_offered =
@@ -242,7 +246,7 @@ impl LeaseTable {
         !self.table().releasing.is_empty()
     }
 
-    /// How many leases are held, and how many others there are.
+    /// Returns the number of held leases, and the number of leases in any other stage.
     pub(crate) fn count_held_and_other(&self) -> (usize, usize) {
         let table = self.table();
         (table.held.locks, table.entries.len() - table.held.locks)
@@ -254,7 +258,7 @@ impl LeaseTable {
         (table.held.keys, table.held.renewal_rate)
     }
 
-    /// Whether many keys were held after the latest acquisition.
+    /// Whether more than `MANY_KEYS_THRESHOLD` keys were held after the latest acquisition.
     pub(crate) fn holds_many_keys(&self) -> bool {
         self.holds_many_keys.load(Ordering::Relaxed)
     }
@@ -262,22 +266,23 @@ impl LeaseTable {
     /// Removes and returns the work due at `now`, and the time at which more is due.
     pub(crate) fn take_due(&self, now: Moment) -> (Vec<DueWork>, Moment) {
         let mut table = self.table();
-        let Table { entries: of, releasing: going_back, due, next_timer_at: asleep_until, .. } = &mut *table;
+        let Table { entries, releasing, due, next_timer_at, .. } = &mut *table;
         let mut todo = Vec::new();
         while let Some((at, owner)) = due.first().copied()
             && at <= now
         {
             due.pop_first();
-            let Some(entry) = of.get_mut(&owner) else { continue };
+            let Some(entry) = entries.get_mut(&owner) else { continue };
             entry.due = Moment::NEVER;
             match std::mem::replace(&mut entry.stage, Stage::Releasing) {
                 Stage::Offered(offer, until) if until <= now => {
-                    going_back.extend(entry.releasing_keys());
+                    releasing.extend(entry.releasing_keys());
                     todo.push(DueWork::ReleaseOffer(entry.locked.clone(), offer));
                     continue;
                 }
                 Stage::Offered(offer, until) => {
-                    // This check was scheduled in an earlier stage, so reschedule it for the offer's deadline.
+                    // The offer has not expired: this check was scheduled before the offer was made. Check again at its
+                    // deadline.
                     due.insert((until, owner));
                     (entry.stage, entry.due) = (Stage::Offered(offer, until), until);
                 }
@@ -288,8 +293,8 @@ impl LeaseTable {
                 other => entry.stage = other,
             }
         }
-        *asleep_until = due.first().map_or(Moment::NEVER, |(at, _)| *at);
-        (todo, *asleep_until)
+        *next_timer_at = due.first().map_or(Moment::NEVER, |(at, _)| *at);
+        (todo, *next_timer_at)
     }
 
     fn offer(&self, table: &mut Table, owner: Owner, offer: Offer, now: Moment) {
@@ -299,13 +304,14 @@ impl LeaseTable {
     }
 
     fn schedule_locked(&self, table: &mut Table, owner: Owner, at: Moment) {
-        let Table { entries: of, due, next_timer_at: asleep_until, .. } = table;
-        // If an earlier check is already scheduled, it will schedule the next one.
-        if let Some(entry) = of.get_mut(&owner).filter(|entry| at < entry.due) {
+        let Table { entries, due, next_timer_at, .. } = table;
+        // Only ever bring a check forward. If an earlier one is already scheduled, it will schedule the next when it
+        // runs.
+        if let Some(entry) = entries.get_mut(&owner).filter(|entry| at < entry.due) {
             due.remove(&(entry.due, owner));
             due.insert((at, owner));
             entry.due = at;
-            if at < *asleep_until {
+            if at < *next_timer_at {
                 self.schedule_changed.notify_one();
             }
         }
@@ -341,7 +347,7 @@ impl Table {
 }
 
 impl LeaseEntry {
-    /// Its keys if it is being released, and none otherwise.
+    /// The entry's keys, each with the owner, if the entry is being released. Empty otherwise.
     fn releasing_keys(&self) -> impl Iterator<Item = (Arc<str>, Owner)> {
         let leases = if matches!(self.stage, Stage::Releasing) { &*self.leases } else { &[] };
         leases.iter().map(|lease| (Arc::clone(&lease.key), lease.owner))
@@ -365,33 +371,5 @@ impl Default for Table {
             due: BTreeSet::new(),
             next_timer_at: Moment::NEVER,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn releasing_lists_only_leases_being_released_without_scanning_the_rest() {
-        let leases = LeaseTable::default();
-        let add = |key: &str| {
-            let lease = Lease::new(key, Owner::random(), OFFER_TIMEOUT);
-            let owner = lease.owner;
-            leases.add([lease].into(), Locked::from_key(key), None);
-            owner
-        };
-        let owners: Vec<_> = (0..50_000).map(|_| add("k")).collect();
-        add("j");
-        leases.start_release(add("l"));
-        let key = Arc::from("k");
-        // If each lookup scanned all leases, this would take minutes.
-        for _ in 0..50_000 {
-            assert!(leases.releasing(&key).is_empty());
-        }
-        leases.start_release(owners[7]);
-        assert_eq!(leases.releasing(&key), [owners[7]]);
-        leases.finish_release(owners[7]);
-        assert!(leases.releasing(&key).is_empty() && leases.table().releasing.len() == 1);
     }
 }

@@ -1,0 +1,24 @@
+//! What a waiting call learns about its position in a queue.
+
+use std::time::Duration;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaiterStatus {
+    /// The previous holder has handed off its lease to this call.
+    Handoff,
+    /// The call is at the front, or admitted to share the key with the front.
+    Ready { is_woken: bool, is_held_locally: bool },
+    Behind {
+        /// The store would reject the call anyway, so the call can make its attempt without waiting for its turn.
+        will_be_rejected: bool,
+        /// This call and the front are both readers, so a grant to this call cannot block the front.
+        reads_with_front: bool,
+    },
+}
+
+/// A call's position in its queue when it starts an attempt.
+pub(crate) struct QueuePosition {
+    pub(crate) is_front: bool,
+    pub(crate) waiters_behind: usize,
+    pub(crate) last_handoff_span: Duration,
+}

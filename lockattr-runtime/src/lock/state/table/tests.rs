@@ -1,0 +1,26 @@
+//! Tests of the lease table.
+
+use super::*;
+
+#[test]
+fn releasing_lists_only_leases_being_released_without_scanning_the_rest() {
+    let leases = LeaseTable::default();
+    let add = |key: &str| {
+        let lease = Lease::new(key, Owner::random(), OFFER_TIMEOUT);
+        let owner = lease.owner;
+        leases.add([lease].into(), Locked::from_key(key), None);
+        owner
+    };
+    let owners: Vec<_> = (0..50_000).map(|_| add("k")).collect();
+    add("j");
+    leases.start_release(add("l"));
+    let key = Arc::from("k");
+    // If each lookup scanned all leases, this would take minutes.
+    for _ in 0..50_000 {
+        assert!(leases.releasing(&key).is_empty());
+    }
+    leases.start_release(owners[7]);
+    assert_eq!(leases.releasing(&key), [owners[7]]);
+    leases.finish_release(owners[7]);
+    assert!(leases.releasing(&key).is_empty() && leases.table().releasing.len() == 1);
+}
