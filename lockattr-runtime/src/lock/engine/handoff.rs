@@ -13,7 +13,8 @@ use crate::lock::state::queue::HandoffRequirements;
 use crate::observe;
 use crate::store::contract::Feature;
 
-/// Ends `hold` after its last guard. Returns the claim to release, or `None` after a handoff.
+/// Ends `hold` after its last guard has ended. Returns the claim with which the caller releases the lease, or `None` if
+/// the lease was handed off or is already being released.
 pub(crate) fn end_hold(shared: &Arc<LockerInner>, hold: &Arc<HeldState>) -> Option<Claim> {
     let (now, lease) = (shared.env.now(), &hold.leases[0]);
     if let Some(grant) = grant_for_next_task(shared, hold) {
@@ -42,7 +43,8 @@ pub(crate) fn end_hold(shared: &Arc<LockerInner>, hold: &Arc<HeldState>) -> Opti
     Some(Claim::from_ended_hold(shared, hold))
 }
 
-/// Closes `hold` and returns the grant for the next task, or `None` if the lease must be released.
+/// If the lease of `hold` may be handed off, closes the hold and returns the grant for the next task. Returns `None` if
+/// the lease must be released instead, in which case the hold may have been closed too.
 fn grant_for_next_task(shared: &LockerInner, hold: &HeldState) -> Option<Grant> {
     let may_hand_off =
         hold.min_hold().is_none() && !hold.pinned.load(Ordering::Acquire) && !shared.is_closing();
@@ -52,7 +54,7 @@ fn grant_for_next_task(shared: &LockerInner, hold: &HeldState) -> Option<Grant> 
         .filter(|_| may_hand_off)?
         .after_handoff(&hold.leases[0].key, now, &shared.contention)?;
     let validity = hold.update(|validity| validity.clone());
-    // A renewal in flight must finish before any other request for the lease is sent.
+    // Do not hand off while a renewal is in flight: it must finish before any other request for the lease is sent.
     let is_idle = hold.close() == Status::Held && hold.renewing.try_lock().is_ok();
     (is_idle && validity.can_hand_off(now)).then(|| Grant {
         tokens: vec![budget.token],

@@ -25,7 +25,7 @@ const MAX_CONCURRENT_RECHECKS: usize = 8;
 /// How long one release attempt may take before it is retried.
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// All lockers of the process, for a shutdown.
+/// All lockers of the process, so that a shutdown can reach them.
 static LOCKERS: ProcessLocal<Mutex<Vec<Weak<LockerInner>>>> = ProcessLocal::new();
 
 pub(crate) struct LockerInner {
@@ -40,9 +40,10 @@ pub(crate) struct LockerInner {
     pub(crate) contention: Contention,
     pub(crate) closing: AtomicBool,
     pub(crate) closed: Notify,
-    /// Set when a shutdown's grace period ends. Each leader subscribes until it has released its lease.
+    /// Set when a shutdown's grace period ends. Each elected leader stays subscribed until it has released its lease.
     pub(crate) grace_ended: watch::Sender<bool>,
-    /// Recently detached owners, whose grants the store's queue may still announce.
+    /// The owners of leases that were recently detached into tickets. The store's queue may still announce a grant for
+    /// one of them, which must not be released as unclaimed.
     pub(crate) detached: Mutex<BTreeSet<Owner>>,
     pub(crate) last_collected_at: AtomicU64,
     /// How many attempts have received a successful response.
@@ -52,11 +53,12 @@ pub(crate) struct LockerInner {
     /// Notified when the locker is dropped, which ends its wakeup stream.
     pub(crate) dropped: Arc<Notify>,
     waiter_gauge: WaiterGauge,
-    /// The minimum timeout per key. Only set for a high-latency store.
+    /// The minimum timeout of a request, for each of its keys. Only set if connecting to the store was slow.
     min_timeout: OnceLock<Duration>,
-    /// Its reference count tracks the number of background release loops.
+    /// Each background release loop holds a clone of this, so the reference count shows how many are running.
     pub(crate) release_loops: Arc<()>,
-    /// Limits the releases that only check for a late grant, which would otherwise queue ahead of those of held locks.
+    /// Limits how many releases run at once that are only repeated in case a delayed request was granted after all.
+    /// Without a limit, they would queue ahead of the releases of held locks.
     pub(crate) recheck_permits: Semaphore,
 }
 
@@ -113,7 +115,8 @@ impl LockerInner {
         Arc::as_ptr(&self.store).addr()
     }
 
-    /// Records how long connecting took. A request may need as long, because it may have to open a connection.
+    /// Records how long connecting to the store took. If it was slow, timeouts are raised, because any request may have
+    /// to open a new connection.
     pub(crate) fn record_connect_time(&self, elapsed: Duration) {
         if elapsed > Duration::from_millis(500) {
             self.min_timeout.get_or_init(|| (elapsed * 2).min(Duration::from_secs(10)));
@@ -145,7 +148,8 @@ impl std::fmt::Debug for LockerInner {
 
 impl Drop for LockerInner {
     fn drop(&mut self) {
-        // In a forked child, a thread that held one of these mutexes is not there to unlock it.
+        // In a forked child, the mutexes inside these `Notify`s may be locked forever by a thread that exists only in
+        // the parent.
         if !self.env.is_forked() {
             self.leases.schedule_changed.notify_one();
             self.dropped.notify_one();

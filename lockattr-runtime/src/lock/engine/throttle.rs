@@ -1,6 +1,7 @@
 //! Limits the acquisitions and releases in flight while renewals are slow.
 //!
-//! Where a store serves all requests in one queue, a flood of them would make every renewal time out.
+//! If a store serves all requests from one queue, a flood of acquisitions and releases would make every renewal time
+//! out.
 //!
 //! Invariant: while renewals are prompt, requests pass untouched.
 
@@ -15,7 +16,8 @@ use crate::rt::future::{BoxFuture, first_of};
 use crate::rt::queue_timeout;
 use crate::time::Moment;
 
-/// The concurrency limit stops growing at this latency, which renewals suffer too, unless the link itself is slow.
+/// The concurrency limit is kept low enough for latency to stay below this, because renewals have the same latency. A
+/// network that is slower than this even without load gets a higher bound.
 const MAX_LATENCY: Duration = Duration::from_millis(250);
 const NOT_ENGAGED: u64 = 0;
 
@@ -23,7 +25,7 @@ type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
 #[derive(Default)]
 pub(crate) struct Throttle {
-    /// A `Moment` in nanoseconds, or `NOT_ENGAGED`.
+    /// Until when requests are throttled, as a `Moment` in nanoseconds. `NEVER_ENABLED` if they never were.
     engaged_until: AtomicU64,
     limiter: AdaptiveLimiter,
 }
@@ -38,7 +40,8 @@ impl Throttle {
         until != NOT_ENGAGED && env.now().as_nanos() < until
     }
 
-    /// Delays `request` by up to half of its `timeout`. If there is no room by then, it fails without being sent.
+    /// While throttling is enabled, delays `request` until the concurrency limit has room for it. If that takes more
+    /// than half of `timeout`, the request fails without being sent.
     pub(crate) fn apply<'a, T: 'a>(
         &'a self,
         env: &'a Env,

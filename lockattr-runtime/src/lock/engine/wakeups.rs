@@ -1,4 +1,5 @@
-//! Wakeups from the store. A locker has one stream of them, from its first waiter until no task is waiting.
+//! Listens for wakeups from the store. A locker opens one stream of them when a task first waits, and closes it once no
+//! task is waiting.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -16,8 +17,9 @@ use crate::store::contract::{Feature, Wake, Watch};
 /// How often the listener checks whether any task is still waiting.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Starts the listener, unless it is running or the store has no wakeups. The calling task must already be queued: a
-/// listener that is about to exit rechecks for waiters, and would otherwise miss it.
+/// Starts the task that listens for the store's wakeups, unless it is running or the store has none. The caller must
+/// already be in a wait queue: a listener that is about to exit checks once more for waiters, and would otherwise miss
+/// the caller.
 pub(crate) fn start(shared: &Arc<LockerInner>) {
     if shared.is_listener_running.swap(true, Ordering::AcqRel) {
         return;
@@ -52,7 +54,7 @@ async fn listen(mut watch: Watch, weak: Weak<LockerInner>) {
         let wake = run_until(first_of(pin!(dropped.notified()), &mut idle_check), pin!(next_wake)).await;
         match wake {
             Some(Some((shared, Some(wake)))) => on_wake(&shared, &watch, wake),
-            // The store has ended the stream, and would end the next one too.
+            // The store has ended the stream, and would end a new one too, so the listener is not restarted.
             Some(Some((shared, None))) => {
                 shared.contention.set_watch_id(0, shared.env.now());
                 return;
@@ -60,11 +62,11 @@ async fn listen(mut watch: Watch, weak: Weak<LockerInner>) {
             Some(None) => return,
             None => {
                 let Some(shared) = weak.upgrade() else { return };
-                // Disable queue grants first. Otherwise the store might grant a key to a new waiter through a stream
-                // that is no longer read.
+                // Disable queue grants before deciding whether to exit. Otherwise the store might grant a key to a new
+                // waiter through a stream that is no longer read.
                 shared.contention.set_watch_id(0, shared.env.now());
-                // Keep listening while leases are in use: a late queue grant that finds no listener would end its
-                // lease.
+                // Keep listening while this locker has leases. The store's queue may still announce a grant for one of
+                // them, and it ends the lease if nobody is listening.
                 let may_be_granted = shared.store.supports(Feature::Queue)
                     && (shared.leases.count_held_and_other() != (0, 0) || !shared.detached.lock().is_empty());
                 if shared.wait_queues.waiter_count() > 0 || may_be_granted {
@@ -74,7 +76,8 @@ async fn listen(mut watch: Watch, weak: Weak<LockerInner>) {
                 }
                 drop(watch);
                 shared.is_listener_running.store(false, Ordering::Release);
-                // A task may have joined the queue meanwhile, and found that the locker was listening.
+                // A task may have started waiting just now, and not started a listener because this one was still
+                // marked as running.
                 if shared.wait_queues.waiter_count() > 0 {
                     start(&shared);
                 }
@@ -84,8 +87,8 @@ async fn listen(mut watch: Watch, weak: Weak<LockerInner>) {
     }
 }
 
-/// Enables queue grants through `watch`, if the store has a queue. This is rechecked each time, because a store may
-/// only learn from its server that it has none.
+/// Enables queue grants through `watch` if the store has a queue, and disables them otherwise. Support is checked on
+/// every call, because a store may learn only after connecting that it cannot use its queue.
 fn enable_queue_grants(shared: &LockerInner, watch: &Watch) {
     let watch_id = if shared.store.supports(Feature::Queue) { watch.number() } else { 0 };
     shared.contention.set_watch_id(watch_id, shared.env.now());
@@ -98,7 +101,8 @@ fn on_wake(shared: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
             enable_queue_grants(shared, watch);
             shared.wait_queues.wake_all();
         }
-        // A late response to a waiter's earlier request. If the waiter is gone, the key is released.
+        // The store's queue has granted a key. If the task that requested it is gone, dropping a claim releases the
+        // key.
         Wake::Granted(turn) => {
             if let Err(turn) = shared.leases.deliver_queue_grant(turn, shared.env.now())
                 && !shared.detached.lock().contains(&turn.owner)

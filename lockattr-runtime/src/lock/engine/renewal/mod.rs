@@ -38,14 +38,15 @@ pub(crate) fn start(shared: &Arc<LockerInner>) -> Result<(), LockError> {
 
 async fn run(weak: Weak<LockerInner>) {
     while let Some(shared) = weak.upgrade() {
-        let (env, earlier) = (Arc::clone(&shared.env), Arc::clone(&shared.leases.schedule_changed));
+        let (env, schedule_changed) = (Arc::clone(&shared.env), Arc::clone(&shared.leases.schedule_changed));
         let (due, next) = shared.leases.take_due(env.now());
         for due in due {
             match due {
                 DueWork::CheckHold(hold) => env.spawn(Box::pin(service_hold(Arc::clone(&shared), hold))),
                 DueWork::ReleaseOffer(locked, offer) => {
                     let shared = Arc::clone(&shared);
-                    // Spawned because it calls application code, whose panic must not end the renewal task.
+                    // Use a separate task, because logging calls the application's subscriber, whose panic must not end
+                    // the renewal task.
                     env.spawn(Box::pin(async move { release_expired_offer(&shared, &locked, *offer) }));
                 }
             }
@@ -53,9 +54,9 @@ async fn run(weak: Weak<LockerInner>) {
         // Do not keep an unused locker alive while sleeping.
         drop(shared);
         if next == Moment::NEVER {
-            earlier.notified().await;
+            schedule_changed.notified().await;
         } else {
-            first_of(env.sleep_until(next), pin!(earlier.notified())).await;
+            first_of(env.sleep_until(next), pin!(schedule_changed.notified())).await;
         }
     }
 }
@@ -86,7 +87,8 @@ async fn service_hold(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
     }
 }
 
-/// Waits until the limiter admits a renewal, and returns the send time. `None` if no renewal is due by then.
+/// If a renewal of `hold` is due, waits until the limiter admits it, and returns the permit and the current time.
+/// Returns `None` if no renewal is due, or the lock ends meanwhile.
 async fn wait_for_slot<'a>(shared: &'a LockerInner, hold: &HeldState) -> Option<(Slot<'a>, Moment)> {
     let due = || {
         Some(shared.env.now())
@@ -110,8 +112,8 @@ async fn wait_for_slot<'a>(shared: &'a LockerInner, hold: &HeldState) -> Option<
     Some((slot, now))
 }
 
-/// Marks the lock as lost if its renewal is dropped midway: by a panic in the store or a subscriber, or with its
-/// runtime.
+/// Marks the lock as lost if its renewal is dropped before it finishes, because the store or a log subscriber panicked
+/// or the runtime shut down.
 struct LoseOnPanic<'a>(Option<&'a HeldState>);
 
 impl Drop for LoseOnPanic<'_> {
@@ -135,7 +137,8 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: Slot<'_>, sent: Mom
     };
     let (now, random) = (shared.env.now(), shared.env.random());
     if now.since(sent) > limit / 2 {
-        // Long enough for the retries and the next regular renewal.
+        // Renewals are slow, so throttle other requests for long enough to cover the retries and the next regular
+        // renewal.
         shared.throttle.engage(now + limit * 6);
     }
     match response {
@@ -149,7 +152,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: Slot<'_>, sent: Mom
         Some(Err(error)) => {
             let error = Arc::new(error);
             *hold.renewal_error.lock() = Some(Arc::clone(&error));
-            // Stores report their own timeouts this way.
+            // A store reports its own timeout as an error with an unknown outcome.
             if error.is_unknown() {
                 slot.timed_out();
             }
@@ -173,9 +176,9 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: Slot<'_>, sent: Mom
     lose_on_panic.0 = None;
 }
 
-/// Completes when a renewal has timed out. On a very slow link, even the minimum number of concurrent renewals takes
-/// longer than `limit`. Retrying would then waste every response, so the timeout is extended while earlier renewals
-/// complete.
+/// Completes when the renewal sent at `sent` has timed out, normally after `limit`. On a very slow network, even the
+/// minimum number of concurrent renewals takes longer than that, and every renewal would be abandoned before its
+/// response. The timeout is therefore extended for as long as responses to earlier renewals keep arriving.
 async fn wait_for_timeout(
     shared: &LockerInner,
     hold: &HeldState,
@@ -185,7 +188,8 @@ async fn wait_for_timeout(
 ) {
     let (deadline, is_retry) = hold.update(|validity| (validity.deadline(), validity.is_retrying()));
     let is_crowded = || shared.leases.held_keys_and_renewal_rate().0 as u64 > limiter::MIN_LIMIT;
-    // A retry may be queued behind abandoned attempts of other locks, whose responses are never observed.
+    // Give a retry twice as long. It may be queued behind other locks' timed-out renewals, whose responses are never
+    // seen and so cannot extend the timeout.
     let mut at = sent + if is_retry && is_crowded() { limit * 2 } else { limit };
     loop {
         shared.env.sleep_until(at.min(deadline)).await;
@@ -228,7 +232,8 @@ pub(crate) async fn renew_all(
 /// release, a delayed request of the same owner may reacquire the key, and the store renews that lease as if it were
 /// the original.
 async fn check_token(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
-    // A shared key gets new tokens while the lease lasts, and the nodes of a quorum may get them at a renewal.
+    // A larger token proves nothing in two cases: a shared key gets one for each new sharer, and the nodes of a quorum
+    // may issue one at a renewal.
     if hold.leases[0].mode != Mode::Exclusive || !shared.store.supports(Feature::OneStep) {
         return;
     }
@@ -246,8 +251,8 @@ async fn check_token(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
     shared.with_timeout(RELEASE_TIMEOUT, pin!(check)).await;
 }
 
-/// Wakes a body that has long been idle. If it is still not polled, its task is stuck and its lock would be renewed
-/// forever, so a warning is logged.
+/// Wakes a locked body that has not been polled for eight TTLs, and logs a warning if it has still not been polled
+/// after ten. Its task is then stuck, and its lock would be renewed forever.
 fn check_body_polled(shared: &LockerInner, hold: &HeldState) {
     let Some(polled) = hold.guards.last_polled() else { return };
     let idle = shared.env.now().since(polled);

@@ -1,7 +1,7 @@
 //! Lets the body of a lost lock continue while a pin, the application's open transaction, still excludes other holders.
 //!
-//! Invariant: meanwhile, the store is polled for whether the transaction is still open. However the polling ends, the
-//! body is then woken and stops.
+//! Invariant: while such a body runs, the store is polled for whether the transaction is still open. Whatever ends the
+//! polling, the body is then woken and stops.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ impl Drop for UnpinOnDrop<'_> {
     }
 }
 
-/// Waits until the bodies of a lost lock have to stop, and wakes them.
+/// Waits until no transaction pins the lost lock any longer, and then wakes its bodies so that they stop.
 pub(super) async fn wait_for_unpin(shared: &LockerInner, hold: &HeldState) {
     let unpin = UnpinOnDrop(hold);
     while let Some(deadline) = hold.pinned_until()
