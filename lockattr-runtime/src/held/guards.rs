@@ -1,4 +1,5 @@
-//! The guards of one held lock, and the poll state of their bodies, which the keeper monitors.
+//! Tracks the guards of one held lock and when their bodies were last polled, so that the keeper can detect a stuck
+//! body.
 //!
 //! Invariant: once the last guard has ended, no other can be added, because the lock is being released.
 
@@ -93,7 +94,8 @@ impl Guards {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Whether to log that no body is being polled. Returns `true` once, until a body is polled again.
+    /// Records that the warning about a body that is not being polled is logged. Returns `false` if it was already
+    /// logged since a body was last polled.
     pub(crate) fn should_report_stall(&self) -> bool {
         !std::mem::replace(&mut self.lock().stall_reported, true)
     }

@@ -43,7 +43,7 @@ use crate::lease::FencingToken;
 #[derive(Clone)]
 pub struct Held {
     hold: Arc<HeldState>,
-    /// Further outer holds, if the body reentered keys that belong to more than one.
+    /// The other holds that this handle covers. Only set if a reentrant call reused keys from several enclosing holds.
     outer: Option<Arc<[Arc<HeldState>]>>,
 }
 

@@ -23,17 +23,17 @@ use crate::time::Moment;
 
 /// One acquisition, from its grant to its end. Several keys form one hold: if one of them is lost, all are.
 pub(crate) struct HeldState {
-    /// The store that has the record.
+    /// The store that granted the lease.
     pub(crate) store: Arc<dyn ErasedStore>,
     /// Where the caller requested the lock.
     pub(crate) call_site: &'static Location<'static>,
     /// How long the key stays reserved, even if the lock is released sooner.
     min_hold: Option<Duration>,
-    /// Set while a run with `rerun_failed` has not reported its success.
+    /// Set while a run with `rerun_failed` has yet to report that it succeeded.
     pub(crate) awaits_success: AtomicBool,
     pub(crate) names: Vec<Locked>,
     pub(crate) leases: Arc<[Lease]>,
-    /// What else the store may hold for the owner: earlier requests may still arrive.
+    /// What the store may have for the owner besides this lease, because earlier requests may still reach it.
     pub(crate) outstanding: Outstanding,
     pub(crate) tokens: Vec<FencingToken>,
     pub(crate) handoff_budget: Option<HandoffBudget>,
@@ -46,7 +46,7 @@ pub(crate) struct HeldState {
     /// Set if a transaction may have pinned the lease, which must then not be handed off.
     pub(crate) pinned: AtomicBool,
     pin_check: Mutex<Option<PinCheck>>,
-    /// The last error since the last successful renewal.
+    /// The error of the latest failed renewal. A successful renewal clears it.
     pub(crate) renewal_error: Mutex<Option<Arc<StoreError>>>,
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct Grant {
 pub(crate) struct HandoffBudget {
     /// The current task's token.
     pub(crate) token: FencingToken,
-    /// The last token of the lease's block.
+    /// The last of the fencing tokens that the lease has reserved.
     pub(crate) last_token: u64,
     /// When the store granted the lease.
     pub(crate) granted_at: Moment,
@@ -116,17 +116,17 @@ impl HeldState {
         }
     }
 
-    /// Whether the run counts as failed if it ends now.
+    /// Whether this is a `rerun_failed` run that has not reported success, and so counts as failed if it ends now.
     pub(crate) fn has_failed(&self) -> bool {
         self.awaits_success.load(Ordering::Acquire)
     }
 
-    /// The minimum hold that applies if the run ends now.
+    /// The minimum hold that applies if the lock is released now. A failed `rerun_failed` run has none.
     pub(crate) fn min_hold(&self) -> Option<Duration> {
         self.min_hold.filter(|_| !self.has_failed())
     }
 
-    /// The owner of its leases.
+    /// The owner, which all leases of this hold share.
     pub(crate) fn owner(&self) -> Owner {
         self.leases[0].owner
     }
@@ -201,7 +201,8 @@ impl HeldState {
         self.update(|validity| validity.check(now))
     }
 
-    /// How long after its deadline the loss was noticed, if that is so late that the process must have been paused.
+    /// How long after the lease's deadline its loss was noticed. `None` if that took less than a second; a longer delay
+    /// means that the process was paused.
     pub(crate) fn stalled_for(&self) -> Option<Duration> {
         Some(self.validity().loss_detection_delay()).filter(|late| *late >= Duration::from_secs(1))
     }
@@ -237,7 +238,8 @@ impl HeldState {
         self.update(|validity| validity.close(now))
     }
 
-    /// Notifies waiting tasks that the last guard has ended. The keeper continues to renew the lease.
+    /// Wakes the tasks that wait for the lock to end, because its last guard has ended. The hold stays open: the keeper
+    /// continues to renew the lease for the rest of its minimum hold.
     pub(crate) fn notify_guards_ended(&self) {
         self.status();
         self.ended.notify_waiters();
@@ -251,8 +253,8 @@ impl HeldState {
         }
     }
 
-    /// Records that a transaction of the application has pinned the lease or, unless `is_certain`, may do so at any
-    /// time.
+    /// Records that a transaction of the application has pinned the lease. If `is_certain` is false, the application
+    /// only has the statement that pins it, and may execute that at any time.
     #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     pub(crate) fn pin(&self, pin_check: PinCheck, is_certain: bool) {
         *self.pin_check.lock() = Some(pin_check);
@@ -275,7 +277,7 @@ impl HeldState {
         self.validity().pinned_until().filter(|until| now < *until)
     }
 
-    /// The leases, each with the last token of its block, which is the one in the record.
+    /// Each lease with the last fencing token that it has reserved, which is the token that the store has recorded.
     pub(crate) fn last_tokens(&self) -> impl Iterator<Item = (&Lease, FencingToken)> {
         self.leases.iter().zip(&self.tokens).map(|(lease, token)| {
             let last_of_block = token.get() + u64::from(lease.tokens.max(1)) - 1;

@@ -26,7 +26,7 @@ pub(crate) enum Status {
     Closed,
 }
 
-/// When a lease next needs attention.
+/// Whether a lease must be renewed now, or else when to check it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum RenewalDue {
     Renew,
@@ -48,7 +48,8 @@ pub(crate) struct LeasePolicy {
 pub(crate) struct Validity {
     policy: LeasePolicy,
     acquired_at: Moment,
-    /// The duration of the last grant or renewal. Margins and intervals are fractions of this.
+    /// The lease duration that the last grant or renewal reported. The safety margin and the renewal interval are
+    /// fractions of it.
     granted_ttl: Duration,
     valid_until: Moment,
     renew_at: Moment,
@@ -92,7 +93,7 @@ impl Validity {
         self.lease_deadline().min(self.max_hold_deadline)
     }
 
-    /// The deadline, ignoring `max_hold`.
+    /// The moment from which the lease counts as lost unless it is renewed. Unlike `deadline`, this ignores `max_hold`.
     fn lease_deadline(&self) -> Moment {
         self.valid_until - (self.granted_ttl / 10).max(MIN_MARGIN)
     }
@@ -154,7 +155,8 @@ impl Validity {
         late
     }
 
-    /// Brings the first renewal forward. `shorten` maps the time from the request to that renewal.
+    /// Brings the first renewal forward. `shorten` receives the planned time from the acquisition to that renewal, and
+    /// returns the time to use instead.
     pub(crate) fn renew_early(&mut self, shorten: impl FnOnce(Duration) -> Duration) {
         if self.policy.renews {
             self.renew_at = self.acquired_at + shorten(self.acquired_at.until(self.renew_at));
@@ -176,7 +178,8 @@ impl Validity {
         }
     }
 
-    /// Delays the next renewal at the store's request, but by at most half of the time until the deadline.
+    /// Postpones the next renewal by the `delay` that the store requested, but by at most half of the time until the
+    /// deadline.
     pub(crate) fn defer_renewal(&mut self, now: Moment, delay: Duration) {
         self.renew_at = self.renew_at.max(now + delay.min(now.until(self.deadline()) / 2));
     }
@@ -217,7 +220,8 @@ impl Validity {
             LossCause::NotOurs => Moment::default(),
             LossCause::RenewalDied | LossCause::GivenBack => return None,
         };
-        // `max_hold` must also stop a body that hangs in its transaction. It gets the rest of the lease to commit.
+        // Even a pin must not let a body that hangs in its transaction outlast `max_hold` forever. Such a body gets
+        // until the lease's deadline to commit.
         let last = self.max_hold_deadline.max(self.lease_deadline());
         self.pin.pinned_until(self.lost_at, exclusive_until).map(|until| until.min(last))
     }
@@ -251,7 +255,8 @@ impl Validity {
             && now.until(self.lease_deadline()) >= self.policy.ttl / 2
     }
 
-    /// The validity for the next task, which starts at `now` with its own policy. The renewal time is unchanged.
+    /// The validity for the task that receives the lease in a handoff at `now`, with that task's `policy`. The lease's
+    /// expiry and the time of its next renewal are unchanged.
     pub(crate) fn handed_off(&self, policy: LeasePolicy, now: Moment) -> Self {
         let ends_at = policy.max_hold.map_or(Moment::NEVER, |max| now + max);
         Self { policy, acquired_at: now, max_hold_deadline: ends_at, ..self.clone() }
@@ -262,7 +267,8 @@ impl Validity {
         self.valid_until = self.valid_until.max(valid_until(sent, remaining));
         self.failures = 0;
         if self.policy.renews {
-            // The grant for a repeated request may have little time left, so renewing after a third could be too late.
+            // Normally renew after a third of the lease. But a repeated request may return a lease with little time
+            // left, which must be renewed sooner to stay ahead of its deadline.
             let in_time = sent.until(self.lease_deadline()) * 2 / 3;
             self.renew_at = sent + percent_of((self.granted_ttl / 3).min(in_time), 90 + random % 21);
         }

@@ -9,20 +9,24 @@ use std::time::Duration;
 
 use crate::time::Moment;
 
-/// How long the response to a commit may take after the store has seen the transaction end.
+/// How long the body may continue after the store has seen its transaction end, so that it receives the commit's
+/// response.
 const COMMIT_GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// How long a pin counts after it was last confirmed. The store is polled far more often, so by then it is unreachable.
+/// How long a pin is trusted after the store last confirmed it. The store is polled far more often, so a longer silence
+/// means that it is unreachable.
 const PIN_TTL: Duration = Duration::from_secs(5);
-/// How long the first check of the pin may take after a loss that was noticed late because the process was paused.
+/// The minimum time allowed for the first check of a pin after a loss. It matters if the process was paused, because
+/// the last confirmation is then already too old.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct PinState {
-    /// The application has a pin statement. Only the store knows whether it was executed.
+    /// Whether the application has obtained a SQL statement that pins the lease. Only the store knows whether the
+    /// statement was executed.
     has_statement: bool,
     /// When a transaction was last known to pin the lease.
     confirmed_at: Option<Moment>,
-    /// When the store first reported that no transaction pins it.
+    /// When the store first reported that no transaction pins the lease.
     ended_at: Option<Moment>,
 }
 
@@ -37,7 +41,8 @@ impl PinState {
         self.confirmed_at = self.confirmed_at.max(Some(now));
     }
 
-    /// A renewal sent at `sent` has succeeded, so any transaction that pinned the lease before then has ended.
+    /// Records that a renewal sent at `sent` has succeeded. A pin blocks renewals, so any transaction that pinned the
+    /// lease before then has ended.
     pub(super) fn on_renewed(&mut self, sent: Moment) {
         self.confirmed_at = self.confirmed_at.filter(|seen| *seen > sent);
     }
@@ -60,7 +65,7 @@ impl PinState {
             (Some(seen), None) => {
                 Some((seen + PIN_TTL).max(lost_at + FIRST_CHECK_TIMEOUT).max(exclusive_until))
             }
-            // The lease may never have been pinned.
+            // No pin was ever confirmed, so the body may only run while the lease itself still excludes other holders.
             (None, Some(ended)) => Some((ended + COMMIT_GRACE_PERIOD).min(exclusive_until)),
             (None, None) => self.has_statement.then_some(exclusive_until),
         }
