@@ -25,7 +25,8 @@ pub(crate) trait Environment: Send + Sync + fmt::Debug {
     fn random(&self) -> u64;
     fn owner(&self) -> Owner;
     fn is_forked(&self) -> bool;
-    /// Whether the current thread may block on work that it [spawns](Self::spawn). If not, `Err` has the reason.
+    /// Returns `Ok` if the current thread may block on work that it [spawns](Self::spawn), and otherwise the reason why
+    /// not.
     fn may_block(&self) -> Result<(), &'static str>;
 }
 
@@ -81,7 +82,7 @@ impl Environment for SystemEnv {
         })
     }
 
-    /// These numbers are only used for jitter. They may be predictable, so they are not worth a system call each.
+    /// Returns a pseudorandom number. It is only used for jitter, so it may be predictable and needs no system call.
     fn random(&self) -> u64 {
         random::next(&mut self.rng_state.fetch_add(random::INCREMENT, Ordering::Relaxed))
     }

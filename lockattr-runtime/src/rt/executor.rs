@@ -16,7 +16,8 @@ pub(crate) fn mark_current_thread() -> ThreadId {
     EXECUTOR_ID.with(|id| *id.get_or_init(|| thread::current().id()))
 }
 
-/// Wraps `work` that the current thread is about to block on.
+/// Wraps `work`, which the current thread is about to block on, so that [`blocked_thread`] identifies this thread from
+/// inside `work`.
 pub(crate) fn blocking_on<F: Future>(work: F) -> impl Future<Output = F::Output> {
     BLOCKED_THREAD.scope(EXECUTOR_ID.with(|id| id.get().copied()), work)
 }

@@ -1,6 +1,7 @@
 //! Fork detection. After a fork, earlier threads and connections belong to the parent.
 //!
-//! Each lock checks several times, so the check makes no system call: the C library reports each `fork(2)`.
+//! Every acquisition checks for a fork several times, so the check avoids system calls: it relies on a handler that the
+//! C library runs at each `fork(2)`.
 
 use std::sync::OnceLock;
 
@@ -13,7 +14,7 @@ impl ForkGuard {
         Self(forkguard::new())
     }
 
-    /// Whether the caller runs in a fork of that process.
+    /// Whether the current process is a fork of the one that created this value.
     pub(crate) fn is_forked(&self) -> bool {
         self.0.clone().detected_fork()
     }

@@ -61,7 +61,8 @@ impl Keeper {
     }
 
     fn start(thread: thread::Builder) -> io::Result<Self> {
-        // Spawn the thread first. If that failed later, dropping the runtime would panic inside an application's task.
+        // Spawn the thread before building the runtime. In the other order, a failure to spawn would drop the runtime,
+        // which panics inside an application's async task.
         let (sender, receiver) = mpsc::channel::<Runtime>();
         thread.name("lockattr-keeper".to_owned()).spawn(move || {
             IS_KEEPER.set(true);
@@ -69,8 +70,9 @@ impl Keeper {
                 runtime.block_on(std::future::pending::<()>());
             }
         })?;
-        // By default, a busy runtime admits one task from another thread per 31 of its own. A burst would then wait
-        // outside the dispatcher's queues, with releases behind it and no timeout.
+        // By default, a busy runtime takes only one task spawned from another thread for every 31 local ones. A burst
+        // of requests would then wait in tokio's queue, where there is no timeout and releases have no priority, rather
+        // than in the dispatcher's.
         let runtime = Builder::new_current_thread().global_queue_interval(2).enable_all().build()?;
         let handle = runtime.handle().clone();
         let resumed = Arc::new(Notify::new());
@@ -88,13 +90,14 @@ impl Keeper {
         self.handle.spawn(work)
     }
 
-    /// The time of the keeper's timers, which the caller's runtime may have paused.
+    /// The current time on the clock of the keeper's runtime. It can differ from that of the caller's runtime, whose
+    /// clock may be paused.
     pub(crate) fn now(&self) -> tokio::time::Instant {
         let _context = self.handle.enter();
         tokio::time::Instant::now()
     }
 
-    /// Waits until the machine's clock reaches `at`, under any executor. Time in suspend counts.
+    /// Waits until the machine's clock reaches `at`, including any time spent suspended. Works under any executor.
     pub(crate) async fn sleep_until(&self, at: Moment) {
         loop {
             let remaining = Moment::now().until(at);

@@ -1,6 +1,7 @@
-//! How long a store may queue the current call before it rejects it unsent.
+//! How long the current store call may be queued before it is rejected without being sent.
 //!
-//! If the caller timed out instead, it could not know that nothing was sent, and would add a release to the queue.
+//! The rejection tells the caller that nothing was sent. If the caller timed out instead, it would have to assume a
+//! grant, and would add a release to the already long queue.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -10,7 +11,8 @@ tokio::task_local! {
     static QUEUE_TIMEOUT: Option<Duration>;
 }
 
-/// Runs `call` with this queue timeout. The caller must retry a release that is rejected.
+/// Runs the store call `call` with `timeout` as its queue timeout. Even a release can then be rejected unsent, and the
+/// caller must retry it.
 pub(crate) fn scope<F: Future + Unpin>(
     timeout: impl Into<Option<Duration>>,
     mut call: F,
@@ -23,7 +25,8 @@ pub(crate) fn current() -> Option<Duration> {
     QUEUE_TIMEOUT.try_with(|timeout| *timeout).ok().flatten()
 }
 
-/// The share of a call's `timeout` that it may spend in the queue. The rest lets an admitted call finish.
+/// The queue timeout for a call whose total timeout is `timeout`. A quarter is left for the call to finish after it
+/// leaves the queue.
 pub(crate) fn for_call_timeout(timeout: Duration) -> Duration {
     timeout / 4 * 3
 }

@@ -1,7 +1,7 @@
 //! `SplitMix64` (G. Steele, D. Lea, C. Flood, "Fast splittable pseudorandom number generators", 2014), for jitter and
 //! seeded tests. Not for secrets.
 
-/// What each draw adds to the state.
+/// The constant that is added to the generator's state for each number.
 pub(crate) const INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
 
 pub(crate) fn next(state: &mut u64) -> u64 {
