@@ -61,7 +61,7 @@ pub(super) fn store_failed(locked: &Locked, step: Step, store: &str, error: &Sto
     let why = format_causes(error);
     let location = locked.template();
     let what = match step {
-        // Some stores name their address in every failure.
+        // Omit the store's address if the cause already contains it.
         Step::Connect if why.contains(location) => format!("connecting to the {store} store"),
         Step::Connect => format!("connecting to the {store} store ({location})"),
         Step::Audit => format!("auditing the {store} store"),

@@ -82,8 +82,8 @@ pub enum LockError {
         store: &'static str,
         /// The underlying error. It is part of the message, so [`Error::source`](std::error::Error::source)
         /// returns `None`.
-        // A raw identifier, or `thiserror` would return the field from `source()`, and error chains would print it
-        // twice.
+        // The field is written as a raw identifier so that `thiserror` does not return it from `source()`. Error chains
+        // would otherwise print it twice.
         r#source: Arc<StoreError>,
         // A copy of `source.is_retryable()`, because a `const fn` cannot dereference an `Arc`.
         #[doc(hidden)]

@@ -113,7 +113,8 @@ pub struct UsedWindow {
 }
 
 impl UsedWindow {
-    /// Whether the call came just before the next window. It may have been meant for that one, by a fast clock.
+    /// Whether the call came just before the next window starts. The caller's clock may then be ahead of the store's,
+    /// and the call meant for the next window.
     pub(crate) fn is_nearly_over(&self) -> bool {
         self.next_in < (self.length / 20).min(Duration::from_secs(10))
     }

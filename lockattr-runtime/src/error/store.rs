@@ -4,7 +4,8 @@ use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
-/// What locks need from a store, in increasing order: each capability implies the earlier ones.
+/// The levels at which a store can be working, from lowest to highest. A store that has one capability has the earlier
+/// ones too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Capability {
     Respond,
@@ -26,7 +27,7 @@ pub struct StoreError {
     lasting: bool,
     retryable: bool,
     failed_capability: Capability,
-    /// In milliseconds, which keeps the error small.
+    /// The delay that the store requested before a retry. It is in milliseconds to keep the error small.
     retry_after: Option<u16>,
     is_for_all_keys: bool,
     source: Box<dyn Error + Send + Sync>,
@@ -88,17 +89,19 @@ impl StoreError {
         }
     }
 
-    /// Marks a rejection that may be over after `delay`, which is capped at about a minute.
+    /// Marks the error as one that may be gone if the request is retried after `delay`, which is capped at about a
+    /// minute.
     pub(crate) fn with_retry_after(self, delay: Duration) -> Self {
         Self { retry_after: Some(u16::try_from(delay.as_millis()).unwrap_or(u16::MAX)), ..self }
     }
 
-    /// Marks the failure of an `acquire_many` whose outcome is the same for every key.
+    /// Marks the error as applying to every key of an `acquire_many`, rather than to one key after others were granted.
     pub(crate) fn for_all_keys(self) -> Self {
         Self { is_for_all_keys: true, ..self }
     }
 
-    /// Whether an `acquire_many` has definitely granted no key, even if it acquires them one by one.
+    /// Whether the `acquire_many` that failed with this error has definitely granted no key, even in a store that
+    /// acquires keys one by one.
     pub(crate) fn granted_no_key(&self) -> bool {
         self.is_for_all_keys && !self.unknown
     }
@@ -115,7 +118,7 @@ impl StoreError {
         self.retryable
     }
 
-    /// Records which capability has failed. The store still has the lower ones.
+    /// Records which capability the store has lost. It still has the lower ones.
     #[cfg(feature = "redis")]
     pub(crate) fn with_failed_capability(self, capability: Capability) -> Self {
         Self { failed_capability: capability, ..self }

@@ -13,7 +13,8 @@ pub(crate) const REOPEN_FEATURE: &str = "reopening `once_per` windows";
 pub(crate) const WINDOW_IN_DOUBT_WARNING: &str = "this attempt may have used the `once_per` window: if a retry is rejected although the job has not run, \
     reopen the window with `lockattr reopen KEY` or `Locker::reopen`";
 
-/// Adds the warning to the last failure of an acquisition, preserving its chain of causes.
+/// Wraps the last failure of an acquisition in the warning that its `once_per` window may have been used. The chain of
+/// causes is preserved.
 pub(crate) fn with_window_warning(failure: &Arc<StoreError>) -> StoreError {
     StoreError::unknown(WindowInDoubt(Arc::clone(failure))).with_retry_policy_of(failure)
 }
