@@ -155,8 +155,8 @@ pub struct Lease {
     pub waits: Duration,
     /// A description of the caller.
     pub holder: Arc<Holder>,
-    /// The order among the keys of one request, before byte order. A writer that waits at one key also keeps new
-    /// sharers out of those that come earlier.
+    /// The key's position among the keys of one request; keys of equal rank are in byte order. A writer that is blocked
+    /// at one key also keeps new readers and permit holders out of the keys that come before it.
     pub(crate) rank: u8,
     pub(crate) remarks: RemarkSlot,
 }
@@ -183,7 +183,8 @@ impl Lease {
         }
     }
 
-    /// A copy of this lease for its release after a failed acquisition.
+    /// A copy of this lease for releasing it after a failed acquisition. It tells the store that no work ran, so the
+    /// grant does not use up a `once_per` window.
     pub(crate) fn to_unused(&self) -> Self {
         Self { is_unused: self.once_per.is_some(), ..self.clone() }
     }

@@ -17,7 +17,7 @@ pub enum Remark {
     WindowUsed(Option<Arc<Holder>>),
 }
 
-/// Holds the latest remark. Clones of a request share it.
+/// Holds the latest remark that a store has attached to a `Lease`. Clones of the lease share the same remark.
 #[derive(Clone, Default)]
 pub(crate) struct RemarkSlot(Arc<Mutex<Option<Remark>>>);
 

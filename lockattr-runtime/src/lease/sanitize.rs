@@ -4,7 +4,7 @@ use std::fmt::{self, Write as _};
 
 use crate::key::truncate;
 
-/// Longer strings are truncated. A key may have 64 KiB.
+/// Strings longer than this are truncated for display, because a key can be as long as 64 KiB.
 const MAX_DISPLAY_BYTES: usize = 255;
 
 /// Displays a string truncated and with control characters escaped, so that it cannot forge log lines or control a
