@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 /// The longest key that is stored unchanged, excluding the locker's prefix.
 const MAX_UNHASHED_BYTES: usize = 255;
-/// How much of a longer key is kept in front of its digest.
+/// How many bytes of a long key are kept, for readability, in front of its digest.
 const READABLE_PREFIX_BYTES: usize = 120;
 const MAX_KEY_BYTES: usize = 64 * 1024;
 /// The length of a SHA-256 in unpadded base32.

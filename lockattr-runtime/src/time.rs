@@ -69,8 +69,8 @@ impl Sub<Duration> for Moment {
 /// When a lease stops being valid, given that the response to a request sent at `sent` reported `remaining`.
 ///
 /// The store read its clock no earlier than `sent`, so counting from there is safe however long the response took. One
-/// per cent covers clock drift (NTP slews by at most 500 ppm), and two milliseconds cover rounding. Both are the
-/// defaults of the Redlock description (redis.io, "Distributed Locks with Redis").
+/// per cent is subtracted for clock drift (NTP slews by at most 500 ppm), and two milliseconds for rounding. Both are
+/// the defaults of the Redlock description (redis.io, "Distributed Locks with Redis").
 pub(crate) fn valid_until(sent: Moment, remaining: Duration) -> Moment {
     sent + remaining.saturating_sub(remaining / 100).saturating_sub(Duration::from_millis(2))
 }
@@ -93,7 +93,7 @@ fn nanos(time: rustix::time::Timespec) -> u64 {
     seconds.saturating_mul(1_000_000_000).saturating_add(rest)
 }
 
-// QueryPerformanceCounter, which `Instant` reads on Windows, counts sleep.
+// On Windows, `Instant` reads QueryPerformanceCounter, which keeps advancing while the machine sleeps.
 #[cfg(not(unix))]
 fn boot_nanos() -> u64 {
     use std::sync::OnceLock;

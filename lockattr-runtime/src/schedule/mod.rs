@@ -1,6 +1,7 @@
 //! Cron schedules, and the `once_per` window of each scheduled time.
 //!
-//! A store only knows a window's length and offset, so the client derives both from the current interval.
+//! A store only knows a window's length and offset. The client derives both from the two scheduled times between which
+//! the call falls.
 
 #[cfg(test)]
 mod tests;
@@ -17,7 +18,7 @@ use jiff::{Timestamp, ZonedDateTime};
 /// How early a run may start and still count for a scheduled time.
 const MAX_EARLY: Duration = Duration::from_secs(30);
 const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
-/// Daylight saving can lengthen a leap year.
+/// The longest allowed time between two runs: a leap year, plus two hours for daylight saving changes.
 const MAX_GAP: Duration = MAX_WINDOW.saturating_add(Duration::from_secs(2 * 3600));
 /// Weekdays and leap years repeat after this many years.
 const CALENDAR_CYCLE_YEARS: u32 = 28;
@@ -34,8 +35,9 @@ const MAX_EXPRESSION_BYTES: usize = 1024;
 pub struct Schedule(Arc<Inner>);
 
 struct Inner {
-    /// The scheduled times are the union of the two: one repeats wildcard jobs in a repeated hour, and the other keeps
-    /// their times in a skipped one.
+    /// The expression, parsed with two different rules for daylight saving changes. The scheduled times are the union
+    /// of both: the first runs a wildcard job twice in a repeated hour, and the second keeps its runs in a skipped
+    /// hour.
     crons: [Cron; 2],
     zone: TimeZone,
 }
@@ -50,7 +52,8 @@ pub struct InvalidSchedule(String);
 pub(crate) struct Window {
     pub(crate) length: Duration,
     pub(crate) offset: Duration,
-    /// How long a caller may wait without reaching the next window, even by a store's clock that is ahead.
+    /// How long a caller may wait for the lock without reaching the next window, even if the store's clock is slightly
+    /// ahead.
     pub(crate) max_wait: Duration,
 }
 
@@ -63,7 +66,7 @@ impl Schedule {
     pub fn new(expression: &str) -> Result<Self, InvalidSchedule> {
         let zone = match TimeZone::try_system() {
             Ok(zone) => zone,
-            // Like libc in a container without `/etc/localtime`.
+            // Default to UTC, as libc does in a container without `/etc/localtime`.
             Err(_) if std::env::var_os("TZ").is_none() => TimeZone::UTC,
             Err(_) => {
                 return Err(InvalidSchedule(
@@ -100,7 +103,7 @@ impl Schedule {
         let expression = if expression.trim() == "@midnight" { "@daily" } else { expression };
         let matches_both_days = match expression.split_whitespace().collect::<Vec<_>>()[..] {
             [name] if name.starts_with('@') => false,
-            // In cron, a step such as `*/2` does not count as a restriction.
+            // Cron requires both day fields to match if either starts with `*`, even if it is a step such as `*/2`.
             [_, _, day, _, weekday] => day.starts_with('*') || weekday.starts_with('*'),
             [_, _, _, _, _, _] => true,
             _ => {
@@ -180,7 +183,8 @@ impl Schedule {
     }
 }
 
-/// How early a run for the time `current` may start. Most of a short interval is left to runs that are late.
+/// How long before the scheduled time `current` a run may start and still count for it. This is at most a quarter of
+/// the time since `previous`, so that late runs for `previous` keep most of it.
 fn early_allowance(previous: Timestamp, current: Timestamp) -> Duration {
     (between(previous, current) / 4).min(MAX_EARLY)
 }

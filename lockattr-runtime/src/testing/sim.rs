@@ -50,7 +50,8 @@ struct Machine {
 }
 
 struct State {
-    /// The runtime's time and this machine's time when the latter's rate or offset last changed.
+    /// The runtime's time and this machine's time at the last jump or change of drift. The current time is computed
+    /// from them.
     anchor: (Instant, Moment),
     /// How much faster this clock runs than the runtime's, in parts per million.
     drift_ppm: i64,
@@ -194,7 +195,8 @@ impl Environment for SimMachine {
                 if remaining.is_zero() {
                     return;
                 }
-                // The runtime's timers are exact to a millisecond. A clock that drifts is checked again.
+                // Tokio's timers have a resolution of one millisecond. If this machine's clock is slow and has not
+                // reached `at` afterwards, the loop sleeps again.
                 let sleep = tokio::time::sleep(remaining.max(Duration::from_millis(1)));
                 crate::rt::future::first_of(pin!(jumped), pin!(sleep)).await;
             }
