@@ -20,7 +20,7 @@ const MAILBOX_CAPACITY: usize = 1024;
 pub(crate) struct Broadcast(Arc<Mutex<Vec<Weak<Mailbox>>>>);
 
 pub(crate) struct Mailbox {
-    /// Unique within the process.
+    /// The watcher's ID, which is unique within the process.
     id: u64,
     state: Mutex<MailboxState>,
     /// Handles messages addressed to this watcher without waking its task.
@@ -43,7 +43,8 @@ struct MailboxState {
 }
 
 impl Mailbox {
-    /// Adds `wake`, and returns the waker of the watcher's task. `Err` if the watcher has been dropped.
+    /// Queues `wake` for the watcher, and returns the waker of its task, which the caller must wake. Returns `wake` as
+    /// the error if the watcher has been dropped.
     fn push(&self, wake: Wake) -> Result<Option<Waker>, Wake> {
         let mut state = self.state.lock();
         if state.closed {
@@ -83,7 +84,8 @@ impl MailboxReceiver {
 
 impl Drop for MailboxReceiver {
     fn drop(&mut self) {
-        // A forked child has no thread that could unlock the mailbox if it was locked during the fork.
+        // Do not lock the mailbox in a forked child. If another thread held the lock during the fork, nothing would
+        // ever unlock it.
         if self.fork_guard.is_forked() {
             return;
         }
@@ -128,8 +130,9 @@ impl Broadcast {
         Ok(())
     }
 
-    /// Like [`notify`](Self::notify), but calls the watcher's inline handler if it has one. Call it only where it is
-    /// safe to invoke the application's wakers.
+    /// Like [`notify`](Self::notify), but if the watcher has an inline handler, calls that on the current thread
+    /// instead of waking the watcher's task. The handler may invoke the application's wakers, so call this only where
+    /// that is safe.
     pub(crate) fn deliver_inline(&self, id: u64, wake: Wake) -> Result<(), Wake> {
         let Some(mailbox) = self.mailbox(id) else { return Err(wake) };
         match mailbox.inline_handler.get() {

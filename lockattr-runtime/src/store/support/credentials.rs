@@ -64,8 +64,8 @@ pub(crate) struct CredentialsProvider(
     Arc<dyn Fn() -> BoxFuture<'static, Result<Credentials, String>> + Send + Sync>,
 );
 
-// The callback's state after a panic is the application's concern. Options with a provider must be usable across
-// `catch_unwind`, like those without.
+// These impls make options with a provider usable across `catch_unwind`, like options without one. The callback's state
+// after a panic is the application's concern.
 impl UnwindSafe for CredentialsProvider {}
 impl RefUnwindSafe for CredentialsProvider {}
 
@@ -82,7 +82,7 @@ impl CredentialsProvider {
         }))
     }
 
-    /// Calls the provider. An error, a panic or a timeout becomes a message.
+    /// Calls the provider. If it fails, panics or times out, returns an error message.
     pub(crate) async fn fetch(&self) -> Result<Credentials, String> {
         let mut future = None;
         // An uncaught panic would kill the connecting task without reporting why.

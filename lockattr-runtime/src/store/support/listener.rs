@@ -31,7 +31,7 @@ pub(crate) struct Listener {
     task: Mutex<Weak<TaskGuard>>,
 }
 
-/// Stops the task when dropped.
+/// Stops the background listening task when dropped.
 struct TaskGuard {
     stop: Arc<Notify>,
     fork_guard: ForkGuard,
@@ -41,13 +41,13 @@ impl Listener {
     /// Returns a stream of the wakeups that `listen` receives, or `None` if no background task can run.
     ///
     /// `listen` starts with the first watcher, and restarts whenever it ends. It must report [missed
-    /// wakeups](Broadcast::notify_lagged) once it is ready to receive, forward what it receives, and return the reason
-    /// why it ended.
+    /// wakeups](Broadcast::notify_missed_wakeups) once it is ready to receive, forward what it receives, and return
+    /// the reason why it ended.
     pub(crate) fn watch<W>(&self, listen: impl Fn(Broadcast) -> W + Send + 'static) -> Option<Watch>
     where
         W: Future<Output = StoreError> + Send + 'static,
     {
-        // Subscribe before starting the task, so that this watcher gets its first message.
+        // Subscribe before starting the listening task, so that this watcher receives the task's first notification.
         let mut wakeups = self.wakeups.watch();
         let task = self.get_or_spawn_task(listen)?;
         Some(Watch::new(move |cx| {
@@ -102,7 +102,8 @@ async fn run_until_stopped(stop: Arc<Notify>, work: impl Future<Output = ()>) {
 
 impl Drop for TaskGuard {
     fn drop(&mut self) {
-        // A forked child has no such task, and no thread that could unlock `stop` if it was locked during the fork.
+        // Skip this in a forked child, where the listening task does not exist. If `stop` was locked internally during
+        // the fork, notifying it would block forever.
         if !self.fork_guard.is_forked() {
             self.stop.notify_one();
         }
@@ -127,7 +128,7 @@ mod tests {
         let listener = Listener::default();
         let (sender, has_begun) = channel();
         thread::scope(|scope| {
-            // While this is locked, no watcher can be added.
+            // Hold the lock on the list of watchers, so that no watcher can be added yet.
             let watchers = listener.wakeups.watchers();
             let watching = scope.spawn(|| {
                 listener.watch(move |_| {

@@ -16,7 +16,8 @@ pub(crate) fn normalize(url: &str) -> Cow<'_, str> {
         ("sqlite" | "sqlite3", "") => "sqlite",
         _ if !rest.starts_with("//") => return url.into(),
         ("pgsql" | "postgis", "") => "postgres",
-        // Only known drivers: another suffix, such as `+ssl`, `+ssh` or `+srv`, changes how to connect.
+        // Accept only suffixes that name a known client library. Another suffix, such as `+ssl`, `+ssh` or `+srv`,
+        // changes how to connect.
         (
             "postgres" | "postgresql",
             "" | "aiopg" | "asyncpg" | "pg8000" | "psycopg" | "psycopg2" | "psycopg_async",

@@ -12,10 +12,11 @@ use tokio::time::{Instant, timeout};
 const MIN_SILENCE: Duration = Duration::from_secs(1);
 const MAX_SILENCE: Duration = Duration::from_secs(3);
 
-/// Watches the requests of one client.
+/// Detects that one driver client has stopped getting responses to its requests.
 #[derive(Default)]
 pub(crate) struct StallDetector {
-    /// Grows with the first response's latency, so that the client of a slow server is not replaced repeatedly.
+    /// How long the client may get no response before it counts as stalled. This is twice the latency of its first
+    /// response, within fixed bounds, so that the client of a slow server is not replaced repeatedly.
     max_silence: OnceLock<Duration>,
     responses: AtomicU64,
 }

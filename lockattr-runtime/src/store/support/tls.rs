@@ -83,7 +83,7 @@ impl Tls {
     }
 }
 
-/// Fills `slot`. Returns `false` if it already has a different value.
+/// Stores `value` in `slot`. Returns `false` if `slot` previously had a different value.
 fn set_consistently<T: PartialEq>(slot: &mut Option<T>, value: T) -> bool {
     slot.replace(value).is_none_or(|old| slot.as_ref() == Some(&old))
 }
@@ -96,7 +96,8 @@ pub(crate) fn parse_flag(name: &str, value: &str) -> Result<bool, String> {
     }
 }
 
-/// Errors omit the path, since users sometimes paste the key itself in its place.
+/// Reads the PEM file at `path`, and checks that it has a `label` section. Errors omit the path, since users sometimes
+/// paste the private key itself in its place.
 fn read_pem(name: &str, path: &str, label: &str) -> Result<Vec<u8>, String> {
     let pem = std::fs::read(path).map_err(|error| format!("cannot read the file in `{name}=`: {error}"))?;
     if !String::from_utf8_lossy(&pem).contains(&format!("{label}-----")) {
@@ -110,7 +111,8 @@ pub(crate) fn warn_unverified() {
     tracing::warn!("{UNVERIFIED_WARNING}");
 }
 
-/// The audit finding for disabled verification, which does not lower the store's `level`.
+/// The audit finding for disabled certificate verification. It is urgent, but carries the store's own `level`, so it
+/// does not lower the audit's guarantee level.
 pub(crate) fn unverified_finding(level: Level) -> Finding {
     Finding::new(level, UNVERIFIED_WARNING).urgent()
 }

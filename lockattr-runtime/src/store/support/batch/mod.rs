@@ -1,9 +1,4 @@
-//! Combines concurrent acquisitions, renewals and releases once a store's connections are busy.
-//!
-//! A batch handles only the common case. Any request that it skips, such as for a held key or a pinned row, is then
-//! sent alone, so rejections and per-key errors are handled in one place.
-//!
-//! Invariants: those of `dispatch` hold for each request in a batch.
+//! Invariant: every guarantee that `store::dispatch` makes for a single request also holds for each request in a batch.
 
 mod queue;
 #[cfg(test)]
@@ -41,8 +36,8 @@ pub(crate) struct Applied {
 }
 
 impl Applied {
-    /// The result of a release whose owner is not in the record. Cancelled calls cause many of these, which would delay
-    /// real releases if each were sent alone.
+    /// The result of a release whose owner does not appear in the key's record. Cancelled calls cause many such
+    /// releases, so the batch answers them itself: sent individually, they would delay real releases.
     pub(crate) const NOT_HELD: Self = Self { last_token: 0, remaining: Duration::ZERO, is_not_held: true };
 
     pub(crate) fn new(last_token: u64, remaining: Duration) -> Self {
@@ -55,7 +50,8 @@ impl Applied {
     }
 }
 
-/// The applied requests, by their index in [`Batch::leases`]. The others have had no effect.
+/// The requests that a batch has applied, each with its index in [`Batch::get_or_take_leases`]. Requests that are not
+/// listed were skipped, and have had no effect.
 pub(crate) type BatchResult = Result<Vec<(usize, Applied)>, StoreError>;
 
 /// What a backend provides for batching.
@@ -65,10 +61,11 @@ pub(crate) trait BatchBackend: Clone + Send + Sync + 'static {
 
     fn batcher(&self) -> &Batcher;
 
-    /// Sends a batch. An error goes to all its requests, so one that a single key may have caused must not be returned.
+    /// Sends a batch. A returned error fails every request in the batch, so if a single key may have caused the error,
+    /// report the requests as skipped instead.
     fn send(&self, batch: Arc<Batch>) -> impl Future<Output = BatchResult> + Send;
 
-    /// Releases one lease, and returns whether it was this owner's.
+    /// Releases one lease without batching. Returns whether the lease's owner held the key.
     fn release_unbatched(&self, lease: &Lease) -> impl Future<Output = Result<bool, StoreError>> + Send;
 
     /// Copies a batch's error for one of its requests.
@@ -88,12 +85,13 @@ pub(crate) struct Batcher {
     queues: [Arc<BatchQueue>; 3],
     in_progress: AtomicUsize,
     threshold: AtomicUsize,
-    /// Skipped releases may wait for pinned rows, and must leave a connection to later batches.
+    /// Limits how many releases that a batch has skipped are sent individually at once. They may wait for pinned rows,
+    /// and must leave a connection free for later batches.
     skipped_releases: Semaphore,
 }
 
 impl Batcher {
-    /// Batches a request if `threshold` others are in progress.
+    /// Creates a batcher that batches a request if at least `threshold` other requests are in progress.
     pub(crate) fn new(threshold: usize) -> Self {
         Self {
             queues: Default::default(),
@@ -103,12 +101,13 @@ impl Batcher {
         }
     }
 
-    /// Sends all further requests alone.
+    /// Disables batching, so that all further requests are sent individually.
     pub(crate) fn disable(&self) {
         self.threshold.store(usize::MAX, Ordering::Relaxed);
     }
 
-    /// Counts a request, and returns whether to batch it.
+    /// Counts a request as in progress until the returned guard is dropped. The `bool` is whether to send the request
+    /// in a batch.
     fn begin_request(&self, lease: &Lease) -> (InProgressGuard<'_>, bool) {
         let others = self.in_progress.fetch_add(1, Ordering::Relaxed);
         let is_batched = others >= self.threshold.load(Ordering::Relaxed)
@@ -130,7 +129,8 @@ impl Drop for InProgressGuard<'_> {
 
 pub(crate) enum Route<'a> {
     Batched(Applied),
-    /// The caller sends the request itself, and keeps the guard meanwhile.
+    /// The request was not batched, or its batch skipped it. The caller must send it individually, and keep the guard
+    /// until the response arrives.
     Unbatched(InProgressGuard<'a>),
 }
 
@@ -147,7 +147,8 @@ pub(crate) async fn route<'a>(
     Ok(submit(store, kind, lease).await?.map_or(Route::Unbatched(in_progress), Route::Batched))
 }
 
-/// Releases a lease, in a batch if the store is busy. Returns `None` if the record has to be read.
+/// Releases a lease, in a batch if the store is busy. Returns `None` if nothing was released and the caller must read
+/// the record to find out why.
 pub(crate) async fn release(
     store: &impl BatchBackend,
     lease: &Lease,

@@ -15,12 +15,15 @@ use crate::lease::{Lease, Owner};
 use crate::rt::sync::Mutex;
 use crate::store::dispatch::{self, Caller, Priority};
 
-/// How long a batch in flight delays the next. Below the jitter that renewal flow control tolerates.
+/// How long the next batch waits for the response to the previous one. This is less than the jitter that the flow
+/// control of renewals tolerates.
 const MAX_WAIT_FOR_RESPONSE: Duration = Duration::from_millis(20);
-/// How long a batch that has no connection yet delays the next, which may get another connection sooner.
+/// How long the next batch waits for the previous one to get a connection. After that it starts anyway, since it may
+/// get another connection sooner.
 const MAX_WAIT_FOR_CONNECTION: Duration = Duration::from_millis(250);
 
-/// `None` if the batch has skipped the request.
+/// The result of one request in a batch. `Ok(None)` means that the batch skipped the request, which must then be sent
+/// individually.
 pub(super) type Outcome = Result<Option<Applied>, StoreError>;
 type Responder = oneshot::Sender<Outcome>;
 
@@ -33,8 +36,8 @@ pub(super) struct BatchQueue(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Ordered by when each request's operation arrived, so that a multi-key operation keeps its position for every
-    /// key.
+    /// The queued requests, by the sequence number of their operation. So an operation on several keys has the same
+    /// position in the queue for each of its keys.
     requests: BTreeMap<u64, (Lease, Caller, Responder)>,
     is_draining: bool,
 }
@@ -95,13 +98,15 @@ pub(crate) struct Batch {
     capacity: usize,
     queue: Arc<BatchQueue>,
     leases: OnceLock<Vec<Lease>>,
-    /// In arrival order, each with its index in `leases`. A repeated key has none, and counts as skipped.
+    /// Each request's reply channel, in arrival order, with the request's index in `leases`. A second request for the
+    /// same key has no index, and is reported as skipped.
     responders: Mutex<Vec<(Option<usize>, Responder)>>,
     filled: Notify,
 }
 
 impl Batch {
-    /// The priority of the whole batch. Its requests are already ordered per owner, so the batch uses a random owner.
+    /// The dispatcher priority of the whole batch. The owner in a priority only orders one owner's requests, and the
+    /// batched requests have already been ordered, so a random owner is used.
     fn priority(&self) -> Priority {
         match self.kind {
             BatchKind::Acquire => Priority::Acquisition(Owner::random()),
@@ -110,9 +115,11 @@ impl Batch {
         }
     }
 
-    /// The requests, possibly none. Keys are distinct and sorted, so that all batches lock rows in the same order.
+    /// The leases of the batch's requests, possibly none. Keys are distinct and sorted, so that all batches lock rows
+    /// in the same order.
     ///
-    /// The first call takes them from the queue, after which they cannot be cancelled: get a connection first.
+    /// The first call removes the requests from the queue, after which they cannot be cancelled. So call this only once
+    /// there is a connection to send them on.
     pub(crate) fn leases(&self) -> &[Lease] {
         self.leases.get_or_init(|| {
             let (mut state, mut replies) = (self.queue.0.lock(), self.responders.lock());
@@ -137,7 +144,8 @@ impl Batch {
 
     async fn send<B: BatchBackend>(self: Arc<Self>, store: B) {
         let response = self.priority().scope(store.send(Arc::clone(&self))).await.map(BTreeMap::from_iter);
-        // If there was no connection, the requests that waited for it get the error.
+        // If connecting failed, the batch has not taken any requests from the queue yet. Take them now, so that they
+        // get the error.
         self.leases();
         for (index, responder) in self.responders.lock().drain(..) {
             let outcome = match (index, &response) {

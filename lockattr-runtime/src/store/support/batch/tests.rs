@@ -27,7 +27,8 @@ struct History {
     states: HashMap<(Owner, usize), RequestState>,
     cancelled: HashSet<Owner>,
     largest_batch: usize,
-    /// A panic in a spawned task would look like an unknown outcome.
+    /// Broken invariants, which the test checks at its end. Asserting in a spawned task would not fail the test,
+    /// because the panic would look like a request with an unknown outcome.
     violations: Vec<&'static str>,
 }
 

@@ -13,7 +13,7 @@ use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{Batch, BatchResult};
 
-/// `None` if the key has no row. Otherwise the value that a conditional write compares besides the row's fields.
+/// A row's version, which a conditional write compares in addition to the row's fields. `None` if the key has no row.
 pub(crate) type Version = Option<String>;
 pub(crate) type StoreResult<T> = Result<T, StoreError>;
 
@@ -26,13 +26,14 @@ pub(crate) trait Dialect: SqlDriver {
     /// A statement that fails if the table is missing, incompatible or not readable.
     const CHECK_TABLE_QUERY: fn(&TableName) -> String;
     const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String;
-    /// Whether another transaction has locked the row or the table.
+    /// Whether a query failed because another transaction has locked the row or the table.
     const IS_LOCKED: fn(&QueryError) -> bool;
     /// Whether the server has aborted the statement in favour of a concurrent one.
     const IS_CONFLICT: fn(&QueryError) -> bool;
     const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError;
 
-    /// Statements that return a row for each key, with the server's time.
+    /// Builds the statements that read the records of `keys`. They return one row per key, which includes the server's
+    /// current time.
     fn read_query(table: &TableName, keys: &[&str]) -> String;
     fn decode(row: &Self::Row) -> StoreResult<RecordRow>;
     fn version(row: &Self::Row, decoded: &RecordRow) -> StoreResult<Version>;
@@ -49,7 +50,8 @@ pub(crate) trait Dialect: SqlDriver {
         limit: usize,
     ) -> impl Future<Output = StoreResult<usize>> + Send;
 
-    /// This method and the next four implement their counterparts in `CasBackend` and `BatchBackend`.
+    /// Overwrites the record with `after` unless it has changed since `snapshot`, and returns whether it was written.
+    /// Like the next four methods, this implements its counterpart in `CasBackend` or `BatchBackend`.
     fn replace(
         store: &SqlStore<Self>,
         key: &str,

@@ -14,18 +14,19 @@ pub(crate) type Options<DB> = <<DB as Database>::Connection as sqlx::Connection>
 
 /// The connection handling that differs between PostgreSQL and MySQL.
 pub(crate) trait SqlDriver: Database + Sized {
-    /// What a store keeps besides its pool and its table.
+    /// The backend-specific state that a `SqlStore` keeps besides its pool and its table name.
     type State: std::fmt::Debug + Send + Sync;
 
     /// The server's name in errors.
     const PRODUCT_NAME: &'static str;
     /// The Cargo feature for TLS.
     const TLS_FEATURE: &'static str;
-    /// Returns a row if the session can write. `None` if URLs have only one host.
+    /// A query that returns a row if the session can write, used to find the primary among a URL's hosts. `None` if the
+    /// backend's URLs have only one host.
     const IS_WRITABLE_QUERY: Option<&'static str>;
     /// The first statements on a new connection.
     const SESSION_SETUP: Option<&'static str>;
-    /// Returns a row for each session whose commit has been waiting for five seconds or more.
+    /// A query that returns a row for each session whose commit has been waiting for five seconds or more.
     const STUCK_COMMITS_QUERY: &'static str;
 
     /// Sends `statements` as one message, and returns the rows of all of them.
@@ -34,11 +35,11 @@ pub(crate) trait SqlDriver: Database + Sized {
         statements: String,
     ) -> BoxFuture<'_, Result<Vec<Self::Row>, sqlx::Error>>;
 
-    /// Whether the connection is still usable after this error from `SESSION_SETUP`, whose last statements are
-    /// optional.
+    /// Whether a new connection is usable although `SESSION_SETUP` failed with `error`. The last setup statements are
+    /// optional, and some servers reject them.
     fn is_harmless_setup_error(error: &dyn DatabaseError) -> bool;
 
-    /// Whether the mode is `verify-ca`.
+    /// Whether the TLS mode is `verify-ca`, which checks the certificate's issuer but not its hostname.
     fn skips_hostname_check(options: &Options<Self>) -> bool;
 
     /// Overrides driver settings that the store must not use.
@@ -57,7 +58,8 @@ pub(crate) trait SqlDriver: Database + Sized {
         StoreError::unknown(format!("unexpected response from the {} server", Self::PRODUCT_NAME))
     }
 
-    /// The outcome is unknown, because the statement may have been executed.
+    /// The error for a response that cannot be decoded. Its outcome is unknown, because the server may have executed
+    /// the statement.
     fn decode_error(error: sqlx::Error) -> StoreError {
         StoreError::unknown(format!("cannot decode the {} server's response: {error}", Self::PRODUCT_NAME))
     }
@@ -87,7 +89,8 @@ pub(crate) trait SqlDriver: Database + Sized {
             sqlx::Error::Configuration(_) => {
                 (format!("invalid connection settings; with TLS, {TLS_FILES_ADVICE}"), true)
             }
-            // A proxy whose server is down can cause other protocol errors, by closing the connection.
+            // Among the remaining errors, only an authentication failure is permanent. A proxy whose server is down
+            // causes the other protocol errors temporarily, by closing the connection.
             error => (
                 format!(
                     "the response is not in the {} protocol; check the host and port",
@@ -99,7 +102,8 @@ pub(crate) trait SqlDriver: Database + Sized {
         (Self::connect_error_message(error).unwrap_or(why), is_permanent)
     }
 
-    /// Whether this response to a new connection will repeat until the client or the server is reconfigured.
+    /// Whether the server will keep rejecting new connections with `error` until the client or the server is
+    /// reconfigured.
     fn rejects_login(error: &dyn DatabaseError) -> bool;
 
     /// Whether the connection must not be reused after this error.
@@ -112,7 +116,7 @@ const TLS_FILES_ADVICE: &str =
 fn explain_io_error(error: &std::io::Error, product: &str, address: &str) -> (String, bool) {
     let (text, is_socket) = (error.to_string(), address.contains('/'));
     let why = match error.kind() {
-        // This is how rustls reports a failed handshake.
+        // rustls reports a failed TLS handshake as `InvalidData`.
         ErrorKind::InvalidData => {
             return (
                 format!(
@@ -157,7 +161,8 @@ impl QueryError {
         error.as_database_error()
     }
 
-    /// If the server rejected the batch, reports all its requests as skipped, because a single key may be the cause.
+    /// Converts the failure of a batch's query into the batch's result. If the server rejected the query, a single key
+    /// may be the cause, so all requests are reported as skipped and are then sent individually.
     pub(crate) fn into_batch_result(self, explain: impl FnOnce(Self) -> StoreError) -> BatchResult {
         let is_from_server = self.database_error().is_some();
         let error = explain(self);

@@ -14,30 +14,32 @@ use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::credentials::CredentialsProvider;
 use crate::store::support::tls;
 
-/// Applies to each host. A login over TLS takes up to nine round trips.
+/// The timeout for connecting to one host. It allows for a login over TLS, which takes up to nine round trips.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const ANY_PUBLIC_CERTIFICATE_WARNING: &str = "the TLS mode is `verify-ca`, or `require` with a CA, and the driver also trusts the \
     system's CAs, so it accepts any host's public certificate; use `sslmode=verify-full`";
 const SYSTEM_CAS_FINDING: &str = "the system's CAs are trusted in addition to the configured one";
 
-/// Where the settings come from.
+/// Where the connection settings come from.
 pub(crate) enum SettingsSource<DB: Database> {
     Explicit(Options<DB>),
     Url(ParsedUrl<Options<DB>>),
-    /// The application may change its pool's settings, for example to rotate a password.
+    /// The application's sqlx pool. Its settings are read for each new connection, because the application may change
+    /// them, for example to rotate a password.
     Pool(Pool<DB>),
 }
 
-/// A parsed URL.
+/// The connection settings and TLS diagnostics that result from parsing a URL.
 #[cfg_attr(test, derive(Debug))]
 pub(crate) struct ParsedUrl<O> {
-    /// Never empty.
+    /// The driver's connection options for each host in the URL. Never empty.
     pub(crate) hosts: Vec<O>,
     /// Whether the URL opts out of certificate verification, or names a CA that is not used.
     pub(crate) is_unverified: bool,
     pub(crate) has_ca: bool,
-    /// Explains each setting that turned on certificate verification implicitly, for the error of a failed handshake.
+    /// One sentence for each setting that implicitly turned on certificate verification. They are appended to the error
+    /// if the TLS handshake fails.
     pub(crate) verification_notes: Vec<String>,
     pub(crate) warnings: Vec<String>,
 }
@@ -51,7 +53,8 @@ pub(crate) struct Connector<DB: Database> {
 
 pub(super) struct ConnectError {
     pub(super) error: QueryError,
-    /// Whether a server responded with an error, so that open connections may still work.
+    /// Whether a server responded with an error, as opposed to being unreachable. If so, connections that are already
+    /// open may still work.
     pub(super) is_from_server: bool,
 }
 
@@ -96,7 +99,7 @@ impl<DB: SqlDriver> Connector<DB> {
             SettingsSource::Url(target) => target.hosts.clone(),
             SettingsSource::Pool(pool) => vec![(*pool.connect_options()).clone()],
         };
-        // The driver would log the statements, and they contain owners.
+        // Disable the driver's statement logging, because the statements contain owner IDs, which are secret.
         hosts.into_iter().map(|options| DB::adjust_options(options).disable_statement_logging()).collect()
     }
 
@@ -104,7 +107,7 @@ impl<DB: SqlDriver> Connector<DB> {
         self.hosts().iter().map(DB::address).collect::<Vec<_>>().join(",")
     }
 
-    /// Adds the findings about the connection settings.
+    /// Adds findings about the connection settings, such as unverified TLS, to `audit`.
     pub(crate) fn audit(&self, mut audit: Audit) -> Audit {
         let warnings = self.warnings();
         if warnings.is_empty() && self.parsed_url().is_some_and(|target| target.has_ca) {
@@ -133,8 +136,9 @@ impl<DB: SqlDriver> Connector<DB> {
         }
     }
 
-    /// Connects to the only host, or to the first that accepts writes. It starts at the last known primary, so that
-    /// an unreachable host delays only the failover.
+    /// Connects to the only host, or to the first of several that accepts writes. The search starts at the last known
+    /// primary, so that an unreachable host delays only the failover, not every connection. Calls `on_failover` if the
+    /// primary has changed.
     pub(super) async fn connect(&self, on_failover: impl FnOnce()) -> Result<DB::Connection, ConnectError> {
         let hosts = self.hosts_with_credentials().await?;
         let first = self.primary.load(Ordering::Relaxed);
@@ -176,12 +180,13 @@ impl<DB: SqlDriver> Connector<DB> {
         if let Some(target) = self.parsed_url().filter(|_| has_tls_failed) {
             why.extend(target.verification_notes.iter().flat_map(|note| [". ", note.as_str()]));
         }
-        // A standby that accepts the login may yet be promoted.
+        // A rejected login is permanent only if no host accepted it: a read-only standby that did may yet be promoted.
         let why = StoreError::refused(why).not_retryable_if(is_rejected && !has_logged_in).into();
         Err(ConnectError { error: why, is_from_server })
     }
 
-    /// Returns `None` if the host must be writable and is not.
+    /// Opens a connection to one host and sets up its session. Returns `None` if `must_be_writable` is set and the host
+    /// is read-only.
     async fn open(
         options: &Options<DB>,
         must_be_writable: bool,

@@ -1,4 +1,4 @@
-//! The options that both dialects have.
+//! The options that PostgreSQL and MySQL have in common.
 
 use super::TableName;
 use crate::store::support::credentials::CredentialsProvider;

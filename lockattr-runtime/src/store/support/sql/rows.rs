@@ -53,7 +53,8 @@ impl RecordRow {
         };
         let span = |column: &str| number(column).map(|micros| duration(micros.unwrap_or_default()));
         let key = text("lock_key")?;
-        // Defaulting these to zero would make a held lock look free. A row without a key has only the time.
+        // Reject missing values in these columns, because defaulting them to zero would make a held lock look free. A
+        // row without a key stands for a missing record, and has only the server's time.
         let required: &[&str] = if key.is_empty() { &["at_us"] } else { &["at_us", "token", "ttl_us"] };
         for column in required {
             if number(column)?.is_none_or(i64::is_negative) {
@@ -81,7 +82,8 @@ impl RecordRow {
         Ok(Self { key: key.into(), record: entry, at: ClockReading { now: moment(at), wall: duration(at) } })
     }
 
-    /// Whether there is a record. If there is none, some statements still return a row with the time.
+    /// Whether the row contains a record. For a key without a record, some statements still return a row that has only
+    /// the server's time.
     pub(crate) fn exists(&self) -> bool {
         !self.key.is_empty()
     }
@@ -107,7 +109,8 @@ fn moment(micros: i64) -> Moment {
     Moment::default() + duration(micros)
 }
 
-/// Whole microseconds for a statement. At most a millennium, which both servers can add to their time.
+/// Converts a duration to whole microseconds for use in SQL. The result is capped at 1,000 years, which both servers
+/// can add to the current time without overflow.
 pub(crate) fn micros(span: Duration) -> i64 {
     const MAX_MICROS: i64 = 1000 * 365 * 24 * 60 * 60 * 1_000_000;
     i64::try_from(span.as_micros()).unwrap_or(MAX_MICROS).min(MAX_MICROS)

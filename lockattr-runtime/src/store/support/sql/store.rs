@@ -35,7 +35,7 @@ pub(crate) struct SqlStoreInner<D: SqlDriver> {
 }
 
 impl<D: Dialect> SqlStore<D> {
-    /// Does not connect yet.
+    /// Creates a store that connects on its first request.
     pub(crate) fn new(options: SqlOptions, settings: SettingsSource<D>, state: D::State) -> Self {
         let pool = Arc::new(Pool::new(Connector::new(settings, options.credentials)));
         Self(Arc::new(SqlStoreInner {
@@ -47,7 +47,8 @@ impl<D: Dialect> SqlStore<D> {
         }))
     }
 
-    /// Creates the table if `migrate` is set, and checks the server. Errors name `location`.
+    /// Creates the table if `migrate` is set, then checks the server and the table. `location` identifies the server or
+    /// table in error messages.
     pub(crate) async fn prepare(&self, migrate: bool, location: &str) -> Result<(), LockError> {
         let prepared = async {
             if migrate {
@@ -63,7 +64,8 @@ impl<D: Dialect> SqlStore<D> {
 
     async fn create_table(&self) -> StoreResult<()> {
         self.table.mark_migrated();
-        // Check first: a user without the privilege to create tables may use an existing one.
+        // Check whether the table exists before creating it, so that a user without the `create` privilege can use an
+        // existing table.
         let Err(failed) = self.query(D::CHECK_TABLE_QUERY(&self.table)).await else { return Ok(()) };
         if D::IS_LOCKED(&failed) {
             return Err(D::to_store_error(self, failed).await);
@@ -104,7 +106,8 @@ impl<D: Dialect> SqlStore<D> {
         }
     }
 
-    /// Fills `batch` once there is a connection for it, and sends its statements unless it is empty.
+    /// Waits for a connection, fills `batch` with the requests queued by then, and sends the SQL that `statements`
+    /// builds for them. Sends nothing if the batch is empty.
     pub(crate) async fn query_batch(
         &self,
         batch: &Arc<Batch>,
@@ -118,7 +121,7 @@ impl<D: Dialect> SqlStore<D> {
             .await
     }
 
-    /// The records of `keys`, in this order.
+    /// Reads the records of `keys`, and returns them in the same order.
     pub(crate) async fn read_all(&self, keys: &[&str]) -> StoreResult<Vec<Snapshot<Version>>> {
         if keys.is_empty() {
             return Ok(Vec::new());
@@ -150,8 +153,8 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
         &self.key_locks
     }
 
-    /// A repeated grant is written again: the first write may not have reached the synchronous replicas, and the second
-    /// waits until both have.
+    /// A retried acquisition that finds its own grant writes the record again, although nothing changes. The first
+    /// write may not have reached the synchronous replicas yet, and the second one commits only once both have.
     fn must_write(&self, _key: &str, _snapshot: &Snapshot<Version>, depends_on: DependsOn) -> bool {
         depends_on == DependsOn::Clock
     }

@@ -1,15 +1,15 @@
 //! Stops writes while earlier ones are stuck in their commit.
 //!
-//! A session that waits for a synchronous replica stays on the server after its client has disconnected. Each retry
-//! would leave another one, until the server runs out of connections. Only the server can distinguish that from a
-//! failover, which needs new connections. So the store queries it after a timeout, and also before its first write,
-//! because short-lived processes leave such sessions too.
+//! A session whose commit waits for a synchronous replica stays on the server after its client has disconnected. Each
+//! retry would leave another such session, until the server runs out of connections. To the client, a stuck commit
+//! looks like a failover, after which it does need new connections. So the store asks the server for stuck sessions
+//! after a timeout, and also before its first write, because short-lived processes leave such sessions too.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::SqlDriver;
 
-/// No write is sent while this many sessions are stuck.
+/// No write is sent while at least this many sessions are stuck in their commit.
 const MAX_STUCK: usize = 4;
 
 #[derive(Default)]
@@ -18,7 +18,7 @@ pub(super) struct StuckCommitCheck {
 }
 
 impl StuckCommitCheck {
-    /// Makes the next write check the server first.
+    /// Records that a request has timed out, so that the next write first checks the server for stuck commits.
     pub(super) fn record_timeout(&self) {
         self.is_known_healthy.store(false, Ordering::Relaxed);
     }

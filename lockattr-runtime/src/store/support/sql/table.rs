@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The table's name, unless the options set another.
 const DEFAULT_NAME: &str = "lockattr_lock";
-/// PostgreSQL's limit. MySQL allows one character more.
+/// PostgreSQL's maximum identifier length. MySQL allows one character more.
 const MAX_NAME_LEN: usize = 63;
 
 /// A table's name, with and without quotes.
@@ -86,8 +86,8 @@ impl TableName {
         )
     }
 
-    /// Makes the next error about a missing table include the statement again, for an explicit check whose error will
-    /// be read.
+    /// Makes the next error about a missing table include the `create table` statement again. Called before an explicit
+    /// check of the table, whose error the user will read.
     pub(crate) fn show_ddl_again(&self) {
         self.is_ddl_shown.store(false, Ordering::Relaxed);
     }

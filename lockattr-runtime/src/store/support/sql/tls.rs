@@ -22,21 +22,22 @@ pub(super) struct TlsParameters {
     mode: Option<SslMode>,
     /// The name of a parameter such as `ssl=true`, which enables TLS without choosing a mode.
     enabled_by: Option<String>,
-    /// The highest mode that a parameter requires, and its name.
+    /// The strictest TLS mode that any parameter requires, and the name of that parameter.
     min_mode: Option<(SslMode, String)>,
     skips_verification: bool,
-    /// sqlx's own names for the CA do not enable verification, and existing URLs depend on that.
+    /// Whether the parameter that names the CA also enables certificate verification. sqlx's own spellings,
+    /// `sslrootcert` and `sslca`, do not, and existing URLs depend on that.
     ca_enables_verification: bool,
-    /// Without a key, `sslcert` is Prisma's name for the CA.
+    /// Whether the certificate was given as `sslcert`. If there is no private key, that is Prisma's name for the CA.
     cert_may_be_ca: bool,
     uses_system_ca: bool,
     channel_binding: Option<bool>,
 }
 
 pub(crate) struct TlsConfig {
-    /// `None` means the driver's default.
+    /// The TLS mode, or `None` for the driver's default.
     pub(crate) mode: Option<SslMode>,
-    /// Whether the URL has `sslmode` itself.
+    /// Whether the URL has an `sslmode` parameter, as opposed to other parameters that imply a mode.
     pub(crate) is_mode_explicit: bool,
     pub(crate) files: Tls,
     /// Whether the URL explicitly disables certificate verification.
@@ -45,7 +46,8 @@ pub(crate) struct TlsConfig {
     pub(crate) channel_binding: Option<bool>,
 }
 
-/// Explains why `setting`, which requires channel binding, rejects a server that psql may accept.
+/// The note for a TLS error that explains why `setting`, which requires channel binding, makes lockattr reject a server
+/// that psql may accept.
 pub(crate) fn channel_binding_note(setting: &str) -> String {
     format!(
         "`{setting}` needs a verified certificate, because the driver has no channel binding; to opt out, set \
@@ -54,7 +56,8 @@ pub(crate) fn channel_binding_note(setting: &str) -> String {
 }
 
 impl TlsConfig {
-    /// Explains the verification that the URL's `channel_binding` implies.
+    /// Notes to append to a TLS error: one if the URL's `channel_binding=require` turned on certificate verification,
+    /// and otherwise none.
     pub(crate) fn verification_notes(&self) -> Vec<String> {
         let binds = self.channel_binding == Some(true);
         binds.then(|| channel_binding_note("channel_binding=require")).into_iter().collect()
@@ -122,7 +125,8 @@ impl TlsParameters {
         Ok(true)
     }
 
-    /// Applies the spellings that all stores accept. As in sqlx, the last of a repeated parameter wins.
+    /// Applies a TLS parameter that all stores accept, such as `ca=`, and returns whether `name` is one. As in sqlx,
+    /// the last of a repeated parameter wins.
     fn apply_common_parameter(&mut self, name: &str, normalized: &str, raw: &str) -> Result<bool, String> {
         let mut one = Tls::default();
         let is_applied = one.apply_parameter(if normalized == "serversslcert" { "ca" } else { name }, raw)?;
@@ -160,7 +164,8 @@ impl TlsParameters {
         self.min_mode = self.min_mode.take().max(Some((mode, name.to_owned())));
     }
 
-    /// `has_default_key` is whether the driver finds a private key in the environment.
+    /// Combines the parameters into the final TLS settings, or reports a contradiction. `has_default_key` is whether
+    /// the driver finds a private key in the environment.
     pub(super) fn resolve(mut self, has_default_key: bool) -> Result<TlsConfig, String> {
         if self.files.cert.is_some() && self.files.key.is_none() && !has_default_key {
             if self.cert_may_be_ca && self.files.ca.is_none() {
@@ -178,10 +183,12 @@ impl TlsParameters {
             self.require_mode(implied, "ca");
         }
         if self.channel_binding == Some(true) {
-            // sqlx has no channel binding, and sends the password to any server that requests it.
+            // sqlx has no channel binding, and sends the password to any server that requests it. Verifying the
+            // certificate protects the password instead.
             self.require_mode(SslMode::VerifyFull, "channel_binding");
         }
-        // `sslrootcert=system` overrides every mode, and existing URLs depend on that.
+        // Reject a URL that both disables and requires TLS. The exception is `sslrootcert=system`, which overrides
+        // every mode, because existing URLs depend on that.
         if let Some((_, name)) =
             self.min_mode.as_ref().filter(|(_, name)| is_disabled && name != "sslrootcert")
         {
@@ -190,7 +197,8 @@ impl TlsParameters {
             ));
         }
         let mode = self.mode.max(self.min_mode.map(|(mode, _)| mode));
-        // On PostgreSQL, a CA would turn verification back on.
+        // The URL opts out of verification, so drop the CA. On PostgreSQL, a CA in `require` mode would turn
+        // verification back on.
         if self.ca_enables_verification && self.skips_verification && mode == Some(SslMode::Require) {
             self.files.ca = None;
         }

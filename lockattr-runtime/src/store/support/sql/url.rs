@@ -7,7 +7,8 @@ use crate::store::support::url::{decode_name, normalize_name, percent_decode, sp
 
 /// Describes the URL parameters of an sqlx driver.
 pub(crate) struct DriverParameters {
-    /// The names that the driver reads, spelled exactly. One that ends in `[` is a prefix.
+    /// The parameter names that the driver reads, in their exact spelling. An entry that ends in `[`, such as
+    /// `options[`, matches every name that starts with it.
     pub(crate) supported: &'static [&'static str],
     /// The driver's name for each [`SslMode`].
     pub(crate) mode_names: [&'static str; 6],
@@ -16,15 +17,17 @@ pub(crate) struct DriverParameters {
     pub(crate) unsupported: &'static [UnsupportedParameter],
 }
 
-/// Parameters that request a guarantee about the connection, but that the driver does not read.
+/// A group of URL parameters that request a guarantee about the connection, such as a revocation check, but that the
+/// driver would silently ignore.
 pub(crate) struct UnsupportedParameter {
-    /// Their normalized names.
+    /// The parameter names, in lower case and without `-` and `_`.
     pub(crate) names: &'static [&'static str],
-    /// The values that request no extra guarantee.
+    /// The values that request no extra guarantee, and are therefore accepted.
     pub(crate) harmless_values: &'static [&'static str],
-    /// The lowest mode that gives the same guarantee.
+    /// The lowest TLS mode that provides the requested guarantee anyway. From this mode on, the parameters are
+    /// accepted.
     pub(crate) implied_by: Option<SslMode>,
-    /// The error's advice, which follows "the URL's `name=` ".
+    /// The rest of the error message, which begins with "the URL's `name=` ".
     pub(crate) advice: &'static str,
 }
 
@@ -41,10 +44,11 @@ pub(crate) struct DriverUrl {
     pub(crate) tls: TlsConfig,
 }
 
-/// Applies or rejects each security parameter, and drops other unknown parameters with a warning.
+/// Rewrites `url` so that it has only parameters that sqlx reads. Each security parameter is either translated or
+/// rejected, and other unknown parameters are dropped with a warning.
 pub(crate) fn rewrite(driver: &DriverParameters, url: &str) -> Result<DriverUrl, String> {
-    // sqlx drops what follows a `#`, and psql does not. Honouring a `host=` there would move existing locks to another
-    // server, so only the security parameters are applied.
+    // sqlx ignores everything after a `#`, whereas psql reads parameters there. Honouring a `host=` after the `#` would
+    // move existing locks to another server, so only security parameters are taken from that part.
     let (visible, fragment) = url.split_once('#').unwrap_or((url, ""));
     let hidden = split::pairs(fragment.split_once(['?', '&']).unwrap_or_default().1);
     let (base, rest) = (split::at_query(visible).0, split::at_query(url).1);

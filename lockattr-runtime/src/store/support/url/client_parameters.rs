@@ -11,7 +11,8 @@ pub(crate) fn strip_parameters(url: &str, is_irrelevant: impl Fn(&str) -> bool) 
     let is_ignored =
         |pair: &&str| pair.split_once('=').is_some_and(|(name, _)| is_irrelevant(&normalize_name(name)));
     let (ignored, kept): (Vec<&str>, Vec<_>) = query.split('&').partition(is_ignored);
-    // With an `@` after it, the `?` is probably part of an unencoded password.
+    // If an `@` follows the `?`, the apparent query is probably part of an unencoded password, so leave the URL
+    // unchanged.
     if ignored.is_empty() || rest.contains('@') {
         return url.into();
     }

@@ -8,7 +8,7 @@ use crate::store::support::tls::{Tls, parse_flag};
 /// The percent-decoded parts of a cluster's URL.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Address {
-    /// Each with its port.
+    /// The servers, each as `host:port`.
     pub(crate) hosts: Vec<String>,
     /// The username and password.
     pub(crate) user: Option<(String, String)>,
@@ -41,7 +41,8 @@ impl Address {
         })
     }
 
-    /// Removes the TLS parameters, and returns them if `url` has the scheme `secure` or contains `tls=true`.
+    /// Removes the TLS parameters from `self.parameters`. Returns their settings if TLS is enabled, either by
+    /// `tls=true` or because `secure` is the scheme of `url`.
     pub(crate) fn take_tls(&mut self, url: &str, secure: &str) -> Result<Option<Tls>, String> {
         let (scheme, _) = url.split_once(':').unwrap_or_default();
         let (mut enabled, mut tls) = (scheme.eq_ignore_ascii_case(secure).then_some(true), Tls::default());

@@ -32,8 +32,11 @@ pub(crate) fn extract_lockattr_parameters(url: &str) -> Result<(String, Vec<(Str
     Ok((format!("{location}{rest}"), ours))
 }
 
-/// Rejects a URL whose password has an unencoded `/` or `#`. The user would be parsed as the host, and the password's
-/// leading digits as the port, which errors show. A database name may contain an `@`, but no `/` or `:` after it.
+/// Rejects a URL whose password has an unencoded `/` or `#`. The username would be parsed as the host and the
+/// password's leading digits as the port, and error messages show both.
+///
+/// Such a URL has an `@` after the apparent host. A database name may contain an `@` too, so the `@` counts only if a
+/// `#` precedes it, or a `/` or `:` follows it.
 pub(crate) fn check_userinfo(url: &str) -> Result<(), String> {
     let (_, location) = url.split_once("://").unwrap_or_default();
     let (location, _) = split::at_query(location);
@@ -54,9 +57,11 @@ pub(crate) fn check_userinfo(url: &str) -> Result<(), String> {
 /// of the parameters that other clients use for it.
 pub(crate) type UrlComponent<'a> = (&'a str, &'a str, &'a [&'a str]);
 
-/// Rejects a parameter that contradicts a component in `used`. The driver ignores such a parameter, and honouring it
-/// now would allow a second holder while older processes still run. `reads` lists the names that the driver honours,
-/// and `form` is the URL format to suggest.
+/// Rejects a URL with a parameter that the driver ignores and that contradicts a component in `used`, such as a `db=`
+/// that names another database. Honouring the parameter would move the locks, and so allow a second holder while older
+/// lockattr versions still run.
+///
+/// `reads` lists the names that the driver honours, and `form` is the URL format that the error suggests.
 pub(crate) fn check_components(
     url: &str,
     reads: &[&str],
@@ -74,7 +79,8 @@ pub(crate) fn check_components(
     Ok(())
 }
 
-/// The values of the parameters whose normalized name is in `names`, except those spelled exactly as in `reads`.
+/// The decoded values of parameters that the driver ignores: those whose normalized name is in `names`, unless `reads`
+/// lists their exact spelling as one that the driver reads.
 pub(crate) fn ignored_values<'a>(
     url: &'a str,
     reads: &'a [&'a str],
@@ -113,7 +119,8 @@ pub(crate) fn normalize_name(name: &str) -> String {
     decode_name(name).to_ascii_lowercase().replace(['-', '_'], "")
 }
 
-/// `None` if a `%` is not followed by two hexadecimal digits, or if the result is not UTF-8.
+/// Decodes the `%XX` escapes in `text`. Returns `None` if a `%` is not followed by two hexadecimal digits, or if the
+/// result is not UTF-8.
 pub(crate) fn percent_decode(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();

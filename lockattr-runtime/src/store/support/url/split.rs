@@ -7,21 +7,22 @@ pub(crate) fn at_query(url: &str) -> (&str, &str) {
     url.split_once('?').unwrap_or((url, ""))
 }
 
-/// The name and value of each non-empty parameter. One without `=` has no value.
+/// The name and value of each non-empty parameter in `query`. The value is `None` if the parameter has no `=`.
 pub(crate) fn parameters(query: &str) -> impl DoubleEndedIterator<Item = (&str, Option<&str>)> {
     let parts = query.split('&').filter(|part| !part.is_empty());
     parts.map(|part| part.split_once('=').map_or((part, None), |(name, value)| (name, Some(value))))
 }
 
-/// Whether the parameter `name` of `query` may be part of a password with an unencoded `?` or `&`. No message or log
-/// may show it then.
+/// Whether what looks like the parameter `name` of `query` may really be part of a password with an unencoded `?` or
+/// `&`. If so, `name` must not appear in any message or log.
 pub(crate) fn may_be_password(query: &str, name: &str) -> bool {
     let mut earlier = parameters(query).map(|(other, _)| other).take_while(|other| *other != name);
     query.find(name).is_none_or(|at| query[at..].contains('@'))
         || earlier.any(|other| super::normalize_name(other).contains("pass"))
 }
 
-/// Returns `` `name=` `` after a space, or nothing if it may be part of a password.
+/// Formats a parameter name for an error message, as a space followed by `` `name=` ``. Returns an empty string if the
+/// name may be part of a password.
 pub(crate) fn quote_parameter(query: &str, name: &str) -> String {
     if may_be_password(query, name) { String::new() } else { format!(" `{}=`", name.escape_debug()) }
 }

@@ -11,7 +11,8 @@ use crate::store::support::sql::driver::SqlDriver;
 use crate::store::support::sql::login::ConnectError;
 
 impl<DB: SqlDriver> Pool<DB> {
-    /// Returns a new connection, or one that another request frees first. The handshake then finishes in the background.
+    /// Opens a new connection. If connecting is slow and another request frees a connection first, returns that one
+    /// instead, and finishes connecting in the background.
     pub(super) async fn grow(
         self: &Arc<Self>,
         is_urgent: bool,

@@ -19,12 +19,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct IdleList<C>(Arc<Mutex<State<C>>>);
 
 struct State<C> {
-    /// Each with the time of its last use, the most recent last.
+    /// The idle connections, each with the time of its last use. The most recently used is last.
     idle: Vec<(C, Moment)>,
-    /// Idle connections that may be dead. The next new connection replaces them.
+    /// Idle connections that may be dead, because another connection failed or stopped responding. They are not handed
+    /// out, and are closed when a new connection is added.
     suspects: Vec<(C, Moment)>,
     in_use: usize,
-    /// Requests that a held lock depends on. They are served first.
+    /// Renewals and releases that are waiting for a connection. They are served before `other_waiters`.
     urgent_waiters: Waiters<C>,
     other_waiters: Waiters<C>,
 }
@@ -59,7 +60,8 @@ impl<C> IdleList<C> {
         Some(self.wrap_connection(connection?))
     }
 
-    /// Adds a new connection, checked out to the request that opened it, and closes the suspects.
+    /// Adds a newly opened connection, checked out to the request that opened it. Also closes the idle connections that
+    /// were set aside as possibly dead.
     pub(crate) fn add(&self, connection: C) -> PoolConnection<C> {
         let suspects = {
             let mut state = self.state();
@@ -98,7 +100,7 @@ impl<C> IdleList<C> {
         state.idle.len() + state.in_use
     }
 
-    /// Stops handing out the connections that are idle now, but keeps them open.
+    /// Sets the currently idle connections aside as possibly dead. They stay open, but are no longer handed out.
     pub(super) fn mark_idle_as_suspect(&self) {
         let State { idle, suspects, .. } = &mut *self.state();
         suspects.append(idle);
@@ -110,15 +112,15 @@ impl<C> IdleList<C> {
         state.suspects.drain(..).map(|(connection, _)| self.wrap_connection(connection)).collect()
     }
 
-    /// Closes the idle connections and the suspects.
+    /// Closes all connections that are not in use, including those set aside as possibly dead.
     pub(crate) fn clear(&self) {
         self.mark_idle_as_suspect();
         let suspects = std::mem::take(&mut self.state().suspects);
         drop(suspects);
     }
 
-    /// Leaks the connections, which a forked child does not own and must not close. The mutex may be locked forever
-    /// there.
+    /// Leaks the connections in a forked child, which must not close its parent's connections. This does not lock the
+    /// mutex, which may be locked forever in the child.
     pub(crate) fn leak(&self) {
         std::mem::forget(self.clone());
     }

@@ -27,16 +27,19 @@ use super::stuck_commits::StuckCommitCheck;
 use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher, Limits, Priority};
 
-/// The limit on working connections. As many again may be open but unresponsive.
+/// The maximum number of responsive connections. The same number of unresponsive connections may be open in addition.
 pub(super) const MAX_CONNECTIONS: usize = 4;
-/// Neither acquisitions nor releases can occupy every connection, so a renewal waits behind a few of them at most.
+/// How many operations of each kind may run concurrently. Neither acquisitions nor releases can occupy every
+/// connection, so a renewal waits behind a few of them at most.
 const LIMITS: Limits =
     Limits { renewals: 8 * MAX_CONNECTIONS, releases: MAX_CONNECTIONS - 1, others: MAX_CONNECTIONS - 1 };
 /// After this long, a request that is connecting also accepts a connection that another request frees.
 const SLOW_CONNECT_THRESHOLD: Duration = Duration::from_millis(250);
-/// A connection that gets no response for this long may have lost its server. The idle ones then become suspects too.
+/// If a request gets no response for this long, the server may be gone, so the idle connections are set aside as
+/// possibly dead.
 const SILENCE_THRESHOLD: Duration = Duration::from_secs(1);
-/// Longer than the locker's own five-second timeout, so the locker has stopped waiting by then.
+/// How long a request waits for its response. This exceeds the locker's own five-second timeout, so the locker has
+/// stopped waiting by then.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Pool<DB: SqlDriver> {
@@ -45,13 +48,13 @@ pub(crate) struct Pool<DB: SqlDriver> {
     pub(crate) dispatcher: Dispatcher,
     in_flight: Semaphore,
     unresponsive_permits: Semaphore,
-    /// Limits the handshakes that outlive their request.
+    /// Limits how many connection attempts continue in the background after their request has taken another connection.
     handshakes: Arc<Semaphore>,
     stuck_commit_check: StuckCommitCheck,
 }
 
 impl<DB: SqlDriver> Pool<DB> {
-    /// Does not connect yet.
+    /// Creates an empty pool, which connects on the first request.
     pub(crate) fn new(connector: Connector<DB>) -> Self {
         Self {
             connector,
@@ -83,11 +86,13 @@ impl<DB: SqlDriver> Pool<DB> {
         if let Ok(response) = timeout(SILENCE_THRESHOLD, &mut request).await {
             return response;
         }
-        // A request that had to wait for its connection says nothing about those that are open.
+        // The response is late, so the idle connections may be dead. That does not follow if the request lost its time
+        // waiting for a connection.
         if was_sent_promptly.load(Ordering::Relaxed) {
             self.idle_list.mark_idle_as_suspect();
         }
-        // From here on this request does not hold up others, unless many connections are unresponsive.
+        // Exchange the in-flight permit and the dispatcher slot for an "unresponsive" permit, so that this slow request
+        // does not block others. If none is left, keep both.
         let _permit = match self.unresponsive_permits.try_acquire() {
             Ok(silent) => {
                 drop(permit);
@@ -96,7 +101,8 @@ impl<DB: SqlDriver> Pool<DB> {
             }
             Err(_) => permit,
         };
-        // A response shows that the server was merely slow.
+        // If a response does arrive, the server was merely slow, so ping the connections that were set aside in order
+        // to reuse them.
         request.await.inspect(|_| _ = self.check_suspects(RESPONSE_TIMEOUT))
     }
 
@@ -112,7 +118,8 @@ impl<DB: SqlDriver> Pool<DB> {
         was_sent_promptly.store(started.elapsed() < SLOW_CONNECT_THRESHOLD, Ordering::Relaxed);
         let mut opens_transaction = false;
         let rows = async {
-            // Operators can still inspect locks while commits are stuck.
+            // Skip the check for operations with `Priority::Other`, so that operators can still inspect locks while
+            // commits are stuck.
             if priority != Priority::Other && self.stuck_commit_check.are_stuck::<DB>(&mut connection).await?
             {
                 return Ok(None);
@@ -134,7 +141,8 @@ impl<DB: SqlDriver> Pool<DB> {
             }
             Ok(Err(error)) => {
                 match error.as_database_error() {
-                    // The server has skipped the message's `commit`. Closing the connection rolls back.
+                    // The error made the server skip the remaining statements, including the `commit`. Close the
+                    // connection to roll back the open transaction.
                     Some(cause) if opens_transaction && !DB::should_close_connection(cause) => {
                         drop(connection);
                     }
@@ -157,8 +165,8 @@ impl<DB: SqlDriver> Pool<DB> {
         }
     }
 
-    /// Returns an idle connection or opens a new one. If the server rejects that, waits for another request to return
-    /// one: a server at its connection limit must not prevent a renewal or release.
+    /// Returns an idle connection or opens a new one. If the server rejects the new connection, waits for another
+    /// request to return one: a server at its connection limit must not prevent a renewal or release.
     async fn checkout(
         self: &Arc<Self>,
         is_urgent: bool,
@@ -172,7 +180,8 @@ impl<DB: SqlDriver> Pool<DB> {
                 Ok(connection) => return unless_cancelled(connection),
                 Err(not_connected) => not_connected,
             };
-            // A server that has just rejected a connection is not slow, so a silent suspect is dead.
+            // If the server has just rejected a connection, it is responsive. An existing connection that does not
+            // answer a ping quickly is then dead, so a short timeout suffices.
             let ping_timeout = if is_from_server { SILENCE_THRESHOLD } else { RESPONSE_TIMEOUT };
             let deadline = match (self.check_suspects(ping_timeout), is_from_server) {
                 (_, true) => end,
@@ -198,7 +207,7 @@ fn unless_cancelled<C>(connection: PoolConnection<C>) -> Result<PoolConnection<C
 
 impl<DB: SqlDriver> fmt::Debug for Pool<DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The driver's options contain the password.
+        // Omit the fields, because the driver's options contain the password.
         f.debug_struct("Connections").field("server", &DB::PRODUCT_NAME).finish_non_exhaustive()
     }
 }

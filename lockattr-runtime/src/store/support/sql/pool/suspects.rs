@@ -1,8 +1,8 @@
-//! Returns suspects to the pool if they still work. These are idle connections set aside after a silence or an I/O
-//! error.
+//! Checks *suspects*: idle connections that were set aside as possibly dead, after another connection stopped
+//! responding or had an I/O error. Those that still work return to the pool.
 //!
-//! A new connection is preferred, because a former primary may respond to pings and yet commit nothing. But the server may
-//! be full or the credentials provider down, and then these are the only ones.
+//! A new connection is preferred, because a former primary may respond to pings and yet commit nothing. But if the
+//! server is at its connection limit or the credentials provider is down, the suspects are the only connections left.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use super::{MAX_CONNECTIONS, Pool};
 use crate::store::support::sql::driver::SqlDriver;
 
 impl<DB: SqlDriver> Pool<DB> {
-    /// Pings the suspects in the background, and returns whether there were any. Meanwhile they count as in use.
+    /// Pings, in the background, the connections that were set aside as possibly dead, and returns those that respond
+    /// to the pool. They count as in use during the ping. Returns whether there were any to ping.
     pub(super) fn check_suspects(&self, ping_timeout: Duration) -> bool {
         let suspects = self.idle_list.take_suspects();
         let has_suspects = !suspects.is_empty();
