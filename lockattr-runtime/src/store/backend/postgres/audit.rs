@@ -15,7 +15,8 @@ const UNSUPPORTED_PRODUCTS: [(&str, &str); 3] =
     [("CockroachDB", "CockroachDB"), ("-YB-", "YugabyteDB"), ("Redshift", "Amazon Redshift")];
 
 impl SqlStore<Postgres> {
-    /// Runs a query that locking does not depend on. Returns `None` if the server rejects it.
+    /// Runs a diagnostic query that locking does not depend on, and returns its last row. Returns `None` if the role
+    /// may not run the query or the server does not support it.
     async fn query_optional(&self, text: String) -> Result<Option<PgRow>, StoreError> {
         match self.query(text).await {
             Ok(mut rows) => rows.pop().ok_or_else(Postgres::unexpected_response).map(Some),
@@ -66,8 +67,9 @@ impl SqlStore<Postgres> {
         Ok(())
     }
 
-    /// Fails if the table is in none of the URL's `schemas`. The driver ignores that parameter, and honouring it now
-    /// would allow a second holder while older processes still run.
+    /// Fails unless the lock table is in one of `schemas`, the comma-separated value of a URL parameter such as
+    /// `schema=`. The driver ignores that parameter. Honouring it would move the locks, and so allow a second holder
+    /// while older lockattr versions still run.
     pub(super) async fn check_schema(&self, schemas: &str) -> Result<(), StoreError> {
         let table = &self.table;
         let rows = self.run(queries::select_schema(table)).await?;
@@ -94,7 +96,7 @@ impl SqlStore<Postgres> {
                 return audit_from_row(&row);
             }
         }
-        // A missing lock table causes the same errors.
+        // The audit queries also fail if the lock table is missing, so rule that out before reporting denied access.
         self.run(queries::check_table(&self.table)).await?;
         Ok(access_denied_audit())
     }
@@ -144,7 +146,8 @@ fn audit_from_row(row: &PgRow) -> Result<Audit, StoreError> {
                     `pg_stat_replication` and `pg_replication_slots`";
         findings.push(Finding::new(Level::P2, text));
     }
-    // This does not lower the level, since a table per tenant is a valid setup.
+    // Warn if another schema has a lock table of the same name. This does not lower the audit's guarantee level, since
+    // a table per tenant is a valid setup.
     if let Some(other) = row.try_get::<Option<&str>, _>("other_schema").map_err(Postgres::decode_error)? {
         let name: &str = row.try_get("name").map_err(Postgres::decode_error)?;
         let text = format!(

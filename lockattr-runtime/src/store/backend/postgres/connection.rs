@@ -18,7 +18,7 @@ impl SqlDriver for Postgres {
     const IS_WRITABLE_QUERY: Option<&'static str> =
         Some("select 1 where current_setting('transaction_read_only') = 'off'");
     const SESSION_SETUP: Option<&'static str> = None;
-    // The server truncates the text, so the store's statements are recognised by how they begin.
+    // `pg_stat_activity` truncates long queries, so lockattr's statements are recognised by how they begin.
     const STUCK_COMMITS_QUERY: &'static str = "\
         select 1 from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '5 seconds' \
         and query like 'set transaction isolation level read committed; set local lock_timeout%'";
@@ -45,7 +45,7 @@ impl SqlDriver for Postgres {
         match error.code().as_deref() {
             // Bad credentials, an unknown database, or an invalid setting in the URL.
             Some("28000" | "28P01" | "3D000" | INSUFFICIENT_PRIVILEGE | "42704" | "22023") => true,
-            // PgBouncer uses this code for outages too.
+            // PgBouncer uses this code for temporary outages too, so the message decides.
             Some("08P01") => {
                 ["authentication failed", "no such ", "config error", "SSL required", "unsupported startup"]
                     .iter()

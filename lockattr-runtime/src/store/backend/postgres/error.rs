@@ -16,12 +16,13 @@ pub(super) const INVALID_SCHEMA_NAME: &str = "3F000";
 const SERIALIZATION_FAILURE: &str = "40001";
 const IN_FAILED_TRANSACTION: &str = "25P02";
 pub(super) const READ_ONLY: &str = "25006";
-/// The server has terminated the session, and so aborted the transaction.
+/// The codes with which the server ends a session whose transaction has timed out. The transaction is rolled back.
 pub(super) const TRANSACTION_TIMEOUTS: [&str; 2] = ["25P03", "25P04"];
 const MULTI_KEY_CONFLICT: &str = "22P02";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
-/// Whether another caller changed one of several keys first. `apply_to_all` signals that with an invalid cast.
+/// Whether a multi-key write failed because another caller changed one of the records first. The SQL of
+/// `apply_rule_atomically` signals such a conflict with an invalid cast.
 pub(super) fn is_conflict(failed: &QueryError) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == MULTI_KEY_CONFLICT)
 }
@@ -58,8 +59,9 @@ pub(super) fn is_locked(failed: &QueryError) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == LOCK_NOT_AVAILABLE)
 }
 
-/// The classes "connection exception", "operator intervention" and "system error" (PostgreSQL's manual, "PostgreSQL
-/// Error Codes"), and 40003, after which it is unknown whether the transaction committed.
+/// Whether `code` means that the session may have ended, leaving it unknown whether the transaction committed. These
+/// are the classes "connection exception", "operator intervention", "system error" and "internal error" (PostgreSQL's
+/// manual, "PostgreSQL Error Codes"), and 40003, "statement completion unknown".
 pub(super) fn is_fatal(code: &str) -> bool {
     ["08", "57P", "58", "XX"].iter().any(|class| code.starts_with(class)) || code == "40003"
 }
@@ -99,13 +101,13 @@ fn is_permanent(code: &str) -> bool {
         || is_schema_mismatch(code)
 }
 
-/// Whether a table of that name exists with an incompatible definition.
+/// Whether `code` means that a table with the lock table's name exists, but has an incompatible definition.
 fn is_schema_mismatch(code: &str) -> bool {
     matches!(code, "42703" | "42804" | "42809" | "42883" | "42P10" | "23502")
 }
 
-/// Explains the failure of a pin, which runs in the application's transaction. `None` if its database has no
-/// such table.
+/// Converts the failure of a pin, which runs in the application's transaction, to a `StoreError`. Returns `None` if
+/// that transaction's database has no lock table.
 pub(super) fn pin_error(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
     let code = error.as_database_error().and_then(DatabaseError::code);
     Some(StoreError::refused(match code.as_deref() {

@@ -46,11 +46,12 @@ pub struct PostgresStore(SqlStore<Postgres>);
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
-    /// The schema of an unqualified table, once it has been checked.
+    /// The schema that contains the lock table, if the table's name has none. It is set when the table is checked.
     schema: OnceLock<String>,
     notifies: bool,
     listener: Listener,
-    /// Hashes of keys that are probably held.
+    /// Hashes of keys that are probably held. An attempt on such a key also reads its record, which saves a second
+    /// request.
     contended_keys: [AtomicU64; 32],
 }
 

@@ -140,7 +140,7 @@ impl PostgresOptions {
     pub async fn connect(mut self, url: &str) -> Result<PostgresStore, LockError> {
         let target = self.parse_url(url).map_err(|reason| LockError::Setup { reason })?;
         let migrate = self.sql.migrate;
-        // A schema in the table name overrides all others.
+        // If the table name includes a schema, the URL's schema parameters are irrelevant and need no check.
         let schemas: Vec<_> = if self.sql.table.unquoted().contains('.') {
             Vec::new()
         } else {
@@ -156,7 +156,8 @@ impl PostgresOptions {
         Ok(store)
     }
 
-    /// Errors must not repeat any part of the URL: the password may be anywhere in it.
+    /// Applies the URL's `lockattr_` parameters to these options, and parses the rest for the driver. Errors must not
+    /// repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn parse_url(&mut self, url: &str) -> Result<ParsedUrl<PgConnectOptions>, String> {
         let accepted = "`lockattr_migrate=` and `lockattr_notify=` with `true` or `false`, `lockattr_table=name`, and the \
                         driver's own, such as `sslmode=`";

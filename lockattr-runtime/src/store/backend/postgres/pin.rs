@@ -15,7 +15,8 @@ impl PinStore for PostgresStore {
 
     async fn pin_leases(&self, leases: &[Lease], transaction: &mut PgConnection) -> Result<bool, StoreError> {
         let text = AssertSqlSafe(queries::pin(&self.0.table, leases.len()));
-        // A proxy does not change connections within a transaction, so the statement may be prepared.
+        // Binding parameters prepares the statement. That is safe even behind a connection pooler, which does not
+        // switch connections within a transaction.
         let mut query = sqlx::query(text).persistent(false);
         for lease in leases {
             query = query.bind(&*lease.key).bind(lease.owner.as_uuid().as_bytes().as_slice());

@@ -1,9 +1,10 @@
 //! Builds the SQL statements.
 //!
-//! Each runs in its own transaction, except `pin`, which runs in the application's. A transaction starts with two local
-//! settings. Under `read committed`, a statement that waited for a row continues with that row's newest version. The
-//! lock timeout keeps a long transaction that pins a record from exhausting the connections. All times are
-//! `clock_timestamp()`, because `now()` is the start of the transaction, which may be long ago.
+//! Each runs in its own transaction, except those for pinning, which run in the application's. A transaction starts
+//! with two local settings. The isolation level is `read committed`, so a statement that waited for a row continues
+//! with that row's newest version. The lock timeout keeps a long transaction that pins a record from exhausting the
+//! connections. All times are `clock_timestamp()`, because `now()` is the start of the transaction, which may be long
+//! ago.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ pub(super) const RENEW_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 pub(super) const CLOCK: &str = "clock_timestamp()";
 pub(super) const NOW_US: &str = "(extract(epoch from clock_timestamp()) * 1000000)::bigint";
 
-/// The columns of a record `l`, in the form that `RecordRow` decodes.
+/// The select list that `RecordRow` decodes. The lock table must have the alias `l`.
 pub(super) const COLUMNS: &str = "\
 encode(convert_to(l.lock_key, 'UTF8'), 'hex') as lock_key, encode(uuid_send(l.owner), 'hex') as owner, \
 encode(uuid_send(l.last_owner), 'hex') as last_owner, l.token, \
@@ -53,8 +54,8 @@ pub(super) fn ddl(table: &TableName) -> String {
     )
 }
 
-/// Creates the table, and its schema if that is missing. `create schema if not exists` would need the privilege even if
-/// the schema exists.
+/// Builds SQL that creates the table, and its schema if that is missing. It avoids `create schema if not exists`, which
+/// needs the `create` privilege even if the schema exists.
 pub(super) fn migrate(table: &TableName) -> String {
     let Some((schema, _)) = table.quoted().split_once('.') else { return ddl(table) };
     format!(
@@ -63,7 +64,7 @@ pub(super) fn migrate(table: &TableName) -> String {
     )
 }
 
-/// Fails if the table is missing, incompatible or not readable.
+/// Builds a query that fails if the table is missing, incompatible or not readable.
 pub(super) fn check_table(table: &TableName) -> String {
     format!("{BEGIN}select {COLUMNS} from {} l limit 0", table.quoted())
 }
@@ -75,12 +76,13 @@ pub(super) const SELECT_SERVER_STATUS: &str = "\
 select pg_is_in_recovery() as is_standby, current_setting('transaction_read_only') = 'on' as is_read_only, \
 current_setting('server_version_num')::bigint as version";
 
-/// Whether the role, not the server, is configured to be read-only.
+/// Selects, as `is_of_user`, whether the read-only setting comes from the role or the connection rather than from the
+/// server's configuration.
 pub(super) const READ_ONLY_SOURCE: &str = "\
 select source in ('client', 'database user', 'user') as is_of_user from pg_settings \
 where name = 'default_transaction_read_only'";
 
-/// The schema that contains the table, or in which it would be created.
+/// Builds a query for the schema that contains the table, or in which the table would be created.
 pub(super) fn select_schema(table: &TableName) -> String {
     format!(
         "select coalesce((select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace \
@@ -90,7 +92,8 @@ pub(super) fn select_schema(table: &TableName) -> String {
 }
 
 pub(super) fn text_literal(value: &str) -> String {
-    // None of these bytes can end a literal, which the server plans much faster than a conversion.
+    // If the value has only bytes that cannot end a string literal, write it as a plain literal. The server plans that
+    // much faster than the hex conversion below.
     if value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"\x01:._-/{}".contains(&byte)) {
         return format!("E'{}'::text", value.replace('\x01', "\\x01"));
     }
@@ -110,10 +113,10 @@ fn now_plus(micros: i64) -> String {
     format!("{CLOCK} + {micros} * interval '1 microsecond'")
 }
 
-/// Grants a key that is released or new, unless this owner was its last holder.
+/// Builds SQL that grants a key that is released or new, unless the lease's owner was its last holder.
 ///
-/// Returns the last token in `granted`. With `returns_record`, it always returns a row, which also contains the
-/// previous record. That saves a request if the key is held, but is 25% slower.
+/// The column `granted` has the last fencing token of the grant. With `returns_record`, the statement always returns a
+/// row, which also contains the previous record. That saves a request if the key is held, but is 25% slower.
 pub(super) fn try_acquire(table: &TableName, lease: &Lease, returns_record: bool) -> String {
     let (tokens, ttl) = (u64::from(lease.tokens.max(1)), micros(lease.ttl));
     let (table, key, owner, end) =
@@ -122,7 +125,8 @@ pub(super) fn try_acquire(table: &TableName, lease: &Lease, returns_record: bool
         "l.expires_at is null and l.last_owner is distinct from {owner} and l.token <= {}",
         MAX_TOKEN - tokens
     );
-    // Without this check, a rejected attempt would lock the row.
+    // Skip the insert if the existing row is not free. Otherwise its `on conflict` clause would lock the row even
+    // though the attempt is rejected.
     let blocking_row = if returns_record {
         "seen where not is_plain".to_owned()
     } else {
@@ -152,7 +156,7 @@ pub(super) fn try_acquire(table: &TableName, lease: &Lease, returns_record: bool
     )
 }
 
-/// Moves the expiry of a live lease forward. Returns a row if it did.
+/// Builds SQL that extends an unexpired lease, and returns a row if it did.
 pub(super) fn try_renew(table: &TableName, lease: &Lease) -> String {
     let ttl = micros(lease.ttl);
     format!(
@@ -170,8 +174,8 @@ pub(super) fn try_renew(table: &TableName, lease: &Lease) -> String {
 /// process names the table.
 const CHANNEL_PREFIX: &str = "lockattr:";
 
-/// A startup setting that identifies a session opened for this store. Most poolers drop or reject it, which keeps
-/// `LISTEN` out of shared sessions.
+/// A custom setting that the listener sends on connecting, and reads back to confirm that the server session is its
+/// own. Most connection poolers drop or reject the setting, which keeps `LISTEN` out of shared sessions.
 pub(super) const LISTENER_SETTING: &str = "lockattr.listens";
 
 /// Selects the table's channel as `channel`, and whether the session has `LISTENER_SETTING` as `is_own`.
@@ -183,13 +187,14 @@ pub(super) fn select_channel(table: &TableName) -> String {
     )
 }
 
-/// An extra `returning` column that notifies listeners of the key of `l`. Empty unless `notifies`.
+/// An extra `returning` column that calls `pg_notify` with the key of the updated row, whose alias must be `l`. Empty
+/// unless `notifies` is set.
 pub(super) fn notify_clause(notifies: bool) -> String {
     let clause = format!(", pg_notify('{CHANNEL_PREFIX}' || l.tableoid, l.lock_key)::text as told");
     if notifies { clause } else { String::new() }
 }
 
-/// Releases a lease. Returns a row if it did.
+/// Builds SQL that releases a lease, and returns a row if it did.
 pub(super) fn try_release(table: &TableName, lease: &Lease, notifies: bool) -> String {
     format!(
         "{BEGIN}update {} l set owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK} \
@@ -201,11 +206,11 @@ pub(super) fn try_release(table: &TableName, lease: &Lease, notifies: bool) -> S
     )
 }
 
-/// Locks the rows that match `held` until the transaction ends. Returns in `is_held` whether `count` of them have
-/// unexpired leases.
+/// Builds a query that locks the rows that match the condition `held` until the transaction ends. It returns, as
+/// `is_held`, whether `count` of them have unexpired leases.
 ///
-/// Locking may take a while, so the clock is read afterwards: the planner never inlines a locking subquery into the
-/// outer query. The rows are locked in the order in which acquisitions write them, which prevents deadlocks.
+/// Locking may take a while, so the outer query reads the clock afterwards; the planner never inlines a locking
+/// subquery. The rows are locked in the order in which acquisitions write them, which prevents deadlocks.
 fn lock_held_rows(table: &TableName, held: &str, count: usize) -> String {
     format!(
         "with kept as (select l.expires_at from {} l where {held} order by l.lock_key for share) \
@@ -214,15 +219,16 @@ fn lock_held_rows(table: &TableName, held: &str, count: usize) -> String {
     )
 }
 
-/// Whether the owners `$2`, `$4`, … hold the keys `$1`, `$3`, …. They are parameters because the application may log
-/// the text of the statement.
+/// Builds a query that pins `count` keys, bound as `$1`, `$3`, …, and returns whether the owners `$2`, `$4`, … hold
+/// them. They are bound parameters because the application may log the SQL, and owners are secret.
 pub(super) fn pin(table: &TableName, count: usize) -> String {
     let is_own = |n: usize| format!("l.lock_key = ${} and uuid_send(l.owner) = ${}", 2 * n + 1, 2 * n + 2);
     lock_held_rows(table, &(0..count).map(is_own).collect::<Vec<_>>().join(" or "), count)
 }
 
-/// Fails unless each key is held by the lease with the given last token. The SQL contains tokens rather than owners,
-/// since a token cannot release a lock.
+/// Builds a statement that pins `keys`, and fails unless each key's record is held and has the given token. It
+/// identifies leases by token rather than by owner, because the application may log the SQL and a token cannot release
+/// a lock.
 pub(super) fn pin_or_fail(table: &TableName, keys: &[(&str, FencingToken)]) -> String {
     let is_own = |(key, token): &(&str, FencingToken)| {
         format!("l.lock_key = {} and l.token = {token} and l.owner is not null", text_literal(key))
@@ -235,8 +241,8 @@ pub(super) fn pin_or_fail(table: &TableName, keys: &[(&str, FencingToken)]) -> S
     )
 }
 
-/// Whether the records of all `leases` still have their owners, and another transaction has locked one of them. It
-/// waits for no lock and changes nothing, so the server need not wait for its disk or a replica.
+/// Builds a query for whether the records of all `leases` still have their owners, and another transaction has locked
+/// one of them. The query waits for no lock and changes nothing, so its commit need not wait for the disk or a replica.
 pub(super) fn is_pinned(table: &TableName, leases: &[Lease]) -> String {
     let is_own = |lease: &Lease| {
         format!("l.lock_key = {} and l.owner = {}", text_literal(&lease.key), uuid_literal(lease.owner))
@@ -252,8 +258,8 @@ pub(super) fn is_pinned(table: &TableName, leases: &[Lease]) -> String {
     )
 }
 
-/// Lists held records. Index scans are off because they would fetch a page for every free record, whereas other scans
-/// read each page once.
+/// Builds a query for one page of the held records. Index scans are disabled because they would fetch a table page for
+/// every free record, whereas other scans read each page once.
 pub(super) fn list_page(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
     let after = after.map_or(String::new(), |after| format!(" and l.lock_key > {}", text_literal(after)));
     format!(
@@ -277,14 +283,15 @@ pub(super) fn collect(table: &TableName, retention: Duration, limit: usize) -> S
     )
 }
 
-/// Counts the replicas, excluding backups and change data capture, which the server also lists as such. An unprivileged
-/// user can see their names but not their states.
+/// A query that counts the replicas. It excludes backups and change data capture, which `pg_stat_replication` also
+/// lists. Backups are recognised by name too, because an unprivileged user cannot see their `state`.
 pub(super) const COUNT_REPLICAS: &str = "\
 select count(*) from pg_stat_replication r where r.state is distinct from 'backup' \
 and coalesce(r.application_name, '') not in ('pg_basebackup', 'pg_receivewal') and not exists \
 (select 1 from pg_replication_slots s where s.active_pid = r.pid and s.slot_type = 'logical')";
 
-/// `replicas` is the SQL expression that counts the replicas.
+/// Builds the query for the server and table settings that the audit checks. `replicas` is the SQL expression that
+/// counts the replicas.
 pub(super) fn audit(table: &TableName, replicas: &str) -> String {
     format!(
         "select current_setting('fsync') as fsync, current_setting('synchronous_commit') as synchronous_commit, \
@@ -305,7 +312,7 @@ pub(super) fn audit(table: &TableName, replicas: &str) -> String {
 mod tests {
     use super::*;
 
-    /// `materialized` needs PostgreSQL 12, and 11 is supported.
+    /// The keyword `materialized` needs PostgreSQL 12, but lockattr supports 11.
     #[test]
     fn pin_statements_avoid_keywords_that_postgres_11_lacks() {
         let table = TableName::default('"');

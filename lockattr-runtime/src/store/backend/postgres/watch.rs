@@ -16,14 +16,15 @@ use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 use crate::store::support::sql::{Pool, SqlDriver, TableName};
 
-/// Applies to connecting, and to each request.
+/// The timeout for connecting, and for each request on the listening connection.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the store checks that the connection still works and the table is still the same.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// A pooler either drops the listener's setting, or rejects it with these words.
+/// The error with which a connection pooler rejects `LISTENER_SETTING`. If a pooler silently drops the setting instead,
+/// the listener reports this error itself.
 const POOLER_ERROR: &str = "unsupported startup parameter";
 
-/// Receives notifications until that fails, and returns the reason.
+/// Forwards release notifications to `wakes` until the connection fails, and returns the reason for the failure.
 pub(super) async fn listen(pool: Arc<Pool<Postgres>>, table: TableName, wakes: Broadcast) -> StoreError {
     let options = match pool.connector.primary_options().await {
         Ok(options) => options,
@@ -32,7 +33,7 @@ pub(super) async fn listen(pool: Arc<Pool<Postgres>>, table: TableName, wakes: B
     let address = Postgres::address(&options);
     StoreError::refused(match receive(options, &table, &wakes).await {
         Ok(()) => "the `LISTEN` connection was lost".to_owned(),
-        // Reconnecting would not help.
+        // The connection goes through a pooler, so reconnecting would not help. Never return, which prevents retries.
         Err(error) if error.to_string().contains(POOLER_ERROR) => {
             tracing::debug!("`LISTEN` does not work through a connection pooler, so waiters poll");
             pending().await
@@ -66,7 +67,7 @@ async fn receive(options: PgConnectOptions, table: &TableName, wakes: &Broadcast
             };
             timeout(TIMEOUT, subscribe).await.map_err(|_| timed_out())??;
             subscribed = channel;
-            // The server does not repeat earlier notifications. This makes every waiter poll once.
+            // Notifications sent before this subscription are lost, so make every waiter poll once.
             wakes.notify_lagged();
         }
         let next_check = Instant::now() + CHECK_INTERVAL;

@@ -1,6 +1,5 @@
-//! Acquires, renews or releases many keys in one statement.
-//!
-//! Invariant: a batch waits only while it inserts, which it does first and in key order. Locked rows are skipped.
+//! Invariant: a batch can wait for another transaction only while it inserts new rows, which it does first and in key
+//! order. Existing rows that are locked are skipped.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -16,7 +15,8 @@ use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::batch::{Applied, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, hexadecimal, micros};
 
-/// The statistics of a lock table are often stale, and the planner would then scan it for every batch.
+/// Settings that make the planner use the primary key's index. A lock table's statistics are often stale, and the
+/// planner would then scan the whole table for every batch.
 const FORCE_INDEX_SCAN: &str = "set local enable_seqscan = off; set local enable_hashjoin = off; \
                         set local enable_mergejoin = off; set local jit = off; ";
 
@@ -39,7 +39,8 @@ fn decode_applied(row: &PgRow, leases: &[Lease]) -> Result<(usize, Applied), Sto
     Ok((index, Applied::new(u64::try_from(token).unwrap_or_default(), leases[index].ttl)))
 }
 
-/// An array literal, which the server parses much faster than a `values` list.
+/// Builds an `unnest(…)` expression that yields one value per lease. It uses an array literal, which the server parses
+/// much faster than a `values` list.
 fn unnest_column<T: Display>(leases: &[Lease], sql_type: &str, value: impl Fn(&Lease) -> T) -> String {
     let values: Vec<_> = leases.iter().map(|lease| value(lease).to_string()).collect();
     format!("unnest('{{\"{}\"}}'::{sql_type}[])", values.join("\",\""))
@@ -50,8 +51,8 @@ fn unnest_text_column(leases: &[Lease], text: impl Fn(&Lease) -> &str) -> String
     format!("convert_from(decode({digits}, 'hex'), 'UTF8')")
 }
 
-/// The batched form of `try_acquire`, `try_renew` or `try_release` in `queries`. It returns the key and token of each
-/// changed row, and only the key for a release that has nothing to release.
+/// Builds the batched form of `acquire_sql`, `renew_sql` or `release_sql` in `queries`. The statement returns the key
+/// and token of each changed row, and the key with a null token for a release whose owner is not in the record.
 fn statement(table: &TableName, kind: BatchKind, leases: &[Lease], notifies: bool) -> String {
     let table = table.quoted();
     let end = format!("{CLOCK} + a.ttl * interval '1 microsecond'");
@@ -105,7 +106,8 @@ fn statement(table: &TableName, kind: BatchKind, leases: &[Lease], notifies: boo
             )
         }
     };
-    // The quoted names cannot shadow the user's table.
+    // The names of the `with` queries contain a space, so they cannot shadow the lock table, whose name cannot have
+    // one.
     format!(
         "{begin}{FORCE_INDEX_SCAN}with \"the batch\" as (select {columns}), \
          \"locked rows\" as (select a.* from \"the batch\" a, lateral (select from {table} l \

@@ -29,7 +29,8 @@ impl SqlStore<Postgres> {
             let at = snapshots.last().map(|snapshot| snapshot.at).unwrap_or_default();
             let mut records: Vec<_> = snapshots.iter().map(|snapshot| snapshot.record.clone()).collect();
             let (response, events) = rule(&mut records, at)?;
-            // A repeated grant is written again, for the reason given at `must_write`.
+            // Write a repeated grant again although its records are unchanged, because the first write may not have
+            // reached the synchronous replicas. See `must_write`.
             let writes_all = is_grant(&response);
             let changes = leases
                 .iter()
@@ -38,7 +39,8 @@ impl SqlStore<Postgres> {
                 .filter(|((_, snapshot), after)| writes_all || snapshot.record != **after);
             let statements = changes.map(|((lease, snapshot), after)| {
                 let notifies = self.state.notifies && events.contains(&Event::Freed(Arc::clone(&lease.key)));
-                // If another caller has changed one of the records, the invalid cast rolls back the other writes.
+                // If another caller has changed this record, the statement casts a message to `int`. That fails, and so
+                // rolls back the writes to the other keys.
                 let text = format!(
                     "with done as ({}) select (case when count(*) = 1 then '1' else 'lockattr: another caller was faster \
                      with one of several keys, so it tries again' end)::int from done; ",

@@ -1,7 +1,7 @@
 //! The PostgreSQL dialect: reads and conditionally replaces rows, for the rules in `rules::ops`.
 //!
-//! Invariant: a row version is identified by its `xmin`, which every write by any program changes, and also by its
-//! lease, because the server reuses the ID of a transaction that it lost in a crash.
+//! Invariant: a conditional write compares the row's `xmin`, which every write by any program changes. It also compares
+//! the token, owner and expiry, because `xmin` is a transaction ID, and the server reuses IDs that it lost in a crash.
 
 mod batch;
 mod many;
@@ -59,7 +59,8 @@ impl Dialect for Postgres {
         if !is_read_only {
             return error;
         }
-        // The connection that got the error is closed, so this query reaches the current primary.
+        // The pool has closed the connection that got the read-only error, so this query reaches the current primary.
+        // It finds out whether the role or the server is read-only.
         let text = format!("{}; {}", queries::SELECT_SERVER_STATUS, queries::READ_ONLY_SOURCE);
         let server = store.query(text).await.ok();
         let is = |column| server.iter().flatten().find_map(|row| row.try_get::<bool, _>(column).ok());
@@ -188,7 +189,8 @@ fn begin_for_current_priority() -> String {
     }
 }
 
-/// Reads a row for each key, with the server's time. If a key has no record, its row has only the time.
+/// Builds a query that returns a row for each key, with the server's time. If a key has no record, its row has only the
+/// time.
 fn select_records(table: &TableName, keys: &[&str]) -> String {
     let rows: Vec<_> =
         keys.iter().enumerate().map(|(n, key)| format!("({n}, {})", text_literal(key))).collect();
@@ -200,7 +202,8 @@ fn select_records(table: &TableName, keys: &[&str]) -> String {
     )
 }
 
-/// Replaces the record in `snapshot` with `after`. Returns a row unless the record has changed in the meantime.
+/// Builds a statement that replaces the record in `snapshot` with `after`. It returns a row unless the record has
+/// changed since the snapshot.
 fn replace_statement(
     table: &TableName,
     key: &str,

@@ -1,8 +1,9 @@
 //! Reads a key's waitlist, and appends a new waiter to it in the same message.
 //!
-//! lockattr 0.1.3 also stores a note in the waitlist's `host`, and a row for each waiter that requests a grant on
-//! release. Those rows are never held, so `list` omits them and `collect` removes them. Such a waiter also polls, and a
-//! 0.1.3 holder simply frees the key if the first waiter has made no such request.
+//! Compatibility: lockattr 0.1.3 also stores a note in the `host` column of the waitlist's row, and an extra row for
+//! each waiter that asks to be granted the key on release. Those rows are never held, so `list` omits them and
+//! `collect` removes them. Versions can be mixed, because such a waiter also polls, and a 0.1.3 holder simply frees the
+//! key if the first waiter has no such row.
 
 use sqlx::postgres::Postgres;
 
@@ -15,7 +16,8 @@ use crate::store::support::sql::{SqlStore, StoreResult, TableName, micros};
 
 /// The length of an entry in the waitlist's `label` column, with its separator.
 const ENTRY_BYTES: usize = 47;
-/// The table's statistics are often stale, and losing an entry in a crash affects only the order of waiters.
+/// Settings for a waitlist transaction. Sequential scans are off because the table's statistics are often stale. The
+/// commit is asynchronous because losing an entry in a crash affects only the order of waiters.
 const SETTINGS: &str = "set local enable_seqscan = off; set local synchronous_commit = off; ";
 
 pub(super) async fn update(
@@ -41,7 +43,8 @@ pub(super) async fn update(
     waitlist::update(store, lease, request, snapshots).await
 }
 
-/// Appends an entry without reading the list, so that concurrent arrivals do not conflict.
+/// Builds SQL that appends a waiter to the waitlist's row. It does not depend on an earlier read of the list, so
+/// waiters that arrive concurrently do not conflict.
 fn append(table: &TableName, list: &str, mode: Mode, request: WaitlistRequest) -> String {
     let id = text_literal(&format!("{:016x}", request.id.0));
     let entry = format!(

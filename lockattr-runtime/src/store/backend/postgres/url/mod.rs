@@ -12,7 +12,8 @@ use crate::store::support::sql::url::{
 use crate::store::support::sql::{ParsedUrl, SslMode, TableName, UrlComponent, check_components};
 use crate::store::support::url::split;
 
-/// The names are those of libpq (PostgreSQL's manual, "Parameter Key Words"), and some of other languages' drivers.
+/// How to treat the parameters of a PostgreSQL URL. The names are those of libpq (PostgreSQL's manual, "Parameter Key
+/// Words"), and some of other languages' drivers.
 const DRIVER: DriverParameters = DriverParameters {
     supported: &[
         "host", "hostaddr", "port", "dbname", "user", "password", "application_name", "options", "options[",
@@ -68,7 +69,8 @@ const INVALID_URL_MESSAGE: &str = "invalid PostgreSQL URL; use `postgres://user:
 const REPEATED_HOST_WARNING: &str = "the URL repeats `host=`, and only the last one is used; for failover between a primary and \
     its standbys, write `host=a,b`";
 
-/// Errors must not repeat any part of the URL: the password may be anywhere in it.
+/// Parses `url` into the driver's options for each host. Errors must not repeat any part of the URL: the password may
+/// be anywhere in it.
 pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<PgConnectOptions>, String> {
     let url = match split_at_hosts(url) {
         (before, "", after) if before.ends_with('@') => &move_credentials_to_query(before, after),
@@ -83,14 +85,16 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<PgConnectO
         hosts.push(options);
     }
     let mut target = tls::apply(&rewritten.tls, hosts)?;
-    // Treating repeated `host=` parameters as a list would send existing URLs to a different server.
+    // Only warn about repeated `host=` parameters, of which the last one wins. Treating them as a list would send
+    // existing URLs to a different server.
     if query_pairs(url).filter(|(name, _)| *name == "host").count() > 1 {
         target.warnings.push(REPEATED_HOST_WARNING.to_owned());
     }
     Ok(target)
 }
 
-/// Returns a URL for each entry of libpq's comma-separated lists. A list with one entry applies to all hosts.
+/// Splits a URL with libpq's comma-separated lists of hosts and ports into one URL per host. A single value, such as
+/// one port, applies to all hosts.
 fn split_hosts(url: &str) -> Result<Vec<String>, String> {
     let list = |text: &str| -> Vec<String> {
         text.replace("%2C", ",").replace("%2c", ",").split(',').map(str::to_owned).collect()
@@ -131,14 +135,15 @@ fn check_location(url: &str, options: &PgConnectOptions, table: &TableName) -> R
     check_components(url, &["host", "hostaddr", "port", "dbname"], &used, form)
 }
 
-/// Runs `read` with logging off. Without a password, the driver searches `~/.pgpass` and logs its malformed lines.
+/// Runs `read` with logging off. If a URL has no password, the driver searches `~/.pgpass` and logs its malformed
+/// lines, which may contain passwords.
 fn without_logging<T>(read: impl FnOnce() -> T) -> T {
     static LOG_LEVEL_LOCK: Mutex<()> = Mutex::new(());
     if dispatcher::has_been_set() {
         return dispatcher::with_default(&Dispatch::none(), read);
     }
-    // The program may get its events through the `log` crate. Setting a dispatcher, even briefly, would stop that
-    // permanently.
+    // With no `tracing` dispatcher, the program may receive events through the `log` crate. Setting a dispatcher, even
+    // briefly, would end that forwarding permanently, so turn off `log` instead.
     let _guard = LOG_LEVEL_LOCK.lock();
     let level = log::max_level();
     log::set_max_level(log::LevelFilter::Off);

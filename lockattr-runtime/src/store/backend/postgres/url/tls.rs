@@ -8,7 +8,7 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use crate::store::support::sql::{ParsedUrl, SslMode, TlsConfig, channel_binding_note};
 
-/// Variables for checks that the driver lacks, each with the values that request no check.
+/// libpq's environment variables that request checks that sqlx lacks, each with the values that request no check.
 const UNSUPPORTED_VARIABLES: [(&str, &[&str]); 7] = [
     ("PGSSLCRL", &[]),
     ("PGSSLCRLDIR", &[]),
@@ -87,8 +87,8 @@ pub(super) fn apply(
         Some(path) => (false, Some(PathBuf::from(path)).filter(|path| path.exists())),
         None => (false, default_file("root.crt")),
     };
-    // libpq ignores the mode on a Unix socket, where PostgreSQL offers no TLS. A socket may be a tunnel, though, so
-    // TLS is still used if offered, and verification that the URL itself requests is never dropped.
+    // libpq ignores the TLS mode on a Unix socket, where PostgreSQL offers no TLS. A socket may be a tunnel, though, so
+    // TLS is still used if the server offers it, and verification that the URL itself requests is never dropped.
     let mut socket_verifies =
         url.mode >= Some(SslMode::VerifyCa) || url.mode == Some(SslMode::Require) && url.files.ca.is_some();
     let mut verification_notes = url.verification_notes();
@@ -107,7 +107,8 @@ pub(super) fn apply(
         mode = SslMode::VerifyFull;
         verification_notes.push(verification_enabled_by("PGSSLROOTCERT=system"));
     }
-    // With `prefer`, libpq falls back to plain text, so a default CA guarantees nothing.
+    // A CA from the environment counts only from `require` on. In `prefer` mode libpq falls back to plain text, so such
+    // a CA guarantees nothing.
     let has_ca = url.files.ca.is_some() || default_ca.is_some() && mode >= SslMode::Require;
     if has_ca && mode == SslMode::Require {
         mode = SslMode::VerifyCa;
@@ -122,7 +123,8 @@ pub(super) fn apply(
         let mode = if is_socket(&options) && !socket_verifies { mode.min(SslMode::Prefer) } else { mode };
         let options = match &default_ca {
             Some(path) => options.ssl_root_cert(path),
-            // The driver would treat `system` as a path.
+            // Override `PGSSLROOTCERT=system` with an empty list of extra CAs, because the driver would treat `system`
+            // as a file path.
             None if uses_system_ca => options.ssl_root_cert_from_pem(Vec::new()),
             None => options,
         };
