@@ -12,13 +12,14 @@ use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::sql::{SqlDriver as _, SqlStore};
 
-/// Long enough for a failover to finish before the former primary gives up on its replicas.
+/// The shortest safe timeout for semi-synchronous replication. It is long enough for a failover to finish before the
+/// former primary stops waiting for its replicas and commits without them.
 const MIN_SEMI_SYNC_TIMEOUT_MS: u64 = 3_600_000;
 
-/// The response to `queries::AUDIT`.
+/// The server variables and replica count that `queries::AUDIT_QUERY` returns.
 pub(super) struct ServerSettings<'a> {
     settings: HashMap<&'a str, &'a str>,
-    /// `None` if the user cannot see other users' connections.
+    /// The number of connected replicas, or `None` if the user cannot see other users' connections.
     replicas: Option<i64>,
 }
 
@@ -72,7 +73,8 @@ impl<'a> ServerSettings<'a> {
         Ok(Self { settings, replicas: is_known.then_some(replicas) })
     }
 
-    /// A variable of the semi-synchronous primary, which MySQL 8.0.26 renamed from `master` to `source`.
+    /// Looks up a variable of semi-synchronous replication. The `*` in `pattern` stands for `source` or `master`, since
+    /// MySQL 8.0.26 renamed these variables.
     fn semi_sync_variable(&self, pattern: &str) -> Option<&str> {
         let named = |role| self.settings.get(&*pattern.replace('*', role)).copied();
         named("source").or_else(|| named("master"))
@@ -159,7 +161,8 @@ impl<'a> ServerSettings<'a> {
             "asynchronous replicas or other clients read the binary log, so a failover can lose locks; \
              enable semi-synchronous replication",
         );
-        // The documented minimum permissions do not include `PROCESS`, so this leaves the level as it is.
+        // Without the `PROCESS` privilege, replicas are invisible. lockattr's documented minimum privileges do not
+        // include it, so this finding does not lower the audit's guarantee level.
         find(
             self.replicas.is_none() && may_log && !is_semi_synchronous,
             Level::P2,

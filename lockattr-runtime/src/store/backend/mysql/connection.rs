@@ -18,7 +18,8 @@ impl SqlDriver for MySql {
     const TLS_FEATURE: &'static str = "mysql-tls";
     const IS_WRITABLE_QUERY: Option<&'static str> = None;
     const SESSION_SETUP: Option<&'static str> = Some(queries::SESSION_SETUP);
-    // In a group commit only the leader shows that it waits for a replica. Without such a leader, commits are just slow.
+    // When several sessions commit as a group, only the first shows that it waits for a replica. So the others count as
+    // stuck only if such a session exists; otherwise their commits are just slow.
     const STUCK_COMMITS_QUERY: &'static str = "\
         select 1 from information_schema.processlist where command = 'Query' and time >= 5 \
         and (state like '%semi-sync%' or state like '%commit') and (info like '%lock_key%' or info like 'commit%') \
@@ -74,8 +75,9 @@ impl SqlDriver for MySql {
 
     fn should_close_connection(error: &dyn DatabaseError) -> bool {
         let number = error_number(error);
-        // An unrecognised error may have ended the session. If the server is read-only, another may be the primary. A
-        // newly granted privilege may apply only to new sessions.
+        // Reconnect in three cases. If the server is read-only, another may be the primary by now. If access was
+        // denied, a newly granted privilege may apply only to new sessions. And an unrecognised error may have ended
+        // the session.
         is_read_only(number) || is_permission_denied(number) || !had_no_effect(number)
     }
 }

@@ -107,13 +107,13 @@ pub(super) fn is_permission_denied(number: u16) -> bool {
     matches!(number, 1044 | 1142 | 1143 | 1227 | 1370)
 }
 
-/// Whether a table of that name exists with an incompatible definition.
+/// Whether the error means that a table with the lock table's name exists, but has an incompatible definition.
 fn is_schema_mismatch(number: u16) -> bool {
     matches!(number, 1048 | 1054 | 1264 | 1292 | 1364 | 1366 | 1406)
 }
 
-/// Explains the failure of a pin, which runs in the application's transaction. `None` if its database has no such
-/// table.
+/// Converts the failure of a pin, which runs in the application's transaction, to a `StoreError`. Returns `None` if
+/// that transaction's database has no lock table.
 pub(super) fn pin_error(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
     match error.as_database_error().map(error_number) {
         Some(NO_SUCH_TABLE | NO_DATABASE_SELECTED) => None,

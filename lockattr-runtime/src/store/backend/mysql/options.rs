@@ -131,7 +131,8 @@ impl MySqlOptions {
         Ok(store)
     }
 
-    /// Errors must not repeat any part of the URL: the password may be anywhere in it.
+    /// Applies the URL's `lockattr_` parameters to these options, and parses the rest for the driver. Errors must not
+    /// repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn parse_url(&mut self, url: &str) -> Result<ParsedUrl<MySqlConnectOptions>, String> {
         let accepted = "`lockattr_migrate=true` or `=false`, `lockattr_table=name`, and the driver's own, such as `ssl-mode=`";
         url::parse(&self.sql.apply_url(url, None, accepted)?, &self.sql.table)

@@ -68,8 +68,9 @@ impl MySqlStore {
                 queries::CLOCK,
             )
         };
-        // `signal` cannot be conditional outside a stored program. An overflow fails in every `sql_mode`, and its
-        // message quotes the expression. Unlike `select`, `set` fails even if the driver fetches no rows.
+        // The statement fails by overflowing an integer, because `signal` cannot be conditional outside a stored
+        // program. An overflow fails in every `sql_mode`, and its error quotes the expression, which contains the
+        // advice. `set` is used because, unlike `select`, it fails even if the driver fetches no rows.
         format!(
             "set @lockattr_pin = (length('lockattr: the lock is not held any more; roll the transaction back') | ~0) \
              + if({}, 0, 1)",

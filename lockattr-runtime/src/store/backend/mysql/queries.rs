@@ -65,7 +65,7 @@ pub(super) fn ddl(table: &TableName) -> String {
     )
 }
 
-/// Fails if the table is missing, incompatible or not readable.
+/// Builds a query that fails if the table is missing, incompatible or not readable.
 pub(super) fn check_table(table: &TableName) -> String {
     format!("select {} from {} limit 0", columns(), table.quoted())
 }
@@ -97,15 +97,16 @@ fn now_plus(micros: i64) -> String {
     format!("{CLOCK} + interval {micros} microsecond")
 }
 
-/// Reads the record, creates it if it is missing, and grants it if it is released or new, unless this owner was its
-/// last holder. The last row's `granted` is the last token issued, or zero. If the record already existed, an earlier
-/// row contains its previous state.
+/// Builds SQL that reads the record, creates it if it is missing, and grants it if it is released or new, unless the
+/// lease's owner was its last holder. The last row's `granted` is the last token issued, or zero. If the record already
+/// existed, an earlier row contains its previous state.
 ///
-/// The read comes first: if the record is not free, the statements write nothing and wait for no row lock.
-/// `@lockattr_free` is null if there is no record, and the server evaluates a condition on it before it searches for a
-/// row.
+/// The read comes first, so that if the record is not free, the statements write nothing and wait for no row lock. It
+/// sets `@lockattr_free`, which stays null if there is no record. The server evaluates conditions on that variable
+/// before it searches for a row.
 ///
-/// `last_insert_id` survives a rollback, as when Galera retries the `update`, so it counts only if the row changed.
+/// The `update` returns the token through `last_insert_id`. That value survives a rollback, as when Galera retries the
+/// `update`, so it counts only if the row changed.
 pub(super) fn try_acquire(table: &TableName, lease: &Lease) -> String {
     let (tokens, owner) = (u64::from(lease.tokens.max(1)), uuid_literal(lease.owner));
     let is_free =
@@ -134,7 +135,7 @@ pub(super) fn try_acquire(table: &TableName, lease: &Lease) -> String {
     )
 }
 
-/// Extends a live lease. The last row's `done` reports whether it did.
+/// Builds SQL that extends an unexpired lease. The last row's `done` reports whether it did.
 pub(super) fn try_renew(table: &TableName, lease: &Lease) -> String {
     let expiry = now_plus(micros(lease.ttl));
     format!(
@@ -148,7 +149,7 @@ pub(super) fn try_renew(table: &TableName, lease: &Lease) -> String {
     )
 }
 
-/// Releases this owner's lease. The last row's `done` reports whether it did.
+/// Builds SQL that releases a lease. The last row's `done` reports whether it did.
 pub(super) fn try_release(table: &TableName, lease: &Lease) -> String {
     format!(
         "update {table} set last_owner = owner, idle_since = {CLOCK}, expires_at = null, owner = null \
@@ -159,11 +160,12 @@ pub(super) fn try_release(table: &TableName, lease: &Lease) -> String {
     )
 }
 
-/// Joins single-key lookups. With one lookup for several keys, the server may scan a small table and lock every row.
+/// The separator between `select`s that each lock one key. With a single `select` for several keys, the server may scan
+/// a small table and lock every row.
 const UNION_ALL: &str = " union all ";
 
-/// Locks the records of `count` keys, one for each `?`, until the transaction ends. It reads the current rows, not the
-/// transaction's snapshot.
+/// Builds a query that locks the records of `count` keys, each bound as a `?`, until the transaction ends. It reads the
+/// current rows, not the transaction's snapshot.
 pub(super) fn pin(table: &TableName, count: usize) -> String {
     let one = format!("(select 1 from {} where lock_key = ? lock in share mode)", table.quoted());
     vec![one; count].join(UNION_ALL)
@@ -192,8 +194,9 @@ pub(super) fn select_is_owned(table: &TableName, leases: &[Lease]) -> String {
     )
 }
 
-/// Locks records briefly. Fails at once if another transaction has locked one of them, since waiting would block a
-/// connection that other renewals need. The first `nowait` is for MySQL 8.0.1 and later, the second for MariaDB.
+/// Builds a statement that briefly locks the records of `keys`. It fails at once if another transaction has locked one
+/// of them, since waiting would block a connection that other renewals need. The first `nowait` is for MySQL 8.0.1 and
+/// later, the second for MariaDB.
 pub(super) fn lock_nowait<'a>(table: &TableName, keys: impl Iterator<Item = &'a str>) -> String {
     let table = table.quoted();
     let one = |key| {
@@ -205,7 +208,8 @@ pub(super) fn lock_nowait<'a>(table: &TableName, keys: impl Iterator<Item = &'a 
     keys.map(one).collect::<Vec<_>>().join(UNION_ALL) + "; "
 }
 
-/// Creates a free record if there is none and `condition` allows it.
+/// Builds a statement that creates a free record for `key` if there is none. `condition` is an optional `where` clause
+/// that can suppress the insert.
 pub(super) fn insert_if_absent(table: &TableName, key: &str, condition: &str) -> String {
     format!(
         "insert into {table} (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
@@ -218,7 +222,8 @@ pub(super) fn insert_if_absent(table: &TableName, key: &str, condition: &str) ->
 
 pub(super) fn list_page(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
     let after = after.map_or(String::new(), |after| format!(" and lock_key > {}", bytes_literal(after)));
-    // No UTF-8 text contains this byte, so the range has exactly the keys that begin with the prefix.
+    // UTF-8 never contains the byte 0xFF, so the range from `prefix` to `end` has exactly the keys that begin with the
+    // prefix.
     let end = hexadecimal(&[prefix.as_bytes(), &[0xFF]].concat());
     format!(
         "select {} from {} where lock_key >= {} and lock_key < x'{end}'{after} and expires_at > {CLOCK} \
@@ -238,7 +243,8 @@ fn idle_condition(retention: Duration) -> String {
     )
 }
 
-/// Selects the keys of records that may be removed. A `delete` with this condition would lock every row that it scans.
+/// Builds a query for the keys of long-unused records, which may be deleted. Finding them is a separate step because a
+/// `delete` with this condition would lock every row that it scans.
 pub(super) fn select_idle_keys(table: &TableName, retention: Duration, limit: usize) -> String {
     format!(
         "select hex(lock_key) as lock_key from {} where {} limit {limit}",
@@ -247,8 +253,8 @@ pub(super) fn select_idle_keys(table: &TableName, retention: Duration, limit: us
     )
 }
 
-/// Deletes those of the hex-encoded `keys` that are still idle. The limit makes the server use the index even for a
-/// small table, so that it locks no other rows.
+/// Builds SQL that deletes the records of the hex-encoded `keys` that are still unused. The `limit` makes the server
+/// use the index even for a small table, so that it locks no other rows.
 pub(super) fn collect(table: &TableName, retention: Duration, keys: &[String]) -> String {
     let keys: Vec<_> = keys.iter().map(|key| format!("x'{key}'")).collect();
     format!(

@@ -10,7 +10,8 @@ use crate::store::support::url::{ignored_values, percent_decode};
 
 const SOCKET_PARAMETERS: &[&str] = &["socket", "socketpath", "unixsock", "unixsocket", "unixsocketpath"];
 
-/// The names are those of MySQL's own programs, and of drivers for Java, Go and JavaScript.
+/// How to treat the parameters of a MySQL URL. The names are those of MySQL's own programs, and of drivers for Java, Go
+/// and JavaScript.
 const DRIVER: DriverParameters = DriverParameters {
     // The character set and time zone are omitted: the statements depend on neither, and other drivers use values for
     // them that the server would reject.
@@ -42,7 +43,8 @@ const DRIVER: DriverParameters = DriverParameters {
 const INVALID_URL_MESSAGE: &str = "invalid MySQL URL; use `mysql://user:password@host:3306/database` or \
     `mysql://user@localhost/database?socket=/run/mysqld/mysqld.sock`, and percent-encode special characters in the password";
 
-/// Errors must not repeat any part of the URL: the password may be anywhere in it.
+/// Parses `url` into the driver's options. Errors must not repeat any part of the URL: the password may be anywhere in
+/// it.
 pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConnectOptions>, String> {
     let (before, host, after) = split_at_hosts(url);
     if host.contains(',') {
@@ -54,7 +56,7 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
     let url = if lacks_host { &format!("{before}localhost{after}") } else { url };
     let rewritten = rewrite(&DRIVER, url)?;
     let mut options: MySqlConnectOptions = rewritten.url.parse().map_err(|_| INVALID_URL_MESSAGE)?;
-    // sqlx ignores JDBC's login parameters.
+    // Apply JDBC's `user=` and `password=` parameters here, because sqlx ignores them.
     for (name, value) in query_pairs(&rewritten.url) {
         let value = percent_decode(value).ok_or(INVALID_URL_MESSAGE);
         match name {
@@ -63,8 +65,8 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
             _ => {}
         }
     }
-    // If the URL has a host, lockattr 0.1.0 connects to it and ignores these parameters, so honouring them would move
-    // existing locks to another server.
+    // Honour other clients' socket parameters, such as `unix_socket=`, only if the URL has no host. With a host,
+    // lockattr 0.1.0 ignores them, so honouring them would move existing locks to another server.
     if lacks_host
         && options.get_socket().is_none()
         && let Some(socket) = ignored_values(url, &[], SOCKET_PARAMETERS).find(|path| !path.is_empty())

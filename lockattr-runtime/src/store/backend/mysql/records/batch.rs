@@ -17,7 +17,8 @@ use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::batch::{Applied, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, micros};
 
-/// MySQL's `field()` searches linearly, so a larger batch costs more per key.
+/// The maximum number of requests in a batch. Each row is matched to its request with MySQL's `field()`, which searches
+/// linearly, so a larger batch costs more per key.
 pub(super) const MAX_SIZE: usize = 96;
 const _: () = assert!(MAX_SIZE * 4 <= 1024, "positions must fit `group_concat_max_len`");
 
@@ -26,7 +27,8 @@ pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> BatchRe
         match store.query_batch(batch, |store, kind, leases| statements(&store.table, kind, leases)).await {
             Ok(rows) => rows,
             Err(failed) => {
-                // Before MySQL 8.0 and MariaDB 10.6 there is no `skip locked`, and a pin would stall its batch.
+                // A syntax error means that the server lacks `skip locked`, as before MySQL 8.0 and MariaDB 10.6. Stop
+                // batching, since without it one pinned row would stall a whole batch.
                 if error::is_syntax_error(&failed) {
                     store.batcher.disable();
                 }
@@ -35,7 +37,8 @@ pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> BatchRe
         };
     let Some(row) = rows.last() else { return Ok(Vec::new()) };
     let log: &str = row.try_get("applied").map_err(MySql::decode_error)?;
-    // Variables survive a rollback, so the log of an `update` that the server has retried proves nothing.
+    // Session variables survive a rollback, so if the server retried the `update`, the log may list rows that were not
+    // changed. Trust the log only if its length matches the count of changed rows.
     if usize::try_from(last_row_i64(&rows, "changed")?) != Ok(log.matches(',').count()) {
         return Err(StoreError::unknown("MySQL rolled back a part of the request after a conflict"));
     }
@@ -54,8 +57,8 @@ fn decode_applied(entry: &str, leases: &[Lease]) -> Option<(usize, Applied)> {
     Some((index, Applied::new(last_token, leases.get(index)?.ttl)))
 }
 
-/// The batched form of `try_acquire`, `try_renew` or `try_release` in `queries`. It returns `position:token,` for each
-/// changed row, and the positions of the releases that have nothing to release.
+/// Builds the batched form of `acquire_sql`, `renew_sql` or `release_sql` in `queries`. The SQL returns
+/// `position:token,` for each changed row, and the positions of the releases whose owner is not in the record.
 fn statements(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
     let keys: Vec<_> = leases.iter().map(|lease| bytes_literal(&lease.key)).collect();
     let each_key = |between: &str, text: &dyn Fn(usize, &str) -> String| {
@@ -79,7 +82,8 @@ fn statements(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
     let (mut prepare, mut candidates) = (String::new(), all.clone());
     let (condition, changes) = match kind {
         BatchKind::Acquire => {
-            // Rows that others hold must not be locked even briefly, since that would fail their renewals.
+            // Omit keys that are held. Locking their rows even briefly would fail their holders' renewals, which use
+            // `nowait`.
             candidates = each_key(",", &|n, key| format!("if(find_in_set('{n}',@lockattr_held),null,{key})"));
             prepare = format!(
                 "select count(*) = {count}, coalesce(group_concat({position}), ''), \
@@ -118,7 +122,8 @@ fn statements(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
         BatchKind::Release => format!("group_concat(if({owner} in (owner, last_owner), null, {position}))"),
         BatchKind::Acquire | BatchKind::Renew => "null".to_owned(),
     };
-    // Without a column outside the key, such as `token`, MySQL scans a small table's index and locks all of it.
+    // `max(token)` is selected only to read a column outside the primary key. Otherwise MySQL scans a small table's
+    // whole index and locks every row.
     format!(
         "{prepare}start transaction; \
          select count(*) = {count}, group_concat({position}), '', {not_held}, max(token) \

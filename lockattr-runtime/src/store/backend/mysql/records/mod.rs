@@ -91,7 +91,8 @@ impl Dialect for MySql {
         _: Option<&Event>,
     ) -> Result<bool, QueryError> {
         let table = &store.table;
-        // The previous owner's lease has expired, but a long transaction may still pin it, so fail rather than wait.
+        // When taking over another owner's expired lease, that owner's transaction may still pin the row for a long
+        // time. Lock it with `nowait` first, to fail rather than wait.
         let takes_over =
             snapshot.record.owner.is_some() && after.owner.is_some() && after.owner != snapshot.record.owner;
         let locked = if takes_over { lock_nowait(table, std::iter::once(key)) } else { String::new() };
@@ -131,7 +132,7 @@ impl Dialect for MySql {
     }
 }
 
-/// The record and the server's time. If there is no record, the row has only the time.
+/// Builds a query for the record of `key` and the server's time. If there is no record, the row has only the time.
 fn select_record(table: &TableName, key: &str) -> String {
     format!(
         "select {} from (select 1) one left join {} on lock_key = {}",
@@ -141,8 +142,8 @@ fn select_record(table: &TableName, key: &str) -> String {
     )
 }
 
-/// Replaces the record in `snapshot` with `after`. The last row's `done` is zero if the record has changed in the
-/// meantime. If there was no record, a free one is created first, as for an acquisition.
+/// Builds SQL that replaces the record in `snapshot` with `after`. The last row's `done` is zero if the record has
+/// changed since the snapshot. If there was no record, a free one is created first, as for an acquisition.
 fn replace_statement(
     table: &TableName,
     key: &str,
@@ -152,7 +153,8 @@ fn replace_statement(
     let before = &snapshot.record;
     let owner = |owner: Option<Owner>| owner.map_or("null".to_owned(), uuid_literal);
     let time = |since: i64| format!("{EPOCH} + interval {since} microsecond");
-    // An `update` that changes nothing is not replicated, and so waits for no acknowledgement.
+    // An unchanged record is rewritten in order to wait for the replicas. MySQL does not replicate an `update` that
+    // changes nothing, so move `idle_since` by a microsecond.
     let idle = if after == before {
         "idle_since + interval 1 microsecond".to_owned()
     } else {
