@@ -39,12 +39,13 @@ pub(super) struct Acquisition<'a> {
     /// `None` if the call does not wait.
     pub(super) queue_handle: Option<QueueHandle<'a>>,
     pub(super) next_attempt: NextAttempt,
-    /// Whether the store's queue may grant the key to this call. Cleared once the task has missed a queue grant, since
-    /// it may be polled too rarely to accept the next one in time.
+    /// Whether the store's queue may grant the key to this call. Cleared once a queue grant has expired before the task
+    /// accepted it, since the task may be polled too rarely to accept the next one in time.
     accepts_queue_grants: bool,
     pub(super) has_waited_for_own_release: bool,
     long_wait_logged: bool,
-    /// Whether an earlier owner may have used the `once_per` window, and could not be released.
+    /// Whether the release of one of this call's earlier owners has failed, so that its unused grant may have used up
+    /// the `once_per` window.
     pub(super) is_window_in_doubt: bool,
 }
 
@@ -77,7 +78,7 @@ impl<'a> Acquisition<'a> {
         renewal::start(shared)
     }
 
-    /// Fails if the running body already holds one of the keys, since it would wait for itself.
+    /// Fails if the running body already holds one of the keys, since the call would then wait for its own caller.
     pub(super) fn check_deadlock(&self) -> Result<(), LockError> {
         let LockRequest { keys, names, mode, call_site, .. } = &self.request;
         for (key, name) in keys.iter().zip(names) {
@@ -99,7 +100,8 @@ impl<'a> Acquisition<'a> {
         Ok(())
     }
 
-    /// Takes a lease that needs no request: a handoff from the previous task, or a queue grant since the last attempt.
+    /// Takes a lease that has been offered to this call, so that no request is needed: a handoff from the previous
+    /// local task, or a queue grant that has arrived since the last attempt.
     pub(super) fn take_offer(&mut self, now: Moment) -> Option<(Claim, Grant)> {
         let policy = self.request.policy;
         if let Some(handoff) = self.queue_handle.as_ref().and_then(|queued| queued.take_handoff(policy, now))
@@ -116,7 +118,8 @@ impl<'a> Acquisition<'a> {
         }
     }
 
-    /// Sends one attempt, and returns its outcome and any tokens. `None` if a queue grant arrives before the response.
+    /// Sends one attempt, and returns its outcome and the fencing tokens of a grant. Returns `None` if a queue grant
+    /// arrives before the response.
     pub(super) async fn send_attempt(&mut self, sent: Moment) -> Option<(AttemptOutcome, Vec<FencingToken>)> {
         if let Some(rejected) = self.reject_if_overloaded(sent) {
             return Some((rejected, Vec::new()));
@@ -124,7 +127,8 @@ impl<'a> Acquisition<'a> {
         let shared = &self.locker.shared;
         let attempt =
             self.queue_handle.as_ref().map(|queued| queued.waiter.begin_attempt(&shared.wait_queues));
-        // Only the front of the local queue keeps an entry in the store's queue.
+        // Only the front of the local queue keeps an entry in the store's queue. A call that has an entry but is no
+        // longer the front gives it up, by requesting an entry TTL of zero.
         let is_displaced = matches!(attempt, Some(QueuePosition { is_front: false, .. }))
             && self.claim.as_ref().is_some_and(Claim::is_queued);
         let claim =
@@ -173,14 +177,14 @@ impl<'a> Acquisition<'a> {
         }
     }
 
-    /// The ID of the watch on which the store announces a queue grant for this call. With 0 it makes no queue grant,
-    /// and leaves the key free between holders.
+    /// The ID of the watch on which the store announces a queue grant for this call. Returns 0 if the call has no watch
+    /// or accepts no queue grants. The store then makes no queue grant, and leaves the key free between holders.
     fn watch_id(&self) -> u64 {
         self.locker.shared.contention.watch_id().filter(|_| self.accepts_queue_grants).unwrap_or_default()
     }
 
-    /// Returns the last attempt's claim, or a new one if more tokens are needed. The claim is never replaced while the
-    /// store may hold something for it.
+    /// Returns the claim for the next attempt. The last attempt's claim is reused, unless it reserves fewer than
+    /// `tokens` fencing tokens and the store cannot be holding anything for its owner.
     fn claim_for_attempt(&mut self, tokens: u16) -> Claim {
         let shared = &self.locker.shared;
         let same = self.claim.take().filter(|claim| !claim.is_idle() || claim.has_tokens(tokens));
@@ -198,8 +202,8 @@ impl<'a> Acquisition<'a> {
     /// How many fencing tokens to request: one for each local task that may get the lease by handoff.
     fn token_block_size(&self, attempt: &QueuePosition) -> u16 {
         let shared = &self.locker.shared;
-        // Without queue grants, the store might not report that other processes are waiting, so the lease is not handed
-        // off.
+        // A call that accepts no queue grants does not hand its lease off, because the store might not report that
+        // other processes are waiting for the key.
         let hands_off = attempt.waiters_behind > 0
             && self.accepts_queue_grants
             && self.request.handoff_requirements().is_some();
@@ -222,11 +226,11 @@ impl<'a> Acquisition<'a> {
             return Err(self.request.mode_conflict_error(other));
         }
         match (outcome, &self.history.last_error) {
-            // The next attempt would fail in the same way.
+            // The error is lasting, so the next attempt would fail in the same way.
             (AttemptOutcome::Failed { .. }, Some(failure)) if failure.is_lasting() => {
                 Ok(NextStep::GiveUp(GiveUpReason::Store))
             }
-            // A leader election has no deadline, so the error would otherwise never be reported.
+            // A leader election has no deadline, so it would retry a permanent error forever and never report it.
             (AttemptOutcome::Failed { .. }, Some(failure))
                 if self.request.options.is_campaign && !failure.is_retryable() =>
             {
@@ -244,8 +248,8 @@ impl<'a> Acquisition<'a> {
         }
     }
 
-    /// Accepts the lease that the store has granted with `tokens`. `None` if it was an earlier queue grant that is
-    /// already being released.
+    /// Accepts the lease that the store has granted with `tokens`. Returns `None` if the response repeats an earlier
+    /// queue grant that this task took too long to accept, and that is already being released.
     pub(super) fn accept_grant(
         &mut self,
         mut validity: Validity,
@@ -261,7 +265,8 @@ impl<'a> Acquisition<'a> {
         Some((claim, Grant { tokens, validity, handoff_budget }))
     }
 
-    /// Logs a failed attempt, and a wait that has become long. The caller does not see them, since more attempts follow.
+    /// Logs an attempt that will be retried: its store error, or that the wait has become long. The caller sees
+    /// neither, since the call does not return yet.
     pub(super) fn log_attempt(&mut self, outcome: AttemptOutcome) {
         match (outcome, &self.history.last_error) {
             (AttemptOutcome::Failed { .. }, Some(error)) => {

@@ -21,13 +21,13 @@ fn is_near_limit(renewal_rate: Rate, capacity: Rate) -> bool {
 }
 
 impl Acquisition<'_> {
-    /// Fails the attempt if the locker is overloaded.
+    /// If the locker is overloaded, records that as the last error, and returns the outcome of a failed attempt.
     pub(super) fn reject_if_overloaded(&mut self, now: Moment) -> Option<AttemptOutcome> {
         self.history.last_error = Some(Arc::new(StoreError::refused(self.overload_message(now)?)));
         Some(AttemptOutcome::Failed { rolled_back: false })
     }
 
-    /// Whether renewals are queued, and the store has not shown that it can serve many more.
+    /// Whether renewals are queued, and the held locks already need at least two thirds of the measured throughput.
     pub(super) fn is_near_capacity(&self) -> bool {
         let shared = &self.locker.shared;
         let throughput = shared.renewals.first_attempts.throughput_if_queued();
@@ -35,9 +35,11 @@ impl Acquisition<'_> {
             .is_some_and(|throughput| is_near_limit(shared.leases.held_keys_and_renewal_rate().1, throughput))
     }
 
-    /// Renews a multi-key grant once, queued behind the renewals of held locks, and fails the attempt if that takes too
-    /// long. Such grants can arrive faster than throughput is measured, so this admits them at the rate at which they
-    /// can be renewed.
+    /// Tests whether the keys of a new multi-key grant can be renewed, by renewing them once behind the renewals of
+    /// held locks. Returns `None` on success, and the outcome of a failed attempt otherwise.
+    ///
+    /// Multi-key grants can add renewal load faster than the store's throughput is measured. This test admits them only
+    /// at the rate at which they can be renewed.
     pub(super) async fn reject_unless_renewable(&mut self) -> Option<AttemptOutcome> {
         let (shared, leases) = (&self.locker.shared, self.claim.as_ref()?.leases());
         let (deadline, timeout) =
@@ -75,7 +77,8 @@ impl Acquisition<'_> {
         let shared = &self.locker.shared;
         let capacity = shared.renewals.capacity_if_saturated(now)?;
         let (keys, renewal_rate) = shared.leases.held_keys_and_renewal_rate();
-        // With capacity to spare, the backlog was left by a stall and is about to drain.
+        // If the store can serve many more renewals than the held locks need, the queued renewals were left by a stall
+        // and are about to drain. That is not overload.
         if !is_near_limit(renewal_rate, capacity) {
             return None;
         }
@@ -87,9 +90,11 @@ impl Acquisition<'_> {
         ))
     }
 
-    /// If many locks are held, moves the first renewal to a random earlier time. A burst then causes its full renewal load
-    /// while it can still be stopped, instead of a whole interval later. Several keys are acquired in one request but
-    /// renewed in one each, so their load has to show that much sooner.
+    /// If many locks are held, moves the new lock's first renewal to a random earlier time. The renewal load of a burst
+    /// of acquisitions then appears while admission control can still stop the burst, instead of a whole renewal
+    /// interval later.
+    ///
+    /// A lock with N keys is acquired in one request but renewed in N, so its first renewal comes N times sooner.
     pub(super) fn spread_first_renewal(&self, validity: &mut Validity) {
         let shared = &self.locker.shared;
         if shared.leases.holds_many_keys() {

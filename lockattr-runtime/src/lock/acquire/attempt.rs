@@ -38,8 +38,9 @@ pub(super) fn send<'a>(
     await_response(shared, leases, limit, queue_timeout::scope(max_queued, request))
 }
 
-/// Awaits `request` for `limit`, and longer if the store is responding to other attempts. Otherwise a short `wait`
-/// would abandon calls that a busy store is about to complete, and add their releases to its load.
+/// Awaits `request`, and returns `None` if it times out. The timeout is `limit`, but is extended once if the store has
+/// responded to other attempts meanwhile. Otherwise a short `wait` would abandon calls that a busy store is about to
+/// complete, and add their releases to the store's load.
 fn await_response<'a, T>(
     shared: &'a LockerInner,
     leases: &'a [Lease],
@@ -68,13 +69,15 @@ fn await_response<'a, T>(
 #[derive(Default)]
 pub(super) struct AttemptHistory {
     pub(super) blocked_by: Option<(usize, Blocker)>,
-    /// The previous holder of a granted key, if it had not released its lease.
+    /// The previous holder of the granted key, if that holder's lease expired without a release.
     pub(super) taken_over_from: Option<Arc<Holder>>,
     pub(super) next_poll: Option<NextPoll>,
     pub(super) last_error: Option<Arc<StoreError>>,
-    /// When the first of the current run of timed-out attempts was sent. `None` if the last attempt did not time out.
+    /// When the first of the latest consecutive timed-out attempts was sent. `None` if the last attempt did not time
+    /// out.
     unresponsive_since: Option<Moment>,
-    /// Set if the key with this index is shared in a different mode than the requested one.
+    /// Set if other holders share a key in a different mode than the requested one: the key's index, their mode, and
+    /// one of the holders.
     pub(super) mode_conflict: Option<(usize, Mode, Option<Arc<Holder>>)>,
 }
 
@@ -93,8 +96,8 @@ impl AttemptHistory {
         let supports = |feature| shared.store.supports(feature);
         let one_by_one =
             leases.len() > 1 && !(supports(Feature::AtomicMany) && leases[0].mode == Mode::Exclusive);
-        // A store that acquires a lease in several steps may have granted a part and rolled it back, and that release
-        // may still be in flight.
+        // A store that acquires a lease in several steps, such as a quorum, may have completed some steps and then
+        // rolled them back. The releases of that rollback may still be in flight.
         let is_multi_step = !supports(Feature::OneStep);
         let wakeup = match (is_queued, supports(Feature::Watch)) {
             (true, _) => WakeupKind::QueueGrant,
@@ -154,7 +157,8 @@ impl AttemptHistory {
         failure.is_some_and(|failure| !failure.is_unknown())
     }
 
-    /// Returns the index of the key that blocks the call, and the response that the waiters behind it may report.
+    /// Returns the index of the key that blocks this call, if any, and the response to share with the local waiters
+    /// behind it. A waiter that times out in the queue reports that response as its own error.
     pub(super) fn response_for_waiters(&self, outcome: AttemptOutcome) -> (Option<usize>, LastResponse) {
         match (outcome, &self.last_error, &self.blocked_by) {
             (AttemptOutcome::Failed { .. }, Some(failure), _) => {

@@ -22,7 +22,7 @@ use std::time::Duration;
 impl Acquisition<'_> {
     /// Creates the guard for a lease that the store granted, or that another task handed off.
     pub(super) fn into_guard(self, claim: Claim, grant: Grant) -> Result<Guard, LockError> {
-        // Nothing has run under this lease, so on failure it is released without a minimum hold.
+        // No body has run under this lease yet, so if this check fails, the lease is released without a minimum hold.
         self.check_open()?;
         let (shared, request) = (&self.locker.shared, self.request);
         let now = shared.env.now();
@@ -37,7 +37,8 @@ impl Acquisition<'_> {
         let (options, locked) = (request.options, request.names[0].clone());
         let hold = claim.into_hold(grant, request.names, request.call_site, options.min_hold);
         hold.awaits_success.store(options.rerun_failed, Ordering::Release);
-        // The lock is in the table by this point. So either the shutdown finds it there, or we notice the shutdown.
+        // The lock is in the lease table by this point. So a concurrent shutdown either finds the lock there, or is
+        // noticed by this check.
         if shared.is_closing() {
             Claim::cancel_hold(shared, &hold);
             return Err(LockError::ShuttingDown { locked });
@@ -66,7 +67,8 @@ impl Acquisition<'_> {
 
     /// Abandons the last attempt's owner. Dropping its claim releases whatever the store may hold for it.
     pub(super) async fn discard_claim(&mut self) {
-        // Otherwise the next attempt could find the window used by this one.
+        // If the store may hold an unused grant for this owner, wait for its release. Otherwise the next attempt could
+        // find the `once_per` window used by that grant.
         if let Some(claim) = self.claim.as_mut().filter(|claim| claim.may_waste_window()) {
             // A failure is logged, and retried in the background.
             self.is_window_in_doubt |= Box::pin(claim.release()).await.is_err();
@@ -74,11 +76,12 @@ impl Acquisition<'_> {
         self.claim = None;
     }
 
-    /// Fails if a stall has carried a waiter far past its deadline, since the current window may then belong to a later
-    /// scheduled time.
+    /// Fails a call with a cron schedule if a stall has delayed it far past its `wait` deadline. An attempt at that
+    /// point could use the window of a later scheduled time.
     #[cfg(feature = "cron")]
     pub(super) fn check_schedule_overdue(&mut self, now: Moment) -> Result<(), LockError> {
-        // Longer than a throttled request is retried, and shorter than the allowance for clock skew.
+        // How far past its deadline a call may still make an attempt. This is longer than a throttled request is
+        // retried, and shorter than the allowance for clock skew.
         const MAX_OVERDUE: Duration = Duration::from_secs(10);
 
         let options = self.request.options;
@@ -95,10 +98,12 @@ impl Acquisition<'_> {
         }))
     }
 
-    /// Whether a `rerun_failed` call is blocked by the minimum hold of a successful run, and that outlasts its wait.
+    /// Whether a `rerun_failed` call is blocked by the minimum hold of a successful run, and that hold, which lasts for
+    /// another `remaining`, ends after the call's `wait` does.
     pub(super) fn has_succeeded_elsewhere(&self, remaining: Duration, now: Moment) -> bool {
         let LockRequest { options, mode, policy, started, .. } = &self.request;
-        // A live lease may lack a holder on a custom store, but not last this long.
+        // A key in its minimum hold has no holder. A custom store may omit the holder of a live lease too, but a live
+        // lease does not have more than a TTL left.
         let is_min_hold = remaining > policy.ttl
             && self.history.blocked_by.as_ref().is_some_and(|(_, blocker)| blocker.holder.is_none());
         let outlasts = matches!(options.wait, Wait::AtMost(limit) if limit < now.since(*started) + remaining);
@@ -125,7 +130,8 @@ impl Acquisition<'_> {
                 if !self.is_window_in_doubt || blocker.window.is_none() {
                     return self.request.busy_error(index, blocker, self.locker.shared.env.now());
                 }
-                // `Busy` would imply that the job has run.
+                // The window may have been used by this call's own unreleased grant, so `Busy` would wrongly imply that
+                // the job has run.
                 Arc::new(StoreError::unknown("an unused lease could not be released"))
             }
             GiveUpReason::Store => {
@@ -139,7 +145,8 @@ impl Acquisition<'_> {
         let is_in_doubt = source.is_unknown()
             || self.is_window_in_doubt
             || self.claim.as_ref().is_some_and(Claim::may_waste_window);
-        // A provisional lease reopens its window by expiring.
+        // Warn that the window may have been used although no job ran. `rerun_failed` needs no warning, because its
+        // provisional lease reopens the window when it expires.
         if is_in_doubt && self.request.options.once_per.is_some() && !self.request.options.rerun_failed {
             return self.store_error(Arc::new(with_window_warning(&source)));
         }

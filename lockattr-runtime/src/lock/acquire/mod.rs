@@ -111,7 +111,8 @@ impl Locker {
     }
 }
 
-/// Reports an acquisition as cancelled if its future is dropped. Updates the waiter gauge however it ends.
+/// When an acquisition ends, updates the gauge of waiting tasks. Also reports the acquisition as cancelled if its
+/// future was dropped before it finished.
 struct CancelGuard<'a> {
     shared: &'a LockerInner,
     name: &'a Locked,

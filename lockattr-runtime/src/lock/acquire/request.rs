@@ -20,7 +20,7 @@ const MAX_KEYS: usize = 64;
 const MAX_LABEL_BYTES: usize = 255;
 const MIN_TTL: Duration = Duration::from_millis(100);
 const MAX_TTL: Duration = Duration::from_secs(24 * 3600);
-/// Some stores count in milliseconds.
+/// The shortest `once_per` window. Some stores measure time in whole milliseconds.
 const MIN_WINDOW: Duration = Duration::from_millis(1);
 const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 
@@ -56,8 +56,8 @@ impl<'a> LockRequest<'a> {
             key::check(name.key())
                 .map_err(|reason| LockError::InvalidKey { locked: name.clone(), reason })?;
         }
-        // Strings are compared by their bytes. For a single key, which is the usual case, nothing is computed
-        // here.
+        // Sort the keys in the byte order of their stored form. For a single key, which is the usual case,
+        // `sort_by_cached_key` does not call the closure.
         names.sort_by_cached_key(|name| locker.store_key(name.key()));
         names.dedup_by(|later, earlier| later.key() == earlier.key());
         if names.len() > MAX_KEYS {
@@ -85,19 +85,21 @@ impl<'a> LockRequest<'a> {
         })
     }
 
-    /// What another task's lease must match to be handed off to this request. `None` if it accepts no handoff: a
-    /// minimum hold counts from a grant, and a request without renewal is entitled to a full TTL.
+    /// What another task's lease must match to be handed off to this request, or `None` if the request accepts no
+    /// handoff. For example, a minimum hold counts from the store's grant, and a request without renewal is entitled to
+    /// a full TTL, so both need a grant of their own.
     pub(crate) fn handoff_requirements(&self) -> Option<HandoffRequirements> {
         let is_plain = self.mode == Mode::Exclusive
             && self.options.once_per.is_none()
             && self.options.min_hold.is_none();
         let requirements = HandoffRequirements { ttl: self.policy.ttl, lock_delay: self.lock_delay };
-        // A handoff keeps the record's label, which followers would mistake for the new leader's.
+        // A leader election accepts no handoff: the record would keep the old leader's label, which followers would
+        // mistake for the new leader's.
         (is_plain && !self.options.is_campaign && self.keys.len() == 1 && self.policy.renews)
             .then_some(requirements)
     }
 
-    /// The error for a request that `blocker` kept from acquiring the key at `index` until `now`.
+    /// The `Busy` error for a request that gives up at `now`, because `blocker` still blocks the key at `index`.
     pub(crate) fn busy_error(&self, index: usize, blocker: Blocker, now: Moment) -> LockError {
         let Blocker { holder, window } = blocker;
         let used_window = window.map(|window| {
@@ -131,7 +133,7 @@ impl<'a> LockRequest<'a> {
         LockError::InvalidOptions { locked: self.names[index].clone(), reason }
     }
 
-    /// The leases for one owner, each with a block of `tokens`.
+    /// Builds the lease requests of `owner`, one per key. Each reserves a block of `tokens` fencing tokens.
     pub(crate) fn leases(&self, owner: Owner, tokens: u16) -> Arc<[Lease]> {
         let is_provisional = self.options.rerun_failed && self.options.once_per.is_some();
         let owner = if is_provisional { owner.into_provisional() } else { owner };
@@ -236,7 +238,7 @@ fn check_window(locker: &Locker, name: &Locked, options: &LockOptions, keys: usi
         return Err(invalid(format!("`once_per` is {window:?}, but must be 1 ms to 366 days")));
     }
     if keys > 1 {
-        // A crash between two keys would use the window of only one of them.
+        // A crash between acquiring two keys would use the window of only one of them.
         return Err(invalid(format!("`once_per` requires a single key, but {keys} were given")));
     }
     if offset >= window {

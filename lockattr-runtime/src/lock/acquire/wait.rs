@@ -26,7 +26,7 @@ use crate::store::contract::Feature;
 use crate::store::waiting::WaitlistEntries;
 use crate::time::Moment;
 
-/// How long this process's own release may take before its key counts as busy.
+/// How long a call waits for this process's own release of a key before it reports the key as busy.
 const OWN_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// When to contact the store next.
@@ -72,7 +72,8 @@ impl<'a> QueueHandle<'a> {
 
 impl Drop for QueueHandle<'_> {
     fn drop(&mut self) {
-        // In a forked child, a thread that had locked the queue is not there to unlock it.
+        // In a forked child, the queue's mutex may be held by a thread of the parent, which does not exist here.
+        // Locking it would hang.
         if self.shared.env.is_forked() {
             return;
         }
@@ -88,7 +89,8 @@ impl Acquisition<'_> {
     /// Returns when the call should contact the store, or has been handed a lease.
     pub(super) async fn wait_for_attempt(&mut self) -> Result<(), LockError> {
         let shared = &self.locker.shared;
-        // Readers and permit holders may be admitted at once, so they count as waiting only when they sleep.
+        // An exclusive request counts toward `max_waiters` from the start. Readers and permit holders may be granted
+        // the key at once, so they count only when they have to sleep.
         if self.request.mode == Mode::Exclusive {
             self.count_as_waiting()?;
         }
@@ -119,7 +121,8 @@ impl Acquisition<'_> {
         Ok(())
     }
 
-    /// Returns when to check again, or `None` if the wait is over.
+    /// Returns the time until which the call should sleep before it checks its queue again. Returns `None` if the call
+    /// should make an attempt or take an offered lease now.
     fn next_wake_time(&mut self, now: Moment) -> Result<Option<Moment>, LockError> {
         let (shared, deadline) = (&self.locker.shared, self.retry.deadline());
         loop {
@@ -153,8 +156,9 @@ impl Acquisition<'_> {
                     if deadline <= now && !self.retry.has_attempted() {
                         self.fail_with_last_response(now)?;
                     }
-                    // The store may have granted the key to this call. Unless it retries, the front would wait for that
-                    // lease to expire.
+                    // An earlier attempt of this call may have been granted the key without a response. The call then
+                    // retries although it is not the front, or the front would have to wait for that unused lease to
+                    // expire.
                     let is_in_doubt = self.claim.as_ref().is_some_and(|claim| claim.may_be_granted(now));
                     if is_in_doubt && !reads_with_front {
                         self.next_attempt.at
@@ -167,7 +171,8 @@ impl Acquisition<'_> {
         }
     }
 
-    /// Fails a call that has timed out in the queue. Without a recent response about its keys, it makes one attempt.
+    /// Fails a call that has timed out in the local queue, with the last response that another waiter got about its
+    /// keys. Returns `Ok` if there is no recent response, and the call then makes one attempt of its own.
     fn fail_with_last_response(&self, now: Moment) -> Result<(), LockError> {
         let Some(queued) = &self.queue_handle else { return Ok(()) };
         match queued.waiter.last_response(&self.locker.shared.wait_queues, self.request.started, now) {
@@ -182,7 +187,8 @@ impl Acquisition<'_> {
         let (shared, deadline) = (&self.locker.shared, self.retry.deadline());
         let now = shared.env.now();
         let (AttemptOutcome::Held { .. }, Some((index, _))) = (outcome, &self.history.blocked_by) else {
-            // A wakeup would come from this call's own cleanup, and cut its backoff short.
+            // The attempt was not blocked by a holder, so ignore wakeups until the retry, unless the call awaits a
+            // queue grant. A wakeup would come from this call's own cleanup, and cut its backoff short.
             let is_queued = self.claim.as_ref().is_some_and(Claim::is_queued);
             self.next_attempt = NextAttempt { at, wakeable_from: if is_queued { now } else { at } };
             return;
@@ -198,15 +204,18 @@ impl Acquisition<'_> {
             }
         }
         if *index > 0 && !shared.store.supports(Feature::AtomicMany) {
-            // The store has acquired and released the earlier keys. Two such calls would wake each other forever.
+            // The store has acquired the keys before the blocked one and released them again, which sends wakeups.
+            // Ignore wakeups for a short random time, or two such calls would wake each other forever.
             self.next_attempt.wakeable_from =
                 self.next_attempt.wakeable_from.max(now + full_jitter(0, shared.env.random()));
         }
     }
 
-    /// Waits until this process has released the busy key, or fails if it was not releasing it. A dropped guard does
-    /// not wait for its release, yet its key must not be busy for the next caller. `releases_before` is the number of
-    /// releases that had finished before the attempt.
+    /// Called before a call gives up as busy. If this process was releasing the blocking key, waits for that release
+    /// and returns `Ok`, so that the call makes another attempt. Otherwise returns the `Busy` error.
+    ///
+    /// Dropping a guard does not wait for its release, yet the next caller must not find the key busy.
+    /// `releases_before` is the number of releases that had finished before the last attempt was sent.
     pub(super) async fn wait_for_own_release(
         &mut self,
         outcome: AttemptOutcome,
@@ -215,7 +224,8 @@ impl Acquisition<'_> {
         self.has_waited_for_own_release = true;
         let shared = &self.locker.shared;
         let is_ours = |holder: &Holder| (holder.pid, &holder.host) == (shared.host.pid, &shared.host.host);
-        // A shared key has other holders, and the store names only one.
+        // A shared key can have several holders, and the store names only one. So this process may be releasing its
+        // share even if the named holder is another process.
         let is_shared = self.request.mode != Mode::Exclusive;
         let releasing = match &self.history.blocked_by {
             Some((index, Blocker { holder: Some(holder), .. })) if is_shared || is_ours(holder) => {
@@ -236,15 +246,15 @@ impl Acquisition<'_> {
             return Err(self.give_up_error(GiveUpReason::Busy));
         }
         if matches!(outcome, AttemptOutcome::Held { rolled_back: true, .. }) {
-            // A release of this owner may still be in flight.
+            // The rollback of the last attempt may still be releasing this owner, so the next attempt needs a new one.
             self.claim = None;
         }
         self.check_open()
     }
 }
 
-/// When to contact the store if a task of this process holds the key. That task hands off its lease or wakes the front,
-/// so this only matters if it holds the lock for longer.
+/// When to contact the store next if another task of this process holds the key. That task hands off its lease or wakes
+/// the front of the queue when it finishes, so this time is only reached if it holds the lock for longer.
 fn retry_time_behind_local_holder(shared: &LockerInner, now: Moment, deadline: Moment) -> Moment {
     let delay = retry::local_holder_delay(shared.contention.reports_waiters(), shared.env.random());
     (now + delay).min(deadline.max(now))
