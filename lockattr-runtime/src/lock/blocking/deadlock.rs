@@ -1,7 +1,9 @@
 //! Keeps a blocked executor thread from waiting for its own async tasks.
 //!
-//! The blocking request bypasses a queued task (see `QueueClass::is_blocking`), withdraws an acquisition in flight, and
-//! repeats a release in flight. If the task holds the key, an unlimited wait fails; a finite one times out as usual.
+//! A blocking request may wait for an async task that can only run on the thread that the request has blocked. If that
+//! task is queued for the key, the request bypasses it (see `QueueClass::is_blocking`). If the task's acquisition is in
+//! flight, the request withdraws it, and if its release is in flight, the request repeats it. If the task holds the
+//! key, an unlimited wait fails, and a finite one times out as usual.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -21,15 +23,18 @@ use crate::rt::executor;
 use crate::rt::fork::ProcessLocal;
 use crate::rt::sync::Mutex;
 
-/// Shorter waits skip the checks, which scan all leases.
+/// How long a blocking request waits before deadlock detection starts. Detection scans all leases, so short waits skip
+/// it.
 const DETECTION_DELAY: Duration = Duration::from_millis(100);
 /// A task that is not polled within this time of being woken counts as stalled.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// For each thread that waits forever, the threads of the stalled holders that it waits for.
+/// The wait-for graph. For each thread that is blocked with `Wait::Forever`, it lists the threads of the stalled tasks
+/// that hold the requested keys.
 static WAITS_FOR: ProcessLocal<Mutex<HashMap<ThreadId, Vec<ThreadId>>>> = ProcessLocal::new();
 
-/// Runs on the keeper alongside `request`, and completes only on a deadlock. `runtime` is the caller's.
+/// Runs on the keeper alongside the blocking `request`, and completes with an error only if the request has deadlocked.
+/// `runtime` is the Tokio runtime of the blocked thread, if it has one.
 pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> LockError {
     let (locker, wait) = (request.locker(), request.get_options().wait);
     let (shared, env) = (&locker.shared, &locker.shared.env);
@@ -44,7 +49,8 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
     let endless = blocked.filter(|_| wait == Wait::Forever).map(BlockedThread);
     let mut probe: Option<JoinHandle<()>> = None;
     loop {
-        // This also wakes an idle worker, which takes over I/O and timers if the blocked one was driving them.
+        // Spawn an empty task, to see whether the caller's runtime still runs tasks. Spawning also wakes an idle
+        // worker, which takes over I/O and timers if the blocked thread was driving them.
         if probe.as_ref().is_none_or(JoinHandle::is_finished) {
             probe = runtime.as_ref().map(|runtime| runtime.spawn(async {}));
         }
@@ -66,7 +72,8 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
             hold.guards.wake_bodies();
         }
         env.sleep_until(woken + STALL_THRESHOLD).await;
-        // A bare guard has no body to wake, so the probe task shows whether its runtime is stalled.
+        // A holder is stalled if its body was not polled after being woken. A plain guard has no body to wake, so it
+        // counts as stalled if the empty probe task has not run either.
         let is_runtime_stalled = probe.as_ref().is_some_and(|probe| !probe.is_finished());
         holders.retain(|hold| {
             hold.body_status() == Status::Held
@@ -84,7 +91,7 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
     }
 }
 
-/// A thread's entry in [`WAITS_FOR`].
+/// A thread's entry in [`WAIT_FOR_GRAPH`], which is removed on drop.
 struct BlockedThread(ThreadId);
 
 impl BlockedThread {

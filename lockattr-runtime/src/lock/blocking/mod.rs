@@ -168,8 +168,8 @@ impl Blocking {
 }
 
 impl Guard {
-    /// Calls `body` under the lock, then blocks on the release. It also does so after a panic, which may end the
-    /// process.
+    /// Calls `body` under the lock, then blocks until the lock is released. If `body` panics, this still waits for the
+    /// release before it resumes the panic, because the panic may end the process.
     pub(crate) fn run_blocking<T>(self, body: impl FnOnce(&Self) -> T) -> T {
         let outcome = catch_unwind(AssertUnwindSafe(|| body(&self)));
         let env = Arc::clone(&self.hold().env);
@@ -179,7 +179,8 @@ impl Guard {
     }
 }
 
-/// Runs an operation on a lock in the caller's scope, and waits for it.
+/// Runs `work` on the keeper as part of the caller's locked body, if any, and blocks until it finishes. `locked` names
+/// the lock in the error that a forked child gets.
 fn block_on_in_scope<T: Send + 'static>(
     env: &Env,
     locked: Locked,
@@ -200,7 +201,7 @@ fn block_on_keeper<T: Send + 'static>(
     let (sender, receiver) = mpsc::sync_channel(1);
     let work = Box::pin(work.in_current_span());
     env.spawn(Box::pin(async move {
-        // The receiver waits below for as long as this runs.
+        // The send cannot fail, because the calling thread waits on the receiver until this task ends.
         let _ = sender.send(work.await);
     }));
     receiver.recv().map_err(|_| LockError::Setup {
