@@ -118,7 +118,8 @@ impl LockBuilder {
         self.run_reporting(body, Result::is_ok).await
     }
 
-    /// `run` cannot inspect its body's output, and either guess would skip or repeat jobs silently.
+    /// Fails if `rerun_failed` is set. The `run` methods cannot tell whether their body's output means success, and
+    /// guessing would silently skip or repeat jobs.
     pub(crate) fn reject_rerun_failed(&self) -> Result<(), LockError> {
         if !self.options.rerun_failed {
             return Ok(());

@@ -22,10 +22,11 @@ use crate::options::{LockOptions, OnLost, Wait};
 use crate::rt::future::run_until;
 use crate::time::Moment;
 
-/// The longest that a campaign retries errors that look permanent. A password may be in the middle of a rotation, or a
-/// deployment may be recreating a role.
+/// The longest that a campaign retries errors that look permanent. Such errors can be temporary, for example while a
+/// password is rotated or a deployment recreates a database role.
 const REJECTION_GRACE: Duration = Duration::from_secs(60);
-/// An acquisition that took this long to fail was working at first, so its error is not part of an earlier series.
+/// If an acquisition ran for longer than this before it failed, the store was working at first. Its error then starts a
+/// new retry period, instead of continuing that of earlier errors.
 const RECOVERED_AFTER: Duration = Duration::from_secs(10);
 
 /// One term of leadership, passed to the body of [`LockBuilder::lead`].
@@ -119,7 +120,7 @@ impl LockBuilder {
                     let elected = shared.env.now();
                     match run_leader_term(shared, guard, body.clone()).await {
                         Ok(output) => return Ok(Some(output)),
-                        // A term limit is not a failure.
+                        // Reaching `max_hold` is the planned end of a term, so campaign again without a backoff.
                         Err(Some(LossCause::MaxHold)) => {
                             failures = 0;
                             continue;
@@ -177,7 +178,8 @@ impl Locker {
     }
 }
 
-/// Fails with the cause of a loss, or with `None` if a shutdown cancelled the body.
+/// Runs `body` for one leadership term, and releases the lock. The error is the cause if the lock was lost, or `None`
+/// if a shutdown cancelled the body.
 async fn run_leader_term<T>(
     shared: &Arc<LockerInner>,
     mut guard: Guard,
@@ -195,7 +197,8 @@ async fn run_leader_term<T>(
         let mut body = pin!(body(leader.clone()));
         run_until(cancelled, poll_fn(|cx| guard.poll_body(body.as_mut(), cx))).await
     };
-    // A body may return because of the loss, as when a fenced write is rejected. That is not a resignation.
+    // Discard the body's output if the lock was lost. The body may have returned because of the loss, as when a write
+    // with its fencing token is rejected, and the campaign must then continue.
     match guard.release().await {
         Err(LockError::Lost { cause, .. }) => Err(Some(cause)),
         _ => outcome.and_then(Result::ok).ok_or(None),
