@@ -12,7 +12,7 @@ use crate::lock::engine::handoff;
 use crate::lock::ticket::Ticket;
 use crate::store::contract::Feature;
 
-/// How long a notification from the store's queue may still be in flight.
+/// How long after a detach the notification of a queue grant may still arrive, and has to be ignored.
 const LATE_GRANT_TIMEOUT: Duration = Duration::from_secs(120);
 const REENTERED_MESSAGE: &str =
     "a reentered lock cannot be detached; detach the outermost guard after the others are gone";
@@ -58,7 +58,7 @@ impl Guard {
         }
         self.check()?;
         let ticket = Ticket::from_hold(hold);
-        // After a handoff or a long hold, only part of the lease is left.
+        // Renew the lease to its full TTL, since only part of it is left after a handoff or a long hold.
         if ticket.renew(shared, Step::Renew).await?.is_none() {
             hold.lose(LossCause::NotOurs);
         }
@@ -98,8 +98,11 @@ impl Guard {
         })
     }
 
-    /// A waiter can learn of its grant by polling before the queue's notification arrives. That notification would
-    /// find no lease in the table, or no locker, and release the key.
+    /// Makes the locker ignore queue grant notifications for this owner for `IGNORE_LATE_QUEUE_GRANTS_FOR`, and keeps the locker
+    /// alive for that long.
+    ///
+    /// A waiter can learn of its grant by polling, and detach the lease, before the notification arrives. The
+    /// notification would then find no lease in the table, or no locker, and release the key.
     fn ignore_late_grants(&self) {
         if self.hold.leases[0].waits.is_zero() || !self.shared.store.supports(Feature::Queue) {
             return;

@@ -67,19 +67,19 @@ pub struct Guard {
     shared: Arc<LockerInner>,
     hold: Arc<HeldState>,
     frame: Arc<Frame>,
-    /// Identifies this guard among those of its hold. The first is 0; the others come from reentry.
+    /// Identifies this guard among the guards that share its hold. The first has ID 0; the others come from reentry.
     id: u32,
-    /// Guards that have reentered enclosing locks, which cover the rest of the requested keys.
+    /// If a reentrant request found some of its keys held by enclosing bodies, the guards that reentered those locks.
     outer: Vec<Self>,
     on_lost: OnLost,
     span: Span,
     has_ended: bool,
-    /// The store's longest lease is shorter than `expires`.
+    /// Whether the lease's TTL is shorter than the requested `expires`, because the store supports no longer one.
     is_ttl_capped: bool,
 }
 
 impl Guard {
-    /// The first guard of `hold`.
+    /// Creates the first guard of a newly acquired `hold`.
     pub(crate) fn new(shared: &Arc<LockerInner>, hold: Arc<HeldState>, options: &LockOptions) -> Self {
         Self::with_id(shared, hold, 0, options)
     }
@@ -117,7 +117,8 @@ impl Guard {
         guard
     }
 
-    /// Attaches the guards of reentered enclosing locks.
+    /// Adds the guards with which the same request has reentered enclosing locks, so that this guard covers all the
+    /// requested keys.
     pub(super) fn with_outer(mut self, outer: Vec<Self>) -> Self {
         if !outer.is_empty() {
             self.outer = outer;
@@ -216,7 +217,8 @@ impl Guard {
         self.frame.scoped(code)
     }
 
-    /// Checks whether the body may be polled now, and registers its waker for a loss of the lock.
+    /// Fails if the body must not be polled again, because the lock is lost or the process has forked. Also records the
+    /// time of this poll, and registers the task's waker so that a loss wakes it.
     pub(crate) fn poll_check(&self, cx: &Context<'_>) -> Result<(), LockError> {
         if self.shared.env.is_forked() {
             return Err(LockError::Forked { locked: self.hold.name().clone() });
@@ -274,7 +276,8 @@ impl Guard {
         let claim = self.leave_hold();
         let mut claim = match (self.hold.status(), claim) {
             (Status::Lost(cause), claim) => {
-                // The store still holds this lease, and the process may be about to exit, so release it now.
+                // A lock that has reached `max_hold` counts as lost, but the store still holds its lease. The process
+                // may be about to exit, so wait for the release here.
                 if let Some(mut claim) = claim.filter(|_| cause == LossCause::MaxHold) {
                     // A failure is retried in the background.
                     let _ = claim.release().await;
@@ -282,14 +285,16 @@ impl Guard {
                 return Err(self.hold.lost_error(cause));
             }
             (Status::Closed, Some(claim)) => claim,
-            // Other guards share the lock, the next task has it, or the keeper has it for the rest of its minimum hold.
+            // There is nothing to release now: other guards share the lock, it was handed off to the next task, or the
+            // keeper holds it for the rest of its minimum hold.
             _ => return Ok(()),
         };
         match claim.release().await {
             // A lease that expired while its release was in flight was not lost, even if others now have the key.
             Ok(response) if response == Released::Released || !self.hold.is_unexpired() => Ok(()),
             Ok(_) => {
-                // This was our first release, so someone else ended the lease.
+                // The store no longer had this unexpired lease, and we had not released it before, so someone else
+                // ended it.
                 Err(self.hold.lost_error(LossCause::NotOurs))
             }
             Err(failure) => Err(LockError::Store {
@@ -302,7 +307,8 @@ impl Guard {
         }
     }
 
-    /// Removes this guard from its hold. If it was the last, dropping the returned claim releases the lock.
+    /// Removes this guard from its hold. If it was the last guard and the lease is to be released now, returns the
+    /// lease's claim. Dropping that claim starts the release.
     fn leave_hold(&self) -> Option<Claim> {
         self.hold.guards.remove(self.id).then(|| handoff::end_hold(&self.shared, &self.hold)).flatten()
     }
