@@ -94,7 +94,8 @@ impl Locker {
         loop {
             let result = Self::connect_once(url).await;
             let Err(error @ LockError::Store { source, .. }) = &result else { return result };
-            // Without the keeper, the sleep below would never end.
+            // Retry only if the keeper can be started. It runs the timers, so without it the sleep below would never
+            // end.
             let Some(at) = backoff.retry_at(source, env.now(), env.random()).filter(|_| env.start().is_ok())
             else {
                 return result;
@@ -106,15 +107,15 @@ impl Locker {
         }
     }
 
-    /// Logs the audit's findings, and keeps the urgent ones.
+    /// Audits the store's configuration, logs the findings, and keeps the urgent ones for `Locker::warnings`.
     pub(in crate::lock) async fn run_startup_audit(mut self) -> Result<Self, LockError> {
         let store = self.shared.store.name();
         let findings = match self.with_audit_timeout(self.shared.store.audit()).await {
             Ok(audit) => audit.findings,
             Err(error) => {
                 let error = self.store_error("the store's configuration", Step::Audit, error);
-                // For a store that connects lazily, the audit is the first request. A read distinguishes an outage from
-                // a forbidden diagnostic command.
+                // A store that connects lazily sends its first request for the audit, so the store may be unreachable.
+                // If a plain read succeeds, only the audit's diagnostic commands have failed, and the locker is usable.
                 let key = self.store_key("lockattr-connect");
                 if self.with_audit_timeout(self.shared.store.inspect(&key)).await.is_err() {
                     return Err(error);
@@ -139,7 +140,8 @@ impl Locker {
         request: BoxFuture<'_, Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let env = &self.shared.env;
-        // Lazy, so that the memory store does not start the keeper.
+        // The timer is created only if the request is not ready at once, so that the memory store does not start the
+        // keeper.
         let timeout = pin!(async { env.sleep_until(env.now() + AUDIT_TIMEOUT).await });
         let response = run_until(timeout, request).await;
         response.unwrap_or_else(|| Err(StoreError::unknown(format!("no response within {AUDIT_TIMEOUT:?}"))))

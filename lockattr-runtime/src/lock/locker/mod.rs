@@ -54,7 +54,8 @@ pub struct Locker {
     /// How long the record of a free key is kept, if that overrides the store's default.
     pub(super) retention: Option<Duration>,
     pub(super) max_waiters: usize,
-    /// The urgent findings of `connect`. A thin pointer, since every lock request clones the locker.
+    /// The urgent findings of the audit that `connect` ran. This is `Arc<Vec<_>>` rather than `Arc<[_]>` to keep the
+    /// locker small, since every lock request clones it.
     pub(super) urgent_findings: Option<Arc<Vec<Finding>>>,
 }
 
@@ -223,8 +224,10 @@ impl Locker {
     }
 }
 
-/// A shell strips quotes and padding from an env file, and `docker run --env-file` keeps them. Stripping them here
-/// would move the locks of a running deployment.
+/// Returns a warning if `prefix` starts or ends with whitespace or a quotation mark.
+///
+/// A shell strips those from the values in an env file, but `docker run --env-file` keeps them, so processes can end up
+/// with different prefixes. The prefix is not corrected, since that would change the keys of a running deployment.
 fn audit_prefix(prefix: &str) -> Option<Finding> {
     let stray = if prefix.trim() != prefix {
         "whitespace"
