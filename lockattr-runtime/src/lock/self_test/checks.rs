@@ -21,7 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long an expired lease may still block its key.
 const EXPIRY_SLACK: Duration = Duration::from_secs(2);
 
-/// Repetitions expose intermittent faults. A distant server gets fewer, to keep the test short.
+/// Yields the round numbers of a repeated check; repetition exposes intermittent faults. There are at most `max`
+/// rounds. A slow server gets fewer, but at least two, to keep the test short.
 fn rounds(probe: &KeyProbe<'_>, max: usize) -> impl Iterator<Item = usize> {
     let deadline = probe.now() + probe.short_ttl;
     (0..max).take_while(move |&round| round < 2 || probe.now() < deadline)
@@ -39,7 +40,8 @@ async fn exclusion(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
 async fn race(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
     let mut result = Err(CheckError::Inconclusive);
     for _ in rounds(probe, 10) {
-        let responses = join_all([0, 1, 0, 1].map(|side| probe.try_acquire(side, probe.long_ttl))).await;
+        let responses =
+            join_all([0, 1, 0, 1].map(|locker_index| probe.try_acquire(locker_index, probe.long_ttl))).await;
         let winners: Vec<ProbeLease> =
             responses.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
         match &winners[..] {
@@ -74,7 +76,8 @@ async fn ownership(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
 async fn renewal(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
     let mut held = acquire_free(probe, 0, probe.short_ttl).await?;
     for _ in 0..3 {
-        // On a store without a clock, the rival measures the lease from when it first sees the record.
+        // Besides testing exclusion, this shows the record to the other connection. On a store without a clock, a
+        // contender measures the lease's age from when it first sees the record.
         expect_rejection(probe, &held, "a second connection acquired a key between renewals").await?;
         probe.sleep_until(held.received + probe.short_ttl / 5).await;
         let sent = probe.now();
@@ -102,10 +105,15 @@ async fn tokens(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
     Ok(())
 }
 
-async fn acquire_free(probe: &KeyProbe<'_>, side: usize, ttl: Duration) -> Result<ProbeLease, CheckError> {
-    match probe.try_acquire(side, ttl).await? {
+async fn acquire_free(
+    probe: &KeyProbe<'_>,
+    locker_index: usize,
+    ttl: Duration,
+) -> Result<ProbeLease, CheckError> {
+    match probe.try_acquire(locker_index, ttl).await? {
         Some(grant) => Ok(grant),
-        // A slow node of a quorum may still count an earlier attempt.
+        // In a quorum, a slow node may still hold the key for an earlier attempt, so a rejection is no proof of a
+        // fault.
         None if probe.allows_ties() => Err(CheckError::Inconclusive),
         None => Err(CheckError::violation("a new or released key could not be acquired")),
     }
@@ -123,15 +131,16 @@ async fn release(probe: &KeyProbe<'_>, held: &ProbeLease) -> Result<(), CheckErr
 async fn expect_rejection(
     probe: &KeyProbe<'_>,
     held: &ProbeLease,
-    otherwise: &str,
+    violation: &str,
 ) -> Result<(), CheckError> {
     match probe.try_acquire(1 - held.locker_index, probe.long_ttl).await? {
-        Some(_) => Err(violation_unless_expired(probe, held, otherwise)),
+        Some(_) => Err(violation_unless_expired(probe, held, violation)),
         None => Ok(()),
     }
 }
 
-/// Polls from the other connection until it takes the key over.
+/// Checks that `held` expires neither early nor late, by polling from the other connection until that one acquires the
+/// key. `event` is "granted" or "renewed", for the message.
 async fn expect_expiry(probe: &KeyProbe<'_>, held: &ProbeLease, event: &str) -> Result<(), CheckError> {
     let ttl = held.lease.ttl;
     let (mut first_seen, mut last_rejected) = (None, held.received);
@@ -156,7 +165,8 @@ async fn expect_expiry(probe: &KeyProbe<'_>, held: &ProbeLease, event: &str) -> 
         )));
     }
     expect_larger_token(held, &successor)?;
-    // Only a rejection late in the lease proves that it lasted.
+    // The check passes only if an attempt was rejected in the last third of the TTL. Otherwise the lease may have
+    // expired early without being noticed.
     if last_rejected.since(held.received) < ttl * 2 / 3 { Err(CheckError::Inconclusive) } else { Ok(()) }
 }
 

@@ -119,9 +119,10 @@ impl Locker {
 }
 
 async fn run(lockers: [&Locker; 2], check: checks::CheckFn) -> CheckOutcome {
-    // A distant or stalled server needs longer leases before its responses prove anything.
-    for scale in [1, 3, 9] {
-        let probe = KeyProbe::new(lockers, scale);
+    // Repeat an inconclusive check with longer leases. A distant or stalled server may respond only after a short lease
+    // has expired, which proves nothing.
+    for ttl_factor in [1, 3, 9] {
+        let probe = KeyProbe::new(lockers, ttl_factor);
         let result = check(&probe).await;
         probe.clean_up().await;
         match result {

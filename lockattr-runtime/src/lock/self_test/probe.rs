@@ -14,9 +14,10 @@ use crate::store::contract::Feature;
 use crate::time::Moment;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// For leases that should outlast their check.
+/// The TTL of leases that should outlast their check.
 const LONG_TTL: Duration = Duration::from_secs(20);
-/// For leases that should expire. The fraction exposes a store that rounds down to seconds.
+/// The TTL of leases that should expire during their check. It is not a whole number of seconds, to expose a store that
+/// rounds TTLs down to seconds.
 const SHORT_TTL: Duration = Duration::from_millis(1900);
 
 /// Why a check ended without passing.
@@ -33,7 +34,7 @@ impl CheckError {
     }
 }
 
-/// A lease, and the interval in which the store granted or last renewed it.
+/// A granted lease. The store granted or last renewed it at some time between `sent` and `received`.
 pub(super) struct ProbeLease {
     /// The index of the locker that holds it.
     pub(super) locker_index: usize,
@@ -53,13 +54,13 @@ pub(super) struct KeyProbe<'a> {
 }
 
 impl<'a> KeyProbe<'a> {
-    pub(super) fn new(lockers: [&'a Locker; 2], scale: u32) -> Self {
+    pub(super) fn new(lockers: [&'a Locker; 2], ttl_factor: u32) -> Self {
         let shared = &lockers[0].shared;
         let range = shared.store.ttl_range();
         Self {
             lockers,
             key: format!("lockattr-self-test:{:016x}", shared.env.random()),
-            short_ttl: (SHORT_TTL * scale).max(range.min).min(range.max),
+            short_ttl: (SHORT_TTL * ttl_factor).max(range.min).min(range.max),
             long_ttl: LONG_TTL.max(range.min).min(range.max),
             outstanding: Mutex::default(),
         }
@@ -73,28 +74,28 @@ impl<'a> KeyProbe<'a> {
         self.lockers[0].shared.env.sleep_until(at).await;
     }
 
-    /// Whether contenders can all lose, as they do when they split a quorum's votes.
+    /// Whether a race for a free key can end without a winner, as it does when the contenders split a quorum's votes.
     pub(super) fn allows_ties(&self) -> bool {
         !self.lockers[0].shared.store.supports(Feature::OneStep)
     }
 
-    /// A request by a new owner.
-    pub(super) fn lease(&self, side: usize, ttl: Duration) -> Lease {
-        let locker = self.lockers[side];
+    /// Builds a lease request for the test key with a new owner, for the locker at `locker_index`.
+    pub(super) fn lease(&self, locker_index: usize, ttl: Duration) -> Lease {
+        let locker = self.lockers[locker_index];
         let lease = Lease::new(locker.store_key(&self.key), locker.shared.env.owner(), ttl);
         Lease { holder: Arc::clone(&locker.shared.host), ..lease }
     }
 
     pub(super) async fn try_acquire(
         &self,
-        side: usize,
+        locker_index: usize,
         ttl: Duration,
     ) -> Result<Option<ProbeLease>, CheckError> {
-        let (lease, sent) = (self.lease(side, ttl), self.now());
-        self.outstanding.lock().push((side, lease.clone()));
-        match self.send(self.lockers[side].shared.store.acquire(&lease)).await? {
+        let (lease, sent) = (self.lease(locker_index, ttl), self.now());
+        self.outstanding.lock().push((locker_index, lease.clone()));
+        match self.send(self.lockers[locker_index].shared.store.acquire(&lease)).await? {
             Acquired::Granted { token, .. } => {
-                Ok(Some(ProbeLease { locker_index: side, lease, token, sent, received: self.now() }))
+                Ok(Some(ProbeLease { locker_index, lease, token, sent, received: self.now() }))
             }
             Acquired::Taken { .. } => {
                 self.forget(lease.owner);
@@ -104,21 +105,25 @@ impl<'a> KeyProbe<'a> {
         }
     }
 
-    pub(super) async fn renew(&self, side: usize, lease: &Lease) -> Result<Renewed, CheckError> {
-        self.send(self.lockers[side].shared.store.renew(lease)).await
+    pub(super) async fn renew(&self, locker_index: usize, lease: &Lease) -> Result<Renewed, CheckError> {
+        self.send(self.lockers[locker_index].shared.store.renew(lease)).await
     }
 
-    pub(super) async fn release(&self, side: usize, lease: &Lease) -> Result<Released, CheckError> {
-        let released = self.send(self.lockers[side].shared.store.release(lease, None)).await?;
+    pub(super) async fn release(&self, locker_index: usize, lease: &Lease) -> Result<Released, CheckError> {
+        let released = self.send(self.lockers[locker_index].shared.store.release(lease, None)).await?;
         self.forget(lease.owner);
         Ok(released)
     }
 
-    /// Releases what the check left. A lease that cannot be released expires.
+    /// Releases the leases that the check has left behind. Errors are ignored, since such a lease expires anyway.
     pub(super) async fn clean_up(&self) {
         let leases = std::mem::take(&mut *self.outstanding.lock());
-        join_all(leases.into_iter().map(|(side, lease)| async move { self.release(side, &lease).await }))
-            .await;
+        join_all(
+            leases
+                .into_iter()
+                .map(|(locker_index, lease)| async move { self.release(locker_index, &lease).await }),
+        )
+        .await;
     }
 
     async fn send<T>(&self, request: BoxFuture<'_, Result<T, StoreError>>) -> Result<T, CheckError> {
