@@ -36,14 +36,16 @@ pub struct Ticket {
     mode: Mode,
     ttl: Duration,
     token: FencingToken,
-    /// The last token of the lease's block, if a delayed request could acquire the key for the same owner again.
+    /// The last fencing token of the lease's block. Set only if a delayed acquire request could get the key for the
+    /// same owner again after the lease has ended. A record with a larger token then shows that this has happened.
     token_ceiling: Option<FencingToken>,
 }
 
 impl Ticket {
     pub(super) fn from_hold(hold: &HeldState) -> Self {
         let (lease, key) = (&hold.leases[0], key::canonical(hold.name().key()));
-        // The token of a shared key or a quorum may grow while the lease lasts.
+        // A token ceiling works only if the record's token stays the same while the lease lasts. That is not the case
+        // for a shared key or a quorum.
         let needs_ceiling = hold.outstanding.may_have_late_request(hold.env.now(), lease.ttl)
             && lease.mode == Mode::Exclusive
             && hold.store.supports(Feature::OneStep);
@@ -74,7 +76,8 @@ impl Ticket {
         Lease { mode: self.mode, ..Lease::new([&*self.prefix, &*self.key].concat(), self.owner, self.ttl) }
     }
 
-    /// Returns how long the lease lasts now, or `None` if it is lost. An error names `step`.
+    /// Renews the lease, and returns how long it is now valid, or `None` if it is lost. `step` is the operation that an
+    /// error reports as having failed.
     pub(super) async fn renew(
         &self,
         shared: &LockerInner,
@@ -86,7 +89,8 @@ impl Ticket {
         if let Some(ceiling) = self.token_ceiling {
             let record = self.send(shared, step, || shared.store.inspect(&lease.key)).await?;
             if record.is_some_and(|record| record.token > ceiling) {
-                // A delayed request has reacquired the key, and that lease is unused. If the release fails, it expires.
+                // The ticket's lease has ended, and a delayed request has acquired the key again for the same owner.
+                // Nobody uses that new lease, so release it. If the release fails, the lease expires.
                 let _ = self.release(shared).await;
                 return Ok(None);
             }
@@ -102,7 +106,8 @@ impl Ticket {
 
     async fn release(&self, shared: &LockerInner) -> Result<(), LockError> {
         let lease = self.lease();
-        // Any response will do, since a retry may find the effect of an earlier attempt.
+        // Every response counts as success, even "not held": an earlier try of this request may already have released
+        // the lease.
         self.send(shared, Step::Release, || shared.store.release(&lease, None)).await?;
         shared.wait_queues.wake(&lease.key);
         Ok(())
@@ -173,7 +178,8 @@ impl Locker {
     /// If the future is dropped or the store fails, the lock may stay held for another `expires`. Retrying is safe,
     /// but returns [`LockError::Lost`] if the first call took effect.
     pub async fn release(&self, ticket: &Ticket) -> Result<(), LockError> {
-        // Stores confirm the release of an expired lease too, so only a renewal detects the loss.
+        // Renew first, to find out whether the lease was lost. A release cannot show that, because stores also confirm
+        // the release of an expired lease.
         self.renew_ticket(ticket, Step::Release).await?;
         ticket.release(&self.shared).await
     }
@@ -191,7 +197,7 @@ impl Locker {
             let reason = "is for a longer lease than this store can keep; use the store that issued it";
             return Err(LockError::InvalidTicket { reason });
         }
-        // Timeouts need the keeper.
+        // Start the keeper, which runs the timers for the request's timeout.
         renewal::start(shared)?;
         ticket.renew(shared, step).await?.ok_or(LockError::Lost {
             locked,
