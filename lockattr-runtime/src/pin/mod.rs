@@ -21,14 +21,15 @@ use crate::held::{Held, PinCheck};
 use crate::lease::{Mode, RecordState};
 use crate::store::contract::pin::PinStore;
 
-/// Checks in the transaction that all leases are held, and keeps them held until it ends.
+/// Checks in `transaction` that all of the lock's leases are still held, and keeps others from acquiring their keys
+/// until the transaction ends.
 async fn pin<S: PinStore>(store: &S, held: &Held, transaction: &mut S::Connection) -> Result<(), LockError> {
     prepare_pin(store.name(), held)?;
     let leases: Vec<_> = held.holds().flat_map(|hold| hold.leases.iter().cloned()).collect();
     match store.pin_leases(&leases, transaction).await {
         Ok(true) => {
-            // The lease may have been handed off to another local task, with the same owner. The database cannot see
-            // that.
+            // The database has only checked the owner, which stays the same in a handoff to another local task. So
+            // check locally that this hold has not ended.
             held.check()?;
             held.holds().for_each(|hold| hold.pin(pin_check(store), true));
             Ok(())
@@ -38,7 +39,7 @@ async fn pin<S: PinStore>(store: &S, held: &Held, transaction: &mut S::Connectio
     }
 }
 
-/// The lock's own store, if it is an `S`.
+/// Returns the store that has the lock's records, if its type is `S`.
 fn store_of<S: PinStore>(held: &Held) -> Option<&S> {
     held.holds().find_map(|hold| hold.store.as_any().downcast_ref())
 }

@@ -17,7 +17,7 @@ use crate::store::contract::pin::PinStore;
 )]
 pub trait PinTransaction: Transaction {}
 
-/// Seals `PinTransaction`: other crates cannot implement this.
+/// The private supertrait that seals `PinTransaction`, and has the method behind `Held::pin`.
 pub trait Transaction: Send {
     fn keep(&mut self, held: &Held) -> impl Future<Output = Result<(), LockError>> + Send;
 }
@@ -61,14 +61,15 @@ impl Held {
     ///
     /// This method is not cancel safe. If the future is dropped, the lock may or may not be pinned, so roll
     /// back.
-    // Repeats the module's `cfg`, because the `lockattr` docs only show an item's own.
+    // This repeats the module's `cfg`, because the `lockattr` docs only show the `cfg` that is on the item itself.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     pub async fn pin(&self, transaction: &mut impl PinTransaction) -> Result<(), LockError> {
         transaction.keep(self).await
     }
 }
 
-/// Pins `held` through its own store, which must be an `S`. `store` is the name of that kind of store.
+/// Pins `held` through the store that has its records, and fails unless that store is an `S`. `store` is the name of
+/// that kind of store, such as "postgres".
 pub(super) async fn pin<S: PinStore>(
     store: &'static str,
     held: &Held,
