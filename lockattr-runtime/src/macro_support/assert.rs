@@ -16,7 +16,7 @@ pub fn assert_locked(template: &'static str, key: &str) {
     assert!(lock::holds(key), "`{template}` is not locked here: {}", describe_held_locks(template, key));
 }
 
-/// Describes what is held instead, for the panic message.
+/// Describes the locks that the running body does hold, for the panic message of a failed assertion.
 fn describe_held_locks(template: &str, key: &str) -> String {
     let mut text = String::new();
     for held in lock::held_by_body() {

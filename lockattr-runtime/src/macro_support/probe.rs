@@ -40,16 +40,16 @@ containers! {
 #[derive(Debug)]
 pub struct Probe<T, Path>(PhantomData<(T, Path)>);
 
-/// The verdict on a type without a future.
+/// The result of probing a type that contains no future.
 #[derive(Debug)]
 pub struct Value<Path>(PhantomData<Path>);
 
-/// The verdict on a type with a future.
+/// The result of probing a type that contains a future.
 #[derive(Debug)]
 pub struct ReturnsFuture;
 
 impl<T: HasFuture<Path>, Path> Probe<T, Path> {
-    /// Returns the verdict.
+    /// Reports that `T` contains a future.
     #[must_use]
     pub fn __lockattr_kind(&self) -> ReturnsFuture {
         ReturnsFuture
@@ -57,7 +57,7 @@ impl<T: HasFuture<Path>, Path> Probe<T, Path> {
 }
 
 impl Value<()> {
-    /// Returns the verdict.
+    /// Reports that the probed type contains no future.
     #[must_use]
     pub fn __lockattr_kind(&self) -> Self {
         Self(PhantomData)
@@ -72,7 +72,7 @@ impl<T, Path> Deref for Probe<T, Path> {
     }
 }
 
-/// The verdict that compiles.
+/// Implemented only by the probe result that means "no future", so that the other result fails to compile.
 #[diagnostic::on_unimplemented(
     message = "the lock would be released before the returned future runs",
     label = "the return type is or contains a future",
@@ -83,7 +83,8 @@ pub trait NoFuture {}
 #[diagnostic::do_not_recommend]
 impl NoFuture for Value<()> {}
 
-/// Takes the body's result rather than the declared type, which may be an `impl Trait`.
+/// Creates a probe for the type of the body's result. It takes a value rather than the declared return type, which may
+/// be an `impl Trait`.
 #[must_use]
 pub fn probe<T, Path>(_: &T) -> Probe<T, Path> {
     Probe(PhantomData)

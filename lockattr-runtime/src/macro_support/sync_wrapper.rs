@@ -8,8 +8,8 @@ use std::task::{Context, Poll};
 
 use crate::rt::sync::Mutex;
 
-/// Boxes `F`. A locked function's future is then `Sync` whenever its body is, whatever futures the store creates, and
-/// does not grow by their size.
+/// A boxed future that is `Sync` even if `F` is not. It wraps the locker's futures, so that a locked function's future
+/// is `Sync` whenever its body is, and does not grow by their size.
 pub(super) struct SyncWrapper<F>(Mutex<Pin<Box<F>>>);
 
 impl<F: Future> SyncWrapper<F> {
