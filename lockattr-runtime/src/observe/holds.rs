@@ -8,14 +8,14 @@ use crate::rt::fork::ProcessLocal;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
-/// By store and template.
+/// The start times of the current holds, for each pair of store name and key template.
 static SERIES: ProcessLocal<Mutex<HashMap<(&'static str, String), HoldStarts>>> = ProcessLocal::new();
 
-/// How many of a series' current holds started at each moment.
+/// How many of the current holds of one store and template started at each moment.
 pub(super) type HoldStarts = BTreeMap<Moment, usize>;
 
-/// Applies `change` to a series, and passes the start of its oldest hold to `report`. Both run under the mutex, or a
-/// gauge could end up with the older of two values.
+/// Applies `change` to the hold start times of `store` and `template`, and passes the oldest one to `report`. Both run
+/// under the mutex, so that concurrent calls cannot leave an outdated value in the gauge.
 pub(super) fn update(
     template: &str,
     store: &'static str,

@@ -20,7 +20,7 @@ use crate::store::contract::erased::ErasedStore;
 use crate::store::contract::health::ErrorChain;
 use crate::time::Moment;
 
-/// An acquisition logs a warning at this many failures. Fewer may be transient.
+/// An acquisition logs a warning once this many of its attempts have failed. Fewer failures may be transient.
 const FAILURE_WARNING_THRESHOLD: u32 = 10;
 
 /// The span of one acquisition.
@@ -28,8 +28,8 @@ pub(crate) fn acquire_span(locked: &Locked, store: &'static str) -> Span {
     debug_span!("lock.acquire", template = locked.template(), store)
 }
 
-/// The span of a hold, entered while its body is polled. It is at `info` level, so that the body's logs show the lock
-/// in most programs.
+/// The span of a hold, entered while its body is polled. It is at `info` level, which most programs enable, so that the
+/// body's log lines show the lock.
 pub(crate) fn hold_span(locked: &Locked, store: &'static str, token: Option<&FencingToken>) -> Span {
     let token = token.map_or(0, |token| token.get());
     info_span!("lock.hold", template = locked.template(), store, token)
@@ -40,8 +40,8 @@ pub(crate) fn release_span(locked: &Locked, store: &'static str) -> Span {
     debug_span!("lock.release", template = locked.template(), store)
 }
 
-/// A lock was acquired after `waited`. `limit` is the caller's wait timeout, and `before` the last holder that it
-/// waited for.
+/// Reports that a lock was acquired after `waited`. `limit` is the caller's wait timeout, and `before` is the last
+/// holder that the caller waited for.
 pub(crate) fn acquired(
     locked: &Locked,
     store: &'static str,
@@ -65,15 +65,15 @@ pub(crate) fn acquired(
     counters::acquire(locked.metric_label(), store, "acquired", waited);
 }
 
-/// A request is still waiting after a long time. `holder` is set if the store reports it.
+/// Logs that a request is still waiting after a long time. `holder` is set if the store reports who holds the key.
 pub(crate) fn long_wait(locked: &Locked, store: &'static str, waited: Duration, holder: Option<&Holder>) {
     let template = locked.template();
     let holder = holder.map(tracing::field::display);
     info!(template, store, ?waited, holder, "still waiting for a held lock");
 }
 
-/// A lock was granted although its previous holder, `before`, never released it: it was killed, or could not reach the
-/// store.
+/// Logs that a lock was granted although its previous holder, `before`, never released it. That holder was killed, or
+/// could not reach the store.
 pub(crate) fn taken_over(locked: &Locked, store: &'static str, before: &Holder) {
     let template = locked.template();
     warn!(template, store, %before, "lock taken over: the previous holder did not release it");
@@ -112,15 +112,16 @@ pub(crate) fn not_acquired(error: &LockError, store: &'static str, waited: Durat
     counters::acquire(error.locked().map_or("", Locked::metric_label), store, outcome, waited);
 }
 
-/// A call was skipped as busy because the enclosing body holds its lock. It will be skipped every time that body makes
-/// it.
+/// Logs that a call was skipped as busy because its own enclosing body holds the lock. The call will be skipped every
+/// time that body makes it.
 pub(crate) fn skipped(error: &LockError) {
     let template = error.locked().map_or("", Locked::template);
     warn!(template, error = %error, "skipped because the caller already holds the lock; consider `reentrant`");
 }
 
-/// An attempt failed for the `failures`th time, and will be retried. Without the warning, a caller that waits forever
-/// would never learn that the store fails for its key but works for others.
+/// Logs that an attempt has failed for the `failures`th time, and will be retried. At `FAILURE_WARNING_THRESHOLD` this
+/// is a warning, unless an outage of the store has been logged. A caller that waits forever would otherwise never learn
+/// that the store fails for its key while it works for other keys.
 pub(crate) fn acquisition_failed(
     locked: &Locked,
     store: &dyn ErasedStore,
@@ -182,8 +183,8 @@ pub(crate) fn renewal_failed(locked: &Locked, store: &'static str, now: Moment, 
     counters::renew(locked.metric_label(), store, "failed", now);
 }
 
-/// A held lock was lost. `stood_still` is how long the process was paused before it noticed, and `has_ended` is whether
-/// the job had finished or been dropped by then.
+/// Reports that a held lock was lost. `stood_still` is how long the process was paused before it noticed the loss, and
+/// `has_ended` is whether the body had finished or been dropped by then.
 pub(crate) fn lost(
     locked: &Locked,
     store: &dyn ErasedStore,
@@ -255,7 +256,7 @@ pub(crate) fn handed_off(locked: &Locked, store: &'static str, held_for: Duratio
     counters::hold(locked.metric_label(), store, held_for);
 }
 
-/// A lock was offered to a waiter that is not being polled, and is released instead.
+/// Logs that a lease is being released because the waiter that it was offered to was not polled in time to take it.
 pub(crate) fn offer_expired(locked: &Locked, store: &'static str) {
     warn!(template = locked.template(), store, "the next waiter is not being polled, releasing the lock");
 }
@@ -272,7 +273,7 @@ pub(crate) fn release_failed(locked: &Locked, store: &'static str, error: &Store
 pub(crate) struct WaiterGauge(AtomicUsize);
 
 impl WaiterGauge {
-    /// Reports the current number.
+    /// Updates the gauge to the locker's current number of waiting tasks, which `count` returns.
     pub(crate) fn report(&self, store: &'static str, count: impl Fn() -> usize) {
         if !cfg!(feature = "metrics") {
             return;
@@ -280,7 +281,7 @@ impl WaiterGauge {
         let mut waiting = count();
         loop {
             counters::waiting(store, self.0.swap(waiting, Ordering::AcqRel), waiting);
-            // Another task may have reported a newer number before this one.
+            // Count again. Another task may have reported a newer number just before the swap above overwrote it.
             let now = count();
             if now == waiting {
                 return;

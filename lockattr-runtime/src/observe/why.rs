@@ -13,7 +13,8 @@ use crate::store::contract::erased::ErasedStore;
 
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Reads the records of a lost lock, and logs the likely cause. Each lease comes with the last token of its block.
+/// Reads the records of a lost lock, and logs the likely cause. `leases` pairs each lease with the last fencing token
+/// that its grant reserved.
 pub(crate) async fn log_loss_reason(
     store: Arc<dyn ErasedStore>,
     locked: Locked,
@@ -51,11 +52,12 @@ fn loss_reason(
         );
     }
     if mode != Mode::Exclusive {
-        // Others can acquire a shared key without ending this lease.
+        // Others can acquire a shared key without ending this lease, so a larger token explains nothing.
         return None;
     }
     match record.token.get() - last.get() {
-        // With several keys, this may be one of the others, which have been released meanwhile.
+        // The token is unchanged, so nobody has acquired the key since. That means an early expiry only if this is the
+        // lock's only key. Otherwise another key may have been lost, and this one released as a result.
         0 => is_only_key
             .then_some("its lease expired early in the store; check both machines for clock drift or jumps"),
         1 if record.state == RecordState::Free => {
