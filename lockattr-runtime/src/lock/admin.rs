@@ -161,8 +161,8 @@ impl Locker {
         }
     }
 
-    /// The store keys to try for `key`: first as a caller would lock it, then verbatim if it is a shortened key from
-    /// `list`.
+    /// The stored keys that `key` may stand for. The first is the one that `lock(key)` would use. If `key` looks like a
+    /// shortened key from `list`, the second is `key` with the prefix, not shortened again.
     fn candidate_store_keys(&self, key: &str) -> impl Iterator<Item = Arc<str>> {
         let listed = key::is_hashed_form(key).then(|| Arc::from([&*self.prefix, key].concat()));
         std::iter::once(self.store_key(key)).chain(listed)

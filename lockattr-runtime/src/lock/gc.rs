@@ -45,7 +45,8 @@ impl Locker {
         Ok(self)
     }
 
-    /// Collects in the background if the last time was long enough ago. Called after a grant.
+    /// Starts deleting old records in the background, unless this locker has done so within `COLLECT_INTERVAL`. Called
+    /// after each grant.
     pub(crate) fn collect_if_due(&self) {
         let shared = &self.shared;
         let now = shared.env.now();

@@ -14,7 +14,8 @@ use crate::rt::sync::Mutex;
 /// The call sites that have already been warned about.
 static WARNED_CALL_SITES: ProcessLocal<Mutex<BTreeSet<&'static Location<'static>>>> = ProcessLocal::new();
 
-/// Whether `error` means that the lock is busy, so that the call is skipped. Logs a self-deadlock once per call site.
+/// Whether `error` means that the lock is busy, so that the call is skipped. If the caller's own enclosing body holds
+/// the lock, this also logs a warning, once per call site.
 pub(crate) fn should_skip(error: &LockError) -> bool {
     if let LockError::WouldDeadlock { place: call_site, .. } = error
         && WARNED_CALL_SITES.get().lock().insert(call_site)

@@ -16,9 +16,9 @@ thread_local! {
     static CURRENT_FRAME: RefCell<Option<Arc<Frame>>> = const { RefCell::new(None) };
 }
 
-/// A unit of work, which acquires locks while it runs.
+/// A unit of work, as its frame sees it. Unlike a body, a unit gains locks while it runs.
 pub(crate) trait HoldsLocks: fmt::Debug + Send + Sync {
-    /// The locks that it holds now, most recent first.
+    /// The locks that the unit holds now, most recent first.
     fn held(&self) -> Vec<Held>;
 }
 
@@ -60,7 +60,8 @@ impl Frame {
     }
 }
 
-/// Finds the lock through which the running body holds `key` of this store, and the key's name in that lock.
+/// Finds the hold through which the running body, or an enclosing one, holds `key` in the store with the ID `store`.
+/// Also returns the key's name in that hold.
 pub(crate) fn find_hold(store: usize, key: &str) -> Option<(Arc<HeldState>, Locked)> {
     let holds = |hold: &Arc<HeldState>| {
         if hold.store_id() != store || has_ended(hold) {
@@ -72,7 +73,8 @@ pub(crate) fn find_hold(store: usize, key: &str) -> Option<(Arc<HeldState>, Lock
     held_locks().find_map(|held| held.holds().find_map(holds))
 }
 
-/// A task that was given a scope may outlive the lock.
+/// Whether `hold` has been released or has no guard left. A frame can still refer to such a hold, because a task that
+/// runs in a `Scope` may outlive the lock.
 fn has_ended(hold: &HeldState) -> bool {
     hold.status() == Status::Closed || hold.guards.is_empty()
 }
@@ -178,8 +180,8 @@ impl Scope {
     ///
     /// The returned future is cancel safe if `work` is.
     pub fn run<F: Future>(self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        // The enclosing bodies are determined at the first poll. Here the caller may still be the body that spawns the
-        // task.
+        // Create the frame at the first poll, so that it is nested in the bodies that poll the future. `run` itself may
+        // be called by another body, which then spawns the future as a task.
         let mut frame = None;
         let mut work = Box::pin(work);
         std::future::poll_fn(move |cx| {

@@ -89,10 +89,11 @@ async fn drain(lockers: &[Arc<LockerInner>], grace: Duration) -> Vec<Held> {
     for held in &still_held {
         held.holds().for_each(|hold| hold.update(|validity| validity.stop_renewing(LossCause::ShutDown)));
     }
-    // An acquisition that is not being polled never notices the shutdown, so it gets less time than a release.
+    // Wait briefly for the leases that are being acquired or released, and then longer for the releases alone. An
+    // acquisition that is not being polled never notices the shutdown, so waiting longer for it would not help.
     wait_for_leases(&releases, |leases| leases.count_held_and_other().1 == 0).await;
     wait_for_leases(&latest, |leases| !leases.has_pending_releases()).await;
-    // A leftover waitlist entry would delay the next waiter.
+    // Give this process's waitlist entries time to be removed. A leftover entry would delay the next waiter.
     for (shared, end) in latest {
         let limit = shared.env.now().until(end).min(Duration::from_secs(1));
         shared.with_timeout(limit, pin!(shared.wait_client.drained())).await;

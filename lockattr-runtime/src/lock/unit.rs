@@ -42,21 +42,21 @@ impl Unit {
     /// Waits until `condition` is true, rechecking it whenever a lock is added.
     async fn wait_until(&self, condition: impl Fn() -> bool) {
         loop {
-            let kept = self.lock_added.notified();
+            let lock_added = self.lock_added.notified();
             if condition() {
                 return;
             }
-            kept.await;
+            lock_added.await;
         }
     }
 
-    /// Keeps `guard` until the unit ends. Returns it if the unit has ended already.
+    /// Keeps `guard` until the unit ends. Returns the guard as the error if the unit has already ended.
     fn add_guard(&self, guard: Guard) -> Result<(), Guard> {
         let mut guards = self.guards.lock();
         if guards.has_ended {
             return Err(guard);
         }
-        // A reentered lock already has a guard in the list, and one is enough.
+        // If the new guard only reenters a lock for which the unit already has a guard, there is no need to keep it.
         let is_new = guards.list.iter().all(|kept| !kept.covers(&guard));
         let surplus = if is_new {
             guards.list.push(guard);
@@ -83,7 +83,7 @@ impl HoldsLocks for Unit {
     }
 }
 
-/// Runs `poll` as a part of this unit.
+/// Calls `poll` with `unit` as this thread's current unit, and restores the previous one afterwards.
 fn with_current_unit<T>(unit: &Arc<Unit>, poll: impl FnOnce() -> T) -> T {
     struct RestoreOnDrop(Option<Arc<Unit>>);
     impl Drop for RestoreOnDrop {
@@ -157,14 +157,15 @@ pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
         let mut work = pin!(work);
         let mut frame = None;
         std::future::poll_fn(|cx| {
-            // The first poll decides which body or unit this one is inside of.
+            // Create the frame at the first poll, so that it is nested in the body or unit that polls this future.
             let frame = frame.get_or_insert_with(|| Frame::for_unit(Arc::clone(unit) as _));
             let check = |cx: &_| unit.guards.lock().list.iter().try_for_each(|guard| guard.poll_check(cx));
             if let Err(lost) = check(cx) {
                 return Poll::Ready(Err(lost));
             }
             let polled = with_current_unit(unit, || frame.scoped(|| work.as_mut().poll(cx))).map(Ok);
-            // Check again, so that the loss of a lock acquired during this poll also wakes the unit.
+            // `check` also registers this task's waker with each lock. Repeat it, so that the loss of a lock acquired
+            // during this poll wakes the unit too.
             match polled {
                 Poll::Pending => check(cx).map_or_else(|lost| Poll::Ready(Err(lost)), |()| Poll::Pending),
                 ready @ Poll::Ready(_) => ready,
@@ -173,8 +174,8 @@ pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
         .await
     };
     for guard in unit.end().into_iter().rev() {
-        // `release` logs its own failure. The next one would probably fail just as slowly, so the rest are released in
-        // the background.
+        // `release` logs its own failure. After a store error, the next release would probably fail just as slowly, so
+        // the remaining guards are dropped, which releases them in the background.
         if let Err(LockError::Store { .. }) = guard.release().await {
             break;
         }
@@ -216,8 +217,8 @@ impl LockBuilder {
         let store = request.locker().shared.store_id();
         let is_held = |key: &Arc<str>| scope::find_hold(store, key).is_some();
         let keys: Vec<_> = request.keys().map(|key| request.locker().store_key(key)).collect();
-        // A concurrent branch of the unit may acquire one of the keys first. This request then restarts and reenters
-        // it.
+        // While this request waits, a concurrent future in the same unit may acquire one of its keys. The request then
+        // restarts, and reenters that key.
         let (env, wait) = (Arc::clone(&request.locker().shared.env), request.get_options().wait);
         let started = env.now();
         let guard = loop {
