@@ -43,7 +43,7 @@ impl Dialect for MySql {
         RecordRow::decode(row)
     }
 
-    /// There is no version column: `replace` compares the row's fields instead.
+    /// There is no version column: `replace_if_unchanged` compares the row's fields instead.
     fn version(_: &MySqlRow, decoded: &RecordRow) -> StoreResult<Version> {
         Ok(decoded.exists().then(String::new))
     }
