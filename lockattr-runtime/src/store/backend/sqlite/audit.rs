@@ -1,4 +1,4 @@
-//! What a SQLite file guarantees, and what puts that at risk.
+//! Audits a SQLite store: reports which guarantees its file, file system and SQLite version provide.
 
 use super::connection::file::{File, Handle, pragma};
 use super::connection::path::{is_mount_inspectable, is_mount_point, network_file_system};
@@ -7,7 +7,7 @@ use super::records::{self, BootClock};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 
-/// Why SQLite is outdated, and how to upgrade it.
+/// The part of the audit finding about an outdated SQLite library that explains how to upgrade it.
 const UPGRADE_ADVICE: &str = if cfg!(feature = "sqlite") {
     "it is bundled with `libsqlite3-sys`, which `Cargo.lock` or another dependency (such as sqlx 0.8 or an older rusqlite) \
      keeps below 0.37: run `cargo update libsqlite3-sys`, and if that changes nothing, upgrade the crate that \

@@ -12,18 +12,20 @@ pub(super) const CANTOPEN: i64 = 14;
 const CONSTRAINT: i64 = 19;
 pub(super) const NOTADB: i64 = 26;
 
-// The driver's errors repeat their causes, so only their message is passed on.
+// The message of a sqlx error already includes its cause. The functions below keep only that message, so that the cause
+// is not printed twice.
 
-/// Classifies an error before the commit. It has no effect, because closing the connection rolls back.
+/// Classifies an error that occurred before the commit. The request had no effect, because closing the connection rolls
+/// back its transaction.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(super) fn no_effect(error: sqlx::Error) -> StoreError {
     let rejected = StoreError::refused(error.to_string())
         .not_retryable_if(matches!(code(&error), Some(READONLY | CORRUPT | NOTADB)));
-    // The table is missing or has a different schema.
+    // SQLite's generic error code means here that the table is missing or has a different schema.
     if code(&error) == Some(ERROR) { rejected.lasting() } else { rejected }
 }
 
-/// Whether another connection had the database locked for too long.
+/// Whether the error means that another connection kept the database locked beyond the busy timeout.
 pub(super) fn is_busy(error: &sqlx::Error) -> bool {
     code(error) == Some(BUSY)
 }
@@ -41,6 +43,6 @@ pub(super) fn commit_error(error: sqlx::Error) -> StoreError {
 /// SQLite's primary result code (sqlite.org, "Result and Error Codes").
 pub(super) fn code(error: &sqlx::Error) -> Option<i64> {
     let code = error.as_database_error()?.code()?.parse::<i64>().ok()?;
-    // The low byte of an extended code.
+    // The driver reports the extended result code, whose low byte is the primary code.
     Some(code & 0xFF)
 }

@@ -38,7 +38,8 @@ use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::{self, Acquire, Event, ForceRelease, Release, Renew, Reopen, step};
 use crate::store::rules::record_data::RecordData;
 
-/// Operations share one connection, so these limits keep a renewal from waiting behind more than a few others.
+/// How many operations of each kind may be in progress at once. They take turns on one connection, so the low limits on
+/// releases and other operations keep a renewal from waiting behind more than a few of them.
 const LIMITS: Limits = Limits { renewals: 32, releases: 2, others: 2 };
 
 /// A store that shares locks between the processes of one machine through a SQLite file.
@@ -107,7 +108,8 @@ impl SqliteStore {
         priority.scope(self.0.dispatcher.send(work(Arc::clone(&self.0)))).await
     }
 
-    /// Runs `rule` on the records of `keys` in one transaction, after the requests before it.
+    /// Runs `rule` on the records of `keys` in one transaction on the keeper, once the connection is free. If
+    /// `durable`, the commit is synced to disk.
     async fn apply_rule<T: Send + 'static, N: IntoIterator<Item = Event>>(
         &self,
         priority: Priority,
@@ -175,7 +177,8 @@ impl Store for SqliteStore {
         self.on_keeper(waitlist::priority(&lease, request), |connection| async move {
             connection.watched_keys.insert(&lease);
             let keys = [Arc::clone(&lease.key), waitlist::record_key(&lease.key).into()];
-            // Most polls change nothing, and must not compete with the holder for the write lock.
+            // Most polls leave the waitlist unchanged. So first apply the request to a copy, without the database's
+            // write lock, which the key's holder needs. Only start a transaction if the copy changes.
             let lock = connection.read(&keys[0]).await?.unwrap_or_default();
             let before = connection.read(&keys[1]).await?.unwrap_or_default();
             let mut list = before.clone();

@@ -20,7 +20,8 @@ use crate::store::support::listener::Listener;
 #[cfg(feature = "testing")]
 use crate::time::Moment;
 
-/// The ID of the first process that used SQLite, or zero.
+/// The ID of the process that first opened a SQLite store, or zero if none has. A forked child inherits the value, and
+/// detects the fork because its own ID differs.
 static FIRST_USER_PID: AtomicU32 = AtomicU32::new(0);
 
 /// Options for opening a [`SqliteStore`].
@@ -170,6 +171,9 @@ impl SqliteOptions {
     }
 }
 
+/// Records `pid` in `first_used_in` on the first call, and fails if a later call comes from another process, which must
+/// be a forked child.
+///
 /// SQLite tracks its process's file locks in memory. A forked child inherits that state but not the locks (sqlite.org,
 /// "How To Corrupt An SQLite Database File").
 fn check_not_forked(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
@@ -186,7 +190,8 @@ fn check_not_forked(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
 #[cfg(target_os = "linux")]
 fn boot_id() -> Result<Box<str>, String> {
     const ID: &str = "/proc/sys/kernel/random/boot_id";
-    // A time namespace shifts the boot clock. Its processes would disagree with others on every expiry.
+    // A Linux time namespace can shift the boot clock. Processes inside it would then disagree with those outside about
+    // when each lease expires.
     if std::fs::read_to_string("/proc/self/timens_offsets")
         .is_ok_and(|offsets| has_boot_clock_offset(&offsets))
     {

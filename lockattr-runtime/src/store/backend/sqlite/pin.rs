@@ -19,7 +19,8 @@ use crate::store::contract::pin::PinStore;
 use crate::store::dispatch::Priority;
 use std::sync::Arc;
 
-/// How long the file must stay write-locked to count as pinned. Ordinary requests only lock it briefly.
+/// How long `is_pinned` waits for the file's write lock before concluding that a pinning transaction holds it. Ordinary
+/// requests hold the write lock only briefly.
 const PIN_PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl PinStore for SqliteStore {
@@ -47,10 +48,11 @@ impl PinStore for SqliteStore {
         Ok(leases.iter().all(is_held))
     }
 
-    /// Uses a separate connection, because the store's own may be blocked in a renewal that waits for the transaction.
+    /// Checks on a separate connection whether the file is write-locked and the leases still have their owners. The
+    /// store's own connection may be blocked in a renewal that waits for the pinning transaction.
     async fn is_pinned(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let (connection, leases) = (Arc::clone(&self.0), leases.to_vec());
-        // Bypass the dispatcher's slots, which blocked renewals may have used up.
+        // `run` does not wait for one of the dispatcher's slots, all of which blocked renewals may be occupying.
         self.0
             .dispatcher
             .run(Priority::Renewal, async move {
@@ -66,7 +68,7 @@ impl PinStore for SqliteStore {
                         .into_entries(&connection.boot_clock())?;
                     is_pinned &= entries.values().any(|entry| entry.owner == Some(lease.owner));
                 }
-                // This also ends the transaction.
+                // Closing the connection also rolls back the transaction, if `begin immediate` succeeded.
                 sqlite.close().await.map_err(pin_error)?;
                 Ok(is_pinned)
             })
@@ -91,12 +93,14 @@ fn pin_error(error: sqlx::Error) -> StoreError {
     }
 }
 
-/// Whether a path that SQLite reports leads to `resolved`. On Windows, SQLite keeps the application's spelling.
+/// Whether a path that SQLite reports names the same file as the canonical path `resolved`. On Windows, SQLite reports
+/// a path as the application spelled it, so it has to be canonicalized first.
 fn is_same_path(reported: &Path, resolved: &Path) -> bool {
     reported == resolved || cfg!(windows) && resolve(reported).is_ok_and(|path| path == resolved)
 }
 
-/// Attaches the file if necessary, and returns its schema name on this connection.
+/// Attaches the lock file to the application's connection unless it is already attached, and returns its schema name on
+/// that connection.
 async fn ensure_attached(
     sqlite: &mut SqliteConnection,
     path: &Path,
@@ -105,7 +109,8 @@ async fn ensure_attached(
     let ours = file_id.schema_name();
     let is_ours = |row: &SqliteRow| -> Result<Option<String>, sqlx::Error> {
         let (name, file) = (row.try_get::<String, _>("name")?, row.try_get::<Option<String>, _>("file")?);
-        // A `lockattr_` schema with the same path may be an older file that has since been replaced.
+        // Match by path only if the application attached the file itself. A schema that lockattr attached under another
+        // name may be an older file at this path, which has since been replaced.
         let is_path = || {
             !name.starts_with("lockattr_") && file.is_some_and(|file| is_same_path(Path::new(&file), path))
         };

@@ -1,6 +1,5 @@
-//! Converts between records and rows, and contains the SQL statements.
-//!
-//! Times are in nanoseconds: `expires` and `granted` on the clock of the row's `boot`, the others since the Unix epoch.
+//! Times are stored in nanoseconds. `expires` and `granted` count from the machine boot whose ID is in the row's `boot`
+//! column; the other timestamps count from the Unix epoch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +49,8 @@ pub(super) struct BootClock<'a> {
     pub(super) boot_id: &'a str,
 }
 
-/// Undecoded rows. Decoding is separate, so that the clock is read after the query.
+/// Rows that were fetched but not yet decoded. Decoding is a separate step so that the caller can read the clock after
+/// the query has returned.
 pub(super) struct Rows(Vec<SqliteRow>);
 
 impl Rows {
@@ -66,7 +66,7 @@ impl Rows {
     }
 }
 
-/// Takes the write lock and reads the rows of `keys`.
+/// Begins a transaction that holds the database's write lock, and reads the rows of `keys`.
 pub(super) async fn begin(sqlite: &mut SqliteConnection, keys: &[Arc<str>]) -> Result<Rows, sqlx::Error> {
     if keys.is_empty() {
         sqlite.execute("begin immediate").await?;
@@ -134,7 +134,7 @@ pub(super) async fn lock_and_read(
     schema: &str,
     keys: impl Iterator<Item = &str>,
 ) -> Result<Rows, sqlx::Error> {
-    // Deletes nothing, so the commit has nothing to write to the disk.
+    // Any write statement takes the write lock. This one matches no row, so it adds no disk write to the commit.
     let take_write_lock = format!("delete from \"{schema}\".lockattr_lock where lock_key = x''");
     sqlite.execute(sqlx::query(AssertSqlSafe(take_write_lock)).persistent(false)).await?;
     let mut rows = Vec::new();
@@ -146,7 +146,8 @@ pub(super) async fn lock_and_read(
     Ok(Rows(rows))
 }
 
-/// Whether a process with another boot ID has written since this machine booted.
+/// Whether a process with another boot ID has written a row since this machine booted, which means that another kernel
+/// uses the file too.
 pub(super) async fn has_other_boots(
     sqlite: &mut SqliteConnection,
     clock: &BootClock<'_>,
@@ -163,11 +164,11 @@ pub(super) async fn list_page(
     limit: usize,
 ) -> Result<Rows, StoreError> {
     let start = match after {
-        // The first key after `after`.
+        // Appending a zero byte gives the smallest key that sorts after `after`.
         Some(after) if after >= prefix => [after.as_bytes(), &[0]].concat(),
         _ => prefix.as_bytes().to_vec(),
     };
-    // No UTF-8 text contains this byte, so the range has exactly the keys that begin with the prefix.
+    // No UTF-8 string contains the byte 0xFF, so the keys from `prefix` up to `end` are exactly those with the prefix.
     let end = [prefix.as_bytes(), &[0xFF]].concat();
     let query = sqlx::query(LIST_PAGE).bind(start).bind(end).bind(i64::try_from(limit).unwrap_or(i64::MAX));
     sqlite.fetch_all(query).await.map(Rows).map_err(no_effect)
@@ -230,16 +231,17 @@ fn decode_row(row: &SqliteRow, clock: &BootClock<'_>) -> Result<(Arc<str>, Recor
 /// Converts a record from another boot to this boot's clock, using the wall clock.
 ///
 /// Locks that were held when the machine went down are free. But if the record was written after this boot began,
-/// another kernel is using the file too. The lock then stays held until its lease expires, for at most one TTL: the
-/// remaining time is capped later, in case the wall clock was set back.
+/// another kernel is using the file too, and the lock stays held until its lease expires. If the wall clock was set
+/// back, the expiry computed here is too late; `RecordData::clamp_expiry` then limits it to one TTL from now.
 fn convert_from_other_boot(entry: &mut RecordData, written: Duration, at: ClockReading) {
-    // A group's members expire at different times. If only minimum holds remain, `idle_since` is the end of the last
-    // one.
+    // A lease ends one TTL after its last write. The exception is a group (of readers or permit holders) whose members
+    // have all released and only have minimum holds left: its `idle_since` is the end of the last minimum hold.
     let end =
         if group::has_only_min_holds(entry) { entry.idle_since } else { written.saturating_add(entry.ttl) };
     let remaining = end.saturating_sub(at.wall);
     entry.expires = match entry.expires {
-        // Minimum holds survive a reboot, unless the key also had an active holder.
+        // A key that had an active holder when the machine went down is expired now. A key that only had a minimum hold
+        // takes the next arm, so that the minimum hold survives the reboot.
         Some(_)
             if entry.owner.is_some() && !group::has_only_min_holds(entry) && written < boot_wall_time(at) =>
         {

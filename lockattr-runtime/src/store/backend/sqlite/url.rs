@@ -17,7 +17,8 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
         return Err("the `sqlite:` URL has a `#` in its path; encode it as `%23`".to_owned());
     }
     let path = match path.strip_prefix("//") {
-        // This URL was meant for a server, and may have a password. An error would show it as part of the path.
+        // A URL with credentials was meant for a server. Reject it here, because later errors quote the path, which
+        // would reveal the password.
         Some(path) if has_credentials(path, query) => {
             return Err(
                 "a `sqlite:` URL takes no user and no host; if the `@` is part of the path, encode it as `%40`"
@@ -66,7 +67,8 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
 /// Whether the text after `//` starts with `user@` or `user:password@`.
 fn has_credentials(path: &str, query: &str) -> bool {
     let first = path.split('/').next().unwrap_or_default();
-    // A `/` or `?` in the password moves the `@` further back. An existing directory, such as `C:`, is not a login.
+    // If the password contains a `/` or `?`, the `@` comes after the first segment, in the path or the query. A first
+    // segment that names an existing directory, such as `C:`, is not `user:password`.
     let is_cut = first.contains(':') && (path.contains('@') || query.contains('@'));
     first.contains('@') || is_cut && !percent_decode(first).is_some_and(|first| Path::new(&first).is_dir())
 }

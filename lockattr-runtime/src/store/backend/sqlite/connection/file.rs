@@ -17,7 +17,7 @@ use crate::error::StoreError;
 use crate::store::backend::sqlite::error::{self, CANTOPEN, ERROR, NOTADB, READONLY};
 use crate::store::backend::sqlite::records::CREATE_TABLE;
 
-/// "lkat", in the file's header.
+/// Identifies a lock database in the `application_id` field of the file's header. It spells "lkat" in ASCII.
 const APPLICATION_ID: i64 = 0x6C6B_6174;
 const SCHEMA_VERSION: i64 = 1;
 /// The smallest page of a SQLite database.
@@ -37,8 +37,8 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    /// State that outlives its holder, such as a used window, must also survive a power failure. Ordinary leases end
-    /// with the power failure anyway, so their commits are not synced.
+    /// Sets whether commits are synced to disk. State that outlives its holder, such as a used window, must survive a
+    /// power failure. Ordinary leases need no sync, because a power failure ends them anyway.
     pub(crate) async fn set_durable(&mut self, durable: bool) -> Result<(), sqlx::Error> {
         if self.is_durable != durable {
             self.sqlite
@@ -55,7 +55,7 @@ impl Handle {
     }
 }
 
-/// Device and inode, on systems that have them.
+/// Identifies a file by its device and inode numbers. Contains `None` on systems that have none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FileId(Option<(u64, u64)>);
 
@@ -66,7 +66,7 @@ impl FileId {
         Self(Some((metadata.dev(), metadata.ino())))
     }
 
-    // On these systems an open file cannot be deleted or replaced.
+    // Non-Unix systems need no ID, because an open file cannot be deleted or replaced there.
     #[cfg(not(unix))]
     pub(crate) fn of(_: &Metadata) -> Self {
         Self(None)
@@ -89,9 +89,9 @@ impl FileId {
 pub(crate) enum OpenError {
     /// The file or its location is unusable.
     Unusable(String),
-    /// It belongs to another program, or lacks the store's table.
+    /// The file belongs to another program, has another schema version, or lacks the store's table.
     NotLockDatabase(String),
-    /// Another process has it locked.
+    /// Another process kept the database locked for longer than the busy timeout.
     Locked(String),
 }
 
@@ -110,7 +110,7 @@ impl From<OpenError> for StoreError {
     }
 }
 
-/// The path of the database.
+/// The path of the database file, with methods to validate and open it. It holds no open descriptor.
 #[derive(Clone, Debug)]
 pub(crate) struct File {
     pub(crate) path: PathBuf,
@@ -170,7 +170,7 @@ impl File {
             let before = self.stat()?;
             match before.as_ref().map(Metadata::len) {
                 None | Some(0) => {}
-                // SQLite would treat it as an empty database.
+                // A file shorter than one page is not a database, but SQLite would treat it as an empty one.
                 Some(..MIN_PAGE_SIZE) => return Err(self.not_a_database_message().into()),
                 Some(_) => self.check_header().await?,
             }
@@ -183,7 +183,7 @@ impl File {
                 return Err(self.open_error("initialize", &error));
             }
             let after = self.stat()?;
-            // The opened file is only known for certain if the same file was there before and after.
+            // The ID of the file that SQLite opened is only certain if it was the same before and after opening.
             if let (Some(before), Some(after)) = (before, after)
                 && FileId::of(&before) == FileId::of(&after)
                 && let Some(beside) = self.wal_files()
@@ -204,13 +204,13 @@ impl File {
         connect_options(&self.path).busy_timeout(busy_timeout).connect().await
     }
 
-    /// The current `-shm` file.
+    /// The path and ID of the database's `-shm` file, or `None` if the `-shm` or `-wal` file is missing.
     pub(crate) fn shm_file(&self) -> Option<(PathBuf, FileId)> {
         let [_, index] = self.wal_files()?;
         Some(index)
     }
 
-    /// The `-wal` and `-shm` files. SQLite never deletes them while a connection is open.
+    /// The paths and IDs of the `-wal` and `-shm` files, which SQLite never deletes while a connection is open.
     fn wal_files(&self) -> Option<[(PathBuf, FileId); 2]> {
         let file = resolve(&self.path).ok()?.into_os_string();
         let at = |suffix: &str| {
@@ -240,7 +240,7 @@ impl File {
         if !directory.is_dir() {
             return Err(format!("{} is not a directory; create it first", directory.display()));
         }
-        // These files may belong to another user who has the database open.
+        // Check the `-wal` and `-shm` files too: they may belong to another user who has the database open.
         let beside = ["-wal", "-shm"].map(|suffix| {
             let mut path = real.clone().into_os_string();
             path.push(suffix);
@@ -270,7 +270,7 @@ impl File {
             if result.as_ref().is_ok_and(|(application, _)| *application == APPLICATION_ID) {
                 break;
             }
-            // Another process may be creating it at this moment.
+            // Another process may be creating the database right now, and not have written the header yet.
             tokio::time::sleep(RETRY_BACKOFF).await;
             result = self.read_header().await;
         }
@@ -360,7 +360,7 @@ async fn initialize(sqlite: &mut SqliteConnection, busy_timeout: Duration) -> Re
     sqlite.execute("delete from lockattr_lock where lock_key = x''").await?;
     sqlite.execute("commit").await?;
     enable_wal(sqlite, busy_timeout).await?;
-    // See `set_durable`.
+    // A new connection does not sync its commits. `Handle::set_durable` enables that when it is needed.
     sqlite.execute("pragma synchronous = normal").await?;
     Ok(())
 }

@@ -27,8 +27,8 @@ use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::listener::Listener;
 
-/// The minimum time that a request may wait for this process's earlier requests, which use the connection one at a
-/// time.
+/// The lower bound on the timeout for getting the connection, which this process's requests use one at a time. The
+/// timeout is `busy_timeout` if that is longer.
 const MIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state shared by the clones of a store.
@@ -52,8 +52,8 @@ impl fmt::Debug for Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         if self.dispatcher.is_forked() {
-            // The connection's worker thread exists only in the parent process, so its queue may stay locked forever in
-            // this one.
+            // After a fork, leak the connection instead of closing it. Its worker thread exists only in the parent
+            // process, so the queue of commands for that thread may stay locked forever in the child.
             std::mem::forget(self.handle.get_mut().take());
         }
     }
@@ -82,8 +82,8 @@ impl Connection {
         let known = rows.into_entries(&clock)?;
         let before: Vec<_> = keys.iter().map(|key| known.get(key).cloned().unwrap_or_default()).collect();
         let mut after = before.clone();
-        // Cap the expiry and store it, even if the rule changes nothing else. A lease that was only capped in memory,
-        // on every read, would never expire.
+        // If the clock went back, an expiry may be more than one TTL away. Cap it, and store the result even if the
+        // rule changes nothing else: if every read capped it again from the current time, the lease would never expire.
         for entry in &mut after {
             entry.clamp_expiry(clock.time.now);
         }
@@ -112,7 +112,8 @@ impl Connection {
         Ok(entries.into_values().next())
     }
 
-    /// Returns those of `keys` that were released, or that have a free permit if their flag is set.
+    /// Returns those of `keys` that a waiter could now acquire: the released ones and, among those paired with `true`,
+    /// the ones that have a free permit.
     ///
     /// Never reopens the file: a store that only listens must not recreate a deleted database.
     pub(super) async fn free_among(&self, keys: Vec<(Arc<str>, bool)>) -> Result<Vec<Arc<str>>, StoreError> {
@@ -137,15 +138,16 @@ impl Connection {
         Ok(free)
     }
 
-    /// Takes the connection out of its slot. A caller that does not put it back closes it.
+    /// Locks the connection's mutex and takes the connection out of it, reopening the file if it was closed or
+    /// replaced. Unless the caller passes the connection to `return_handle`, it is dropped and thereby closed.
     pub(super) async fn take_handle(&self) -> Result<(MutexGuard<'_, Option<Handle>>, Handle), StoreError> {
         let mut slot = self.with_queue_timeout(self.handle.lock()).await?;
         let handle = match slot.take() {
             Some(handle) if self.file.is_current(&handle) => handle,
             old => {
                 if let Some(old) = old {
-                    // Wait for the close. Until then, SQLite would share its state of the old WAL with a new
-                    // connection.
+                    // Wait until the old connection has closed. While it is open, SQLite would share its state of the
+                    // old write-ahead log with the new connection.
                     old.sqlite.close().await.ok();
                 }
                 self.file.open(self.busy_timeout).await?
@@ -154,7 +156,8 @@ impl Connection {
         Ok((slot, handle))
     }
 
-    /// Waits for the earlier requests of this process, with a timeout.
+    /// Awaits `lock`, the acquisition of the connection's mutex. Fails if this process's earlier requests keep the
+    /// mutex for too long.
     async fn with_queue_timeout<T>(&self, lock: impl Future<Output = T>) -> Result<T, StoreError> {
         let lock =
             dispatch::wait_in_queue(tokio::time::timeout(self.busy_timeout.max(MIN_QUEUE_TIMEOUT), lock))
@@ -167,8 +170,8 @@ impl Connection {
         })
     }
 
-    /// Returns the connection to its slot. Fails if the file was replaced or deleted, because other processes cannot
-    /// see what was written to it.
+    /// Puts back the connection that `take_handle` took. Fails if the file was replaced or deleted in the meantime,
+    /// because other processes cannot see what was written to the old file.
     pub(super) fn return_handle(&self, slot: &mut Option<Handle>, handle: Handle) -> Result<(), StoreError> {
         if !self.file.is_current(&handle) {
             return Err(StoreError::unknown("the database file was replaced or deleted during the request"));

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 /// Resolves links, and returns the path in the form that SQLite expects.
 pub(crate) fn resolve(path: &Path) -> std::io::Result<PathBuf> {
-    /// Windows' `MAX_PATH`, less room for SQLite's suffixes. Longer paths need their prefix.
+    /// Windows' `MAX_PATH`, less room for SQLite's suffixes. Longer paths only work with the `\\?\` prefix.
     const MAX_UNPREFIXED_LEN: usize = 248;
     let path = std::fs::canonicalize(path)?;
-    // Windows returns `\\?\C:\…`, which SQLite would lock like a network share.
+    // On Windows, `canonicalize` returns `\\?\C:\…`. Strip the prefix, because SQLite would otherwise lock the file as
+    // if it were on a network share.
     Ok(match path.to_str().and_then(|path| path.strip_prefix(r"\\?\")) {
         Some(plain) if has_drive(plain) && plain.len() < MAX_UNPREFIXED_LEN => plain.into(),
         _ => path,
@@ -59,7 +60,7 @@ pub(crate) fn is_mount_point(_: &Path) -> bool {
     false
 }
 
-/// Whether the system reports the information that [`network_file_system`] and [`is_mount_point`] need.
+/// Whether the system reports the information that [`network_file_system_name`] and [`is_mount_point`] need.
 #[cfg(target_os = "linux")]
 pub(crate) fn is_mount_inspectable(path: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statfs, statx};

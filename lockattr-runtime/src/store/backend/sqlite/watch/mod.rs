@@ -1,7 +1,4 @@
-//! Detects releases by other processes on this machine. After each file notification, it checks whether the keys that
-//! this process recently found held are free.
-//!
-//! Invariant: a key is recorded before its holder can release it, so no notification is missed.
+//! Invariant: a key is added to `WatchedKeys` before its holder can release it, so no notification is missed.
 
 pub(crate) mod notifier;
 
@@ -19,7 +16,8 @@ use crate::rt::sync::Mutex;
 use crate::store::support::broadcast::Broadcast;
 use crate::time::Moment;
 
-/// The minimum time for which a key is watched after it was found held. Callers that still wait for it retry sooner.
+/// The minimum time for which a key is watched after it was found held. A caller that keeps waiting retries within this
+/// time, which adds the key again.
 const WATCH_TTL: Duration = Duration::from_secs(3);
 /// The minimum pause after a check that found no free key, so that unrelated releases do not keep this process busy.
 const MIN_CHECK_BACKOFF: Duration = Duration::from_millis(2);
@@ -35,7 +33,8 @@ pub(super) struct WatchedKeys(Mutex<KeyGenerations>);
 
 #[derive(Debug, Default)]
 struct KeyGenerations {
-    /// The value is `true` if a free permit is enough for a waiter.
+    /// The keys added since `rotated_at`. A key's value is `true` if one of its waiters needs only a free permit,
+    /// rather than a release of the whole key.
     current: HashMap<Arc<str>, bool>,
     previous: HashMap<Arc<str>, bool>,
     rotated_at: Moment,
@@ -81,7 +80,7 @@ impl WatchedKeys {
     }
 }
 
-/// Sends wakeups until an error occurs, and returns that error.
+/// Sends a wakeup whenever a watched key becomes available. Runs until an error occurs, and returns that error.
 pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> StoreError {
     let mut notifier = loop {
         match connection.file.shm_file() {
@@ -89,7 +88,7 @@ pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> S
             None => sleep(MISSING_FILE_POLL_INTERVAL).await,
         }
     };
-    // Keys may have been released before the notifier was created.
+    // Keys may have been released before the notifier was created, so make every waiter retry once.
     wakeups.notify_lagged();
     loop {
         let is_notified = timeout(PATH_CHECK_INTERVAL, notifier.notified()).await.is_ok();

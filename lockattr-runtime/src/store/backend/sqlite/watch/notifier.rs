@@ -20,14 +20,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) fn notify_all(file: &Path) {
     use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
     let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
-    // Set both times, because only the file's owner may set a single one. If this fails, waiters fall back to polling.
+    // Set both the access and modification times, because only the file's owner may set just one of them. If the call
+    // fails, waiters still find the release by polling.
     utimensat(CWD, file, &Timestamps { last_access: now, last_modification: now }, AtFlags::empty()).ok();
 }
 
 #[cfg(not(unix))]
 pub(crate) fn notify_all(_: &Path) {}
 
-/// Receives every notification that is sent after its creation.
+/// Waits for calls of `notify_all` on one file. It receives every notification that is sent after its creation.
 #[derive(Debug)]
 pub(crate) struct Notifier {
     file: PathBuf,
@@ -91,13 +92,13 @@ fn modified_time(file: &Path) -> Option<SystemTime> {
 
 #[cfg(target_os = "linux")]
 impl Inotify {
-    /// `None` if the user has too many inotify instances (`fs.inotify.max_user_instances`), or the kernel has no
-    /// inotify.
+    /// Starts watching `file`. Returns `None` if that fails, for example because the user has too many inotify
+    /// instances (`fs.inotify.max_user_instances`) or the kernel has no inotify.
     fn new(file: &Path) -> Option<Self> {
         use rustix::fs::inotify::{CreateFlags, init};
         let inotify = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok()?;
         let watch = add_watch(&inotify, file)?;
-        // It is read like a pipe.
+        // An inotify descriptor can be read like a pipe, so tokio's pipe `Receiver` can wait for its events.
         Some(Self { receiver: Receiver::from_owned_fd_unchecked(inotify).ok()?, watch_descriptor: watch })
     }
 
@@ -112,8 +113,9 @@ impl Inotify {
         }
     }
 
-    /// Compares watch descriptors, which are unique per file and never reused. A new file may reuse a deleted one's
-    /// inode number.
+    /// Whether the path `file` still leads to the watched file. This compares watch descriptors, which are unique per
+    /// file and never reused. Comparing inode numbers would not work, because a new file may reuse that of a deleted
+    /// one.
     fn is_watching(&self, file: &Path) -> bool {
         add_watch(&self.receiver, file) == Some(self.watch_descriptor)
     }
@@ -137,7 +139,8 @@ mod tests {
         let (mut notifier, mut other) =
             (Notifier::new((path.clone(), file_id())), Notifier::new((path.clone(), file_id())));
         for _ in 0..3 {
-            // A file's time advances in steps of a few milliseconds.
+            // Modification times have a resolution of a few milliseconds, so wait until the next touch changes the
+            // time.
             tokio::time::sleep(POLL_INTERVAL).await;
             notify_all(&path);
             notify_all(&path);
