@@ -1,4 +1,4 @@
-//! What the ensemble's size guarantees.
+//! Audits a ZooKeeper store: reports if the ensemble has too few voting servers to survive the failure of one.
 
 use zookeeper_client::{Client, Error};
 

@@ -17,7 +17,7 @@ pub(super) struct Codec {
 }
 
 impl Codec {
-    /// The error explains why `root` is invalid.
+    /// Creates the codec for the paths below `root`, or returns a message that explains why `root` is invalid.
     pub(super) fn new(root: &str) -> Result<Self, &'static str> {
         let root = root.trim_matches('/');
         let is_node = |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(is_forbidden);
@@ -49,7 +49,8 @@ impl Codec {
         format!("{}/record", self.root)
     }
 
-    /// The directory of a key's record. There are 256 of them, because a znode with too many children cannot be listed.
+    /// The parent znode of a key's record, chosen by the key's hash. Records are spread over 256 such directories,
+    /// because a znode with too many children cannot be listed.
     pub(super) fn directory_path(&self, key: &str) -> String {
         format!("{}/{:02x}", self.records_path(), Sha256::digest(key)[0])
     }
@@ -67,7 +68,7 @@ pub(super) fn decode_key(name: &str) -> Option<String> {
 fn encode_key(key: &str) -> String {
     let mut name = String::with_capacity(key.len());
     for (at, byte) in key.bytes().enumerate() {
-        // A name of dots alone would be a relative path.
+        // A leading dot is escaped too, because ZooKeeper rejects `.` and `..` as path segments.
         if byte.is_ascii_graphic() && !b"%/".contains(&byte) && (byte != b'.' || at > 0) {
             name.push(char::from(byte));
         } else {
@@ -78,7 +79,8 @@ fn encode_key(key: &str) -> String {
     name
 }
 
-/// ZooKeeper validates UTF-16 code units, so it also rejects characters that need a surrogate pair.
+/// Whether ZooKeeper forbids `c` in a path. It validates UTF-16 code units, so it also rejects all characters that need
+/// a surrogate pair.
 fn is_forbidden(c: char) -> bool {
     c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }

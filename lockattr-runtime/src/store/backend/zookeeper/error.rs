@@ -16,7 +16,7 @@ pub(super) fn is_outcome_unknown(error: &Error) -> bool {
             | Error::Timeout
             | Error::UnexpectedError(_)
             | Error::UnexpectedErrorCode(_)
-            // The driver also fails requests that are in flight with these two.
+            // The driver also returns the next two errors for requests that it has already sent.
             | Error::SessionExpired
             | Error::ClientClosed
             | Error::UnmarshalError { .. }
@@ -42,7 +42,7 @@ pub(super) fn request_error(error: &Error) -> StoreError {
 /// Why ZooKeeper rejected a conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Conflict {
-    /// Some record of the same directory was removed.
+    /// A record in the same directory znode was removed since the key was read. It may be that of another key.
     DirectoryChanged,
     /// A znode that the write needs is missing, perhaps the directory.
     NodeMissing,

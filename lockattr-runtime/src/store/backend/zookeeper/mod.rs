@@ -138,7 +138,8 @@ impl Cells for ZooKeeper {
 impl Drop for ZooKeeper {
     fn drop(&mut self) {
         if self.dispatcher.is_forked() {
-            // The driver's tasks stayed in the parent process. Their queues may be locked forever here.
+            // After a fork, leak the sessions instead of dropping them. The driver's tasks run only in the parent
+            // process, so their queues may stay locked forever in the child.
             std::mem::forget(Arc::clone(&self.records));
         }
     }

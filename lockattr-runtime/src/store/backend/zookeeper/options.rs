@@ -17,7 +17,7 @@ use crate::rt::fork::ForkGuard;
 use crate::store::dispatch::{Dispatcher, Limits};
 use crate::store::support::listener::Listener;
 
-/// The timeout for finding out why a server is unreachable.
+/// The timeout of the plain TCP connection with which `diagnose_unreachable` finds out why a server is unreachable.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Options for opening a [`ZooKeeperStore`].
@@ -41,7 +41,7 @@ pub struct ZooKeeperOptions {
     pub(super) connector: Option<Connector>,
 }
 
-// The driver would show some passwords.
+// Omits the connector, because the driver's `Debug` output for it would show some passwords.
 impl fmt::Debug for ZooKeeperOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ZooKeeperOptions").field("root", &self.root).finish_non_exhaustive()
@@ -104,7 +104,8 @@ impl ZooKeeperOptions {
 }
 
 async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<ZooKeeperCells, StoreError> {
-    // A forked child inherits the descriptors of the driver's thread, but not the thread.
+    // The driver cannot work in a forked child, which inherits the file descriptors of the driver's background thread
+    // but not the thread itself.
     static FIRST_PROCESS: OnceLock<ForkGuard> = OnceLock::new();
     if FIRST_PROCESS.get_or_init(ForkGuard::new).is_forked() {
         return Err(StoreError::refused(
@@ -121,7 +122,8 @@ async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<
     ZooKeeperCells::new(connection, codec).await
 }
 
-/// Returns why the first host is unreachable, if all are. The driver does not report it.
+/// Tries a plain TCP connection to each host, because the driver does not report why connecting failed. If all hosts
+/// are unreachable, returns the error of the first.
 async fn diagnose_unreachable(hosts: Vec<String>) -> Option<StoreError> {
     let first_reason = move || {
         let reasons = hosts.iter().map(|host| {
@@ -130,7 +132,7 @@ async fn diagnose_unreachable(hosts: Vec<String>) -> Option<StoreError> {
                 .to_socket_addrs()
                 .and_then(|mut addresses| addresses.next().ok_or_else(|| ErrorKind::NotFound.into()))
                 .and_then(|address| TcpStream::connect_timeout(&address, DIAGNOSIS_TIMEOUT));
-            // A server at its connection limit accepts and then resets, so it is reachable.
+            // A server at its connection limit accepts a connection and then resets it, so a reset counts as reachable.
             let was_accepted = |error: &io::Error| {
                 matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)
             };

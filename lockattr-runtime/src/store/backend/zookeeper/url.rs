@@ -10,7 +10,8 @@ use crate::store::support::url::{Address, split};
 const DEFAULT_PORT: &str = "2181";
 
 impl ZooKeeperOptions {
-    /// The servers, the root, the connector, and the TLS settings that it still needs.
+    /// Parses `url` into the servers' addresses, the root path, the driver's connector, and any TLS settings that the
+    /// caller still has to apply to that connector.
     pub(crate) fn parse_url(
         self,
         url: &str,

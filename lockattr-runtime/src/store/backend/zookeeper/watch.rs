@@ -9,10 +9,11 @@ use super::records::ZooKeeperCells;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
-/// Sends wakeups until the connection breaks, and returns the reason. The driver does not restore a persistent watch by
-/// itself.
+/// Sends a wakeup whenever a marker is deleted. Returns an error once the connection breaks, because the driver does
+/// not restore a persistent watch by itself.
 pub(super) async fn listen(records: Arc<ZooKeeperCells>, wakeups: Broadcast) -> StoreError {
-    // On a shared session, the watch would keep that session's markers alive.
+    // Use a dedicated session. The watch keeps its session open, so on a pooled session it would keep that session's
+    // markers from expiring.
     let client = match records.connection.temporary_session().await {
         Ok(client) => client,
         Err(error) => return error,
@@ -22,7 +23,7 @@ pub(super) async fn listen(records: Arc<ZooKeeperCells>, wakeups: Broadcast) -> 
         Ok(watch) => watch,
         Err(error) => return StoreError::refused(error),
     };
-    // The watch does not report earlier releases. This makes every waiter poll once.
+    // The watch does not report releases from before it was set, so make every waiter retry once.
     wakeups.notify_lagged();
     loop {
         let event = watch.changed().await;

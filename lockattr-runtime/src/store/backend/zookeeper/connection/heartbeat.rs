@@ -1,8 +1,9 @@
 //! Checks that a session's heartbeats keep reaching the leader.
 //!
-//! Followers respond to pings while the leader is paused. When it resumes, it may commit a new marker and then expire
-//! its session. Only the leader responds to a `sync`, so a gap between those reveals its pauses, as well as this
-//! process's.
+//! Followers respond to pings even while the leader is paused. When the leader resumes, it may commit a new marker and
+//! then expire that marker's session, which it has not heard from. So a heartbeat is a `sync` request, which needs a
+//! response from the leader. A long gap between successful heartbeats reveals a pause of the leader or of this process,
+//! and makes the session *stale*: it gets no more markers.
 //!
 //! Invariant: a session that was stale once stays stale.
 
@@ -18,12 +19,13 @@ use crate::time::Moment;
 /// A session that sends heartbeats until it is dropped or stale.
 pub(crate) struct HeartbeatSession<C = Client> {
     pub(crate) client: C,
-    /// The [`Moment`] at which it turns stale without another heartbeat.
+    /// The [`Moment`], in nanoseconds, at which the session becomes stale unless another heartbeat succeeds.
     deadline: AtomicU64,
 }
 
 impl HeartbeatSession {
-    /// `client` must have just connected.
+    /// Starts sending heartbeats on the session of `client`. The client must have just connected, because connecting
+    /// counts as the first heartbeat.
     pub(crate) fn start(client: Client, max_gap: Duration) -> Arc<Self> {
         let monitored =
             Arc::new(Self { client, deadline: AtomicU64::new((Moment::now() + max_gap).as_nanos()) });
@@ -34,13 +36,15 @@ impl HeartbeatSession {
 }
 
 impl<C> HeartbeatSession<C> {
-    /// Whether the leader may expire the session before a lease that starts `now` has ended.
+    /// Whether the gap between successful heartbeats has been too long. If so, the leader might expire the session
+    /// before a lease that starts `now` has ended.
     pub(crate) fn is_stale(&self, now: Moment) -> bool {
         now.as_nanos() > self.deadline.load(Ordering::Relaxed)
     }
 }
 
-/// Heartbeats overlap, so that each may take three quarters of `max_gap`.
+/// Sends a heartbeat every quarter of `max_gap` until the session is dropped or stale. It does not wait for the
+/// previous response, so each response may take up to three quarters of `max_gap`.
 async fn send_heartbeats<C, F>(session: Weak<HeartbeatSession<C>>, max_gap: Duration, sync: impl Fn(C) -> F)
 where
     C: Clone + Send + Sync + 'static,

@@ -28,22 +28,23 @@ use crate::time::Moment;
 
 /// The driver's prefix for a host that uses TLS.
 pub(super) const TLS_PREFIX: &str = "tcp+tls://";
-/// The minimum session timeout of a server with default settings: two ticks.
+/// The minimum session timeout of a server with default settings: twice its `tickTime` of two seconds.
 const DEFAULT_MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(4);
-/// More than any server allows, so requesting it reveals the server's maximum.
+/// A longer session timeout than any server allows. A server lowers it to its own maximum, which reveals that maximum.
 const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long it may take to find a member and open a session there.
+/// The timeout for finding a reachable server and opening a session on it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a response may take. It exceeds the locker's own timeout of five seconds.
+/// The timeout for a response. It exceeds the locker's own request timeout of five seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a request waits while the driver switches to another member.
+/// How long a request waits for a disconnected session while the driver switches to another server.
 const RECONNECT_TIMEOUT: Duration = Duration::from_millis(700);
-/// How many times a read is attempted if connections break.
+/// How many times an idempotent request is attempted if its connection keeps breaking.
 const MAX_READ_ATTEMPTS: usize = 3;
-/// How many sessions are remembered: several times as many as are open at once.
+/// How many session IDs `SessionPool::recent_ids` keeps: several times as many as there are open sessions.
 const MAX_RECENT_SESSIONS: usize = 64;
-/// How many bytes of paths a session may create markers for. ZooKeeper closes a session in one transaction that lists them
-/// all. If that exceeds `jute.maxbuffer`, 1 MB by default, the servers fail and cannot restart (ZOOKEEPER-4306).
+/// The limit on the total path length of the markers that one session creates. ZooKeeper closes a session in one
+/// transaction that lists all those paths. If that transaction exceeds `jute.maxbuffer`, 1 MB by default, the servers
+/// fail and cannot restart (ZOOKEEPER-4306).
 const MAX_PATH_BYTES: usize = 400_000;
 
 pub(super) struct Connection {
@@ -55,21 +56,21 @@ pub(super) struct Connection {
     pool: Arc<Mutex<SessionPool>>,
 }
 
-/// The sessions that may get further markers.
+/// The sessions that can be used for requests and new markers.
 #[derive(Default)]
 struct SessionPool {
     sessions: Vec<Session>,
-    /// The IDs of the most recent sessions, including abandoned ones: a server restart resets their timeouts, so their
-    /// markers stay that much longer.
+    /// The IDs of the most recently used sessions, by which the store recognizes its own markers. Sessions that have
+    /// left the pool are included, because a server restart resets their timeouts and so keeps their markers alive.
     recent_ids: VecDeque<i64>,
 }
 
-/// A marker that is about to be written.
+/// What a marker that is about to be written requires of its session.
 #[derive(Clone, Copy)]
 pub(super) struct Marker {
     pub(super) ttl: Duration,
     pub(super) path_bytes: usize,
-    /// The session that it belongs to now.
+    /// The ID of the session that owns the key's existing marker, if there is one.
     pub(super) session: Option<i64>,
 }
 
@@ -79,13 +80,13 @@ struct Session {
     timeout: Duration,
     client: LazySession,
     last_used: Moment,
-    /// The total for all markers that it was given. Deleted ones still count, so that this is an upper bound even if
-    /// responses are lost.
+    /// The total path length of all markers that were assigned to this session. Deleted markers still count, so that
+    /// this is an upper bound even if responses are lost.
     path_bytes: usize,
 }
 
 impl Session {
-    /// `None` if it has not connected yet.
+    /// The driver's state of the session, or `None` if the session has not been opened yet.
     fn state(&self) -> Option<SessionState> {
         self.client.get().map(|monitored| monitored.client.state())
     }
@@ -94,7 +95,8 @@ impl Session {
         self.state() == Some(SessionState::SyncConnected)
     }
 
-    /// Whether it gets no more markers. Those it has move to another session when they are renewed.
+    /// Whether the session must leave the pool because it is idle, full, terminated or has missed its heartbeats. Its
+    /// existing markers move to another session when they are renewed.
     fn is_retired(&self, now: Moment) -> bool {
         now.since(self.last_used) > self.timeout * 2
             || self.path_bytes >= MAX_PATH_BYTES
@@ -104,7 +106,6 @@ impl Session {
 }
 
 fn lock(pool: &Mutex<SessionPool>) -> MutexGuard<'_, SessionPool> {
-    // Each use leaves the list consistent, so a panic elsewhere does not damage it.
     pool.lock()
 }
 
@@ -132,7 +133,7 @@ impl Connection {
         connection.min_session_timeout = first.session_timeout();
         connection.remember_session(&first);
         let first = HeartbeatSession::start(first, connection.max_heartbeat_gap());
-        // It is closed at once.
+        // Open a second session only to learn the server's maximum timeout. Dropping its client closes it at once.
         connection.max_session_timeout =
             connection.connect(MAX_SESSION_TIMEOUT, false).await?.session_timeout();
         let now = Moment::now();
@@ -147,9 +148,11 @@ impl Connection {
         Ok(connection)
     }
 
-    /// How much longer a session's timeout is than its leases. The leader learns of a request to another member half a
-    /// tick later; if that member dies first, the leader's last sign of life is up to another half tick older. Together
-    /// that is one tick, which is half of the default minimum timeout.
+    /// How much longer a session's timeout must be than the TTL of its leases.
+    ///
+    /// The leader expires sessions, but learns of a request to another server up to half a tick (ZooKeeper's
+    /// `tickTime`) later. If that server dies first, the last activity that the leader knows of is up to another half
+    /// tick older. Together that is one tick, which is half of the default minimum timeout.
     fn session_margin(&self) -> Duration {
         self.min_session_timeout / 2
     }
@@ -162,14 +165,17 @@ impl Connection {
         TtlRange::new(self.session_margin(), self.max_session_timeout.saturating_sub(self.session_margin()))
     }
 
-    /// The session timeout for a lease of `span`: one of a few steps, each about a quarter longer than the previous
-    /// one. The remaining time of a shared key's leases differs with each write, and each session costs a connection.
+    /// The session timeout for a lease with a TTL of `span`, rounded up to one of a few values, each about a quarter
+    /// longer than the previous one.
+    ///
+    /// Each distinct timeout needs its own session and connection. Without rounding there would be many, because the
+    /// remaining time of a shared key's leases differs with each write.
     fn session_timeout_for(&self, span: Duration) -> Duration {
         let mut session_timeout = self.min_session_timeout;
         while session_timeout < span + self.session_margin() {
             session_timeout += self.session_margin().max(session_timeout / 4);
         }
-        // The protocol counts milliseconds.
+        // ZooKeeper's protocol sends the timeout in whole milliseconds, so round up.
         let millis = session_timeout.as_micros().div_ceil(1_000);
         Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(self.max_session_timeout)
     }
@@ -179,7 +185,8 @@ impl Connection {
             .connector
             .clone()
             .with_session_timeout(session_timeout)
-            // After this long without a response, the driver switches to the next member. It pings twice as often.
+            // After this long without a response, the driver switches to the next server. It sends a ping at half this
+            // interval.
             .with_connection_timeout(self.session_margin().min(DEFAULT_MIN_SESSION_TIMEOUT / 2))
             .with_readonly(false)
             .with_fail_eagerly();
@@ -189,7 +196,8 @@ impl Connection {
         match timeout(CONNECT_TIMEOUT, Box::pin(connector.connect(&self.hosts))).await {
             Ok(Ok(client)) => Ok(client),
             Ok(Err(Error::NoHosts | Error::Timeout)) | Err(_) => Err(self.no_response_error()),
-            // A server that closes the connection at once may cause an I/O error instead.
+            // A server that has reached its connection limit closes the connection at once, which may cause an I/O
+            // error rather than a timeout.
             Ok(Err(error)) if is_outcome_unknown(&error) => Err(StoreError::refused(format!(
                 "{error}; check that this host has not reached `maxClientCnxns`"
             ))),
@@ -217,7 +225,7 @@ impl Connection {
         pool.recent_ids.truncate(MAX_RECENT_SESSIONS);
     }
 
-    /// Opens a session for no markers, which is closed when its client is dropped.
+    /// Opens a session outside the pool, which is closed when its client is dropped. It must not be used for markers.
     pub(super) async fn temporary_session(&self) -> Result<Client, StoreError> {
         self.connect(self.min_session_timeout, false).await
     }
@@ -227,7 +235,8 @@ impl Connection {
         format!("zookeeper{secure}://{}", self.hosts.replace(TLS_PREFIX, ""))
     }
 
-    /// The driver does not report why connecting failed.
+    /// The error for when no server responded. It lists the likely causes, because the driver does not report the real
+    /// one.
     fn no_response_error(&self) -> StoreError {
         let tls = " that its certificate matches `ca=` and the hostname, that it accepts `cert=`,";
         StoreError::refused(format!(
@@ -242,12 +251,13 @@ impl Connection {
         lock(&self.pool)
     }
 
-    /// Whether it is a session of this store.
+    /// Whether `session` is the ID of a session that this store opened and used recently.
     pub(super) fn owns_session(&self, session: i64) -> bool {
         self.pool().recent_ids.contains(&session)
     }
 
-    /// A connected session. If `marker` is given, the session outlasts it and has room for it.
+    /// Returns the client of a connected session, opening one if necessary. If `marker` is given, the session's timeout
+    /// exceeds the marker's TTL, and the session is still below `MAX_SESSION_PATH_BYTES` when it is chosen.
     pub(super) async fn client(&self, marker: Option<Marker>) -> Result<Client, StoreError> {
         for _ in 0..2 {
             let (client, session_timeout) = self.select_session(marker);
@@ -261,16 +271,19 @@ impl Connection {
                 }
                 return Ok(session.client.clone());
             }
-            // The driver's reconnect backoff keeps growing, whereas a new session connects at once.
+            // Drop the disconnected sessions rather than wait for them: the driver's reconnect backoff keeps growing,
+            // whereas a new session connects at once.
             self.pool().sessions.retain(|session| session.state().is_none() || session.is_connected());
         }
         Err(self.no_response_error())
     }
 
-    /// A session with the timeout that `marker` needs or, without a marker, any connected one.
+    /// Returns a pooled session and its timeout: one with the timeout that `marker` needs or, without a marker, any
+    /// connected one. If there is none, adds an unopened session to the pool. Counts the marker's path against the
+    /// session's limit.
     fn select_session(&self, marker: Option<Marker>) -> (LazySession, Duration) {
         let wanted = marker.map_or(self.min_session_timeout, |marker| self.session_timeout_for(marker.ttl));
-        // The transaction has four bytes of length before each path.
+        // The transaction that closes the session stores a four-byte length before each marker's path.
         let path_bytes = marker.map_or(0, |marker| marker.path_bytes + 4);
         let mut pool = self.pool();
         let SessionPool { sessions, recent_ids } = &mut *pool;
@@ -286,7 +299,7 @@ impl Connection {
                 session.path_bytes += path_bytes;
             }
             if let Some(id) = id {
-                // Moves it to the front, so that only unused IDs are evicted.
+                // Move the session's ID to the front of the list, so that only the IDs of unused sessions are evicted.
                 recent_ids.retain(|other| *other != id);
                 recent_ids.push_front(id);
             }
@@ -317,7 +330,8 @@ impl Connection {
         }
     }
 
-    /// Waits for the response to a write.
+    /// Waits for the response to a write. A timeout is reported as an unknown outcome, since the write may have been
+    /// applied.
     pub(super) async fn with_response_timeout<T>(
         &self,
         change: impl Future<Output = T>,
@@ -328,7 +342,7 @@ impl Connection {
     }
 }
 
-/// Waits until the client has a member to talk to.
+/// Waits until the client is connected to a server.
 async fn wait_until_connected(client: &Client) {
     let mut states = client.state_watcher();
     while client.state() != SessionState::SyncConnected {

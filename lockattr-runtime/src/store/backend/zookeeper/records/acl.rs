@@ -1,11 +1,13 @@
-//! Chooses the ACL of new nodes. ZooKeeper itself has no inheritance.
+//! Chooses the ACL of new znodes. ZooKeeper does not make a znode inherit its parent's ACL.
 
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, Permission};
 
 use crate::store::backend::zookeeper::codec::Codec;
 
-/// Returns the ACL for records and markers. The first client's is copied by all later ones, so that none shuts out
-/// another, and so that an administrator can add a user or a password.
+/// Returns the ACL for new records and markers, and creates missing parent znodes.
+///
+/// If the records' parent znode already has a usable ACL, that one is copied. All clients thus use the ACL of the
+/// first, so none locks another out, and an administrator can add a user or a password to it.
 pub(super) async fn choose(client: Client, codec: &Codec) -> Result<Vec<Acl>, Error> {
     match inheritable(&client, &codec.records_path()).await {
         Ok(Some(acl)) => return Ok(acl),
@@ -14,7 +16,7 @@ pub(super) async fn choose(client: Client, codec: &Codec) -> Result<Vec<Acl>, Er
         Err(error) => return Err(error),
     }
     match client.mkdir(&codec.markers_path(), &CreateMode::Persistent.with_acls(Acls::creator_all())).await {
-        // The client is anonymous.
+        // ZooKeeper rejects a creator-only ACL if the client is anonymous, so allow everyone.
         Err(Error::InvalidAcl) => Ok(Acls::anyone_all().to_vec()),
         created => created.map(|()| Acls::creator_all().to_vec()),
     }
@@ -31,7 +33,8 @@ async fn inheritable(client: &Client, path: &str) -> Result<Option<Vec<Acl>>, Er
     Ok(is_usable.then_some(acl))
 }
 
-/// Other applications may need the root's parents, so missing ones get the ACL of the nearest ancestor.
+/// Creates the missing ancestors of `root`, with the ACL of the nearest existing one. They are not made private,
+/// because other applications may need them too.
 async fn create_parents(client: &Client, root: &str) -> Result<(), Error> {
     let ancestors: Vec<_> = root.rmatch_indices('/').map(|(end, _)| &root[..end.max(1)]).collect();
     for (missing, ancestor) in ancestors.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! Deletes this process's markers when they expire. A session outlives a lease that its holder never released, so
-//! without this nobody else would get the key.
+//! Deletes this process's markers when they expire. ZooKeeper only deletes a marker when its session ends, which may be
+//! long after the lease expired. Without this module, a key that is never released would stay unavailable until then.
 //!
 //! Invariant: a marker is deleted no earlier than its TTL after the last write that this process knows to have set it.
 
@@ -16,7 +16,8 @@ use crate::time::Moment;
 
 /// The delay before a failed deletion is retried.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
-/// A session that has been unreachable for this many seconds has expired, and its markers with it.
+/// How often a failed deletion is retried, once per `RETRY_BACKOFF`. If ZooKeeper is unreachable for that long, the
+/// session has expired, and ZooKeeper deletes its markers itself.
 const MAX_RETRIES: u32 = 120;
 
 #[derive(Default)]
@@ -28,7 +29,7 @@ pub(crate) struct Markers {
 #[derive(Default)]
 struct MarkerExpiries {
     by_key: HashMap<String, MarkerExpiry>,
-    /// When the expiry task next wakes up. Without markers there is no task.
+    /// When the task that deletes expired markers next wakes up. `None` if there are no markers, and so no task runs.
     next_wakeup: Option<Moment>,
 }
 
@@ -41,11 +42,11 @@ struct MarkerExpiry {
 
 impl Markers {
     fn expiries(&self) -> MutexGuard<'_, MarkerExpiries> {
-        // Each use leaves the map consistent, so a panic elsewhere does not damage it.
         self.expiries.lock()
     }
 
-    /// Records a write that gave the key a marker for `span`, or left it without one.
+    /// Schedules the deletion of the key's marker for `span` from now, after a successful write. If `span` is `None`,
+    /// the write left no marker that needs deleting, so any scheduled deletion is cancelled.
     pub(crate) fn record_write(
         &self,
         records: &Arc<ZooKeeperCells>,
@@ -54,7 +55,7 @@ impl Markers {
         span: Option<Duration>,
     ) {
         let mut expiries = self.expiries();
-        // The responses to two writes may be handled out of order.
+        // The responses to two writes may be handled out of order. Ignore this write if a later one is already known.
         if expiries.by_key.get(key).is_some_and(|expiry| {
             expiry.last_write.created_zxid == written.created_zxid && expiry.last_write.is_after(written)
         }) {
@@ -73,7 +74,8 @@ impl Markers {
         }
     }
 
-    /// Records a write whose outcome is unknown.
+    /// Schedules the deletion of the key's marker after a write that may or may not have been applied. Uses the later
+    /// of the previous expiry and the one that the write would have set.
     pub(crate) fn record_uncertain_write(
         &self,
         records: &Arc<ZooKeeperCells>,
@@ -108,7 +110,8 @@ impl Markers {
         }
     }
 
-    /// Removes and returns the expired markers, or how long until the next one expires; `None` if there are none left.
+    /// Removes the expired markers from the schedule, and returns them as `Some(Ok(_))`. If none has expired yet,
+    /// returns the time until the next expiry as `Some(Err(_))`. Returns `None` if no markers are scheduled.
     fn take_expired(&self, now: Moment) -> Option<Result<Vec<(String, MarkerExpiry)>, Duration>> {
         let mut expiries = self.expiries();
         expiries.next_wakeup = expiries.by_key.values().map(|expiry| expiry.at).min();

@@ -23,7 +23,8 @@ use crate::store::adapter::cells::Cell;
 
 /// ZooKeeper accepts requests of up to 1,048,575 bytes, and closes the connection after a longer one.
 const MAX_RECORD_BYTES: usize = 1_000_000;
-/// How many times a write is attempted if other records of its directory keep being removed.
+/// How many times a write is attempted. It conflicts, and is retried, whenever another record in the same directory
+/// znode was removed since the key was read.
 const MAX_WRITE_ATTEMPTS: usize = 16;
 /// The session ID of a persistent marker, which belongs to no session.
 const NO_SESSION: i64 = 0;
@@ -33,24 +34,24 @@ const ANY_VERSION: i32 = -1;
 /// The version of a key's record and marker in ZooKeeper.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Revision {
-    /// How many records were removed from the same directory. A recreated record's version restarts at zero, so the
-    /// version alone cannot distinguish it from its predecessor.
+    /// How many records were ever removed from the key's directory znode, which counts them in its own version. A
+    /// recreated record's version restarts at zero, so this count is needed to distinguish it from the removed record.
     pub(super) removals: i32,
     pub(super) record: Option<NodeVersion>,
-    /// The session that owns the marker.
+    /// The ID of the session that owns the key's marker, or `None` if the key has no marker.
     pub(super) mark: Option<i64>,
 }
 
 /// Identifies one version of a record's znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct NodeVersion {
-    /// The ID of the transaction that created it; 0 if unknown.
+    /// The ID of the ZooKeeper transaction that created the znode; 0 if unknown.
     pub(super) created_zxid: i64,
     pub(super) version: i32,
 }
 
 impl NodeVersion {
-    /// Whether it was written or created after `other`.
+    /// Whether `self` is a later version than `other`. A version of a recreated znode always counts as later.
     pub(super) fn is_after(self, other: Self) -> bool {
         let is_same = other.created_zxid == 0 || self.created_zxid == other.created_zxid;
         !is_same || self.version > other.version
@@ -60,7 +61,7 @@ impl NodeVersion {
 /// The new contents of a key.
 #[derive(Debug)]
 pub(super) struct Write {
-    /// If empty, the record is removed.
+    /// The record's new contents. If they are empty, the record is removed.
     pub(super) bytes: Vec<u8>,
     pub(super) marker_ttl: Option<Duration>,
     pub(super) frees_capacity: bool,
@@ -75,10 +76,10 @@ pub(super) struct ZooKeeperCells {
     acls: Vec<Acl>,
 }
 
-/// Builds a cell from what was read under a key.
+/// Builds a cell from the bytes of a key's record and the revision that was read with them.
 pub(super) fn to_cell(bytes: Vec<u8>, revision: Revision) -> Cell<Revision> {
     let cell = Cell::new(bytes, revision);
-    // A persistent marker never expires, so it says nothing about the lease.
+    // A persistent marker never expires, so its presence does not show whether the lease is still valid.
     if revision.mark == Some(NO_SESSION) { cell.untimed() } else { cell.marked(revision.mark.is_some()) }
 }
 
@@ -92,19 +93,20 @@ impl ZooKeeperCells {
         records.create_path(records.codec.markers_path()).await?;
         records.create_path(records.codec.records_path()).await?;
         let acls = Acls::new(&records.acls);
-        let never = |client: Client| {
+        let check_permissions = |client: Client| {
             let paths = [records.codec.markers_path(), records.codec.records_path()];
             async move {
                 let mut changes = client.new_multi_writer();
                 for path in &paths {
                     changes.add_create(
-                        // No key has this name.
+                        // No key is encoded as `.check`, because `encode_key` escapes a leading dot.
                         &format!("{path}/.check"),
                         b"",
                         &CreateMode::Ephemeral.with_acls(acls),
                     )?;
                 }
-                // Nothing has this version, so nothing is changed.
+                // This version check always fails, so ZooKeeper checks the permissions for the creations above but does
+                // not apply them.
                 changes.add_check_version(&paths[0], i32::MAX)?;
                 match changes.commit().await.map_err(Error::from) {
                     Err(Error::BadVersion) => Ok(()),
@@ -112,7 +114,7 @@ impl ZooKeeperCells {
                 }
             }
         };
-        records.connection.read(never).await?;
+        records.connection.read(check_permissions).await?;
         Ok(records)
     }
 
@@ -122,7 +124,8 @@ impl ZooKeeperCells {
         let request = |client: Client| {
             let [directory, record, mark] = paths.clone();
             async move {
-                // The requests are pipelined and handled in order. `sync` first brings the member up to date.
+                // The requests are pipelined and handled in order. `sync` first makes the connected server catch up
+                // with the leader, so that the reads are not stale.
                 let synced = client.sync("/");
                 let (directory, record, mark) =
                     (client.check_stat(&directory), client.get_data(&record), client.check_stat(&mark));
@@ -136,7 +139,8 @@ impl ZooKeeperCells {
         self.connection.read(request).await
     }
 
-    /// `None` if the key has been written since it was `seen`.
+    /// Writes the key's record and marker, and returns the new revision. Returns `None` on a conflict, such as when the
+    /// key has been written since the revision `seen`.
     pub(super) async fn replace(
         self: &Arc<Self>,
         key: &str,
@@ -148,16 +152,17 @@ impl ZooKeeperCells {
                 "the key's record would exceed ZooKeeper's 1 MB limit; use fewer holders per key",
             ));
         }
-        // No lease is longer than the longest session, so a longer span is a minimum hold.
-        let is_long = write.marker_ttl.is_some_and(|span| span > self.connection.ttl_range().max);
-        let span = write.marker_ttl.filter(|_| !is_long);
+        // A lease's TTL never exceeds `ttl_range().max`, so a longer marker TTL must be a minimum hold. No session is
+        // guaranteed to last that long, so it gets a persistent marker.
+        let is_persistent = write.marker_ttl.is_some_and(|span| span > self.connection.ttl_range().max);
+        let span = write.marker_ttl.filter(|_| !is_persistent);
         let marker = span.map(|span| Marker {
             ttl: span,
             path_bytes: self.codec.marker_path(key).len(),
             session: seen.mark,
         });
         let client = self.connection.client(marker).await?;
-        let mark = write.marker_ttl.map(|_| if is_long { NO_SESSION } else { client.session_id().0 });
+        let mark = write.marker_ttl.map(|_| if is_persistent { NO_SESSION } else { client.session_id().0 });
         for _ in 0..MAX_WRITE_ATTEMPTS {
             let mut changes = self
                 .build_transaction(&client, key, &seen, write, mark)
@@ -228,7 +233,8 @@ impl ZooKeeperCells {
                 changes.add_create(&record, b"", &CreateMode::Persistent.with_acls(Acls::new(&self.acls)))?;
                 version = Some(0);
             } else if version == Some(ANY_VERSION - 1) {
-                // The next version would equal the wildcard, so skip it.
+                // The next version would be -1, which ZooKeeper treats as "any version" in a conditional write. Skip it
+                // with an extra write.
                 changes.add_set_data(&record, b"", version)?;
                 version = Some(ANY_VERSION);
             }
@@ -238,8 +244,8 @@ impl ZooKeeperCells {
             changes.add_check_version(&path, ANY_VERSION)?;
             return Ok(changes);
         }
-        // Waiters are notified when a marker is deleted. So if a write frees capacity but keeps the marker, the marker
-        // is recreated.
+        // Waiters are only notified when a marker is deleted. So if a write may let a waiter in but the key still needs
+        // a marker, as when one of several permits is released, the marker is deleted and recreated.
         if seen.mark.is_some() {
             changes.add_delete(&path, None)?;
         }
@@ -261,7 +267,7 @@ impl ZooKeeperCells {
     }
 
     /// Deletes a key's marker if a session of this store owns it, and the record was not written after `last`. Returns
-    /// `false` if this has to be retried.
+    /// `true` if the marker was deleted or need not be, and `false` if the call has to be retried.
     pub(super) async fn delete_marker(&self, key: &str, last: NodeVersion) -> Result<bool, StoreError> {
         let (_, seen) = self.read(key).await?;
         let is_ours = seen.mark.is_some_and(|session| self.connection.owns_session(session));
@@ -282,7 +288,7 @@ impl ZooKeeperCells {
     }
 }
 
-/// The record and its bytes, if there is one.
+/// Converts a `get_data` response into the record's bytes and version, or `None` if the znode does not exist.
 pub(super) fn optional_record(
     response: Result<(Vec<u8>, Stat), Error>,
 ) -> Result<Option<(Vec<u8>, NodeVersion)>, Error> {

@@ -15,13 +15,13 @@ use crate::store::backend::zookeeper::codec;
 /// How long a cursor is kept for the next page.
 const CURSOR_TTL: Duration = Duration::from_secs(5);
 
-/// The keys that follow a page. Without it, each page would list all directories again.
+/// The keys that a paged scan has yet to return, cached so that the next page need not list all directories again.
 ///
-/// Stale keys do no harm: records are read with their page, ZooKeeper rejects the removal of one that was written
-/// meanwhile, and a paged list cannot include all keys that are added while it is read anyway.
+/// It does no harm if the cached keys are outdated. Each record is read when its page is requested, ZooKeeper rejects
+/// the removal of a record that was written since, and a paged scan may miss keys that are added during it anyway.
 pub(crate) struct ScanCursor {
     prefix: String,
-    /// The last key of the page.
+    /// The last key of the previous page, which the request for the next page passes as `after`.
     after: String,
     keys: IntoIter<(String, i32)>,
     created_at: Instant,
@@ -29,7 +29,6 @@ pub(crate) struct ScanCursor {
 
 impl ZooKeeperCells {
     fn cursors(&self) -> MutexGuard<'_, Vec<ScanCursor>> {
-        // Each use leaves the list consistent, so a panic elsewhere does not damage it.
         self.cursors.lock()
     }
 
@@ -51,7 +50,7 @@ impl ZooKeeperCells {
         });
     }
 
-    /// As in [`Cells::scan`](crate::store::Cells::scan).
+    /// Implements [`Cells::scan`](crate::store::Cells::scan): returns one page of the keys with `prefix`, in order.
     pub(crate) async fn scan(
         self: &Arc<Self>,
         prefix: &str,
@@ -67,7 +66,7 @@ impl ZooKeeperCells {
             keys.into_iter()
         };
         let mut page = Vec::new();
-        // Some records may have been removed meanwhile.
+        // Some records may have been removed since their keys were listed, so keep reading until the page is full.
         while page.len() < limit && keys.len() > 0 {
             let chunk: Arc<[_]> = keys.by_ref().take(limit - page.len()).collect();
             let request = |client: Client| {
@@ -87,7 +86,7 @@ impl ZooKeeperCells {
         Ok(page)
     }
 
-    /// The keys that have a record, each with the number of removals from its directory.
+    /// Lists all keys that have a record, each with the `Revision::directory_removals` count of its directory.
     async fn list_keys(&self) -> Result<Vec<(String, i32)>, StoreError> {
         let records = self.codec.records_path();
         let request = |client: Client| {
@@ -100,7 +99,7 @@ impl ZooKeeperCells {
                     Err(Error::NoNode) => Vec::new(),
                     directories => directories?,
                 };
-                // All are sent before the first is awaited.
+                // Send the requests for all directories before awaiting any, so that they are pipelined.
                 let lists: Vec<_> = directories
                     .iter()
                     .map(|directory| client.get_children(&format!("{records}/{directory}")))
