@@ -17,15 +17,17 @@ use crate::store::support::tls;
 struct AuditContext {
     /// The server is Amazon `MemoryDB`, whose transaction log does not show in `INFO`.
     is_memorydb: bool,
-    /// The store uses the whole cluster that the server belongs to, so no key is rejected.
+    /// The store connects to every node of the server's cluster, so it does not matter that this server rejects the
+    /// keys of other nodes.
     uses_whole_cluster: bool,
-    /// How many replicas its Sentinels know (including unreachable ones), or its cluster knows (excluding them).
+    /// The server's number of replicas according to its Sentinels, which count unreachable ones too, or according to
+    /// its cluster, which does not.
     known_replicas: u32,
     /// How many replicas must acknowledge a grant.
     required_replicas: u32,
 }
 
-/// Audits the server, or all primaries of a cluster. The weakest determines the level.
+/// Audits the server, or all primaries of a cluster. The result has the lowest level of any of them.
 pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> {
     let mut all = Audit::new(Level::P2, Vec::new());
     for (node, replicas) in connection.primaries().await? {
@@ -72,7 +74,7 @@ async fn sentinel_replica_count(
     node: &Node,
     sentinels: Arc<Sentinels>,
 ) -> Result<Result<u32, String>, StoreError> {
-    // The keeper has timers, which the caller's executor may lack.
+    // The query needs timers for its timeouts. It runs on the keeper, because the caller's executor may have none.
     let known = node.keeper().map_err(StoreError::refused)?.spawn(async move { sentinels.replicas().await });
     known.await.map_err(StoreError::refused)
 }
@@ -140,7 +142,8 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
     Audit::new(level, findings)
 }
 
-/// The fields that are missing or have an unknown value, each with the question that it leaves open.
+/// The `INFO` fields that are missing or have an unexpected value. Each is paired with a phrase that completes the
+/// message "it is unknown whether ...".
 fn invalid_info_fields(server: &ServerInfo, is_memorydb: bool) -> Vec<(&'static str, &'static str)> {
     const RESTART_QUESTION: &str = "held locks survive a restart";
     let mut open = Vec::new();
@@ -160,9 +163,10 @@ fn invalid_info_fields(server: &ServerInfo, is_memorydb: bool) -> Vec<(&'static 
     open
 }
 
-/// The finding about failover; `None` without replicas.
+/// Reports whether a failover can lose locks. `None` if the server has no replicas and none are required.
 ///
-/// `WAIT` counts replicas without naming them, so the promoted one is only certain to have a grant if all of them do.
+/// `WAIT` returns how many replicas have a write, but not which ones. The replica that a failover promotes is therefore
+/// only certain to have a grant if all replicas must acknowledge it.
 fn replication_finding(
     server: &ServerInfo,
     AuditContext { known_replicas: known, required_replicas, uses_whole_cluster: is_node, .. }: AuditContext,

@@ -40,7 +40,8 @@ pub(super) fn put_lease(command: &mut Cmd, lease: &Lease) {
     put_lease_args(command, lease_args(lease));
 }
 
-/// The lock delay, number of tokens, token floor, window and window offset.
+/// A lease's options as script arguments, in this order: lock delay, number of tokens to reserve, token floor,
+/// `once_per` window length and window offset. Durations are in microseconds.
 pub(super) type LeaseArgs = [u64; 5];
 
 pub(super) fn lease_args(lease: &Lease) -> LeaseArgs {
@@ -63,12 +64,14 @@ pub(super) fn micros(span: Duration) -> u64 {
     u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Rounds up: a time that keeps other holders out must not become shorter.
+/// Converts to microseconds, rounding up. Used for durations that keep other holders out, such as a lock delay, which
+/// rounding must not shorten.
 pub(super) fn micros_ceil(span: Duration) -> u64 {
     u64::try_from(span.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
-/// Host, process and label, one per line. Only the label, which comes last, may have line breaks.
+/// Appends the holder as one argument: host, process ID and label, one per line. Only the label, which comes last, may
+/// contain line breaks.
 pub(super) fn put_holder(command: &mut Cmd, holder: &Holder) {
     let Holder { host, pid, label } = holder;
     if host.contains('\n') {
@@ -136,7 +139,7 @@ fn holder_at(items: &[Value], at: usize) -> Result<Option<Arc<Holder>>, StoreErr
     Ok(if text.is_empty() { None } else { group::reported_holder(&parse_holder(&text)) })
 }
 
-/// Whether the rejected owner is now in the key's queue.
+/// Whether this response of the join script says that the caller, who did not get the key, is now in the key's queue.
 pub(super) fn is_queued(response: &Value) -> bool {
     matches!(response, Value::Array(items) if items.get(4) == Some(&Value::Int(1)))
 }
@@ -149,7 +152,8 @@ pub(super) fn put_queue_args(command: &mut Cmd, channel: &str, waiting: Waiting)
     command.arg(micros(stays));
 }
 
-/// Decodes a message about the queue into the ID of the watch that it is for, and the wakeup.
+/// Decodes a pub/sub message from this process's queue grant channel. Returns the ID of the watch that the message is
+/// addressed to, and the wakeup to deliver.
 pub(crate) fn decode_message(message: &str) -> Option<(u64, Wake)> {
     let (kind, rest) = message.split_once(' ')?;
     let (watch, rest) = rest.split_once(' ')?;
@@ -219,7 +223,7 @@ pub(super) fn foreign_value_error() -> StoreError {
     StoreError::refused(super::error::FOREIGN_VALUE_MESSAGE).not_retryable()
 }
 
-/// Converts the result of acquiring a list of one lease.
+/// Converts the result of a multi-key acquisition that had only one lease into the single-key result type.
 pub(super) fn into_single(response: AcquiredMany, queued: bool) -> Result<Acquired, StoreError> {
     Ok(match response {
         AcquiredMany::Granted { tokens, remaining } => {

@@ -41,17 +41,19 @@ pub(super) fn is_key_denied(error: &RedisError) -> bool {
     code(error).as_deref() == Some("NOPERM") && error.detail().is_some_and(|text| text.contains("key"))
 }
 
-/// Whether another server may have become the primary, so that the store has to reconnect.
+/// Whether the store has to reconnect after this error, because the connection broke or the server is now a replica.
 pub(super) fn needs_reconnect(error: &RedisError) -> bool {
     error.is_io_error() || matches!(code(error).as_deref(), Some("READONLY" | "MASTERDOWN"))
 }
 
-/// Whether the server rejects writes. Another may have become the primary without its knowledge.
+/// Whether the server rejected a write because it cannot save to disk or has too few replicas. Such a server may have
+/// been replaced in a failover without knowing it.
 pub(super) fn rejects_writes(error: &RedisError) -> bool {
     matches!(code(error).as_deref(), Some("MISCONF" | "NOREPLICAS"))
 }
 
-/// Converts the failure of a request that was sent.
+/// Converts the driver's error for a request that was sent into a `StoreError`, which says whether the request may have
+/// had an effect. `script` is used to name the command that failed.
 pub(super) fn request_error(error: &RedisError, script: Option<&Script>) -> StoreError {
     let Some(code) = code(error) else {
         let why = if error.is_io_error() {
@@ -72,7 +74,8 @@ pub(super) fn request_error(error: &RedisError, script: Option<&Script>) -> Stor
             "the Redis user lacks a permission: {what}; grant `{ACL_PERMISSIONS}` (on Redis 6.0, omit `resetchannels \
              &lockattr:*`)"
         );
-        // A grant ends with one of these, so the commands before it have taken effect.
+        // `PERSIST` or `PEXPIRE` is the last command of a grant. If it was denied, the script's earlier writes have
+        // already taken effect, so the error must not claim that nothing happened.
         let error = match command {
             Some("PERSIST" | "PEXPIRE") => StoreError::unknown(text),
             _ => StoreError::refused(text),
@@ -187,7 +190,8 @@ ErrorKind::InvalidData => format!("the TLS handshake failed ({error}); check tha
     }
 }
 
-/// The driver keeps the original error behind an `Arc`.
+/// The kind of the I/O error that caused `error`, if any. The driver wraps that source in an `Arc`, hence two
+/// downcasts.
 fn io_kind(error: &RedisError) -> Option<ErrorKind> {
     let shared = error.source()?.downcast_ref::<Arc<dyn Error + Send + Sync>>()?;
     shared.downcast_ref::<std::io::Error>().map(std::io::Error::kind)

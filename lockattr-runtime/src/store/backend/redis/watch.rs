@@ -19,7 +19,8 @@ pub(super) fn watch(connection: &Arc<Connection>) -> Option<Watch> {
     }
     let keeper = node.keeper().ok()?;
     let releaser = Arc::clone(connection);
-    // Created first, so that it is notified when the subscription starts.
+    // The watch is created before subscribing, so that it receives the wakeup that is sent when the subscription
+    // starts.
     let watch = node
         .wakeups
         .watch_with_grants(move |queue_grant| Arc::clone(&releaser).release_unclaimed(queue_grant));

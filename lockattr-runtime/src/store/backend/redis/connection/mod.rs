@@ -22,10 +22,10 @@ use crate::lease::Lease;
 use crate::store::adapter::cas::StripedMutex;
 use crate::store::support::tls;
 
-/// What the clones of a store share.
+/// The connections to all servers of one `RedisStore`, shared by its clones.
 pub(crate) struct Connection {
     pub(super) endpoint: Endpoint,
-    /// The primary, or the seed of a cluster. Notifications arrive here.
+    /// The primary or, in a cluster, any one node. Pub/sub notifications arrive through this node.
     pub(super) node: Arc<Node>,
     cluster: Option<Arc<Cluster>>,
     pub(super) cas_locks: StripedMutex,
@@ -47,7 +47,8 @@ impl Connection {
         Arc::new(Self { endpoint, node, cluster, cas_locks: StripedMutex::default() })
     }
 
-    /// Runs a script on `key`, and on other keys only if they share its slot. `fill` appends the keys and arguments.
+    /// Runs a script on the server that has `key`. In a cluster, the script's other keys must be in the same hash slot.
+    /// `fill` appends the keys and arguments to the command.
     pub(super) async fn run(
         &self,
         key: &str,
@@ -57,7 +58,8 @@ impl Connection {
         self.try_run(key, script, fill).await?.map_err(|error| error::request_error(&error, Some(script)))
     }
 
-    /// Like [`run`](Self::run), but under load a single lease joins a batch, which is encoded from `operation` instead.
+    /// Like [`run_script`](Self::run_script), but under load a request for a single lease is sent as part of a batch.
+    /// In that case it is encoded from `operation`, and `fill` is not called.
     pub(super) async fn run_or_batch(
         &self,
         leases: &[Lease],
@@ -74,7 +76,7 @@ impl Connection {
         Box::pin(self.run(&leases[0].key, script, fill)).await
     }
 
-    /// Like [`run`](Self::run), but returns the server's own error.
+    /// Like [`run_script`](Self::run_script), but returns the driver's error unconverted, in the inner `Result`.
     pub(super) async fn try_run(
         &self,
         key: &str,
@@ -104,7 +106,8 @@ impl Connection {
         Ok(keys.chunks(if self.detect_sharding().await? { 1 } else { keys.len().max(1) }))
     }
 
-    /// Whether keys may be on several nodes. Connects first if only the server knows.
+    /// Whether keys may be on different servers. Unless the store is configured for a cluster, this connects first,
+    /// because only the server can tell.
     pub(super) async fn detect_sharding(&self) -> Result<bool, StoreError> {
         if self.cluster.is_none() {
             self.node.link().await?;
@@ -117,7 +120,8 @@ impl Connection {
         self.node.is_cluster() || self.node.dialer.is_sharded.load(Ordering::Relaxed)
     }
 
-    /// Runs a multi-key operation, and repeats it key by key if its rejection revealed that the server is sharded.
+    /// Runs a multi-key operation. If the server rejects it and thereby turns out to be sharded, runs it again; the
+    /// operation then sees `is_sharded` and sends one key at a time.
     pub(super) async fn run_multi_key<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         operation: impl Fn() -> F,
@@ -133,9 +137,10 @@ impl Connection {
 
     /// Connects, and rejects a server that lacks a command which every lock needs.
     pub(super) async fn check(&self) -> Result<(), StoreError> {
-        let link = self.node.link().await?;
+        let connection = self.node.link().await?;
         self.primaries().await?;
-        // Proxies need a key to route a script. Errors about that key are ignored.
+        // The probe script names a dummy key, because proxies need one to route it. Only an "unsupported command" error
+        // fails the check, so errors about that key do not matter.
         let mut probes = vec![(
             redis::cmd("EVAL").arg("return redis.call('TIME')").arg(1).arg("lockattr:").clone(),
             "the server does not support Lua scripts that call `TIME`, which lock expiry requires; use another server",
@@ -147,7 +152,7 @@ impl Connection {
             ));
         }
         for (probe, why) in probes {
-            if link.send(&probe).await.is_err_and(|error| error::is_unsupported(&error)) {
+            if connection.send(&probe).await.is_err_and(|error| error::is_unsupported(&error)) {
                 return Err(StoreError::refused(why).lasting());
             }
         }

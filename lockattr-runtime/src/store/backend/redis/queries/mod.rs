@@ -21,12 +21,12 @@ impl Script {
         Self { hash: Text::new(&text).get_hash().to_owned(), text }
     }
 
-    /// Whether it is sent to acquire a lock.
+    /// Whether this script can grant a lock to its caller.
     pub(super) fn is_acquisition(&self) -> bool {
         [&ACQUIRE, &JOIN, &GRANT].iter().any(|script| std::ptr::eq(self, LazyLock::force(script)))
     }
 
-    /// The Redis command in a line of the script. Lines count from one.
+    /// The name of the Redis command that the script calls on `line`. The first line is 1.
     pub(super) fn command_at_line(&self, line: usize) -> Option<&str> {
         let line = self.text.lines().nth(line.checked_sub(1)?)?;
         let (_, call) = line.split_once("call('")?;
@@ -60,10 +60,12 @@ scripts! {
     COLLECT: "lua/now.lua" "lua/collect.lua";
 }
 
-/// [`REPLACE`], when it adds a holder.
+/// The same source as [`REPLACE`], used for writes that add a holder. It is a separate static so that
+/// `is_acquisition_script`, which compares addresses, can tell the two uses apart.
 pub(super) static GRANT: LazyLock<Script> = LazyLock::new(|| Script::new(REPLACE.text.clone()));
 
-/// Handles the common cases of many requests in loops. For the rest it embeds the other scripts as functions.
+/// The script that runs a batch of acquisitions and releases. It handles the common cases inline, and calls the
+/// single-request scripts, which it embeds as Lua functions, for all other cases.
 pub(super) static BATCH: LazyLock<Script> = LazyLock::new(|| {
     let (now, keep) = (include_str!("lua/now.lua"), include_str!("lua/keep.lua"));
     let functions = [("acquire", &ACQUIRE), ("join", &JOIN), ("release", &RELEASE)].map(|(name, script)| {

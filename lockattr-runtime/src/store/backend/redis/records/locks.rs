@@ -1,6 +1,5 @@
-//! The lock operations. Each is one script, except for shared keys and reopened windows, which use `rules::ops`.
-//!
-//! Invariant: a grant or renewal returns only once the configured number of replicas has acknowledged it.
+//! The lock operations. Each runs one Lua script, except for shared locks and for reopening a `once_per` window, which
+//! apply the Rust rules in `rules::ops` by compare-and-swap.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +19,8 @@ use crate::store::contract::Store;
 use crate::store::contract::store::release_one_by_one;
 use crate::store::rules::group;
 
-/// How long the queue stays suspended. A waiter outside the queue polls once a second, so this must be longer, or the
-/// waiter would never find the key free.
+/// How long releases stop granting a key to its queue after `suspend_queue_grants`. A waiter that is not in the queue
+/// polls once a second, so this must be longer, or that waiter would never find the key free.
 const QUEUE_SUSPENSION: Duration = Duration::from_millis(1_500);
 
 pub(crate) async fn acquire(connection: &Arc<Connection>, lease: &Lease) -> Result<Acquired, StoreError> {
@@ -30,7 +29,8 @@ pub(crate) async fn acquire(connection: &Arc<Connection>, lease: &Lease) -> Resu
         return Box::pin(cas::acquire(connection, lease)).await;
     }
     if lease.once_per.is_some() && connection.node.replicas() > 0 {
-        // Avoids a grant that would have to be undone. From Redis 7.2 this detects only disconnected replicas.
+        // Checks the replicas with a read first. A grant that they fail to acknowledge would use up the `once_per`
+        // window and have to be undone. From Redis 7.2, this check detects only disconnected replicas.
         let read_args = |command: &mut Cmd, _: &Node| put_keys(command, [&*lease.key]);
         connection.run(&lease.key, &LOOK, read_args).await?.wait_for_replicas(lease.ttl).await?;
     }
@@ -46,7 +46,9 @@ pub(crate) async fn join(
     let can_queue = waiting.watch != 0 && lease.once_per.is_none() && lease.mode == Mode::Exclusive;
     if !can_queue || !has_queue(connection) || !connection.node.is_listening() {
         let response = Box::pin(acquire(connection, lease)).await?;
-        // Until the server has confirmed the subscription there is nothing to do: the next request joins the queue.
+        // A waiter that can never join the queue suspends the queue's grants, so that it does not starve. That is
+        // unnecessary in a cluster, which has no queue, and for a waiter that will join as soon as the server has
+        // confirmed this process's subscription.
         let may_queue_later = connection.node.is_cluster() || has_queue(connection) && can_queue;
         if !may_queue_later && matches!(response, Acquired::Taken { .. }) && !waiting.stays.is_zero() {
             suspend_queue(connection, &lease.key).await;
@@ -55,7 +57,8 @@ pub(crate) async fn join(
     }
     let response = join_queue(connection, lease, waiting).await?;
     if matches!(response, Acquired::Taken { queued: false, .. }) && !waiting.stays.is_zero() {
-        // The queue is full.
+        // The queue is full, so this waiter has to poll. Suspending the queue's grants gives it a chance to get the
+        // key.
         suspend_queue(connection, &lease.key).await;
     }
     Ok(response)
@@ -106,7 +109,8 @@ pub(crate) async fn acquire_many(
     } else {
         cas::acquire_one_by_one(store, connection, leases).await?
     };
-    // A release publishes a notification only if the record shows that there are waiters.
+    // A multi-key waiter cannot join the queue, so it suspends the queue of the key that blocks it. This also marks the
+    // record as having waiters, without which a release publishes no notification.
     if let AcquiredMany::Taken { index, .. } = response
         && !leases[index].waits.is_zero()
         && !connection.node.is_cluster()
@@ -146,7 +150,7 @@ pub(crate) async fn force_release(
     })
 }
 
-/// Rejects a lock delay that is longer than the record's retention.
+/// Rejects a lock delay that is longer than the retention, because the record could be deleted before the delay ends.
 fn check_lock_delay(connection: &Arc<Connection>, leases: &[Lease]) -> Result<(), StoreError> {
     let retention = connection.node.retention().unsigned_abs();
     if leases.iter().all(|lease| lease.lock_delay.as_millis() <= u128::from(retention)) {
@@ -167,8 +171,8 @@ async fn acquire_all(connection: &Arc<Connection>, leases: &[Lease]) -> Result<A
     decode_acquired(connection, &response, leases).await
 }
 
-/// Decodes the response to an acquisition. If a group of shared holders blocks a lease, reserves the key for it, so
-/// that the group admits no new members.
+/// Decodes the reply to an acquisition, and waits for the replicas to acknowledge a grant. If readers or permit holders
+/// block a lease, also reserves the key for that lease, so that no new ones are admitted.
 async fn decode_acquired(
     connection: &Arc<Connection>,
     response: &ScriptReply,
@@ -191,7 +195,7 @@ async fn decode_acquired(
     Ok(acquired)
 }
 
-/// Returns a list of results, or a single result for a single lease.
+/// Releases `leases` with one script. Returns the undecoded reply: an array of status codes, or one code for one lease.
 async fn release_all(
     connection: &Arc<Connection>,
     leases: &[Lease],
@@ -215,7 +219,8 @@ async fn release_all(
     Ok(response.value)
 }
 
-/// Whether releases may grant the key to the next waiter. Not with `replicas`: such a grant could not wait for their
+/// Whether a release may grant the key directly to the next queued waiter. This is off in a cluster, without a
+/// subscription, and with the `replicas` option, because such a grant could not wait for the replicas'
 /// acknowledgements.
 pub(crate) fn has_queue(connection: &Arc<Connection>) -> bool {
     !connection.node.is_cluster() && !connection.node.cannot_subscribe() && connection.node.replicas() == 0
@@ -239,8 +244,8 @@ async fn join_queue(
     codec::into_single(decode_acquired(connection, &response, std::slice::from_ref(lease)).await?, queued)
 }
 
-/// Leaves the key free between holders for a while. Otherwise the queue would pass it on forever, and starve the
-/// waiters that are not in the queue.
+/// Makes releases free the key for a while, instead of granting it to the next queued waiter. Otherwise the key could
+/// pass from one queued waiter to the next forever, and starve the waiters that are not in the queue.
 async fn suspend_queue(connection: &Arc<Connection>, key: &str) {
     let fill = |command: &mut Cmd, node: &Node| {
         put_keys(command, [key]);

@@ -23,7 +23,7 @@ use crate::store::rules::queue::GrantQueue;
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
-/// The records that exist among `keys`.
+/// Reads the records of `keys`, omitting the keys that have none.
 pub(super) async fn read_records(
     connection: &Arc<Connection>,
     keys: &[Arc<str>],
@@ -65,7 +65,8 @@ pub(crate) fn decode_record(fields: &[Value]) -> Result<RecordData, StoreError> 
     let is_free = expires.starts_with('-');
     let end: u64 = expires.trim_start_matches('-').parse().map_err(|_| unexpected_response())?;
     let granted = as_u64(granted)?;
-    // Without a holder, a minimum hold keeps the key, and nobody owns it.
+    // A record that is neither free nor has a `holder` field is in its minimum hold: the key is unavailable, but nobody
+    // owns it.
     let (owner, last_owner) =
         if is_free || *holder == Value::Nil { (None, owner) } else { (owner, as_owner(previous)?) };
     Ok(RecordData {
@@ -124,7 +125,8 @@ fn put_owner(command: &mut Cmd, owner: Option<Owner>) {
 }
 
 impl CasBackend for Arc<Connection> {
-    /// Token, owner, expiry and holder as they were read; empty if the key has no record.
+    /// The raw token, owner, expiry and holder fields as they were read, which a write compares to detect a concurrent
+    /// change. All are empty if the key has no record.
     type Version = [Vec<u8>; 4];
 
     const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
@@ -133,8 +135,9 @@ impl CasBackend for Arc<Connection> {
         &self.cas_locks
     }
 
-    /// A retry may find a write that never reached the replicas: a grant, or the minimum hold of a member that has
-    /// left. Writing it again waits for them.
+    /// Whether to write the record even though the request did not change it. With `replicas`, a retried request may
+    /// find its own earlier write (a grant, or the minimum hold of a sharer that has left), which the replicas never
+    /// acknowledged. Writing it again makes the request wait for their acknowledgements.
     fn must_write(&self, _: &str, seen: &Snapshot<Self::Version>, depends_on: DependsOn) -> bool {
         self.node.replicas() > 0
             && match depends_on {
@@ -175,12 +178,14 @@ impl CasBackend for Arc<Connection> {
             command.arg(after.expires.map(|end| moment_to_micros(end).to_string()).unwrap_or_default());
             command.arg(codec::micros_ceil(after.ttl)).arg(moment_to_micros(after.granted));
             if after.owner.is_none() && after.expires.is_some() {
-                // A minimum hold keeps the key, and nobody owns it.
+                // An empty holder marks a minimum hold: the key is unavailable, but nobody owns it.
                 command.arg("");
             } else {
                 codec::put_holder(command, &after.holder);
             }
-            // Processes on the first lockattr release do not record that they wait for permits of several keys.
+            // Forces a notification whenever the key or a permit may have become free, even if the record shows no
+            // waiters. Processes that run lockattr's first version do not record that they wait for permits of several
+            // keys.
             let may_be_free = || {
                 after.expires.is_some_and(|end| end <= seen.at.now)
                     || group::permit_was_released(&seen.record.holder, &after.holder)
@@ -193,7 +198,8 @@ impl CasBackend for Arc<Connection> {
         let response = self.run(key, if grants { &GRANT } else { &REPLACE }, fill).await?;
         match &response.value {
             Value::Int(1) => {
-                // A release that is lost in a failover does no harm.
+                // A release does not wait for the replicas: if a failover loses it, the lease merely lasts until it
+                // expires.
                 let before = &seen.record;
                 let is_release = matches!(event, Some(Event::Freed(_)))
                     || after.token == before.token && group::member_has_left(&before.holder, &after.holder);

@@ -62,8 +62,9 @@ pub(crate) async fn remove_old(
     retention: Duration,
     limit: usize,
 ) -> Result<usize, StoreError> {
-    // The server has already expired such records, unless its eviction policy rules out key TTLs. Lockers only collect
-    // at this age, and must not scan a database that other programs use too.
+    // Lockers call `collect` with the maximum retention, and must not scan a database that other programs use too. The
+    // server has already expired records of that age by their key TTL, unless its eviction policy forced the store to
+    // omit key TTLs.
     if retention >= RETENTION {
         return Ok(0);
     }
@@ -87,7 +88,7 @@ pub(crate) async fn remove_old(
     Ok(removed)
 }
 
-/// Removes the old records among `keys`.
+/// Removes up to `limit` of the records of `keys` that nobody has used for `retention`, and returns how many.
 async fn remove(
     connection: &Arc<Connection>,
     keys: &[Arc<str>],
@@ -113,7 +114,7 @@ async fn remove(
     }
 }
 
-/// Fetches one page of the names of a server's hashes.
+/// Runs one `SCAN` for hashes whose keys begin with `prefix`. Returns the next cursor and the keys.
 async fn scan(node: &Arc<Node>, cursor: &[u8], prefix: &str) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
     let mut command = redis::cmd("SCAN");
     command.arg(cursor).arg("COUNT").arg(PAGE_SIZE).arg("TYPE").arg("hash");

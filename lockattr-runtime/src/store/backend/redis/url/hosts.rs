@@ -26,7 +26,7 @@ pub(super) fn parse_sentinel(
         _ => return Err(form()),
     };
     let database: i64 = if database.is_empty() { 0 } else { database.parse().map_err(|_| form())? };
-    // Sentinel allows no other characters.
+    // Sentinel allows only letters, digits, `.`, `-` and `_` in a primary's name.
     if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
         return Err(form());
     }

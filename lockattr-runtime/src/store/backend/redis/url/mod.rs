@@ -19,7 +19,8 @@ const SINGLE_SERVER_FORMAT: &str =
 const SENTINEL_FORMAT: &str = "`redis+sentinel://user:password@host1:26379,host2:26379/mymaster/0`";
 const CLUSTER_FORMAT: &str = "`redis+cluster://user:password@host1:6379,host2:6379`";
 
-/// Substrings of other clients' parameter names, which are ignored: timeouts, pools, retries and encodings.
+/// A query parameter is ignored if its name contains one of these. They cover other Redis clients' settings for
+/// timeouts, pools, retries and encodings.
 const IGNORED_PARAMETER_WORDS: [&str; 10] = [
     "timeout", "pool", "conn", "retry", "retries", "keepalive", "healthcheck", "encoding", "decoderesponses",
     "clientname",
@@ -58,7 +59,8 @@ pub(super) fn parse(url: &str, options: &mut Config) -> Result<Endpoint, String>
     let server = if has_tls { "rediss" } else { server };
     let url = match kind {
         "sentinel" => {
-            // go-redis has no such scheme, so the credentials are the primary's.
+            // go-redis has no Sentinel scheme, so its convention for `master_name=` does not apply: the credentials
+            // before the host are for the primary, not for the Sentinels.
             parameters.has_master_name = false;
             return hosts::parse_sentinel(server, location, fragment, &parameters);
         }
@@ -112,8 +114,9 @@ fn open_client(url: &str, form: &str, login: &Login, tls: &Tls) -> Result<Client
     tls::client(info.set_redis_settings(settings), tls)
 }
 
-/// Rejects a `db=` that differs from the database that is `used`. The driver ignores it for TCP, so a process that
-/// honoured it would not exclude older processes.
+/// Rejects a `db=` parameter (`named`) that differs from the database in the URL's path (`used`). The driver ignores
+/// `db=` for TCP. If this version honoured it, its locks would be in another database than those of older versions with
+/// the same URL, and the two would not exclude each other.
 fn check_database(named: Option<&str>, used: i64) -> Result<(), String> {
     match named.map(str::parse::<u16>) {
         None => Ok(()),

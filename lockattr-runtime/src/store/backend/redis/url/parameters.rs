@@ -10,7 +10,7 @@ pub(super) struct Login {
     pub(super) password: Option<String>,
 }
 
-/// The parameters that are not options of the store.
+/// The URL's query parameters that say where and how to connect. Store options, such as `retention=`, go into `Config`.
 #[derive(Default)]
 pub(super) struct Parameters {
     pub(super) database: Option<String>,
@@ -29,7 +29,8 @@ pub(super) struct Parameters {
 impl Parameters {
     pub(super) fn parse(query: &str, options: &mut Config) -> Result<Self, String> {
         let mut all = Self::default();
-        // Decoded the way the driver decodes the query of a socket URL.
+        // Uses the driver's URL parser, so that values are decoded exactly as the driver decodes those of a Unix socket
+        // URL.
         let url =
             redis::parse_redis_url(&format!("redis://host?{query}")).ok_or("the URL's query is invalid")?;
         for (name, value) in url.query_pairs() {
@@ -46,7 +47,7 @@ impl Parameters {
     }
 
     fn apply(&mut self, name: &str, value: &str, options: &mut Config) -> Result<bool, String> {
-        // An empty credential comes from an unset environment variable.
+        // An empty username or password counts as absent, since it usually comes from an unset environment variable.
         let credential = || (!value.is_empty()).then(|| value.to_owned());
         match name {
             "allow_eviction" => options.allow_eviction = parse_flag(name, value)?,

@@ -2,7 +2,7 @@
 
 use redis::ConnectionAddr;
 
-/// The same kind of address with another host and port.
+/// Returns a TCP address for `host` and `port` that keeps the TLS settings of `address`.
 pub(super) fn with_host_and_port(address: &ConnectionAddr, host: String, port: u16) -> ConnectionAddr {
     match address {
         ConnectionAddr::TcpTls { insecure, tls_params, .. } => {
@@ -28,7 +28,7 @@ pub(super) fn tls_names<'a>(addresses: impl IntoIterator<Item = &'a ConnectionAd
     addresses.into_iter().filter_map(name).collect()
 }
 
-/// The host list of a URL.
+/// Formats addresses as the comma-separated host list of a URL, with IPv6 addresses in brackets.
 pub(super) fn url_host_list<'a>(addresses: impl IntoIterator<Item = &'a ConnectionAddr>) -> String {
     let host = |address: &ConnectionAddr| match address {
         ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } if host.contains(':') => {

@@ -31,16 +31,16 @@ use crate::store::backend::redis::connection::transport::request::{self, ScriptR
 use crate::store::backend::redis::connection::transport::staggered::Staggered;
 use crate::store::backend::redis::queries::Script;
 
-/// How many nodes a script may be sent to. Usually the second has the key.
+/// How many times one script may be sent while following redirects. Usually the first redirect leads to the right node.
 const MAX_HOPS: usize = 8;
 /// How long a node may take to return the slot map before the next one is queried too.
 const SLOTS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A slot, and the node that has just failed to serve it.
+/// A hash slot, and the `host:port` of the node that has just failed to serve it.
 type FailedSlot = (u16, String);
 
 pub(crate) struct Cluster {
-    /// The connection to any node, which only reads the slot map and receives notifications.
+    /// A connection to an arbitrary node of the cluster, used only to read the slot map and to receive notifications.
     pub(crate) seed: Arc<Node>,
     endpoint: Endpoint,
     seed_tls_names: Vec<String>,
@@ -73,12 +73,13 @@ impl Cluster {
         })
     }
 
-    /// The addresses of all primaries, for a new connection to any of them.
+    /// The addresses of all primaries in the cached slot map.
     fn addresses(&self) -> Vec<Address> {
         self.state.lock().slots.primaries.iter().map(|primary| primary.address.clone()).collect()
     }
 
-    /// The hostname that a node announces, and those in the URL.
+    /// The hostnames that the certificate of the node at `address` may be issued for: the one that the node announces,
+    /// and those in the URL.
     fn tls_names(&self, address: &ConnectionAddr) -> Vec<String> {
         let (state, address) = (self.state.lock(), address.to_string());
         let node = state.slots.primaries.iter().find(|primary| format_address(&primary.address) == address);
@@ -96,7 +97,8 @@ impl Cluster {
         state.generation += 1;
     }
 
-    /// Runs a script on the node that has `key`. The inner error is the server's own.
+    /// Runs a script on the node that has `key`, following `MOVED` and `ASK` redirects. The inner `Result` has the
+    /// driver's unconverted error.
     pub(crate) async fn try_run(
         self: &Arc<Self>,
         key: &str,
@@ -169,7 +171,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the cluster has no primary with this address any more.
+    /// Refreshes the slot map, and returns whether that succeeded and the map has no primary at `address`.
     async fn has_left(self: &Arc<Self>, address: &str) -> bool {
         self.refresh_slots(None).await.is_ok()
             && !self.addresses().iter().any(|primary| format_address(primary) == address)
@@ -180,14 +182,15 @@ impl Cluster {
         self.seed.check_not_forked()?;
         let before = self.state.lock().generation;
         let (caller, response) = oneshot::channel();
-        // On the keeper: other callers wait for this refresh, and a caller that is not polled would block them.
+        // The refresh runs on the keeper. Other callers wait for it, and would be blocked if it ran in a caller's
+        // future that is no longer polled.
         let keeper = self.seed.keeper().map_err(StoreError::refused)?;
         keeper.spawn(Arc::clone(self).run_refresh(before, failed, caller));
         response.await.unwrap_or_else(|error| Err(StoreError::refused(error)))
     }
 
-    /// Fetches this node's slot map; `None` if it has left the cluster. In that case the seed connection switches to
-    /// another node.
+    /// Fetches the slot map from `node`; `None` if that node has left the cluster. If `node` is the seed connection, it
+    /// first reconnects, usually to another node, and tries once more.
     async fn fetch_slots_from(&self, node: &Arc<Node>) -> Result<Option<SlotMap>, StoreError> {
         let mut response = request::send_command(node, &slots::slots_command()).await?;
         if Arc::ptr_eq(node, &self.seed) && SlotMap::parse(&response, "").is_none() {
@@ -213,8 +216,9 @@ impl Cluster {
         let _ = caller.send(response);
     }
 
-    /// Queries one node after another. After a failure, looks for a map that assigns the slot to another node, since a
-    /// node that is cut off from its cluster still reports the old owner. Falls back to the first response.
+    /// Queries one node after another for the slot map, and stores the result. If `failed` is set, prefers a map that
+    /// assigns the failed slot to a different node, because a node that is cut off from its cluster still reports the
+    /// old primary. If no node has such a map, uses the first one received.
     async fn fetch_slots(self: &Arc<Self>, failed: Option<FailedSlot>) -> Result<(), StoreError> {
         let has_failed =
             |address: &Address| failed.as_ref().is_some_and(|(_, node)| format_address(address) == *node);
@@ -235,10 +239,11 @@ impl Cluster {
             match response {
                 Ok(Ok(Some(slots))) if is_fresh(&slots) => {
                     if first.is_some()
-                        && let Ok(Some(link)) = self.seed.try_link()
+                        && let Ok(Some(connection)) = self.seed.try_link()
                     {
-                        // The seed may be connected to a node that was cut off. Reconnecting usually picks another one.
-                        self.seed.drop_link_and_resubscribe(link.id);
+                        // An earlier response had a stale map, so the seed connection may lead to a node that is cut
+                        // off from the cluster. Reconnecting usually picks another node.
+                        self.seed.drop_link_and_resubscribe(connection.id);
                     }
                     self.set_slots(slots);
                     return Ok(());
@@ -281,8 +286,8 @@ impl Discovery for SeedDiscovery {
 
     fn verify<'a>(&'a self, _: &'a ConnectionAddr, opened: OpenResult) -> BoxFuture<'a, OpenResult> {
         Box::pin(async move {
-            let (link, server) = opened?;
-            if link
+            let (connection, server) = opened?;
+            if connection
                 .send(&slots::slots_command())
                 .await
                 .is_ok_and(|response| SlotMap::parse(&response, "").is_none())
@@ -290,7 +295,7 @@ impl Discovery for SeedDiscovery {
                 let why = "the node is not part of a Redis Cluster with assigned slots; list nodes that are";
                 return Err(ConnectError::transient(why));
             }
-            Ok((link, server))
+            Ok((connection, server))
         })
     }
 
@@ -299,7 +304,8 @@ impl Discovery for SeedDiscovery {
     }
 }
 
-/// Keeps to one address for as long as the cluster has a primary there.
+/// The discovery for the connection to one primary of a cluster. It always uses the same address, and reports a
+/// failover once the cluster has no primary there.
 struct PinnedAddress(Weak<Cluster>);
 
 impl Discovery for PinnedAddress {
@@ -315,7 +321,7 @@ impl Discovery for PinnedAddress {
     }
 }
 
-/// Formats an address as in `Link::address`.
+/// Formats an address as `host:port`, so that it can be compared with `NodeConnection::address`.
 fn format_address((host, port): &Address) -> String {
     format!("{host}:{port}")
 }

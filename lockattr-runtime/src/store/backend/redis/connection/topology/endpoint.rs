@@ -19,16 +19,17 @@ use crate::store::backend::redis::connection::transport::node::Node;
 
 #[derive(Clone)]
 pub(crate) struct Endpoint {
-    /// The settings of each connection. Their address may be that of another server.
+    /// The credentials, database, TLS and TCP settings for every connection. With Sentinel or Cluster, the address in
+    /// them is replaced by that of the discovered server.
     settings: ConnectionInfo,
     pub(crate) topology: Topology,
 }
 
 #[derive(Clone)]
 pub(crate) enum Topology {
-    /// The server of the settings.
+    /// One server, at the address in `Endpoint::settings`.
     Single,
-    /// The Sentinels name the primary.
+    /// The server that these Sentinels currently report as the primary.
     Sentinel(Arc<Sentinels>),
     /// The cluster that these seed nodes belong to.
     Cluster(Vec<ConnectionAddr>),
@@ -40,7 +41,7 @@ pub(crate) struct StaticDiscovery;
 impl Discovery for StaticDiscovery {}
 
 impl Endpoint {
-    /// The server of `client`.
+    /// An endpoint for the single server that `client` points to.
     pub(crate) fn new(client: &Client) -> Self {
         let info = client.get_connection_info().clone();
         let settings =
@@ -49,12 +50,13 @@ impl Endpoint {
         Self { settings: info.set_redis_settings(settings).set_tcp_settings(tcp), topology: Topology::Single }
     }
 
-    /// The primary that the Sentinels name. Everything but its address is as in `client`.
+    /// An endpoint for the primary that `sentinels` report. All settings except the address come from `client`.
     pub(crate) fn sentinel(client: &Client, sentinels: Sentinels) -> Self {
         Self { topology: Topology::Sentinel(Arc::new(sentinels)), ..Self::new(client) }
     }
 
-    /// The cluster that these nodes belong to. Everything but the addresses is as in the first.
+    /// An endpoint for the cluster whose seed nodes are `client` and `others`. All settings except the addresses come
+    /// from `client`.
     pub(crate) fn cluster(client: &Client, others: &[Client]) -> Self {
         let nodes = [client].into_iter().chain(others).map(|node| node.get_connection_info().addr().clone());
         Self { topology: Topology::Cluster(nodes.collect()), ..Self::new(client) }
@@ -66,7 +68,8 @@ impl Endpoint {
         Self { settings: self.settings.clone().set_addr(address), topology: Topology::Single }
     }
 
-    /// A node with these settings, whose server `discovery` finds. It does not connect yet.
+    /// Creates a `Node` with this endpoint's settings, which gets its server's address from `discovery`. It does not
+    /// connect yet.
     pub(crate) fn new_node(&self, discovery: Arc<dyn Discovery>, config: &Config) -> Arc<Node> {
         let (name, settings) = (self.to_string(), self.settings().clone());
         Node::new(

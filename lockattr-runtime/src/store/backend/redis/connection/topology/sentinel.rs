@@ -20,12 +20,13 @@ use crate::store::backend::redis::connection::transport::discovery::{Discovery, 
 use crate::store::backend::redis::connection::transport::{dial, tls};
 use crate::store::backend::redis::error;
 
-/// Once a Sentinel has responded, the others get twice as long as it took, but at least this long.
+/// After the first Sentinel has responded, the others are given twice as long as the first one took, but at least this
+/// long.
 const MIN_SENTINEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The Sentinels that watch a primary.
 pub(crate) struct Sentinels {
-    /// The primary's name among them.
+    /// The name under which the Sentinels monitor the primary, such as `mymaster`.
     pub(super) name: String,
     clients: Vec<Client>,
 }
@@ -44,7 +45,7 @@ impl Sentinels {
         self.primary_with_votes().await.map(|(primary, _)| primary)
     }
 
-    /// Whether more than half of all Sentinels name another primary than that at `address`.
+    /// Whether more than half of all Sentinels report a primary that is not at `address`.
     async fn majority_names_another_primary(&self, address: &str) -> bool {
         let named = self.primary_with_votes().await;
         named.is_ok_and(|((host, port), count)| {
@@ -148,11 +149,11 @@ impl Discovery for Sentinels {
 
     fn verify<'a>(&'a self, address: &'a ConnectionAddr, opened: OpenResult) -> BoxFuture<'a, OpenResult> {
         // During a failover the Sentinels may still name the former primary.
-        let opened = opened.and_then(|(link, server)| {
+        let opened = opened.and_then(|(connection, server)| {
             if server.is_replica() {
                 Err(ConnectError::transient("it is a replica now"))
             } else {
-                Ok((link, server))
+                Ok((connection, server))
             }
         });
         Box::pin(ready(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use redis::{Cmd, Value};
 
-/// The number of slots.
+/// The number of hash slots in every Redis Cluster.
 const SLOT_COUNT: u16 = 16_384;
 
 /// Host and port of a node.
@@ -33,14 +33,15 @@ pub(super) fn slot(key: &str) -> u16 {
     sum % SLOT_COUNT
 }
 
-/// Parses the address in a redirect. A missing host means `queried_host`, that of the node that sent it.
+/// Parses the `host:port` in a `MOVED` or `ASK` redirect. If the host is missing, uses `queried_host`, the host of the
+/// node that sent the redirect.
 pub(super) fn parse_redirect(text: &str, queried_host: &str) -> Option<Address> {
     let (host, port) = text.rsplit_once(':')?;
     let host = if host.is_empty() || host == "?" { queried_host } else { host };
     Some((Arc::from(host), port.parse().ok()?))
 }
 
-/// A primary, as another node describes it.
+/// A primary as listed in the response to `CLUSTER SLOTS`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Primary {
     pub(super) address: Address,

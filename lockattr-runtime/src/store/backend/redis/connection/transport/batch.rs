@@ -19,33 +19,33 @@ use crate::lease::{Lease, Waiting};
 use crate::store::backend::redis::codec;
 use crate::store::backend::redis::queries::BATCH;
 
-/// How many requests may be in flight before further ones are batched. Only a busy or distant server gets there: at a
-/// latency of one millisecond it takes 32,000 requests a second.
+/// Once this many requests are in flight on a connection, further ones are batched. Only a busy or distant server
+/// reaches this number: at a latency of one millisecond it takes 32,000 requests a second.
 const BATCHING_THRESHOLD: usize = 32;
-/// How many messages may be in flight while there are too few requests to fill the next one.
+/// Once this many batches are in flight, an additional one is started only when enough requests are queued to fill it.
 const MAX_PARTIAL_MESSAGES: usize = 2;
-/// The most messages in flight. Further requests stay in the queue, where they can still be cancelled.
+/// The maximum number of batches in flight. Further requests stay in the queue, where they can still be cancelled.
 const MAX_MESSAGES: usize = 256;
 
-/// Whether the next request should be batched. It must be while others are queued, so that a release does not overtake
-/// its acquisition.
-pub(super) fn should_batch(link: &Link) -> bool {
-    link.in_flight() >= BATCHING_THRESHOLD && !link.is_sharded.load(Ordering::Relaxed)
-        || !link.batches.lock().waiting.is_empty()
+/// Whether the next request should be batched. That is so if the connection is busy, and also while any request is
+/// still queued for a batch, because a release sent alone could overtake its own queued acquisition.
+pub(super) fn should_batch(connection: &Link) -> bool {
+    connection.in_flight() >= BATCHING_THRESHOLD && !connection.is_sharded.load(Ordering::Relaxed)
+        || !connection.batches.lock().waiting.is_empty()
 }
 
-/// Sends a request in a batch. `None` if it failed there and must be resent alone, so that it gets the server's own
-/// error, with the line number in its own script.
+/// Sends a request in a batch, and waits for its response. Returns `None` if the request failed inside the batch. The
+/// caller must then resend it alone, to get the server's error with a line number in the request's own script.
 pub(super) async fn send(
     node: &Arc<Node>,
-    link: &Arc<Link>,
+    connection: &Arc<Link>,
     lease: &Lease,
     operation: BatchOp,
 ) -> Result<Option<Result<Value, RedisError>>, StoreError> {
     let keeper = node.keeper().map_err(StoreError::refused)?;
     let (responder, receiver) = oneshot::channel();
     let is_sender_due = {
-        let mut queue = link.batches.lock();
+        let mut queue = connection.batches.lock();
         queue.push(BatchItem::new(lease, operation, responder))?;
         let is_due = queue.senders < MAX_PARTIAL_MESSAGES
             || queue.senders < MAX_MESSAGES && queue.waiting.len().is_multiple_of(MAX_BATCH_SIZE);
@@ -53,17 +53,17 @@ pub(super) async fn send(
         is_due
     };
     if is_sender_due {
-        keeper.spawn(drain_queue(Arc::clone(node), Arc::clone(link)));
+        keeper.spawn(drain_queue(Arc::clone(node), Arc::clone(connection)));
     }
     let response = pin!(async { receiver.await.unwrap_or_else(|_| Err(no_response_error())) });
-    Ok(link.wait_for(response).await.transpose())
+    Ok(connection.wait_for(response).await.transpose())
 }
 
 /// Sends batches until the queue is empty.
-async fn drain_queue(node: Arc<Node>, link: Arc<Link>) {
+async fn drain_queue(node: Arc<Node>, connection: Arc<Link>) {
     loop {
         let mut requests: Vec<_> = {
-            let mut queue = link.batches.lock();
+            let mut queue = connection.batches.lock();
             let batch = queue.next_batch();
             if batch.is_empty() {
                 queue.senders -= 1;
@@ -73,7 +73,7 @@ async fn drain_queue(node: Arc<Node>, link: Arc<Link>) {
         };
         requests.sort_by_key(|request| request.section);
         let command = |name: &str, script: &str| encode(&node, name, script, &requests);
-        match link.run(&BATCH, false, &command).await {
+        match connection.run(&BATCH, false, &command).await {
             Ok(Value::Array(response)) => respond(requests, response),
             Err(error) if error.is_io_error() => {
                 for request in requests {
@@ -126,7 +126,10 @@ fn encode(node: &Node, name: &str, script: &str, requests: &[BatchItem]) -> Cmd 
     command
 }
 
-/// Gives each request the response that its own script would have given.
+/// Splits the batch script's response, and sends each caller what the single-request script would have returned.
+///
+/// The response starts with the token of all ordinary grants. After it come a position and a response for each request
+/// that was not an ordinary grant or release.
 fn respond(requests: Vec<BatchItem>, response: Vec<Value>) {
     let mut response = response.into_iter().peekable();
     let token = response.next();

@@ -13,11 +13,13 @@ use crate::rt::sync::Mutex;
 use crate::store::backend::redis::codec::{self, LeaseArgs};
 use crate::store::dispatch;
 
-/// The most requests in a message. The server does nothing else meanwhile.
+/// The maximum number of requests in one batch. It is small because the server does nothing else while it runs a batch.
 pub(super) const MAX_BATCH_SIZE: usize = 32;
-/// The most requests in the queue. Renewals are never batched, so this rejects none.
+/// The maximum number of queued requests; further ones are rejected. Renewals are never batched, so they are not
+/// affected.
 const MAX_WAITING: usize = 262_144;
-/// A longer queue also drops the releases whose callers have gone. The locker retries them.
+/// A queued release is normally sent even if its caller has stopped waiting. Once the queue is this long, such releases
+/// are dropped instead, and the locker retries them.
 const MAX_ABANDONED: usize = 16_384;
 
 /// The requests that wait to be sent over one connection.
@@ -27,21 +29,23 @@ pub(super) struct BatchQueue(Mutex<BatchState>);
 #[derive(Default)]
 pub(super) struct BatchState {
     pub(super) waiting: VecDeque<BatchItem>,
-    /// How many tasks are draining the queue, each one message at a time.
+    /// How many tasks are sending batches from this queue. Each has one batch in flight at a time.
     pub(super) senders: usize,
 }
 
 #[derive(Clone, Copy)]
 pub(crate) enum BatchOp {
-    /// With the parameters for joining the key's queue, if the caller wants to.
+    /// An acquisition, with the parameters for joining the key's queue if the caller wants to wait there.
     Acquire(Option<Waiting>),
-    /// With the minimum hold.
+    /// A release, with the lease's minimum hold if it has one.
     Release(Option<Duration>),
 }
 
-/// What the requests of one loop in `batch.lua` have in common.
+/// The operation and parameters by which a batch's requests are sorted and grouped. `batch.lua` handles each group in
+/// one loop.
 ///
-/// Releases sort last: they write even if memory is full, and after that Redis would let new locks do so, too.
+/// Releases sort last. They write even if the server's memory is full, and after a script's first write Redis no longer
+/// rejects its further writes, so later acquisitions would bypass the memory limit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BatchSection {
     Acquire { ttl: u64, args: LeaseArgs },
@@ -85,7 +89,8 @@ impl BatchItem {
 }
 
 impl BatchState {
-    /// Removes cancelled requests before it grows, so that retries do not pile up while the server stalls.
+    /// Queues a request, or rejects it if the queue is full. Before the buffer grows, cancelled requests are removed,
+    /// so that retries do not pile up while the server stalls.
     pub(super) fn push(&mut self, request: BatchItem) -> Result<(), StoreError> {
         if self.waiting.len() == self.waiting.capacity() {
             self.waiting.retain(BatchItem::is_wanted);

@@ -5,8 +5,9 @@ use std::time::Duration;
 use crate::store::support::credentials::CredentialsProvider;
 
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
-/// The default and maximum retention of records. By default, lockers only collect older ones, which is a no-op here:
-/// the server expires them, unless its eviction policy rules out key TTLs.
+/// The default and maximum time for which an unused record is kept. By default, lockers call `collect` only for records
+/// older than this, and this store then does nothing: the server deletes them by key TTL, unless its eviction policy
+/// forced the store to omit key TTLs.
 pub(crate) const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(Clone)]

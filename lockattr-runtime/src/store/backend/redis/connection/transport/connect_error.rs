@@ -23,7 +23,8 @@ impl ConnectError {
     }
 
     pub(crate) fn timeout(limit: Duration, address: &ConnectionAddr) -> Self {
-        // A plaintext port mistakes the TLS handshake for an incomplete command, and waits silently.
+        // A timeout is the usual symptom of using TLS on a plaintext port: the server mistakes the handshake for an
+        // incomplete command, and waits silently.
         let tls = if matches!(address, ConnectionAddr::TcpTls { .. }) {
             "; check that this is the TLS port"
         } else {
@@ -33,7 +34,8 @@ impl ConnectError {
     }
 
     pub(crate) fn from_driver_error(address: &ConnectionAddr, error: RedisError) -> Self {
-        // In TLS 1.3 a server rejects a client certificate after the handshake, and its alert may be lost.
+        // A closed TLS connection may mean a rejected client certificate. In TLS 1.3 the server rejects it only after
+        // the handshake, and the alert that says so may be lost.
         if matches!(address, ConnectionAddr::TcpTls { .. }) && error::is_closed(&error) {
             return Self::transient(
                 "the server closed the connection during the handshake; if it requires a client certificate, pass one \
@@ -51,7 +53,8 @@ impl ConnectError {
         StoreError::refused(self.reason.clone()).not_retryable_if(self.is_permanent)
     }
 
-    /// Combines the failures of alternative servers. A retry may succeed if any of them can recover.
+    /// Merges this failure with the `earlier` failure to connect to another candidate server. The result has the
+    /// earlier message, and is permanent only if both are, since a retry needs just one server to recover.
     pub(crate) fn combine_with(self, earlier: Option<Self>) -> Self {
         let Some(earlier) = earlier else { return self };
         Self { is_permanent: earlier.is_permanent && self.is_permanent, ..earlier }

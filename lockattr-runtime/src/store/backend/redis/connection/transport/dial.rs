@@ -22,20 +22,22 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long one node of a cluster is tried before the next one is tried too.
 const HEAD_START: Duration = Duration::from_secs(1);
 
-/// Opens the links of one node.
+/// Opens connections to the server of one `Node`.
 pub(crate) struct Dialer {
     /// Address and database, for error messages.
     pub(crate) name: String,
-    /// The settings of each link. `discovery` may replace their address.
+    /// The settings of each connection. `discovery` may replace the address in them.
     pub(crate) settings: ConnectionInfo,
     pub(crate) discovery: Arc<dyn Discovery>,
     pub(crate) credentials_provider: Option<CredentialsProvider>,
-    /// The server has responded with `CROSSSLOT`. Redis Enterprise does so without reporting a cluster.
+    /// The server has rejected a multi-key script with `CROSSSLOT`, so its keys are sharded. Redis Enterprise does this
+    /// even though its `INFO` reports no cluster.
     pub(crate) is_sharded: Arc<AtomicBool>,
 }
 
 impl Dialer {
-    /// Opens a connection on the keeper. `on_push` receives the server's push messages.
+    /// Connects to the first candidate address that works. Must run on the keeper. `on_push` receives the server's push
+    /// messages.
     pub(super) async fn open(
         &self,
         link_id: u64,
@@ -51,7 +53,8 @@ impl Dialer {
             None => None,
         };
         let mut clients = self.clients(login).await?;
-        // The previous link may have led to a node that is cut off from its cluster.
+        // Starts with a different address on each reconnection, because the previous connection may have led to a node
+        // that is cut off from its cluster.
         let first = usize::try_from(link_id).unwrap_or_default() % clients.len().max(1);
         clients.rotate_left(first);
         let (mut attempts, mut failure) = (Staggered::new(HEAD_START), None);
@@ -82,7 +85,7 @@ impl Dialer {
         self.discovery.verify(address, opened).await
     }
 
-    /// The clients to try for a new link. `login` replaces the user and the password.
+    /// Builds a client for each address to try. `login`, if given, replaces the configured username and password.
     async fn clients(&self, login: Option<Credentials>) -> Result<Vec<Client>, ConnectError> {
         let addresses = self.discovery.addresses(self.settings.addr()).await?;
         let mut settings = self.settings.redis_settings().clone();

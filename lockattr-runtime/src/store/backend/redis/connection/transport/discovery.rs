@@ -9,12 +9,12 @@ use super::info::ServerInfo;
 use super::link::Link;
 use crate::rt::future::BoxFuture;
 
-/// A new link and what its server reports, or why connecting failed.
+/// A new connection with its server's `INFO`, or the reason why connecting failed.
 pub(crate) type OpenResult = Result<(Link, ServerInfo), ConnectError>;
 
 /// Finds a node's server, and detects failovers. The defaults describe a server at a fixed address.
 pub(crate) trait Discovery: Send + Sync {
-    /// The addresses to try for a new link.
+    /// The addresses to try for a new connection.
     fn addresses<'a>(
         &'a self,
         configured: &'a ConnectionAddr,
@@ -22,27 +22,31 @@ pub(crate) trait Discovery: Send + Sync {
         Box::pin(ready(Ok(vec![configured.clone()])))
     }
 
-    /// Other names that the certificate of the server at an announced IP address may have.
+    /// The hostnames to verify the server's certificate against, if the server is addressed by an IP address that its
+    /// certificate does not cover.
     fn tls_names(&self, _address: &ConnectionAddr) -> Vec<String> {
         Vec::new()
     }
 
-    /// Checks the outcome of connecting to one of these addresses. After an error, the next one is tried.
+    /// Checks the result of connecting to one of the candidate addresses. If this returns an error, the next address is
+    /// tried.
     fn verify<'a>(&'a self, _address: &'a ConnectionAddr, opened: OpenResult) -> BoxFuture<'a, OpenResult> {
         Box::pin(ready(opened))
     }
 
-    /// Whether another server has taken over from one that is silent or rejects writes.
+    /// Whether a failover has replaced the server at this address, which has stopped responding or rejects writes.
     fn has_moved<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(ready(false))
     }
 
-    /// Whether another server has taken over from one that looks healthy, which takes stronger evidence.
+    /// Whether a failover has replaced the server at this address, although it still looks healthy. This needs stronger
+    /// evidence than for a failing server, such as a majority of the Sentinels.
     fn is_replaced<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(ready(false))
     }
 
-    /// Whether any node of a cluster will do, because it only serves the slot map and notifications.
+    /// Whether this is a cluster's seed connection. It may lead to any node, even a replica, because it is only used
+    /// for the slot map and for notifications.
     fn is_seed(&self) -> bool {
         false
     }

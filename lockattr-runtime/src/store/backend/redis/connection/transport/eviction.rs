@@ -14,11 +14,11 @@ const REMEDY: &str = "turn eviction off (`noeviction`), set the policy to `volat
 
 #[derive(Debug, Default)]
 pub(crate) struct Eviction {
-    /// The option `allow_eviction`.
+    /// The user has set `allow_eviction`, which accepts a policy that may evict held locks.
     is_allowed: bool,
-    /// A key TTL may expose a record to eviction.
+    /// The policy may evict keys that have a TTL, so records in use must not be given one.
     pub(super) is_volatile: AtomicBool,
-    /// The policy was acceptable once, so this process may hold locks on the server.
+    /// The policy was acceptable on some earlier connection, so this process may still hold locks on the server.
     was_accepted: AtomicBool,
     rejects_grants: AtomicBool,
 }
@@ -32,7 +32,8 @@ impl Eviction {
         server.eviction_risk().filter(|_| !self.is_allowed).map(|why| format!("{why}; {REMEDY}"))
     }
 
-    /// Checks the policy for a new connection. Fails if it has never been acceptable.
+    /// Records the policy that a new connection found. An unsafe policy fails the connection only if no earlier
+    /// connection was accepted, because locks that are already held must still be renewed and released.
     pub(super) fn accept_policy(&self, server: &ServerInfo) -> Result<(), String> {
         if let Some(why) = self.rejection_reason(server)
             && !self.was_accepted.load(Ordering::Relaxed)

@@ -7,7 +7,8 @@ use redis::{RedisError, Value};
 use super::link::Link;
 use crate::store::backend::redis::error::is_unsupported;
 
-/// Marks fields that came from `HELLO`. No field of `INFO` can have a colon in its name.
+/// A synthetic field that is set if the fields came from `HELLO` instead of `INFO`. It cannot collide with a real
+/// field, because those have no colon in their names.
 const FROM_HELLO: &str = ":hello";
 
 /// The fields of `INFO`.
@@ -20,9 +21,9 @@ fn is_forbidden(error: &RedisError) -> bool {
 
 impl ServerInfo {
     /// Queries the server. If `INFO` is forbidden or disabled, falls back to `HELLO`, which reports less.
-    pub(crate) async fn fetch(link: &Link) -> Result<Self, RedisError> {
-        match link.send(&redis::cmd("INFO")).await {
-            Err(error) if is_forbidden(&error) => match link.send(&redis::cmd("HELLO")).await {
+    pub(crate) async fn fetch(connection: &Link) -> Result<Self, RedisError> {
+        match connection.send(&redis::cmd("INFO")).await {
+            Err(error) if is_forbidden(&error) => match connection.send(&redis::cmd("HELLO")).await {
                 Err(error) if is_forbidden(&error) => Ok(Self::from_hello(Value::Map(Vec::new()))),
                 hello => hello.map(Self::from_hello),
             },
@@ -84,7 +85,7 @@ impl ServerInfo {
         Some(format!("the server's `maxmemory-policy` is `{policy}`{why}, so it may evict held locks"))
     }
 
-    /// Whether a key TTL may expose a record to eviction.
+    /// Whether the eviction policy may single out keys that have a TTL, so that setting one could get a record evicted.
     pub(crate) fn evicts_volatile(&self) -> bool {
         let policy = self.field("maxmemory_policy");
         policy != "noeviction" && !policy.starts_with("allkeys-")
@@ -92,7 +93,7 @@ impl ServerInfo {
 
     /// Why the store must not use the server; `None` if it may.
     pub(crate) fn rejection_reason(&self) -> Option<String> {
-        // Valkey has its own name for the field.
+        // Valkey reports the mode as `server_mode`, and Redis as `redis_mode`.
         if [self.field("redis_mode"), self.field("server_mode")].contains(&"sentinel") {
             return Some("the server is a Sentinel; use `redis+sentinel://host:26379/mymaster`".to_owned());
         }

@@ -20,7 +20,7 @@ use crate::store::backend::redis::queries::Script;
 
 pub(crate) struct Link {
     connection: MultiplexedConnection,
-    /// Identifies this link among its node's successive connections.
+    /// Distinguishes this connection from the earlier and later connections of the same `Node`.
     pub(crate) id: u64,
     /// Host and port of the server.
     pub(super) address: String,
@@ -29,16 +29,17 @@ pub(crate) struct Link {
     pub(super) subscribed: AtomicBool,
     /// The server has confirmed the subscription.
     pub(super) listening: AtomicBool,
-    /// Shared with the dialer.
+    /// The server has rejected a script with `CROSSSLOT`. The flag is shared with the `Dialer`, so that it outlives
+    /// this connection.
     pub(super) is_sharded: Arc<AtomicBool>,
     is_closed: AtomicBool,
     on_close: Notify,
     in_flight: AtomicUsize,
     /// A caller stopped waiting before its response arrived.
     pub(super) has_abandoned_request: AtomicBool,
-    /// A response has arrived since the watchdog cleared this.
+    /// Set by each response. The watchdog clears it, and later reads it to see whether the connection is silent.
     pub(super) has_responded: AtomicBool,
-    /// Perhaps another server is the primary now.
+    /// The server has rejected a write, so the watchdog's next check must test whether a failover has replaced it.
     pub(super) suspects_failover: AtomicBool,
 }
 
@@ -139,7 +140,8 @@ impl Link {
     }
 
     pub(super) async fn subscribe(&self, channels: &[&str]) -> Result<(), RedisError> {
-        // One command per channel: before 1.8, the driver takes a second confirmation for the next request's response.
+        // Sends one `SUBSCRIBE` per channel. With several channels in one command, driver versions before 1.8 mistake
+        // the second confirmation for the response to the next request.
         for channel in channels {
             self.connection.clone().subscribe(channel).await?;
         }
@@ -152,7 +154,7 @@ impl Link {
         self.connection.clone().send_packed_command(&redis::cmd("PING")).await
     }
 
-    /// In a forked child, keeps the parent's connection from being closed.
+    /// Leaks the connection. A forked child calls this, because dropping it there could close the parent's connection.
     pub(super) fn forget(link: Arc<Self>) {
         std::mem::forget(link);
     }
@@ -172,8 +174,8 @@ impl Link {
         self.in_flight() == 0 && !self.has_abandoned_request.load(Ordering::Relaxed)
     }
 
-    /// Makes the watchdog's next check test whether another server has replaced this one. Reconnecting after each
-    /// rejected request would be wasteful if none has.
+    /// Makes the watchdog's next check test whether a failover has replaced this server. This avoids reconnecting after
+    /// every rejected write when there was no failover.
     pub(super) fn suspect_failover(&self) {
         self.suspects_failover.store(true, Ordering::Relaxed);
     }

@@ -1,5 +1,5 @@
-//! The connection to one server. The first request opens it, on the keeper, and so does the first request after it
-//! broke. It also tracks the subscriptions, which a new connection has to repeat.
+//! The reconnecting client of one server. A request that finds no open connection has the keeper open one. The node
+//! also tracks the pub/sub subscriptions, which each new connection has to repeat.
 //!
 //! Invariant: a request whose response was lost is not resent on the same connection. Without a connection, a request
 //! starts a connection attempt or joins the current one; shortly after a failed attempt it is rejected at once.
@@ -62,9 +62,10 @@ pub(crate) struct Node {
     is_cluster: AtomicBool,
     pub(crate) eviction: Eviction,
     pub(crate) wakeups: Broadcast,
-    /// Set once the store is watched.
+    /// Releases queue grants whose waiter has gone. It is set by the first `Store::watch` call, so its presence also
+    /// means that new connections must subscribe.
     grant_releaser: OnceLock<Weak<dyn GrantReleaser>>,
-    /// The user lacks permission to subscribe.
+    /// The server rejected the last `SUBSCRIBE`, usually because the Redis user lacks the permission.
     cannot_subscribe: AtomicBool,
 }
 
@@ -98,13 +99,13 @@ impl Node {
         })
     }
 
-    /// How many replicas must have a grant before it counts.
+    /// How many replicas must acknowledge a grant before it is returned to the caller.
     pub(crate) fn replicas(&self) -> u32 {
         self.replicas
     }
 
-    /// How long a record is kept after its last use, in milliseconds. Negative if the server may evict keys that have a
-    /// TTL.
+    /// The retention as the scripts expect it: how long a record is kept after its last use, in milliseconds. It is
+    /// negated if the server may evict keys that have a TTL, which tells the scripts not to set one on a record in use.
     pub(crate) fn retention(&self) -> i64 {
         let retention = i64::try_from(self.retention.as_millis()).unwrap_or(i64::MAX);
         if self.eviction.is_volatile.load(Ordering::Relaxed) { -retention } else { retention }
@@ -115,42 +116,43 @@ impl Node {
         command.arg(self.retention()).arg(&self.release_channel);
     }
 
-    /// Whether the server was a node of a cluster at the last connection.
+    /// Whether the server reported being a Redis Cluster node when this node last connected.
     pub(crate) fn is_cluster(&self) -> bool {
         self.is_cluster.load(Ordering::Relaxed)
     }
 
-    /// The host that the open connection leads to.
+    /// The host of the open connection, or the configured host if there is no connection.
     pub(crate) fn host(&self) -> String {
         let address = match &*self.state() {
-            State::Up(link) => link.address.clone(),
+            State::Up(connection) => connection.address.clone(),
             _ => self.dialer.settings.addr().to_string(),
         };
         address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host).to_owned()
     }
 
-    /// A forked child has neither the threads nor the connections.
+    /// Fails in a forked child process, which cannot use the parent's keeper thread or connections.
     pub(crate) fn check_not_forked(&self) -> Result<(), StoreError> {
         check_fork(self.is_forked())
     }
 
-    /// The open connection, or a new one.
+    /// Returns the open connection, connecting first if there is none.
     pub(crate) async fn link(self: &Arc<Self>) -> Result<Arc<Link>, StoreError> {
         self.check_not_forked()?;
         loop {
             let changed = self.state_changed.notified();
-            if let Some(link) = self.try_link()? {
-                return Ok(link);
+            if let Some(connection) = self.try_link()? {
+                return Ok(connection);
             }
             changed.await;
         }
     }
 
-    /// The open connection; `None` while connecting. Starts a connection attempt if one is due.
+    /// Returns the open connection without waiting, or `None` while connecting. Starts a connection attempt if there is
+    /// none, but fails with the previous attempt's error during the backoff after it.
     pub(crate) fn try_link(self: &Arc<Self>) -> Result<Option<Arc<Link>>, StoreError> {
         let mut state = self.state();
         let failures = match &*state {
-            State::Up(link) => return Ok(Some(Arc::clone(link))),
+            State::Up(connection) => return Ok(Some(Arc::clone(connection))),
             State::Down { why, until, .. } if Moment::now() < *until => {
                 return Err(why.to_store_error());
             }
@@ -170,9 +172,9 @@ impl Node {
         // would wait forever.
         let attempt = tokio::spawn(async move { node.open_link().await });
         let outcome = attempt.await.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string())));
-        let link = outcome.as_ref().ok().cloned();
+        let connection = outcome.as_ref().ok().cloned();
         *self.state() = match outcome {
-            Ok(link) => State::Up(link),
+            Ok(connection) => State::Up(connection),
             Err(why) => {
                 let backoff = INITIAL_BACKOFF.saturating_mul(1 << failures.min(10)).min(MAX_BACKOFF);
                 let why = why.context(&format!("cannot connect to the Redis server at {}", self.dialer.name));
@@ -180,24 +182,25 @@ impl Node {
             }
         };
         self.state_changed.notify_waiters();
-        if let Some(link) = link
+        if let Some(connection) = connection
             && self.grant_releaser.get().is_some()
         {
-            self.listen(&link).await;
+            self.listen(&connection).await;
         }
     }
 
-    /// Opens the connection.
+    /// Connects, rejects a server that is unsuitable for locks, and starts the connection's monitoring tasks.
     async fn open_link(self: &Arc<Self>) -> Result<Arc<Link>, ConnectError> {
         let link_id = self.next_link_id.fetch_add(1, Ordering::Relaxed);
         let weak = Arc::downgrade(self);
-        let (link, server) = self.dialer.open(link_id, move |push| on_push(&weak, link_id, &push)).await?;
+        let (connection, server) = self.dialer.open(link_id, move |push| on_push(&weak, link_id, &push)).await?;
         if self.dialer.discovery.is_seed() && !server.is_cluster() {
             return Err(ConnectError::permanent("the server is not a Redis Cluster node; use `redis:`"));
         }
-        // A replica knows the nodes of its cluster as well as a primary.
+        // A cluster's seed connection may lead to a replica, because it only reads the slot map and receives
+        // notifications. Every other server must be able to hold locks.
         if !(self.dialer.discovery.is_seed() && server.is_replica()) {
-            // A failover may promote a replica.
+            // Finding a replica is not a permanent error, because a failover may promote it.
             let is_permanent = !server.is_replica();
             server
                 .rejection_reason()
@@ -205,30 +208,31 @@ impl Node {
             self.eviction.accept_policy(&server).map_err(ConnectError::permanent)?;
         }
         self.is_cluster.store(server.is_cluster(), Ordering::Relaxed);
-        let link = Arc::new(link);
+        let connection = Arc::new(connection);
         let weak = Arc::downgrade(self);
         let dialer = Arc::downgrade(&self.dialer);
-        tokio::spawn(run_watchdog(Arc::downgrade(&link), dialer, move |link| {
+        tokio::spawn(run_watchdog(Arc::downgrade(&connection), dialer, move |connection| {
             if let Some(node) = weak.upgrade() {
-                node.drop_link_and_resubscribe(link.id);
+                node.drop_link_and_resubscribe(connection.id);
             }
         }));
-        tokio::spawn(poll_settings(Arc::downgrade(self), Arc::downgrade(&link)));
-        Ok(link)
+        tokio::spawn(poll_settings(Arc::downgrade(self), Arc::downgrade(&connection)));
+        Ok(connection)
     }
 
-    /// Drops the connection if it broke, or if another server may be the primary by now.
-    pub(super) fn on_error(&self, link: &Link, error: &RedisError) {
+    /// Handles a request's error. Discards the connection if it broke or its server is now a replica. If the server
+    /// merely rejects writes, has the watchdog check for a failover.
+    pub(super) fn on_error(&self, connection: &Link, error: &RedisError) {
         if error::needs_reconnect(error) {
-            self.drop_link(link.id);
+            self.drop_link(connection.id);
         } else if error::rejects_writes(error) {
-            link.suspect_failover();
+            connection.suspect_failover();
         }
     }
 
     pub(super) fn drop_link(&self, link_id: u64) {
         let mut state = self.state();
-        if matches!(&*state, State::Up(link) if link.id == link_id) {
+        if matches!(&*state, State::Up(connection) if connection.id == link_id) {
             *state = State::Idle;
         }
     }
@@ -242,7 +246,7 @@ impl Node {
 
     /// Whether the subscription is active, so that this process receives its queue grants.
     pub(crate) fn is_listening(&self) -> bool {
-        matches!(&*self.state(), State::Up(link) if link.listening.load(Ordering::Acquire))
+        matches!(&*self.state(), State::Up(connection) if connection.listening.load(Ordering::Acquire))
     }
 
     /// The channel on which this process receives queue grants.
@@ -255,14 +259,15 @@ impl Node {
         self.cannot_subscribe.load(Ordering::Relaxed)
     }
 
-    async fn listen(self: &Arc<Self>, link: &Link) {
-        if link.subscribed.swap(true, Ordering::AcqRel) {
+    async fn listen(self: &Arc<Self>, connection: &Link) {
+        if connection.subscribed.swap(true, Ordering::AcqRel) {
             return;
         }
-        match link.subscribe(&[&self.release_channel, &self.grant_channel]).await {
+        match connection.subscribe(&[&self.release_channel, &self.grant_channel]).await {
             Ok(()) => self.cannot_subscribe.store(false, Ordering::Relaxed),
-            // The connection may have broken before it became the current one.
-            Err(error) if error.is_io_error() => return self.drop_link_and_resubscribe(link.id),
+            // Reconnects here, because the disconnection may have been reported before this became the node's current
+            // connection, in which case it was ignored.
+            Err(error) if error.is_io_error() => return self.drop_link_and_resubscribe(connection.id),
             Err(error) => {
                 let why = error::connect_error_message(&error);
                 self.cannot_subscribe.store(true, Ordering::Relaxed);
@@ -273,12 +278,13 @@ impl Node {
                 );
             }
         }
-        // Notifications may have been sent before this, so every waiter polls once.
+        // Notifications that were published before the subscription started are lost, so every waiter is woken to poll
+        // once.
         self.wakeups.notify_lagged();
     }
 
-    /// Drops `link_id` and resubscribes. A process that only listens would otherwise miss all notifications until
-    /// its next request.
+    /// Discards the connection with this ID and, if the store is watched, reconnects and resubscribes in the
+    /// background. A process that is only waiting would otherwise miss all notifications until its next request.
     pub(crate) fn drop_link_and_resubscribe(self: &Arc<Self>, link_id: u64) {
         self.drop_link(link_id);
         if self.grant_releaser.get().is_some()
@@ -317,34 +323,35 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if self.is_forked()
-            && let State::Up(link) = std::mem::replace(self.state.get_mut(), State::Idle)
+            && let State::Up(connection) = std::mem::replace(self.state.get_mut(), State::Idle)
         {
-            Link::forget(link);
+            Link::forget(connection);
         }
     }
 }
 
 /// Periodically rechecks the server's settings, until the connection or its store is dropped.
-async fn poll_settings(node: Weak<Node>, link: Weak<Link>) {
+async fn poll_settings(node: Weak<Node>, connection: Weak<Link>) {
     loop {
         tokio::time::sleep(SETTINGS_CHECK_INTERVAL).await;
-        let Some((node, link)) = node.upgrade().zip(link.upgrade()) else { return };
-        if let Ok(server) = ServerInfo::fetch(&link).await {
+        let Some((node, connection)) = node.upgrade().zip(connection.upgrade()) else { return };
+        if let Ok(server) = ServerInfo::fetch(&connection).await {
             node.eviction.update_policy(&server);
         }
         if node.cannot_subscribe() {
-            // The user may have been granted the permission by now.
-            link.subscribed.store(false, Ordering::Release);
-            node.listen(&link).await;
+            // The Redis user may have been granted the permission to subscribe since the last attempt.
+            connection.subscribed.store(false, Ordering::Release);
+            node.listen(&connection).await;
         }
     }
 }
 
-/// Reconnects until it succeeds, and subscribes. A process that only listens sends no request that would reconnect.
+/// Reconnects, retrying until it succeeds, and then subscribes. This needs its own task because a process that only
+/// waits for notifications sends no request that would trigger a reconnection.
 async fn resubscribe(node: Weak<Node>) {
     while let Some(node) = node.upgrade() {
-        if let Ok(link) = node.link().await {
-            node.listen(&link).await;
+        if let Ok(connection) = node.link().await {
+            node.listen(&connection).await;
             return;
         }
         drop(node);

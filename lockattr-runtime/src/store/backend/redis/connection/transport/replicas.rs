@@ -11,28 +11,31 @@ use tokio::sync::Mutex;
 
 use crate::time::Moment;
 
-/// The shortest timeout of a `WAIT`, for a request that was delayed by another one's `WAIT`.
+/// The minimum timeout of a `WAIT` command. It gives the replicas a chance even if a request has used up its time
+/// waiting for an earlier `WAIT` to finish.
 const MIN_WAIT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Tracks which of one connection's writes the replicas have acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaAcks {
-    /// How many writes have needed acknowledgement so far. This numbers them.
+    /// How many writes have needed acknowledgement so far. Each write takes the incremented count as its sequence
+    /// number.
     write_count: AtomicU64,
     last: Mutex<LastAck>,
 }
 
 #[derive(Debug, Default)]
 struct LastAck {
-    /// The replicas have acknowledged all writes up to this number.
+    /// The replicas have acknowledged all writes up to this sequence number.
     acked_up_to: u64,
-    /// The last write that the latest `WAIT` covered, and how many replicas acknowledged it.
+    /// The result of the latest `WAIT`: the sequence number of the last write that it covered, and how many replicas
+    /// acknowledged that write.
     last_wait: (u64, u32),
 }
 
 impl ReplicaAcks {
-    /// How many replicas have all completed writes of the link that `send` uses. Waits until there are `wanted`, or
-    /// until `end`.
+    /// Waits until `wanted` replicas have acknowledged all completed writes on this connection, or until `end`, and
+    /// returns how many have. `send` must send its command on the connection that made the writes.
     pub(super) async fn wait_for_acks<F: Future<Output = Result<Value, RedisError>>>(
         &self,
         send: impl Fn(Cmd) -> F,
@@ -47,13 +50,15 @@ impl ReplicaAcks {
             }
             let (last_covered, replicas) = last.last_wait;
             if last.acked_up_to < last_covered && Moment::now() >= end {
-                // After another `WAIT`, the caller would get the error too late.
+                // The latest `WAIT` fell short and the deadline has passed. Another `WAIT` would only delay the
+                // caller's error.
                 return Ok(replicas);
             }
-            // Covers all writes that have completed by now, so that they need no separate `WAIT`.
+            // The next `WAIT` also covers other callers' writes that have completed by now, so they need none of their
+            // own.
             let upto = self.write_count.load(Ordering::Acquire);
-            // One long `WAIT`, not several short ones: each covers the latest write, which a slow replica never has
-            // yet.
+            // Uses one long `WAIT` instead of several short ones. Each new `WAIT` would wait for the connection's
+            // newest write, so a lagging replica might never satisfy any of them.
             let time = Moment::now().until(end).max(MIN_WAIT_TIMEOUT);
             let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             let mut command = redis::cmd("WAIT");

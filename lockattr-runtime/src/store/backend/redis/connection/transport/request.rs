@@ -17,19 +17,20 @@ use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
 use crate::time::Moment;
 
-/// The longest time from sending a request until the replicas acknowledge it. The connection's other requests are
-/// blocked meanwhile. The locker gives an attempt at least a second, and must get the error before that timeout.
+/// The maximum time from sending a write until the replicas acknowledge it. `WAIT` blocks the connection's other
+/// requests meanwhile. It is below one second, the locker's shortest attempt timeout, so that the locker gets the error
+/// about the replicas instead of timing out.
 const REPLICA_ACK_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// Sends a script, whose keys and arguments `fill` appends. `is_asking` sends `ASKING` first, for a key that is
-/// migrating to this server. The inner error is the server's own.
+/// Sends a script to `node`. `fill` appends the keys and arguments. `is_asking` sends `ASKING` first, for a key that is
+/// migrating to this server. The inner `Result` has the driver's unconverted error.
 pub(crate) async fn send(
     node: &Arc<Node>,
     script: &Script,
     is_asking: bool,
     fill: &(impl Fn(&mut Cmd, &Node) + Sync),
 ) -> Result<Result<ScriptReply, RedisError>, StoreError> {
-    let link = node.link().await?;
+    let connection = node.link().await?;
     node.eviction.check_policy(script)?;
     let command = |name: &str, script: &str| {
         // Enough for a request about one key, so that the buffer does not grow.
@@ -39,10 +40,11 @@ pub(crate) async fn send(
         command
     };
     let sent = (node.replicas() > 0).then(Moment::now);
-    Ok(ScriptReply::new(link.run(script, is_asking, &command).await, node, link, sent))
+    Ok(ScriptReply::new(connection.run(script, is_asking, &command).await, node, connection, sent))
 }
 
-/// Sends a request that `script` would handle in a batch, if the link is busy. `None` if it has to be sent alone.
+/// If the connection is busy, sends the request as part of a batch instead of running `script` for it. Returns `None`
+/// if the caller has to send the request alone.
 pub(crate) async fn send_batched(
     node: &Arc<Node>,
     script: &Script,
@@ -50,39 +52,40 @@ pub(crate) async fn send_batched(
     operation: BatchOp,
 ) -> Result<Option<ScriptReply>, StoreError> {
     node.check_not_forked()?;
-    // In a cluster, the keys of a batch may lie on other nodes.
-    let Some(link) = node.try_link()?.filter(|link| !node.is_cluster() && batch::should_batch(link)) else {
+    // Requests to a cluster node are never batched, because the keys of one script must share a hash slot.
+    let Some(connection) = node.try_link()?.filter(|connection| !node.is_cluster() && batch::should_batch(connection)) else {
         return Ok(None);
     };
     node.eviction.check_policy(script)?;
     let sent = (node.replicas() > 0).then(Moment::now);
-    let Some(response) = batch::send(node, &link, lease, operation).await? else { return Ok(None) };
-    ScriptReply::new(response, node, link, sent)
+    let Some(response) = batch::send(node, &connection, lease, operation).await? else { return Ok(None) };
+    ScriptReply::new(response, node, connection, sent)
         .map(Some)
         .map_err(|error| error::request_error(&error, Some(script)))
 }
 
 /// Sends one command.
 pub(crate) async fn send_command(node: &Arc<Node>, command: &Cmd) -> Result<Value, StoreError> {
-    let link = node.link().await?;
-    link.send(command).await.map_err(|error| {
-        node.on_error(&link, &error);
+    let connection = node.link().await?;
+    connection.send(command).await.map_err(|error| {
+        node.on_error(&connection, &error);
         error::request_error(&error, None)
     })
 }
 
 /// Fetches the server's `INFO`.
 pub(crate) async fn info(node: &Arc<Node>) -> Result<ServerInfo, StoreError> {
-    let link = node.link().await?;
-    ServerInfo::fetch(&link).await.map_err(|error| {
-        node.on_error(&link, &error);
+    let connection = node.link().await?;
+    ServerInfo::fetch(&connection).await.map_err(|error| {
+        node.on_error(&connection, &error);
         error::request_error(&error, None)
     })
 }
 
 pub(crate) struct ScriptReply {
     pub(crate) value: Value,
-    /// If replicas must acknowledge it: where it came from, and when the request was sent.
+    /// The node and connection that carried the request, and when it was sent, for `wait_for_replicas`. `None` if no
+    /// replica acknowledgements are required.
     origin: Option<(Arc<Node>, Arc<Link>, Moment)>,
 }
 
@@ -91,34 +94,37 @@ impl ScriptReply {
     fn new(
         response: Result<Value, RedisError>,
         node: &Arc<Node>,
-        link: Arc<Link>,
+        connection: Arc<Link>,
         sent: Option<Moment>,
     ) -> Result<Self, RedisError> {
-        let value = response.inspect_err(|error| node.on_error(&link, error))?;
-        Ok(Self { value, origin: sent.map(|sent| (Arc::clone(node), link, sent)) })
+        let value = response.inspect_err(|error| node.on_error(&connection, error))?;
+        Ok(Self { value, origin: sent.map(|sent| (Arc::clone(node), connection, sent)) })
     }
 
-    /// Waits until the configured number of replicas has acknowledged the write. Until then a lease of `ttl` must not
-    /// be considered valid, because a failover could lose it, or may already have.
+    /// Waits until the configured number of replicas has acknowledged the write. Until then the lease must not be
+    /// considered valid, because a failover could lose it. `ttl` is the lease's TTL, which limits the wait.
     pub(crate) async fn wait_for_replicas(&self, ttl: Duration) -> Result<(), StoreError> {
-        let Some((node, link, sent)) = self.origin.clone() else { return Ok(()) };
-        // The locker times out after a sixth of the TTL, and would not see a later error.
+        let Some((node, connection, sent)) = self.origin.clone() else { return Ok(()) };
+        // Waits for at most an eighth of the TTL, because the locker times out after a sixth and would not see a later
+        // error.
         let end = sent + REPLICA_ACK_TIMEOUT.min(ttl / 8);
-        // On the keeper: other locks wait for this `WAIT`, and a caller that is not polled would block them.
+        // The `WAIT` runs on the keeper. Other locks' requests wait for it, and would be blocked if it ran in a
+        // caller's future that is no longer polled.
         let keeper = Arc::clone(node.keeper().map_err(StoreError::unknown)?);
-        keeper.spawn(wait_for_acks(node, link, end)).await.map_err(StoreError::unknown)?
+        keeper.spawn(wait_for_acks(node, connection, end)).await.map_err(StoreError::unknown)?
     }
 }
 
-async fn wait_for_acks(node: Arc<Node>, link: Arc<Link>, end: Moment) -> Result<(), StoreError> {
+async fn wait_for_acks(node: Arc<Node>, connection: Arc<Link>, end: Moment) -> Result<(), StoreError> {
     let wanted = node.replicas();
-    let link = &*link;
-    let send_wait = |command| async move { link.send(&command).await };
-    match link.acks.wait_for_acks(send_wait, wanted, end).await {
+    let connection = &*connection;
+    let send_wait = |command| async move { connection.send(&command).await };
+    match connection.acks.wait_for_acks(send_wait, wanted, end).await {
         Ok(replicas) if replicas >= wanted => Ok(()),
         Ok(replicas) => {
-            // If another server is the primary now, the next connection leads there.
-            node.drop_link(link.id);
+            // Missing acknowledgements may mean that a failover has replaced this server. Reconnecting finds the
+            // current primary.
+            node.drop_link(connection.id);
             Err(StoreError::unknown(format!(
                 "{replicas} of the {wanted} replicas that `replicas` requires acknowledged the write, so a failover \
                  could lose it; restore the missing replicas"
@@ -126,7 +132,7 @@ async fn wait_for_acks(node: Arc<Node>, link: Arc<Link>, end: Moment) -> Result<
             .with_failed_capability(Capability::Renew))
         }
         Err(error) => {
-            node.on_error(link, &error);
+            node.on_error(connection, &error);
             // The write before the `WAIT` has been applied, so the outcome is unknown.
             if error.code() == Some("NOPERM") {
                 let why = "the Redis user lacks the `+wait` permission, which `replicas` requires";

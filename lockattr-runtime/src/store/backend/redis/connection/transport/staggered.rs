@@ -1,4 +1,5 @@
-//! Tries several servers with staggered starts, so that a silent one costs little and a distant one is not cut off.
+//! Tries several servers concurrently, starting each attempt a fixed delay after the previous one. An unresponsive
+//! server then costs only that delay, and the attempt on a slow server can still finish.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -24,8 +25,8 @@ impl<'a, T> Staggered<'a, T> {
         self.attempts.push(Box::pin(attempt));
     }
 
-    /// Starts an attempt now and after each delay, until one finishes. Unless `waits_for_all`, gives up one delay after
-    /// starting the last.
+    /// Starts one more attempt now and another after each delay, and returns the output of the first one to finish.
+    /// Returns `None` if no attempts are left or, unless `waits_for_all` is set, one delay after the last has started.
     pub(crate) async fn next(&mut self, waits_for_all: bool) -> Option<T> {
         while !self.attempts.is_empty() {
             self.started = self.attempts.len().min(self.started + 1);

@@ -29,7 +29,8 @@ pub(crate) fn client(info: ConnectionInfo, tls: &Tls) -> Result<Client, String> 
     Client::open(info).map_err(|error| error.to_string())
 }
 
-/// Connects to a server or a Sentinel. If its certificate does not cover its IP address, it must cover one of `names`.
+/// Connects to a server or a Sentinel. If it is addressed by an IP address that its TLS certificate does not cover,
+/// retries the same address with each of `names` as the TLS server name.
 pub(crate) async fn connect(
     client: &Client,
     config: &AsyncConnectionConfig,
@@ -39,8 +40,8 @@ pub(crate) async fn connect(
     let ConnectionAddr::TcpTls { host, port, insecure, tls_params } = info.addr().clone() else {
         return client.get_multiplexed_async_connection_with_config(config).await;
     };
-    // The driver uses rustls's default provider, and panics if two are compiled in and neither is installed. This has no
-    // effect if one is installed.
+    // Installs ring as rustls's default crypto provider, unless one is already installed. The driver uses the default
+    // provider, and panics if two are compiled in and neither is installed.
     #[cfg(feature = "redis-tls")]
     #[allow(
         deprecated,
@@ -64,7 +65,8 @@ pub(crate) async fn connect(
     result
 }
 
-/// The driver has no other way to separate the TLS server name from the address.
+/// A DNS resolver that resolves every hostname to one IP address. It is the only way to make the driver connect to that
+/// address while verifying the certificate against a hostname.
 struct ResolveTo(IpAddr);
 
 impl AsyncDNSResolver for ResolveTo {

@@ -1,4 +1,4 @@
-//! Ends a link whose server has stopped responding or was replaced in a failover.
+//! Closes a connection whose server has stopped responding or was replaced in a failover.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -13,61 +13,67 @@ use super::dial::Dialer;
 use super::link::Link;
 use crate::time::Moment;
 
-/// How often the watchdog checks that the link responds.
+/// How often the watchdog checks that the connection responds.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Every so many checks, a healthy server is checked for a failover.
+/// Once in this many checks, the watchdog also tests whether a server that looks healthy was replaced in a failover.
 const CHECKS_PER_FAILOVER_CHECK: usize = 10;
-/// How long a link may be silent while new connections fail too. It exceeds every timeout of the core.
+/// How long the watchdog waits for the response to its `PING` if there is no earlier evidence that the connection is
+/// dead. It is longer than any of the locker's request timeouts.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A gap between checks that means the process was frozen. The network may have dropped its connections meanwhile.
+/// If the sleep between two checks takes longer than this, the process was paused, and the network may have dropped its
+/// connections in the meantime.
 const FREEZE_THRESHOLD: Duration = Duration::from_secs(5);
-/// A server that resumes after a stall may respond to a new connection slightly before an old one.
+/// How much longer a silent connection gets to respond after a new connection to its server has succeeded. A server
+/// that resumes after a stall may respond on the new connection slightly before the old one.
 const GRACE_PERIOD: Duration = Duration::from_millis(100);
 
-/// Closes the link and calls `on_lost` if its server stops responding or is replaced. Runs on the keeper.
+/// Calls `on_lost` and closes the connection if its server stops responding or is replaced. Runs on the keeper.
 ///
-/// A request cannot do this itself, because its caller may have stopped waiting long before.
-pub(super) async fn run_watchdog(link: Weak<Link>, weak_dialer: Weak<Dialer>, on_lost: impl Fn(&Link)) {
+/// This is a separate task because a request cannot detect a dead connection: its caller may time out and drop it long
+/// before.
+pub(super) async fn run_watchdog(connection: Weak<Link>, weak_dialer: Weak<Dialer>, on_lost: impl Fn(&Link)) {
     for tick in 1_usize.. {
         let before = Moment::now();
         sleep(CHECK_INTERVAL).await;
         let was_frozen = Moment::now().since(before) > FREEZE_THRESHOLD;
-        let Some(link) = link.upgrade() else { return };
-        // A primary that was cut off from the others may continue to respond.
-        let has_moved = link.suspects_failover.swap(false, Ordering::Relaxed)
-            && has_moved(&link, &weak_dialer).await
-            || tick.is_multiple_of(CHECKS_PER_FAILOVER_CHECK) && is_replaced(&link, &weak_dialer).await;
-        if !has_moved && !was_frozen && link.is_idle() {
+        let Some(connection) = connection.upgrade() else { return };
+        // Checks for a failover even if the server responds, because a former primary that is cut off from the other
+        // servers may continue to do so.
+        let has_moved = connection.suspects_failover.swap(false, Ordering::Relaxed)
+            && has_moved(&connection, &weak_dialer).await
+            || tick.is_multiple_of(CHECKS_PER_FAILOVER_CHECK) && is_replaced(&connection, &weak_dialer).await;
+        if !has_moved && !was_frozen && connection.is_idle() {
             continue;
         }
         if has_moved
-            || !is_responsive(&link, &weak_dialer, if was_frozen { GRACE_PERIOD } else { CHECK_INTERVAL })
+            || !is_responsive(&connection, &weak_dialer, if was_frozen { GRACE_PERIOD } else { CHECK_INTERVAL })
                 .await
         {
-            on_lost(&link);
-            link.close();
+            on_lost(&connection);
+            connection.close();
             return;
         }
-        link.has_abandoned_request.store(false, Ordering::Relaxed);
+        connection.has_abandoned_request.store(false, Ordering::Relaxed);
     }
 }
 
-/// Whether the link responds in time, before a failover, and before a new connection that is opened after `delay`.
-async fn is_responsive(link: &Link, weak_dialer: &Weak<Dialer>, mut delay: Duration) -> bool {
-    let ping = pin!(async { !link.ping().await.is_err_and(|error| error.is_io_error()) });
+/// Sends a `PING`, and returns whether the connection is alive. It counts as dead if the `PING` fails or times out, if
+/// a failover is detected first, or if it stays silent for `delay` although a new connection to the server succeeds.
+async fn is_responsive(connection: &Link, weak_dialer: &Weak<Dialer>, mut delay: Duration) -> bool {
+    let ping = pin!(async { !connection.ping().await.is_err_and(|error| error.is_io_error()) });
     let failover = pin!(async {
         loop {
             sleep(CHECK_INTERVAL).await;
-            if has_moved(link, weak_dialer).await {
+            if has_moved(connection, weak_dialer).await {
                 return false;
             }
         }
     });
     let overtaken = pin!(async {
-        // Under load, the `PING` may merely be at the end of a long queue.
-        let is_silent = || !link.has_responded.load(Ordering::Relaxed);
+        // Any response counts as a sign of life, because under load the `PING` may be at the end of a long queue.
+        let is_silent = || !connection.has_responded.load(Ordering::Relaxed);
         loop {
-            link.has_responded.store(false, Ordering::Relaxed);
+            connection.has_responded.store(false, Ordering::Relaxed);
             sleep(std::mem::replace(&mut delay, CHECK_INTERVAL)).await;
             if is_silent() && can_connect(weak_dialer).await {
                 sleep(GRACE_PERIOD).await;
@@ -89,12 +95,12 @@ async fn can_connect(weak_dialer: &Weak<Dialer>) -> bool {
     dialer.open(0, |_| Ok(())).await.is_ok()
 }
 
-async fn has_moved(link: &Link, weak_dialer: &Weak<Dialer>) -> bool {
+async fn has_moved(connection: &Link, weak_dialer: &Weak<Dialer>) -> bool {
     let Some(dialer) = weak_dialer.upgrade() else { return true };
-    dialer.discovery.has_moved(&link.address).await
+    dialer.discovery.has_moved(&connection.address).await
 }
 
-async fn is_replaced(link: &Link, weak_dialer: &Weak<Dialer>) -> bool {
+async fn is_replaced(connection: &Link, weak_dialer: &Weak<Dialer>) -> bool {
     let Some(dialer) = weak_dialer.upgrade() else { return true };
-    dialer.discovery.is_replaced(&link.address).await
+    dialer.discovery.is_replaced(&connection.address).await
 }
