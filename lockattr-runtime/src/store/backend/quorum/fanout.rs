@@ -11,7 +11,7 @@ use crate::lease::{Lease, Released, Renewed};
 use crate::rt::queue_timeout;
 use crate::store::dispatch::check_fork;
 
-/// How long a node may take to respond to a request that concerns no lease.
+/// The default timeouts for requests such as `inspect` and `audit`, which have no lease TTL to derive a timeout from.
 const READ_TIMEOUTS: RoundTimeouts =
     RoundTimeouts { majority: Duration::from_millis(4_500), stragglers: Duration::from_secs(1) };
 
@@ -25,12 +25,13 @@ impl Quorum {
         options::round_timeouts(self.node_timeout, ttl)
     }
 
-    /// The timeouts for a request that concerns no lease.
+    /// The timeouts for requests such as `inspect` and `audit`, which have no lease TTL to derive a timeout from.
     pub(super) fn read_timeouts(&self) -> RoundTimeouts {
         self.node_timeout.map_or(READ_TIMEOUTS, RoundTimeouts::fixed)
     }
 
-    /// Sends a request to all nodes, and waits for any response from a majority.
+    /// Sends a request to all nodes, and returns each node's result. Once a majority has responded without an error,
+    /// the remaining nodes get only a short additional time.
     pub(super) async fn send_to_all<T: Send + 'static>(
         &self,
         timeouts: RoundTimeouts,
@@ -40,7 +41,7 @@ impl Quorum {
         Ok(self.round(on_abandon, request)?.responses(timeouts, self.majority(), |_| true).await)
     }
 
-    /// A round with a request to each node.
+    /// Prepares a round with one request for each node. Nothing is sent until the caller polls for the responses.
     pub(super) fn round<T: Send + 'static>(
         &self,
         on_abandon: OnAbandon<T>,
@@ -54,7 +55,8 @@ impl Quorum {
         Ok(round)
     }
 
-    /// The error for a request to which too few nodes responded, or responded as needed.
+    /// Builds the error for a request that did not succeed on a majority, listing each node's failure. `what` is the
+    /// action that a majority had to perform, such as "renew the lock".
     pub(super) fn no_majority_error<T>(&self, responses: &Votes<T>, what: &str) -> StoreError {
         let mut text = format!("{} of the {} stores must {what}", self.majority(), self.nodes.len());
         let (mut is_unknown, mut lasting, mut permanent) = (false, 0, 0);
@@ -74,7 +76,8 @@ impl Quorum {
             }
         }
         let error = if is_unknown { StoreError::unknown(text) } else { StoreError::refused(text) };
-        // If more nodes than this fail, the others are not a majority.
+        // A majority can still succeed while at most `spare` nodes fail. The combined error is therefore lasting, or
+        // not retryable, only if more nodes than that return such an error.
         let spare = self.nodes.len() - self.majority();
         if lasting > spare { error.lasting() } else { error.not_retryable_if(permanent > spare) }
     }
@@ -101,6 +104,7 @@ pub(super) fn renew(node: DynStore, lease: Lease) -> StoreFuture<Renewed> {
 }
 
 pub(super) fn release(node: DynStore, lease: Lease, keep: Option<Duration>) -> StoreFuture<Released> {
-    // Once a majority has responded, nobody would retry a release that a member has rejected.
+    // Disables the queue timeout, so that a busy node does not reject the release. The caller sees success once a
+    // majority has responded, and would never retry on that node.
     Box::pin(async move { queue_timeout::scope(None, node.release(&lease, keep)).await })
 }

@@ -1,4 +1,5 @@
-//! An acquisition: the first round requests the lease, and a second one writes the token back or releases the lease.
+//! Acquires a lease on a majority of the nodes. The first round of requests asks every node for the lease. If needed, a
+//! second round writes the largest fencing token to the granting nodes, or releases the grants of a failed attempt.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ impl Quorum {
             return Err(StoreError::refused("a quorum supports only exclusive locks without `once_per`")
                 .not_retryable());
         }
-        // Discards the nodes' remarks: one may report a takeover from a holder whose release only missed that node.
+        // Gives the nodes a separate remark slot, so that their remarks never reach the caller. A node that missed the
+        // previous holder's release would wrongly report a takeover of an expired lease.
         let lease = &Lease { remarks: RemarkSlot::default(), ..lease.clone() };
         let sent = self.env.now();
         let on_abandon =
@@ -64,7 +66,8 @@ impl Quorum {
             Acquired::Granted { remaining, .. } => Some(*remaining),
             _ => None,
         });
-        // The short TTL extends no expiry: an owner that retries must not get more time.
+        // The token is written by a renewal. Its TTL is shorter than the time left on any node, so that it extends no
+        // expiry: an owner that repeats its acquisition must not gain time.
         let ttl = shortest.min().unwrap_or(lease.ttl) / 2;
         let raised = Lease { ttl, token_floor: Some(token.get()), ..lease.clone() };
         let sent = self.env.now();

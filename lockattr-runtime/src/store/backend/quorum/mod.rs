@@ -212,7 +212,8 @@ impl Store for Quorum {
             && records.is_empty()
             && let Some(key) = unclear.next()
         {
-            // An empty list would imply that nothing is locked.
+            // The list is empty, which would imply that nothing is locked, but too few nodes agreed on this key to
+            // tell. Inspecting it either finds its state or fails with an error.
             records.extend(self.inspect(&key).await?.filter(|record| record.state != RecordState::Free));
         }
         records.truncate(limit);
@@ -228,10 +229,12 @@ impl Store for Quorum {
         if record.is_none_or(|record| record.token != token) {
             return Ok(Forced::Changed);
         }
-        // Each node compares its own token, and a node that the write-back did not reach has a smaller one.
+        // Each node is sent the token from its own record, because a node frees the key only if the token matches. A
+        // node that missed the write-back of the majority's token has a smaller one.
         let mut round = Round::new(&self.env, OnAbandon::Finish { until: self.env.now() + SCAN_TIMEOUT });
         for (node, response) in self.nodes.iter().zip(responses) {
-            // An expired lease looks free, but still blocks callers that have a lock delay.
+            // Records that look free are force-released too: an expired lease looks free, but still blocks callers that
+            // have a lock delay.
             if let Ok(Some(record)) = response
                 && record.token <= token
             {
@@ -254,7 +257,8 @@ impl Store for Quorum {
         )))
     }
 
-    /// Returns how many records the busiest node removed. Other nodes may have removed others, so there may be more.
+    /// Collects on all nodes, and returns the largest number of records that any one node removed. The nodes may have
+    /// removed different keys, so the true total can be higher.
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let responses = self
             .send_to_all(RoundTimeouts::fixed(SCAN_TIMEOUT), OnAbandon::Cancel, |node| {

@@ -128,11 +128,12 @@ pub(super) fn ttl_range(nodes: &[DynStore]) -> TtlRange {
     )
 }
 
-/// The timeouts for a request about a lease of `ttl`.
+/// The timeouts for a request about a lease of `ttl`. `wanted` is the user's `node_timeout`, if one is set.
 pub(super) fn round_timeouts(wanted: Option<Duration>, ttl: Duration) -> RoundTimeouts {
     let usual = (ttl / 20).min(Duration::from_millis(50));
     let attempt = (ttl / 6).clamp(Duration::from_secs(1), Duration::from_secs(5));
-    // One attempt of the locker must fit two rounds, and preferably a third that undoes them.
+    // `attempt` is the locker's timeout for one acquisition. It must cover two rounds of requests (acquire, then write
+    // the token back), and preferably a third that releases the grants after a failure.
     match wanted {
         Some(wanted) => RoundTimeouts::fixed(wanted.min(attempt / 3).min(ttl / 4)),
         None => RoundTimeouts { majority: (attempt * 9 / 20).min(ttl / 4), stragglers: usual },

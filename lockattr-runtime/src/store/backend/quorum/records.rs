@@ -15,11 +15,13 @@ pub(super) enum MajorityRecord {
     /// A majority of the nodes has no record.
     Absent,
     Record(Record),
-    /// Some nodes report that the key is not free, and with those that did not respond they may be a majority.
+    /// The key may or may not be held: too few nodes report the same grant, but they could form a majority together
+    /// with the nodes that did not respond.
     Undecided,
 }
 
-/// Combines the records that the nodes returned. `nodes` is the number of all nodes.
+/// Combines the nodes' records of one key. `seen` has an entry for each node that responded, and `nodes` is the total
+/// number of nodes, including those that did not.
 pub(super) fn majority_record(key: &Arc<str>, seen: &[Option<&Record>], nodes: usize) -> MajorityRecord {
     let majority = majority(nodes);
     let records = || seen.iter().copied().flatten();
@@ -47,7 +49,8 @@ fn is_same_grant(one: &Record, other: &Record) -> bool {
     one.token == other.token && std::mem::discriminant(&one.state) == std::mem::discriminant(&other.state)
 }
 
-/// Of the records like `record`, the one that lasts as long as a majority of them does.
+/// Among the nodes' records that show the same grant as `record`, returns the one whose expiry would leave fewer than a
+/// majority holding the key.
 fn with_majority_expiry<'a>(
     record: &Record,
     all: impl Iterator<Item = &'a Record>,
@@ -73,9 +76,11 @@ pub(super) struct Page {
     pub(super) undecided_keys: Vec<Arc<str>>,
 }
 
-/// Combines pages of at most `limit` records each. `nodes` is the number of all nodes.
+/// Merges the nodes' responses to `list`, each of at most `limit` records, into one page. `nodes` is the total number
+/// of nodes, including those that did not respond.
 pub(super) fn merge_pages(pages: &[Vec<Record>], limit: usize, nodes: usize) -> Page {
-    // A full page says nothing about the keys after it.
+    // A node that returned a full page may have more keys after its last one. The merged page therefore ends at the
+    // smallest last key of any full page.
     let full = pages.iter().filter(|page| page.len() >= limit);
     let next = full.filter_map(|page| page.last()).map(|record| Arc::clone(&record.key)).min();
     let keys: BTreeSet<_> = pages

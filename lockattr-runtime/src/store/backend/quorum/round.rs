@@ -20,12 +20,13 @@ use crate::time::Moment;
 pub(super) type DynStore = Arc<dyn ErasedStore>;
 pub(super) type StoreFuture<T> = BoxFuture<'static, Result<T, StoreError>>;
 
-/// The timeouts of a round, from its start.
+/// How long a round of requests waits for the nodes. Both timeouts are measured from the start of the round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RoundTimeouts {
-    /// While the outcome is open.
+    /// How long to wait while the missing responses can still change the outcome.
     pub(super) majority: Duration,
-    /// For nodes that the outcome no longer depends on.
+    /// How long to wait for the remaining nodes once the outcome is decided. It is extended if the decision itself was
+    /// slow.
     pub(super) stragglers: Duration,
 }
 
@@ -37,11 +38,11 @@ impl RoundTimeouts {
 
 /// What happens to a request when its caller has stopped waiting.
 pub(super) enum OnAbandon<T> {
-    /// It is dropped, because it only reads, or because nothing depends on it.
+    /// The request is dropped, because it only reads or because nothing depends on its completion.
     Cancel,
-    /// It continues, until this time at the latest.
+    /// The request continues in the background, and is dropped if it has not finished by `until`.
     Finish { until: Moment },
-    /// It continues likewise, and the lease is released if `predicate` accepts its response.
+    /// Like `Finish`, but `lease` is then released on that node if `needs_release` returns true for the late response.
     Release { until: Moment, lease: Lease, predicate: Predicate<T> },
 }
 
@@ -60,20 +61,22 @@ pub(super) struct Round<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> Round<T> {
-    /// A round without requests.
+    /// Creates a round that has no requests yet.
     pub(super) fn new(env: &Env, on_abandon: OnAbandon<T>) -> Self {
         Self { env: Arc::clone(env), in_flight: Vec::new(), on_abandon }
     }
 
-    /// Adds a request. It is sent when [`responses`](Self::responses) is polled.
+    /// Adds a request. It is sent when [`send_and_collect_responses`](Self::send_and_collect_responses) is polled.
     pub(super) fn add(&mut self, node: &DynStore, request: impl FnOnce(DynStore) -> StoreFuture<T>) {
         let (index, request) = (self.in_flight.len(), request(Arc::clone(node)));
         self.in_flight.push(InFlight { index, node: Arc::clone(node), request });
     }
 
-    /// The responses in request order. The outcome of a request that times out is unknown.
+    /// Sends the requests, and returns their results in the order in which they were added. A request that times out
+    /// yields an error with an unknown outcome.
     ///
-    /// Slow nodes are cut off once `needed` responses satisfy `counts`, or once that has become impossible.
+    /// The round is decided once `counts` has returned true for `needed` responses, or once that has become impossible.
+    /// From then on, the remaining nodes get only the shorter timeout for stragglers.
     pub(super) async fn responses(
         mut self,
         timeouts: RoundTimeouts,
@@ -96,7 +99,8 @@ impl<T: Send + 'static> Round<T> {
                 return Poll::Ready(());
             }
             if !is_decided && (counted >= needed || counted + self.in_flight.len() < needed) {
-                // Nodes that are about as far away as the majority still take part.
+                // The outcome is decided. The remaining nodes still get 1.5 times as long as the decision took, so that
+                // nodes with a similar latency are not cut off.
                 timeout = timeout.min(timeouts.stragglers.max(self.env.now().since(started) * 3 / 2));
                 (is_decided, timer) = (true, None);
             }
@@ -115,7 +119,7 @@ impl<T: Send + 'static> Drop for Round<T> {
             OnAbandon::Finish { until } => (*until, None),
             OnAbandon::Release { until, lease, predicate } => (*until, Some((lease, *predicate))),
         };
-        // In a forked child nothing would run them.
+        // A forked child has no keeper thread that could finish the pending requests.
         if self.env.is_forked() {
             return;
         }

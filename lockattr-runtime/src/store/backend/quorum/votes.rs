@@ -20,13 +20,14 @@ pub(crate) const fn majority(nodes: usize) -> usize {
 /// The combined result of the nodes' responses to `acquire`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// A majority granted it, and its records carry this token.
+    /// A majority of the nodes granted the lease, all with this same token.
     Granted {
         token: FencingToken,
         remaining: Duration,
     },
-    /// A majority granted the lease, but with different tokens. The largest, this one, must reach a majority before
-    /// the caller gets it. Otherwise a later majority without its node would give out a smaller one.
+    /// A majority granted the lease, but no majority has the same token. `token` is the largest of them, and must be
+    /// written to a majority before the caller gets it. Otherwise a later majority that excludes the node with this
+    /// token could issue a smaller one.
     WriteBack {
         token: FencingToken,
     },
@@ -72,8 +73,8 @@ fn grant_verdict(granted: &[(FencingToken, Duration)], majority: usize) -> Verdi
     let largest = granted.iter().map(|(token, _)| *token).max().unwrap_or(FencingToken::new(0));
     let carries =
         |token: FencingToken| granted.iter().filter(|(other, _)| *other == token).count() >= majority;
-    // If a majority has the same token, that is the one that the owner was given before. A node that granted the
-    // lease late may have a larger one.
+    // A token that a majority shares is used even if it is not the largest, because an earlier attempt may already have
+    // returned it to this owner. A node that granted the lease late may have a larger one.
     let Some((token, _)) = granted.iter().find(|(token, _)| carries(*token)) else {
         return Verdict::WriteBack { token: largest };
     };
@@ -81,14 +82,15 @@ fn grant_verdict(granted: &[(FencingToken, Duration)], majority: usize) -> Verdi
     Verdict::Granted { token: *token, remaining: majority_remaining(same, majority).unwrap_or_default() }
 }
 
-/// How long a majority of these leases lasts; `None` if they are fewer than a majority.
+/// Given the time that the lease has left on each node, returns how long a majority of the nodes still holds it. `None`
+/// if fewer than `majority` times are given.
 fn majority_remaining(remaining: impl Iterator<Item = Duration>, majority: usize) -> Option<Duration> {
     let mut remaining: Vec<_> = remaining.collect();
     remaining.sort_by(|one, other| other.cmp(one));
     remaining.get(majority - 1).copied()
 }
 
-/// The holder on most nodes. Among holders with equally many nodes, the first.
+/// The holder that the most nodes report. In a tie, the one that appears first.
 fn most_frequent_holder(taken: &[(Duration, Option<Arc<Holder>>)]) -> Option<Arc<Holder>> {
     let frequency = |holder: &Option<Arc<Holder>>| taken.iter().filter(|(_, other)| other == holder).count();
     let max_count = taken.iter().map(|(_, holder)| frequency(holder)).max()?;
