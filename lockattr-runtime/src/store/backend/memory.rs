@@ -80,7 +80,8 @@ impl MemoryStore {
         Ok(response)
     }
 
-    /// Runs a step on the records of several keys.
+    /// Runs `step` on copies of the records of the leases' keys. If it succeeds, stores the results and notifies the
+    /// watches of its events.
     fn step_many<T>(
         &self,
         leases: &[Lease],
@@ -107,7 +108,8 @@ impl MemoryStore {
                 Event::Freed(key) => self.notifier.notify_freed(&key),
                 Event::Wanted(key, watch) => self.notifier.notify_others(watch, &Wake::Wanted(key)),
                 Event::Granted(watch, turn) => {
-                    // If the watch is closed, release its lease, which passes to the next waiter.
+                    // If the waiter's watch is closed, nobody can take this queue grant. Releasing it passes the key to
+                    // the next waiter.
                     if let Err(Wake::Granted(turn)) = self.notifier.notify(watch, Wake::Granted(turn)) {
                         let lease = turn.into_lease();
                         event = step_record(records, &lease.key, Release(&lease, None), at)
@@ -120,7 +122,7 @@ impl MemoryStore {
     }
 }
 
-/// Runs a step on the record of `key`. A record that was never used is not kept.
+/// Applies `request` to the record of `key`. If the key has no record and the request writes nothing, none is created.
 fn step_record<R: Rule>(
     records: &mut RecordMap,
     key: &Arc<str>,
@@ -160,7 +162,8 @@ impl Store for MemoryStore {
         true
     }
 
-    /// Short, because no in-process request is delayed this long, and memory use should follow the keys in use.
+    /// One hour. The retention can be this short because no in-process request is delayed for that long, and a short
+    /// one keeps memory use proportional to the keys in use.
     fn retention(&self) -> Duration {
         Duration::from_secs(3600)
     }
@@ -173,7 +176,8 @@ impl Store for MemoryStore {
         self.step(&lease.key, Join(lease, waiting))
     }
 
-    /// Lockers use this store's granting queue instead, unless a wrapper claims a waitlist to simulate a database.
+    /// Lockers normally wait in this store's granting queue and never call this method. It serves wrappers that
+    /// simulate a database by returning `true` from `has_waitlist`.
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let (mut records, at) = (self.records(), self.clock.read());
         let lock = records.get(&lease.key).cloned().unwrap_or_default();
