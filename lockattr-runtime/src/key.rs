@@ -22,7 +22,7 @@ const DIGEST_LEN: usize = 52;
 ///
 /// `%`, `:`, `/`, braces, control characters and every character of `separators` (the first characters of
 /// the texts between the template's placeholders) are percent-encoded as UTF-8 in upper-case hexadecimal.
-pub(crate) fn push_value(key: &mut String, value: &str, separators: &str) {
+pub(crate) fn push_escaped_value(key: &mut String, value: &str, separators: &str) {
     for c in value.chars() {
         if matches!(c, '%' | ':' | '/' | '{' | '}') || c.is_control() || separators.contains(c) {
             for byte in c.encode_utf8(&mut [0; 4]).bytes() {
@@ -36,7 +36,7 @@ pub(crate) fn push_value(key: &mut String, value: &str, separators: &str) {
 }
 
 /// Validates a key. The error describes the problem.
-pub(crate) fn check(key: &str) -> Result<(), &'static str> {
+pub(crate) fn validate(key: &str) -> Result<(), &'static str> {
     if key.is_empty() {
         Err("is empty")
     } else if key.len() > MAX_KEY_BYTES {
@@ -52,7 +52,7 @@ pub(crate) fn check(key: &str) -> Result<(), &'static str> {
 /// most 120 bytes that ends on a character boundary, then `~`, and the SHA-256 of the whole key in RFC 4648 base32,
 /// lower case, unpadded. A shorter key that already has this form is hashed too. Otherwise a caller could write a key
 /// that shares a longer one's record.
-pub(crate) fn canonical(key: &str) -> Cow<'_, str> {
+pub(crate) fn to_stored_form(key: &str) -> Cow<'_, str> {
     if key.len() <= MAX_UNHASHED_BYTES && !is_hashed_form(key) {
         return Cow::Borrowed(key);
     }
@@ -81,7 +81,7 @@ mod tests {
 
     fn encode(text: &str, separators: &str) -> String {
         let mut key = String::new();
-        push_value(&mut key, text, separators);
+        push_escaped_value(&mut key, text, separators);
         key
     }
 
@@ -101,32 +101,32 @@ mod tests {
 
     #[test]
     fn empty_overlong_and_control_character_keys_are_rejected() {
-        assert_eq!(check("a"), Ok(()));
-        assert!(check("").is_err());
-        assert!(check("a\u{7f}").is_err());
-        assert!(check(&"x".repeat(MAX_KEY_BYTES)).is_ok());
-        assert!(check(&"x".repeat(MAX_KEY_BYTES + 1)).is_err());
+        assert_eq!(validate("a"), Ok(()));
+        assert!(validate("").is_err());
+        assert!(validate("a\u{7f}").is_err());
+        assert!(validate(&"x".repeat(MAX_KEY_BYTES)).is_ok());
+        assert!(validate(&"x".repeat(MAX_KEY_BYTES + 1)).is_err());
     }
 
     // Published test vectors: other programs that share a store must compute the same key.
     #[test]
     fn long_keys_become_a_prefix_and_a_digest() {
-        assert_eq!(canonical(&"x".repeat(255)), "x".repeat(255));
+        assert_eq!(to_stored_form(&"x".repeat(255)), "x".repeat(255));
         assert_eq!(
-            canonical(&"x".repeat(256)),
+            to_stored_form(&"x".repeat(256)),
             format!("{}~{}", "x".repeat(120), "qxtcvtlvbrhlk233niownxffx6vml4dcmcfbvcjucdicrcjwycna")
         );
         let split = format!("{}{}", "x".repeat(119), "é".repeat(100));
         assert_eq!(
-            canonical(&split),
+            to_stored_form(&split),
             format!("{}~{}", "x".repeat(119), "tmngubs3aucux5xlbd3ikmjgj63raq5tmpqavx2ad53sqrbijj7q")
         );
     }
 
     #[test]
     fn a_key_that_looks_hashed_is_hashed_again() {
-        let hashed = canonical(&"x".repeat(256)).into_owned();
-        assert_ne!(canonical(&hashed), hashed);
-        assert!(canonical(&hashed).len() <= READABLE_PREFIX_BYTES + 1 + DIGEST_LEN);
+        let hashed = to_stored_form(&"x".repeat(256)).into_owned();
+        assert_ne!(to_stored_form(&hashed), hashed);
+        assert!(to_stored_form(&hashed).len() <= READABLE_PREFIX_BYTES + 1 + DIGEST_LEN);
     }
 }

@@ -108,7 +108,7 @@ impl LockOptions {
                     .to_owned(),
             );
         }
-        let window = schedule.window().map_err(|error| error.to_string())?;
+        let window = schedule.current_window().map_err(|error| error.to_string())?;
         (self.once_per, self.window_offset) = (Some(window.length), window.offset);
         self.wait = Wait::AtMost(match self.wait {
             Wait::AtMost(limit) => limit.min(window.max_wait),

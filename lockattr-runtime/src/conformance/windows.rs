@@ -139,12 +139,12 @@ pub(super) async fn an_unused_grant_leaves_its_window_open<S: Store>(bench: &Ben
     let store = &*bench.store;
     let live = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
     let first = must_acquire(store, &live).await;
-    assert_eq!(store.release(&live.to_unused(), None).await.unwrap(), Released::Released);
+    assert_eq!(store.release(&live.clone_with_window_unused(), None).await.unwrap(), Released::Released);
 
     let expired = Lease { once_per: live.once_per, ..bench.short_lease("nightly") };
     assert!(must_acquire(&bench.new_handle().await, &expired).await > first);
     wait_until_free(store, &expired.key).await;
-    assert_eq!(store.release(&expired.to_unused(), None).await.unwrap(), Released::Released);
+    assert_eq!(store.release(&expired.clone_with_window_unused(), None).await.unwrap(), Released::Released);
     must_acquire(&bench.new_handle().await, &rival(&live)).await;
 }
 
@@ -154,17 +154,17 @@ pub(super) async fn an_unused_lease_reopens_no_window_of_another_grant<S: Store>
     }
     let store = &*bench.store;
     let ran = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
-    let rejected = rival(&ran).to_unused();
+    let rejected = rival(&ran).clone_with_window_unused();
     must_acquire(store, &ran).await;
     assert_eq!(store.release(&rejected, None).await.unwrap(), Released::NotHeld);
     store.release(&ran, None).await.unwrap();
-    for late in [rejected, ran.to_unused()] {
+    for late in [rejected, ran.clone_with_window_unused()] {
         store.release(&late, None).await.unwrap();
         assert_busy(store, &rival(&ran)).await;
     }
     let shorter = Lease { once_per: Some(Duration::from_secs(1)), ..rival(&ran) };
     take_over(store, &shorter).await;
-    store.release(&shorter.to_unused(), None).await.unwrap();
+    store.release(&shorter.clone_with_window_unused(), None).await.unwrap();
     assert_busy(store, &rival(&ran)).await;
 }
 

@@ -5,10 +5,10 @@
 use std::error::Error;
 use std::time::Duration;
 
-use super::{Locked, REOPEN_FEATURE, Step, StoreError, UsedWindow};
+use super::{Locked, REOPEN_FEATURE_NAME, Step, StoreError, UsedWindow};
 use crate::lease::Holder;
 
-pub(super) fn busy(
+pub(super) fn busy_message(
     locked: &Locked,
     waited: Duration,
     holder: Option<&Holder>,
@@ -57,7 +57,7 @@ fn held_message(locked: &Locked, waited: Duration, holder: Option<&Holder>) -> S
     format!("{locked} was busy for {waited:.1?}{}", by(", last held by"))
 }
 
-pub(super) fn store_failed(locked: &Locked, step: Step, store: &str, error: &StoreError) -> String {
+pub(super) fn store_failure_message(locked: &Locked, step: Step, store: &str, error: &StoreError) -> String {
     let why = format_causes(error);
     let location = locked.template();
     let what = match step {
@@ -93,9 +93,9 @@ pub(super) fn held_for_clause(held_for: Duration) -> String {
     if held_for.is_zero() { String::new() } else { format!(" after {held_for:.1?}") }
 }
 
-pub(super) fn unsupported(locked: &Locked, feature: &str, store: &str) -> String {
+pub(super) fn unsupported_message(locked: &Locked, feature: &str, store: &str) -> String {
     let (verb, remedy) = match feature {
-        REOPEN_FEATURE => ("reopened", "run the job once without `once_per`"),
+        REOPEN_FEATURE_NAME => ("reopened", "run the job once without `once_per`"),
         _ => ("locked", "use a store that does"),
     };
     format!("{locked} cannot be {verb}: the {store} store does not support {feature}; {remedy}")

@@ -23,7 +23,9 @@ pub use self::locked::Locked;
 pub use self::reasons::{LossCause, Step, UsedWindow};
 pub(crate) use self::store::Capability;
 pub use self::store::StoreError;
-pub(crate) use self::window::{REOPEN_FEATURE, WINDOW_IN_DOUBT_WARNING, with_window_warning};
+pub(crate) use self::window::{
+    REOPEN_FEATURE_NAME, WINDOW_MAY_BE_USED_WARNING, add_window_may_be_used_warning,
+};
 use crate::lease::Holder;
 
 /// An error from acquiring, holding or releasing a lock.

@@ -96,7 +96,7 @@ impl StoreError {
     }
 
     /// Marks the error as applying to every key of an `acquire_many`, rather than to one key after others were granted.
-    pub(crate) fn for_all_keys(self) -> Self {
+    pub(crate) fn affecting_all_keys(self) -> Self {
         Self { is_for_all_keys: true, ..self }
     }
 

@@ -35,7 +35,7 @@ impl Default for Guards {
         Self(Mutex::new(GuardsInner {
             bodies: vec![first],
             stall_reported: false,
-            thread: executor::mark_current_thread(),
+            thread: executor::mark_thread_as_executor(),
         }))
     }
 }
@@ -69,7 +69,7 @@ impl Guards {
     pub(crate) fn record_poll(&self, guard: u32, now: Moment, waker: &Waker) {
         let mut inner = self.lock();
         inner.stall_reported = false;
-        inner.thread = executor::mark_current_thread();
+        inner.thread = executor::mark_thread_as_executor();
         if let Some(body) = inner.bodies.iter_mut().find(|body| body.guard_id == guard) {
             body.polled_at = Some(now);
             match &mut body.waker {
@@ -85,7 +85,7 @@ impl Guards {
     }
 
     /// The thread that last polled a body, or else the one that acquired the lock.
-    pub(crate) fn thread(&self) -> ThreadId {
+    pub(crate) fn last_polling_thread(&self) -> ThreadId {
         self.lock().thread
     }
 
@@ -96,7 +96,7 @@ impl Guards {
 
     /// Records that the warning about a body that is not being polled is logged. Returns `false` if it was already
     /// logged since a body was last polled.
-    pub(crate) fn should_report_stall(&self) -> bool {
+    pub(crate) fn try_mark_stall_reported(&self) -> bool {
         !std::mem::replace(&mut self.lock().stall_reported, true)
     }
 

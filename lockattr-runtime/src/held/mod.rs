@@ -44,25 +44,25 @@ use crate::lease::FencingToken;
 pub struct Held {
     hold: Arc<HeldState>,
     /// The other holds that this handle covers. Only set if a reentrant call reused keys from several enclosing holds.
-    outer: Option<Arc<[Arc<HeldState>]>>,
+    enclosing_holds: Option<Arc<[Arc<HeldState>]>>,
 }
 
 impl Held {
     pub(crate) fn new(hold: Arc<HeldState>) -> Self {
-        Self { hold, outer: None }
+        Self { hold, enclosing_holds: None }
     }
 
     /// Creates a handle that covers `hold` and any `outer` holds.
-    pub(crate) fn with_outer(
+    pub(crate) fn with_enclosing_holds(
         hold: Arc<HeldState>,
         outer: impl ExactSizeIterator<Item = Arc<HeldState>>,
     ) -> Self {
-        Self { hold, outer: (outer.len() > 0).then(|| outer.collect()) }
+        Self { hold, enclosing_holds: (outer.len() > 0).then(|| outer.collect()) }
     }
 
     /// The holds that this handle covers, nearly always one.
     pub(crate) fn holds(&self) -> impl Iterator<Item = &Arc<HeldState>> {
-        std::iter::once(&self.hold).chain(self.outer.iter().flat_map(|outer| outer.iter()))
+        std::iter::once(&self.hold).chain(self.enclosing_holds.iter().flat_map(|outer| outer.iter()))
     }
 
     /// Returns the fencing token.
@@ -88,7 +88,7 @@ impl Held {
     /// Returns the name of the lock. For multiple keys, this is the first in byte order.
     #[must_use]
     pub fn locked(&self) -> &Locked {
-        first_name(self.holds()).unwrap_or_else(|| self.hold.name())
+        name_with_smallest_key(self.holds()).unwrap_or_else(|| self.hold.name())
     }
 
     /// Returns the key, without the locker's prefix. For multiple keys, this is the first in byte order.
@@ -105,7 +105,7 @@ impl Held {
     /// The names of all locks, in the byte order of their keys.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Locked> {
         let mut names: Vec<_> = self.holds().flat_map(|hold| &hold.names).collect();
-        if self.outer.is_some() {
+        if self.enclosing_holds.is_some() {
             names.sort_by_key(|name| name.key());
         }
         names.into_iter()
@@ -117,8 +117,9 @@ impl Held {
         if !self.is_held() {
             return Duration::ZERO;
         }
-        let remaining =
-            |hold: &Arc<HeldState>| hold.env.now().until(hold.update(|validity| validity.deadline()));
+        let remaining = |hold: &Arc<HeldState>| {
+            hold.env.now().until(hold.update_validity(|validity| validity.deadline()))
+        };
         self.holds().map(remaining).min().unwrap_or_default()
     }
 
@@ -129,7 +130,7 @@ impl Held {
     /// [fencing token](Held::token), or pin the lock in a transaction.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.holds().all(|hold| hold.body_status() == Status::Held)
+        self.holds().all(|hold| hold.status_seen_by_body() == Status::Held)
     }
 
     /// Like [`Held::is_held`], but returns a `Result`. Use it with `?` in loops and before non-idempotent
@@ -139,7 +140,7 @@ impl Held {
     ///
     /// Returns [`LockError::Lost`] if the lock was lost or released.
     pub fn check(&self) -> Result<(), LockError> {
-        self.holds().try_for_each(|hold| match hold.body_status() {
+        self.holds().try_for_each(|hold| match hold.status_seen_by_body() {
             Status::Held => Ok(()),
             Status::Lost(cause) => Err(hold.lost_error(cause)),
             Status::Closed => Err(hold.lost_error(LossCause::GivenBack)),
@@ -186,7 +187,9 @@ impl Held {
 }
 
 /// The name with the smallest key, in byte order, among `holds`.
-pub(crate) fn first_name<'a>(holds: impl Iterator<Item = &'a Arc<HeldState>>) -> Option<&'a Locked> {
+pub(crate) fn name_with_smallest_key<'a>(
+    holds: impl Iterator<Item = &'a Arc<HeldState>>,
+) -> Option<&'a Locked> {
     holds.map(|hold| hold.name()).min_by_key(|locked| locked.key())
 }
 

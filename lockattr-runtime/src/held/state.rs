@@ -117,13 +117,13 @@ impl HeldState {
     }
 
     /// Whether this is a `rerun_failed` run that has not reported success, and so counts as failed if it ends now.
-    pub(crate) fn has_failed(&self) -> bool {
+    pub(crate) fn is_success_unreported(&self) -> bool {
         self.awaits_success.load(Ordering::Acquire)
     }
 
     /// The minimum hold that applies if the lock is released now. A failed `rerun_failed` run has none.
     pub(crate) fn min_hold(&self) -> Option<Duration> {
-        self.min_hold.filter(|_| !self.has_failed())
+        self.min_hold.filter(|_| !self.is_success_unreported())
     }
 
     /// The owner, which all leases of this hold share.
@@ -132,7 +132,7 @@ impl HeldState {
     }
 
     /// Applies `change` to the validity. If that ends the lock, notifies every waiting task.
-    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Validity) -> T) -> T {
+    pub(crate) fn update_validity<T>(&self, change: impl FnOnce(&mut Validity) -> T) -> T {
         let (result, before, after) = {
             let mut validity = self.validity();
             let before = validity.status();
@@ -149,16 +149,22 @@ impl HeldState {
     }
 
     /// Marks the lock as lost now.
-    pub(crate) fn lose(&self, cause: LossCause) {
+    pub(crate) fn mark_lost(&self, cause: LossCause) {
         let now = self.env.now();
-        self.update(|validity| validity.lose(cause, now));
+        self.update_validity(|validity| validity.mark_lost(cause, now));
     }
 
     /// Logs and counts the loss. If the store no longer has the lease, also diagnoses why.
     pub(crate) fn report_lost(&self, cause: LossCause) {
-        observe::lost(self.name(), &*self.store, cause, self.stalled_for(), self.guards.is_empty());
+        observe::lost(
+            self.name(),
+            &*self.store,
+            cause,
+            self.detected_process_pause(),
+            self.guards.is_empty(),
+        );
         if cause == LossCause::NotOurs {
-            let leases = self.last_tokens().map(|(lease, last)| (lease.clone(), last)).collect();
+            let leases = self.leases_with_last_token().map(|(lease, last)| (lease.clone(), last)).collect();
             let why = observe::why::log_loss_reason(Arc::clone(&self.store), self.name().clone(), leases);
             self.env.spawn(Box::pin(why));
         }
@@ -166,7 +172,7 @@ impl HeldState {
 
     /// Whether the lease's deadline is still in the future.
     pub(crate) fn is_unexpired(&self) -> bool {
-        self.env.now() < self.update(|validity| validity.deadline())
+        self.env.now() < self.update_validity(|validity| validity.deadline())
     }
 
     /// The time since the lock was acquired.
@@ -198,17 +204,17 @@ impl HeldState {
             return Status::Closed;
         }
         let now = self.env.now();
-        self.update(|validity| validity.check(now))
+        self.update_validity(|validity| validity.refresh_status(now))
     }
 
     /// How long after the lease's deadline its loss was noticed. `None` if that took less than a second; a longer delay
     /// means that the process was paused.
-    pub(crate) fn stalled_for(&self) -> Option<Duration> {
+    pub(crate) fn detected_process_pause(&self) -> Option<Duration> {
         Some(self.validity().loss_detection_delay()).filter(|late| *late >= Duration::from_secs(1))
     }
 
     /// Waits until the lock is lost or is being released.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn wait_until_ended(&self) {
         loop {
             let ended = self.ended.notified();
             if self.cached_status() != Status::Held {
@@ -219,8 +225,8 @@ impl HeldState {
     }
 
     /// When the keeper must next check the lock. `None` if it is lost or is being released.
-    pub(crate) fn next_check(&self, now: Moment) -> Option<Moment> {
-        match self.update(|validity| validity.due(now)) {
+    pub(crate) fn next_check_at(&self, now: Moment) -> Option<Moment> {
+        match self.update_validity(|validity| validity.check_renewal_due(now)) {
             RenewalDue::Renew => Some(now),
             RenewalDue::At(at) => Some(at),
             RenewalDue::Nothing => None,
@@ -233,9 +239,9 @@ impl HeldState {
     }
 
     /// Marks the lock as being released, after which no renewal starts. Returns the previous status.
-    pub(crate) fn close(&self) -> Status {
+    pub(crate) fn mark_closed(&self) -> Status {
         let now = self.env.now();
-        self.update(|validity| validity.close(now))
+        self.update_validity(|validity| validity.mark_closed(now))
     }
 
     /// Wakes the tasks that wait for the lock to end, because its last guard has ended. The hold stays open: the keeper
@@ -246,7 +252,7 @@ impl HeldState {
     }
 
     /// The status that the body sees: a lock without guards is closed, even if the keeper still renews it.
-    pub(crate) fn body_status(&self) -> Status {
+    pub(crate) fn status_seen_by_body(&self) -> Status {
         match self.status() {
             Status::Held if self.guards.is_empty() => Status::Closed,
             status => status,
@@ -256,16 +262,16 @@ impl HeldState {
     /// Records that a transaction of the application has pinned the lease. If `is_certain` is false, the application
     /// only has the statement that pins it, and may execute that at any time.
     #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
-    pub(crate) fn pin(&self, pin_check: PinCheck, is_certain: bool) {
+    pub(crate) fn record_pin(&self, pin_check: PinCheck, is_certain: bool) {
         *self.pin_check.lock() = Some(pin_check);
         let now = self.env.now();
-        self.update(
-            |validity| if is_certain { validity.on_pinned(now) } else { validity.on_pin_statement() },
-        );
+        self.update_validity(|validity| {
+            if is_certain { validity.on_pinned(now) } else { validity.record_possible_pin() }
+        });
     }
 
     /// Queries whether a transaction still pins the lease. `None` if it was never pinned.
-    pub(crate) fn check_pin(&self) -> Option<BoxFuture<'static, Result<bool, StoreError>>> {
+    pub(crate) fn query_still_pinned(&self) -> Option<BoxFuture<'static, Result<bool, StoreError>>> {
         let pin_check = self.pin_check.lock().clone()?;
         Some(pin_check(Arc::clone(&self.leases)))
     }
@@ -278,7 +284,7 @@ impl HeldState {
     }
 
     /// Each lease with the last fencing token that it has reserved, which is the token that the store has recorded.
-    pub(crate) fn last_tokens(&self) -> impl Iterator<Item = (&Lease, FencingToken)> {
+    pub(crate) fn leases_with_last_token(&self) -> impl Iterator<Item = (&Lease, FencingToken)> {
         self.leases.iter().zip(&self.tokens).map(|(lease, token)| {
             let last_of_block = token.get() + u64::from(lease.tokens.max(1)) - 1;
             (lease, FencingToken::new(self.handoff_budget.map_or(last_of_block, |budget| budget.last_token)))

@@ -185,7 +185,7 @@ impl Lease {
 
     /// A copy of this lease for releasing it after a failed acquisition. It tells the store that no work ran, so the
     /// grant does not use up a `once_per` window.
-    pub(crate) fn to_unused(&self) -> Self {
+    pub(crate) fn clone_with_window_unused(&self) -> Self {
         Self { is_unused: self.once_per.is_some(), ..self.clone() }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::locker::Locker;
 use super::state::retry::Backoff;
-use crate::error::{LockError, Locked, REOPEN_FEATURE, Step, StoreError};
+use crate::error::{LockError, Locked, REOPEN_FEATURE_NAME, Step, StoreError};
 use crate::key;
 use crate::lease::{FencingToken, Forced, Record, RecordState, Reopened};
 use crate::observe;
@@ -132,9 +132,11 @@ impl Locker {
         let store = self.shared.store.name();
         let outcome = self.retry_while_throttled(|| self.shared.store.reopen(&stored, token)).await;
         match outcome.map_err(|error| self.store_error(key, Step::Reopen, error))? {
-            Reopened::Unsupported => {
-                Err(LockError::Unsupported { locked: Locked::from_key(key), feature: REOPEN_FEATURE, store })
-            }
+            Reopened::Unsupported => Err(LockError::Unsupported {
+                locked: Locked::from_key(key),
+                feature: REOPEN_FEATURE_NAME,
+                store,
+            }),
             Reopened::Reopened => {
                 tracing::warn!(key, store, "a `once_per` window was reopened manually");
                 Ok(Reopened::Reopened)
@@ -181,8 +183,8 @@ impl Locker {
                 Err(error) if error.retry_after().is_some() && !error.is_unknown() => error,
                 response => return response,
             };
-            match backoff.retry_at(&error, env.now(), env.random()) {
-                Some(at) if env.start().is_ok() => env.sleep_until(at).await,
+            match backoff.next_retry_at(&error, env.now(), env.random()) {
+                Some(at) if env.start_executor().is_ok() => env.sleep_until(at).await,
                 _ => return Err(error),
             }
         }
@@ -197,7 +199,7 @@ impl Locker {
 }
 
 fn check_key(key: &str) -> Result<(), LockError> {
-    key::check(key).map_err(|reason| LockError::InvalidKey { locked: Locked::from_key(key), reason })
+    key::validate(key).map_err(|reason| LockError::InvalidKey { locked: Locked::from_key(key), reason })
 }
 
 #[cfg(test)]

@@ -228,7 +228,8 @@ mod tests {
     fn frame(store: &Arc<dyn ErasedStore>, key: &str) -> Arc<Frame> {
         let env: Env = Arc::new(SystemEnv::new());
         let (now, ttl) = (env.now(), Duration::from_secs(60));
-        let validity = Validity::granted(LeasePolicy { ttl, renews: true, max_hold: None }, now, now, ttl, 1);
+        let validity =
+            Validity::from_grant(LeasePolicy { ttl, renews: true, max_hold: None }, now, now, ttl, 1);
         let leases = [Lease::new(key, Owner::random(), ttl)].into();
         let tokens = vec![FencingToken::new(1)];
         let call_site = std::panic::Location::caller();

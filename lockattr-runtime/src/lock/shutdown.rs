@@ -11,7 +11,7 @@ use super::locker::Locker;
 use super::state::table::LeaseTable;
 use crate::error::LossCause;
 use crate::held::{Held, HeldState};
-use crate::rt::future::first_of;
+use crate::rt::future::wait_for_either;
 use crate::time::Moment;
 
 /// Gracefully shuts down every locker in the process, and returns the locks that are still held. See
@@ -31,7 +31,7 @@ use crate::time::Moment;
 /// # }
 /// ```
 pub async fn shutdown(grace: Duration) -> Vec<Held> {
-    let lockers = LockerInner::all();
+    let lockers = LockerInner::all_in_process();
     for shared in &lockers {
         close(shared);
     }
@@ -75,23 +75,24 @@ async fn drain(lockers: &[Arc<LockerInner>], grace: Duration) -> Vec<Held> {
     let after =
         |limit| -> Vec<_> { lockers.iter().map(|shared| (shared, shared.env.now() + limit)).collect() };
     let latest = after(grace.saturating_add(RELEASE_TIMEOUT));
-    wait_for_leases(&after(grace), |leases| leases.count_held_and_other().0 == 0).await;
+    wait_for_leases(&after(grace), |leases| leases.count_held_and_not_held().0 == 0).await;
     let releases = after(RELEASE_TIMEOUT);
     for shared in lockers {
         shared.grace_ended.send_replace(true);
     }
     for (shared, end) in releases.iter().filter(|(shared, _)| !shared.grace_ended.is_closed()) {
-        first_of(pin!(shared.grace_ended.closed()), shared.env.sleep_until(*end)).await;
+        wait_for_either(pin!(shared.grace_ended.closed()), shared.env.sleep_until(*end)).await;
     }
     let mut still_held: Vec<_> =
-        lockers.iter().flat_map(|shared| shared.leases.held()).map(Held::new).collect();
+        lockers.iter().flat_map(|shared| shared.leases.active_holds()).map(Held::new).collect();
     let not_released = still_held.len();
     for held in &still_held {
-        held.holds().for_each(|hold| hold.update(|validity| validity.stop_renewing(LossCause::ShutDown)));
+        held.holds()
+            .for_each(|hold| hold.update_validity(|validity| validity.stop_renewing(LossCause::ShutDown)));
     }
     // Wait briefly for the leases that are being acquired or released, and then longer for the releases alone. An
     // acquisition that is not being polled never notices the shutdown, so waiting longer for it would not help.
-    wait_for_leases(&releases, |leases| leases.count_held_and_other().1 == 0).await;
+    wait_for_leases(&releases, |leases| leases.count_held_and_not_held().1 == 0).await;
     wait_for_leases(&latest, |leases| !leases.has_pending_releases()).await;
     // Give this process's waitlist entries time to be removed. A leftover entry would delay the next waiter.
     for (shared, end) in latest {
@@ -123,7 +124,7 @@ async fn wait_for_leases(lockers: &[(&Arc<LockerInner>, Moment)], done: impl Fn(
             if done(&shared.leases) || shared.env.now() >= *end {
                 break;
             }
-            first_of(pin!(changed), shared.env.sleep_until(*end)).await;
+            wait_for_either(pin!(changed), shared.env.sleep_until(*end)).await;
         }
     }
 }

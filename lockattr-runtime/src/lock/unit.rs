@@ -16,7 +16,7 @@ use super::scope::{self, Frame, HoldsLocks};
 use crate::error::LockError;
 use crate::held::Held;
 use crate::options::Wait;
-use crate::rt::future::run_until;
+use crate::rt::future::run_until_cancelled;
 use crate::rt::sync::Mutex;
 
 thread_local! {
@@ -228,7 +228,7 @@ impl LockBuilder {
                 Wait::AtMost(limit) => Wait::AtMost(limit.saturating_sub(env.now().since(started))),
                 Wait::Forever => Wait::Forever,
             };
-            match run_until(
+            match run_until_cancelled(
                 pin!(unit.wait_until(has_more)),
                 Box::pin(request.clone().wait(remaining).acquire()),
             )

@@ -90,7 +90,7 @@ struct EncodingWriter<'a> {
 
 impl fmt::Write for EncodingWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        key::push_value(self.key, text, self.separators);
+        key::push_escaped_value(self.key, text, self.separators);
         Ok(())
     }
 }

@@ -31,7 +31,7 @@ async fn pin<S: PinStore>(store: &S, held: &Held, transaction: &mut S::Connectio
             // The database has only checked the owner, which stays the same in a handoff to another local task. So
             // check locally that this hold has not ended.
             held.check()?;
-            held.holds().for_each(|hold| hold.pin(pin_check(store), true));
+            held.holds().for_each(|hold| hold.record_pin(pin_check(store), true));
             Ok(())
         }
         Ok(false) => Err(diagnose_pin_failure(held, store.name()).await),
@@ -88,7 +88,7 @@ async fn diagnose_pin_failure(held: &Held, store: &'static str) -> LockError {
                 ours.contains(&record.token.get()) && matches!(record.state, RecordState::Held { .. })
             });
             if !is_held {
-                hold.lose(LossCause::NotOurs);
+                hold.mark_lost(LossCause::NotOurs);
                 return hold.lost_error(LossCause::NotOurs);
             }
         }

@@ -46,6 +46,10 @@ pub(super) fn prepare<'a>(
 ) -> Result<Vec<(&'a str, FencingToken)>, LockError> {
     super::prepare_pin(store.name(), held)?;
     // The application runs the statement, so only the database knows whether it has pinned the lock.
-    held.holds().for_each(|hold| hold.pin(super::pin_check(store), false));
-    Ok(held.holds().flat_map(|hold| hold.last_tokens()).map(|(lease, last)| (&*lease.key, last)).collect())
+    held.holds().for_each(|hold| hold.record_pin(super::pin_check(store), false));
+    Ok(held
+        .holds()
+        .flat_map(|hold| hold.leases_with_last_token())
+        .map(|(lease, last)| (&*lease.key, last))
+        .collect())
 }

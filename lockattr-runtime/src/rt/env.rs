@@ -17,17 +17,17 @@ use crate::time::Moment;
 pub(crate) trait Environment: Send + Sync + fmt::Debug {
     fn now(&self) -> Moment;
     /// Starts the executor if it is not running.
-    fn start(&self) -> io::Result<()>;
+    fn start_executor(&self) -> io::Result<()>;
     /// Runs `work` to completion, whatever happens to the caller. Never blocks.
     fn spawn(&self, work: BoxFuture<'static, ()>);
     /// Ready once the clock has reached `at`.
     fn sleep_until(&self, at: Moment) -> BoxFuture<'static, ()>;
     fn random(&self) -> u64;
-    fn owner(&self) -> Owner;
+    fn generate_owner(&self) -> Owner;
     fn is_forked(&self) -> bool;
     /// Returns `Ok` if the current thread may block on work that it [spawns](Self::spawn), and otherwise the reason why
     /// not.
-    fn may_block(&self) -> Result<(), &'static str>;
+    fn check_blocking_allowed(&self) -> Result<(), &'static str>;
 }
 
 pub(crate) type Env = Arc<dyn Environment>;
@@ -50,7 +50,7 @@ impl SystemEnv {
         if let Some(keeper) = self.keeper.get() {
             return Ok(keeper);
         }
-        let keeper = Keeper::get()?;
+        let keeper = Keeper::get_or_start()?;
         Ok(self.keeper.get_or_init(|| keeper))
     }
 }
@@ -60,7 +60,7 @@ impl Environment for SystemEnv {
         Moment::now()
     }
 
-    fn start(&self) -> io::Result<()> {
+    fn start_executor(&self) -> io::Result<()> {
         self.keeper().map(drop)
     }
 
@@ -84,10 +84,10 @@ impl Environment for SystemEnv {
 
     /// Returns a pseudorandom number. It is only used for jitter, so it may be predictable and needs no system call.
     fn random(&self) -> u64 {
-        random::next(&mut self.rng_state.fetch_add(random::INCREMENT, Ordering::Relaxed))
+        random::next(&mut self.rng_state.fetch_add(random::SPLITMIX_INCREMENT, Ordering::Relaxed))
     }
 
-    fn owner(&self) -> Owner {
+    fn generate_owner(&self) -> Owner {
         Owner::random()
     }
 
@@ -95,8 +95,8 @@ impl Environment for SystemEnv {
         self.fork_guard.is_forked()
     }
 
-    fn may_block(&self) -> Result<(), &'static str> {
-        if keeper::is_current_thread() {
+    fn check_blocking_allowed(&self) -> Result<(), &'static str> {
+        if keeper::is_keeper_thread() {
             return Err("blocking on the keeper thread would deadlock; use another thread");
         }
         Ok(())

@@ -12,13 +12,13 @@ tokio::task_local! {
 }
 
 /// Marks the current thread as an executor, and returns its ID.
-pub(crate) fn mark_current_thread() -> ThreadId {
+pub(crate) fn mark_thread_as_executor() -> ThreadId {
     EXECUTOR_ID.with(|id| *id.get_or_init(|| thread::current().id()))
 }
 
 /// Wraps `work`, which the current thread is about to block on, so that [`blocked_thread`] identifies this thread from
 /// inside `work`.
-pub(crate) fn blocking_on<F: Future>(work: F) -> impl Future<Output = F::Output> {
+pub(crate) fn with_blocked_thread<F: Future>(work: F) -> impl Future<Output = F::Output> {
     BLOCKED_THREAD.scope(EXECUTOR_ID.with(|id| id.get().copied()), work)
 }
 

@@ -22,15 +22,15 @@ impl ForkGuard {
 
 /// A per-process `T`, for use in a `static`. A forked child gets a new one, because the parent's may be locked by a
 /// thread that does not exist in the child.
-pub(crate) struct ProcessLocal<T>(OnceLock<Generation<T>>);
+pub(crate) struct ProcessLocal<T>(OnceLock<PerProcessValue<T>>);
 
-struct Generation<T> {
+struct PerProcessValue<T> {
     fork_guard: ForkGuard,
     value: T,
     child: OnceLock<Box<Self>>,
 }
 
-impl<T: Default> Generation<T> {
+impl<T: Default> PerProcessValue<T> {
     fn new() -> Self {
         Self { fork_guard: ForkGuard::new(), value: T::default(), child: OnceLock::new() }
     }
@@ -43,9 +43,9 @@ impl<T: Default> ProcessLocal<T> {
 
     /// Returns the current process's value.
     pub(crate) fn get(&self) -> &T {
-        let mut generation = self.0.get_or_init(Generation::new);
+        let mut generation = self.0.get_or_init(PerProcessValue::new);
         while generation.fork_guard.is_forked() {
-            generation = generation.child.get_or_init(|| Box::new(Generation::new()));
+            generation = generation.child.get_or_init(|| Box::new(PerProcessValue::new()));
         }
         &generation.value
     }

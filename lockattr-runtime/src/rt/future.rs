@@ -20,7 +20,7 @@ pub(crate) fn race<T, E>(
 }
 
 /// Returns the output of `work`, or `None` if `end` is ready first. `work` is polled first.
-pub(crate) fn run_until<T>(
+pub(crate) fn run_until_cancelled<T>(
     end: impl Future<Output = ()> + Unpin,
     work: impl Future<Output = T> + Unpin,
 ) -> impl Future<Output = Option<T>> + Unpin {
@@ -29,7 +29,7 @@ pub(crate) fn run_until<T>(
 }
 
 /// Waits until either future is ready. `other` is polled first.
-pub(crate) fn first_of(
+pub(crate) fn wait_for_either(
     one: impl Future<Output = ()> + Unpin,
     other: impl Future<Output = ()> + Unpin,
 ) -> impl Future<Output = ()> + Unpin {

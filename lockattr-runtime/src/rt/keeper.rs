@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::fork::ProcessLocal;
-use super::future::first_of;
+use super::future::wait_for_either;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
@@ -31,7 +31,7 @@ thread_local! {
 }
 
 /// Whether the caller runs on the keeper's thread.
-pub(crate) fn is_current_thread() -> bool {
+pub(crate) fn is_keeper_thread() -> bool {
     IS_KEEPER.get()
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Keeper {
 
 impl Keeper {
     /// The keeper of this process, started if there is none. After a fork the child gets its own.
-    pub(crate) fn get() -> io::Result<Arc<Self>> {
+    pub(crate) fn get_or_start() -> io::Result<Arc<Self>> {
         let mut current = CURRENT.get().lock();
         if let Some(keeper) = current.as_ref() {
             return Ok(Arc::clone(keeper));
@@ -109,7 +109,7 @@ impl Keeper {
                 let _context = self.handle.enter();
                 tokio::time::sleep(remaining)
             };
-            first_of(pin!(sleep), resumed).await;
+            wait_for_either(pin!(sleep), resumed).await;
         }
     }
 }

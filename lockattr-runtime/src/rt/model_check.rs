@@ -14,7 +14,7 @@ fn env_var<T: FromStr<Err: Debug>>(name: &str) -> Option<T> {
     std::env::var(name).ok().map(|value| value.parse().unwrap())
 }
 
-pub(crate) fn extra_depth() -> u8 {
+pub(crate) fn extra_depth_from_env() -> u8 {
     env_var("LOCKATTR_MODEL_DEPTH").unwrap_or_default()
 }
 

@@ -16,10 +16,10 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
 /// How early a run may start and still count for a scheduled time.
-const MAX_EARLY: Duration = Duration::from_secs(30);
+const MAX_EARLY_START: Duration = Duration::from_secs(30);
 const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 /// The longest allowed time between two runs: a leap year, plus two hours for daylight saving changes.
-const MAX_GAP: Duration = MAX_WINDOW.saturating_add(Duration::from_secs(2 * 3600));
+const MAX_GAP_BETWEEN_RUNS: Duration = MAX_WINDOW.saturating_add(Duration::from_secs(2 * 3600));
 /// Weekdays and leap years repeat after this many years.
 const CALENDAR_CYCLE_YEARS: u32 = 28;
 const MAX_EXPRESSION_BYTES: usize = 1024;
@@ -121,10 +121,12 @@ impl Schedule {
         let schedule = Self(Arc::new(Inner { crons, zone }));
         let now = Timestamp::now();
         let gap = |time| {
-            schedule.next_after(time).and_then(|next| Some(between(schedule.previous_before(next)?, next)))
+            schedule
+                .next_run_after(time)
+                .and_then(|next| Some(duration_between(schedule.previous_run_before(next)?, next)))
         };
         if (0..CALENDAR_CYCLE_YEARS)
-            .all(|year| gap(now + MAX_WINDOW * year).is_some_and(|gap| gap <= MAX_GAP))
+            .all(|year| gap(now + MAX_WINDOW * year).is_some_and(|gap| gap <= MAX_GAP_BETWEEN_RUNS))
         {
             return Ok(schedule);
         }
@@ -134,11 +136,11 @@ impl Schedule {
     /// Returns how long a call that starts now may wait before its scheduled time is over.
     #[must_use]
     pub fn max_wait(&self) -> Duration {
-        self.window().map_or(Duration::ZERO, |window| window.max_wait)
+        self.current_window().map_or(Duration::ZERO, |window| window.max_wait)
     }
 
     /// The window of the scheduled time that a run belongs to if it starts now.
-    pub(crate) fn window(&self) -> Result<Window, InvalidSchedule> {
+    pub(crate) fn current_window(&self) -> Result<Window, InvalidSchedule> {
         self.window_at(Timestamp::now()).ok_or_else(|| self.too_rare_error())
     }
 
@@ -149,47 +151,51 @@ impl Schedule {
     }
 
     fn window_at(&self, now: Timestamp) -> Option<Window> {
-        let next = self.next_after(now)?;
-        let latest = self.previous_before(next)?;
-        let (current, next) = if now < next - early_allowance(latest, next) {
+        let next = self.next_run_after(now)?;
+        let latest = self.previous_run_before(next)?;
+        let (current, next) = if now < next - allowed_early_start(latest, next) {
             (latest, next)
         } else {
-            (next, self.next_after(next)?)
+            (next, self.next_run_after(next)?)
         };
-        let start = current - early_allowance(self.previous_before(current)?, current);
-        let end = (next - early_allowance(current, next)).min(start + MAX_WINDOW);
-        let length = between(start, end);
-        let offset = between(Timestamp::UNIX_EPOCH, start).as_millis() % length.as_millis();
+        let start = current - allowed_early_start(self.previous_run_before(current)?, current);
+        let end = (next - allowed_early_start(current, next)).min(start + MAX_WINDOW);
+        let length = duration_between(start, end);
+        let offset = duration_between(Timestamp::UNIX_EPOCH, start).as_millis() % length.as_millis();
         let offset = Duration::from_millis(offset.try_into().ok()?);
-        let max_wait = between(now.min(end), end).saturating_sub(early_allowance(current, next));
-        (between(current, next) <= MAX_GAP).then_some(Window { length, offset, max_wait })
+        let max_wait = duration_between(now.min(end), end).saturating_sub(allowed_early_start(current, next));
+        (duration_between(current, next) <= MAX_GAP_BETWEEN_RUNS).then_some(Window {
+            length,
+            offset,
+            max_wait,
+        })
     }
 
-    fn next_after(&self, time: Timestamp) -> Option<Timestamp> {
-        let time = self.zoned(time)?;
+    fn next_run_after(&self, time: Timestamp) -> Option<Timestamp> {
+        let time = self.to_schedule_time_zone(time)?;
         let [one, other] = self.0.crons.each_ref().map(|cron| cron.find_next_occurrence(&time, false).ok());
         Some(one?.timestamp().min(other?.timestamp()))
     }
 
-    fn previous_before(&self, time: Timestamp) -> Option<Timestamp> {
-        let time = self.zoned(time)?;
+    fn previous_run_before(&self, time: Timestamp) -> Option<Timestamp> {
+        let time = self.to_schedule_time_zone(time)?;
         let [one, other] =
             self.0.crons.each_ref().map(|cron| cron.find_previous_occurrence(&time, false).ok());
         Some(one?.timestamp().max(other?.timestamp()))
     }
 
-    fn zoned(&self, time: Timestamp) -> Option<ZonedDateTime> {
+    fn to_schedule_time_zone(&self, time: Timestamp) -> Option<ZonedDateTime> {
         Some(Timestamp::from_second(time.as_second()).ok()?.to_zoned_datetime(self.0.zone.clone()))
     }
 }
 
 /// How long before the scheduled time `current` a run may start and still count for it. This is at most a quarter of
 /// the time since `previous`, so that late runs for `previous` keep most of it.
-fn early_allowance(previous: Timestamp, current: Timestamp) -> Duration {
-    (between(previous, current) / 4).min(MAX_EARLY)
+fn allowed_early_start(previous: Timestamp, current: Timestamp) -> Duration {
+    (duration_between(previous, current) / 4).min(MAX_EARLY_START)
 }
 
-fn between(earlier: Timestamp, later: Timestamp) -> Duration {
+fn duration_between(earlier: Timestamp, later: Timestamp) -> Duration {
     later.duration_since(earlier).unsigned_abs()
 }
 

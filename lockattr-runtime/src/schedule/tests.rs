@@ -14,7 +14,7 @@ fn time(text: &str) -> Timestamp {
 /// The start and end of the window that a store computes at `now`.
 fn window_bounds(schedule: &Schedule, now: Timestamp) -> (Timestamp, Timestamp) {
     let Window { length, offset, max_wait } = schedule.window_at(now).unwrap();
-    let elapsed = between(Timestamp::UNIX_EPOCH + offset, now).as_millis() % length.as_millis();
+    let elapsed = duration_between(Timestamp::UNIX_EPOCH + offset, now).as_millis() % length.as_millis();
     let start = now - Duration::from_millis(elapsed.try_into().unwrap());
     assert!(now + max_wait < start + length);
     (start, start + length)
@@ -28,10 +28,11 @@ fn scheduled_times(expression: &str, from: &str, count: usize) -> String {
         let window = window_bounds(&schedule, start);
         assert_eq!(window.0, start);
         for step in 1..=48 {
-            let now = start + Duration::from_secs(between(start, window.1).as_secs() * step / 48 - 1);
+            let now =
+                start + Duration::from_secs(duration_between(start, window.1).as_secs() * step / 48 - 1);
             assert_eq!(window_bounds(&schedule, now), window, "{expression} at {now}");
         }
-        let scheduled = start + MAX_EARLY;
+        let scheduled = start + MAX_EARLY_START;
         start = window.1;
         scheduled.strftime("%m-%d %H:%M").to_string()
     };

@@ -111,7 +111,7 @@ fn records_after_each_request(record: &RecordData, at: ClockReading) -> Vec<Reco
     let lease = |owner, mode| Lease { mode, waits: TTL, ..Lease::new("k", owner, TTL) };
     let newcomer = Owner::from_uuid(Uuid::max());
     for lease in [
-        Lease { once_per: Some(TTL), ..lease(OWNER, Mode::Exclusive) }.to_unused(),
+        Lease { once_per: Some(TTL), ..lease(OWNER, Mode::Exclusive) }.clone_with_window_unused(),
         lease(MEMBER, Mode::Shared),
         lease(newcomer, Mode::Exclusive),
         lease(newcomer, Mode::Permits(2.try_into().expect("it is not zero"))),

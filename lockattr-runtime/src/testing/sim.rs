@@ -75,7 +75,7 @@ impl SimMachine {
                 drift_ppm: 0,
                 paused: false,
                 paused_tasks: Vec::new(),
-                rng: seed ^ random::INCREMENT,
+                rng: seed ^ random::SPLITMIX_INCREMENT,
             }),
             jumped: Notify::new(),
         }))
@@ -121,7 +121,7 @@ impl SimMachine {
 
     /// Runs `work` on this machine. It is not polled while the machine is paused.
     pub fn run<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        OnMachine { machine: self.clone(), work: Box::pin(work) }
+        PausableFuture { machine: self.clone(), work: Box::pin(work) }
     }
 
     /// Returns the machine's next random number (splitmix64).
@@ -150,12 +150,12 @@ impl fmt::Debug for SimMachine {
     }
 }
 
-struct OnMachine<F> {
+struct PausableFuture<F> {
     machine: SimMachine,
     work: Pin<Box<F>>,
 }
 
-impl<F: Future> Future for OnMachine<F> {
+impl<F: Future> Future for PausableFuture<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
@@ -175,7 +175,7 @@ impl Environment for SimMachine {
         Self::now(self)
     }
 
-    fn start(&self) -> io::Result<()> {
+    fn start_executor(&self) -> io::Result<()> {
         Ok(())
     }
 
@@ -198,7 +198,7 @@ impl Environment for SimMachine {
                 // Tokio's timers have a resolution of one millisecond. If this machine's clock is slow and has not
                 // reached `at` afterwards, the loop sleeps again.
                 let sleep = tokio::time::sleep(remaining.max(Duration::from_millis(1)));
-                crate::rt::future::first_of(pin!(jumped), pin!(sleep)).await;
+                crate::rt::future::wait_for_either(pin!(jumped), pin!(sleep)).await;
             }
         })
     }
@@ -207,7 +207,7 @@ impl Environment for SimMachine {
         self.chance()
     }
 
-    fn owner(&self) -> Owner {
+    fn generate_owner(&self) -> Owner {
         let bytes = Uuid::from_u64_pair(self.chance(), self.chance()).into_bytes();
         Owner::from_uuid(uuid::Builder::from_random_bytes(bytes).into_uuid())
     }
@@ -216,7 +216,7 @@ impl Environment for SimMachine {
         false
     }
 
-    fn may_block(&self) -> Result<(), &'static str> {
+    fn check_blocking_allowed(&self) -> Result<(), &'static str> {
         Err("a simulated locker cannot block; use its async methods")
     }
 }

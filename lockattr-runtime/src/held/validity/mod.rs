@@ -14,7 +14,7 @@ use crate::time::{Moment, valid_until};
 
 /// The body is stopped at least this long before the lease expires in the store, so that it has ended when the next
 /// holder starts.
-const MIN_MARGIN: Duration = Duration::from_millis(50);
+const MIN_EXPIRY_SAFETY_MARGIN: Duration = Duration::from_millis(50);
 /// The delay after the first failed renewal.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 
@@ -64,7 +64,7 @@ pub(crate) struct Validity {
 
 impl Validity {
     /// Starts a lease whose request was sent at `sent`, and whose response arrived at `now` and reported `remaining`.
-    pub(crate) fn granted(
+    pub(crate) fn from_grant(
         policy: LeasePolicy,
         sent: Moment,
         now: Moment,
@@ -90,12 +90,12 @@ impl Validity {
 
     /// The moment from which the lease counts as lost.
     pub(crate) fn deadline(&self) -> Moment {
-        self.lease_deadline().min(self.max_hold_deadline)
+        self.deadline_ignoring_max_hold().min(self.max_hold_deadline)
     }
 
     /// The moment from which the lease counts as lost unless it is renewed. Unlike `deadline`, this ignores `max_hold`.
-    fn lease_deadline(&self) -> Moment {
-        self.valid_until - (self.granted_ttl / 10).max(MIN_MARGIN)
+    fn deadline_ignoring_max_hold(&self) -> Moment {
+        self.valid_until - (self.granted_ttl / 10).max(MIN_EXPIRY_SAFETY_MARGIN)
     }
 
     pub(crate) fn has_max_hold(&self) -> bool {
@@ -112,7 +112,7 @@ impl Validity {
     }
 
     /// Updates and returns the status at `now`. A loss is final.
-    pub(crate) fn check(&mut self, now: Moment) -> Status {
+    pub(crate) fn refresh_status(&mut self, now: Moment) -> Status {
         if self.status == Status::Held && now >= self.deadline() {
             let cause = if now >= self.max_hold_deadline { LossCause::MaxHold } else { self.expiry_cause };
             self.status = Status::Lost(cause);
@@ -127,8 +127,8 @@ impl Validity {
     }
 
     /// Whether a renewal is due at `now`, or else when to check again.
-    pub(crate) fn due(&mut self, now: Moment) -> RenewalDue {
-        if self.check(now) != Status::Held {
+    pub(crate) fn check_renewal_due(&mut self, now: Moment) -> RenewalDue {
+        if self.refresh_status(now) != Status::Held {
             RenewalDue::Nothing
         } else if self.renew_at <= now {
             RenewalDue::Renew
@@ -145,8 +145,14 @@ impl Validity {
 
     /// Applies a successful renewal that was sent at `sent`. Returns whether it was late, with less than a fifth of the
     /// lease left.
-    pub(crate) fn renewed(&mut self, sent: Moment, now: Moment, remaining: Duration, random: u64) -> bool {
-        if self.check(now) != Status::Held {
+    pub(crate) fn record_renewal(
+        &mut self,
+        sent: Moment,
+        now: Moment,
+        remaining: Duration,
+        random: u64,
+    ) -> bool {
+        if self.refresh_status(now) != Status::Held {
             return false;
         }
         let late = now.until(self.valid_until) < self.granted_ttl / 5;
@@ -157,7 +163,7 @@ impl Validity {
 
     /// Brings the first renewal forward. `shorten` receives the planned time from the acquisition to that renewal, and
     /// returns the time to use instead.
-    pub(crate) fn renew_early(&mut self, shorten: impl FnOnce(Duration) -> Duration) {
+    pub(crate) fn bring_first_renewal_forward(&mut self, shorten: impl FnOnce(Duration) -> Duration) {
         if self.policy.renews {
             self.renew_at = self.acquired_at + shorten(self.acquired_at.until(self.renew_at));
         }
@@ -169,7 +175,7 @@ impl Validity {
     }
 
     /// Schedules a retry. A failed renewal is not a loss: it is retried until the deadline.
-    pub(crate) fn renewal_failed(&mut self, now: Moment, random: u64) {
+    pub(crate) fn record_renewal_failure(&mut self, now: Moment, random: u64) {
         let max = self.granted_ttl / 12;
         let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(10)).min(max);
         self.failures += 1;
@@ -185,7 +191,7 @@ impl Validity {
     }
 
     /// Marks the lease as lost at `now` for this reason, unless it was lost or closed before.
-    pub(crate) fn lose(&mut self, cause: LossCause, now: Moment) {
+    pub(crate) fn mark_lost(&mut self, cause: LossCause, now: Moment) {
         if self.status == Status::Held {
             (self.status, self.lost_at) = (Status::Lost(cause), now);
         }
@@ -193,8 +199,8 @@ impl Validity {
 
     /// Records that the application has a statement that may pin the lease at any time.
     #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
-    pub(crate) fn on_pin_statement(&mut self) {
-        self.pin.on_statement();
+    pub(crate) fn record_possible_pin(&mut self) {
+        self.pin.record_possible_pin();
     }
 
     /// Records that a transaction of the application pinned the lease at `now`.
@@ -216,13 +222,15 @@ impl Validity {
     pub(crate) fn pinned_until(&self) -> Option<Moment> {
         let Status::Lost(cause) = self.status else { return None };
         let exclusive_until = match cause {
-            LossCause::Expired | LossCause::MaxHold | LossCause::ShutDown => self.valid_until - MIN_MARGIN,
+            LossCause::Expired | LossCause::MaxHold | LossCause::ShutDown => {
+                self.valid_until - MIN_EXPIRY_SAFETY_MARGIN
+            }
             LossCause::NotOurs => Moment::default(),
             LossCause::RenewalDied | LossCause::GivenBack => return None,
         };
         // Even a pin must not let a body that hangs in its transaction outlast `max_hold` forever. Such a body gets
         // until the lease's deadline to commit.
-        let last = self.max_hold_deadline.max(self.lease_deadline());
+        let last = self.max_hold_deadline.max(self.deadline_ignoring_max_hold());
         self.pin.pinned_until(self.lost_at, exclusive_until).map(|until| until.min(last))
     }
 
@@ -239,8 +247,8 @@ impl Validity {
     }
 
     /// Marks the lease as being released. Returns the previous status.
-    pub(crate) fn close(&mut self, now: Moment) -> Status {
-        let before = self.check(now);
+    pub(crate) fn mark_closed(&mut self, now: Moment) -> Status {
+        let before = self.refresh_status(now);
         if before == Status::Held {
             self.status = Status::Closed;
         }
@@ -252,12 +260,12 @@ impl Validity {
         self.status == Status::Held
             && self.policy.renews
             && now < self.max_hold_deadline
-            && now.until(self.lease_deadline()) >= self.policy.ttl / 2
+            && now.until(self.deadline_ignoring_max_hold()) >= self.policy.ttl / 2
     }
 
     /// The validity for the task that receives the lease in a handoff at `now`, with that task's `policy`. The lease's
     /// expiry and the time of its next renewal are unchanged.
-    pub(crate) fn handed_off(&self, policy: LeasePolicy, now: Moment) -> Self {
+    pub(crate) fn for_next_task(&self, policy: LeasePolicy, now: Moment) -> Self {
         let ends_at = policy.max_hold.map_or(Moment::NEVER, |max| now + max);
         Self { policy, acquired_at: now, max_hold_deadline: ends_at, ..self.clone() }
     }
@@ -269,7 +277,7 @@ impl Validity {
         if self.policy.renews {
             // Normally renew after a third of the lease. But a repeated request may return a lease with little time
             // left, which must be renewed sooner to stay ahead of its deadline.
-            let in_time = sent.until(self.lease_deadline()) * 2 / 3;
+            let in_time = sent.until(self.deadline_ignoring_max_hold()) * 2 / 3;
             self.renew_at = sent + percent_of((self.granted_ttl / 3).min(in_time), 90 + random % 21);
         }
     }

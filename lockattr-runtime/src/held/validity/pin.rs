@@ -14,10 +14,10 @@ use crate::time::Moment;
 const COMMIT_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How long a pin is trusted after the store last confirmed it. The store is polled far more often, so a longer silence
 /// means that it is unreachable.
-const PIN_TTL: Duration = Duration::from_secs(5);
+const PIN_CONFIRMATION_TTL: Duration = Duration::from_secs(5);
 /// The minimum time allowed for the first check of a pin after a loss. It matters if the process was paused, because
 /// the last confirmation is then already too old.
-const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const FIRST_PIN_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct PinState {
@@ -32,7 +32,7 @@ pub(super) struct PinState {
 
 impl PinState {
     #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
-    pub(super) fn on_statement(&mut self) {
+    pub(super) fn record_possible_pin(&mut self) {
         self.has_statement = true;
     }
 
@@ -62,9 +62,9 @@ impl PinState {
     pub(super) fn pinned_until(&self, lost_at: Moment, exclusive_until: Moment) -> Option<Moment> {
         match (self.confirmed_at, self.ended_at) {
             (Some(_), Some(ended)) => Some(ended + COMMIT_GRACE_PERIOD),
-            (Some(seen), None) => {
-                Some((seen + PIN_TTL).max(lost_at + FIRST_CHECK_TIMEOUT).max(exclusive_until))
-            }
+            (Some(seen), None) => Some(
+                (seen + PIN_CONFIRMATION_TTL).max(lost_at + FIRST_PIN_CHECK_TIMEOUT).max(exclusive_until),
+            ),
             // No pin was ever confirmed, so the body may only run while the lease itself still excludes other holders.
             (None, Some(ended)) => Some((ended + COMMIT_GRACE_PERIOD).min(exclusive_until)),
             (None, None) => self.has_statement.then_some(exclusive_until),
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn an_unconfirmed_pin_statement_does_not_extend_the_body_past_the_lease() {
         let mut pin = PinState::default();
-        pin.on_statement();
+        pin.record_possible_pin();
         assert_eq!(pin.pinned_until(LOST_AT, after_loss(6)), Some(after_loss(6)));
         let mut never_run = pin.clone();
         never_run.on_ended(after_loss(0));

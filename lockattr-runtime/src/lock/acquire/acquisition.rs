@@ -18,11 +18,11 @@ use crate::lock::locker::Locker;
 use crate::lock::scope;
 use crate::lock::state::handoff_budget;
 use crate::lock::state::queue::QueuePosition;
-use crate::lock::state::retry::{AttemptOutcome, GiveUpReason, LONG_WAIT, NextStep, Retry};
+use crate::lock::state::retry::{AttemptOutcome, GiveUpReason, LONG_WAIT_THRESHOLD, Retry, RetryDecision};
 use crate::lock::state::table::OfferExpired;
 use crate::observe;
 use crate::options::Wait;
-use crate::rt::future::run_until;
+use crate::rt::future::run_until_cancelled;
 use crate::store::contract::Feature;
 use crate::store::waiting::WaitParams;
 use crate::time::Moment;
@@ -75,7 +75,7 @@ impl<'a> Acquisition<'a> {
             return Err(LockError::Forked { locked: self.request.names[0].clone() });
         }
         self.check_open()?;
-        renewal::start(shared)
+        renewal::start_renewal_task(shared)
     }
 
     /// Fails if the running body already holds one of the keys, since the call would then wait for its own caller.
@@ -133,7 +133,7 @@ impl<'a> Acquisition<'a> {
             && self.claim.as_ref().is_some_and(Claim::is_queued);
         let claim =
             self.claim_for_attempt(attempt.as_ref().map_or(1, |attempt| self.token_block_size(attempt)));
-        let entry_ttl = if is_displaced { Duration::ZERO } else { self.retry.entry_ttl(sent) };
+        let entry_ttl = if is_displaced { Duration::ZERO } else { self.retry.queue_entry_ttl(sent) };
         let join = attempt.map(|QueuePosition { is_front, .. }| WaitParams {
             waiting: Waiting::new(self.watch_id(), sent, entry_ttl),
             started: self.request.started,
@@ -148,7 +148,8 @@ impl<'a> Acquisition<'a> {
             .map(|queued| (&queued.waiter.notify, &mut queued.store_entries))
             .unzip();
         let result = {
-            let limit = shared.adjusted_timeout(self.retry.attempt_timeout(sent), claim.leases());
+            let limit =
+                shared.extend_timeout_for_slow_store(self.retry.attempt_timeout(sent), claim.leases());
             let request =
                 pin!(send(shared, claim.leases(), entries.zip(join), limit, self.retry.queue_timeout(sent)));
             let granted = pin!(async {
@@ -159,7 +160,7 @@ impl<'a> Acquisition<'a> {
                     notify.notified().await;
                 }
             });
-            run_until(granted, request).await?
+            run_until_cancelled(granted, request).await?
         };
         let has_timed_out = result.is_none();
         let (outcome, tokens) = self.history.record(shared, claim.leases(), sent, result);
@@ -190,11 +191,16 @@ impl<'a> Acquisition<'a> {
         let same = self.claim.take().filter(|claim| !claim.is_idle() || claim.has_tokens(tokens));
         let mut claim = same.unwrap_or_else(|| {
             let wake = self.queue_handle.as_ref().map(|queued| Arc::clone(&queued.waiter.notify));
-            Claim::new(shared, self.request.leases(shared.env.owner(), tokens), &self.request.names[0], wake)
+            Claim::new(
+                shared,
+                self.request.leases(shared.env.generate_owner(), tokens),
+                &self.request.names[0],
+                wake,
+            )
         });
         if let Some(queued) = self.queue_handle.as_ref().filter(|_| self.request.keys.len() > 1) {
             let now = shared.env.now();
-            claim.set_ranks(|index| queued.waiter.rank(index, now));
+            claim.set_ranks(|index| queued.waiter.key_rank(index, now));
         }
         claim
     }
@@ -221,20 +227,20 @@ impl<'a> Acquisition<'a> {
         outcome: AttemptOutcome,
         sent: Moment,
         now: Moment,
-    ) -> Result<NextStep, LockError> {
+    ) -> Result<RetryDecision, LockError> {
         if let Some(other) = self.history.mode_conflict.take() {
             return Err(self.request.mode_conflict_error(other));
         }
         match (outcome, &self.history.last_error) {
             // The error is lasting, so the next attempt would fail in the same way.
             (AttemptOutcome::Failed { .. }, Some(failure)) if failure.is_lasting() => {
-                Ok(NextStep::GiveUp(GiveUpReason::Store))
+                Ok(RetryDecision::GiveUp(GiveUpReason::Store))
             }
             // A leader election has no deadline, so it would retry a permanent error forever and never report it.
             (AttemptOutcome::Failed { .. }, Some(failure))
                 if self.request.options.is_campaign && !failure.is_retryable() =>
             {
-                Ok(NextStep::GiveUp(GiveUpReason::Store))
+                Ok(RetryDecision::GiveUp(GiveUpReason::Store))
             }
             (AttemptOutcome::Failed { rolled_back }, Some(failure))
                 if failure.is_retryable() && failure.retry_after().is_some() =>
@@ -242,7 +248,7 @@ impl<'a> Acquisition<'a> {
                 Ok(self.retry.on_throttled(now, failure, rolled_back, self.locker.shared.env.random()))
             }
             (AttemptOutcome::Held { remaining, .. }, _) if self.has_succeeded_elsewhere(remaining, now) => {
-                Ok(NextStep::GiveUp(GiveUpReason::Busy))
+                Ok(RetryDecision::GiveUp(GiveUpReason::Busy))
             }
             _ => Ok(self.retry.on_outcome(sent, now, outcome, self.locker.shared.env.random())),
         }
@@ -282,7 +288,7 @@ impl<'a> Acquisition<'a> {
         let (shared, LockRequest { names, started, .. }) = (&self.locker.shared, &self.request);
         let waited = shared.env.now().since(*started);
         if let Some((index, blocker)) = &self.history.blocked_by
-            && waited >= LONG_WAIT
+            && waited >= LONG_WAIT_THRESHOLD
             && !self.request.options.is_campaign
             && blocker.window.is_none()
             && !std::mem::replace(&mut self.long_wait_logged, true)

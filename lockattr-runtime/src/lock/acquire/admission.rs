@@ -9,14 +9,14 @@ use super::acquisition::Acquisition;
 use crate::error::StoreError;
 use crate::held::validity::Validity;
 use crate::lock::engine::renewal;
-use crate::lock::state::limiter::{Rate, RequestCost};
-use crate::lock::state::retry::{AttemptOutcome, uniform};
+use crate::lock::state::limiter::{RatePerHour, RequestCost};
+use crate::lock::state::retry::{AttemptOutcome, random_duration_up_to};
 use crate::time::Moment;
 
 const OVERLOAD_ADVICE: &str =
     "hold fewer locks at once, use a longer `expires`, or use a faster or closer store";
 
-fn is_near_limit(renewal_rate: Rate, capacity: Rate) -> bool {
+fn is_near_limit(renewal_rate: RatePerHour, capacity: RatePerHour) -> bool {
     renewal_rate >= capacity / 3 * 2
 }
 
@@ -30,7 +30,7 @@ impl Acquisition<'_> {
     /// Whether renewals are queued, and the held locks already need at least two thirds of the measured throughput.
     pub(super) fn is_near_capacity(&self) -> bool {
         let shared = &self.locker.shared;
-        let throughput = shared.renewals.first_attempts.throughput_if_queued();
+        let throughput = shared.renewal_limiters.first_attempts.throughput_if_backlogged();
         throughput
             .is_some_and(|throughput| is_near_limit(shared.leases.held_keys_and_renewal_rate().1, throughput))
     }
@@ -46,12 +46,12 @@ impl Acquisition<'_> {
             (shared.env.now() + leases[0].ttl, self.retry.attempt_timeout(shared.env.now()));
         let renewal = async {
             let cost = RequestCost { keys: leases.len() as u64, renewal_rate: 0, deadline, timeout };
-            let mut slot = shared.renewals.first_attempts.enter(&shared.env, cost);
-            while let Some(ready) = slot.ready.clone().filter(|_| !slot.try_start(timeout)) {
+            let mut slot = shared.renewal_limiters.first_attempts.admit_or_enqueue(&shared.env, cost);
+            while let Some(ready) = slot.ready.clone().filter(|_| !slot.try_leave_queue(timeout)) {
                 ready.notified().await;
             }
             let sent = shared.env.now();
-            renewal::renew_all(shared, leases).await.inspect(|_| slot.succeeded(sent, shared.env.now()))
+            renewal::renew_all(shared, leases).await.inspect(|_| slot.record_success(sent, shared.env.now()))
         };
         let response = shared.with_timeout(timeout, pin!(renewal)).await;
         let error = match (response, self.overload_message(shared.env.now())) {
@@ -75,7 +75,7 @@ impl Acquisition<'_> {
 
     fn overload_message(&self, now: Moment) -> Option<String> {
         let shared = &self.locker.shared;
-        let capacity = shared.renewals.capacity_if_saturated(now)?;
+        let capacity = shared.renewal_limiters.throughput_if_overloaded(now)?;
         let (keys, renewal_rate) = shared.leases.held_keys_and_renewal_rate();
         // If the store can serve many more renewals than the held locks need, the queued renewals were left by a stall
         // and are about to drain. That is not overload.
@@ -99,7 +99,9 @@ impl Acquisition<'_> {
         let shared = &self.locker.shared;
         if shared.leases.holds_many_keys() {
             let keys = u32::try_from(self.request.keys.len()).unwrap_or(u32::MAX);
-            validity.renew_early(|interval| uniform(interval / keys, shared.env.random()));
+            validity.bring_first_renewal_forward(|interval| {
+                random_duration_up_to(interval / keys, shared.env.random())
+            });
         }
     }
 }

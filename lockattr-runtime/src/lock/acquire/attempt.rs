@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark};
 use crate::lock::engine::inner::LockerInner;
-use crate::lock::state::queue::{Blocker, ExhaustedWindow, LastResponse};
+use crate::lock::state::queue::{BusyReason, ExhaustedWindow, LastResponse};
 use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout};
 use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
@@ -34,7 +34,7 @@ pub(super) fn send<'a>(
         Some((entries, join)) => Box::pin(shared.wait_client.join(entries, leases, join)),
         None => Box::pin(shared.wait_client.attempt(leases, None)),
     };
-    let request = shared.throttle.apply(&shared.env, limit, request);
+    let request = shared.throttle.limit_request(&shared.env, limit, request);
     await_response(shared, leases, limit, queue_timeout::scope(max_queued, request))
 }
 
@@ -47,15 +47,16 @@ fn await_response<'a, T>(
     limit: Duration,
     mut request: impl Future<Output = Result<T, StoreError>> + Unpin,
 ) -> impl Future<Output = Option<Result<T, StoreError>>> {
-    let (sent, before) = (shared.env.now(), shared.responses.load(Ordering::Relaxed));
+    let (sent, before) = (shared.env.now(), shared.successful_responses.load(Ordering::Relaxed));
     let (mut timer, mut is_extended) = (shared.env.sleep_until(sent + limit), false);
     poll_fn(move |cx| {
         if let Poll::Ready(response) = Pin::new(&mut request).poll(cx) {
-            shared.responses.fetch_add(response.is_ok().into(), Ordering::Relaxed);
+            shared.successful_responses.fetch_add(response.is_ok().into(), Ordering::Relaxed);
             return Poll::Ready(Some(response));
         }
         while timer.as_mut().poll(cx).is_ready() {
-            if std::mem::replace(&mut is_extended, true) || shared.responses.load(Ordering::Relaxed) == before
+            if std::mem::replace(&mut is_extended, true)
+                || shared.successful_responses.load(Ordering::Relaxed) == before
             {
                 return Poll::Ready(None);
             }
@@ -68,7 +69,7 @@ fn await_response<'a, T>(
 /// What a call's attempts have found so far, for the error, the log and the waiters behind this one.
 #[derive(Default)]
 pub(super) struct AttemptHistory {
-    pub(super) blocked_by: Option<(usize, Blocker)>,
+    pub(super) blocked_by: Option<(usize, BusyReason)>,
     /// The previous holder of the granted key, if that holder's lease expired without a release.
     pub(super) taken_over_from: Option<Arc<Holder>>,
     pub(super) next_poll: Option<NextPoll>,
@@ -121,7 +122,7 @@ impl AttemptHistory {
                     }
                     _ => (None, wakeup),
                 };
-                self.blocked_by = Some((index, Blocker { holder, window }));
+                self.blocked_by = Some((index, BusyReason { holder, window }));
                 AttemptOutcome::Held { remaining, rolled_back: index > 0 || is_multi_step, wakeup }
             }
             Some(Ok(AcquiredMany::OtherMode { index, mode, holder })) => {
@@ -168,7 +169,7 @@ impl AttemptHistory {
             (
                 AttemptOutcome::Held { remaining: Duration::ZERO, .. },
                 _,
-                Some((index, Blocker { holder: None, .. })),
+                Some((index, BusyReason { holder: None, .. })),
             ) if self.next_poll.is_some() => (Some(*index), LastResponse::None),
             (AttemptOutcome::Held { .. }, _, Some((index, blocker))) if self.mode_conflict.is_none() => {
                 (Some(*index), LastResponse::Busy(blocker.clone()))

@@ -19,7 +19,7 @@ use self::request::LockRequest;
 use super::engine::inner::LockerInner;
 use super::guard::Guard;
 use super::locker::Locker;
-use super::state::retry::{GiveUpReason, NextStep};
+use super::state::retry::{GiveUpReason, RetryDecision};
 use crate::error::{LockError, Locked};
 use crate::observe;
 use crate::options::{LockOptions, Wait};
@@ -73,7 +73,7 @@ impl Locker {
         acquisition.check_deadlock()?;
         let (claim, grant) = loop {
             acquisition.wait_for_attempt().await?;
-            let (sent, releases_before) = (shared.env.now(), shared.leases.finished_releases());
+            let (sent, releases_before) = (shared.env.now(), shared.leases.finished_release_count());
             if let Some(offer) = acquisition.take_offer(sent) {
                 break offer;
             }
@@ -86,25 +86,25 @@ impl Locker {
             }
             let now = shared.env.now();
             let next = acquisition.next_step(outcome, sent, now)?;
-            if let NextStep::Acquired(validity) = &next
+            if let RetryDecision::Acquired(validity) = &next
                 && let Some(accepted) = acquisition.accept_grant(validity.clone(), tokens, now)
             {
                 break accepted;
             }
             acquisition.end_attempt(outcome, sent, now);
             match next {
-                NextStep::Acquired(_) => {}
-                NextStep::Retry { at, new_owner } => {
+                RetryDecision::Acquired(_) => {}
+                RetryDecision::Retry { at, new_owner } => {
                     acquisition.log_attempt(outcome);
                     if new_owner {
                         acquisition.discard_claim().await;
                     }
                     acquisition.schedule_retry(outcome, at);
                 }
-                NextStep::GiveUp(GiveUpReason::Busy) if !acquisition.has_waited_for_own_release => {
+                RetryDecision::GiveUp(GiveUpReason::Busy) if !acquisition.has_waited_for_own_release => {
                     Box::pin(acquisition.wait_for_own_release(outcome, releases_before)).await?;
                 }
-                NextStep::GiveUp(reason) => return Err(acquisition.give_up_error(reason)),
+                RetryDecision::GiveUp(reason) => return Err(acquisition.give_up_error(reason)),
             }
         };
         acquisition.into_guard(claim, grant)
@@ -125,7 +125,7 @@ impl Drop for CancelGuard<'_> {
         if self.shared.env.is_forked() {
             return;
         }
-        self.shared.report_waiters();
+        self.shared.update_waiter_gauge();
         if self.armed {
             let waited = self.shared.env.now().since(self.started);
             observe::acquire_cancelled(self.name, self.shared.store.name(), waited);

@@ -10,7 +10,7 @@ use crate::held::validity::LeasePolicy;
 use crate::key;
 use crate::lease::{Holder, Lease, Mode, Owner};
 use crate::lock::locker::Locker;
-use crate::lock::state::queue::{Blocker, HandoffRequirements, KeySet};
+use crate::lock::state::queue::{BusyReason, HandoffRequirements, KeySet};
 use crate::options::{LockOptions, Wait};
 use crate::store::contract::Feature;
 use crate::time::Moment;
@@ -53,7 +53,7 @@ impl<'a> LockRequest<'a> {
             });
         };
         for name in &names {
-            key::check(name.key())
+            key::validate(name.key())
                 .map_err(|reason| LockError::InvalidKey { locked: name.clone(), reason })?;
         }
         // Sort the keys in the byte order of their stored form. For a single key, which is the usual case,
@@ -100,8 +100,8 @@ impl<'a> LockRequest<'a> {
     }
 
     /// The `Busy` error for a request that gives up at `now`, because `blocker` still blocks the key at `index`.
-    pub(crate) fn busy_error(&self, index: usize, blocker: Blocker, now: Moment) -> LockError {
-        let Blocker { holder, window } = blocker;
+    pub(crate) fn busy_error(&self, index: usize, blocker: BusyReason, now: Moment) -> LockError {
+        let BusyReason { holder, window } = blocker;
         let used_window = window.map(|window| {
             let length = self.options.once_per.unwrap_or_default();
             let last_holder = window.last_holder.clone();

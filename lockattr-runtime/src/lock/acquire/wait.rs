@@ -17,11 +17,11 @@ use crate::lock::engine::claim::Claim;
 use crate::lock::engine::inner::LockerInner;
 use crate::lock::engine::wakeups;
 use crate::lock::scope;
-use crate::lock::state::queue::{Blocker, LastResponse, QueueClass, Waiter, WaiterStatus};
-use crate::lock::state::retry::{self, AttemptOutcome, GiveUpReason, full_jitter};
+use crate::lock::state::queue::{BusyReason, LastResponse, QueueClass, Waiter, WaiterStatus};
+use crate::lock::state::retry::{self, AttemptOutcome, GiveUpReason, jittered_backoff};
 use crate::lock::state::table::Offer;
 use crate::rt::executor;
-use crate::rt::future::first_of;
+use crate::rt::future::wait_for_either;
 use crate::store::contract::Feature;
 use crate::store::waiting::WaitlistEntries;
 use crate::time::Moment;
@@ -46,7 +46,7 @@ pub(super) struct QueueHandle<'a> {
 
 impl<'a> QueueHandle<'a> {
     pub(super) fn new(shared: &'a Arc<LockerInner>, request: &LockRequest<'_>) -> Self {
-        executor::mark_current_thread();
+        executor::mark_thread_as_executor();
         let window = request.options.once_per.map(|length| (length, request.options.window_offset));
         let class = QueueClass { is_blocking: executor::blocked_thread().is_some(), window };
         let outer_keys = scope::held_keys(shared.store_id());
@@ -63,9 +63,11 @@ impl<'a> QueueHandle<'a> {
     /// Takes the lease that the previous task has handed off to this one, if enough of its TTL remains.
     pub(super) fn take_handoff(&self, policy: LeasePolicy, now: Moment) -> Option<(Claim, Grant)> {
         let owner = self.waiter.take_handoff(&self.shared.wait_queues)?;
-        let Ok(Some(Offer::Handoff(hold, grant))) = self.shared.leases.accept(owner) else { return None };
+        let Ok(Some(Offer::Handoff(hold, grant))) = self.shared.leases.accept_grant(owner) else {
+            return None;
+        };
         let claim = Claim::from_handoff(self.shared, &hold);
-        let validity = grant.validity.handed_off(policy, now);
+        let validity = grant.validity.for_next_task(policy, now);
         grant.validity.can_hand_off(now).then_some((claim, Grant { validity, ..grant }))
     }
 }
@@ -77,8 +79,8 @@ impl Drop for QueueHandle<'_> {
         if self.shared.env.is_forked() {
             return;
         }
-        if let Some(owner) = self.waiter.leave(&self.shared.wait_queues, self.shared.env.now())
-            && let Ok(Some(Offer::Handoff(hold, _))) = self.shared.leases.accept(owner)
+        if let Some(owner) = self.waiter.leave_all_queues(&self.shared.wait_queues, self.shared.env.now())
+            && let Ok(Some(Offer::Handoff(hold, _))) = self.shared.leases.accept_grant(owner)
         {
             drop(Claim::from_handoff(self.shared, &hold));
         }
@@ -102,21 +104,25 @@ impl Acquisition<'_> {
             let sleep = shared.env.sleep_until(until);
             match &self.queue_handle {
                 Some(queued) => {
-                    first_of(pin!(closed), first_of(pin!(queued.waiter.notify.notified()), sleep)).await;
+                    wait_for_either(
+                        pin!(closed),
+                        wait_for_either(pin!(queued.waiter.notify.notified()), sleep),
+                    )
+                    .await;
                 }
-                None => first_of(pin!(closed), sleep).await,
+                None => wait_for_either(pin!(closed), sleep).await,
             }
         }
     }
 
     fn count_as_waiting(&mut self) -> Result<(), LockError> {
         let (shared, Some(queued)) = (&self.locker.shared, &mut self.queue_handle) else { return Ok(()) };
-        let counted = queued.waiter.count_as_waiting(&shared.wait_queues, self.locker.max_waiters);
+        let counted = queued.waiter.try_increment_waiter_count(&shared.wait_queues, self.locker.max_waiters);
         if counted
             .map_err(|waiting| LockError::QueueFull { locked: self.request.names[0].clone(), waiting })?
         {
-            shared.report_waiters();
-            wakeups::start(shared);
+            shared.update_waiter_gauge();
+            wakeups::start_listener(shared);
         }
         Ok(())
     }
@@ -132,8 +138,8 @@ impl Acquisition<'_> {
             if self.claim.as_ref().is_some_and(Claim::has_offer) {
                 return Ok(None);
             }
-            let (status, recheck) = queued.waiter.poll(&shared.wait_queues, now, deadline);
-            queued.store_entries.retain_reserved(|index| queued.waiter.is_queued_at(index));
+            let (status, recheck) = queued.waiter.poll_status(&shared.wait_queues, now, deadline);
+            queued.store_entries.retain_reserved(|index| queued.waiter.is_queued_for_key(index));
             let due = match status {
                 WaiterStatus::Handoff => return Ok(None),
                 WaiterStatus::Ready { is_woken, is_held_locally } => {
@@ -145,7 +151,7 @@ impl Acquisition<'_> {
                     } else if is_woken {
                         self.next_attempt.at = self.next_attempt.at.min(self.next_attempt.wakeable_from);
                     }
-                    if self.next_attempt.at <= now && queued.waiter.advance() {
+                    if self.next_attempt.at <= now && queued.waiter.advance_to_next_queue() {
                         continue;
                     }
                     self.next_attempt.at
@@ -196,7 +202,7 @@ impl Acquisition<'_> {
         self.next_attempt = NextAttempt { at, wakeable_from: now };
         if let Some(poll) = self.history.next_poll {
             self.next_attempt.at = (now + poll.after).min(deadline);
-            if !shared.leases.releasing(&self.request.keys[*index]).is_empty() {
+            if !shared.leases.owners_releasing_key(&self.request.keys[*index]).is_empty() {
                 self.next_attempt.at =
                     self.next_attempt.at.max(retry_time_behind_local_holder(shared, now, deadline));
             } else if !poll.wakes_on_release {
@@ -207,7 +213,7 @@ impl Acquisition<'_> {
             // The store has acquired the keys before the blocked one and released them again, which sends wakeups.
             // Ignore wakeups for a short random time, or two such calls would wake each other forever.
             self.next_attempt.wakeable_from =
-                self.next_attempt.wakeable_from.max(now + full_jitter(0, shared.env.random()));
+                self.next_attempt.wakeable_from.max(now + jittered_backoff(0, shared.env.random()));
         }
     }
 
@@ -228,21 +234,22 @@ impl Acquisition<'_> {
         // share even if the named holder is another process.
         let is_shared = self.request.mode != Mode::Exclusive;
         let releasing = match &self.history.blocked_by {
-            Some((index, Blocker { holder: Some(holder), .. })) if is_shared || is_ours(holder) => {
-                shared.leases.releasing(&self.request.keys[*index])
+            Some((index, BusyReason { holder: Some(holder), .. })) if is_shared || is_ours(holder) => {
+                shared.leases.owners_releasing_key(&self.request.keys[*index])
             }
             _ => return Err(self.give_up_error(GiveUpReason::Busy)),
         };
-        let timeout = |claim: &Claim| shared.adjusted_timeout(OWN_RELEASE_TIMEOUT, claim.leases());
+        let timeout =
+            |claim: &Claim| shared.extend_timeout_for_slow_store(OWN_RELEASE_TIMEOUT, claim.leases());
         let limit = shared.env.now() + self.claim.as_ref().map_or(OWN_RELEASE_TIMEOUT, timeout);
         loop {
             let changed = shared.leases.changed.notified();
-            if !shared.leases.has_any(&releasing) || shared.env.now() >= limit {
+            if !shared.leases.contains_any_owner(&releasing) || shared.env.now() >= limit {
                 break;
             }
-            first_of(pin!(changed), shared.env.sleep_until(limit)).await;
+            wait_for_either(pin!(changed), shared.env.sleep_until(limit)).await;
         }
-        if shared.leases.finished_releases() == releases_before {
+        if shared.leases.finished_release_count() == releases_before {
             return Err(self.give_up_error(GiveUpReason::Busy));
         }
         if matches!(outcome, AttemptOutcome::Held { rolled_back: true, .. }) {
@@ -256,6 +263,9 @@ impl Acquisition<'_> {
 /// When to contact the store next if another task of this process holds the key. That task hands off its lease or wakes
 /// the front of the queue when it finishes, so this time is only reached if it holds the lock for longer.
 fn retry_time_behind_local_holder(shared: &LockerInner, now: Moment, deadline: Moment) -> Moment {
-    let delay = retry::local_holder_delay(shared.contention.reports_waiters(), shared.env.random());
+    let delay = retry::poll_delay_while_held_locally(
+        shared.contention.store_reports_remote_waiters(),
+        shared.env.random(),
+    );
     (now + delay).min(deadline.max(now))
 }

@@ -55,10 +55,10 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
             probe = runtime.as_ref().map(|runtime| runtime.spawn(async {}));
         }
         if let Some(thread) = blocked {
-            for (leases, locked) in shared.leases.withdraw(thread, &keys) {
+            for (leases, locked) in shared.leases.withdraw_pending_requests(thread, &keys) {
                 Claim::withdraw(shared, leases, locked);
             }
-            for hold in shared.leases.releases_to_repeat(thread, &keys) {
+            for hold in shared.leases.take_over_stalled_releases(thread, &keys) {
                 env.spawn(Box::pin(Claim::repeat_release(Arc::clone(shared), hold)));
             }
         }
@@ -67,7 +67,7 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
             env.sleep_until(woken + STALL_THRESHOLD).await;
             continue;
         };
-        let mut holders = shared.leases.holders(&keys);
+        let mut holders = shared.leases.holds_on_keys(&keys);
         for hold in &holders {
             hold.guards.wake_bodies();
         }
@@ -76,10 +76,10 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
         // counts as stalled if the empty probe task has not run either.
         let is_runtime_stalled = probe.as_ref().is_some_and(|probe| !probe.is_finished());
         holders.retain(|hold| {
-            hold.body_status() == Status::Held
+            hold.status_seen_by_body() == Status::Held
                 && hold.guards.last_polled().map_or(is_runtime_stalled, |polled| polled < woken)
         });
-        if endless.closes_cycle(holders.iter().map(|hold| hold.guards.thread()).collect()) {
+        if endless.closes_cycle(holders.iter().map(|hold| hold.guards.last_polling_thread()).collect()) {
             let (name, place) = (request.name(), holders[0].call_site);
             return LockError::Setup {
                 reason: format!(

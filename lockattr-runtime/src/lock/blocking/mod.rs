@@ -110,7 +110,7 @@ impl Blocking {
     /// or when waiting forever for an async task that needs this thread.
     pub fn acquire(&self, request: LockBuilder) -> Result<Guard, LockError> {
         let (locked, runtime) = (request.name(), Handle::try_current().ok());
-        let acquire = executor::blocking_on(async move {
+        let acquire = executor::with_blocked_thread(async move {
             let deadlock = pin!(deadlock::detect(request.clone(), runtime));
             race(pin!(request.acquire()), deadlock).await?
         });
@@ -197,7 +197,7 @@ fn block_on_keeper<T: Send + 'static>(
     env: &dyn Environment,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, LockError> {
-    env.may_block().map_err(|reason| LockError::Setup { reason: reason.to_owned() })?;
+    env.check_blocking_allowed().map_err(|reason| LockError::Setup { reason: reason.to_owned() })?;
     let (sender, receiver) = mpsc::sync_channel(1);
     let work = Box::pin(work.in_current_span());
     env.spawn(Box::pin(async move {

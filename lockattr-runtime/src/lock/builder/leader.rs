@@ -16,10 +16,10 @@ use crate::lease::{Holder, RecordState};
 use crate::lock::engine::inner::LockerInner;
 use crate::lock::guard::Guard;
 use crate::lock::locker::Locker;
-use crate::lock::state::retry::full_jitter;
+use crate::lock::state::retry::jittered_backoff;
 use crate::observe;
 use crate::options::{LockOptions, OnLost, Wait};
-use crate::rt::future::run_until;
+use crate::rt::future::run_until_cancelled;
 use crate::time::Moment;
 
 /// The longest that a campaign retries errors that look permanent. Such errors can be temporary, for example while a
@@ -147,7 +147,7 @@ impl LockBuilder {
                 return Err(LockError::Forked { locked: self.name() });
             }
             failures = failures.saturating_add(1);
-            let backoff = full_jitter(failures, shared.env.random());
+            let backoff = jittered_backoff(failures, shared.env.random());
             if shared.with_timeout(backoff, pin!(wait_for_shutdown(shared))).await.is_some() {
                 return Ok(None);
             }
@@ -195,7 +195,7 @@ async fn run_leader_term<T>(
             }
         });
         let mut body = pin!(body(leader.clone()));
-        run_until(cancelled, poll_fn(|cx| guard.poll_body(body.as_mut(), cx))).await
+        run_until_cancelled(cancelled, poll_fn(|cx| guard.poll_body(body.as_mut(), cx))).await
     };
     // Discard the body's output if the lock was lost. The body may have returned because of the loss, as when a write
     // with its fencing token is rejected, and the campaign must then continue.

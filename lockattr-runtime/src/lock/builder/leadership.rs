@@ -11,7 +11,7 @@ use crate::held::Held;
 use crate::lease::FencingToken;
 use crate::lock::engine::renewal;
 use crate::observe;
-use crate::rt::future::run_until;
+use crate::rt::future::run_until_cancelled;
 
 /// A handle to a background leader election, created by [`LockBuilder::campaign`].
 ///
@@ -125,7 +125,7 @@ impl LockBuilder {
         if env.is_forked() {
             return Err(LockError::Forked { locked: self.name() });
         }
-        renewal::start(&self.locker.shared)?;
+        renewal::start_renewal_task(&self.locker.shared)?;
         let (sender, state) = watch::channel(State::Following);
         env.spawn(Box::pin(self.run_campaign(sender)));
         Ok(Leadership { state, last_reported: None })
@@ -138,7 +138,7 @@ impl LockBuilder {
             let _term = StepDownOnDrop(sender);
             pending::<()>().await;
         }));
-        let error = match run_until(pin!(state.closed()), campaign).await {
+        let error = match run_until_cancelled(pin!(state.closed()), campaign).await {
             None => return,
             Some(Ok(_)) => LockError::ShuttingDown { locked },
             Some(Err(error)) => {

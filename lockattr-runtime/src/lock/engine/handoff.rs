@@ -15,25 +15,25 @@ use crate::store::contract::Feature;
 
 /// Ends `hold` after its last guard has ended. Returns the claim with which the caller releases the lease, or `None` if
 /// the lease was handed off or is already being released.
-pub(crate) fn end_hold(shared: &Arc<LockerInner>, hold: &Arc<HeldState>) -> Option<Claim> {
+pub(crate) fn hand_off_or_begin_release(shared: &Arc<LockerInner>, hold: &Arc<HeldState>) -> Option<Claim> {
     let (now, lease) = (shared.env.now(), &hold.leases[0]);
-    if let Some(grant) = grant_for_next_task(shared, hold) {
-        shared.leases.offer_to_next(hold, grant, now);
+    if let Some(grant) = close_hold_for_handoff(shared, hold) {
+        shared.leases.offer_to_next_task(hold, grant, now);
         let requirements = HandoffRequirements { ttl: lease.ttl, lock_delay: lease.lock_delay };
-        if shared.wait_queues.hand_off(&lease.key, requirements, lease.owner) {
+        if shared.wait_queues.try_hand_off(&lease.key, requirements, lease.owner) {
             observe::handed_off(hold.name(), shared.store.name(), hold.held_for());
             return None;
         }
     }
     if let Some(budget) = hold.handoff_budget {
-        shared.wait_queues.record_handoff_span(&lease.key, now.since(budget.granted_at));
+        shared.wait_queues.record_handoff_chain_duration(&lease.key, now.since(budget.granted_at));
     }
     shared.wait_client.record_release(&hold.leases, now.since(hold.acquired_at()));
     let is_too_early = hold.min_hold().is_some_and(|min_hold| now < hold.acquired_at() + min_hold);
     if is_too_early && !shared.store.supports(Feature::Keep) {
         hold.notify_guards_ended();
     } else {
-        hold.close();
+        hold.mark_closed();
     }
     let has_ended = hold.cached_status() != Status::Held;
     if has_ended && !shared.leases.start_release(lease.owner) {
@@ -45,7 +45,7 @@ pub(crate) fn end_hold(shared: &Arc<LockerInner>, hold: &Arc<HeldState>) -> Opti
 
 /// If the lease of `hold` may be handed off, closes the hold and returns the grant for the next task. Returns `None` if
 /// the lease must be released instead, in which case the hold may have been closed too.
-fn grant_for_next_task(shared: &LockerInner, hold: &HeldState) -> Option<Grant> {
+fn close_hold_for_handoff(shared: &LockerInner, hold: &HeldState) -> Option<Grant> {
     let may_hand_off =
         hold.min_hold().is_none() && !hold.pinned.load(Ordering::Acquire) && !shared.is_closing();
     let now = shared.env.now();
@@ -53,9 +53,9 @@ fn grant_for_next_task(shared: &LockerInner, hold: &HeldState) -> Option<Grant> 
         .handoff_budget
         .filter(|_| may_hand_off)?
         .after_handoff(&hold.leases[0].key, now, &shared.contention)?;
-    let validity = hold.update(|validity| validity.clone());
+    let validity = hold.update_validity(|validity| validity.clone());
     // Do not hand off while a renewal is in flight: it must finish before any other request for the lease is sent.
-    let is_idle = hold.close() == Status::Held && hold.renewing.try_lock().is_ok();
+    let is_idle = hold.mark_closed() == Status::Held && hold.renewing.try_lock().is_ok();
     (is_idle && validity.can_hand_off(now)).then(|| Grant {
         tokens: vec![budget.token],
         validity,

@@ -9,19 +9,19 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use super::throttle::Throttle;
 use crate::lease::{Holder, Lease, Owner};
-use crate::lock::state::contention::Contention;
+use crate::lock::state::contention::RemoteContention;
 use crate::lock::state::limiter::RenewalLimiters;
 use crate::lock::state::queue::WaitQueues;
 use crate::lock::state::table::LeaseTable;
 use crate::observe::WaiterGauge;
 use crate::rt::env::Env;
 use crate::rt::fork::ProcessLocal;
-use crate::rt::future::run_until;
+use crate::rt::future::run_until_cancelled;
 use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
 use crate::store::waiting::WaitClient;
 
-const MAX_CONCURRENT_RECHECKS: usize = 8;
+const MAX_CONCURRENT_REPEAT_RELEASES: usize = 8;
 /// How long one release attempt may take before it is retried.
 pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -35,31 +35,31 @@ pub(crate) struct LockerInner {
     pub(crate) wait_queues: WaitQueues,
     pub(crate) wait_client: Arc<WaitClient>,
     pub(crate) leases: LeaseTable,
-    pub(crate) renewals: RenewalLimiters,
+    pub(crate) renewal_limiters: RenewalLimiters,
     pub(crate) throttle: Throttle,
-    pub(crate) contention: Contention,
+    pub(crate) contention: RemoteContention,
     pub(crate) closing: AtomicBool,
     pub(crate) closed: Notify,
     /// Set when a shutdown's grace period ends. Each elected leader stays subscribed until it has released its lease.
     pub(crate) grace_ended: watch::Sender<bool>,
     /// The owners of leases that were recently detached into tickets. The store's queue may still announce a grant for
     /// one of them, which must not be released as unclaimed.
-    pub(crate) detached: Mutex<BTreeSet<Owner>>,
+    pub(crate) detached_owners: Mutex<BTreeSet<Owner>>,
     pub(crate) last_collected_at: AtomicU64,
     /// How many attempts have received a successful response.
-    pub(crate) responses: AtomicU64,
+    pub(crate) successful_responses: AtomicU64,
     pub(crate) is_renewal_running: AtomicBool,
     pub(crate) is_listener_running: AtomicBool,
     /// Notified when the locker is dropped, which ends its wakeup stream.
     pub(crate) dropped: Arc<Notify>,
     waiter_gauge: WaiterGauge,
     /// The minimum timeout of a request, for each of its keys. Only set if connecting to the store was slow.
-    min_timeout: OnceLock<Duration>,
+    min_timeout_per_key: OnceLock<Duration>,
     /// Each background release loop holds a clone of this, so the reference count shows how many are running.
     pub(crate) release_loops: Arc<()>,
     /// Limits how many releases run at once that are only repeated in case a delayed request was granted after all.
     /// Without a limit, they would queue ahead of the releases of held locks.
-    pub(crate) recheck_permits: Semaphore,
+    pub(crate) repeat_release_permits: Semaphore,
 }
 
 impl LockerInner {
@@ -71,22 +71,22 @@ impl LockerInner {
             host: Arc::new(Holder::new(host_name(), std::process::id(), "")),
             wait_queues: WaitQueues::default(),
             leases: LeaseTable::default(),
-            renewals: RenewalLimiters::default(),
+            renewal_limiters: RenewalLimiters::default(),
             throttle: Throttle::default(),
-            contention: Contention::default(),
+            contention: RemoteContention::default(),
             closing: AtomicBool::new(false),
             closed: Notify::new(),
             grace_ended: watch::Sender::new(false),
-            detached: Mutex::default(),
+            detached_owners: Mutex::default(),
             last_collected_at: AtomicU64::new(0),
-            responses: AtomicU64::new(0),
+            successful_responses: AtomicU64::new(0),
             is_renewal_running: AtomicBool::new(false),
             is_listener_running: AtomicBool::new(false),
             dropped: Arc::default(),
             waiter_gauge: WaiterGauge::default(),
-            min_timeout: OnceLock::new(),
+            min_timeout_per_key: OnceLock::new(),
             release_loops: Arc::default(),
-            recheck_permits: Semaphore::new(MAX_CONCURRENT_RECHECKS),
+            repeat_release_permits: Semaphore::new(MAX_CONCURRENT_REPEAT_RELEASES),
         });
         let mut lockers = LOCKERS.get().lock();
         lockers.retain(|locker| locker.strong_count() > 0);
@@ -96,13 +96,13 @@ impl LockerInner {
     }
 
     /// Returns every live locker of this process.
-    pub(crate) fn all() -> Vec<Arc<Self>> {
+    pub(crate) fn all_in_process() -> Vec<Arc<Self>> {
         let lockers = LOCKERS.get().lock();
         lockers.iter().filter_map(Weak::upgrade).collect()
     }
 
     /// Updates the gauge of waiting tasks.
-    pub(crate) fn report_waiters(&self) {
+    pub(crate) fn update_waiter_gauge(&self) {
         self.waiter_gauge.report(self.store.name(), || self.wait_queues.waiter_count());
     }
 
@@ -119,13 +119,13 @@ impl LockerInner {
     /// to open a new connection.
     pub(crate) fn record_connect_time(&self, elapsed: Duration) {
         if elapsed > Duration::from_millis(500) {
-            self.min_timeout.get_or_init(|| (elapsed * 2).min(Duration::from_secs(10)));
+            self.min_timeout_per_key.get_or_init(|| (elapsed * 2).min(Duration::from_secs(10)));
         }
     }
 
     /// Extends the `usual` timeout of a request for `leases` if the store has high latency.
-    pub(crate) fn adjusted_timeout(&self, usual: Duration, leases: &[Lease]) -> Duration {
-        let Some(per_key) = self.min_timeout.get() else { return usual };
+    pub(crate) fn extend_timeout_for_slow_store(&self, usual: Duration, leases: &[Lease]) -> Duration {
+        let Some(per_key) = self.min_timeout_per_key.get() else { return usual };
         let keys = u32::try_from(leases.len()).unwrap_or(u32::MAX);
         usual.max(per_key.saturating_mul(keys).min(leases[0].ttl / 2))
     }
@@ -136,7 +136,7 @@ impl LockerInner {
         limit: Duration,
         work: impl Future<Output = T> + Unpin,
     ) -> impl Future<Output = Option<T>> + Unpin {
-        run_until(self.env.sleep_until(self.env.now() + limit), work)
+        run_until_cancelled(self.env.sleep_until(self.env.now() + limit), work)
     }
 }
 

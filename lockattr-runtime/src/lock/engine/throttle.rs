@@ -12,58 +12,59 @@ use std::time::Duration;
 use crate::error::StoreError;
 use crate::lock::state::limiter::{AdaptiveLimiter, RequestCost};
 use crate::rt::env::Env;
-use crate::rt::future::{BoxFuture, first_of};
+use crate::rt::future::{BoxFuture, wait_for_either};
 use crate::rt::queue_timeout;
 use crate::time::Moment;
 
 /// The concurrency limit is kept low enough for latency to stay below this, because renewals have the same latency. A
 /// network that is slower than this even without load gets a higher bound.
-const MAX_LATENCY: Duration = Duration::from_millis(250);
-const NOT_ENGAGED: u64 = 0;
+const MAX_TARGET_LATENCY: Duration = Duration::from_millis(250);
+const NEVER_ENABLED: u64 = 0;
 
 type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
 #[derive(Default)]
 pub(crate) struct Throttle {
     /// Until when requests are throttled, as a `Moment` in nanoseconds. `NEVER_ENABLED` if they never were.
-    engaged_until: AtomicU64,
+    enabled_until: AtomicU64,
     limiter: AdaptiveLimiter,
 }
 
 impl Throttle {
-    pub(crate) fn engage(&self, until: Moment) {
-        self.engaged_until.fetch_max(until.as_nanos(), Ordering::Relaxed);
+    pub(crate) fn enable_until(&self, until: Moment) {
+        self.enabled_until.fetch_max(until.as_nanos(), Ordering::Relaxed);
     }
 
-    fn is_engaged(&self, env: &Env) -> bool {
-        let until = self.engaged_until.load(Ordering::Relaxed);
-        until != NOT_ENGAGED && env.now().as_nanos() < until
+    fn is_enabled(&self, env: &Env) -> bool {
+        let until = self.enabled_until.load(Ordering::Relaxed);
+        until != NEVER_ENABLED && env.now().as_nanos() < until
     }
 
     /// While throttling is enabled, delays `request` until the concurrency limit has room for it. If that takes more
     /// than half of `timeout`, the request fails without being sent.
-    pub(crate) fn apply<'a, T: 'a>(
+    pub(crate) fn limit_request<'a, T: 'a>(
         &'a self,
         env: &'a Env,
         timeout: Duration,
         request: StoreFuture<'a, T>,
     ) -> StoreFuture<'a, T> {
-        if !self.is_engaged(env) {
+        if !self.is_enabled(env) {
             return request;
         }
         Box::pin(async move {
             let (arrived, deadline) = (env.now(), env.now() + timeout / 2);
-            let mut slot = self
-                .limiter
-                .enter(env, RequestCost { keys: 1, renewal_rate: 0, deadline, timeout: MAX_LATENCY });
+            let mut slot = self.limiter.admit_or_enqueue(
+                env,
+                RequestCost { keys: 1, renewal_rate: 0, deadline, timeout: MAX_TARGET_LATENCY },
+            );
             if let Some(ready) = slot.ready.clone() {
-                first_of(env.sleep_until(deadline), pin!(ready.notified())).await;
-                if !slot.try_start(timeout / 2) {
+                wait_for_either(env.sleep_until(deadline), pin!(ready.notified())).await;
+                if !slot.try_leave_queue(timeout / 2) {
                     return Err(StoreError::refused(
                         "the store is overloaded or blocked, so the request was not sent; check the \
                          store, or limit how many tasks use locks at once",
                     )
-                    .for_all_keys());
+                    .affecting_all_keys());
                 }
             }
             let sent = env.now();
@@ -71,7 +72,7 @@ impl Throttle {
                 queue_timeout::current().map(|timeout| timeout.saturating_sub(sent.since(arrived)));
             queue_timeout::scope(remaining, request)
                 .await
-                .inspect(|_| slot.allow_for_base_latency().succeeded(sent, env.now()))
+                .inspect(|_| slot.extend_timeout_for_base_latency().record_success(sent, env.now()))
         })
     }
 }

@@ -11,16 +11,16 @@ use std::time::Duration;
 use super::claim::Claim;
 use super::inner::LockerInner;
 use crate::error::Locked;
-use crate::rt::future::{first_of, run_until};
+use crate::rt::future::{run_until_cancelled, wait_for_either};
 use crate::store::contract::{Feature, Wake, Watch};
 
 /// How often the listener checks whether any task is still waiting.
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const LISTENER_IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Starts the task that listens for the store's wakeups, unless it is running or the store has none. The caller must
 /// already be in a wait queue: a listener that is about to exit checks once more for waiters, and would otherwise miss
 /// the caller.
-pub(crate) fn start(shared: &Arc<LockerInner>) {
+pub(crate) fn start_listener(shared: &Arc<LockerInner>) {
     if shared.is_listener_running.swap(true, Ordering::AcqRel) {
         return;
     }
@@ -37,12 +37,13 @@ pub(crate) fn start(shared: &Arc<LockerInner>) {
             (_, wake) => Err(wake),
         });
         enable_queue_grants(shared, &watch);
-        shared.env.spawn(Box::pin(listen(watch, Arc::downgrade(shared))));
+        shared.env.spawn(Box::pin(run_listener(watch, Arc::downgrade(shared))));
     }
 }
 
-async fn listen(mut watch: Watch, weak: Weak<LockerInner>) {
-    let timer = weak.upgrade().map(|shared| shared.env.sleep_until(shared.env.now() + IDLE_CHECK_INTERVAL));
+async fn run_listener(mut watch: Watch, weak: Weak<LockerInner>) {
+    let timer =
+        weak.upgrade().map(|shared| shared.env.sleep_until(shared.env.now() + LISTENER_IDLE_CHECK_INTERVAL));
     let Some(mut idle_check) = timer else { return };
     loop {
         let Some(dropped) = weak.upgrade().map(|shared| Arc::clone(&shared.dropped)) else { return };
@@ -51,9 +52,11 @@ async fn listen(mut watch: Watch, weak: Weak<LockerInner>) {
             Some(shared) => watch.poll(cx).map(|wake| Some((shared, wake))),
             None => Poll::Ready(None),
         });
-        let wake = run_until(first_of(pin!(dropped.notified()), &mut idle_check), pin!(next_wake)).await;
+        let wake =
+            run_until_cancelled(wait_for_either(pin!(dropped.notified()), &mut idle_check), pin!(next_wake))
+                .await;
         match wake {
-            Some(Some((shared, Some(wake)))) => on_wake(&shared, &watch, wake),
+            Some(Some((shared, Some(wake)))) => handle_wakeup(&shared, &watch, wake),
             // The store has ended the stream, and would end a new one too, so the listener is not restarted.
             Some(Some((shared, None))) => {
                 shared.contention.set_watch_id(0, shared.env.now());
@@ -68,10 +71,11 @@ async fn listen(mut watch: Watch, weak: Weak<LockerInner>) {
                 // Keep listening while this locker has leases. The store's queue may still announce a grant for one of
                 // them, and it ends the lease if nobody is listening.
                 let may_be_granted = shared.store.supports(Feature::Queue)
-                    && (shared.leases.count_held_and_other() != (0, 0) || !shared.detached.lock().is_empty());
+                    && (shared.leases.count_held_and_not_held() != (0, 0)
+                        || !shared.detached_owners.lock().is_empty());
                 if shared.wait_queues.waiter_count() > 0 || may_be_granted {
                     enable_queue_grants(&shared, &watch);
-                    idle_check = shared.env.sleep_until(shared.env.now() + IDLE_CHECK_INTERVAL);
+                    idle_check = shared.env.sleep_until(shared.env.now() + LISTENER_IDLE_CHECK_INTERVAL);
                     continue;
                 }
                 drop(watch);
@@ -79,7 +83,7 @@ async fn listen(mut watch: Watch, weak: Weak<LockerInner>) {
                 // A task may have started waiting just now, and not started a listener because this one was still
                 // marked as running.
                 if shared.wait_queues.waiter_count() > 0 {
-                    start(&shared);
+                    start_listener(&shared);
                 }
                 return;
             }
@@ -94,7 +98,7 @@ fn enable_queue_grants(shared: &LockerInner, watch: &Watch) {
     shared.contention.set_watch_id(watch_id, shared.env.now());
 }
 
-fn on_wake(shared: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
+fn handle_wakeup(shared: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
     match wake {
         Wake::Freed(key) => shared.wait_queues.wake(&key),
         Wake::Missed => {
@@ -105,7 +109,7 @@ fn on_wake(shared: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
         // key.
         Wake::Granted(turn) => {
             if let Err(turn) = shared.leases.deliver_queue_grant(turn, shared.env.now())
-                && !shared.detached.lock().contains(&turn.owner)
+                && !shared.detached_owners.lock().contains(&turn.owner)
             {
                 let locked = Locked::new("a key that nobody waits for", &*turn.key);
                 shared.leases.add([turn.clone().into_lease()].into(), locked.clone(), None);

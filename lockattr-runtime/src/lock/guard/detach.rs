@@ -60,14 +60,14 @@ impl Guard {
         let ticket = Ticket::from_hold(hold);
         // Renew the lease to its full TTL, since only part of it is left after a handoff or a long hold.
         if ticket.renew(shared, Step::Renew).await?.is_none() {
-            hold.lose(LossCause::NotOurs);
+            hold.mark_lost(LossCause::NotOurs);
         }
         self.has_ended = true;
         if !hold.guards.remove(self.id) {
             return Err(LockError::InvalidOptions { locked, reason: REENTERED_MESSAGE.to_owned() });
         }
-        if let Status::Lost(cause) = hold.close() {
-            drop(handoff::end_hold(shared, hold));
+        if let Status::Lost(cause) = hold.mark_closed() {
+            drop(handoff::hand_off_or_begin_release(shared, hold));
             return Err(hold.lost_error(cause));
         }
         self.ignore_late_grants();
@@ -84,9 +84,11 @@ impl Guard {
             REENTERED_MESSAGE.to_owned()
         } else if self.hold.leases.len() > 1 {
             "a ticket covers one key; acquire and detach each key separately".to_owned()
-        } else if self.hold.min_hold().is_some() || self.hold.update(|validity| validity.has_max_hold()) {
+        } else if self.hold.min_hold().is_some()
+            || self.hold.update_validity(|validity| validity.has_max_hold())
+        {
             "a ticket cannot enforce `min_hold` or `max_hold`; remove the option".to_owned()
-        } else if self.hold.has_failed() {
+        } else if self.hold.is_success_unreported() {
             "a ticket cannot report the outcome that `rerun_failed` needs; remove the option".to_owned()
         } else if self.is_ttl_capped {
             let (store, limit) = (self.shared.store.name(), self.hold.leases[0].ttl);
@@ -108,10 +110,10 @@ impl Guard {
             return;
         }
         let (shared, owner) = (Arc::clone(&self.shared), self.hold.owner());
-        shared.detached.lock().insert(owner);
+        shared.detached_owners.lock().insert(owner);
         self.shared.env.spawn(Box::pin(async move {
             shared.env.sleep_until(shared.env.now() + LATE_GRANT_TIMEOUT).await;
-            shared.detached.lock().remove(&owner);
+            shared.detached_owners.lock().remove(&owner);
         }));
     }
 }

@@ -19,7 +19,7 @@ use super::engine::inner::LockerInner;
 use super::scope::Frame;
 use crate::error::{LockError, Locked, LossCause, Step};
 use crate::held::validity::Status;
-use crate::held::{Held, HeldState, first_name};
+use crate::held::{Held, HeldState, name_with_smallest_key};
 use crate::lease::{FencingToken, Released};
 use crate::observe;
 use crate::options::{LockOptions, OnLost};
@@ -134,7 +134,10 @@ impl Guard {
     /// Returns a cloneable handle for code that runs under the lock.
     #[must_use]
     pub fn held(&self) -> Held {
-        Held::with_outer(Arc::clone(&self.hold), self.outer.iter().map(|guard| Arc::clone(&guard.hold)))
+        Held::with_enclosing_holds(
+            Arc::clone(&self.hold),
+            self.outer.iter().map(|guard| Arc::clone(&guard.hold)),
+        )
     }
 
     /// Returns the fencing token. See [`Held::token`].
@@ -153,7 +156,7 @@ impl Guard {
     #[must_use]
     pub fn locked(&self) -> &Locked {
         let outer = self.outer.iter().map(|guard| &guard.hold);
-        first_name(outer.chain([&self.hold])).unwrap_or_else(|| self.hold.name())
+        name_with_smallest_key(outer.chain([&self.hold])).unwrap_or_else(|| self.hold.name())
     }
 
     /// Returns how long the lease remains valid without renewal. See [`Held::remaining`].
@@ -310,7 +313,11 @@ impl Guard {
     /// Removes this guard from its hold. If it was the last guard and the lease is to be released now, returns the
     /// lease's claim. Dropping that claim starts the release.
     fn leave_hold(&self) -> Option<Claim> {
-        self.hold.guards.remove(self.id).then(|| handoff::end_hold(&self.shared, &self.hold)).flatten()
+        self.hold
+            .guards
+            .remove(self.id)
+            .then(|| handoff::hand_off_or_begin_release(&self.shared, &self.hold))
+            .flatten()
     }
 }
 

@@ -9,7 +9,7 @@ use crate::error::{LockError, Step, StoreError};
 use crate::lock::state::retry::Backoff;
 use crate::options::Wait;
 use crate::rt::env::{Env, SystemEnv};
-use crate::rt::future::{BoxFuture, run_until};
+use crate::rt::future::{BoxFuture, run_until_cancelled};
 use crate::store::connect::connect;
 use crate::store::contract::{Finding, Level};
 use crate::time::Moment;
@@ -96,7 +96,9 @@ impl Locker {
             let Err(error @ LockError::Store { source, .. }) = &result else { return result };
             // Retry only if the keeper can be started. It runs the timers, so without it the sleep below would never
             // end.
-            let Some(at) = backoff.retry_at(source, env.now(), env.random()).filter(|_| env.start().is_ok())
+            let Some(at) = backoff
+                .next_retry_at(source, env.now(), env.random())
+                .filter(|_| env.start_executor().is_ok())
             else {
                 return result;
             };
@@ -143,7 +145,7 @@ impl Locker {
         // The timer is created only if the request is not ready at once, so that the memory store does not start the
         // keeper.
         let timeout = pin!(async { env.sleep_until(env.now() + AUDIT_TIMEOUT).await });
-        let response = run_until(timeout, request).await;
+        let response = run_until_cancelled(timeout, request).await;
         response.unwrap_or_else(|| Err(StoreError::unknown(format!("no response within {AUDIT_TIMEOUT:?}"))))
     }
 }

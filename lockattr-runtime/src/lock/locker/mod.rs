@@ -162,7 +162,7 @@ impl Locker {
         if self.shared.env.is_forked() {
             return Vec::new();
         }
-        self.shared.leases.held().into_iter().map(Held::new).collect()
+        self.shared.leases.active_holds().into_iter().map(Held::new).collect()
     }
 
     /// Checks the store's configuration and returns the guarantee that it provides.
@@ -211,7 +211,7 @@ impl Locker {
 
     /// Returns `key` as it is stored: prefixed, and shortened if it is long.
     pub(super) fn store_key(&self, key: &str) -> Arc<str> {
-        let canonical = key::canonical(key);
+        let canonical = key::to_stored_form(key);
         if self.prefix.is_empty() {
             Arc::from(canonical)
         } else {

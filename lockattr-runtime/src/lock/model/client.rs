@@ -11,7 +11,7 @@ use super::variants::Rules;
 use crate::error::LossCause;
 use crate::held::validity::{Outstanding, Status, Validity};
 use crate::lease::{Owner, Released};
-use crate::lock::state::retry::{AttemptOutcome as Attempt, NextStep, Retry, WakeupKind};
+use crate::lock::state::retry::{AttemptOutcome as Attempt, Retry, RetryDecision, WakeupKind};
 use crate::time::Moment;
 
 /// A compact owner: the client, and the sequence number of the owner within that client.
@@ -100,7 +100,7 @@ impl Client {
 
     /// Whether its guard reports the lock as held at `now`.
     pub(super) fn considers_lock_held(&self, now: Moment) -> bool {
-        matches!(&self.phase, Phase::Holding(holding) if holding.validity.clone().check(now) == Status::Held)
+        matches!(&self.phase, Phase::Holding(holding) if holding.validity.clone().refresh_status(now) == Status::Held)
     }
 
     /// Whether the client is acquiring, holding or releasing a lease of `owner`.
@@ -164,7 +164,7 @@ impl Client {
             }
             Phase::Holding(mut holding) => {
                 holding.renewing = None;
-                holding.validity.renewal_failed(now, 0);
+                holding.validity.record_renewal_failure(now, 0);
                 self.phase = Phase::Holding(holding);
             }
             phase => unreachable!("nothing is waited for in {phase:?}"),
@@ -233,9 +233,9 @@ impl Client {
             Phase::Holding(mut holding) => {
                 let sent = holding.renewing.take().expect("a renewal that is waited for");
                 if let Response::Renewed { remaining } = response {
-                    holding.validity.renewed(rules.validity_start(sent, now), now, remaining, 0);
+                    holding.validity.record_renewal(rules.validity_start(sent, now), now, remaining, 0);
                 } else {
-                    holding.validity.lose(LossCause::NotOurs, now);
+                    holding.validity.mark_lost(LossCause::NotOurs, now);
                 }
                 self.phase = Phase::Holding(holding);
                 self.check_expiry(now, network);
@@ -294,7 +294,7 @@ impl Client {
         network: &mut Network,
     ) {
         self.phase = match retry.on_outcome(sent, now, response, 0) {
-            NextStep::Acquired(validity) => Phase::Holding(Holding {
+            RetryDecision::Acquired(validity) => Phase::Holding(Holding {
                 validity,
                 outstanding,
                 token: 0,
@@ -303,13 +303,15 @@ impl Client {
                 body: BodyState::Running,
                 after_lost_response: false,
             }),
-            NextStep::Retry { new_owner: false, .. } => Phase::Acquiring { retry, outstanding, sent: None },
-            NextStep::Retry { new_owner: true, .. } => {
+            RetryDecision::Retry { new_owner: false, .. } => {
+                Phase::Acquiring { retry, outstanding, sent: None }
+            }
+            RetryDecision::Retry { new_owner: true, .. } => {
                 self.abandon_claim(outstanding, network);
                 self.owners_created += 1;
                 Phase::Acquiring { retry, outstanding: Outstanding::default(), sent: None }
             }
-            NextStep::GiveUp(_) => {
+            RetryDecision::GiveUp(_) => {
                 self.abandon_claim(outstanding, network);
                 Phase::Idle
             }
@@ -328,7 +330,7 @@ impl Client {
     /// Marks an expired lease as lost after a tick. The real code may only notice later, but reaches the same result.
     pub(super) fn check_expiry(&mut self, now: Moment, network: &mut Network) {
         if let Phase::Holding(holding) = &mut self.phase
-            && holding.validity.check(now) != Status::Held
+            && holding.validity.refresh_status(now) != Status::Held
         {
             network.stop_awaiting(self.id);
             let outstanding = holding.outstanding;

@@ -70,7 +70,7 @@ impl Client {
             Phase::Holding(holding) => {
                 if holding.renewing.is_some() {
                     moves.push(Move::TimeOut);
-                } else if may_send && holding.validity.clone().due(now) == RenewalDue::Renew {
+                } else if may_send && holding.validity.clone().check_renewal_due(now) == RenewalDue::Renew {
                     moves.extend(bounds.renewal_ttls().map(|ttl| Move::Renew { ttl }));
                 }
                 if holding.body == BodyState::Running && self.considers_lock_held(now) {
@@ -123,9 +123,9 @@ impl Client {
                 network.stop_awaiting(self.id);
                 let mut outstanding = match self.take_phase() {
                     Phase::Holding(mut holding) => {
-                        holding.validity.close(now);
+                        holding.validity.mark_closed(now);
                         assert!(
-                            holding.validity.check(now) == Status::Closed,
+                            holding.validity.refresh_status(now) == Status::Closed,
                             "what is given back is not held"
                         );
                         holding.outstanding

@@ -110,7 +110,7 @@ impl Locker {
                 "the self-test needs two independent connections; connect a second locker instead of cloning";
             return Err(LockError::Setup { reason: reason.to_owned() });
         }
-        super::engine::renewal::start(&self.shared)?;
+        super::engine::renewal::start_renewal_task(&self.shared)?;
         let checks = checks::ALL.map(|(name, description, check)| async move {
             Check { name, description, outcome: run([self, other], check).await }
         });

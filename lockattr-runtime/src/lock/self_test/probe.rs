@@ -82,7 +82,7 @@ impl<'a> KeyProbe<'a> {
     /// Builds a lease request for the test key with a new owner, for the locker at `locker_index`.
     pub(super) fn lease(&self, locker_index: usize, ttl: Duration) -> Lease {
         let locker = self.lockers[locker_index];
-        let lease = Lease::new(locker.store_key(&self.key), locker.shared.env.owner(), ttl);
+        let lease = Lease::new(locker.store_key(&self.key), locker.shared.env.generate_owner(), ttl);
         Lease { holder: Arc::clone(&locker.shared.host), ..lease }
     }
 

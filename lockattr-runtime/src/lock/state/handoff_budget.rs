@@ -4,26 +4,26 @@
 
 use std::time::Duration;
 
-use super::contention::{Contention, MAX_TASKS_PER_LEASE, MAX_TASKS_WHILE_CONTENDED};
+use super::contention::{MAX_TASKS_PER_CONTENDED_LEASE, MAX_TASKS_PER_LEASE, RemoteContention};
 use crate::held::HandoffBudget;
 use crate::lease::{FencingToken, Lease};
 use crate::time::Moment;
 
 /// How long handoffs may continue once another process is, or may be, waiting.
-pub(super) const MAX_HANDOFF_SPAN: Duration = Duration::from_millis(5);
+pub(super) const MAX_HANDOFF_CHAIN_DURATION: Duration = Duration::from_millis(5);
 
 /// How many fencing tokens a request should reserve: one for each task that may use the lease through handoffs.
 /// `waiters` tasks are queued locally, and the key's previous lease was held for `last_span`.
 ///
 /// Tokens come from the store's clock, in microseconds. If a lease reserved more tokens than the microseconds it lasts,
 /// the tokens would run ahead of that clock, and a store that lost its data would then issue smaller ones.
-pub(crate) fn token_block_size(waiters: usize, last_span: Duration, contention: &Contention) -> u16 {
+pub(crate) fn token_block_size(waiters: usize, last_span: Duration, contention: &RemoteContention) -> u16 {
     let waiters = u16::try_from(waiters).unwrap_or(u16::MAX).saturating_add(1).min(MAX_TASKS_PER_LEASE);
-    if waiters == 1 || !contention.reports_waiters() {
+    if waiters == 1 || !contention.store_reports_remote_waiters() {
         return waiters;
     }
     let last_span = u16::try_from(last_span.as_micros()).unwrap_or(u16::MAX);
-    waiters.max(MAX_TASKS_WHILE_CONTENDED).max(last_span)
+    waiters.max(MAX_TASKS_PER_CONTENDED_LEASE).max(last_span)
 }
 
 impl HandoffBudget {
@@ -35,13 +35,13 @@ impl HandoffBudget {
     }
 
     /// The budget that remains after a handoff at `now`. `None` if the lease must be released instead.
-    pub(crate) fn after_handoff(self, key: &str, now: Moment, contention: &Contention) -> Option<Self> {
+    pub(crate) fn after_handoff(self, key: &str, now: Moment, contention: &RemoteContention) -> Option<Self> {
         let token = self.token.get() + 1;
         // If the store does not report waiters in other processes, assume that one has been waiting since the grant.
-        let since = if contention.reports_waiters() { now } else { self.granted_at };
-        let bound = self
-            .limit
-            .or_else(|| contention.handoff_limit(key, now).map(|tasks| (tasks, since + MAX_HANDOFF_SPAN)));
+        let since = if contention.store_reports_remote_waiters() { now } else { self.granted_at };
+        let bound = self.limit.or_else(|| {
+            contention.max_tasks_per_lease(key, now).map(|tasks| (tasks, since + MAX_HANDOFF_CHAIN_DURATION))
+        });
         let bound = match bound {
             Some((remaining, until)) if remaining > 1 && now < until => Some((remaining - 1, until)),
             Some(_) => return None,

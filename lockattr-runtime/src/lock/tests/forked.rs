@@ -18,7 +18,7 @@ impl Environment for ForkableEnv {
     fn now(&self) -> Moment {
         self.0.now()
     }
-    fn start(&self) -> std::io::Result<()> {
+    fn start_executor(&self) -> std::io::Result<()> {
         Ok(())
     }
     fn spawn(&self, work: BoxFuture<'static, ()>) {
@@ -35,15 +35,15 @@ impl Environment for ForkableEnv {
     fn random(&self) -> u64 {
         0
     }
-    fn owner(&self) -> Owner {
+    fn generate_owner(&self) -> Owner {
         Owner::random()
     }
     fn is_forked(&self) -> bool {
         self.1.load(Ordering::SeqCst)
     }
 
-    fn may_block(&self) -> Result<(), &'static str> {
-        self.0.may_block()
+    fn check_blocking_allowed(&self) -> Result<(), &'static str> {
+        self.0.check_blocking_allowed()
     }
 }
 

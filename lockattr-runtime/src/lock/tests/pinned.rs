@@ -37,7 +37,7 @@ impl Transaction {
                     }
                 })
             };
-            hold.pin(Arc::new(pin_check), has_pinned);
+            hold.record_pin(Arc::new(pin_check), has_pinned);
         }
         this
     }

@@ -9,7 +9,7 @@ async fn the_concurrency_limit_grows_on_a_high_latency_store() {
     store.faults().always(Verb::Acquire, Fault::LateAnswer(SECOND * 3 / 10));
     let locker = Locker::simulated(store, &SimMachine::new(1));
     let start = locker.shared.env.now();
-    locker.shared.throttle.engage(start + 60 * SECOND);
+    locker.shared.throttle.enable_until(start + 60 * SECOND);
     let tasks: Vec<_> = (0..400).map(|key| tokio::spawn(locker.lock(format!("k{key}")).acquire())).collect();
     let mut guards = Vec::new();
     for task in tasks {

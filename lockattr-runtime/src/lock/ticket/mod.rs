@@ -43,7 +43,7 @@ pub struct Ticket {
 
 impl Ticket {
     pub(super) fn from_hold(hold: &HeldState) -> Self {
-        let (lease, key) = (&hold.leases[0], key::canonical(hold.name().key()));
+        let (lease, key) = (&hold.leases[0], key::to_stored_form(hold.name().key()));
         // A token ceiling works only if the record's token stays the same while the lease lasts. That is not the case
         // for a shared key or a quorum.
         let needs_ceiling = hold.outstanding.may_have_late_request(hold.env.now(), lease.ttl)
@@ -56,7 +56,11 @@ impl Ticket {
             mode: lease.mode,
             ttl: lease.ttl,
             token: hold.tokens[0],
-            token_ceiling: hold.last_tokens().next().filter(|_| needs_ceiling).map(|(_, last)| last),
+            token_ceiling: hold
+                .leases_with_last_token()
+                .next()
+                .filter(|_| needs_ceiling)
+                .map(|(_, last)| last),
         }
     }
 
@@ -120,19 +124,22 @@ impl Ticket {
         step: Step,
         request: impl Fn() -> BoxFuture<'a, Result<T, StoreError>>,
     ) -> Result<T, LockError> {
-        let (env, limit) = (&shared.env, shared.adjusted_timeout(RELEASE_TIMEOUT, &[self.lease()]));
+        let (env, limit) =
+            (&shared.env, shared.extend_timeout_for_slow_store(RELEASE_TIMEOUT, &[self.lease()]));
         let (mut backoff, mut is_in_doubt) = (Backoff::new(env.now(), env.now() + limit), false);
         loop {
-            let error =
-                match shared.with_timeout(limit, pin!(shared.throttle.apply(env, limit, request()))).await {
-                    Some(Ok(response)) => return Ok(response),
-                    Some(Err(error)) if is_in_doubt => {
-                        StoreError::unknown(format_causes(&error)).with_retry_policy_of(&error)
-                    }
-                    Some(Err(error)) => error,
-                    None => StoreError::unknown(format!("no response within {limit:.0?}")),
-                };
-            let Some(retry_at) = backoff.retry_at(&error, env.now(), env.random()) else {
+            let error = match shared
+                .with_timeout(limit, pin!(shared.throttle.limit_request(env, limit, request())))
+                .await
+            {
+                Some(Ok(response)) => return Ok(response),
+                Some(Err(error)) if is_in_doubt => {
+                    StoreError::unknown(format_causes(&error)).with_retry_policy_of(&error)
+                }
+                Some(Err(error)) => error,
+                None => StoreError::unknown(format!("no response within {limit:.0?}")),
+            };
+            let Some(retry_at) = backoff.next_retry_at(&error, env.now(), env.random()) else {
                 return Err(LockError::store_error(&self.key, step, shared.store.name(), error));
             };
             is_in_doubt = error.is_unknown();
@@ -198,7 +205,7 @@ impl Locker {
             return Err(LockError::InvalidTicket { reason });
         }
         // Start the keeper, which runs the timers for the request's timeout.
-        renewal::start(shared)?;
+        renewal::start_renewal_task(shared)?;
         ticket.renew(shared, step).await?.ok_or(LockError::Lost {
             locked,
             cause: LossCause::NotOurs,

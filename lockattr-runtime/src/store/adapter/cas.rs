@@ -13,7 +13,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Released, Renewed};
-use crate::rt::future::run_until;
+use crate::rt::future::run_until_cancelled;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::contract::{Store, store};
@@ -61,9 +61,9 @@ impl StripedMutex {
             if let Ok(guard) = Arc::clone(&stripe).try_lock_owned() {
                 return Some(guard);
             }
-            let keeper = Keeper::get().ok()?;
+            let keeper = Keeper::get_or_start().ok()?;
             let timeout = pin!(keeper.sleep_until(Moment::now() + STRIPE_TIMEOUT));
-            if let Some(guard) = run_until(timeout, pin!(Arc::clone(&stripe).lock_owned())).await {
+            if let Some(guard) = run_until_cancelled(timeout, pin!(Arc::clone(&stripe).lock_owned())).await {
                 return Some(guard);
             }
             let mut current = current();

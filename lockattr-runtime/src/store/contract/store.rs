@@ -271,7 +271,7 @@ pub(crate) async fn acquire_one_by_one<S: Store + ?Sized>(
         let held = if rejection == (AcquiredMany::Spent { index }) {
             leases.to_vec()
         } else {
-            leases[..index].iter().map(Lease::to_unused).collect()
+            leases[..index].iter().map(Lease::clone_with_window_unused).collect()
         };
         release_one_by_one(store, &held, None).await?;
         return Ok(rejection);

@@ -159,7 +159,7 @@ impl Dispatcher {
                 response => response.map(Ok),
             }
         };
-        self.run(priority, work).await.map_err(StoreError::for_all_keys)?
+        self.run(priority, work).await.map_err(StoreError::affecting_all_keys)?
     }
 
     fn spawn<T: Send + 'static, E: From<StoreError> + Send + 'static>(
@@ -169,7 +169,8 @@ impl Dispatcher {
     ) -> Result<impl Future<Output = Result<T, E>> + use<T, E>, StoreError> {
         let inner = Arc::clone(&self.0);
         check_fork(self.is_forked())?;
-        let keeper = inner.keeper.clone().map_or_else(Keeper::get, Ok).map_err(StoreError::refused)?;
+        let keeper =
+            inner.keeper.clone().map_or_else(Keeper::get_or_start, Ok).map_err(StoreError::refused)?;
         let is_release = matches!(priority, Priority::Release(_));
         let pending = Arc::clone(&inner.limits_for(priority).pending).try_acquire_owned();
         let pending = pending.map_err(|_| overloaded().with_retry_after(QUEUE_FULL_BACKOFF))?;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::broadcast::Broadcast;
 use crate::error::StoreError;
 use crate::rt::fork::ForkGuard;
-use crate::rt::future::first_of;
+use crate::rt::future::wait_for_either;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::contract::Watch;
@@ -66,7 +66,7 @@ impl Listener {
         }
         let stop = Arc::new(Notify::new());
         let work = listen_with_retries(self.wakeups.clone(), listen);
-        Keeper::get().ok()?.spawn(run_until_stopped(Arc::clone(&stop), work));
+        Keeper::get_or_start().ok()?.spawn(run_until_stopped(Arc::clone(&stop), work));
         let task = Arc::new(TaskGuard { stop, fork_guard: ForkGuard::new() });
         *slot = Arc::downgrade(&task);
         Some(task)
@@ -97,7 +97,7 @@ fn log_failure(error: &StoreError, pause: Duration) {
 
 /// Runs `work` until `stop` is notified, then drops it and its connection on this task.
 async fn run_until_stopped(stop: Arc<Notify>, work: impl Future<Output = ()>) {
-    first_of(pin!(work), pin!(stop.notified())).await;
+    wait_for_either(pin!(work), pin!(stop.notified())).await;
 }
 
 impl Drop for TaskGuard {

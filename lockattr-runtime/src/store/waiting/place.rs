@@ -11,7 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::pacing::{self, MS};
 use super::{JoinResponse, NextPoll, WaitClient, WaitParams};
 use crate::lease::{AcquiredMany, Lease, Mode};
-use crate::rt::future::run_until;
+use crate::rt::future::run_until_cancelled;
 use crate::store::contract::waitlist::{
     GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, WaiterId, WaitlistRequest, WaitlistStatus,
 };
@@ -57,7 +57,7 @@ impl WaitlistHandle {
         let permit = Arc::clone(&client.entry_permits).try_acquire_owned().ok()?;
         // Other waiters drop an entry whose ID matches an owner that has held the key. A failed multi-key attempt may
         // hold the key briefly, so such a caller derives its ID from a fresh owner.
-        let owner = if leases.len() == 1 { leases[0].owner } else { client.env.owner() };
+        let owner = if leases.len() == 1 { leases[0].owner } else { client.env.generate_owner() };
         Some(Self {
             key_index: index,
             client: Arc::clone(client),
@@ -168,7 +168,9 @@ impl WaitlistHandle {
             None => Duration::ZERO,
             // Back off after repeated rejections. They occur behind readers and on a pinned key, and each costs up to
             // four requests.
-            Some((status, _)) if self.rejections > 1 || self.rejections == 1 && is_long_wait_for_held_key(status) => {
+            Some((status, _))
+                if self.rejections > 1 || self.rejections == 1 && is_long_wait_for_held_key(status) =>
+            {
                 pacing::rejection_backoff(self.rejections, waited)
             }
             Some((status, _)) if status.arrival.is_none() => Duration::ZERO,
@@ -242,7 +244,7 @@ impl Drop for WaitlistHandle {
         self.client.env.spawn(Box::pin(async move {
             let timeout = client.env.sleep_until(client.env.now() + CLEANUP_TIMEOUT);
             // If the removal fails, the entry expires by itself.
-            run_until(timeout, pin!(client.store.waitlist(&lease, request))).await;
+            run_until_cancelled(timeout, pin!(client.store.waitlist(&lease, request))).await;
             drop(permit);
         }));
     }

@@ -55,7 +55,7 @@ impl Claim {
         let mut claim =
             Self::from_parts(shared, Arc::clone(&hold.leases), hold.name().clone(), hold.outstanding);
         claim.abandon();
-        claim.is_unused = hold.has_failed() && hold.owner().is_provisional();
+        claim.is_unused = hold.is_success_unreported() && hold.owner().is_provisional();
         claim
     }
 
@@ -68,7 +68,7 @@ impl Claim {
 
     /// Closes `hold`, which never had a guard, and releases its lease in the background.
     pub(crate) fn cancel_hold(shared: &Arc<LockerInner>, hold: &HeldState) {
-        hold.close();
+        hold.mark_closed();
         let mut claim = Self::from_handoff(shared, hold);
         claim.is_unused = claim.leases[0].once_per.is_some();
     }
@@ -183,7 +183,7 @@ impl Claim {
 
     /// Whether the store's queue has granted the lease, even if that offer has since expired.
     pub(crate) fn has_offer(&self) -> bool {
-        self.shared.leases.has_offer(self.leases[0].owner)
+        self.shared.leases.has_left_requested_stage(self.leases[0].owner)
     }
 
     /// Takes the queue grant, if enough of its lease remains at `now`. Otherwise the caller must send another attempt.
@@ -196,7 +196,7 @@ impl Claim {
             return Ok(None);
         }
         let (shared, lease) = (&self.shared, &self.leases[0]);
-        let Some(Offer::QueueGrant(turn)) = shared.leases.accept(lease.owner)? else { return Ok(None) };
+        let Some(Offer::QueueGrant(turn)) = shared.leases.accept_grant(lease.owner)? else { return Ok(None) };
         // A grant for a request older than the last "held" response had already ended when the store sent that
         // response.
         let is_stale = turn.asked < self.last_held_at;
@@ -218,7 +218,7 @@ impl Claim {
 
     /// Accepts the granted lease, so that it is not released as an expired offer.
     pub(crate) fn accept(&self) -> Result<(), OfferExpired> {
-        self.shared.leases.accept(self.leases[0].owner).map(drop)
+        self.shared.leases.accept_grant(self.leases[0].owner).map(drop)
     }
 
     /// Starts a hold under this lease.
@@ -235,7 +235,7 @@ impl Claim {
             HoldParams { store: Arc::clone(store), env: Arc::clone(env), call_site, names, min_hold };
         let hold = Arc::new(HeldState::new(params, Arc::clone(&self.leases), self.outstanding, grant));
         let now = env.now();
-        leases.start_hold(&hold, hold.next_check(now).unwrap_or(now));
+        leases.start_hold(&hold, hold.next_check_at(now).unwrap_or(now));
         hold
     }
 
@@ -257,7 +257,7 @@ impl Drop for Claim {
         }
         self.outstanding.on_timeout();
         let may_hold = !self.outstanding.is_clear();
-        if self.ended_hold.is_none() && !self.shared.leases.abandon(self.leases[0].owner, may_hold) {
+        if self.ended_hold.is_none() && !self.shared.leases.abandon_request(self.leases[0].owner, may_hold) {
             return;
         }
         if !may_hold {

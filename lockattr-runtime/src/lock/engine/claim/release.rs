@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Claim;
-use crate::error::{LossCause, StoreError, WINDOW_IN_DOUBT_WARNING};
+use crate::error::{LossCause, StoreError, WINDOW_MAY_BE_USED_WARNING};
 use crate::held::HeldState;
 use crate::held::validity::Status;
 use crate::lease::{Lease, Owner, Released};
 use crate::lock::engine::inner::{LockerInner, RELEASE_TIMEOUT};
-use crate::lock::state::retry::full_jitter;
+use crate::lock::state::retry::jittered_backoff;
 use crate::lock::state::table::LeaseTable;
 use crate::observe;
 use crate::rt::queue_timeout;
@@ -34,10 +34,10 @@ impl Claim {
             keep = minimum_hold(&self.shared, hold);
         }
         let is_first = !std::mem::replace(&mut self.release_sent, true);
-        let limit = self.shared.adjusted_timeout(RELEASE_TIMEOUT, &self.leases);
+        let limit = self.shared.extend_timeout_for_slow_store(RELEASE_TIMEOUT, &self.leases);
         let response = {
             let unused: Option<Box<[Lease]>> =
-                self.is_unused.then(|| self.leases.iter().map(Lease::to_unused).collect());
+                self.is_unused.then(|| self.leases.iter().map(Lease::clone_with_window_unused).collect());
             let work = pin!(send_release(&self.shared, unused.as_deref().unwrap_or(&self.leases), keep));
             self.shared
                 .with_timeout(limit, queue_timeout::scope(queue_timeout::for_call_timeout(limit), work))
@@ -61,7 +61,7 @@ impl Claim {
             tracing::warn!(
                 template = self.locked.template(),
                 store = self.shared.store.name(),
-                "{WINDOW_IN_DOUBT_WARNING}"
+                "{WINDOW_MAY_BE_USED_WARNING}"
             );
         }
         response
@@ -70,7 +70,9 @@ impl Claim {
     /// Repeats the release of `hold`, whose task is stalled. That task still reports the outcome, and retries a failure.
     pub(crate) async fn repeat_release(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
         drop(hold.renewing.lock().await);
-        let ended = |lease: &Lease| if hold.has_failed() { lease.to_unused() } else { lease.clone() };
+        let ended = |lease: &Lease| {
+            if hold.is_success_unreported() { lease.clone_with_window_unused() } else { lease.clone() }
+        };
         let leases: Vec<Lease> = hold.leases.iter().map(ended).collect();
         let request = pin!(send_release(&shared, &leases, minimum_hold(&shared, &hold)));
         match shared.with_timeout(RELEASE_TIMEOUT, request).await {
@@ -125,7 +127,7 @@ impl Claim {
         if let Some(hold) = self.ended_hold.clone().filter(|hold| hold.cached_status() == Status::Held) {
             // The store does not support minimum holds, so the lease keeps being renewed until this one ends.
             shared.env.sleep_until(hold.acquired_at() + hold.min_hold().unwrap_or_default()).await;
-            hold.close();
+            hold.mark_closed();
             shared.leases.start_release(hold.owner());
             self.abandon();
         }
@@ -147,7 +149,7 @@ impl Claim {
             let reopen_deadline =
                 reopen_until.filter(|_| Arc::strong_count(&releasing) < RELEASE_LOOP_THRESHOLD);
             let Some(until) = self.outstanding.pending_until(now).max(reopen_deadline) else { break };
-            let mut backoff = full_jitter(attempt, shared.env.random());
+            let mut backoff = jittered_backoff(attempt, shared.env.random());
             if self.ended_hold.is_none() {
                 // No held lock is at stake, only a request that probably never arrived. After an outage there may be
                 // thousands of these, with leases of hours, and they must not crowd out other requests.
@@ -158,7 +160,7 @@ impl Claim {
             shared.env.sleep_until((now + backoff.max(retry_after)).min(until)).await;
             // After a response, only a late grant can be left. It would expire by itself, but its window would stay used.
             if response.is_ok() {
-                let acquire_permit = pin!(shared.recheck_permits.acquire());
+                let acquire_permit = pin!(shared.repeat_release_permits.acquire());
                 permit = shared.with_timeout(shared.env.now().until(until), acquire_permit).await;
                 if permit.is_none() && reopen_until.is_none() {
                     break;
@@ -181,11 +183,12 @@ async fn send_release(
 ) -> Result<Released, StoreError> {
     let LockerInner { store, env, throttle, .. } = shared;
     let [lease] = leases else {
-        let responses = throttle.apply(env, RELEASE_TIMEOUT, store.release_many(leases, keep)).await?;
+        let responses =
+            throttle.limit_request(env, RELEASE_TIMEOUT, store.release_many(leases, keep)).await?;
         let worst = [Released::NotHeld, Released::AlreadyReleased];
         return Ok(worst.into_iter().find(|bad| responses.contains(bad)).unwrap_or(Released::Released));
     };
-    throttle.apply(env, RELEASE_TIMEOUT, store.release(lease, keep)).await
+    throttle.limit_request(env, RELEASE_TIMEOUT, store.release(lease, keep)).await
 }
 
 /// Removes a lease from the table on drop, even if the store panics. Otherwise a shutdown would wait for it.

@@ -18,31 +18,33 @@ use crate::error::{LockError, Locked, LossCause, StoreError};
 use crate::held::HeldState;
 use crate::held::validity::{self, Status};
 use crate::lease::{Lease, Mode, Renewed};
-use crate::lock::state::limiter::{self, RequestCost, Slot};
+use crate::lock::state::limiter::{self, LimiterPermit, RequestCost};
 use crate::lock::state::table::{DueWork, Offer};
 use crate::observe;
-use crate::rt::future::{first_of, run_until};
+use crate::rt::future::{run_until_cancelled, wait_for_either};
 use crate::store::contract::Feature;
 use crate::time::Moment;
 
 /// Starts the locker's renewal task, unless it is already running.
-pub(crate) fn start(shared: &Arc<LockerInner>) -> Result<(), LockError> {
-    shared.env.start().map_err(|error| LockError::Setup {
+pub(crate) fn start_renewal_task(shared: &Arc<LockerInner>) -> Result<(), LockError> {
+    shared.env.start_executor().map_err(|error| LockError::Setup {
         reason: format!("failed to start the keeper thread: {error}; check the process's resource limits"),
     })?;
     if !shared.is_renewal_running.swap(true, Ordering::AcqRel) {
-        shared.env.spawn(Box::pin(run(Arc::downgrade(shared))));
+        shared.env.spawn(Box::pin(run_renewal_task(Arc::downgrade(shared))));
     }
     Ok(())
 }
 
-async fn run(weak: Weak<LockerInner>) {
+async fn run_renewal_task(weak: Weak<LockerInner>) {
     while let Some(shared) = weak.upgrade() {
         let (env, schedule_changed) = (Arc::clone(&shared.env), Arc::clone(&shared.leases.schedule_changed));
-        let (due, next) = shared.leases.take_due(env.now());
+        let (due, next) = shared.leases.take_due_work(env.now());
         for due in due {
             match due {
-                DueWork::CheckHold(hold) => env.spawn(Box::pin(service_hold(Arc::clone(&shared), hold))),
+                DueWork::CheckHold(hold) => {
+                    env.spawn(Box::pin(renew_if_due_and_reschedule(Arc::clone(&shared), hold)))
+                }
                 DueWork::ReleaseOffer(locked, offer) => {
                     let shared = Arc::clone(&shared);
                     // Use a separate task, because logging calls the application's subscriber, whose panic must not end
@@ -56,7 +58,7 @@ async fn run(weak: Weak<LockerInner>) {
         if next == Moment::NEVER {
             schedule_changed.notified().await;
         } else {
-            first_of(env.sleep_until(next), pin!(schedule_changed.notified())).await;
+            wait_for_either(env.sleep_until(next), pin!(schedule_changed.notified())).await;
         }
     }
 }
@@ -70,42 +72,49 @@ fn release_expired_offer(shared: &Arc<LockerInner>, locked: &Locked, offer: Offe
 }
 
 /// Renews `hold` if that is due, and schedules its next check.
-async fn service_hold(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
-    if let Some((slot, now)) = wait_for_slot(&shared, &hold).await {
+async fn renew_if_due_and_reschedule(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
+    if let Some((slot, now)) = wait_for_renewal_permit(&shared, &hold).await {
         renew(&shared, &hold, slot, now).await;
         if hold.outstanding.may_have_late_request(now, hold.leases[0].ttl) {
-            shared.env.spawn(Box::pin(check_token(Arc::clone(&shared), Arc::clone(&hold))));
+            shared.env.spawn(Box::pin(mark_lost_if_token_superseded(Arc::clone(&shared), Arc::clone(&hold))));
         }
     }
-    let Some(next) = hold.next_check(shared.env.now()) else {
+    let Some(next) = hold.next_check_at(shared.env.now()) else {
         return pinned::wait_for_unpin(&shared, &hold).await;
     };
     // Schedule before logging, because the application's subscriber may panic.
-    shared.leases.schedule(&hold, next);
+    shared.leases.schedule_check(&hold, next);
     if hold.status() == Status::Held {
-        check_body_polled(&shared, &hold);
+        wake_or_report_idle_body(&shared, &hold);
     }
 }
 
 /// If a renewal of `hold` is due, waits until the limiter admits it, and returns the permit and the current time.
 /// Returns `None` if no renewal is due, or the lock ends meanwhile.
-async fn wait_for_slot<'a>(shared: &'a LockerInner, hold: &HeldState) -> Option<(Slot<'a>, Moment)> {
+async fn wait_for_renewal_permit<'a>(
+    shared: &'a LockerInner,
+    hold: &HeldState,
+) -> Option<(LimiterPermit<'a>, Moment)> {
     let due = || {
-        Some(shared.env.now())
-            .filter(|now| hold.update(|validity| validity.due(*now)) == validity::RenewalDue::Renew)
+        Some(shared.env.now()).filter(|now| {
+            hold.update_validity(|validity| validity.check_renewal_due(*now)) == validity::RenewalDue::Renew
+        })
     };
     let mut now = due()?;
-    let (deadline, timeout, is_retry) =
-        hold.update(|validity| (validity.deadline(), validity.renewal_timeout(now), validity.is_retrying()));
-    let limiter = if is_retry { &shared.renewals.retries } else { &shared.renewals.first_attempts };
+    let (deadline, timeout, is_retry) = hold.update_validity(|validity| {
+        (validity.deadline(), validity.renewal_timeout(now), validity.is_retrying())
+    });
+    let limiter =
+        if is_retry { &shared.renewal_limiters.retries } else { &shared.renewal_limiters.first_attempts };
     let (keys, demand) = (hold.leases.len() as u64, limiter::renewal_rate(&hold.leases));
-    let mut slot = limiter.enter(&shared.env, RequestCost { keys, renewal_rate: demand, deadline, timeout });
+    let mut slot =
+        limiter.admit_or_enqueue(&shared.env, RequestCost { keys, renewal_rate: demand, deadline, timeout });
     let stall_timeout = (timeout / 2).max(Duration::from_millis(10));
     while let Some(ready) = slot.ready.clone() {
         let pause = shared.env.sleep_until(deadline.min(now + stall_timeout));
-        first_of(first_of(pin!(hold.ended()), pause), pin!(ready.notified())).await;
+        wait_for_either(wait_for_either(pin!(hold.wait_until_ended()), pause), pin!(ready.notified())).await;
         now = due()?;
-        if slot.try_start(stall_timeout) {
+        if slot.try_leave_queue(stall_timeout) {
             break;
         }
     }
@@ -114,50 +123,54 @@ async fn wait_for_slot<'a>(shared: &'a LockerInner, hold: &HeldState) -> Option<
 
 /// Marks the lock as lost if its renewal is dropped before it finishes, because the store or a log subscriber panicked
 /// or the runtime shut down.
-struct LoseOnPanic<'a>(Option<&'a HeldState>);
+struct MarkLostOnDrop<'a>(Option<&'a HeldState>);
 
-impl Drop for LoseOnPanic<'_> {
+impl Drop for MarkLostOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(hold) = self.0 {
-            hold.lose(LossCause::RenewalDied);
+            hold.mark_lost(LossCause::RenewalDied);
         }
     }
 }
 
-async fn renew(shared: &LockerInner, hold: &HeldState, slot: Slot<'_>, sent: Moment) {
+async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, sent: Moment) {
     let _renewing = hold.renewing.lock().await;
     if hold.cached_status() != Status::Held {
         return;
     }
-    let mut lose_on_panic = LoseOnPanic(Some(hold));
-    let limit = hold.update(|validity| validity.renewal_timeout(sent));
+    let mut lose_on_panic = MarkLostOnDrop(Some(hold));
+    let limit = hold.update_validity(|validity| validity.renewal_timeout(sent));
     let response = {
-        let timeout = pin!(wait_for_timeout(shared, hold, &slot, sent, limit));
-        run_until(first_of(pin!(hold.ended()), timeout), pin!(renew_all(shared, &hold.leases))).await
+        let timeout = pin!(wait_for_renewal_timeout(shared, hold, &slot, sent, limit));
+        run_until_cancelled(
+            wait_for_either(pin!(hold.wait_until_ended()), timeout),
+            pin!(renew_all(shared, &hold.leases)),
+        )
+        .await
     };
     let (now, random) = (shared.env.now(), shared.env.random());
     if now.since(sent) > limit / 2 {
         // Renewals are slow, so throttle other requests for long enough to cover the retries and the next regular
         // renewal.
-        shared.throttle.engage(now + limit * 6);
+        shared.throttle.enable_until(now + limit * 6);
     }
     match response {
         Some(Ok(Some(remaining))) => {
-            slot.succeeded(sent, now);
+            slot.record_success(sent, now);
             *hold.renewal_error.lock() = None;
-            let late = hold.update(|validity| validity.renewed(sent, now, remaining, random));
+            let late = hold.update_validity(|validity| validity.record_renewal(sent, now, remaining, random));
             observe::renewed(hold.name(), shared.store.name(), now, late);
         }
-        Some(Ok(None)) => hold.lose(LossCause::NotOurs),
+        Some(Ok(None)) => hold.mark_lost(LossCause::NotOurs),
         Some(Err(error)) => {
             let error = Arc::new(error);
             *hold.renewal_error.lock() = Some(Arc::clone(&error));
             // A store reports its own timeout as an error with an unknown outcome.
             if error.is_unknown() {
-                slot.timed_out();
+                slot.record_timeout();
             }
-            hold.update(|validity| {
-                validity.renewal_failed(now, random);
+            hold.update_validity(|validity| {
+                validity.record_renewal_failure(now, random);
                 validity.defer_renewal(now, error.retry_after().unwrap_or_default());
             });
             observe::renewal_failed(hold.name(), shared.store.name(), now, Some(&error));
@@ -167,8 +180,8 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: Slot<'_>, sent: Mom
             // An earlier error from the store is more informative than a timeout.
             let timed_out = || Arc::new(StoreError::unknown(format!("no response within {limit:.1?}")));
             hold.renewal_error.lock().get_or_insert_with(timed_out);
-            slot.timed_out();
-            hold.update(|validity| validity.renewal_failed(now, random));
+            slot.record_timeout();
+            hold.update_validity(|validity| validity.record_renewal_failure(now, random));
             shared.store.health().record_timeout(now.since(sent));
             observe::renewal_failed(hold.name(), shared.store.name(), now, None);
         }
@@ -179,22 +192,22 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: Slot<'_>, sent: Mom
 /// Completes when the renewal sent at `sent` has timed out, normally after `limit`. On a very slow network, even the
 /// minimum number of concurrent renewals takes longer than that, and every renewal would be abandoned before its
 /// response. The timeout is therefore extended for as long as responses to earlier renewals keep arriving.
-async fn wait_for_timeout(
+async fn wait_for_renewal_timeout(
     shared: &LockerInner,
     hold: &HeldState,
-    slot: &Slot<'_>,
+    slot: &LimiterPermit<'_>,
     sent: Moment,
     limit: Duration,
 ) {
-    let (deadline, is_retry) = hold.update(|validity| (validity.deadline(), validity.is_retrying()));
-    let is_crowded = || shared.leases.held_keys_and_renewal_rate().0 as u64 > limiter::MIN_LIMIT;
+    let (deadline, is_retry) = hold.update_validity(|validity| (validity.deadline(), validity.is_retrying()));
+    let is_crowded = || shared.leases.held_keys_and_renewal_rate().0 as u64 > limiter::MIN_CONCURRENCY_LIMIT;
     // Give a retry twice as long. It may be queued behind other locks' timed-out renewals, whose responses are never
     // seen and so cannot extend the timeout.
     let mut at = sent + if is_retry && is_crowded() { limit * 2 } else { limit };
     loop {
         shared.env.sleep_until(at.min(deadline)).await;
         let now = shared.env.now();
-        if now >= deadline || !is_crowded() || !slot.is_advancing(sent, now) {
+        if now >= deadline || !is_crowded() || !slot.are_earlier_requests_completing(sent, now) {
             return;
         }
         at = now + limit / 2;
@@ -231,18 +244,18 @@ pub(crate) async fn renew_all(
 /// Marks the lock as lost if a key's token shows that another holder has had it since the grant. After a forced
 /// release, a delayed request of the same owner may reacquire the key, and the store renews that lease as if it were
 /// the original.
-async fn check_token(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
+async fn mark_lost_if_token_superseded(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
     // A larger token proves nothing in two cases: a shared key gets one for each new sharer, and the nodes of a quorum
     // may issue one at a renewal.
     if hold.leases[0].mode != Mode::Exclusive || !shared.store.supports(Feature::OneStep) {
         return;
     }
     let check = async {
-        for (lease, last) in hold.last_tokens() {
+        for (lease, last) in hold.leases_with_last_token() {
             if let Ok(Some(record)) = shared.store.inspect(&lease.key).await
                 && record.token > last
             {
-                hold.lose(LossCause::NotOurs);
+                hold.mark_lost(LossCause::NotOurs);
                 return;
             }
         }
@@ -253,12 +266,12 @@ async fn check_token(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
 
 /// Wakes a locked body that has not been polled for eight TTLs, and logs a warning if it has still not been polled
 /// after ten. Its task is then stuck, and its lock would be renewed forever.
-fn check_body_polled(shared: &LockerInner, hold: &HeldState) {
+fn wake_or_report_idle_body(shared: &LockerInner, hold: &HeldState) {
     let Some(polled) = hold.guards.last_polled() else { return };
     let idle = shared.env.now().since(polled);
     let ttl = hold.leases[0].ttl;
     if idle > ttl * 10 {
-        if hold.guards.should_report_stall() {
+        if hold.guards.try_mark_stall_reported() {
             observe::body_not_polled(hold.name(), idle);
         }
     } else if idle > ttl * 8 {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::held::HeldState;
 use crate::held::validity::Validity;
 use crate::lock::engine::inner::LockerInner;
-use crate::rt::future::run_until;
+use crate::rt::future::run_until_cancelled;
 
 const PIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -17,7 +17,7 @@ struct UnpinOnDrop<'a>(&'a HeldState);
 
 impl Drop for UnpinOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.update(Validity::forget_pin);
+        self.0.update_validity(Validity::forget_pin);
         self.0.guards.wake_bodies();
     }
 }
@@ -29,14 +29,14 @@ pub(super) async fn wait_for_unpin(shared: &LockerInner, hold: &HeldState) {
         && !hold.guards.is_empty()
     {
         let sent = shared.env.now();
-        if hold.update(|validity| validity.may_still_be_pinned())
-            && let Some(check) = hold.check_pin()
+        if hold.update_validity(|validity| validity.may_still_be_pinned())
+            && let Some(check) = hold.query_still_pinned()
         {
-            let response = run_until(shared.env.sleep_until(deadline), check).await;
+            let response = run_until_cancelled(shared.env.sleep_until(deadline), check).await;
             let now = shared.env.now();
             match response {
-                Some(Ok(true)) => hold.update(|validity| validity.on_pinned(sent)),
-                Some(Ok(false)) => hold.update(|validity| validity.on_unpinned(now)),
+                Some(Ok(true)) => hold.update_validity(|validity| validity.on_pinned(sent)),
+                Some(Ok(false)) => hold.update_validity(|validity| validity.on_unpinned(now)),
                 Some(Err(error)) => {
                     tracing::debug!(%error, "failed to check whether a lost lock is still pinned");
                 }

@@ -26,7 +26,7 @@ pub(crate) struct HandoffRequirements {
 
 /// Why a key is unavailable.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Blocker {
+pub(crate) struct BusyReason {
     pub(crate) holder: Option<Arc<Holder>>,
     /// Set if the key is blocked only by a used `once_per` window.
     pub(crate) window: Option<Arc<ExhaustedWindow>>,
@@ -44,7 +44,7 @@ pub(crate) struct ExhaustedWindow {
 pub(crate) enum LastResponse {
     #[default]
     None,
-    Busy(Blocker),
+    Busy(BusyReason),
     Failed(Arc<StoreError>),
 }
 
@@ -58,7 +58,7 @@ pub(super) struct WaiterEntry {
 }
 
 #[derive(Default)]
-pub(super) struct Fifo {
+pub(super) struct KeyQueue {
     /// The waiters, keyed by arrival number.
     pub(super) entries: BTreeMap<u64, WaiterEntry>,
     /// For each waiter that runs inside other locked bodies, the keys that those bodies hold. Keyed by arrival number.
@@ -84,7 +84,7 @@ pub(super) struct Fifo {
     pub(super) last_handoff_span: Duration,
 }
 
-impl Fifo {
+impl KeyQueue {
     pub(super) fn insert(
         &mut self,
         arrival: u64,
@@ -101,7 +101,7 @@ impl Fifo {
         if self.entries.is_empty() {
             self.admission_credits = max_holders(entry.mode) - 1;
         } else if arrival < self.admitted_up_to {
-            self.stop_admitting();
+            self.stop_admitting_sharers();
         }
         self.entries.insert(arrival, entry);
         if self.is_front(arrival) {
@@ -122,7 +122,7 @@ impl Fifo {
     }
 
     /// Removes all waiters before `arrival`, because the front is not being polled. Each rejoins at its next poll.
-    pub(super) fn evict_before(&mut self, arrival: u64, now: Moment) {
+    pub(super) fn evict_waiters_ahead_of(&mut self, arrival: u64, now: Moment) {
         let rest = self.entries.split_off(&arrival);
         for entry in std::mem::replace(&mut self.entries, rest).values() {
             entry.notify.notify_one();
@@ -139,19 +139,19 @@ impl Fifo {
         self.entries.keys().next() == Some(&arrival)
     }
 
-    pub(super) fn is_admitted(&self, arrival: u64) -> bool {
+    pub(super) fn may_contact_store(&self, arrival: u64) -> bool {
         arrival <= self.admitted_up_to || self.is_front(arrival)
     }
 
     /// Whether any waiter in this queue runs inside a locked body that holds `key`.
-    pub(super) fn has_waiter_holding(&self, key: &Arc<str>) -> bool {
+    pub(super) fn has_waiter_that_holds_key(&self, key: &Arc<str>) -> bool {
         self.outer_keys.values().any(|keys| keys.contains(key))
     }
 
     /// Whether so many writers are ahead of this waiter that it may report the key as busy without contacting the
     /// store, even in the gap between two holders. Otherwise a long queue that times out in such a gap would flood the
     /// store with last attempts.
-    pub(super) fn is_far_from_front(&self, arrival: u64) -> bool {
+    pub(super) fn has_many_writers_ahead(&self, arrival: u64) -> bool {
         let mut writers = self
             .entries
             .range(..arrival)
@@ -160,7 +160,7 @@ impl Fifo {
         self.is_contended && writers.nth(MAX_FINAL_ATTEMPTS - 1).is_some()
     }
 
-    pub(super) fn front_accepts(&self, requirements: HandoffRequirements) -> bool {
+    pub(super) fn front_accepts_handoff(&self, requirements: HandoffRequirements) -> bool {
         self.front().is_some_and(|front| front.handoff_requirements == Some(requirements))
     }
 
@@ -168,7 +168,7 @@ impl Fifo {
         self.entries.values_mut().take(1).for_each(WaiterEntry::wake);
     }
 
-    pub(super) fn stop_admitting(&mut self) {
+    pub(super) fn stop_admitting_sharers(&mut self) {
         (self.admitted_up_to, self.admission_credits) = (0, 0);
     }
 

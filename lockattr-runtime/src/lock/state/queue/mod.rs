@@ -13,8 +13,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::fifo::Fifo;
-pub(crate) use self::fifo::{Blocker, ExhaustedWindow, HandoffRequirements, LastResponse};
+use self::fifo::KeyQueue;
+pub(crate) use self::fifo::{BusyReason, ExhaustedWindow, HandoffRequirements, LastResponse};
 pub(crate) use self::status::{QueuePosition, WaiterStatus};
 pub(crate) use self::waiter::Waiter;
 use crate::lease::Owner;
@@ -39,7 +39,7 @@ pub(crate) struct WaitQueues(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    by_key: HashMap<Arc<str>, Vec<(QueueClass, Fifo)>>,
+    by_key: HashMap<Arc<str>, Vec<(QueueClass, KeyQueue)>>,
     waiter_count: usize,
     last_arrival: u64,
 }
@@ -47,7 +47,7 @@ struct State {
 impl WaitQueues {
     /// Wakes the front of `key`'s queues, because the key may have been released.
     pub(crate) fn wake(&self, key: &str) {
-        self.0.lock().by_key.get_mut(key).into_iter().flatten().for_each(wake);
+        self.0.lock().by_key.get_mut(key).into_iter().flatten().for_each(wake_front_on_release);
     }
 
     pub(crate) fn wake_all(&self) {
@@ -55,16 +55,16 @@ impl WaitQueues {
         let mut all: Vec<_> = state.by_key.values_mut().flatten().collect();
         // Wake in arrival order. The hash map's random order would make simulations unrepeatable.
         all.sort_by_key(|(_, fifo)| fifo.entries.keys().next().copied());
-        all.into_iter().for_each(wake);
+        all.into_iter().for_each(wake_front_on_release);
     }
 
     /// Offers the lease of `owner` to the front of `key`'s queue, and returns whether the front can accept it. A front
     /// with a request in flight cannot: if the store is slow to respond, the offer would expire before the front takes
     /// it.
-    pub(crate) fn hand_off(&self, key: &str, requirements: HandoffRequirements, owner: Owner) -> bool {
+    pub(crate) fn try_hand_off(&self, key: &str, requirements: HandoffRequirements, owner: Owner) -> bool {
         let mut state = self.0.lock();
         let Some(fifo) = state.get(key, QueueClass::default()) else { return false };
-        if !fifo.front_accepts(requirements) || fifo.front().is_some_and(|front| front.is_in_flight) {
+        if !fifo.front_accepts_handoff(requirements) || fifo.front().is_some_and(|front| front.is_in_flight) {
             return false;
         }
         (fifo.handoff, fifo.is_held_locally) = (Some((owner, requirements)), false);
@@ -73,7 +73,7 @@ impl WaitQueues {
     }
 
     /// Records for how long a lease of `key` was passed from task to task before its release.
-    pub(crate) fn record_handoff_span(&self, key: &str, duration: Duration) {
+    pub(crate) fn record_handoff_chain_duration(&self, key: &str, duration: Duration) {
         if let Some(fifo) = self.0.lock().get(key, QueueClass::default()) {
             fifo.last_handoff_span = duration;
         }
@@ -85,7 +85,7 @@ impl WaitQueues {
     }
 }
 
-fn wake((class, fifo): &mut (QueueClass, Fifo)) {
+fn wake_front_on_release((class, fifo): &mut (QueueClass, KeyQueue)) {
     if class.window.is_none() {
         (fifo.is_held_locally, fifo.response) = (false, LastResponse::None);
         fifo.wake_front();
@@ -93,14 +93,14 @@ fn wake((class, fifo): &mut (QueueClass, Fifo)) {
 }
 
 impl State {
-    fn get(&mut self, key: &str, class: QueueClass) -> Option<&mut Fifo> {
+    fn get(&mut self, key: &str, class: QueueClass) -> Option<&mut KeyQueue> {
         self.by_key.get_mut(key)?.iter_mut().find(|(other, _)| *other == class).map(|(_, fifo)| fifo)
     }
 
-    fn get_or_insert(&mut self, key: &Arc<str>, class: QueueClass) -> &mut Fifo {
+    fn get_or_insert(&mut self, key: &Arc<str>, class: QueueClass) -> &mut KeyQueue {
         let queues = self.by_key.entry(Arc::clone(key)).or_insert_with(|| Vec::with_capacity(1));
         let index = queues.iter().position(|(other, _)| *other == class).unwrap_or_else(|| {
-            queues.push((class, Fifo::default()));
+            queues.push((class, KeyQueue::default()));
             queues.len() - 1
         });
         &mut queues[index].1

@@ -9,7 +9,7 @@ use super::{KeySet, QueueClass};
 /// task has a route, so the rarely used fields are boxed.
 pub(super) struct Route {
     keys: KeySet,
-    side_class: Option<Box<QueueClass>>,
+    non_default_class: Option<Box<QueueClass>>,
     /// For each position in the route, the index of its key in `keys`. `None` means that the keys are visited in byte
     /// order. A call with a `once_per` window has only one key, so it is never reordered.
     order: Option<Box<[u8; 256]>>,
@@ -17,33 +17,40 @@ pub(super) struct Route {
 
 impl Route {
     pub(super) fn new(keys: KeySet, class: QueueClass) -> Self {
-        Self { keys, side_class: (class != QueueClass::default()).then(|| Box::new(class)), order: None }
+        Self {
+            keys,
+            non_default_class: (class != QueueClass::default()).then(|| Box::new(class)),
+            order: None,
+        }
     }
 
-    pub(super) fn stop_count(&self) -> u8 {
-        u8::try_from(self.keys.len()).unwrap_or(u8::MAX).saturating_add(self.window_stop_count())
+    pub(super) fn queue_count(&self) -> u8 {
+        u8::try_from(self.keys.len()).unwrap_or(u8::MAX).saturating_add(self.window_queue_count())
     }
 
-    pub(super) fn window_stop_count(&self) -> u8 {
-        self.side_class.as_ref().is_some_and(|class| class.window.is_some()).into()
+    pub(super) fn window_queue_count(&self) -> u8 {
+        self.non_default_class.as_ref().is_some_and(|class| class.window.is_some()).into()
     }
 
     pub(super) fn queue_at(&self, stop: u8) -> (&Arc<str>, QueueClass) {
-        let class = self.side_class.as_deref().copied().unwrap_or_default();
-        (&self.keys[self.key_index(stop)], QueueClass { window: class.window.filter(|_| stop == 0), ..class })
+        let class = self.non_default_class.as_deref().copied().unwrap_or_default();
+        (
+            &self.keys[self.key_index_at(stop)],
+            QueueClass { window: class.window.filter(|_| stop == 0), ..class },
+        )
     }
 
     /// The index in `keys`, which are in byte order, of the key at position `stop`. The store identifies keys by this
     /// index.
-    pub(super) fn key_index(&self, stop: u8) -> usize {
-        let stop = stop.saturating_sub(self.window_stop_count());
+    pub(super) fn key_index_at(&self, stop: u8) -> usize {
+        let stop = stop.saturating_sub(self.window_queue_count());
         self.order.as_ref().map_or(stop, |order| order[usize::from(stop)]).into()
     }
 
-    pub(super) fn stop_for_key(&self, index: usize) -> u8 {
+    pub(super) fn position_of_key(&self, index: usize) -> u8 {
         let position =
             self.order.as_ref().and_then(|order| order.iter().position(|key| usize::from(*key) == index));
-        u8::try_from(position.unwrap_or(index)).unwrap_or(u8::MAX).saturating_add(self.window_stop_count())
+        u8::try_from(position.unwrap_or(index)).unwrap_or(u8::MAX).saturating_add(self.window_queue_count())
     }
 
     /// Reorders the route so that the queues at the positions `stops` come first.

@@ -1,13 +1,13 @@
 use std::num::NonZeroU32;
 
-use super::waiter::{INITIAL_RESERVATION, MIN_SHARER_EXCLUSION, STALL_TIMEOUT};
+use super::waiter::{INITIAL_RESERVATION_TIMEOUT, MIN_SHARER_EXCLUSION, UNPOLLED_FRONT_TIMEOUT};
 use super::*;
 use crate::lease::Mode;
 use crate::time::Moment;
 
 const NOW: Moment = Moment::from_nanos(1);
 const REQUIREMENTS: HandoffRequirements =
-    HandoffRequirements { ttl: STALL_TIMEOUT, lock_delay: Duration::ZERO };
+    HandoffRequirements { ttl: UNPOLLED_FRONT_TIMEOUT, lock_delay: Duration::ZERO };
 
 fn join(queues: &WaitQueues, keys: &[&str], mode: Mode) -> Waiter {
     join_while_holding(queues, &[], keys, mode)
@@ -28,8 +28,8 @@ fn join_while_holding(queues: &WaitQueues, outer: &[&str], keys: &[&str], mode: 
 }
 
 fn may_attempt(queues: &WaitQueues, waiter: &mut Waiter, now: Moment) -> bool {
-    while matches!(waiter.poll(queues, now, Moment::NEVER).0, WaiterStatus::Ready { .. }) {
-        if !waiter.advance() {
+    while matches!(waiter.poll_status(queues, now, Moment::NEVER).0, WaiterStatus::Ready { .. }) {
+        if !waiter.advance_to_next_queue() {
             return true;
         }
     }
@@ -41,12 +41,12 @@ fn count_attempting(queues: &WaitQueues, waiters: &mut [Waiter]) -> usize {
 }
 
 fn reject(queues: &WaitQueues, waiter: &mut Waiter, index: usize, now: Moment) {
-    waiter.end_attempt(queues, Some(index), LastResponse::Busy(Blocker::default()), now, now);
+    waiter.end_attempt(queues, Some(index), LastResponse::Busy(BusyReason::default()), now, now);
 }
 
 fn grant(queues: &WaitQueues, waiter: &Waiter) {
     waiter.on_granted(queues, &Arc::default(), true, NOW);
-    assert_eq!(waiter.leave(queues, NOW), None);
+    assert_eq!(waiter.leave_all_queues(queues, NOW), None);
 }
 
 #[test]
@@ -89,11 +89,14 @@ fn an_expired_reservation_doubles_and_moves_to_the_other_key() {
     assert!(may_attempt(&queues, &mut singles[1], now), "a later key is not reserved");
     for (busy, factor) in [(1, 1), (0, 2), (1, 4), (0, 8)] {
         reject(&queues, &mut both, busy, now);
-        assert_eq!(both.poll(&queues, now, Moment::NEVER).1, now + INITIAL_RESERVATION * factor);
+        assert_eq!(
+            both.poll_status(&queues, now, Moment::NEVER).1,
+            now + INITIAL_RESERVATION_TIMEOUT * factor
+        );
         assert!(singles.iter_mut().all(|single| !may_attempt(&queues, single, now)));
-        now = now + INITIAL_RESERVATION * factor;
+        now = now + INITIAL_RESERVATION_TIMEOUT * factor;
         assert!(may_attempt(&queues, &mut both, now) && may_attempt(&queues, &mut singles[1 - busy], now));
-        let excludes_sharers = |at| both.rank(1 - busy, at) < both.rank(busy, at);
+        let excludes_sharers = |at| both.key_rank(1 - busy, at) < both.key_rank(busy, at);
         assert!(excludes_sharers(now) && !excludes_sharers(now + MIN_SHARER_EXCLUSION));
     }
 }
@@ -101,13 +104,13 @@ fn an_expired_reservation_doubles_and_moves_to_the_other_key() {
 #[test]
 fn a_reservation_that_expires_while_the_awaited_key_is_free_does_not_double_or_reroute() {
     let queues = WaitQueues::default();
-    let (mut both, later) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW + INITIAL_RESERVATION);
+    let (mut both, later) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW + INITIAL_RESERVATION_TIMEOUT);
     both.end_attempt(&queues, Some(1), LastResponse::None, NOW, NOW);
-    assert!(may_attempt(&queues, &mut both, later) && !both.is_queued_at(0));
+    assert!(may_attempt(&queues, &mut both, later) && !both.is_queued_for_key(0));
     reject(&queues, &mut both, 0, later);
-    assert!(!both.is_queued_at(1));
+    assert!(!both.is_queued_for_key(1));
     reject(&queues, &mut both, 1, later);
-    assert_eq!(both.poll(&queues, later, Moment::NEVER).1, later + INITIAL_RESERVATION);
+    assert_eq!(both.poll_status(&queues, later, Moment::NEVER).1, later + INITIAL_RESERVATION_TIMEOUT);
 }
 
 #[test]
@@ -115,23 +118,23 @@ fn a_reservation_ends_when_the_awaited_holder_requests_the_reserved_key() {
     let queues = WaitQueues::default();
     let mut both = join(&queues, &["a", "b"], Mode::Exclusive);
     reject(&queues, &mut both, 1, NOW);
-    join_while_holding(&queues, &["b"], &["a"], Mode::Exclusive).leave(&queues, NOW);
+    join_while_holding(&queues, &["b"], &["a"], Mode::Exclusive).leave_all_queues(&queues, NOW);
     let mut unrelated = join_while_holding(&queues, &["c"], &["a"], Mode::Exclusive);
     assert!(may_attempt(&queues, &mut both, NOW) && !may_attempt(&queues, &mut unrelated, NOW));
     let _nested = join_while_holding(&queues, &["c", "b"], &["a"], Mode::Exclusive);
     assert!(may_attempt(&queues, &mut both, NOW) && may_attempt(&queues, &mut unrelated, NOW));
-    assert!(both.rank(1, NOW) < both.rank(0, NOW));
+    assert!(both.key_rank(1, NOW) < both.key_rank(0, NOW));
     reject(&queues, &mut both, 0, NOW);
-    assert!(both.is_queued_at(1));
-    assert_eq!(both.poll(&queues, NOW, Moment::NEVER).1, NOW + INITIAL_RESERVATION);
+    assert!(both.is_queued_for_key(1));
+    assert_eq!(both.poll_status(&queues, NOW, Moment::NEVER).1, NOW + INITIAL_RESERVATION_TIMEOUT);
 }
 
 #[test]
 fn a_stalled_front_waiter_is_skipped_until_it_is_polled_again() {
     let queues = WaitQueues::default();
     let [mut first, mut second] = [(); 2].map(|()| join(&queues, &["k"], Mode::Exclusive));
-    assert!(!may_attempt(&queues, &mut second, NOW + STALL_TIMEOUT / 2));
-    let later = NOW + STALL_TIMEOUT;
+    assert!(!may_attempt(&queues, &mut second, NOW + UNPOLLED_FRONT_TIMEOUT / 2));
+    let later = NOW + UNPOLLED_FRONT_TIMEOUT;
     assert!(may_attempt(&queues, &mut second, later));
     assert!(may_attempt(&queues, &mut first, later) && !may_attempt(&queues, &mut second, later));
 }
@@ -139,18 +142,22 @@ fn a_stalled_front_waiter_is_skipped_until_it_is_polled_again() {
 #[test]
 fn a_lease_is_handed_off_only_to_a_front_waiter_that_can_accept_it() {
     let (queues, owner) = (WaitQueues::default(), Owner::random());
-    assert!(!queues.hand_off("k", REQUIREMENTS, owner));
+    assert!(!queues.try_hand_off("k", REQUIREMENTS, owner));
     let [first, mut second, reader] =
         [Mode::Exclusive, Mode::Exclusive, Mode::Shared].map(|mode| join(&queues, &["k"], mode));
-    assert!(!queues.hand_off("k", HandoffRequirements { ttl: INITIAL_RESERVATION, ..REQUIREMENTS }, owner));
-    assert!(queues.hand_off("k", REQUIREMENTS, owner));
-    assert_eq!((second.take_handoff(&queues), first.leave(&queues, NOW)), (None, None));
+    assert!(!queues.try_hand_off(
+        "k",
+        HandoffRequirements { ttl: INITIAL_RESERVATION_TIMEOUT, ..REQUIREMENTS },
+        owner
+    ));
+    assert!(queues.try_hand_off("k", REQUIREMENTS, owner));
+    assert_eq!((second.take_handoff(&queues), first.leave_all_queues(&queues, NOW)), (None, None));
     assert_eq!(second.take_handoff(&queues), Some(owner));
     second.begin_attempt(&queues);
-    assert!(!queues.hand_off("k", REQUIREMENTS, owner), "it awaits a response");
+    assert!(!queues.try_hand_off("k", REQUIREMENTS, owner), "it awaits a response");
     reject(&queues, &mut second, 0, NOW);
-    assert!(queues.hand_off("k", REQUIREMENTS, owner));
-    assert_eq!(second.leave(&queues, NOW), Some(owner), "a reader cannot take it over");
+    assert!(queues.try_hand_off("k", REQUIREMENTS, owner));
+    assert_eq!(second.leave_all_queues(&queues, NOW), Some(owner), "a reader cannot take it over");
     assert_eq!(reader.take_handoff(&queues), None);
 }
 

@@ -16,20 +16,20 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::fifo::{Fifo, WaiterEntry};
+use super::fifo::{KeyQueue, WaiterEntry};
 use super::route::Route;
 use super::status::{QueuePosition, WaiterStatus};
-use super::{Blocker, HandoffRequirements, KeySet, LastResponse, QueueClass, State, WaitQueues};
+use super::{BusyReason, HandoffRequirements, KeySet, LastResponse, QueueClass, State, WaitQueues};
 use crate::lease::{Holder, Mode, Owner};
 use crate::lock::state::retry;
 use crate::time::Moment;
 
 /// If the task at the front of a queue is not polled for this long, the waiters behind it skip it.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const UNPOLLED_FRONT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a multi-key call at first stays in the queues of its earlier keys while it waits at a later key. Busy keys
 /// are rarely all free at once, so the time grows whenever it runs out. The call also reorders its keys then, so a
 /// cycle of calls that wait for each other cannot alone keep the time growing.
-pub(super) const INITIAL_RESERVATION: Duration = Duration::from_millis(250);
+pub(super) const INITIAL_RESERVATION_TIMEOUT: Duration = Duration::from_millis(250);
 /// The minimum time for which a multi-key writer keeps new readers and permit holders out of its earlier keys. If they
 /// were admitted, the writer would have to wait for their holds to end all over again. The time therefore grows to
 /// however long the writer has already waited.
@@ -89,7 +89,11 @@ impl Waiter {
 
     /// Counts the call as waiting, and returns whether it is newly counted. If `limit` tasks already wait, fails with
     /// their number.
-    pub(crate) fn count_as_waiting(&mut self, queues: &WaitQueues, limit: usize) -> Result<bool, usize> {
+    pub(crate) fn try_increment_waiter_count(
+        &mut self,
+        queues: &WaitQueues,
+        limit: usize,
+    ) -> Result<bool, usize> {
         if self.is_counted {
             return Ok(false);
         }
@@ -102,7 +106,7 @@ impl Waiter {
     }
 
     /// Joins the current stop's queue if necessary. Returns the call's status, and the latest time to poll again.
-    pub(crate) fn poll(
+    pub(crate) fn poll_status(
         &mut self,
         queues: &WaitQueues,
         now: Moment,
@@ -115,19 +119,24 @@ impl Waiter {
         }
         let reserved_until = self.update_reservation(&mut state, now);
         let fifo = self.join_queue(&mut state, self.current_stop, now);
-        if !fifo.is_admitted(self.arrival) && now.since(fifo.front_polled_at) >= STALL_TIMEOUT {
-            fifo.evict_before(self.arrival, now);
+        if !fifo.may_contact_store(self.arrival) && now.since(fifo.front_polled_at) >= UNPOLLED_FRONT_TIMEOUT
+        {
+            fifo.evict_waiters_ahead_of(self.arrival, now);
         }
-        if !fifo.is_admitted(self.arrival) {
+        if !fifo.may_contact_store(self.arrival) {
             let is_window_used = matches!(&fifo.response,
-                LastResponse::Busy(Blocker { window: Some(window), .. }) if deadline < window.ends_at);
+                LastResponse::Busy(BusyReason { window: Some(window), .. }) if deadline < window.ends_at);
             let conflicts = |front: &WaiterEntry| {
                 front.mode != self.mode && ![front.mode, self.mode].contains(&Mode::Exclusive)
             };
             let is_futile = is_window_used || fifo.front().is_some_and(conflicts);
             let reads_with_front =
                 self.mode == Mode::Shared && fifo.front().is_some_and(|front| front.mode == Mode::Shared);
-            let period = if self.first_stop < self.current_stop { STALL_TIMEOUT / 2 } else { STALL_TIMEOUT };
+            let period = if self.first_stop < self.current_stop {
+                UNPOLLED_FRONT_TIMEOUT / 2
+            } else {
+                UNPOLLED_FRONT_TIMEOUT
+            };
             return (
                 WaiterStatus::Behind { will_be_rejected: is_futile, reads_with_front },
                 reserved_until.min(now + period),
@@ -146,26 +155,26 @@ impl Waiter {
             let is_woken = entry.is_some_and(|entry| std::mem::take(&mut entry.is_woken));
             WaiterStatus::Ready { is_woken, is_held_locally: fifo.is_held_locally }
         };
-        (status, reserved_until.min(now + STALL_TIMEOUT / 2))
+        (status, reserved_until.min(now + UNPOLLED_FRONT_TIMEOUT / 2))
     }
 
     /// Moves a [`Ready`](WaiterStatus::Ready) call to the next queue of its route. Returns `false` if it has passed
     /// them all.
-    pub(crate) fn advance(&mut self) -> bool {
-        self.has_passed_all_stops |= self.current_stop + 1 == self.route.stop_count();
+    pub(crate) fn advance_to_next_queue(&mut self) -> bool {
+        self.has_passed_all_stops |= self.current_stop + 1 == self.route.queue_count();
         self.current_stop += u8::from(!self.has_passed_all_stops);
         !self.has_passed_all_stops
     }
 
     /// Whether the call is in the queue of the key with this index, either waiting there or reserving the key.
-    pub(crate) fn is_queued_at(&self, index: usize) -> bool {
-        (self.first_stop..=self.current_stop).contains(&self.route.stop_for_key(index))
+    pub(crate) fn is_queued_for_key(&self, index: usize) -> bool {
+        (self.first_stop..=self.current_stop).contains(&self.route.position_of_key(index))
     }
 
     /// The [rank](crate::lease::Lease::rank) of the key with this index, which is the key's position in the route. Once
     /// `excludes_sharers_until` has passed, keys whose queues the call has left are ranked last.
-    pub(crate) fn rank(&self, index: usize, now: Moment) -> u8 {
-        self.route.stop_for_key(index).wrapping_sub(if now < self.excludes_sharers_until {
+    pub(crate) fn key_rank(&self, index: usize, now: Moment) -> u8 {
+        self.route.position_of_key(index).wrapping_sub(if now < self.excludes_sharers_until {
             0
         } else {
             self.first_stop
@@ -174,7 +183,9 @@ impl Waiter {
 
     pub(crate) fn take_handoff(&self, queues: &WaitQueues) -> Option<Owner> {
         let mut state = queues.0.lock();
-        let fifo = self.fifo_at(&mut state, self.current_stop).filter(|fifo| fifo.is_front(self.arrival))?;
+        let fifo = self
+            .queue_at_position(&mut state, self.current_stop)
+            .filter(|fifo| fifo.is_front(self.arrival))?;
         fifo.handoff
             .take_if(|(_, offered)| self.handoff_requirements == Some(*offered))
             .map(|(owner, _)| owner)
@@ -185,7 +196,7 @@ impl Waiter {
         let mut attempt =
             QueuePosition { is_front: false, waiters_behind: 0, last_handoff_span: Duration::ZERO };
         for stop in self.first_stop..=self.current_stop {
-            let Some(fifo) = self.fifo_at(&mut state, stop) else { continue };
+            let Some(fifo) = self.queue_at_position(&mut state, stop) else { continue };
             if let Some(entry) = fifo.entries.get_mut(&self.arrival) {
                 (entry.is_woken, entry.is_in_flight) = (false, true);
             }
@@ -207,14 +218,14 @@ impl Waiter {
         now: Moment,
     ) {
         let mut state = queues.0.lock();
-        let awaits_window = matches!(response, LastResponse::Busy(Blocker { window: Some(_), .. }));
+        let awaits_window = matches!(response, LastResponse::Busy(BusyReason { window: Some(_), .. }));
         let mut stop = match blocked_at {
             Some(_) if awaits_window => 0,
-            Some(index) => self.route.stop_for_key(index),
+            Some(index) => self.route.position_of_key(index),
             None => self.current_stop,
         };
         for stop in self.first_stop..=self.current_stop {
-            let Some(fifo) = self.fifo_at(&mut state, stop) else { continue };
+            let Some(fifo) = self.queue_at_position(&mut state, stop) else { continue };
             if let Some(entry) = fifo.entries.get_mut(&self.arrival) {
                 entry.is_in_flight = false;
             }
@@ -227,13 +238,13 @@ impl Waiter {
         // Move to the queue of the key that blocked the attempt, but only if the call had reached the front of every
         // queue of its route. An attempt that was made out of turn does not move the call.
         if self.has_passed_all_stops && stop != self.current_stop {
-            self.move_to(&mut state, stop, now);
+            self.move_to_queue(&mut state, stop, now);
             (stop, self.has_passed_all_stops) = (self.current_stop, !awaits_window);
         }
-        if let Some(fifo) = self.fifo_at(&mut state, stop) {
+        if let Some(fifo) = self.queue_at_position(&mut state, stop) {
             (fifo.response, fifo.response_at, fifo.reserved_since) = (response, sent, None);
             fifo.is_contended |= blocked_at.is_some();
-            fifo.stop_admitting();
+            fifo.stop_admitting_sharers();
         }
     }
 
@@ -247,17 +258,17 @@ impl Waiter {
         now: Moment,
     ) {
         let mut state = queues.0.lock();
-        for stop in 0..self.route.stop_count() {
-            let Some(fifo) = self.fifo_at(&mut state, stop) else { continue };
+        for stop in 0..self.route.queue_count() {
+            let Some(fifo) = self.queue_at_position(&mut state, stop) else { continue };
             (fifo.response, fifo.reserved_since, fifo.is_contended) = (LastResponse::None, None, true);
             fifo.response_at = now;
             if self.mode != Mode::Exclusive {
                 fifo.on_shared_grant(self.mode, had_to_wait);
-            } else if stop >= self.route.window_stop_count() {
+            } else if stop >= self.route.window_queue_count() {
                 fifo.response =
-                    LastResponse::Busy(Blocker { holder: Some(Arc::clone(holder)), window: None });
+                    LastResponse::Busy(BusyReason { holder: Some(Arc::clone(holder)), window: None });
                 fifo.is_held_locally = true;
-                fifo.stop_admitting();
+                fifo.stop_admitting_sharers();
             }
         }
     }
@@ -271,27 +282,27 @@ impl Waiter {
         now: Moment,
     ) -> (usize, LastResponse) {
         let mut state = queues.0.lock();
-        let is_recent = |fifo: &Fifo| started.since(fifo.response_at) <= MAX_RESPONSE_AGE;
-        let known = (0..self.route.stop_count()).find_map(|stop| {
-            let fifo = self.fifo_at(&mut state, stop)?;
+        let is_recent = |fifo: &KeyQueue| started.since(fifo.response_at) <= MAX_RESPONSE_AGE;
+        let known = (0..self.route.queue_count()).find_map(|stop| {
+            let fifo = self.queue_at_position(&mut state, stop)?;
             let is_current = match &fifo.response {
                 LastResponse::None => false,
-                LastResponse::Busy(Blocker { window: Some(window), .. }) => now < window.ends_at,
+                LastResponse::Busy(BusyReason { window: Some(window), .. }) => now < window.ends_at,
                 LastResponse::Busy(_) => is_recent(fifo),
                 LastResponse::Failed(_) => true,
             };
-            is_current.then(|| (self.route.key_index(stop), fifo.response.clone()))
+            is_current.then(|| (self.route.key_index_at(stop), fifo.response.clone()))
         });
         let is_far_back = self
-            .fifo_at(&mut state, self.current_stop)
-            .is_some_and(|fifo| is_recent(fifo) && fifo.is_far_from_front(self.arrival));
-        let index = self.route.key_index(self.current_stop);
-        known.or(is_far_back.then(|| (index, LastResponse::Busy(Blocker::default())))).unwrap_or_default()
+            .queue_at_position(&mut state, self.current_stop)
+            .is_some_and(|fifo| is_recent(fifo) && fifo.has_many_writers_ahead(self.arrival));
+        let index = self.route.key_index_at(self.current_stop);
+        known.or(is_far_back.then(|| (index, LastResponse::Busy(BusyReason::default())))).unwrap_or_default()
     }
 
     /// Leaves all queues. Returns the owner of a lease that was handed off to this call, if the next waiter cannot
     /// accept it.
-    pub(crate) fn leave(&self, queues: &WaitQueues, now: Moment) -> Option<Owner> {
+    pub(crate) fn leave_all_queues(&self, queues: &WaitQueues, now: Moment) -> Option<Owner> {
         let mut state = queues.0.lock();
         state.waiter_count -= usize::from(self.is_counted);
         (self.first_stop..=self.current_stop)
@@ -303,8 +314,8 @@ impl Waiter {
     fn update_reservation(&mut self, state: &mut State, now: Moment) -> Moment {
         let (mut since, mut is_cycle) = (now, false);
         for stop in 0..self.current_stop {
-            let Some(fifo) = self.fifo_at(state, stop) else { continue };
-            is_cycle |= fifo.has_waiter_holding(self.route.queue_at(self.current_stop).0);
+            let Some(fifo) = self.queue_at_position(state, stop) else { continue };
+            is_cycle |= fifo.has_waiter_that_holds_key(self.route.queue_at(self.current_stop).0);
             if fifo.is_front(self.arrival) {
                 fifo.front_polled_at = now;
                 since = since.min(*fifo.reserved_since.get_or_insert(now));
@@ -313,13 +324,13 @@ impl Waiter {
         if is_cycle {
             self.excludes_sharers_until = now;
         }
-        if self.route.window_stop_count() > 0 || self.first_stop == self.current_stop {
+        if self.route.window_queue_count() > 0 || self.first_stop == self.current_stop {
             return Moment::NEVER;
         }
         // The reservation time at least doubles after each expiry. It grows faster if the call has already waited for
         // long, which shows that the keys are held for long.
         let (waited, factor) = (since.since(self.arrived_at), 1 << self.expired_reservations);
-        let doubled = INITIAL_RESERVATION * factor;
+        let doubled = INITIAL_RESERVATION_TIMEOUT * factor;
         let until = since + waited.clamp(doubled, doubled * factor);
         if now < until && !is_cycle {
             return until;
@@ -327,7 +338,7 @@ impl Waiter {
         // Count the expiry only if the awaited key is really held. If it is free, another call is merely reserving it,
         // and counting that would let such calls prolong each other's reservations.
         let is_held = self
-            .fifo_at(state, self.current_stop)
+            .queue_at_position(state, self.current_stop)
             .is_some_and(|fifo| matches!(fifo.response, LastResponse::Busy(_)));
         self.expired_reservations = (self.expired_reservations + u8::from(is_held && !is_cycle)).min(20);
         self.needs_reroute |= is_held || is_cycle;
@@ -338,19 +349,20 @@ impl Waiter {
         Moment::NEVER
     }
 
-    fn move_to(&mut self, state: &mut State, mut stop: u8, now: Moment) {
-        let index = self.route.key_index(stop);
+    fn move_to_queue(&mut self, state: &mut State, mut stop: u8, now: Moment) {
+        let index = self.route.key_index_at(stop);
         // The store reports the first busy key in byte order. If the current key precedes that one, it must be free, so
         // forget its last response.
-        if let Some(fifo) =
-            self.fifo_at(state, self.current_stop).filter(|_| self.route.key_index(self.current_stop) < index)
+        if let Some(fifo) = self
+            .queue_at_position(state, self.current_stop)
+            .filter(|_| self.route.key_index_at(self.current_stop) < index)
         {
             fifo.response = LastResponse::None;
         }
         if std::mem::take(&mut self.needs_reroute) {
             self.route.move_to_start(self.first_stop..=self.current_stop);
             (self.first_stop, self.current_stop, stop) =
-                (0, self.current_stop - self.first_stop, self.route.stop_for_key(index));
+                (0, self.current_stop - self.first_stop, self.route.position_of_key(index));
         }
         for later in self.first_stop.max(stop + 1)..=self.current_stop {
             self.leave_queue(state, later, now);
@@ -363,7 +375,7 @@ impl Waiter {
 
     /// Joins the queue at `stop`, unless the call is already in it, and returns the queue. A new entry counts as woken,
     /// because it may have missed a release.
-    fn join_queue<'a>(&self, state: &'a mut State, stop: u8, now: Moment) -> &'a mut Fifo {
+    fn join_queue<'a>(&self, state: &'a mut State, stop: u8, now: Moment) -> &'a mut KeyQueue {
         let (key, class) = self.route.queue_at(stop);
         let fifo = state.get_or_insert(key, class);
         if !fifo.entries.contains_key(&self.arrival) {
@@ -380,7 +392,7 @@ impl Waiter {
         let (key, class) = self.route.queue_at(stop);
         let fifo = state.get(key, class)?;
         fifo.remove(self.arrival, now);
-        let unused = fifo.handoff.filter(|(_, offered)| !fifo.front_accepts(*offered));
+        let unused = fifo.handoff.filter(|(_, offered)| !fifo.front_accepts_handoff(*offered));
         fifo.handoff.take_if(|_| unused.is_some());
         if fifo.entries.is_empty() {
             state.remove(key, class);
@@ -388,7 +400,7 @@ impl Waiter {
         unused.map(|(owner, _)| owner)
     }
 
-    fn fifo_at<'a>(&self, state: &'a mut State, stop: u8) -> Option<&'a mut Fifo> {
+    fn queue_at_position<'a>(&self, state: &'a mut State, stop: u8) -> Option<&'a mut KeyQueue> {
         let (key, class) = self.route.queue_at(stop);
         state.get(key, class)
     }

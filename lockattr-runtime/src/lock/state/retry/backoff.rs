@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use super::full_jitter;
+use super::jittered_backoff;
 use crate::error::StoreError;
 use crate::time::Moment;
 
 /// A request that the store throttles is retried for at least this long, even if its caller does not wait for the lock.
-const THROTTLING_GRACE: Duration = Duration::from_secs(5);
+const MIN_THROTTLED_RETRY_PERIOD: Duration = Duration::from_secs(5);
 /// How long to retry an error that is marked as not retryable but carries a `retry_after` delay. Such a rejection is
 /// usually permanent, but may be brief.
-const REJECTION_GRACE: Duration = Duration::from_secs(30);
+const MAX_REJECTED_RETRY_PERIOD: Duration = Duration::from_secs(30);
 
 pub(crate) struct Backoff {
     started: Moment,
@@ -24,22 +24,22 @@ impl Backoff {
     }
 
     /// Until when a request is retried if the store throttles it. This can be later than the caller's deadline.
-    pub(super) fn throttled_until(&self) -> Moment {
-        self.deadline.max(self.started + THROTTLING_GRACE)
+    pub(super) fn deadline_when_throttled(&self) -> Moment {
+        self.deadline.max(self.started + MIN_THROTTLED_RETRY_PERIOD)
     }
 
     /// Counts a failure, and returns when to retry, or `None` to give up. A retry is never earlier than the error's
     /// `retry_after`.
-    pub(crate) fn retry_at(&mut self, error: &StoreError, now: Moment, random: u64) -> Option<Moment> {
+    pub(crate) fn next_retry_at(&mut self, error: &StoreError, now: Moment, random: u64) -> Option<Moment> {
         self.failures = self.failures.saturating_add(1);
-        let at = now + full_jitter(self.failures, random);
+        let at = now + jittered_backoff(self.failures, random);
         let Some(delay) = error.retry_after() else {
             return (error.is_retryable() && now < self.deadline).then(|| at.min(self.deadline));
         };
         let deadline = if error.is_retryable() {
-            self.throttled_until()
+            self.deadline_when_throttled()
         } else {
-            self.deadline.min(self.started + REJECTION_GRACE)
+            self.deadline.min(self.started + MAX_REJECTED_RETRY_PERIOD)
         };
         (now + delay <= deadline).then(|| deadline.min(at + delay))
     }
@@ -66,7 +66,7 @@ mod tests {
         ] {
             let started = Moment::default();
             let (mut backoff, mut now) = (Backoff::new(started, started + SECOND * wait), started);
-            while let Some(at) = backoff.retry_at(&error, now, 0) {
+            while let Some(at) = backoff.next_retry_at(&error, now, 0) {
                 assert!(now < at && at <= started + SECOND * last);
                 assert!(at >= now + error.retry_after().unwrap_or_default());
                 now = at;

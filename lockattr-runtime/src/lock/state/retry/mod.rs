@@ -10,7 +10,7 @@ mod tests;
 use std::time::Duration;
 
 pub(crate) use self::backoff::Backoff;
-use super::handoff_budget::MAX_HANDOFF_SPAN;
+use super::handoff_budget::MAX_HANDOFF_CHAIN_DURATION;
 use crate::error::StoreError;
 use crate::held::validity::{LeasePolicy, Validity};
 use crate::options::Wait;
@@ -31,7 +31,7 @@ const QUEUE_ENTRY_TTL: Duration = Duration::from_secs(3);
 const WINDOW_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// A wait that lasts longer than this is logged, and slows down to at most two requests a second. A crashed holder's
 /// lease has usually expired by then.
-pub(crate) const LONG_WAIT: Duration = Duration::from_secs(60);
+pub(crate) const LONG_WAIT_THRESHOLD: Duration = Duration::from_secs(60);
 /// The number of attempts after which the backoff stops growing.
 const MAX_BACKOFF_STEP: u32 = 6;
 /// When the key has a new holder, the backoff is reset to that of this attempt number, at most 100 ms. A new holder
@@ -39,7 +39,7 @@ const MAX_BACKOFF_STEP: u32 = 6;
 /// slowly.
 const NEW_HOLDER_BACKOFF_STEP: u32 = 2;
 /// The expiry time computed for one lease may differ by this much between responses, because their latency varies.
-const LATENCY_TOLERANCE: Duration = Duration::from_millis(10);
+const EXPIRY_ESTIMATE_TOLERANCE: Duration = Duration::from_millis(10);
 /// A store that returns `Spent` more often than this to one call violates its contract.
 const MAX_SPENT_RESPONSES: u32 = 3;
 
@@ -80,7 +80,7 @@ pub(crate) enum WakeupKind {
 
 /// What an acquisition does after an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum NextStep {
+pub(crate) enum RetryDecision {
     Acquired(Validity),
     /// Retry at `at`, or earlier on a wakeup. `new_owner` is set if the current owner must not be reused.
     Retry {
@@ -158,7 +158,7 @@ impl Retry {
 
     /// How long the store should keep this waiter in its queue after an attempt sent at `now`. Zero for the last
     /// attempt, which removes the entry.
-    pub(crate) fn entry_ttl(&self, now: Moment) -> Duration {
+    pub(crate) fn queue_entry_ttl(&self, now: Moment) -> Duration {
         if now < self.deadline { QUEUE_ENTRY_TTL } else { Duration::ZERO }
     }
 
@@ -166,10 +166,10 @@ impl Retry {
     /// `sent`, so the TTL counts from then. Returns `None` if this call did not send that request, or if too little of
     /// the lease seems to remain at `now`. Another attempt must then fetch the actual expiry.
     pub(crate) fn validity_of_queue_grant(&self, sent: Moment, now: Moment, random: u64) -> Option<Validity> {
-        let validity = Validity::granted(self.policy, sent, now, self.policy.ttl, random);
+        let validity = Validity::from_grant(self.policy, sent, now, self.policy.ttl, random);
         // The lease counts from `sent`, but `max_hold` counts from `now`.
         (self.started <= sent && sent <= now && validity.can_hand_off(now))
-            .then(|| validity.handed_off(self.policy, now))
+            .then(|| validity.for_next_task(self.policy, now))
     }
 
     /// The timeout of an attempt sent at `now`. It applies if the store responds to no other request meanwhile. Even an
@@ -185,7 +185,7 @@ impl Retry {
     /// How long an attempt sent at `now` may be queued in the store's dispatcher before it is rejected unsent.
     pub(crate) fn queue_timeout(&self, now: Moment) -> Duration {
         let max = queue_timeout::for_call_timeout(max_attempt_timeout(self.policy.ttl));
-        now.until(Backoff::new(self.started, self.deadline).throttled_until()).clamp(max / 16, max)
+        now.until(Backoff::new(self.started, self.deadline).deadline_when_throttled()).clamp(max / 16, max)
     }
 
     /// Records the outcome of an attempt sent at `sent` and completed at `now`, and returns the next step.
@@ -195,14 +195,14 @@ impl Retry {
         now: Moment,
         outcome: AttemptOutcome,
         random: u64,
-    ) -> NextStep {
+    ) -> RetryDecision {
         let had_failed =
             std::mem::replace(&mut self.has_just_failed, matches!(outcome, AttemptOutcome::Failed { .. }));
         let step = match outcome {
             AttemptOutcome::Granted { remaining } => {
-                let validity = Validity::granted(self.policy, sent, now, remaining, random);
+                let validity = Validity::from_grant(self.policy, sent, now, remaining, random);
                 if now < validity.deadline() {
-                    NextStep::Acquired(validity)
+                    RetryDecision::Acquired(validity)
                 } else {
                     (self.self_blocked_until, self.self_blocked_reason) =
                         (now + remaining, GiveUpReason::TooLate);
@@ -219,26 +219,27 @@ impl Retry {
                     GiveUpReason::Busy
                 };
                 if wakeup == WakeupKind::Window && self.deadline < now + remaining {
-                    return NextStep::GiveUp(reason);
+                    return RetryDecision::GiveUp(reason);
                 }
-                if wakeup == WakeupKind::None && self.has_changed_hands(now, remaining) {
+                if wakeup == WakeupKind::None && self.detect_holder_change(now, remaining) {
                     self.attempts = self.attempts.min(NEW_HOLDER_BACKOFF_STEP);
                 }
                 let mut delay = match wakeup {
                     WakeupKind::QueueGrant => fallback_poll_interval(random),
                     WakeupKind::Freed if self.attempts >= MAX_BACKOFF_STEP => fallback_poll_interval(random),
                     WakeupKind::None
-                        if self.attempts >= MAX_BACKOFF_STEP && now.since(self.started) >= LONG_WAIT =>
+                        if self.attempts >= MAX_BACKOFF_STEP
+                            && now.since(self.started) >= LONG_WAIT_THRESHOLD =>
                     {
                         fallback_poll_interval(random)
                     }
                     WakeupKind::Window => {
-                        remaining.min(WINDOW_POLL_INTERVAL) + uniform(EXPIRY_JITTER, random)
+                        remaining.min(WINDOW_POLL_INTERVAL) + random_duration_up_to(EXPIRY_JITTER, random)
                     }
-                    WakeupKind::Freed | WakeupKind::None => full_jitter(self.attempts, random),
+                    WakeupKind::Freed | WakeupKind::None => jittered_backoff(self.attempts, random),
                 };
                 if !remaining.is_zero() {
-                    delay = delay.min(remaining + uniform(EXPIRY_JITTER, random));
+                    delay = delay.min(remaining + random_duration_up_to(EXPIRY_JITTER, random));
                 }
                 self.retry_after_delay(delay, sent, now, reason, rolled_back)
             }
@@ -246,9 +247,9 @@ impl Retry {
                 self.spent_responses += 1;
                 (self.was_spent, self.self_blocked_reason) = (true, GiveUpReason::TooLate);
                 if self.spent_responses <= MAX_SPENT_RESPONSES {
-                    NextStep::Retry { at: now, new_owner: true }
+                    RetryDecision::Retry { at: now, new_owner: true }
                 } else {
-                    NextStep::GiveUp(GiveUpReason::TooLate)
+                    RetryDecision::GiveUp(GiveUpReason::TooLate)
                 }
             }
             AttemptOutcome::Failed { rolled_back } => {
@@ -258,11 +259,11 @@ impl Retry {
                         (now + self.policy.ttl, GiveUpReason::Store);
                 }
                 if self.deadline == self.started && self.failures == 1 {
-                    NextStep::Retry { at: now, new_owner: rolled_back }
+                    RetryDecision::Retry { at: now, new_owner: rolled_back }
                 } else if now >= self.deadline && had_failed {
                     // The deadline has passed and two attempts in a row have failed. Skip the final attempt, which
                     // could take just as long to fail.
-                    NextStep::GiveUp(GiveUpReason::Store)
+                    RetryDecision::GiveUp(GiveUpReason::Store)
                 } else {
                     self.retry_with_backoff(sent, now, GiveUpReason::Store, rolled_back, random)
                 }
@@ -279,24 +280,24 @@ impl Retry {
         error: &StoreError,
         rolled_back: bool,
         random: u64,
-    ) -> NextStep {
+    ) -> RetryDecision {
         self.on_outcome(now, now, AttemptOutcome::Failed { rolled_back }, random);
-        match Backoff::new(self.started, self.deadline).retry_at(error, now, random) {
-            Some(at) => NextStep::Retry { at, new_owner: rolled_back },
-            None => NextStep::GiveUp(GiveUpReason::Store),
+        match Backoff::new(self.started, self.deadline).next_retry_at(error, now, random) {
+            Some(at) => RetryDecision::Retry { at, new_owner: rolled_back },
+            None => RetryDecision::GiveUp(GiveUpReason::Store),
         }
     }
 
     /// Records that the key is held for another `remaining`, and guesses from the change in its expiry whether it has a
     /// different holder than at the last attempt.
-    fn has_changed_hands(&mut self, now: Moment, remaining: Duration) -> bool {
+    fn detect_holder_change(&mut self, now: Moment, remaining: Duration) -> bool {
         if remaining.is_zero() {
             return false;
         }
         let before = std::mem::replace(&mut self.holder_expires_at, now + remaining);
         // A renewal postpones a lease's expiry by a third of its TTL, and all holders usually have the same TTL. If the
         // expiry has moved by less than that, the lease must belong to a new holder.
-        before + LATENCY_TOLERANCE < self.holder_expires_at
+        before + EXPIRY_ESTIMATE_TOLERANCE < self.holder_expires_at
             && self.holder_expires_at < before + self.policy.ttl / 4
     }
 
@@ -307,8 +308,8 @@ impl Retry {
         reason: GiveUpReason,
         new_owner: bool,
         random: u64,
-    ) -> NextStep {
-        self.retry_after_delay(full_jitter(self.attempts, random), sent, now, reason, new_owner)
+    ) -> RetryDecision {
+        self.retry_after_delay(jittered_backoff(self.attempts, random), sent, now, reason, new_owner)
     }
 
     fn retry_after_delay(
@@ -318,11 +319,11 @@ impl Retry {
         now: Moment,
         reason: GiveUpReason,
         new_owner: bool,
-    ) -> NextStep {
+    ) -> RetryDecision {
         if sent >= self.deadline {
-            return NextStep::GiveUp(reason);
+            return RetryDecision::GiveUp(reason);
         }
-        NextStep::Retry { at: (now + delay).min(self.deadline.max(now)), new_owner }
+        RetryDecision::Retry { at: (now + delay).min(self.deadline.max(now)), new_owner }
     }
 }
 
@@ -333,25 +334,29 @@ pub(crate) fn max_attempt_timeout(ttl: Duration) -> Duration {
 
 /// The delay before polling the store for a key that another task of this process holds. `reports_waiters` is whether
 /// the store notifies a holder of waiters in other processes.
-pub(crate) fn local_holder_delay(reports_waiters: bool, random: u64) -> Duration {
+pub(crate) fn poll_delay_while_held_locally(reports_waiters: bool, random: u64) -> Duration {
     // Leave the holder time to hand off its lease: a waiter that has a request in flight cannot accept a handoff.
-    if reports_waiters { fallback_poll_interval(random) } else { MAX_HANDOFF_SPAN + full_jitter(0, random) }
+    if reports_waiters {
+        fallback_poll_interval(random)
+    } else {
+        MAX_HANDOFF_CHAIN_DURATION + jittered_backoff(0, random)
+    }
 }
 
 /// About a second, with jitter: the delay between polls of a waiter that relies on wakeups.
 fn fallback_poll_interval(random: u64) -> Duration {
-    FALLBACK_POLL_INTERVAL * 19 / 20 + uniform(FALLBACK_POLL_INTERVAL / 10, random)
+    FALLBACK_POLL_INTERVAL * 19 / 20 + random_duration_up_to(FALLBACK_POLL_INTERVAL / 10, random)
 }
 
 /// The backoff after attempt number `attempt` (from 0): uniformly random up to 25 ms, 50 ms, … 1 s, so that waiters
 /// that start together spread out (M. Brooker, "Exponential Backoff and Jitter", AWS Architecture Blog, 2015).
-pub(crate) fn full_jitter(attempt: u32, random: u64) -> Duration {
+pub(crate) fn jittered_backoff(attempt: u32, random: u64) -> Duration {
     let max = INITIAL_BACKOFF.saturating_mul(1 << attempt.min(10)).min(MAX_BACKOFF);
-    uniform(max, random).max(MIN_BACKOFF)
+    random_duration_up_to(max, random).max(MIN_BACKOFF)
 }
 
 /// A uniformly random duration from zero to `max`.
-pub(crate) fn uniform(max: Duration, random: u64) -> Duration {
+pub(crate) fn random_duration_up_to(max: Duration, random: u64) -> Duration {
     let nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(random % nanos.saturating_add(1).max(1))
 }

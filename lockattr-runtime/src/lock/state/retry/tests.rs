@@ -19,14 +19,17 @@ const HELD: AttemptOutcome =
 #[test]
 fn without_a_wait_a_held_key_is_busy_at_once() {
     let mut retry = retry(Duration::ZERO);
-    assert_eq!(retry.on_outcome(at(0), at(1), HELD, 0), NextStep::GiveUp(GiveUpReason::Busy));
+    assert_eq!(retry.on_outcome(at(0), at(1), HELD, 0), RetryDecision::GiveUp(GiveUpReason::Busy));
 }
 
 #[test]
 fn without_a_wait_a_failure_is_tried_once_more_with_the_same_owner() {
     let mut retry = retry(Duration::ZERO);
-    assert_eq!(retry.on_outcome(at(0), at(9), FAILED, 0), NextStep::Retry { at: at(9), new_owner: false });
-    assert_eq!(retry.on_outcome(at(9), at(20), FAILED, 0), NextStep::GiveUp(GiveUpReason::Store));
+    assert_eq!(
+        retry.on_outcome(at(0), at(9), FAILED, 0),
+        RetryDecision::Retry { at: at(9), new_owner: false }
+    );
+    assert_eq!(retry.on_outcome(at(9), at(20), FAILED, 0), RetryDecision::GiveUp(GiveUpReason::Store));
 }
 
 #[test]
@@ -34,9 +37,15 @@ fn a_rolled_back_attempt_is_retried_with_a_new_owner() {
     for wait in [Duration::ZERO, Duration::from_secs(60)] {
         let mut retry = retry(wait);
         let failed = AttemptOutcome::Failed { rolled_back: true };
-        assert!(matches!(retry.on_outcome(at(0), at(9), failed, 0), NextStep::Retry { new_owner: true, .. }));
+        assert!(matches!(
+            retry.on_outcome(at(0), at(9), failed, 0),
+            RetryDecision::Retry { new_owner: true, .. }
+        ));
         // A lease that the earlier owner left behind must not be reported as busy.
-        assert_eq!(retry.on_outcome(at(60_000), at(60_001), HELD, 0), NextStep::GiveUp(GiveUpReason::Store));
+        assert_eq!(
+            retry.on_outcome(at(60_000), at(60_001), HELD, 0),
+            RetryDecision::GiveUp(GiveUpReason::Store)
+        );
     }
 }
 
@@ -48,12 +57,12 @@ fn the_last_sleep_ends_at_the_deadline_and_one_attempt_follows() {
         attempts += 1;
         assert!(attempts < 1_000, "it never gives up");
         match retry.on_outcome(now, now, HELD, u64::MAX / 3) {
-            NextStep::Retry { at: next, new_owner } => {
+            RetryDecision::Retry { at: next, new_owner } => {
                 assert!(!new_owner && next >= now && next <= at(500));
                 now = next;
             }
             step => {
-                assert_eq!((step, now), (NextStep::GiveUp(GiveUpReason::Busy), at(500)));
+                assert_eq!((step, now), (RetryDecision::GiveUp(GiveUpReason::Busy), at(500)));
                 break;
             }
         }
@@ -68,8 +77,8 @@ fn a_window_that_outlasts_the_wait_is_not_waited_for() {
         rolled_back: false,
         wakeup: WakeupKind::Window,
     };
-    assert_eq!(retry(TTL).on_outcome(at(0), at(1), window(61), 0), NextStep::GiveUp(GiveUpReason::Busy));
-    assert!(matches!(retry(TTL).on_outcome(at(0), at(1), window(59), 0), NextStep::Retry { .. }));
+    assert_eq!(retry(TTL).on_outcome(at(0), at(1), window(61), 0), RetryDecision::GiveUp(GiveUpReason::Busy));
+    assert!(matches!(retry(TTL).on_outcome(at(0), at(1), window(59), 0), RetryDecision::Retry { .. }));
 }
 
 #[test]
@@ -78,9 +87,9 @@ fn a_grant_that_arrives_too_late_is_discarded() {
     let granted = AttemptOutcome::Granted { remaining: TTL };
     assert!(matches!(
         retry.on_outcome(at(0), at(53_398), granted, 0),
-        NextStep::Retry { new_owner: true, .. }
+        RetryDecision::Retry { new_owner: true, .. }
     ));
-    assert!(matches!(retry.on_outcome(at(0), at(53_397), granted, 0), NextStep::Acquired(_)));
+    assert!(matches!(retry.on_outcome(at(0), at(53_397), granted, 0), RetryDecision::Acquired(_)));
 }
 
 #[test]
@@ -89,11 +98,17 @@ fn a_key_held_by_our_own_discarded_grant_is_not_reported_as_busy() {
     let granted = AttemptOutcome::Granted { remaining: TTL };
     assert!(matches!(
         retry.on_outcome(at(0), at(54_000), granted, 0),
-        NextStep::Retry { new_owner: true, .. }
+        RetryDecision::Retry { new_owner: true, .. }
     ));
     let mut later = retry.clone();
-    assert_eq!(retry.on_outcome(at(60_000), at(60_001), HELD, 0), NextStep::GiveUp(GiveUpReason::TooLate));
-    assert_eq!(later.on_outcome(at(114_000), at(114_001), HELD, 0), NextStep::GiveUp(GiveUpReason::Busy));
+    assert_eq!(
+        retry.on_outcome(at(60_000), at(60_001), HELD, 0),
+        RetryDecision::GiveUp(GiveUpReason::TooLate)
+    );
+    assert_eq!(
+        later.on_outcome(at(114_000), at(114_001), HELD, 0),
+        RetryDecision::GiveUp(GiveUpReason::Busy)
+    );
 }
 
 #[test]
@@ -101,11 +116,11 @@ fn a_spent_owner_is_replaced_a_limited_number_of_times() {
     let mut retry = retry(Duration::from_secs(100));
     for _ in 0..MAX_SPENT_RESPONSES {
         let step = retry.on_outcome(at(0), at(1), AttemptOutcome::Spent, 0);
-        assert_eq!(step, NextStep::Retry { at: at(1), new_owner: true });
+        assert_eq!(step, RetryDecision::Retry { at: at(1), new_owner: true });
     }
     assert_eq!(
         retry.on_outcome(at(0), at(1), AttemptOutcome::Spent, 0),
-        NextStep::GiveUp(GiveUpReason::TooLate)
+        RetryDecision::GiveUp(GiveUpReason::TooLate)
     );
 }
 
@@ -118,7 +133,8 @@ fn a_known_expiry_shortens_the_backoff() {
         wakeup: WakeupKind::None,
     };
     for _ in 0..20 {
-        let NextStep::Retry { at: next, .. } = retry.on_outcome(at(0), at(0), taken, u64::MAX / 5) else {
+        let RetryDecision::Retry { at: next, .. } = retry.on_outcome(at(0), at(0), taken, u64::MAX / 5)
+        else {
             panic!("it gave up")
         };
         assert!(next <= at(28));
@@ -138,7 +154,7 @@ fn longest_delay(ttl: Duration, lasts: Duration, wakeup: WakeupKind) -> Duration
             AttemptOutcome::Held { remaining, rolled_back: false, wakeup },
             random,
         );
-        let NextStep::Retry { at: next, .. } = step else { panic!("{step:?}") };
+        let RetryDecision::Retry { at: next, .. } = step else { panic!("{step:?}") };
         longest = longest.max(now.until(next));
         now = next;
     }
@@ -167,16 +183,16 @@ fn a_waiter_with_wakeups_polls_once_a_second() {
 fn a_failure_after_a_held_response_is_a_store_failure() {
     let mut retry = retry(Duration::from_millis(100));
     retry.on_outcome(at(0), at(1), HELD, 0);
-    assert_eq!(retry.on_outcome(at(100), at(101), FAILED, 0), NextStep::GiveUp(GiveUpReason::Store));
+    assert_eq!(retry.on_outcome(at(100), at(101), FAILED, 0), RetryDecision::GiveUp(GiveUpReason::Store));
 }
 
 #[test]
 fn a_failure_past_the_deadline_is_final_unless_it_is_the_first() {
     let mut retry = retry(Duration::from_secs(2));
     let mut late = retry.clone();
-    assert!(matches!(late.on_outcome(at(0), at(2_001), FAILED, 0), NextStep::Retry { .. }));
+    assert!(matches!(late.on_outcome(at(0), at(2_001), FAILED, 0), RetryDecision::Retry { .. }));
     retry.on_outcome(at(0), at(800), FAILED, 0);
-    assert_eq!(retry.on_outcome(at(1_999), at(2_800), FAILED, 0), NextStep::GiveUp(GiveUpReason::Store));
+    assert_eq!(retry.on_outcome(at(1_999), at(2_800), FAILED, 0), RetryDecision::GiveUp(GiveUpReason::Store));
 }
 
 #[test]
@@ -184,9 +200,9 @@ fn only_consecutive_failures_cancel_the_final_attempt() {
     let mut retry = retry(Duration::from_millis(500));
     for (outcome, now) in [(FAILED, 0), (HELD, 100), (FAILED, 600)] {
         let step = retry.on_outcome(at(now.min(400)), at(now), outcome, 0);
-        assert!(matches!(step, NextStep::Retry { .. }), "{step:?} at {now}");
+        assert!(matches!(step, RetryDecision::Retry { .. }), "{step:?} at {now}");
     }
-    assert_eq!(retry.on_outcome(at(450), at(700), FAILED, 0), NextStep::GiveUp(GiveUpReason::Store));
+    assert_eq!(retry.on_outcome(at(450), at(700), FAILED, 0), RetryDecision::GiveUp(GiveUpReason::Store));
 }
 
 #[test]
@@ -194,7 +210,7 @@ fn the_backoff_is_capped_at_one_second() {
     for attempt in 0..40 {
         let max = Duration::from_millis(25 << attempt.min(6)).min(MAX_BACKOFF);
         for random in [0, 1, 7, u64::MAX / 3, u64::MAX] {
-            let pause = full_jitter(attempt, random);
+            let pause = jittered_backoff(attempt, random);
             assert!(pause >= MIN_BACKOFF && pause <= max, "{attempt} {random} {pause:?}");
         }
     }
@@ -209,22 +225,22 @@ fn held(millis: u64, wakeup: WakeupKind) -> AttemptOutcome {
     AttemptOutcome::Held { remaining: Duration::from_millis(millis), rolled_back: false, wakeup }
 }
 
-fn retry_at(millis: u64) -> NextStep {
-    NextStep::Retry { at: at(millis), new_owner: false }
+fn retry_at(millis: u64) -> RetryDecision {
+    RetryDecision::Retry { at: at(millis), new_owner: false }
 }
 
 #[test]
 fn the_first_attempt_on_a_locally_held_key_leaves_time_for_a_handoff() {
-    assert_eq!(local_holder_delay(false, random_for_millis(25)).as_millis(), 30);
+    assert_eq!(poll_delay_while_held_locally(false, random_for_millis(25)).as_millis(), 30);
     for (random, millis) in [(0, 950), (random_for_millis(100), 1_050), (random_for_millis(100) + 1, 950)] {
-        assert_eq!(local_holder_delay(true, random).as_millis(), millis);
+        assert_eq!(poll_delay_while_held_locally(true, random).as_millis(), millis);
     }
 }
 
 #[test]
 fn the_last_attempt_leaves_the_queue() {
-    assert_eq!(retry(TTL).entry_ttl(at(59_999)), QUEUE_ENTRY_TTL);
-    assert_eq!(retry(TTL).entry_ttl(at(60_000)), Duration::ZERO);
+    assert_eq!(retry(TTL).queue_entry_ttl(at(59_999)), QUEUE_ENTRY_TTL);
+    assert_eq!(retry(TTL).queue_entry_ttl(at(60_000)), Duration::ZERO);
 }
 
 #[test]
@@ -273,7 +289,7 @@ fn a_window_used_by_a_spent_owner_of_this_request_is_not_busy() {
     {
         let mut retry = retry(Duration::ZERO);
         retry.on_outcome(at(0), at(1), AttemptOutcome::Spent, 0);
-        assert_eq!(retry.on_outcome(at(1), at(2), held(5_000, wakeup), 0), NextStep::GiveUp(reason));
+        assert_eq!(retry.on_outcome(at(1), at(2), held(5_000, wakeup), 0), RetryDecision::GiveUp(reason));
     }
 }
 
@@ -292,8 +308,12 @@ fn a_notified_waiter_backs_off_before_it_relies_on_notifications() {
 fn an_expiry_that_moves_more_than_latency_and_less_than_a_renewal_is_a_new_holder() {
     for (moved, is_new) in [(0, false), (10, false), (11, true), (14_999, true), (15_000, false)] {
         let mut retry = retry(TTL);
-        assert!(!retry.has_changed_hands(at(0), TTL / 2));
-        assert_eq!(retry.has_changed_hands(at(0), TTL / 2 + Duration::from_millis(moved)), is_new, "{moved}");
+        assert!(!retry.detect_holder_change(at(0), TTL / 2));
+        assert_eq!(
+            retry.detect_holder_change(at(0), TTL / 2 + Duration::from_millis(moved)),
+            is_new,
+            "{moved}"
+        );
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::thread::ThreadId;
 
-use super::{LeaseEntry, LeaseTable, Offer, Stage};
+use super::{LeaseEntry, LeaseStage, LeaseTable, Offer};
 use crate::error::Locked;
 use crate::held::HeldState;
 use crate::lease::{Lease, Owner};
@@ -19,11 +19,11 @@ pub(super) enum ReleaseState {
 
 impl LeaseTable {
     /// The holds of this locker that include any of `keys`.
-    pub(crate) fn holders(&self, keys: &[Arc<str>]) -> Vec<Arc<HeldState>> {
+    pub(crate) fn holds_on_keys(&self, keys: &[Arc<str>]) -> Vec<Arc<HeldState>> {
         self.table()
             .entries
             .values()
-            .filter(|entry| entry.overlaps(keys))
+            .filter(|entry| entry.has_any_key(keys))
             .filter_map(LeaseEntry::hold)
             .cloned()
             .collect()
@@ -31,18 +31,24 @@ impl LeaseTable {
 
     /// Withdraws the pending requests that `thread` made for any of `keys`, and returns the leases to release. As after
     /// an expired offer, their tasks retry with a new owner.
-    pub(crate) fn withdraw(&self, thread: ThreadId, keys: &[Arc<str>]) -> Vec<(Arc<[Lease]>, Locked)> {
+    pub(crate) fn withdraw_pending_requests(
+        &self,
+        thread: ThreadId,
+        keys: &[Arc<str>],
+    ) -> Vec<(Arc<[Lease]>, Locked)> {
         let mut table = self.table();
         let (withdrawn, wakes): (Vec<_>, Vec<_>) = table
             .entries
             .values()
             .filter(|entry| {
-                entry.thread == thread && matches!(entry.stage, Stage::Requested) && entry.overlaps(keys)
+                entry.thread == thread
+                    && matches!(entry.stage, LeaseStage::Requested)
+                    && entry.has_any_key(keys)
             })
             .map(|entry| ((Arc::clone(&entry.leases), entry.locked.clone()), entry.wake.clone()))
             .unzip();
         for (leases, _) in &withdrawn {
-            table.set_stage(leases[0].owner, Stage::Releasing);
+            table.set_stage(leases[0].owner, LeaseStage::Releasing);
         }
         drop(table);
         wakes.into_iter().flatten().for_each(|wake| wake.notify_one());
@@ -51,11 +57,15 @@ impl LeaseTable {
 
     /// Returns the holds on any of `keys` that a task on `thread` is releasing, and records that the keeper sends those
     /// releases again.
-    pub(crate) fn releases_to_repeat(&self, thread: ThreadId, keys: &[Arc<str>]) -> Vec<Arc<HeldState>> {
+    pub(crate) fn take_over_stalled_releases(
+        &self,
+        thread: ThreadId,
+        keys: &[Arc<str>],
+    ) -> Vec<Arc<HeldState>> {
         let mut ended = Vec::new();
-        for entry in self.table().entries.values_mut().filter(|entry| entry.overlaps(keys)) {
+        for entry in self.table().entries.values_mut().filter(|entry| entry.has_any_key(keys)) {
             if let ReleaseState::ByHolder(hold) = &entry.release
-                && hold.guards.thread() == thread
+                && hold.guards.last_polling_thread() == thread
             {
                 ended.push(Arc::clone(hold));
                 entry.release = ReleaseState::Repeated(Arc::clone(hold));
@@ -67,7 +77,7 @@ impl LeaseTable {
     /// The leases whose release the store has not confirmed: the name of each, and its hold if a task held it.
     pub(crate) fn unconfirmed_releases(&self) -> Vec<(Locked, Option<Arc<HeldState>>)> {
         let table = self.table();
-        let releasing = table.entries.values().filter(|entry| matches!(entry.stage, Stage::Releasing));
+        let releasing = table.entries.values().filter(|entry| matches!(entry.stage, LeaseStage::Releasing));
         let hold = |entry: &LeaseEntry| match &entry.release {
             ReleaseState::ByHolder(hold) | ReleaseState::Repeated(hold) => Some(Arc::clone(hold)),
             ReleaseState::Other => None,
@@ -92,10 +102,10 @@ impl LeaseTable {
 }
 
 impl LeaseEntry {
-    pub(super) fn set_stage(&mut self, stage: Stage) {
+    pub(super) fn set_stage(&mut self, stage: LeaseStage) {
         match (std::mem::replace(&mut self.stage, stage), &self.stage) {
-            (Stage::Held(hold), Stage::Releasing) => self.release = ReleaseState::ByHolder(hold),
-            (Stage::Offered(offer, _), Stage::Releasing) => {
+            (LeaseStage::Held(hold), LeaseStage::Releasing) => self.release = ReleaseState::ByHolder(hold),
+            (LeaseStage::Offered(offer, _), LeaseStage::Releasing) => {
                 if let Offer::Handoff(hold, _) = *offer {
                     self.release = ReleaseState::ByHolder(hold);
                 }
@@ -104,7 +114,7 @@ impl LeaseEntry {
         }
     }
 
-    fn overlaps(&self, keys: &[Arc<str>]) -> bool {
+    fn has_any_key(&self, keys: &[Arc<str>]) -> bool {
         self.leases.iter().any(|lease| keys.contains(&lease.key))
     }
 }

@@ -19,8 +19,8 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 use self::blocked_thread::ReleaseState;
-use self::totals::Totals;
-use super::limiter::Rate;
+use self::totals::HeldLeaseTotals;
+use super::limiter::RatePerHour;
 use crate::error::Locked;
 use crate::held::validity::Status;
 use crate::held::{Grant, HeldState};
@@ -50,11 +50,11 @@ struct Table {
     entries: BTreeMap<Owner, LeaseEntry>,
     /// How many releases have finished.
     finished_releases: u64,
-    held: Totals,
+    held: HeldLeaseTotals,
     /// The keys being released, each with its owner.
     releasing: BTreeSet<(Arc<str>, Owner)>,
     /// When each lease must next be checked.
-    due: BTreeSet<(Moment, Owner)>,
+    scheduled_checks: BTreeSet<(Moment, Owner)>,
     /// When the renewal task's timer next fires. Only work that is due earlier needs to wake the task.
     next_timer_at: Moment,
 }
@@ -66,14 +66,14 @@ struct LeaseEntry {
     wake: Option<Arc<Notify>>,
     /// The thread on which the lease was requested.
     thread: ThreadId,
-    stage: Stage,
+    stage: LeaseStage,
     release: ReleaseState,
     /// The time of this lease's next check, as listed in `Table::scheduled_checks`, or `NEVER` if none is scheduled.
-    due: Moment,
+    next_check_at: Moment,
 }
 
 /// The stage of a lease's life, which determines who is responsible for it.
-enum Stage {
+enum LeaseStage {
     /// A task is requesting the lease. The store's queue may grant it at any time.
     Requested,
     /// The requesting task has accepted the grant, and is about to start its hold.
@@ -108,11 +108,12 @@ pub(crate) struct OfferExpired;
 impl LeaseTable {
     /// Registers `leases`, which a task is about to request.
     pub(crate) fn add(&self, leases: Arc<[Lease]>, locked: Locked, wake: Option<Arc<Notify>>) {
-        let (owner, thread) = (leases[0].owner, executor::mark_current_thread());
-        let (stage, release) = (Stage::Requested, ReleaseState::Other);
-        self.table()
-            .entries
-            .insert(owner, LeaseEntry { leases, locked, wake, thread, stage, release, due: Moment::NEVER });
+        let (owner, thread) = (leases[0].owner, executor::mark_thread_as_executor());
+        let (stage, release) = (LeaseStage::Requested, ReleaseState::Other);
+        self.table().entries.insert(
+            owner,
+            LeaseEntry { leases, locked, wake, thread, stage, release, next_check_at: Moment::NEVER },
+        );
     }
 
     /// Offers a queue grant to the task that requested it, or returns it in `Err` if the owner is unknown. That happens
@@ -121,9 +122,9 @@ impl LeaseTable {
         let mut table = self.table();
         let Some(entry) = table.entries.get(&turn.owner) else { return Err(turn) };
         // In any other stage the grant can be ignored: the lease is already in use or being released under this owner.
-        if matches!(entry.stage, Stage::Requested) {
+        if matches!(entry.stage, LeaseStage::Requested) {
             let wake = entry.wake.clone();
-            self.offer(&mut table, turn.owner, Offer::QueueGrant(turn), now);
+            self.insert_offer(&mut table, turn.owner, Offer::QueueGrant(turn), now);
             drop(table);
             wake.inspect(|wake| wake.notify_one());
         }
@@ -131,25 +132,25 @@ impl LeaseTable {
     }
 
     /// Offers the lease of `hold`, which has ended, to the next local task.
-    pub(crate) fn offer_to_next(&self, hold: &Arc<HeldState>, grant: Grant, now: Moment) {
-        self.offer(&mut self.table(), hold.owner(), Offer::Handoff(Arc::clone(hold), grant), now);
+    pub(crate) fn offer_to_next_task(&self, hold: &Arc<HeldState>, grant: Grant, now: Moment) {
+        self.insert_offer(&mut self.table(), hold.owner(), Offer::Handoff(Arc::clone(hold), grant), now);
         self.changed.notify_waiters();
     }
 
     /// Whether the lease of `owner` has left the `Requested` stage, usually because the store's queue has granted it.
     /// Its task then need not wait for a response.
-    pub(crate) fn has_offer(&self, owner: Owner) -> bool {
-        !matches!(self.table().entries.get(&owner), Some(LeaseEntry { stage: Stage::Requested, .. }))
+    pub(crate) fn has_left_requested_stage(&self, owner: Owner) -> bool {
+        !matches!(self.table().entries.get(&owner), Some(LeaseEntry { stage: LeaseStage::Requested, .. }))
     }
 
     /// Moves the lease of `owner` to the `Granted` stage, and returns its pending offer, if any. From then on, only the
     /// caller can start the lease's release. Fails if the lease is already being released.
-    pub(crate) fn accept(&self, owner: Owner) -> Result<Option<Offer>, OfferExpired> {
+    pub(crate) fn accept_grant(&self, owner: Owner) -> Result<Option<Offer>, OfferExpired> {
         let mut table = self.table();
         let entry = table.entries.get_mut(&owner).ok_or(OfferExpired)?;
-        match std::mem::replace(&mut entry.stage, Stage::Granted) {
-            Stage::Requested | Stage::Granted => Ok(None),
-            Stage::Offered(offer, _) => Ok(Some(*offer)),
+        match std::mem::replace(&mut entry.stage, LeaseStage::Granted) {
+            LeaseStage::Requested | LeaseStage::Granted => Ok(None),
+            LeaseStage::Offered(offer, _) => Ok(Some(*offer)),
             elsewhere => {
                 entry.stage = elsewhere;
                 Err(OfferExpired)
@@ -159,20 +160,20 @@ impl LeaseTable {
 
     /// Returns the lease of `owner` to the `Requested` stage, because its offer was unusable.
     pub(crate) fn decline_offer(&self, owner: Owner) {
-        self.table().set_stage(owner, Stage::Requested);
+        self.table().set_stage(owner, LeaseStage::Requested);
     }
 
     /// Marks the lease of `hold` as held, and schedules its first check for `at`.
     pub(crate) fn start_hold(&self, hold: &Arc<HeldState>, at: Moment) {
         let mut table = self.table();
-        table.set_stage(hold.owner(), Stage::Held(Arc::clone(hold)));
+        table.set_stage(hold.owner(), LeaseStage::Held(Arc::clone(hold)));
         self.holds_many_keys.store(table.held.keys > MANY_KEYS_THRESHOLD, Ordering::Relaxed);
-        self.schedule_locked(&mut table, hold.owner(), at);
+        self.schedule_check_locked(&mut table, hold.owner(), at);
     }
 
     /// Schedules a check of `hold` no later than `at`.
-    pub(crate) fn schedule(&self, hold: &HeldState, at: Moment) {
-        self.schedule_locked(&mut self.table(), hold.owner(), at);
+    pub(crate) fn schedule_check(&self, hold: &HeldState, at: Moment) {
+        self.schedule_check_locked(&mut self.table(), hold.owner(), at);
     }
 
     /// Marks the lease of `owner` as being released, so that no hold can start under it. Returns `false` if the lease
@@ -180,20 +181,20 @@ impl LeaseTable {
     pub(crate) fn start_release(&self, owner: Owner) -> bool {
         let mut table = self.table();
         let is_first =
-            table.entries.get(&owner).is_some_and(|entry| !matches!(entry.stage, Stage::Releasing));
-        table.set_stage(owner, Stage::Releasing);
+            table.entries.get(&owner).is_some_and(|entry| !matches!(entry.stage, LeaseStage::Releasing));
+        table.set_stage(owner, LeaseStage::Releasing);
         drop(table);
         self.changed.notify_waiters();
         is_first
     }
 
     /// How many releases have finished.
-    pub(crate) fn finished_releases(&self) -> u64 {
+    pub(crate) fn finished_release_count(&self) -> u64 {
         self.table().finished_releases
     }
 
     /// The owners whose leases on `key` are being released.
-    pub(crate) fn releasing(&self, key: &Arc<str>) -> Vec<Owner> {
+    pub(crate) fn owners_releasing_key(&self, key: &Arc<str>) -> Vec<Owner> {
         let first = (Arc::clone(key), Owner::from_uuid(Uuid::nil()));
         let table = self.table();
         let of_key = table.releasing.range(first..).take_while(|(other, _)| other == key);
@@ -201,19 +202,19 @@ impl LeaseTable {
     }
 
     /// Whether the table still has a lease of any of `owners`.
-    pub(crate) fn has_any(&self, owners: &[Owner]) -> bool {
+    pub(crate) fn contains_any_owner(&self, owners: &[Owner]) -> bool {
         let table = self.table();
         owners.iter().any(|owner| table.entries.contains_key(owner))
     }
 
     /// Records that the task requesting the lease of `owner` is gone. Returns whether the lease must be released, which
     /// is the case if the store may have granted it (`may_hold`) or if it was offered to the task meanwhile.
-    pub(crate) fn abandon(&self, owner: Owner, may_hold: bool) -> bool {
+    pub(crate) fn abandon_request(&self, owner: Owner, may_hold: bool) -> bool {
         let mut table = self.table();
         let was_offered =
-            matches!(table.entries.get(&owner), Some(LeaseEntry { stage: Stage::Offered(..), .. }));
+            matches!(table.entries.get(&owner), Some(LeaseEntry { stage: LeaseStage::Offered(..), .. }));
         if may_hold || was_offered {
-            table.set_stage(owner, Stage::Releasing);
+            table.set_stage(owner, LeaseStage::Releasing);
         } else {
             table.remove(owner);
         }
@@ -232,7 +233,7 @@ impl LeaseTable {
     }
 
     /// The held locks, in order of acquisition.
-    pub(crate) fn held(&self) -> Vec<Arc<HeldState>> {
+    pub(crate) fn active_holds(&self) -> Vec<Arc<HeldState>> {
         let mut held: Vec<_> =
             self.table().entries.values().filter_map(|entry| entry.hold().cloned()).collect();
         // A lost lock stays in the table until its guard is dropped.
@@ -247,13 +248,13 @@ impl LeaseTable {
     }
 
     /// Returns the number of held leases, and the number of leases in any other stage.
-    pub(crate) fn count_held_and_other(&self) -> (usize, usize) {
+    pub(crate) fn count_held_and_not_held(&self) -> (usize, usize) {
         let table = self.table();
         (table.held.locks, table.entries.len() - table.held.locks)
     }
 
     /// How many keys are held, and the rate at which they need renewals.
-    pub(crate) fn held_keys_and_renewal_rate(&self) -> (usize, Rate) {
+    pub(crate) fn held_keys_and_renewal_rate(&self) -> (usize, RatePerHour) {
         let table = self.table();
         (table.held.keys, table.held.renewal_rate)
     }
@@ -264,31 +265,31 @@ impl LeaseTable {
     }
 
     /// Removes and returns the work due at `now`, and the time at which more is due.
-    pub(crate) fn take_due(&self, now: Moment) -> (Vec<DueWork>, Moment) {
+    pub(crate) fn take_due_work(&self, now: Moment) -> (Vec<DueWork>, Moment) {
         let mut table = self.table();
-        let Table { entries, releasing, due, next_timer_at, .. } = &mut *table;
+        let Table { entries, releasing, scheduled_checks: due, next_timer_at, .. } = &mut *table;
         let mut todo = Vec::new();
         while let Some((at, owner)) = due.first().copied()
             && at <= now
         {
             due.pop_first();
             let Some(entry) = entries.get_mut(&owner) else { continue };
-            entry.due = Moment::NEVER;
-            match std::mem::replace(&mut entry.stage, Stage::Releasing) {
-                Stage::Offered(offer, until) if until <= now => {
+            entry.next_check_at = Moment::NEVER;
+            match std::mem::replace(&mut entry.stage, LeaseStage::Releasing) {
+                LeaseStage::Offered(offer, until) if until <= now => {
                     releasing.extend(entry.releasing_keys());
                     todo.push(DueWork::ReleaseOffer(entry.locked.clone(), offer));
                     continue;
                 }
-                Stage::Offered(offer, until) => {
+                LeaseStage::Offered(offer, until) => {
                     // The offer has not expired: this check was scheduled before the offer was made. Check again at its
                     // deadline.
                     due.insert((until, owner));
-                    (entry.stage, entry.due) = (Stage::Offered(offer, until), until);
+                    (entry.stage, entry.next_check_at) = (LeaseStage::Offered(offer, until), until);
                 }
-                Stage::Held(hold) => {
+                LeaseStage::Held(hold) => {
                     todo.push(DueWork::CheckHold(Arc::clone(&hold)));
-                    entry.stage = Stage::Held(hold);
+                    entry.stage = LeaseStage::Held(hold);
                 }
                 other => entry.stage = other,
             }
@@ -297,20 +298,20 @@ impl LeaseTable {
         (todo, *next_timer_at)
     }
 
-    fn offer(&self, table: &mut Table, owner: Owner, offer: Offer, now: Moment) {
+    fn insert_offer(&self, table: &mut Table, owner: Owner, offer: Offer, now: Moment) {
         let until = now + OFFER_TIMEOUT;
-        table.set_stage(owner, Stage::Offered(Box::new(offer), until));
-        self.schedule_locked(table, owner, until);
+        table.set_stage(owner, LeaseStage::Offered(Box::new(offer), until));
+        self.schedule_check_locked(table, owner, until);
     }
 
-    fn schedule_locked(&self, table: &mut Table, owner: Owner, at: Moment) {
-        let Table { entries, due, next_timer_at, .. } = table;
+    fn schedule_check_locked(&self, table: &mut Table, owner: Owner, at: Moment) {
+        let Table { entries, scheduled_checks: due, next_timer_at, .. } = table;
         // Only ever bring a check forward. If an earlier one is already scheduled, it will schedule the next when it
         // runs.
-        if let Some(entry) = entries.get_mut(&owner).filter(|entry| at < entry.due) {
-            due.remove(&(entry.due, owner));
+        if let Some(entry) = entries.get_mut(&owner).filter(|entry| at < entry.next_check_at) {
+            due.remove(&(entry.next_check_at, owner));
             due.insert((at, owner));
-            entry.due = at;
+            entry.next_check_at = at;
             if at < *next_timer_at {
                 self.schedule_changed.notify_one();
             }
@@ -323,7 +324,7 @@ impl LeaseTable {
 }
 
 impl Table {
-    fn set_stage(&mut self, owner: Owner, stage: Stage) {
+    fn set_stage(&mut self, owner: Owner, stage: LeaseStage) {
         if let Some(entry) = self.entries.get_mut(&owner) {
             self.held.remove(entry);
             for key in entry.releasing_keys() {
@@ -341,7 +342,7 @@ impl Table {
         for key in removed.releasing_keys() {
             self.releasing.remove(&key);
         }
-        self.due.remove(&(removed.due, owner));
+        self.scheduled_checks.remove(&(removed.next_check_at, owner));
         true
     }
 }
@@ -349,13 +350,13 @@ impl Table {
 impl LeaseEntry {
     /// The entry's keys, each with the owner, if the entry is being released. Empty otherwise.
     fn releasing_keys(&self) -> impl Iterator<Item = (Arc<str>, Owner)> {
-        let leases = if matches!(self.stage, Stage::Releasing) { &*self.leases } else { &[] };
+        let leases = if matches!(self.stage, LeaseStage::Releasing) { &*self.leases } else { &[] };
         leases.iter().map(|lease| (Arc::clone(&lease.key), lease.owner))
     }
 
     fn hold(&self) -> Option<&Arc<HeldState>> {
         match &self.stage {
-            Stage::Held(hold) => Some(hold),
+            LeaseStage::Held(hold) => Some(hold),
             _ => None,
         }
     }
@@ -366,9 +367,9 @@ impl Default for Table {
         Self {
             entries: BTreeMap::new(),
             finished_releases: 0,
-            held: Totals::default(),
+            held: HeldLeaseTotals::default(),
             releasing: BTreeSet::new(),
-            due: BTreeSet::new(),
+            scheduled_checks: BTreeSet::new(),
             next_timer_at: Moment::NEVER,
         }
     }

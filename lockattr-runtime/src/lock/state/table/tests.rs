@@ -17,10 +17,10 @@ fn releasing_lists_only_leases_being_released_without_scanning_the_rest() {
     let key = Arc::from("k");
     // If each lookup scanned all leases, this would take minutes.
     for _ in 0..50_000 {
-        assert!(leases.releasing(&key).is_empty());
+        assert!(leases.owners_releasing_key(&key).is_empty());
     }
     leases.start_release(owners[7]);
-    assert_eq!(leases.releasing(&key), [owners[7]]);
+    assert_eq!(leases.owners_releasing_key(&key), [owners[7]]);
     leases.finish_release(owners[7]);
-    assert!(leases.releasing(&key).is_empty() && leases.table().releasing.len() == 1);
+    assert!(leases.owners_releasing_key(&key).is_empty() && leases.table().releasing.len() == 1);
 }

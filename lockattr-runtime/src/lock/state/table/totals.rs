@@ -1,16 +1,16 @@
 //! Running totals over a locker's held leases.
 
 use super::LeaseEntry;
-use crate::lock::state::limiter::{self, Rate};
+use crate::lock::state::limiter::{self, RatePerHour};
 
 #[derive(Default)]
-pub(super) struct Totals {
+pub(super) struct HeldLeaseTotals {
     pub(super) locks: usize,
     pub(super) keys: usize,
-    pub(super) renewal_rate: Rate,
+    pub(super) renewal_rate: RatePerHour,
 }
 
-impl Totals {
+impl HeldLeaseTotals {
     pub(super) fn add(&mut self, entry: &LeaseEntry) {
         if entry.hold().is_some() {
             self.locks += 1;

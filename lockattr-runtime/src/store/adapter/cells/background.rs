@@ -27,5 +27,5 @@ use crate::rt::keeper::Keeper;
 pub async fn run_in_background<T: Send + 'static>(
     work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
 ) -> Result<T, StoreError> {
-    Keeper::get().map_err(StoreError::refused)?.spawn(work).await.map_err(StoreError::unknown)?
+    Keeper::get_or_start().map_err(StoreError::refused)?.spawn(work).await.map_err(StoreError::unknown)?
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::rt::env::Env;
-use crate::rt::future::{BoxFuture, first_of};
+use crate::rt::future::{BoxFuture, wait_for_either};
 use crate::store::contract::erased::ErasedStore;
 use crate::store::dispatch;
 use crate::time::Moment;
@@ -128,7 +128,7 @@ impl<T: Send + 'static> Drop for Round<T> {
                 (Arc::clone(&self.env), lease.map(|(lease, predicate)| (lease.clone(), predicate)));
             self.env.spawn(Box::pin(async move {
                 let rest = pin!(finish(flight, lease));
-                first_of(env.sleep_until(until), rest).await;
+                wait_for_either(env.sleep_until(until), rest).await;
             }));
         }
     }

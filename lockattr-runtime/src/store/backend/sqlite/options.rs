@@ -150,8 +150,8 @@ impl SqliteOptions {
             Some(boot) => boot,
             None => boot_id()?,
         };
-        let keeper =
-            Keeper::get().map_err(|error| format!("failed to start the background thread: {error}"))?;
+        let keeper = Keeper::get_or_start()
+            .map_err(|error| format!("failed to start the background thread: {error}"))?;
         let busy_timeout = self.busy_timeout;
         let (file, handle) = keeper
             .spawn(async move { file.open(busy_timeout).await.map(|handle| (file, handle)) })

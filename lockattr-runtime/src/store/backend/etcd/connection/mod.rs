@@ -272,7 +272,7 @@ impl Connection {
     /// Revokes an etcd lease in the background; an ID of 0 is ignored. If the revocation fails, the lease expires by
     /// itself.
     pub(super) fn revoke_lease(self: &Arc<Self>, lease: i64) {
-        let Some(keeper) = Keeper::get().ok().filter(|_| lease != 0) else { return };
+        let Some(keeper) = Keeper::get_or_start().ok().filter(|_| lease != 0) else { return };
         let Ok(slot) = Arc::clone(&self.revocations).try_acquire_owned() else { return };
         let this = Arc::clone(self);
         keeper.spawn(async move {

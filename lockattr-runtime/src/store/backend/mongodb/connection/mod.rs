@@ -21,7 +21,7 @@ use self::client::ClientCache;
 use self::recovery::Silence;
 use super::error;
 use crate::error::StoreError;
-use crate::rt::future::run_until;
+use crate::rt::future::run_until_cancelled;
 use crate::store::adapter::cas::StripedMutex;
 use crate::store::dispatch::{Dispatcher, Limits, Priority};
 use crate::store::support::batch::Batcher;
@@ -142,7 +142,7 @@ impl Connection {
         let request = with_timeout(work.clone()(self.collection_of(&cached.client)));
         let response = {
             let mut request = pin!(cached.stalls.watch(request, || self.recover(&cached)));
-            match run_until(pin!(cached.replaced.notified()), &mut request).await {
+            match run_until_cancelled(pin!(cached.replaced.notified()), &mut request).await {
                 Some(response) => Some(response),
                 // The client was replaced while the request was waiting. Resend a renewal on the new client: waiting on
                 // a dead connection would use up one of the few attempts that fit into a short lease.

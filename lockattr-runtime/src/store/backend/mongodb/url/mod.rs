@@ -67,7 +67,7 @@ const INVALID_URL_MESSAGE: &str = "invalid MongoDB URL or parameters; expected \
 /// since the lookup needs a tokio runtime.
 pub(super) async fn resolve_client_options(url: ConnectionString) -> Result<ClientOptions, LockError> {
     let failed = |source| LockError::store_error("mongodb+srv:", Step::Connect, "mongodb", source);
-    let keeper = Keeper::get().map_err(|error| failed(StoreError::refused(error)))?;
+    let keeper = Keeper::get_or_start().map_err(|error| failed(StoreError::refused(error)))?;
     let found = keeper.spawn(async move { ClientOptions::parse(url).await }).await;
     match found.map_err(|error| failed(StoreError::refused(error)))? {
         Ok(settings) => Ok(settings),

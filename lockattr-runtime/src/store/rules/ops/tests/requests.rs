@@ -116,7 +116,7 @@ fn the_time_before_the_first_offset_counts_as_a_window() {
 fn an_unused_grant_is_backdated_to_just_before_its_window() {
     let (mut record, first) = (RecordData::default(), once_per(60));
     expect_grant(&mut record, &first, at(45));
-    apply(&mut record, Release(&first.to_unused(), None), at(46));
+    apply(&mut record, Release(&first.clone_with_window_unused(), None), at(46));
     let tick = Duration::from_millis(1);
     assert_eq!((record.granted + tick, record.granted_wall + tick), (at(40).now, at(40).wall));
     expect_grant(&mut record, &once_per(60), at(46));

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use super::batch_queue::BatchQueue;
 use super::replicas::ReplicaAcks;
-use crate::rt::future::run_until;
+use crate::rt::future::run_until_cancelled;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
 
@@ -134,7 +134,8 @@ impl Link {
             return Err(no_response_error());
         }
         let mut guard = InFlightGuard::new(self);
-        let response = run_until(&mut ended, &mut request).await.unwrap_or_else(|| Err(no_response_error()));
+        let response =
+            run_until_cancelled(&mut ended, &mut request).await.unwrap_or_else(|| Err(no_response_error()));
         guard.completed = true;
         response
     }

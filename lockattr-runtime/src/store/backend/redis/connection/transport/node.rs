@@ -193,7 +193,8 @@ impl Node {
     async fn open_link(self: &Arc<Self>) -> Result<Arc<Link>, ConnectError> {
         let link_id = self.next_link_id.fetch_add(1, Ordering::Relaxed);
         let weak = Arc::downgrade(self);
-        let (connection, server) = self.dialer.open(link_id, move |push| on_push(&weak, link_id, &push)).await?;
+        let (connection, server) =
+            self.dialer.open(link_id, move |push| on_push(&weak, link_id, &push)).await?;
         if self.dialer.discovery.is_seed() && !server.is_cluster() {
             return Err(ConnectError::permanent("the server is not a Redis Cluster node; use `redis:`"));
         }
@@ -307,7 +308,7 @@ impl Node {
         if let Some(keeper) = self.keeper.get() {
             return Ok(keeper);
         }
-        let keeper = Keeper::get()?;
+        let keeper = Keeper::get_or_start()?;
         Ok(self.keeper.get_or_init(|| keeper))
     }
 

@@ -53,7 +53,9 @@ pub(crate) async fn send_batched(
 ) -> Result<Option<ScriptReply>, StoreError> {
     node.check_not_forked()?;
     // Requests to a cluster node are never batched, because the keys of one script must share a hash slot.
-    let Some(connection) = node.try_link()?.filter(|connection| !node.is_cluster() && batch::should_batch(connection)) else {
+    let Some(connection) =
+        node.try_link()?.filter(|connection| !node.is_cluster() && batch::should_batch(connection))
+    else {
         return Ok(None);
     };
     node.eviction.check_policy(script)?;

@@ -46,8 +46,12 @@ pub(super) async fn run_watchdog(connection: Weak<Link>, weak_dialer: Weak<Diale
             continue;
         }
         if has_moved
-            || !is_responsive(&connection, &weak_dialer, if was_frozen { GRACE_PERIOD } else { CHECK_INTERVAL })
-                .await
+            || !is_responsive(
+                &connection,
+                &weak_dialer,
+                if was_frozen { GRACE_PERIOD } else { CHECK_INTERVAL },
+            )
+            .await
         {
             on_lost(&connection);
             connection.close();
