@@ -94,7 +94,7 @@ impl HeldState {
     ) -> Self {
         let HoldParams { store, env, call_site, names, min_hold } = params;
         let Grant { tokens, validity, handoff_budget } = grant;
-        observe::hold_started(&names[0], store.name(), validity.acquired_at());
+        observe::report_hold_started(&names[0], store.name(), validity.acquired_at());
         Self {
             store,
             call_site,
@@ -140,7 +140,9 @@ impl HeldState {
         };
         if after != before {
             let _notify = NotifyOnDrop(self);
-            observe::hold_ended(self.name(), self.store.name(), || (self.acquired_at(), self.env.now()));
+            observe::report_hold_ended(self.name(), self.store.name(), || {
+                (self.acquired_at(), self.env.now())
+            });
             if let Status::Lost(cause) = after {
                 self.report_lost(cause);
             }
@@ -156,7 +158,7 @@ impl HeldState {
 
     /// Logs and counts the loss. If the store no longer has the lease, also diagnoses why.
     pub(crate) fn report_lost(&self, cause: LossCause) {
-        observe::lost(
+        observe::report_lock_lost(
             self.name(),
             &*self.store,
             cause,

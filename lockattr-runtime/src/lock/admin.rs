@@ -23,7 +23,7 @@ impl Locker {
         for stored in self.candidate_store_keys(key) {
             let record = self.retry_while_throttled(|| self.shared.store.inspect(&stored)).await;
             if let Some(record) = record.map_err(|error| self.store_error(key, Step::Inspect, error))? {
-                return Ok(Some(self.without_prefix(record)));
+                return Ok(Some(self.strip_key_prefix(record)));
             }
         }
         Ok(None)
@@ -49,7 +49,7 @@ impl Locker {
         let records =
             self.retry_while_throttled(|| self.shared.store.list(&full, after.as_deref(), limit)).await;
         let records = records.map_err(|error| self.store_error(prefix, Step::List, error))?;
-        Ok(records.into_iter().map(|record| self.without_prefix(record)).collect())
+        Ok(records.into_iter().map(|record| self.strip_key_prefix(record)).collect())
     }
 
     /// Forcibly releases the lease on `key` that has `token`, whichever process holds it.
@@ -93,7 +93,7 @@ impl Locker {
                 reason: "includes the locker's prefix; omit the prefix",
             });
         }
-        observe::force_released(key, token, self.shared.store.name(), holder.as_deref(), forced);
+        observe::log_force_release(key, token, self.shared.store.name(), holder.as_deref(), forced);
         Ok(forced)
     }
 
@@ -190,7 +190,7 @@ impl Locker {
         }
     }
 
-    fn without_prefix(&self, mut record: Record) -> Record {
+    fn strip_key_prefix(&self, mut record: Record) -> Record {
         if let Some(key) = record.key.strip_prefix(&*self.prefix) {
             record.key = Arc::from(key);
         }

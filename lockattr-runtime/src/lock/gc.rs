@@ -18,7 +18,7 @@ const BATCHES_WITHOUT_DELAY: usize = 100;
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// Only one in this many lockers collects at its first grant. Otherwise every short-lived process would scan all
 /// records.
-const STARTUP_COLLECT_ONE_IN: u64 = 100;
+const GC_AT_STARTUP_ONE_IN_N_LOCKERS: u64 = 100;
 
 impl Locker {
     /// Sets how long the records of unused keys are kept. Defaults to seven days, or one hour for the memory
@@ -47,7 +47,7 @@ impl Locker {
 
     /// Starts deleting old records in the background, unless this locker has done so within `COLLECT_INTERVAL`. Called
     /// after each grant.
-    pub(crate) fn collect_if_due(&self) {
+    pub(crate) fn spawn_gc_if_due(&self) {
         let shared = &self.shared;
         let now = shared.env.now();
         let last = shared.last_collected_at.load(Ordering::Relaxed);
@@ -63,7 +63,7 @@ impl Locker {
         if claimed.is_err() {
             return;
         }
-        if last == 0 && !shared.env.random().is_multiple_of(STARTUP_COLLECT_ONE_IN) {
+        if last == 0 && !shared.env.random().is_multiple_of(GC_AT_STARTUP_ONE_IN_N_LOCKERS) {
             return;
         }
         // `lock_delay` may have been set after `retention` was validated.

@@ -16,11 +16,11 @@ static WARNED_CALL_SITES: ProcessLocal<Mutex<BTreeSet<&'static Location<'static>
 
 /// Whether `error` means that the lock is busy, so that the call is skipped. If the caller's own enclosing body holds
 /// the lock, this also logs a warning, once per call site.
-pub(crate) fn should_skip(error: &LockError) -> bool {
+pub(crate) fn is_busy_and_warn_on_self_deadlock(error: &LockError) -> bool {
     if let LockError::WouldDeadlock { place: call_site, .. } = error
         && WARNED_CALL_SITES.get().lock().insert(call_site)
     {
-        observe::skipped(error);
+        observe::log_skipped_self_deadlock(error);
     }
     error.is_busy()
 }
@@ -29,7 +29,7 @@ pub(crate) fn should_skip(error: &LockError) -> bool {
 pub(crate) fn none_if_busy<T>(result: Result<T, LockError>) -> Result<Option<T>, LockError> {
     match result {
         Ok(value) => Ok(Some(value)),
-        Err(error) if should_skip(&error) => Ok(None),
+        Err(error) if is_busy_and_warn_on_self_deadlock(&error) => Ok(None),
         Err(error) => Err(error),
     }
 }

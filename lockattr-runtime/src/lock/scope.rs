@@ -47,7 +47,7 @@ impl Frame {
     }
 
     /// Runs `poll` with this frame as the current one.
-    pub(crate) fn scoped<T>(self: &Arc<Self>, poll: impl FnOnce() -> T) -> T {
+    pub(crate) fn run_as_current<T>(self: &Arc<Self>, poll: impl FnOnce() -> T) -> T {
         struct RestoreOnDrop(Option<Arc<Frame>>);
         impl Drop for RestoreOnDrop {
             fn drop(&mut self) {
@@ -62,7 +62,7 @@ impl Frame {
 
 /// Finds the hold through which the running body, or an enclosing one, holds `key` in the store with the ID `store`.
 /// Also returns the key's name in that hold.
-pub(crate) fn find_hold(store: usize, key: &str) -> Option<(Arc<HeldState>, Locked)> {
+pub(crate) fn find_enclosing_hold(store: usize, key: &str) -> Option<(Arc<HeldState>, Locked)> {
     let holds = |hold: &Arc<HeldState>| {
         if hold.store_id() != store || has_ended(hold) {
             return None;
@@ -186,7 +186,7 @@ impl Scope {
         let mut work = Box::pin(work);
         std::future::poll_fn(move |cx| {
             let frame = frame.get_or_insert_with(|| Frame::new(self.0.clone()));
-            frame.scoped(|| work.as_mut().poll(cx))
+            frame.run_as_current(|| work.as_mut().poll(cx))
         })
     }
 }
@@ -196,7 +196,7 @@ pub(crate) fn in_current_scope<F: Future>(work: F) -> impl Future<Output = F::Ou
     let frame = current_frame();
     let mut work = Box::pin(work);
     std::future::poll_fn(move |cx| match &frame {
-        Some(frame) => frame.scoped(|| work.as_mut().poll(cx)),
+        Some(frame) => frame.run_as_current(|| work.as_mut().poll(cx)),
         None => work.as_mut().poll(cx),
     })
 }
@@ -243,27 +243,30 @@ mod tests {
     fn frames_nest_and_end_with_the_poll() {
         let (one, other) = (store(), store());
         let id = |store: &Arc<dyn ErasedStore>| Arc::as_ptr(store).addr();
-        frame(&one, "a").scoped(|| {
-            frame(&one, "b").scoped(|| {
-                assert!(find_hold(id(&one), "a").is_some() && find_hold(id(&one), "b").is_some());
-                assert!(find_hold(id(&other), "a").is_none());
+        frame(&one, "a").run_as_current(|| {
+            frame(&one, "b").run_as_current(|| {
+                assert!(
+                    find_enclosing_hold(id(&one), "a").is_some()
+                        && find_enclosing_hold(id(&one), "b").is_some()
+                );
+                assert!(find_enclosing_hold(id(&other), "a").is_none());
             });
-            assert!(find_hold(id(&one), "b").is_none());
+            assert!(find_enclosing_hold(id(&one), "b").is_none());
         });
-        assert!(find_hold(id(&one), "a").is_none());
+        assert!(find_enclosing_hold(id(&one), "a").is_none());
     }
 
     #[test]
     fn a_panic_restores_the_outer_frame() {
         let store = store();
         let id = Arc::as_ptr(&store).addr();
-        frame(&store, "a").scoped(|| {
+        frame(&store, "a").run_as_current(|| {
             let inner = frame(&store, "b");
             let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-                inner.scoped(|| panic!("in the body"))
+                inner.run_as_current(|| panic!("in the body"))
             }));
             assert!(panicked.is_err());
-            assert!(find_hold(id, "a").is_some() && find_hold(id, "b").is_none());
+            assert!(find_enclosing_hold(id, "a").is_some() && find_enclosing_hold(id, "b").is_none());
         });
     }
 }

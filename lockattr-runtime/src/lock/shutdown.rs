@@ -33,9 +33,9 @@ use crate::time::Moment;
 pub async fn shutdown(grace: Duration) -> Vec<Held> {
     let lockers = LockerInner::all_in_process();
     for shared in &lockers {
-        close(shared);
+        begin_shutdown(shared);
     }
-    drain(&lockers, grace).await
+    drain_and_list_still_held(&lockers, grace).await
 }
 
 impl Locker {
@@ -61,17 +61,17 @@ impl Locker {
             // The locks belong to the parent process, and the child has no keeper to end the wait.
             return Vec::new();
         }
-        close(&self.shared);
-        drain(std::slice::from_ref(&self.shared), grace).await
+        begin_shutdown(&self.shared);
+        drain_and_list_still_held(std::slice::from_ref(&self.shared), grace).await
     }
 }
 
-fn close(shared: &LockerInner) {
+fn begin_shutdown(shared: &LockerInner) {
     shared.closing.store(true, Ordering::Release);
     shared.closed.notify_waiters();
 }
 
-async fn drain(lockers: &[Arc<LockerInner>], grace: Duration) -> Vec<Held> {
+async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration) -> Vec<Held> {
     let after =
         |limit| -> Vec<_> { lockers.iter().map(|shared| (shared, shared.env.now() + limit)).collect() };
     let latest = after(grace.saturating_add(RELEASE_TIMEOUT));

@@ -27,14 +27,14 @@ thread_local! {
 /// The guards of one unit.
 #[derive(Debug, Default)]
 pub(crate) struct Unit {
-    guards: Mutex<UnitState>,
+    state: Mutex<UnitState>,
     /// Notified when this unit, or an enclosing or nested one, acquires another lock.
     lock_added: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
 struct UnitState {
-    list: Vec<Guard>,
+    kept_guards: Vec<Guard>,
     has_ended: bool,
 }
 
@@ -52,14 +52,14 @@ impl Unit {
 
     /// Keeps `guard` until the unit ends. Returns the guard as the error if the unit has already ended.
     fn add_guard(&self, guard: Guard) -> Result<(), Guard> {
-        let mut guards = self.guards.lock();
+        let mut guards = self.state.lock();
         if guards.has_ended {
             return Err(guard);
         }
         // If the new guard only reenters a lock for which the unit already has a guard, there is no need to keep it.
-        let is_new = guards.list.iter().all(|kept| !kept.covers(&guard));
+        let is_new = guards.kept_guards.iter().all(|kept| !kept.holds_all_leases_of(&guard));
         let surplus = if is_new {
-            guards.list.push(guard);
+            guards.kept_guards.push(guard);
             None
         } else {
             Some(guard)
@@ -70,16 +70,16 @@ impl Unit {
         Ok(())
     }
 
-    fn end(&self) -> Vec<Guard> {
-        let mut guards = self.guards.lock();
+    fn end_and_take_guards(&self) -> Vec<Guard> {
+        let mut guards = self.state.lock();
         guards.has_ended = true;
-        std::mem::take(&mut guards.list)
+        std::mem::take(&mut guards.kept_guards)
     }
 }
 
 impl HoldsLocks for Unit {
     fn held(&self) -> Vec<Held> {
-        self.guards.lock().list.iter().rev().map(Guard::held).collect()
+        self.state.lock().kept_guards.iter().rev().map(Guard::held).collect()
     }
 }
 
@@ -101,7 +101,7 @@ struct EndOnDrop(Arc<Unit>);
 
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
-        drop(self.0.end());
+        drop(self.0.end_and_take_guards());
     }
 }
 
@@ -159,11 +159,17 @@ pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
         std::future::poll_fn(|cx| {
             // Create the frame at the first poll, so that it is nested in the body or unit that polls this future.
             let frame = frame.get_or_insert_with(|| Frame::for_unit(Arc::clone(unit) as _));
-            let check = |cx: &_| unit.guards.lock().list.iter().try_for_each(|guard| guard.poll_check(cx));
+            let check = |cx: &_| {
+                unit.state
+                    .lock()
+                    .kept_guards
+                    .iter()
+                    .try_for_each(|guard| guard.check_loss_and_register_waker(cx))
+            };
             if let Err(lost) = check(cx) {
                 return Poll::Ready(Err(lost));
             }
-            let polled = with_current_unit(unit, || frame.scoped(|| work.as_mut().poll(cx))).map(Ok);
+            let polled = with_current_unit(unit, || frame.run_as_current(|| work.as_mut().poll(cx))).map(Ok);
             // `check` also registers this task's waker with each lock. Repeat it, so that the loss of a lock acquired
             // during this poll wakes the unit too.
             match polled {
@@ -173,7 +179,7 @@ pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
         })
         .await
     };
-    for guard in unit.end().into_iter().rev() {
+    for guard in unit.end_and_take_guards().into_iter().rev() {
         // `release` logs its own failure. After a store error, the next release would probably fail just as slowly, so
         // the remaining guards are dropped, which releases them in the background.
         if let Err(LockError::Store { .. }) = guard.release().await {
@@ -202,7 +208,7 @@ impl LockBuilder {
     ///
     /// Same as [`acquire`](Self::acquire).
     pub async fn in_unit(self) -> Result<Held, LockError> {
-        let locked = self.name();
+        let locked = self.first_key_name();
         let outside = || LockError::InvalidOptions {
             locked: locked.clone(),
             reason: "`in_unit` was called outside a unit of work; run the whole transaction inside \
@@ -215,7 +221,7 @@ impl LockBuilder {
         };
         let request = self.reentrant(true);
         let store = request.locker().shared.store_id();
-        let is_held = |key: &Arc<str>| scope::find_hold(store, key).is_some();
+        let is_held = |key: &Arc<str>| scope::find_enclosing_hold(store, key).is_some();
         let keys: Vec<_> = request.keys().map(|key| request.locker().store_key(key)).collect();
         // While this request waits, a concurrent future in the same unit may acquire one of its keys. The request then
         // restarts, and reenters that key.
@@ -247,7 +253,7 @@ impl LockBuilder {
     /// The lock of an enclosing body that holds all the requested keys, if any.
     fn enclosing_lock(&self) -> Option<Held> {
         let keys: Vec<_> = self.keys().map(|key| self.locker().store_key(key)).collect();
-        let mode = request::resolve_mode(self.locker(), &self.name(), self.get_options()).ok()?;
+        let mode = request::resolve_mode(self.locker(), &self.first_key_name(), self.get_options()).ok()?;
         let has = |held: &Held, key: &str| {
             held.holds().any(|hold| {
                 hold.store_id() == self.locker().shared.store_id()

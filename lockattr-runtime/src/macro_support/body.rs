@@ -50,7 +50,7 @@ async fn enter_at(
 ) -> Result<Guard, LockError> {
     let keys = keys.into_result()?;
     let options = options.into_result(&keys)?;
-    let locker = or_installed(locker, &keys)?;
+    let locker = given_or_installed_locker(locker, &keys)?;
     let span = tracing::debug_span!("lock", function = site.function);
     SyncWrapper::new(async move { locker.acquire(keys, options, call_site).await }.instrument(span)).await
 }
@@ -69,12 +69,12 @@ pub fn enter_blocking(
 ) -> Result<Guard, LockError> {
     let keys = keys.into_result()?;
     let options = options.into_result(&keys)?;
-    let locker = or_installed(locker, &keys)?;
+    let locker = given_or_installed_locker(locker, &keys)?;
     let _span = tracing::debug_span!("lock", function = site.function).entered();
     LockBuilder::new(locker, keys).options(options).acquire_blocking()
 }
 
-fn or_installed(locker: Option<Locker>, keys: &[Locked]) -> Result<Locker, LockError> {
+fn given_or_installed_locker(locker: Option<Locker>, keys: &[Locked]) -> Result<Locker, LockError> {
     match locker {
         Some(locker) => Ok(locker),
         None => registry::require_installed(|| keys.first().cloned().unwrap_or_else(|| Locked::from_key(""))),
@@ -83,19 +83,23 @@ fn or_installed(locker: Option<Locker>, keys: &[Locked]) -> Result<Locker, LockE
 
 /// Calls the body of a plain `fn` under its lock, and releases the lock.
 pub fn run_blocking<T>(guard: Guard, is_detached: bool, body: impl FnOnce() -> T) -> T {
-    if is_detached { guard.in_scope(body) } else { guard.run_blocking(|guard| guard.in_scope(body)) }
+    if is_detached {
+        guard.run_in_lock_scope(body)
+    } else {
+        guard.run_then_release_blocking(|guard| guard.run_in_lock_scope(body))
+    }
 }
 
 /// Like [`run_blocking`], for `rerun_failed`.
 pub fn run_blocking_job<T: JobOutput>(guard: Guard, is_detached: bool, body: impl FnOnce() -> T) -> T {
     let run = |guard: &Guard| {
-        let output = guard.in_scope(body);
+        let output = guard.run_in_lock_scope(body);
         if output.is_success() {
             guard.mark_success();
         }
         output
     };
-    if is_detached { run(&guard) } else { guard.run_blocking(run) }
+    if is_detached { run(&guard) } else { guard.run_then_release_blocking(run) }
 }
 
 /// Reports the outcome of an async body to `rerun_failed`.
@@ -108,7 +112,7 @@ pub fn report<T: JobOutput>(guard: &Guard, output: &Result<T, LockError>) {
 /// Whether `error` means that the lock is busy, so that `on_busy` decides the result.
 #[must_use]
 pub fn is_taken(error: &LockError) -> bool {
-    lock::should_skip(error)
+    lock::is_busy_and_warn_on_self_deadlock(error)
 }
 
 /// The handle that `lease = name` binds.

@@ -29,7 +29,11 @@ impl Options {
         }
     }
 
-    pub(super) fn duration<D: LockDuration + ?Sized>(&mut self, name: &'static str, given: &D) -> Duration {
+    pub(super) fn duration_or_record_error<D: LockDuration + ?Sized>(
+        &mut self,
+        name: &'static str,
+        given: &D,
+    ) -> Duration {
         given.lock_duration().unwrap_or_else(|| {
             self.invalid_reason
                 .get_or_insert_with(|| format!("`{name}` is negative; use zero or more seconds"));
@@ -40,12 +44,12 @@ impl Options {
 
 /// Sets `expires`.
 pub fn expires<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
-    options.lock.expires = options.duration("expires", given);
+    options.lock.expires = options.duration_or_record_error("expires", given);
 }
 
 /// Sets `wait` to a limit.
 pub fn wait<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
-    options.lock.wait = Wait::AtMost(options.duration("wait", given));
+    options.lock.wait = Wait::AtMost(options.duration_or_record_error("wait", given));
 }
 
 /// Sets `wait` to no limit.
@@ -65,12 +69,12 @@ pub fn continue_on_loss(options: &mut Options) {
 
 /// Sets `min_hold`.
 pub fn min_hold<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
-    options.lock.min_hold = Some(options.duration("min_hold", given));
+    options.lock.min_hold = Some(options.duration_or_record_error("min_hold", given));
 }
 
 /// Sets `max_hold`.
 pub fn max_hold<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
-    options.lock.max_hold = Some(options.duration("max_hold", given));
+    options.lock.max_hold = Some(options.duration_or_record_error("max_hold", given));
 }
 
 /// Sets `reentrant`.
@@ -95,7 +99,7 @@ pub fn permits<N: LockPermits + ?Sized>(options: &mut Options, given: &N) {
 
 /// Sets `window_offset`.
 pub fn window_offset<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
-    options.lock.window_offset = options.duration("window_offset", given);
+    options.lock.window_offset = options.duration_or_record_error("window_offset", given);
 }
 
 /// Types that a duration option accepts.

@@ -18,7 +18,7 @@ pub trait LockWindow {
 #[diagnostic::do_not_recommend]
 impl<D: LockDuration + ?Sized> LockWindow for D {
     fn apply(&self, options: &mut Options) {
-        options.lock.once_per = Some(options.duration("once_per", self));
+        options.lock.once_per = Some(options.duration_or_record_error("once_per", self));
     }
 }
 

@@ -16,50 +16,50 @@ mod facade {
 
     use metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 
-    use super::super::holds::{self, HoldStarts};
+    use super::super::holds::{self, HoldCountByStartTime};
     use crate::error::LossCause;
     use crate::time::Moment;
 
-    const ACQUIRED: &str = "lockattr_acquire_total";
-    const WAITED: &str = "lockattr_wait_seconds";
-    const HELD_FOR: &str = "lockattr_hold_seconds";
-    const AGE: &str = "lockattr_hold_age_seconds";
-    const RENEWED: &str = "lockattr_renew_total";
-    const LOST: &str = "lockattr_lost_total";
-    const RELEASE_ERRORS: &str = "lockattr_release_errors_total";
-    const HELD: &str = "lockattr_held";
-    const WAITING: &str = "lockattr_waiting";
+    const ACQUIRE_COUNTER: &str = "lockattr_acquire_total";
+    const WAIT_TIME_HISTOGRAM: &str = "lockattr_wait_seconds";
+    const HOLD_TIME_HISTOGRAM: &str = "lockattr_hold_seconds";
+    const OLDEST_HOLD_AGE_GAUGE: &str = "lockattr_hold_age_seconds";
+    const RENEWAL_COUNTER: &str = "lockattr_renew_total";
+    const LOST_LOCKS_COUNTER: &str = "lockattr_lost_total";
+    const RELEASE_ERRORS_COUNTER: &str = "lockattr_release_errors_total";
+    const HELD_LOCKS_GAUGE: &str = "lockattr_held";
+    const WAITING_TASKS_GAUGE: &str = "lockattr_waiting";
 
     /// Registers the metric descriptions. Called at the first lock, when the recorder is sure to be installed.
-    fn describe() {
+    fn describe_metrics_once() {
         static ONCE: Once = Once::new();
         ONCE.call_once(|| {
-            describe_counter!(ACQUIRED, "Number of lock requests, by outcome");
-            describe_histogram!(WAITED, Unit::Seconds, "Time spent waiting for a lock");
-            describe_histogram!(HELD_FOR, Unit::Seconds, "Time for which a lock was held");
+            describe_counter!(ACQUIRE_COUNTER, "Number of lock requests, by outcome");
+            describe_histogram!(WAIT_TIME_HISTOGRAM, Unit::Seconds, "Time spent waiting for a lock");
+            describe_histogram!(HOLD_TIME_HISTOGRAM, Unit::Seconds, "Time for which a lock was held");
             describe_gauge!(
-                AGE,
+                OLDEST_HOLD_AGE_GAUGE,
                 Unit::Seconds,
                 "Age of the oldest held lock per key template, or 0 if none is held"
             );
-            describe_counter!(RENEWED, "Number of lease renewals, by outcome");
-            describe_counter!(LOST, "Number of locks lost while held, by cause");
-            describe_counter!(RELEASE_ERRORS, "Number of failed release attempts");
-            describe_gauge!(HELD, "Number of locks held by this process");
-            describe_gauge!(WAITING, "Number of tasks waiting for a lock in this process");
+            describe_counter!(RENEWAL_COUNTER, "Number of lease renewals, by outcome");
+            describe_counter!(LOST_LOCKS_COUNTER, "Number of locks lost while held, by cause");
+            describe_counter!(RELEASE_ERRORS_COUNTER, "Number of failed release attempts");
+            describe_gauge!(HELD_LOCKS_GAUGE, "Number of locks held by this process");
+            describe_gauge!(WAITING_TASKS_GAUGE, "Number of tasks waiting for a lock in this process");
         });
     }
 
-    pub(in crate::observe) fn acquire(
+    pub(in crate::observe) fn record_acquisition(
         template: &str,
         store: &'static str,
         outcome: &'static str,
         waited: Duration,
     ) {
-        describe();
-        counter!(ACQUIRED, "template" => template.to_owned(), "store" => store, "outcome" => outcome)
+        describe_metrics_once();
+        counter!(ACQUIRE_COUNTER, "template" => template.to_owned(), "store" => store, "outcome" => outcome)
             .increment(1);
-        histogram!(WAITED, "template" => template.to_owned(), "store" => store).record(waited);
+        histogram!(WAIT_TIME_HISTOGRAM, "template" => template.to_owned(), "store" => store).record(waited);
         if outcome == "acquired" {
             for cause in [
                 LossCause::Expired,
@@ -75,13 +75,18 @@ mod facade {
         }
     }
 
-    pub(in crate::observe) fn renew(template: &str, store: &'static str, outcome: &'static str, now: Moment) {
-        counter!(RENEWED, "template" => template.to_owned(), "store" => store, "outcome" => outcome)
+    pub(in crate::observe) fn record_renewal(
+        template: &str,
+        store: &'static str,
+        outcome: &'static str,
+        now: Moment,
+    ) {
+        counter!(RENEWAL_COUNTER, "template" => template.to_owned(), "store" => store, "outcome" => outcome)
             .increment(1);
-        report_age(template, store, now, |_| {});
+        update_oldest_hold_age_gauge(template, store, now, |_| {});
     }
 
-    pub(in crate::observe) fn lost(template: &str, store: &'static str, cause: LossCause) {
+    pub(in crate::observe) fn record_loss(template: &str, store: &'static str, cause: LossCause) {
         count_lost(template, store, cause, 1);
     }
 
@@ -94,22 +99,27 @@ mod facade {
             LossCause::ShutDown => "shut_down",
             LossCause::GivenBack => "given_back",
         };
-        counter!(LOST, "template" => template.to_owned(), "store" => store, "cause" => cause)
+        counter!(LOST_LOCKS_COUNTER, "template" => template.to_owned(), "store" => store, "cause" => cause)
             .increment(increment);
     }
 
-    pub(in crate::observe) fn hold(template: &str, store: &'static str, held_for: Duration) {
-        histogram!(HELD_FOR, "template" => template.to_owned(), "store" => store).record(held_for);
+    pub(in crate::observe) fn record_hold_time(template: &str, store: &'static str, held_for: Duration) {
+        histogram!(HOLD_TIME_HISTOGRAM, "template" => template.to_owned(), "store" => store).record(held_for);
     }
 
-    pub(in crate::observe) fn hold_started(template: &str, store: &'static str, since: Moment) {
-        gauge!(HELD, "store" => store).increment(1.0);
-        holds::update(template, store, |held| *held.entry(since).or_default() += 1, |_| {});
+    pub(in crate::observe) fn record_hold_started(template: &str, store: &'static str, since: Moment) {
+        gauge!(HELD_LOCKS_GAUGE, "store" => store).increment(1.0);
+        holds::update_and_report_oldest(template, store, |held| *held.entry(since).or_default() += 1, |_| {});
     }
 
-    pub(in crate::observe) fn hold_ended(template: &str, store: &'static str, since: Moment, now: Moment) {
-        gauge!(HELD, "store" => store).decrement(1.0);
-        report_age(template, store, now, |held| {
+    pub(in crate::observe) fn record_hold_ended(
+        template: &str,
+        store: &'static str,
+        since: Moment,
+        now: Moment,
+    ) {
+        gauge!(HELD_LOCKS_GAUGE, "store" => store).decrement(1.0);
+        update_oldest_hold_age_gauge(template, store, now, |held| {
             if let Entry::Occupied(mut same) = held.entry(since) {
                 *same.get_mut() -= 1;
                 if *same.get() == 0 {
@@ -119,24 +129,30 @@ mod facade {
         });
     }
 
-    fn report_age(template: &str, store: &'static str, now: Moment, change: impl FnOnce(&mut HoldStarts)) {
-        let age = gauge!(AGE, "template" => template.to_owned(), "store" => store);
+    fn update_oldest_hold_age_gauge(
+        template: &str,
+        store: &'static str,
+        now: Moment,
+        change: impl FnOnce(&mut HoldCountByStartTime),
+    ) {
+        let age = gauge!(OLDEST_HOLD_AGE_GAUGE, "template" => template.to_owned(), "store" => store);
         let report =
             |oldest: Option<Moment>| age.set(oldest.map_or(Duration::ZERO, |since| now.since(since)));
-        holds::update(template, store, change, report);
+        holds::update_and_report_oldest(template, store, change, report);
     }
 
-    pub(in crate::observe) fn release_error(template: &str, store: &'static str) {
+    pub(in crate::observe) fn record_release_error(template: &str, store: &'static str) {
         count_release_errors(template, store, 1);
     }
 
     fn count_release_errors(template: &str, store: &'static str, increment: u64) {
-        counter!(RELEASE_ERRORS, "template" => template.to_owned(), "store" => store).increment(increment);
+        counter!(RELEASE_ERRORS_COUNTER, "template" => template.to_owned(), "store" => store)
+            .increment(increment);
     }
 
     #[expect(clippy::cast_precision_loss, reason = "gauges are doubles")]
-    pub(in crate::observe) fn waiting(store: &'static str, before: usize, now: usize) {
-        gauge!(WAITING, "store" => store).increment(now as f64 - before as f64);
+    pub(in crate::observe) fn adjust_waiting_gauge(store: &'static str, before: usize, now: usize) {
+        gauge!(WAITING_TASKS_GAUGE, "store" => store).increment(now as f64 - before as f64);
     }
 }
 
@@ -147,12 +163,12 @@ mod nothing {
     use crate::error::LossCause;
     use crate::time::Moment;
 
-    pub(in crate::observe) fn acquire(_: &str, _: &'static str, _: &'static str, _: Duration) {}
-    pub(in crate::observe) fn renew(_: &str, _: &'static str, _: &'static str, _: Moment) {}
-    pub(in crate::observe) fn lost(_: &str, _: &'static str, _: LossCause) {}
-    pub(in crate::observe) fn hold(_: &str, _: &'static str, _: Duration) {}
-    pub(in crate::observe) fn release_error(_: &str, _: &'static str) {}
-    pub(in crate::observe) fn hold_started(_: &str, _: &'static str, _: Moment) {}
-    pub(in crate::observe) fn hold_ended(_: &str, _: &'static str, _: Moment, _: Moment) {}
-    pub(in crate::observe) fn waiting(_: &'static str, _: usize, _: usize) {}
+    pub(in crate::observe) fn record_acquisition(_: &str, _: &'static str, _: &'static str, _: Duration) {}
+    pub(in crate::observe) fn record_renewal(_: &str, _: &'static str, _: &'static str, _: Moment) {}
+    pub(in crate::observe) fn record_loss(_: &str, _: &'static str, _: LossCause) {}
+    pub(in crate::observe) fn record_hold_time(_: &str, _: &'static str, _: Duration) {}
+    pub(in crate::observe) fn record_release_error(_: &str, _: &'static str) {}
+    pub(in crate::observe) fn record_hold_started(_: &str, _: &'static str, _: Moment) {}
+    pub(in crate::observe) fn record_hold_ended(_: &str, _: &'static str, _: Moment, _: Moment) {}
+    pub(in crate::observe) fn adjust_waiting_gauge(_: &'static str, _: usize, _: usize) {}
 }

@@ -42,7 +42,7 @@ pub(crate) fn release_span(locked: &Locked, store: &'static str) -> Span {
 
 /// Reports that a lock was acquired after `waited`. `limit` is the caller's wait timeout, and `before` is the last
 /// holder that the caller waited for.
-pub(crate) fn acquired(
+pub(crate) fn report_acquired(
     locked: &Locked,
     store: &'static str,
     waited: Duration,
@@ -62,11 +62,11 @@ pub(crate) fn acquired(
             "lock acquired after more than half of the wait timeout"
         );
     }
-    counters::acquire(locked.metric_label(), store, "acquired", waited);
+    counters::record_acquisition(locked.metric_label(), store, "acquired", waited);
 }
 
 /// Logs that a request is still waiting after a long time. `holder` is set if the store reports who holds the key.
-pub(crate) fn long_wait(locked: &Locked, store: &'static str, waited: Duration, holder: Option<&Holder>) {
+pub(crate) fn log_long_wait(locked: &Locked, store: &'static str, waited: Duration, holder: Option<&Holder>) {
     let template = locked.template();
     let holder = holder.map(tracing::field::display);
     info!(template, store, ?waited, holder, "still waiting for a held lock");
@@ -74,18 +74,18 @@ pub(crate) fn long_wait(locked: &Locked, store: &'static str, waited: Duration, 
 
 /// Logs that a lock was granted although its previous holder, `before`, never released it. That holder was killed, or
 /// could not reach the store.
-pub(crate) fn taken_over(locked: &Locked, store: &'static str, before: &Holder) {
+pub(crate) fn log_takeover(locked: &Locked, store: &'static str, before: &Holder) {
     let template = locked.template();
     warn!(template, store, %before, "lock taken over: the previous holder did not release it");
 }
 
 /// A body reentered a lock that it holds, without contacting the store.
-pub(crate) fn reentered(locked: &Locked, store: &'static str) {
+pub(crate) fn log_reentry(locked: &Locked, store: &'static str) {
     debug!(template = locked.template(), store, "lock reentered");
 }
 
 /// An acquisition ended without a lock. `waits` is whether the caller was willing to wait.
-pub(crate) fn not_acquired(error: &LockError, store: &'static str, waited: Duration, waits: bool) {
+pub(crate) fn report_not_acquired(error: &LockError, store: &'static str, waited: Duration, waits: bool) {
     let template = error.locked().map_or("", Locked::template);
     if let LockError::Busy { used_window: Some(window), .. } = error
         && window.is_nearly_over()
@@ -109,12 +109,12 @@ pub(crate) fn not_acquired(error: &LockError, store: &'static str, waited: Durat
         _ => "refused",
     };
     debug!(template, store, ?waited, outcome, "lock not acquired");
-    counters::acquire(error.locked().map_or("", Locked::metric_label), store, outcome, waited);
+    counters::record_acquisition(error.locked().map_or("", Locked::metric_label), store, outcome, waited);
 }
 
 /// Logs that a call was skipped as busy because its own enclosing body holds the lock. The call will be skipped every
 /// time that body makes it.
-pub(crate) fn skipped(error: &LockError) {
+pub(crate) fn log_skipped_self_deadlock(error: &LockError) {
     let template = error.locked().map_or("", Locked::template);
     warn!(template, error = %error, "skipped because the caller already holds the lock; consider `reentrant`");
 }
@@ -122,7 +122,7 @@ pub(crate) fn skipped(error: &LockError) {
 /// Logs that an attempt has failed for the `failures`th time, and will be retried. At `FAILURE_WARNING_THRESHOLD` this
 /// is a warning, unless an outage of the store has been logged. A caller that waits forever would otherwise never learn
 /// that the store fails for its key while it works for other keys.
-pub(crate) fn acquisition_failed(
+pub(crate) fn log_failed_attempt(
     locked: &Locked,
     store: &dyn ErasedStore,
     error: &StoreError,
@@ -136,56 +136,65 @@ pub(crate) fn acquisition_failed(
     }
 }
 
-pub(crate) fn campaign_failed(locked: &Locked, store: &'static str, error: &LockError) {
+pub(crate) fn log_campaign_failure(locked: &Locked, store: &'static str, error: &LockError) {
     tracing::error!(template = locked.template(), store, %error, "leader election stopped");
 }
 
 /// An acquisition's future was dropped before it ended.
-pub(crate) fn acquire_cancelled(locked: &Locked, store: &'static str, waited: Duration) {
+pub(crate) fn report_acquire_cancelled(locked: &Locked, store: &'static str, waited: Duration) {
     debug!(template = locked.template(), store, ?waited, "acquisition cancelled");
-    counters::acquire(locked.metric_label(), store, "cancelled", waited);
+    counters::record_acquisition(locked.metric_label(), store, "cancelled", waited);
 }
 
 /// A hold started at `since`. A panic in the application's metrics recorder does not affect the lock.
-pub(crate) fn hold_started(locked: &Locked, store: &'static str, since: Moment) {
+pub(crate) fn report_hold_started(locked: &Locked, store: &'static str, since: Moment) {
     if cfg!(feature = "metrics") {
-        let report = || counters::hold_started(locked.metric_label(), store, since);
+        let report = || counters::record_hold_started(locked.metric_label(), store, since);
         let _ = catch_unwind(AssertUnwindSafe(report));
     }
 }
 
 /// A lock was lost or is being released. `times` returns the start of the hold and the current time.
-pub(crate) fn hold_ended(locked: &Locked, store: &'static str, times: impl FnOnce() -> (Moment, Moment)) {
+pub(crate) fn report_hold_ended(
+    locked: &Locked,
+    store: &'static str,
+    times: impl FnOnce() -> (Moment, Moment),
+) {
     if cfg!(feature = "metrics") {
         let (since, now) = times();
-        let report = || counters::hold_ended(locked.metric_label(), store, since, now);
+        let report = || counters::record_hold_ended(locked.metric_label(), store, since, now);
         let _ = catch_unwind(AssertUnwindSafe(report));
     }
 }
 
 /// A lease was renewed at `now`. `late` means that less than a fifth of it was left.
-pub(crate) fn renewed(locked: &Locked, store: &'static str, now: Moment, late: bool) {
+pub(crate) fn report_renewed(locked: &Locked, store: &'static str, now: Moment, late: bool) {
     let template = locked.template();
     if late {
         warn!(template, store, "lock renewed late, with less than a fifth of its lease left");
     }
-    counters::renew(locked.metric_label(), store, if late { "late" } else { "renewed" }, now);
+    counters::record_renewal(locked.metric_label(), store, if late { "late" } else { "renewed" }, now);
 }
 
 /// A renewal failed, or timed out (`None`). It is retried until the deadline.
-pub(crate) fn renewal_failed(locked: &Locked, store: &'static str, now: Moment, error: Option<&StoreError>) {
+pub(crate) fn report_renewal_failed(
+    locked: &Locked,
+    store: &'static str,
+    now: Moment,
+    error: Option<&StoreError>,
+) {
     let template = locked.template();
     if let Some(error) = error {
         debug!(template, store, error = %ErrorChain(error), "renewal failed, retrying");
     } else {
         debug!(template, store, "renewal timed out, retrying");
     }
-    counters::renew(locked.metric_label(), store, "failed", now);
+    counters::record_renewal(locked.metric_label(), store, "failed", now);
 }
 
 /// Reports that a held lock was lost. `stood_still` is how long the process was paused before it noticed the loss, and
 /// `has_ended` is whether the body had finished or been dropped by then.
-pub(crate) fn lost(
+pub(crate) fn report_lock_lost(
     locked: &Locked,
     store: &dyn ErasedStore,
     cause: LossCause,
@@ -209,11 +218,11 @@ pub(crate) fn lost(
     } else {
         error!(template, %cause, "lock lost");
     }
-    counters::lost(locked.metric_label(), store.name(), cause);
+    counters::record_loss(locked.metric_label(), store.name(), cause);
 }
 
 /// An operator tried to force-release the lease of `key` that has `token`.
-pub(crate) fn force_released(
+pub(crate) fn log_force_release(
     key: &str,
     token: FencingToken,
     store: &'static str,
@@ -229,7 +238,7 @@ pub(crate) fn force_released(
 }
 
 /// A body under a lock has not been polled for `idle`. The keeper still renews its lock.
-pub(crate) fn body_not_polled(locked: &Locked, idle: Duration) {
+pub(crate) fn log_body_not_polled(locked: &Locked, idle: Duration) {
     let template = locked.template();
     warn!(
         template,
@@ -239,32 +248,37 @@ pub(crate) fn body_not_polled(locked: &Locked, idle: Duration) {
 }
 
 /// A lock was released after `held_for`. `kept` is its minimum hold, if any.
-pub(crate) fn released(locked: &Locked, store: &'static str, held_for: Duration, kept: Option<Duration>) {
+pub(crate) fn report_released(
+    locked: &Locked,
+    store: &'static str,
+    held_for: Duration,
+    kept: Option<Duration>,
+) {
     let template = locked.template();
     if let Some(kept) = kept {
         debug!(template, store, ?held_for, ?kept, "lock released, and kept for its minimum hold");
     } else {
         debug!(template, store, ?held_for, "lock released");
     }
-    counters::hold(locked.metric_label(), store, held_for);
+    counters::record_hold_time(locked.metric_label(), store, held_for);
 }
 
 /// A lock was handed off to the next local task after `held_for`, and stays held.
-pub(crate) fn handed_off(locked: &Locked, store: &'static str, held_for: Duration) {
+pub(crate) fn report_handed_off(locked: &Locked, store: &'static str, held_for: Duration) {
     let template = locked.template();
     debug!(template, store, ?held_for, "lock handed off");
-    counters::hold(locked.metric_label(), store, held_for);
+    counters::record_hold_time(locked.metric_label(), store, held_for);
 }
 
 /// Logs that a lease is being released because the waiter that it was offered to was not polled in time to take it.
-pub(crate) fn offer_expired(locked: &Locked, store: &'static str) {
+pub(crate) fn log_offer_expired(locked: &Locked, store: &'static str) {
     warn!(template = locked.template(), store, "the next waiter is not being polled, releasing the lock");
 }
 
 /// A release failed, and is retried in the background until the lease expires.
-pub(crate) fn release_failed(locked: &Locked, store: &'static str, error: &StoreError) {
+pub(crate) fn report_release_failed(locked: &Locked, store: &'static str, error: &StoreError) {
     debug!(template = locked.template(), store, error = %ErrorChain(error), "release failed, retrying");
-    counters::release_error(locked.metric_label(), store);
+    counters::record_release_error(locked.metric_label(), store);
 }
 
 /// A locker's number of waiting tasks, as last reported. Several lockers may share the gauge of one kind of store, so
@@ -280,7 +294,7 @@ impl WaiterGauge {
         }
         let mut waiting = count();
         loop {
-            counters::waiting(store, self.0.swap(waiting, Ordering::AcqRel), waiting);
+            counters::adjust_waiting_gauge(store, self.0.swap(waiting, Ordering::AcqRel), waiting);
             // Count again. Another task may have reported a newer number just before the swap above overwrote it.
             let now = count();
             if now == waiting {

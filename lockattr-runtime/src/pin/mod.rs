@@ -24,14 +24,14 @@ use crate::store::contract::pin::PinStore;
 /// Checks in `transaction` that all of the lock's leases are still held, and keeps others from acquiring their keys
 /// until the transaction ends.
 async fn pin<S: PinStore>(store: &S, held: &Held, transaction: &mut S::Connection) -> Result<(), LockError> {
-    prepare_pin(store.name(), held)?;
+    disable_handoff_and_check_pinnable(store.name(), held)?;
     let leases: Vec<_> = held.holds().flat_map(|hold| hold.leases.iter().cloned()).collect();
     match store.pin_leases(&leases, transaction).await {
         Ok(true) => {
             // The database has only checked the owner, which stays the same in a handoff to another local task. So
             // check locally that this hold has not ended.
             held.check()?;
-            held.holds().for_each(|hold| hold.record_pin(pin_check(store), true));
+            held.holds().for_each(|hold| hold.record_pin(is_pinned_callback(store), true));
             Ok(())
         }
         Ok(false) => Err(diagnose_pin_failure(held, store.name()).await),
@@ -40,12 +40,12 @@ async fn pin<S: PinStore>(store: &S, held: &Held, transaction: &mut S::Connectio
 }
 
 /// Returns the store that has the lock's records, if its type is `S`.
-fn store_of<S: PinStore>(held: &Held) -> Option<&S> {
+fn downcast_store<S: PinStore>(held: &Held) -> Option<&S> {
     held.holds().find_map(|hold| hold.store.as_any().downcast_ref())
 }
 
 /// Returns the callback with which the keeper checks whether a transaction still pins a lease.
-fn pin_check<S: PinStore>(store: &S) -> PinCheck {
+fn is_pinned_callback<S: PinStore>(store: &S) -> PinCheck {
     let store = store.clone();
     Arc::new(move |leases| {
         let store = store.clone();
@@ -54,7 +54,7 @@ fn pin_check<S: PinStore>(store: &S) -> PinCheck {
 }
 
 /// Disables handoff for the lock, and makes the checks that need no database query.
-fn prepare_pin(store: &'static str, held: &Held) -> Result<(), LockError> {
+fn disable_handoff_and_check_pinnable(store: &'static str, held: &Held) -> Result<(), LockError> {
     held.holds().for_each(|hold| hold.pinned.store(true, Ordering::Release));
     held.check()?;
     for hold in held.holds() {

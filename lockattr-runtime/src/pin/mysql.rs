@@ -10,8 +10,8 @@ use crate::store::backend::mysql::MySqlStore;
 impl PinTransaction for MySqlTransaction<'_> {}
 
 impl Transaction for MySqlTransaction<'_> {
-    async fn keep(&mut self, held: &Held) -> Result<(), LockError> {
-        transaction::pin::<MySqlStore>("mysql", held, self).await
+    async fn pin_lock(&mut self, held: &Held) -> Result<(), LockError> {
+        transaction::pin_through_own_store::<MySqlStore>("mysql", held, self).await
     }
 }
 
@@ -60,6 +60,6 @@ impl MySqlStore {
     ///
     /// Same as [`Held::pin_statement`].
     pub fn pin_statement(&self, held: &Held) -> Result<String, LockError> {
-        Ok(self.pin_or_fail_statement(&super::statement::prepare(self, held)?))
+        Ok(self.pin_or_fail_statement(&super::statement::mark_pinned_and_list_tokens(self, held)?))
     }
 }

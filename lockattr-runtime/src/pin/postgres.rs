@@ -10,8 +10,8 @@ use crate::store::backend::postgres::PostgresStore;
 impl PinTransaction for PgTransaction<'_> {}
 
 impl Transaction for PgTransaction<'_> {
-    async fn keep(&mut self, held: &Held) -> Result<(), LockError> {
-        transaction::pin::<PostgresStore>("postgres", held, self).await
+    async fn pin_lock(&mut self, held: &Held) -> Result<(), LockError> {
+        transaction::pin_through_own_store::<PostgresStore>("postgres", held, self).await
     }
 }
 
@@ -62,6 +62,6 @@ impl PostgresStore {
     ///
     /// Same as [`Held::pin_statement`].
     pub fn pin_statement(&self, held: &Held) -> Result<String, LockError> {
-        Ok(self.pin_or_fail_statement(&super::statement::prepare(self, held)?))
+        Ok(self.pin_or_fail_statement(&super::statement::mark_pinned_and_list_tokens(self, held)?))
     }
 }

@@ -10,8 +10,8 @@ use crate::store::backend::sqlite::SqliteStore;
 impl PinTransaction for SqliteTransaction<'_> {}
 
 impl Transaction for SqliteTransaction<'_> {
-    async fn keep(&mut self, held: &Held) -> Result<(), LockError> {
-        transaction::pin::<SqliteStore>("sqlite", held, self).await
+    async fn pin_lock(&mut self, held: &Held) -> Result<(), LockError> {
+        transaction::pin_through_own_store::<SqliteStore>("sqlite", held, self).await
     }
 }
 

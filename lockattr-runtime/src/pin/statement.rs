@@ -25,11 +25,11 @@ impl Held {
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     pub fn pin_statement(&self) -> Result<String, LockError> {
         #[cfg(feature = "mysql")]
-        if let Some(store) = super::store_of::<MySqlStore>(self) {
+        if let Some(store) = super::downcast_store::<MySqlStore>(self) {
             return store.pin_statement(self);
         }
         #[cfg(feature = "postgres")]
-        if let Some(store) = super::store_of::<PostgresStore>(self) {
+        if let Some(store) = super::downcast_store::<PostgresStore>(self) {
             return store.pin_statement(self);
         }
         self.check()?;
@@ -40,13 +40,13 @@ impl Held {
 }
 
 /// Prepares `held` for a pin statement, and returns the keys and tokens that the statement must find.
-pub(super) fn prepare<'a>(
+pub(super) fn mark_pinned_and_list_tokens<'a>(
     store: &impl PinStore,
     held: &'a Held,
 ) -> Result<Vec<(&'a str, FencingToken)>, LockError> {
-    super::prepare_pin(store.name(), held)?;
+    super::disable_handoff_and_check_pinnable(store.name(), held)?;
     // The application runs the statement, so only the database knows whether it has pinned the lock.
-    held.holds().for_each(|hold| hold.record_pin(super::pin_check(store), false));
+    held.holds().for_each(|hold| hold.record_pin(super::is_pinned_callback(store), false));
     Ok(held
         .holds()
         .flat_map(|hold| hold.leases_with_last_token())

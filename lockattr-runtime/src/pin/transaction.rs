@@ -19,7 +19,7 @@ pub trait PinTransaction: Transaction {}
 
 /// The private supertrait that seals `PinTransaction`, and has the method behind `Held::pin`.
 pub trait Transaction: Send {
-    fn keep(&mut self, held: &Held) -> impl Future<Output = Result<(), LockError>> + Send;
+    fn pin_lock(&mut self, held: &Held) -> impl Future<Output = Result<(), LockError>> + Send;
 }
 
 impl Held {
@@ -64,21 +64,21 @@ impl Held {
     // This repeats the module's `cfg`, because the `lockattr` docs only show the `cfg` that is on the item itself.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     pub async fn pin(&self, transaction: &mut impl PinTransaction) -> Result<(), LockError> {
-        transaction.keep(self).await
+        transaction.pin_lock(self).await
     }
 }
 
 /// Pins `held` through the store that has its records, and fails unless that store is an `S`. `store` is the name of
 /// that kind of store, such as "postgres".
-pub(super) async fn pin<S: PinStore>(
+pub(super) async fn pin_through_own_store<S: PinStore>(
     store: &'static str,
     held: &Held,
     transaction: &mut S::Connection,
 ) -> Result<(), LockError> {
-    if let Some(own) = super::store_of::<S>(held) {
+    if let Some(own) = super::downcast_store::<S>(held) {
         return super::pin(own, held, transaction).await;
     }
-    super::prepare_pin(store, held)?;
+    super::disable_handoff_and_check_pinnable(store, held)?;
     let reason =
         format!("the locker uses a wrapper around a {store} store; call `pin` on the {store} store itself");
     Err(LockError::NotPinned { locked: held.locked().clone(), reason })

@@ -5,9 +5,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::attempt::{AttemptHistory, send};
+use super::attempt::{AttemptHistory, send_acquire_request};
 use super::request::LockRequest;
-use super::wait::{NextAttempt, QueueHandle};
+use super::wait::{NextAttempt, WaitQueueEntries};
 use crate::error::LockError;
 use crate::held::validity::{Status, Validity};
 use crate::held::{Grant, HandoffBudget};
@@ -37,7 +37,7 @@ pub(super) struct Acquisition<'a> {
     /// The claim of the last attempt. The next attempt reuses it, unless it needs a new owner.
     pub(super) claim: Option<Claim>,
     /// `None` if the call does not wait.
-    pub(super) queue_handle: Option<QueueHandle<'a>>,
+    pub(super) queue_handle: Option<WaitQueueEntries<'a>>,
     pub(super) next_attempt: NextAttempt,
     /// Whether the store's queue may grant the key to this call. Cleared once a queue grant has expired before the task
     /// accepted it, since the task may be polled too rarely to accept the next one in time.
@@ -46,7 +46,7 @@ pub(super) struct Acquisition<'a> {
     long_wait_logged: bool,
     /// Whether the release of one of this call's earlier owners has failed, so that its unused grant may have used up
     /// the `once_per` window.
-    pub(super) is_window_in_doubt: bool,
+    pub(super) may_have_wasted_window: bool,
 }
 
 impl<'a> Acquisition<'a> {
@@ -57,12 +57,12 @@ impl<'a> Acquisition<'a> {
             retry: Retry::new(request.policy, request.options.wait, request.started),
             history: AttemptHistory::default(),
             claim: None,
-            queue_handle: waits.then(|| QueueHandle::new(&locker.shared, &request)),
+            queue_handle: waits.then(|| WaitQueueEntries::new(&locker.shared, &request)),
             next_attempt: NextAttempt { at: request.started, wakeable_from: request.started },
-            accepts_queue_grants: request.keys.len() == 1,
+            accepts_queue_grants: request.store_keys.len() == 1,
             has_waited_for_own_release: false,
             long_wait_logged: false,
-            is_window_in_doubt: false,
+            may_have_wasted_window: false,
             request,
         }
     }
@@ -72,18 +72,18 @@ impl<'a> Acquisition<'a> {
     pub(super) fn start_renewal_task(&self) -> Result<(), LockError> {
         let shared = &self.locker.shared;
         if shared.env.is_forked() {
-            return Err(LockError::Forked { locked: self.request.names[0].clone() });
+            return Err(LockError::Forked { locked: self.request.key_names[0].clone() });
         }
-        self.check_open()?;
+        self.check_not_shutting_down()?;
         renewal::start_renewal_task(shared)
     }
 
     /// Fails if the running body already holds one of the keys, since the call would then wait for its own caller.
-    pub(super) fn check_deadlock(&self) -> Result<(), LockError> {
-        let LockRequest { keys, names, mode, call_site, .. } = &self.request;
+    pub(super) fn check_self_deadlock(&self) -> Result<(), LockError> {
+        let LockRequest { store_keys: keys, key_names: names, mode, call_site, .. } = &self.request;
         for (key, name) in keys.iter().zip(names) {
             // A body that has lost the key may request it again.
-            let held = scope::find_hold(self.locker.shared.store_id(), key)
+            let held = scope::find_enclosing_hold(self.locker.shared.store_id(), key)
                 .filter(|(hold, _)| !matches!(hold.status(), Status::Lost(_)));
             if let Some((hold, outer)) = held {
                 let (locked, outer_place) = (name.clone(), hold.call_site);
@@ -102,7 +102,7 @@ impl<'a> Acquisition<'a> {
 
     /// Takes a lease that has been offered to this call, so that no request is needed: a handoff from the previous
     /// local task, or a queue grant that has arrived since the last attempt.
-    pub(super) fn take_offer(&mut self, now: Moment) -> Option<(Claim, Grant)> {
+    pub(super) fn take_offered_lease(&mut self, now: Moment) -> Option<(Claim, Grant)> {
         let policy = self.request.policy;
         if let Some(handoff) = self.queue_handle.as_ref().and_then(|queued| queued.take_handoff(policy, now))
         {
@@ -135,7 +135,7 @@ impl<'a> Acquisition<'a> {
             self.claim_for_attempt(attempt.as_ref().map_or(1, |attempt| self.token_block_size(attempt)));
         let entry_ttl = if is_displaced { Duration::ZERO } else { self.retry.queue_entry_ttl(sent) };
         let join = attempt.map(|QueuePosition { is_front, .. }| WaitParams {
-            waiting: Waiting::new(self.watch_id(), sent, entry_ttl),
+            waiting: Waiting::new(self.queue_grant_watch_id(), sent, entry_ttl),
             started: self.request.started,
             deadline: self.retry.deadline(),
             is_front,
@@ -150,8 +150,13 @@ impl<'a> Acquisition<'a> {
         let result = {
             let limit =
                 shared.extend_timeout_for_slow_store(self.retry.attempt_timeout(sent), claim.leases());
-            let request =
-                pin!(send(shared, claim.leases(), entries.zip(join), limit, self.retry.queue_timeout(sent)));
+            let request = pin!(send_acquire_request(
+                shared,
+                claim.leases(),
+                entries.zip(join),
+                limit,
+                self.retry.queue_timeout(sent)
+            ));
             let granted = pin!(async {
                 let Some(notify) = notify.filter(|_| self.accepts_queue_grants) else {
                     return pending().await;
@@ -163,24 +168,29 @@ impl<'a> Acquisition<'a> {
             run_until_cancelled(granted, request).await?
         };
         let has_timed_out = result.is_none();
-        let (outcome, tokens) = self.history.record(shared, claim.leases(), sent, result);
-        claim.on_response(outcome, self.history.was_rejected(outcome), sent, entry_ttl);
+        let (outcome, tokens) = self.history.record_result(shared, claim.leases(), sent, result);
+        claim.on_response(outcome, self.history.failed_without_effect(outcome), sent, entry_ttl);
         if has_timed_out {
-            self.explain_timeout(shared.env.now());
+            self.attribute_timeout_to_overload(shared.env.now());
         }
         Some((outcome, tokens))
     }
 
-    pub(super) fn end_attempt(&mut self, outcome: AttemptOutcome, sent: Moment, now: Moment) {
+    pub(super) fn record_attempt_in_wait_queue(
+        &mut self,
+        outcome: AttemptOutcome,
+        sent: Moment,
+        now: Moment,
+    ) {
         if let Some(queued) = &mut self.queue_handle {
-            let (blocked_at, response) = self.history.response_for_waiters(outcome);
+            let (blocked_at, response) = self.history.blocked_key_and_response_for_waiters(outcome);
             queued.waiter.end_attempt(&self.locker.shared.wait_queues, blocked_at, response, sent, now);
         }
     }
 
     /// The ID of the watch on which the store announces a queue grant for this call. Returns 0 if the call has no watch
     /// or accepts no queue grants. The store then makes no queue grant, and leaves the key free between holders.
-    fn watch_id(&self) -> u64 {
+    fn queue_grant_watch_id(&self) -> u64 {
         self.locker.shared.contention.watch_id().filter(|_| self.accepts_queue_grants).unwrap_or_default()
     }
 
@@ -193,12 +203,12 @@ impl<'a> Acquisition<'a> {
             let wake = self.queue_handle.as_ref().map(|queued| Arc::clone(&queued.waiter.notify));
             Claim::new(
                 shared,
-                self.request.leases(shared.env.generate_owner(), tokens),
-                &self.request.names[0],
+                self.request.build_leases(shared.env.generate_owner(), tokens),
+                &self.request.key_names[0],
                 wake,
             )
         });
-        if let Some(queued) = self.queue_handle.as_ref().filter(|_| self.request.keys.len() > 1) {
+        if let Some(queued) = self.queue_handle.as_ref().filter(|_| self.request.store_keys.len() > 1) {
             let now = shared.env.now();
             claim.set_ranks(|index| queued.waiter.key_rank(index, now));
         }
@@ -247,7 +257,9 @@ impl<'a> Acquisition<'a> {
             {
                 Ok(self.retry.on_throttled(now, failure, rolled_back, self.locker.shared.env.random()))
             }
-            (AttemptOutcome::Held { remaining, .. }, _) if self.has_succeeded_elsewhere(remaining, now) => {
+            (AttemptOutcome::Held { remaining, .. }, _)
+                if self.is_blocked_by_successful_run(remaining, now) =>
+            {
                 Ok(RetryDecision::GiveUp(GiveUpReason::Busy))
             }
             _ => Ok(self.retry.on_outcome(sent, now, outcome, self.locker.shared.env.random())),
@@ -266,26 +278,26 @@ impl<'a> Acquisition<'a> {
             self.accepts_queue_grants = false;
             return None;
         };
-        self.spread_first_renewal(&mut validity);
+        self.jitter_first_renewal(&mut validity);
         let handoff_budget = HandoffBudget::for_grant(claim.leases(), &tokens, now);
         Some((claim, Grant { tokens, validity, handoff_budget }))
     }
 
     /// Logs an attempt that will be retried: its store error, or that the wait has become long. The caller sees
     /// neither, since the call does not return yet.
-    pub(super) fn log_attempt(&mut self, outcome: AttemptOutcome) {
+    pub(super) fn log_retried_attempt(&mut self, outcome: AttemptOutcome) {
         match (outcome, &self.history.last_error) {
             (AttemptOutcome::Failed { .. }, Some(error)) => {
                 let store = &*self.locker.shared.store;
-                observe::acquisition_failed(&self.request.names[0], store, error, self.retry.failures());
+                observe::log_failed_attempt(&self.request.key_names[0], store, error, self.retry.failures());
             }
-            (AttemptOutcome::Held { .. }, _) => self.log_long_wait(),
+            (AttemptOutcome::Held { .. }, _) => self.log_long_wait_once(),
             _ => {}
         }
     }
 
-    fn log_long_wait(&mut self) {
-        let (shared, LockRequest { names, started, .. }) = (&self.locker.shared, &self.request);
+    fn log_long_wait_once(&mut self) {
+        let (shared, LockRequest { key_names: names, started, .. }) = (&self.locker.shared, &self.request);
         let waited = shared.env.now().since(*started);
         if let Some((index, blocker)) = &self.history.blocked_by
             && waited >= LONG_WAIT_THRESHOLD
@@ -293,7 +305,7 @@ impl<'a> Acquisition<'a> {
             && blocker.window.is_none()
             && !std::mem::replace(&mut self.long_wait_logged, true)
         {
-            observe::long_wait(&names[*index], shared.store.name(), waited, blocker.holder.as_deref());
+            observe::log_long_wait(&names[*index], shared.store.name(), waited, blocker.holder.as_deref());
         }
     }
 }

@@ -16,23 +16,24 @@ use crate::time::Moment;
 const OVERLOAD_ADVICE: &str =
     "hold fewer locks at once, use a longer `expires`, or use a faster or closer store";
 
-fn is_near_limit(renewal_rate: RatePerHour, capacity: RatePerHour) -> bool {
+fn is_renewal_rate_near_capacity(renewal_rate: RatePerHour, capacity: RatePerHour) -> bool {
     renewal_rate >= capacity / 3 * 2
 }
 
 impl Acquisition<'_> {
     /// If the locker is overloaded, records that as the last error, and returns the outcome of a failed attempt.
     pub(super) fn reject_if_overloaded(&mut self, now: Moment) -> Option<AttemptOutcome> {
-        self.history.last_error = Some(Arc::new(StoreError::refused(self.overload_message(now)?)));
+        self.history.last_error = Some(Arc::new(StoreError::refused(self.message_if_overloaded(now)?)));
         Some(AttemptOutcome::Failed { rolled_back: false })
     }
 
     /// Whether renewals are queued, and the held locks already need at least two thirds of the measured throughput.
-    pub(super) fn is_near_capacity(&self) -> bool {
+    pub(super) fn is_near_renewal_capacity(&self) -> bool {
         let shared = &self.locker.shared;
         let throughput = shared.renewal_limiters.first_attempts.throughput_if_backlogged();
-        throughput
-            .is_some_and(|throughput| is_near_limit(shared.leases.held_keys_and_renewal_rate().1, throughput))
+        throughput.is_some_and(|throughput| {
+            is_renewal_rate_near_capacity(shared.leases.held_keys_and_renewal_rate().1, throughput)
+        })
     }
 
     /// Tests whether the keys of a new multi-key grant can be renewed, by renewing them once behind the renewals of
@@ -54,7 +55,7 @@ impl Acquisition<'_> {
             renewal::renew_all(shared, leases).await.inspect(|_| slot.record_success(sent, shared.env.now()))
         };
         let response = shared.with_timeout(timeout, pin!(renewal)).await;
-        let error = match (response, self.overload_message(shared.env.now())) {
+        let error = match (response, self.message_if_overloaded(shared.env.now())) {
             (Some(Err(error)), _) => error,
             (_, Some(overload)) => StoreError::refused(overload),
             (Some(Ok(Some(_))), None) => return None,
@@ -67,19 +68,19 @@ impl Acquisition<'_> {
     }
 
     /// If the locker is overloaded, records that as the reason why the attempt timed out.
-    pub(super) fn explain_timeout(&mut self, now: Moment) {
-        if let Some(overload) = self.overload_message(now) {
+    pub(super) fn attribute_timeout_to_overload(&mut self, now: Moment) {
+        if let Some(overload) = self.message_if_overloaded(now) {
             self.history.last_error = Some(Arc::new(StoreError::unknown(overload)));
         }
     }
 
-    fn overload_message(&self, now: Moment) -> Option<String> {
+    fn message_if_overloaded(&self, now: Moment) -> Option<String> {
         let shared = &self.locker.shared;
         let capacity = shared.renewal_limiters.throughput_if_overloaded(now)?;
         let (keys, renewal_rate) = shared.leases.held_keys_and_renewal_rate();
         // If the store can serve many more renewals than the held locks need, the queued renewals were left by a stall
         // and are about to drain. That is not overload.
-        if !is_near_limit(renewal_rate, capacity) {
+        if !is_renewal_rate_near_capacity(renewal_rate, capacity) {
             return None;
         }
         Some(format!(
@@ -95,10 +96,10 @@ impl Acquisition<'_> {
     /// interval later.
     ///
     /// A lock with N keys is acquired in one request but renewed in N, so its first renewal comes N times sooner.
-    pub(super) fn spread_first_renewal(&self, validity: &mut Validity) {
+    pub(super) fn jitter_first_renewal(&self, validity: &mut Validity) {
         let shared = &self.locker.shared;
         if shared.leases.holds_many_keys() {
-            let keys = u32::try_from(self.request.keys.len()).unwrap_or(u32::MAX);
+            let keys = u32::try_from(self.request.store_keys.len()).unwrap_or(u32::MAX);
             validity.bring_first_renewal_forward(|interval| {
                 random_duration_up_to(interval / keys, shared.env.random())
             });

@@ -23,7 +23,7 @@ use crate::time::Moment;
 type AttemptResult = Option<Result<JoinResponse, StoreError>>;
 
 /// Sends one attempt with a timeout of `limit`, of which it may spend `max_queued` in the dispatcher's queue.
-pub(super) fn send<'a>(
+pub(super) fn send_acquire_request<'a>(
     shared: &'a LockerInner,
     leases: &'a [Lease],
     join: Option<(&'a mut WaitlistEntries, WaitParams)>,
@@ -35,13 +35,13 @@ pub(super) fn send<'a>(
         None => Box::pin(shared.wait_client.attempt(leases, None)),
     };
     let request = shared.throttle.limit_request(&shared.env, limit, request);
-    await_response(shared, leases, limit, queue_timeout::scope(max_queued, request))
+    await_with_extendable_timeout(shared, leases, limit, queue_timeout::scope(max_queued, request))
 }
 
 /// Awaits `request`, and returns `None` if it times out. The timeout is `limit`, but is extended once if the store has
 /// responded to other attempts meanwhile. Otherwise a short `wait` would abandon calls that a busy store is about to
 /// complete, and add their releases to the store's load.
-fn await_response<'a, T>(
+fn await_with_extendable_timeout<'a, T>(
     shared: &'a LockerInner,
     leases: &'a [Lease],
     limit: Duration,
@@ -84,7 +84,7 @@ pub(super) struct AttemptHistory {
 
 impl AttemptHistory {
     /// Records the `result` of an attempt that was sent at `sent`. Returns its outcome, and the tokens of a grant.
-    pub(super) fn record(
+    pub(super) fn record_result(
         &mut self,
         shared: &LockerInner,
         leases: &[Lease],
@@ -152,7 +152,7 @@ impl AttemptHistory {
     }
 
     /// Whether the attempt failed and certainly had no effect on the store.
-    pub(super) fn was_rejected(&self, outcome: AttemptOutcome) -> bool {
+    pub(super) fn failed_without_effect(&self, outcome: AttemptOutcome) -> bool {
         let failure =
             self.last_error.as_ref().filter(|_| outcome == AttemptOutcome::Failed { rolled_back: false });
         failure.is_some_and(|failure| !failure.is_unknown())
@@ -160,7 +160,10 @@ impl AttemptHistory {
 
     /// Returns the index of the key that blocks this call, if any, and the response to share with the local waiters
     /// behind it. A waiter that times out in the queue reports that response as its own error.
-    pub(super) fn response_for_waiters(&self, outcome: AttemptOutcome) -> (Option<usize>, LastResponse) {
+    pub(super) fn blocked_key_and_response_for_waiters(
+        &self,
+        outcome: AttemptOutcome,
+    ) -> (Option<usize>, LastResponse) {
         match (outcome, &self.last_error, &self.blocked_by) {
             (AttemptOutcome::Failed { .. }, Some(failure), _) => {
                 (None, LastResponse::Failed(Arc::clone(failure)))

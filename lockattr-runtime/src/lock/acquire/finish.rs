@@ -23,7 +23,7 @@ impl Acquisition<'_> {
     /// Creates the guard for a lease that the store granted, or that another task handed off.
     pub(super) fn into_guard(self, claim: Claim, grant: Grant) -> Result<Guard, LockError> {
         // No body has run under this lease yet, so if this check fails, the lease is released without a minimum hold.
-        self.check_open()?;
+        self.check_not_shutting_down()?;
         let (shared, request) = (&self.locker.shared, self.request);
         let now = shared.env.now();
         if let Some(queued) = &self.queue_handle {
@@ -34,8 +34,8 @@ impl Acquisition<'_> {
                 now,
             );
         }
-        let (options, locked) = (request.options, request.names[0].clone());
-        let hold = claim.into_hold(grant, request.names, request.call_site, options.min_hold);
+        let (options, locked) = (request.options, request.key_names[0].clone());
+        let hold = claim.into_hold(grant, request.key_names, request.call_site, options.min_hold);
         hold.awaits_success.store(options.rerun_failed, Ordering::Release);
         // The lock is in the lease table by this point. So a concurrent shutdown either finds the lock there, or is
         // noticed by this check.
@@ -52,12 +52,12 @@ impl Acquisition<'_> {
         };
         let (store, waited) = (shared.store.name(), now.since(request.started));
         if let Some(previous_holder) = &self.history.taken_over_from {
-            observe::taken_over(&locked, store, previous_holder);
+            observe::log_takeover(&locked, store, previous_holder);
         }
         let previous_holder =
             self.history.blocked_by.as_ref().and_then(|(_, blocker)| blocker.holder.as_deref());
-        observe::acquired(&locked, store, waited, limit, previous_holder);
-        self.locker.collect_if_due();
+        observe::report_acquired(&locked, store, waited, limit, previous_holder);
+        self.locker.spawn_gc_if_due();
         // A task that was woken before a fork continues in both processes, and only the parent has the lease.
         if shared.env.is_forked() {
             return Err(LockError::Forked { locked });
@@ -71,7 +71,7 @@ impl Acquisition<'_> {
         // find the `once_per` window used by that grant.
         if let Some(claim) = self.claim.as_mut().filter(|claim| claim.may_waste_window()) {
             // A failure is logged, and retried in the background.
-            self.is_window_in_doubt |= Box::pin(claim.release()).await.is_err();
+            self.may_have_wasted_window |= Box::pin(claim.release()).await.is_err();
         }
         self.claim = None;
     }
@@ -79,16 +79,16 @@ impl Acquisition<'_> {
     /// Fails a call with a cron schedule if a stall has delayed it far past its `wait` deadline. An attempt at that
     /// point could use the window of a later scheduled time.
     #[cfg(feature = "cron")]
-    pub(super) fn check_schedule_overdue(&mut self, now: Moment) -> Result<(), LockError> {
+    pub(super) fn fail_if_scheduled_call_is_late(&mut self, now: Moment) -> Result<(), LockError> {
         // How far past its deadline a call may still make an attempt. This is longer than a throttled request is
         // retried, and shorter than the allowance for clock skew.
-        const MAX_OVERDUE: Duration = Duration::from_secs(10);
+        const MAX_DELAY_PAST_DEADLINE: Duration = Duration::from_secs(10);
 
         let options = self.request.options;
         let (Some(_), Wait::AtMost(limit)) = (&options.once_per_schedule, options.wait) else {
             return Ok(());
         };
-        if now.since(self.request.started) <= limit + MAX_OVERDUE {
+        if now.since(self.request.started) <= limit + MAX_DELAY_PAST_DEADLINE {
             return Ok(());
         }
         Err(self.give_up_error(if self.history.blocked_by.is_some() {
@@ -100,7 +100,7 @@ impl Acquisition<'_> {
 
     /// Whether a `rerun_failed` call is blocked by the minimum hold of a successful run, and that hold, which lasts for
     /// another `remaining`, ends after the call's `wait` does.
-    pub(super) fn has_succeeded_elsewhere(&self, remaining: Duration, now: Moment) -> bool {
+    pub(super) fn is_blocked_by_successful_run(&self, remaining: Duration, now: Moment) -> bool {
         let LockRequest { options, mode, policy, started, .. } = &self.request;
         // A key in its minimum hold has no holder. A custom store may omit the holder of a live lease too, but a live
         // lease does not have more than a TTL left.
@@ -115,9 +115,9 @@ impl Acquisition<'_> {
     }
 
     /// Fails once the locker shuts down.
-    pub(super) fn check_open(&self) -> Result<(), LockError> {
+    pub(super) fn check_not_shutting_down(&self) -> Result<(), LockError> {
         if self.locker.shared.is_closing() {
-            return Err(LockError::ShuttingDown { locked: self.request.names[0].clone() });
+            return Err(LockError::ShuttingDown { locked: self.request.key_names[0].clone() });
         }
         Ok(())
     }
@@ -127,7 +127,7 @@ impl Acquisition<'_> {
         let source = match reason {
             GiveUpReason::Busy => {
                 let (index, blocker) = self.history.blocked_by.take().unwrap_or_default();
-                if !self.is_window_in_doubt || blocker.window.is_none() {
+                if !self.may_have_wasted_window || blocker.window.is_none() {
                     return self.request.busy_error(index, blocker, self.locker.shared.env.now());
                 }
                 // The window may have been used by this call's own unreleased grant, so `Busy` would wrongly imply that
@@ -143,7 +143,7 @@ impl Acquisition<'_> {
             )),
         };
         let is_in_doubt = source.is_unknown()
-            || self.is_window_in_doubt
+            || self.may_have_wasted_window
             || self.claim.as_ref().is_some_and(Claim::may_waste_window);
         // Warn that the window may have been used although no job ran. `rerun_failed` needs no warning, because its
         // provisional lease reopens the window when it expires.
@@ -154,7 +154,7 @@ impl Acquisition<'_> {
     }
 
     pub(super) fn store_error(&self, source: Arc<StoreError>) -> LockError {
-        let (locked, store) = (self.request.names[0].clone(), self.locker.shared.store.name());
+        let (locked, store) = (self.request.key_names[0].clone(), self.locker.shared.store.name());
         LockError::Store { locked, step: Step::Acquire, store, retryable: source.is_retryable(), source }
     }
 }

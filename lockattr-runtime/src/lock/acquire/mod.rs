@@ -42,18 +42,18 @@ impl Locker {
             .resolve_schedule()
             .map_err(|reason| LockError::InvalidOptions { locked: name.clone(), reason })?;
         let started = shared.env.now();
-        let mut cancel_guard = CancelGuard { shared, name: &name, started, armed: true };
+        let mut cancel_guard = ReportCancellationOnDrop { shared, name: &name, started, armed: true };
         let span = observe::acquire_span(&name, shared.store.name());
         let waits = options.wait != Wait::AtMost(Duration::ZERO);
         let result = if options.reentrant {
-            Box::pin(self.reenter(keys, &options, call_site, started)).instrument(span).await
+            Box::pin(self.reenter_or_acquire(keys, &options, call_site, started)).instrument(span).await
         } else {
             Box::pin(self.acquire_from_store(keys, &options, call_site, started)).instrument(span).await
         };
         cancel_guard.armed = false;
         if let Err(error) = &result {
             let waited = shared.env.now().since(started);
-            observe::not_acquired(error, shared.store.name(), waited, waits);
+            observe::report_not_acquired(error, shared.store.name(), waited, waits);
         }
         result
     }
@@ -70,17 +70,17 @@ impl Locker {
         let mut acquisition =
             Acquisition::new(self, LockRequest::new(self, keys, options, call_site, started)?);
         acquisition.start_renewal_task()?;
-        acquisition.check_deadlock()?;
+        acquisition.check_self_deadlock()?;
         let (claim, grant) = loop {
-            acquisition.wait_for_attempt().await?;
+            acquisition.wait_until_attempt_is_due().await?;
             let (sent, releases_before) = (shared.env.now(), shared.leases.finished_release_count());
-            if let Some(offer) = acquisition.take_offer(sent) {
+            if let Some(offer) = acquisition.take_offered_lease(sent) {
                 break offer;
             }
             #[cfg(feature = "cron")]
-            acquisition.check_schedule_overdue(sent)?;
+            acquisition.fail_if_scheduled_call_is_late(sent)?;
             let Some((mut outcome, tokens)) = acquisition.send_attempt(sent).await else { continue };
-            if tokens.len() > 1 && acquisition.is_near_capacity() {
+            if tokens.len() > 1 && acquisition.is_near_renewal_capacity() {
                 // Boxed, so that the futures of requests for one key stay small.
                 outcome = Box::pin(acquisition.reject_unless_renewable()).await.unwrap_or(outcome);
             }
@@ -91,11 +91,11 @@ impl Locker {
             {
                 break accepted;
             }
-            acquisition.end_attempt(outcome, sent, now);
+            acquisition.record_attempt_in_wait_queue(outcome, sent, now);
             match next {
                 RetryDecision::Acquired(_) => {}
                 RetryDecision::Retry { at, new_owner } => {
-                    acquisition.log_attempt(outcome);
+                    acquisition.log_retried_attempt(outcome);
                     if new_owner {
                         acquisition.discard_claim().await;
                     }
@@ -113,14 +113,14 @@ impl Locker {
 
 /// When an acquisition ends, updates the gauge of waiting tasks. Also reports the acquisition as cancelled if its
 /// future was dropped before it finished.
-struct CancelGuard<'a> {
+struct ReportCancellationOnDrop<'a> {
     shared: &'a LockerInner,
     name: &'a Locked,
     started: Moment,
     armed: bool,
 }
 
-impl Drop for CancelGuard<'_> {
+impl Drop for ReportCancellationOnDrop<'_> {
     fn drop(&mut self) {
         if self.shared.env.is_forked() {
             return;
@@ -128,7 +128,7 @@ impl Drop for CancelGuard<'_> {
         self.shared.update_waiter_gauge();
         if self.armed {
             let waited = self.shared.env.now().since(self.started);
-            observe::acquire_cancelled(self.name, self.shared.store.name(), waited);
+            observe::report_acquire_cancelled(self.name, self.shared.store.name(), waited);
         }
     }
 }

@@ -21,7 +21,7 @@ impl Locker {
     /// Reenters the locks through which the running body holds some of `keys`, and acquires the other keys.
     ///
     /// If the body holds all the keys, nothing new is acquired, so this still works during a shutdown.
-    pub(super) async fn reenter(
+    pub(super) async fn reenter_or_acquire(
         &self,
         keys: Vec<Locked>,
         options: &LockOptions,
@@ -31,8 +31,8 @@ impl Locker {
         let request = LockRequest::new(self, keys, options, call_site, started)?;
         let (mut reentered, mut rest) = (Vec::<Guard>::new(), Vec::new());
         let mut first_new_key = None;
-        for (key, name) in request.keys.iter().zip(&request.names) {
-            let outer = scope::find_hold(self.shared.store_id(), key).map(|(hold, _)| hold);
+        for (key, name) in request.store_keys.iter().zip(&request.key_names) {
+            let outer = scope::find_enclosing_hold(self.shared.store_id(), key).map(|(hold, _)| hold);
             if let Some(hold) = outer.filter(|hold| hold.leases[0].mode.covers(request.mode)) {
                 if reentered.iter().any(|guard| std::ptr::eq(guard.hold(), &raw const *hold)) {
                     continue;
@@ -60,7 +60,7 @@ impl Locker {
                 self.acquire_from_store(rest, &options, call_site, started).await?
             }
         };
-        Ok(inner.with_outer(reentered))
+        Ok(inner.with_reentered_guards(reentered))
     }
 
     /// Whether `key` sorts after all keys of this store that the running body holds.

@@ -29,8 +29,8 @@ pub(crate) struct LockRequest<'a> {
     pub(crate) options: &'a LockOptions,
     /// When the call began.
     pub(crate) started: Moment,
-    pub(crate) names: Vec<Locked>,
-    pub(crate) keys: KeySet,
+    pub(crate) key_names: Vec<Locked>,
+    pub(crate) store_keys: KeySet,
     pub(crate) policy: LeasePolicy,
     pub(crate) mode: Mode,
     pub(crate) call_site: &'static Location<'static>,
@@ -66,7 +66,7 @@ impl<'a> LockRequest<'a> {
         }
         let ttl = resolve_ttl(locker, &first, options)?;
         let mode = resolve_mode(locker, &first, options)?;
-        check_window(locker, &first, options, names.len())?;
+        validate_once_per_options(locker, &first, options, names.len())?;
         // Some stores reject control characters, and a terminal that prints the record would interpret them.
         let mut label = options.label.as_deref().unwrap_or(first.template()).replace(char::is_control, " ");
         label.truncate(key::truncate(&label, MAX_LABEL_BYTES).len());
@@ -75,8 +75,8 @@ impl<'a> LockRequest<'a> {
         Ok(Self {
             options,
             started,
-            names,
-            keys,
+            key_names: names,
+            store_keys: keys,
             policy: LeasePolicy { ttl, renews: options.renew, max_hold: options.max_hold },
             mode,
             call_site,
@@ -95,7 +95,7 @@ impl<'a> LockRequest<'a> {
         let requirements = HandoffRequirements { ttl: self.policy.ttl, lock_delay: self.lock_delay };
         // A leader election accepts no handoff: the record would keep the old leader's label, which followers would
         // mistake for the new leader's.
-        (is_plain && !self.options.is_campaign && self.keys.len() == 1 && self.policy.renews)
+        (is_plain && !self.options.is_campaign && self.store_keys.len() == 1 && self.policy.renews)
             .then_some(requirements)
     }
 
@@ -108,7 +108,7 @@ impl<'a> LockRequest<'a> {
             Arc::new(UsedWindow { length, next_in: now.until(window.ends_at), last_holder })
         });
         LockError::Busy {
-            locked: self.names[index].clone(),
+            locked: self.key_names[index].clone(),
             waited: now.since(self.started),
             holder,
             used_window,
@@ -130,14 +130,14 @@ impl<'a> LockRequest<'a> {
             describe(self.mode),
             describe(mode)
         );
-        LockError::InvalidOptions { locked: self.names[index].clone(), reason }
+        LockError::InvalidOptions { locked: self.key_names[index].clone(), reason }
     }
 
     /// Builds the lease requests of `owner`, one per key. Each reserves a block of `tokens` fencing tokens.
-    pub(crate) fn leases(&self, owner: Owner, tokens: u16) -> Arc<[Lease]> {
+    pub(crate) fn build_leases(&self, owner: Owner, tokens: u16) -> Arc<[Lease]> {
         let is_provisional = self.options.rerun_failed && self.options.once_per.is_some();
         let owner = if is_provisional { owner.into_provisional() } else { owner };
-        self.keys
+        self.store_keys
             .iter()
             .map(|key| {
                 let mut lease = Lease::new(Arc::clone(key), owner, self.policy.ttl);
@@ -220,7 +220,12 @@ pub(crate) fn resolve_mode(locker: &Locker, name: &Locked, options: &LockOptions
     Ok(mode)
 }
 
-fn check_window(locker: &Locker, name: &Locked, options: &LockOptions, keys: usize) -> Result<(), LockError> {
+fn validate_once_per_options(
+    locker: &Locker,
+    name: &Locked,
+    options: &LockOptions,
+    keys: usize,
+) -> Result<(), LockError> {
     let invalid = |reason: String| LockError::InvalidOptions { locked: name.clone(), reason };
     let offset = options.window_offset;
     let Some(window) = options.once_per else {

@@ -38,20 +38,20 @@ pub(super) struct NextAttempt {
 }
 
 /// A call's entries in the local wait queues and in the store's queue. Dropping it leaves both.
-pub(super) struct QueueHandle<'a> {
+pub(super) struct WaitQueueEntries<'a> {
     shared: &'a Arc<LockerInner>,
     pub(super) waiter: Waiter,
     pub(super) store_entries: WaitlistEntries,
 }
 
-impl<'a> QueueHandle<'a> {
+impl<'a> WaitQueueEntries<'a> {
     pub(super) fn new(shared: &'a Arc<LockerInner>, request: &LockRequest<'_>) -> Self {
         executor::mark_thread_as_executor();
         let window = request.options.once_per.map(|length| (length, request.options.window_offset));
         let class = QueueClass { is_blocking: executor::blocked_thread().is_some(), window };
         let outer_keys = scope::held_keys(shared.store_id());
         let waiter = Waiter::new(
-            Arc::clone(&request.keys),
+            Arc::clone(&request.store_keys),
             outer_keys,
             class,
             request.mode,
@@ -72,7 +72,7 @@ impl<'a> QueueHandle<'a> {
     }
 }
 
-impl Drop for QueueHandle<'_> {
+impl Drop for WaitQueueEntries<'_> {
     fn drop(&mut self) {
         // In a forked child, the queue's mutex may be held by a thread of the parent, which does not exist here.
         // Locking it would hang.
@@ -89,18 +89,18 @@ impl Drop for QueueHandle<'_> {
 
 impl Acquisition<'_> {
     /// Returns when the call should contact the store, or has been handed a lease.
-    pub(super) async fn wait_for_attempt(&mut self) -> Result<(), LockError> {
+    pub(super) async fn wait_until_attempt_is_due(&mut self) -> Result<(), LockError> {
         let shared = &self.locker.shared;
         // An exclusive request counts toward `max_waiters` from the start. Readers and permit holders may be granted
         // the key at once, so they count only when they have to sleep.
         if self.request.mode == Mode::Exclusive {
-            self.count_as_waiting()?;
+            self.count_toward_max_waiters()?;
         }
         loop {
             let closed = shared.closed.notified();
-            self.check_open()?;
+            self.check_not_shutting_down()?;
             let Some(until) = self.next_wake_time(shared.env.now())? else { return Ok(()) };
-            self.count_as_waiting()?;
+            self.count_toward_max_waiters()?;
             let sleep = shared.env.sleep_until(until);
             match &self.queue_handle {
                 Some(queued) => {
@@ -115,11 +115,11 @@ impl Acquisition<'_> {
         }
     }
 
-    fn count_as_waiting(&mut self) -> Result<(), LockError> {
+    fn count_toward_max_waiters(&mut self) -> Result<(), LockError> {
         let (shared, Some(queued)) = (&self.locker.shared, &mut self.queue_handle) else { return Ok(()) };
         let counted = queued.waiter.try_increment_waiter_count(&shared.wait_queues, self.locker.max_waiters);
         if counted
-            .map_err(|waiting| LockError::QueueFull { locked: self.request.names[0].clone(), waiting })?
+            .map_err(|waiting| LockError::QueueFull { locked: self.request.key_names[0].clone(), waiting })?
         {
             shared.update_waiter_gauge();
             wakeups::start_listener(shared);
@@ -160,7 +160,7 @@ impl Acquisition<'_> {
                 WaiterStatus::Behind { reads_with_front, .. } => {
                     queued.store_entries.leave();
                     if deadline <= now && !self.retry.has_attempted() {
-                        self.fail_with_last_response(now)?;
+                        self.fail_with_queues_last_response(now)?;
                     }
                     // An earlier attempt of this call may have been granted the key without a response. The call then
                     // retries although it is not the front, or the front would have to wait for that unused lease to
@@ -179,7 +179,7 @@ impl Acquisition<'_> {
 
     /// Fails a call that has timed out in the local queue, with the last response that another waiter got about its
     /// keys. Returns `Ok` if there is no recent response, and the call then makes one attempt of its own.
-    fn fail_with_last_response(&self, now: Moment) -> Result<(), LockError> {
+    fn fail_with_queues_last_response(&self, now: Moment) -> Result<(), LockError> {
         let Some(queued) = &self.queue_handle else { return Ok(()) };
         match queued.waiter.last_response(&self.locker.shared.wait_queues, self.request.started, now) {
             (_, LastResponse::None) => Ok(()),
@@ -202,7 +202,7 @@ impl Acquisition<'_> {
         self.next_attempt = NextAttempt { at, wakeable_from: now };
         if let Some(poll) = self.history.next_poll {
             self.next_attempt.at = (now + poll.after).min(deadline);
-            if !shared.leases.owners_releasing_key(&self.request.keys[*index]).is_empty() {
+            if !shared.leases.owners_releasing_key(&self.request.store_keys[*index]).is_empty() {
                 self.next_attempt.at =
                     self.next_attempt.at.max(retry_time_behind_local_holder(shared, now, deadline));
             } else if !poll.wakes_on_release {
@@ -235,7 +235,7 @@ impl Acquisition<'_> {
         let is_shared = self.request.mode != Mode::Exclusive;
         let releasing = match &self.history.blocked_by {
             Some((index, BusyReason { holder: Some(holder), .. })) if is_shared || is_ours(holder) => {
-                shared.leases.owners_releasing_key(&self.request.keys[*index])
+                shared.leases.owners_releasing_key(&self.request.store_keys[*index])
             }
             _ => return Err(self.give_up_error(GiveUpReason::Busy)),
         };
@@ -256,7 +256,7 @@ impl Acquisition<'_> {
             // The rollback of the last attempt may still be releasing this owner, so the next attempt needs a new one.
             self.claim = None;
         }
-        self.check_open()
+        self.check_not_shutting_down()
     }
 }
 

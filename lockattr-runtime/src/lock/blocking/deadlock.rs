@@ -31,11 +31,11 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// The wait-for graph. For each thread that is blocked with `Wait::Forever`, it lists the threads of the stalled tasks
 /// that hold the requested keys.
-static WAITS_FOR: ProcessLocal<Mutex<HashMap<ThreadId, Vec<ThreadId>>>> = ProcessLocal::new();
+static WAIT_FOR_GRAPH: ProcessLocal<Mutex<HashMap<ThreadId, Vec<ThreadId>>>> = ProcessLocal::new();
 
 /// Runs on the keeper alongside the blocking `request`, and completes with an error only if the request has deadlocked.
 /// `runtime` is the Tokio runtime of the blocked thread, if it has one.
-pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> LockError {
+pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Handle>) -> LockError {
     let (locker, wait) = (request.locker(), request.get_options().wait);
     let (shared, env) = (&locker.shared, &locker.shared.env);
     if wait == Wait::AtMost(Duration::ZERO) {
@@ -44,9 +44,9 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
     env.sleep_until(env.now() + DETECTION_DELAY).await;
     let mut keys: Vec<_> = request.keys().map(|key| locker.store_key(key)).collect();
     // A reentrant request does not wait for the keys of its enclosing bodies.
-    keys.retain(|key| scope::find_hold(shared.store_id(), key).is_none());
+    keys.retain(|key| scope::find_enclosing_hold(shared.store_id(), key).is_none());
     let blocked = executor::blocked_thread();
-    let endless = blocked.filter(|_| wait == Wait::Forever).map(BlockedThread);
+    let endless = blocked.filter(|_| wait == Wait::Forever).map(WaitForGraphEntry);
     let mut probe: Option<JoinHandle<()>> = None;
     loop {
         // Spawn an empty task, to see whether the caller's runtime still runs tasks. Spawning also wakes an idle
@@ -79,8 +79,10 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
             hold.status_seen_by_body() == Status::Held
                 && hold.guards.last_polled().map_or(is_runtime_stalled, |polled| polled < woken)
         });
-        if endless.closes_cycle(holders.iter().map(|hold| hold.guards.last_polling_thread()).collect()) {
-            let (name, place) = (request.name(), holders[0].call_site);
+        if endless.record_waits_and_detect_cycle(
+            holders.iter().map(|hold| hold.guards.last_polling_thread()).collect(),
+        ) {
+            let (name, place) = (request.first_key_name(), holders[0].call_site);
             return LockError::Setup {
                 reason: format!(
                     "blocking on {name} would deadlock: the async task that acquired it at {place} cannot run while \
@@ -92,12 +94,12 @@ pub(super) async fn detect(request: LockBuilder, runtime: Option<Handle>) -> Loc
 }
 
 /// A thread's entry in [`WAIT_FOR_GRAPH`], which is removed on drop.
-struct BlockedThread(ThreadId);
+struct WaitForGraphEntry(ThreadId);
 
-impl BlockedThread {
+impl WaitForGraphEntry {
     /// Records that this thread waits for `threads`, and returns whether it thereby waits for itself.
-    fn closes_cycle(&self, mut threads: Vec<ThreadId>) -> bool {
-        let (mut graph, mut seen) = (WAITS_FOR.get().lock(), HashSet::new());
+    fn record_waits_and_detect_cycle(&self, mut threads: Vec<ThreadId>) -> bool {
+        let (mut graph, mut seen) = (WAIT_FOR_GRAPH.get().lock(), HashSet::new());
         graph.insert(self.0, threads.clone());
         while let Some(thread) = threads.pop() {
             if seen.insert(thread) {
@@ -108,8 +110,8 @@ impl BlockedThread {
     }
 }
 
-impl Drop for BlockedThread {
+impl Drop for WaitForGraphEntry {
     fn drop(&mut self) {
-        WAITS_FOR.get().lock().remove(&self.0);
+        WAIT_FOR_GRAPH.get().lock().remove(&self.0);
     }
 }

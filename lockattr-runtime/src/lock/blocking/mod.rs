@@ -109,12 +109,12 @@ impl Blocking {
     /// simulated locker, on the keeper (the background thread that renews leases and runs store callbacks),
     /// or when waiting forever for an async task that needs this thread.
     pub fn acquire(&self, request: LockBuilder) -> Result<Guard, LockError> {
-        let (locked, runtime) = (request.name(), Handle::try_current().ok());
+        let (locked, runtime) = (request.first_key_name(), Handle::try_current().ok());
         let acquire = executor::with_blocked_thread(async move {
-            let deadlock = pin!(deadlock::detect(request.clone(), runtime));
+            let deadlock = pin!(deadlock::watch_for_deadlock(request.clone(), runtime));
             race(pin!(request.acquire()), deadlock).await?
         });
-        block_on_in_scope(&self.locker.shared.env, locked, acquire)?
+        block_on_keeper_in_current_scope(&self.locker.shared.env, locked, acquire)?
     }
 
     /// Attempts to acquire the lock once, and returns `None` if it is busy. See [`LockBuilder::try_acquire`].
@@ -123,7 +123,11 @@ impl Blocking {
     ///
     /// Same as [`acquire`](Self::acquire), except for [busy errors](LockError::is_busy).
     pub fn try_acquire(&self, request: LockBuilder) -> Result<Option<Guard>, LockError> {
-        block_on_in_scope(&self.locker.shared.env, request.name(), request.try_acquire())?
+        block_on_keeper_in_current_scope(
+            &self.locker.shared.env,
+            request.first_key_name(),
+            request.try_acquire(),
+        )?
     }
 
     /// Releases the lock and blocks until the store responds. See [`Guard::release`].
@@ -134,7 +138,7 @@ impl Blocking {
     /// which case the lock is released in the background.
     #[doc(alias = "unlock")]
     pub fn release(&self, guard: Guard) -> Result<(), LockError> {
-        block_on_in_scope(&self.locker.shared.env, guard.locked().clone(), guard.release())?
+        block_on_keeper_in_current_scope(&self.locker.shared.env, guard.locked().clone(), guard.release())?
     }
 
     /// Acquires the lock, runs `body` on the current thread, and releases the lock, even if `body` panics.
@@ -150,7 +154,7 @@ impl Blocking {
         request.reject_rerun_failed()?;
         let guard = self.acquire(request)?;
         let held = guard.held();
-        Ok(guard.run_blocking(|guard| guard.in_scope(|| body(held))))
+        Ok(guard.run_then_release_blocking(|guard| guard.run_in_lock_scope(|| body(held))))
     }
 
     /// Like [`run`](Self::run), but makes a single attempt and returns `None` if the lock is busy.
@@ -170,18 +174,18 @@ impl Blocking {
 impl Guard {
     /// Calls `body` under the lock, then blocks until the lock is released. If `body` panics, this still waits for the
     /// release before it resumes the panic, because the panic may end the process.
-    pub(crate) fn run_blocking<T>(self, body: impl FnOnce(&Self) -> T) -> T {
+    pub(crate) fn run_then_release_blocking<T>(self, body: impl FnOnce(&Self) -> T) -> T {
         let outcome = catch_unwind(AssertUnwindSafe(|| body(&self)));
         let env = Arc::clone(&self.hold().env);
         // `release` logs its own failure.
-        let _ = block_on_in_scope(&env, self.locked().clone(), self.release());
+        let _ = block_on_keeper_in_current_scope(&env, self.locked().clone(), self.release());
         outcome.unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
 
 /// Runs `work` on the keeper as part of the caller's locked body, if any, and blocks until it finishes. `locked` names
 /// the lock in the error that a forked child gets.
-fn block_on_in_scope<T: Send + 'static>(
+fn block_on_keeper_in_current_scope<T: Send + 'static>(
     env: &Env,
     locked: Locked,
     work: impl Future<Output = T> + Send + 'static,

@@ -99,7 +99,7 @@ impl LockBuilder {
     #[doc(alias = "with_lock")]
     pub async fn run<T>(self, body: impl AsyncFnOnce(Held) -> T) -> Result<T, LockError> {
         self.reject_rerun_failed()?;
-        self.run_reporting(body, |_| true).await
+        self.run_and_mark_success_if(body, |_| true).await
     }
 
     /// Like [`run`](Self::run), but reports to [`rerun_failed`](Self::rerun_failed) whether `body` returned `Ok`.
@@ -115,7 +115,7 @@ impl LockBuilder {
         self,
         body: impl AsyncFnOnce(Held) -> Result<T, E>,
     ) -> Result<Result<T, E>, LockError> {
-        self.run_reporting(body, Result::is_ok).await
+        self.run_and_mark_success_if(body, Result::is_ok).await
     }
 
     /// Fails if `rerun_failed` is set. The `run` methods cannot tell whether their body's output means success, and
@@ -126,10 +126,10 @@ impl LockBuilder {
         }
         let reason =
             "`rerun_failed` needs the outcome of the run; use `run_fallible`, or a guard and `mark_success`";
-        Err(LockError::InvalidOptions { locked: self.name(), reason: reason.to_owned() })
+        Err(LockError::InvalidOptions { locked: self.first_key_name(), reason: reason.to_owned() })
     }
 
-    async fn run_reporting<T>(
+    async fn run_and_mark_success_if<T>(
         self,
         body: impl AsyncFnOnce(Held) -> T,
         is_success: fn(&T) -> bool,

@@ -24,10 +24,10 @@ use crate::time::Moment;
 
 /// The longest that a campaign retries errors that look permanent. Such errors can be temporary, for example while a
 /// password is rotated or a deployment recreates a database role.
-const REJECTION_GRACE: Duration = Duration::from_secs(60);
+const MAX_PERMANENT_ERROR_RETRY_TIME: Duration = Duration::from_secs(60);
 /// If an acquisition ran for longer than this before it failed, the store was working at first. Its error then starts a
 /// new retry period, instead of continuing that of earlier errors.
-const RECOVERED_AFTER: Duration = Duration::from_secs(10);
+const ERROR_STREAK_RESET_AFTER: Duration = Duration::from_secs(10);
 
 /// One term of leadership, passed to the body of [`LockBuilder::lead`].
 ///
@@ -107,7 +107,7 @@ impl LockBuilder {
         mut self,
         body: impl AsyncFnOnce(Leader) -> T + Clone,
     ) -> Result<Option<T>, LockError> {
-        self.check_campaign()?;
+        self.validate_election_options()?;
         (self.options.wait, self.options.is_campaign) = (Wait::Forever, true);
         let shared = &self.locker.shared;
         let (started, mut failures) = (shared.env.now(), 0_u32);
@@ -135,16 +135,19 @@ impl LockBuilder {
                 Err(error) if error.is_retryable() => {}
                 Err(ref error @ LockError::Store { ref locked, ref source, .. }) => {
                     let now = shared.env.now();
-                    give_up_at.take_if(|_| now.since(attempted) > RECOVERED_AFTER);
-                    if now >= *give_up_at.get_or_insert(now + now.since(started).min(REJECTION_GRACE)) {
+                    give_up_at.take_if(|_| now.since(attempted) > ERROR_STREAK_RESET_AFTER);
+                    if now
+                        >= *give_up_at
+                            .get_or_insert(now + now.since(started).min(MAX_PERMANENT_ERROR_RETRY_TIME))
+                    {
                         return Err(error.clone());
                     }
-                    observe::acquisition_failed(locked, &*shared.store, source, failures);
+                    observe::log_failed_attempt(locked, &*shared.store, source, failures);
                 }
                 Err(error) => return Err(error),
             }
             if shared.env.is_forked() {
-                return Err(LockError::Forked { locked: self.name() });
+                return Err(LockError::Forked { locked: self.first_key_name() });
             }
             failures = failures.saturating_add(1);
             let backoff = jittered_backoff(failures, shared.env.random());
@@ -154,10 +157,10 @@ impl LockBuilder {
         }
     }
 
-    pub(super) fn check_campaign(&self) -> Result<(), LockError> {
-        let Some(option) = conflicting_option(&self.options) else { return Ok(()) };
+    pub(super) fn validate_election_options(&self) -> Result<(), LockError> {
+        let Some(option) = option_unsupported_by_election(&self.options) else { return Ok(()) };
         let reason = format!("leader election does not support `{option}`; remove it");
-        Err(LockError::InvalidOptions { locked: self.name(), reason })
+        Err(LockError::InvalidOptions { locked: self.first_key_name(), reason })
     }
 }
 
@@ -212,7 +215,7 @@ async fn wait_for_shutdown(shared: &LockerInner) {
     }
 }
 
-fn conflicting_option(options: &LockOptions) -> Option<&'static str> {
+fn option_unsupported_by_election(options: &LockOptions) -> Option<&'static str> {
     [
         (options.read, "read"),
         (options.permits.is_some(), "permits"),

@@ -20,13 +20,13 @@ use crate::rt::future::run_until_cancelled;
 #[derive(Debug)]
 #[must_use = "dropping the handle ends the campaign"]
 pub struct Leadership {
-    state: watch::Receiver<State>,
+    state: watch::Receiver<CampaignState>,
     /// The last value that `changed` returned.
-    last_reported: Option<FencingToken>,
+    last_reported_token: Option<FencingToken>,
 }
 
 #[derive(Debug)]
-enum State {
+enum CampaignState {
     Following,
     Leading(Held),
     Ended(LockError),
@@ -34,7 +34,7 @@ enum State {
 
 impl Clone for Leadership {
     fn clone(&self) -> Self {
-        Self { state: self.state.clone(), last_reported: None }
+        Self { state: self.state.clone(), last_reported_token: None }
     }
 }
 
@@ -52,7 +52,7 @@ impl Leadership {
     #[must_use]
     pub fn token(&self) -> Option<FencingToken> {
         match &*self.state.borrow() {
-            State::Leading(held) if held.is_held() => Some(held.token()),
+            CampaignState::Leading(held) if held.is_held() => Some(held.token()),
             _ => None,
         }
     }
@@ -61,7 +61,7 @@ impl Leadership {
     #[must_use]
     pub fn error(&self) -> Option<LockError> {
         match &*self.state.borrow() {
-            State::Ended(error) => Some(error.clone()),
+            CampaignState::Ended(error) => Some(error.clone()),
             _ => None,
         }
     }
@@ -82,7 +82,7 @@ impl Leadership {
         let mut is_running = true;
         loop {
             let token = self.token();
-            if std::mem::replace(&mut self.last_reported, token) != token {
+            if std::mem::replace(&mut self.last_reported_token, token) != token {
                 return Ok(token);
             }
             if let Some(error) = self.error() {
@@ -120,21 +120,21 @@ impl LockBuilder {
     /// by [`Leadership::changed`].
     #[doc(alias = "is_leader")]
     pub fn campaign(self) -> Result<Leadership, LockError> {
-        self.check_campaign()?;
+        self.validate_election_options()?;
         let env = self.locker.shared.env.clone();
         if env.is_forked() {
-            return Err(LockError::Forked { locked: self.name() });
+            return Err(LockError::Forked { locked: self.first_key_name() });
         }
         renewal::start_renewal_task(&self.locker.shared)?;
-        let (sender, state) = watch::channel(State::Following);
+        let (sender, state) = watch::channel(CampaignState::Following);
         env.spawn(Box::pin(self.run_campaign(sender)));
-        Ok(Leadership { state, last_reported: None })
+        Ok(Leadership { state, last_reported_token: None })
     }
 
-    async fn run_campaign(self, state: watch::Sender<State>) {
-        let (locked, store, sender) = (self.name(), self.locker.shared.store.name(), state.clone());
+    async fn run_campaign(self, state: watch::Sender<CampaignState>) {
+        let (locked, store, sender) = (self.first_key_name(), self.locker.shared.store.name(), state.clone());
         let campaign = pin!(self.lead(async move |leader: Leader| {
-            sender.send_replace(State::Leading(Held::clone(&leader)));
+            sender.send_replace(CampaignState::Leading(Held::clone(&leader)));
             let _term = StepDownOnDrop(sender);
             pending::<()>().await;
         }));
@@ -142,19 +142,19 @@ impl LockBuilder {
             None => return,
             Some(Ok(_)) => LockError::ShuttingDown { locked },
             Some(Err(error)) => {
-                observe::campaign_failed(&locked, store, &error);
+                observe::log_campaign_failure(&locked, store, &error);
                 error
             }
         };
-        state.send_replace(State::Ended(error));
+        state.send_replace(CampaignState::Ended(error));
     }
 }
 
 /// Publishes the end of a leadership term when its body is cancelled, which is before the lock is released.
-struct StepDownOnDrop(watch::Sender<State>);
+struct StepDownOnDrop(watch::Sender<CampaignState>);
 
 impl Drop for StepDownOnDrop {
     fn drop(&mut self) {
-        self.0.send_replace(State::Following);
+        self.0.send_replace(CampaignState::Following);
     }
 }

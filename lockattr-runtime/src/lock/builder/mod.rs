@@ -337,7 +337,7 @@ impl LockBuilder {
     }
 
     /// The lock's name: its first key.
-    pub(crate) fn name(&self) -> Locked {
+    pub(crate) fn first_key_name(&self) -> Locked {
         self.keys.first().cloned().unwrap_or_else(|| Locked::from_key(""))
     }
 

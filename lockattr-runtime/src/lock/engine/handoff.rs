@@ -21,7 +21,7 @@ pub(crate) fn hand_off_or_begin_release(shared: &Arc<LockerInner>, hold: &Arc<He
         shared.leases.offer_to_next_task(hold, grant, now);
         let requirements = HandoffRequirements { ttl: lease.ttl, lock_delay: lease.lock_delay };
         if shared.wait_queues.try_hand_off(&lease.key, requirements, lease.owner) {
-            observe::handed_off(hold.name(), shared.store.name(), hold.held_for());
+            observe::report_handed_off(hold.name(), shared.store.name(), hold.held_for());
             return None;
         }
     }

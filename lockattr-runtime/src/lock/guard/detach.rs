@@ -13,8 +13,8 @@ use crate::lock::ticket::Ticket;
 use crate::store::contract::Feature;
 
 /// How long after a detach the notification of a queue grant may still arrive, and has to be ignored.
-const LATE_GRANT_TIMEOUT: Duration = Duration::from_secs(120);
-const REENTERED_MESSAGE: &str =
+const IGNORE_LATE_QUEUE_GRANTS_FOR: Duration = Duration::from_secs(120);
+const CANNOT_DETACH_REENTERED_MESSAGE: &str =
     "a reentered lock cannot be detached; detach the outermost guard after the others are gone";
 
 impl Guard {
@@ -62,15 +62,18 @@ impl Guard {
         if ticket.renew(shared, Step::Renew).await?.is_none() {
             hold.mark_lost(LossCause::NotOurs);
         }
-        self.has_ended = true;
+        self.is_released_or_detached = true;
         if !hold.guards.remove(self.id) {
-            return Err(LockError::InvalidOptions { locked, reason: REENTERED_MESSAGE.to_owned() });
+            return Err(LockError::InvalidOptions {
+                locked,
+                reason: CANNOT_DETACH_REENTERED_MESSAGE.to_owned(),
+            });
         }
         if let Status::Lost(cause) = hold.mark_closed() {
             drop(handoff::hand_off_or_begin_release(shared, hold));
             return Err(hold.lost_error(cause));
         }
-        self.ignore_late_grants();
+        self.ignore_late_queue_grants();
         shared.leases.finish_release(hold.owner());
         // Any process may release the ticket, so local waiters must now contact the store instead of awaiting a
         // handoff.
@@ -80,8 +83,8 @@ impl Guard {
     }
 
     fn why_not_detachable(&self) -> Option<String> {
-        Some(if self.id != 0 || !self.outer.is_empty() {
-            REENTERED_MESSAGE.to_owned()
+        Some(if self.id != 0 || !self.reentered_guards.is_empty() {
+            CANNOT_DETACH_REENTERED_MESSAGE.to_owned()
         } else if self.hold.leases.len() > 1 {
             "a ticket covers one key; acquire and detach each key separately".to_owned()
         } else if self.hold.min_hold().is_some()
@@ -105,14 +108,14 @@ impl Guard {
     ///
     /// A waiter can learn of its grant by polling, and detach the lease, before the notification arrives. The
     /// notification would then find no lease in the table, or no locker, and release the key.
-    fn ignore_late_grants(&self) {
+    fn ignore_late_queue_grants(&self) {
         if self.hold.leases[0].waits.is_zero() || !self.shared.store.supports(Feature::Queue) {
             return;
         }
         let (shared, owner) = (Arc::clone(&self.shared), self.hold.owner());
         shared.detached_owners.lock().insert(owner);
         self.shared.env.spawn(Box::pin(async move {
-            shared.env.sleep_until(shared.env.now() + LATE_GRANT_TIMEOUT).await;
+            shared.env.sleep_until(shared.env.now() + IGNORE_LATE_QUEUE_GRANTS_FOR).await;
             shared.detached_owners.lock().remove(&owner);
         }));
     }

@@ -70,10 +70,10 @@ pub struct Guard {
     /// Identifies this guard among the guards that share its hold. The first has ID 0; the others come from reentry.
     id: u32,
     /// If a reentrant request found some of its keys held by enclosing bodies, the guards that reentered those locks.
-    outer: Vec<Self>,
+    reentered_guards: Vec<Self>,
     on_lost: OnLost,
     span: Span,
-    has_ended: bool,
+    is_released_or_detached: bool,
     /// Whether the lease's TTL is shorter than the requested `expires`, because the store supports no longer one.
     is_ttl_capped: bool,
 }
@@ -92,7 +92,7 @@ impl Guard {
     ) -> Option<Self> {
         let id = hold.guards.add()?;
         let guard = Self::with_id(shared, Arc::clone(hold), id, options);
-        observe::reentered(hold.name(), shared.store.name());
+        observe::log_reentry(hold.name(), shared.store.name());
         Some(guard)
     }
 
@@ -105,10 +105,10 @@ impl Guard {
             hold,
             frame,
             id,
-            outer,
+            reentered_guards: outer,
             on_lost,
             span: Span::none(),
-            has_ended: false,
+            is_released_or_detached: false,
             is_ttl_capped: is_shortened,
         };
         // Create the span after the guard, so that the lock is released if the application's subscriber panics.
@@ -119,9 +119,9 @@ impl Guard {
 
     /// Adds the guards with which the same request has reentered enclosing locks, so that this guard covers all the
     /// requested keys.
-    pub(super) fn with_outer(mut self, outer: Vec<Self>) -> Self {
+    pub(super) fn with_reentered_guards(mut self, outer: Vec<Self>) -> Self {
         if !outer.is_empty() {
-            self.outer = outer;
+            self.reentered_guards = outer;
             self.frame = Frame::new(self.held());
         }
         self
@@ -136,7 +136,7 @@ impl Guard {
     pub fn held(&self) -> Held {
         Held::with_enclosing_holds(
             Arc::clone(&self.hold),
-            self.outer.iter().map(|guard| Arc::clone(&guard.hold)),
+            self.reentered_guards.iter().map(|guard| Arc::clone(&guard.hold)),
         )
     }
 
@@ -155,7 +155,7 @@ impl Guard {
     /// Returns the name of the lock. See [`Held::locked`].
     #[must_use]
     pub fn locked(&self) -> &Locked {
-        let outer = self.outer.iter().map(|guard| &guard.hold);
+        let outer = self.reentered_guards.iter().map(|guard| &guard.hold);
         name_with_smallest_key(outer.chain([&self.hold])).unwrap_or_else(|| self.hold.name())
     }
 
@@ -208,21 +208,21 @@ impl Guard {
         body: Pin<&mut F>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<F::Output, LockError>> {
-        if let Err(error) = self.poll_check(cx) {
+        if let Err(error) = self.check_loss_and_register_waker(cx) {
             return Poll::Ready(Err(error));
         }
-        self.in_scope(|| body.poll(cx)).map(Ok)
+        self.run_in_lock_scope(|| body.poll(cx)).map(Ok)
     }
 
     /// Runs `code` as part of this lock's body.
-    pub(crate) fn in_scope<T>(&self, code: impl FnOnce() -> T) -> T {
+    pub(crate) fn run_in_lock_scope<T>(&self, code: impl FnOnce() -> T) -> T {
         let _span = self.span.enter();
-        self.frame.scoped(code)
+        self.frame.run_as_current(code)
     }
 
     /// Fails if the body must not be polled again, because the lock is lost or the process has forked. Also records the
     /// time of this poll, and registers the task's waker so that a loss wakes it.
-    pub(crate) fn poll_check(&self, cx: &Context<'_>) -> Result<(), LockError> {
+    pub(crate) fn check_loss_and_register_waker(&self, cx: &Context<'_>) -> Result<(), LockError> {
         if self.shared.env.is_forked() {
             return Err(LockError::Forked { locked: self.hold.name().clone() });
         }
@@ -231,12 +231,12 @@ impl Guard {
             Status::Lost(cause) if self.on_lost == OnLost::Cancel && self.hold.pinned_until().is_none() => {
                 Err(self.hold.lost_error(cause))
             }
-            _ => self.outer.iter().try_for_each(|guard| guard.poll_check(cx)),
+            _ => self.reentered_guards.iter().try_for_each(|guard| guard.poll_check(cx)),
         }
     }
 
     /// Whether this guard holds all leases that `other` holds.
-    pub(crate) fn covers(&self, other: &Self) -> bool {
+    pub(crate) fn holds_all_leases_of(&self, other: &Self) -> bool {
         let (ours, theirs) = (self.held(), other.held());
         theirs.holds().all(|hold| ours.holds().any(|our| Arc::ptr_eq(our, hold)))
     }
@@ -259,24 +259,24 @@ impl Guard {
             return Err(LockError::Forked { locked: self.hold.name().clone() });
         }
         let span = observe::release_span(self.hold.name(), self.shared.store.name());
-        self.has_ended = true;
-        let mut last = Box::pin(self.release_one()).instrument(span).await;
+        self.is_released_or_detached = true;
+        let mut last = Box::pin(self.release_own_hold()).instrument(span).await;
         let mut result = Ok(());
-        for mut guard in std::mem::take(&mut self.outer) {
+        for mut guard in std::mem::take(&mut self.reentered_guards) {
             // The next release would probably fail just as slowly, so drop the rest, which releases them in the
             // background.
             if let Err(LockError::Store { .. }) = last {
                 break;
             }
-            guard.has_ended = true;
+            guard.is_released_or_detached = true;
             result = result.and(last);
-            last = Box::pin(guard.release_one()).await;
+            last = Box::pin(guard.release_own_hold()).await;
         }
         result.and(last)
     }
 
-    async fn release_one(&self) -> Result<(), LockError> {
-        let claim = self.leave_hold();
+    async fn release_own_hold(&self) -> Result<(), LockError> {
+        let claim = self.leave_hold_and_take_claim_if_last();
         let mut claim = match (self.hold.status(), claim) {
             (Status::Lost(cause), claim) => {
                 // A lock that has reached `max_hold` counts as lost, but the store still holds its lease. The process
@@ -312,7 +312,7 @@ impl Guard {
 
     /// Removes this guard from its hold. If it was the last guard and the lease is to be released now, returns the
     /// lease's claim. Dropping that claim starts the release.
-    fn leave_hold(&self) -> Option<Claim> {
+    fn leave_hold_and_take_claim_if_last(&self) -> Option<Claim> {
         self.hold
             .guards
             .remove(self.id)
@@ -323,8 +323,8 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if !self.has_ended && !self.shared.env.is_forked() {
-            drop(self.leave_hold());
+        if !self.is_released_or_detached && !self.shared.env.is_forked() {
+            drop(self.leave_hold_and_take_claim_if_last());
         }
     }
 }

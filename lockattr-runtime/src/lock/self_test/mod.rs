@@ -111,20 +111,20 @@ impl Locker {
             return Err(LockError::Setup { reason: reason.to_owned() });
         }
         super::engine::renewal::start_renewal_task(&self.shared)?;
-        let checks = checks::ALL.map(|(name, description, check)| async move {
-            Check { name, description, outcome: run([self, other], check).await }
+        let checks = checks::ALL_CHECKS.map(|(name, description, check)| async move {
+            Check { name, description, outcome: run_check_until_conclusive([self, other], check).await }
         });
         Ok(SelfTest { checks: join_all(checks).await })
     }
 }
 
-async fn run(lockers: [&Locker; 2], check: checks::CheckFn) -> CheckOutcome {
+async fn run_check_until_conclusive(lockers: [&Locker; 2], check: checks::CheckFn) -> CheckOutcome {
     // Repeat an inconclusive check with longer leases. A distant or stalled server may respond only after a short lease
     // has expired, which proves nothing.
     for ttl_factor in [1, 3, 9] {
         let probe = KeyProbe::new(lockers, ttl_factor);
         let result = check(&probe).await;
-        probe.clean_up().await;
+        probe.release_outstanding().await;
         match result {
             Ok(()) => return CheckOutcome::Passed,
             Err(CheckError::Violation(reason)) => return CheckOutcome::Failed(reason),

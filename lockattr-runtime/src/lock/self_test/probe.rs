@@ -75,12 +75,12 @@ impl<'a> KeyProbe<'a> {
     }
 
     /// Whether a race for a free key can end without a winner, as it does when the contenders split a quorum's votes.
-    pub(super) fn allows_ties(&self) -> bool {
+    pub(super) fn race_may_have_no_winner(&self) -> bool {
         !self.lockers[0].shared.store.supports(Feature::OneStep)
     }
 
     /// Builds a lease request for the test key with a new owner, for the locker at `locker_index`.
-    pub(super) fn lease(&self, locker_index: usize, ttl: Duration) -> Lease {
+    pub(super) fn new_lease_request(&self, locker_index: usize, ttl: Duration) -> Lease {
         let locker = self.lockers[locker_index];
         let lease = Lease::new(locker.store_key(&self.key), locker.shared.env.generate_owner(), ttl);
         Lease { holder: Arc::clone(&locker.shared.host), ..lease }
@@ -91,14 +91,14 @@ impl<'a> KeyProbe<'a> {
         locker_index: usize,
         ttl: Duration,
     ) -> Result<Option<ProbeLease>, CheckError> {
-        let (lease, sent) = (self.lease(locker_index, ttl), self.now());
+        let (lease, sent) = (self.new_lease_request(locker_index, ttl), self.now());
         self.outstanding.lock().push((locker_index, lease.clone()));
-        match self.send(self.lockers[locker_index].shared.store.acquire(&lease)).await? {
+        match self.await_with_timeout(self.lockers[locker_index].shared.store.acquire(&lease)).await? {
             Acquired::Granted { token, .. } => {
                 Ok(Some(ProbeLease { locker_index, lease, token, sent, received: self.now() }))
             }
             Acquired::Taken { .. } => {
-                self.forget(lease.owner);
+                self.remove_from_outstanding(lease.owner);
                 Ok(None)
             }
             other => Err(CheckError::violation(format!("a new owner got the response {other:?}"))),
@@ -106,17 +106,18 @@ impl<'a> KeyProbe<'a> {
     }
 
     pub(super) async fn renew(&self, locker_index: usize, lease: &Lease) -> Result<Renewed, CheckError> {
-        self.send(self.lockers[locker_index].shared.store.renew(lease)).await
+        self.await_with_timeout(self.lockers[locker_index].shared.store.renew(lease)).await
     }
 
     pub(super) async fn release(&self, locker_index: usize, lease: &Lease) -> Result<Released, CheckError> {
-        let released = self.send(self.lockers[locker_index].shared.store.release(lease, None)).await?;
-        self.forget(lease.owner);
+        let released =
+            self.await_with_timeout(self.lockers[locker_index].shared.store.release(lease, None)).await?;
+        self.remove_from_outstanding(lease.owner);
         Ok(released)
     }
 
     /// Releases the leases that the check has left behind. Errors are ignored, since such a lease expires anyway.
-    pub(super) async fn clean_up(&self) {
+    pub(super) async fn release_outstanding(&self) {
         let leases = std::mem::take(&mut *self.outstanding.lock());
         join_all(
             leases
@@ -126,14 +127,17 @@ impl<'a> KeyProbe<'a> {
         .await;
     }
 
-    async fn send<T>(&self, request: BoxFuture<'_, Result<T, StoreError>>) -> Result<T, CheckError> {
+    async fn await_with_timeout<T>(
+        &self,
+        request: BoxFuture<'_, Result<T, StoreError>>,
+    ) -> Result<T, CheckError> {
         let response = self.lockers[0].shared.with_timeout(REQUEST_TIMEOUT, request).await;
         let response =
             response.ok_or_else(|| CheckError::Store(format!("no response within {REQUEST_TIMEOUT:?}")))?;
         response.map_err(|error| CheckError::Store(format_causes(&error)))
     }
 
-    fn forget(&self, owner: Owner) {
+    fn remove_from_outstanding(&self, owner: Owner) {
         self.outstanding.lock().retain(|(_, lease)| lease.owner != owner);
     }
 }

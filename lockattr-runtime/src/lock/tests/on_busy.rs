@@ -46,7 +46,7 @@ async fn a_call_skipped_because_of_its_enclosing_lock_warns_once_per_call_site()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_of_options_replaces_those_before_it() {
+async fn the_options_method_overwrites_earlier_builder_settings() {
     let (locker, _) = locker();
     let kept = LockOptions { expires: 2 * SECOND, permits: Some(2), ..LockOptions::default() };
     let request = locker.lock("k").label("before").wait(Wait::Forever).options(kept).renew(false);

@@ -116,7 +116,7 @@ async fn the_body_stops_when_pin_checks_fail_or_hang() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn renewal_shows_that_the_transaction_has_ended() {
+async fn a_successful_renewal_ends_the_pin_so_a_later_loss_stops_the_body() {
     let (locker, machine) = locker();
     let started = machine.now();
     let ended = locker.lock("k").expires(10 * SECOND).run(async |held| {

@@ -33,7 +33,7 @@ async fn await_guard(waiter: Waiter) -> Guard {
 }
 
 #[tokio::test(start_paused = true)]
-async fn processes_get_a_key_in_order_for_two_requests_each() {
+async fn queued_processes_acquire_in_order_with_one_acquire_and_one_release_each() {
     let lockers = processes::<4>();
     let mut guard = lockers[0].0.lock("k").acquire().await.expect("it is free");
     let mut waiters = Vec::new();
@@ -176,7 +176,7 @@ async fn spawn_short_holders(locker: &Locker, count: usize) -> Vec<Waiter> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_nobody_else_waits_a_lease_stays_in_its_process() {
+async fn handoffs_keep_a_lease_in_its_process_until_another_process_waits() {
     let [(locker, store), (other, _)] = processes();
     // After it starts to listen, the locker assumes for a moment that others may wait.
     drop(spawn_queued_waiter(&locker).await);

@@ -24,7 +24,7 @@ async fn assert_runs_exactly_once(locker: &Locker) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_or_late_grant_is_undone() {
+async fn a_grant_with_a_lost_or_late_response_reopens_its_window() {
     let late = 60 * SECOND;
     for fault in [Fault::LoseAnswer, Fault::LateAnswer(late), Fault::LateRequest(late)] {
         let (store, faulty, healthy) = lockers();

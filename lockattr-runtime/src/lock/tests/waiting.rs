@@ -186,7 +186,7 @@ async fn a_waiter_behind_a_hanging_request_reports_a_store_error_rather_than_bus
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiters_leave_nothing_behind() {
+async fn finished_waiters_leak_no_tasks_or_queue_entries() {
     let (locker, store) = counting_locker();
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     // A locker that has been used has one task left, for its renewals.

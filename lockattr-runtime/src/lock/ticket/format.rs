@@ -24,7 +24,7 @@ use crate::error::LockError;
 use crate::key;
 use crate::lease::{FencingToken, Mode, Owner};
 
-const MAX_BYTES: usize = 600;
+const MAX_TICKET_BYTES: usize = 600;
 
 impl Ticket {
     /// Returns the ticket as up to 600 URL-safe ASCII characters. Read it back with [`str::parse`].
@@ -59,7 +59,7 @@ impl FromStr for Ticket {
 }
 
 fn parse(text: &str) -> Result<Ticket, &'static str> {
-    if text.len() > MAX_BYTES {
+    if text.len() > MAX_TICKET_BYTES {
         return Err("is longer than 600 bytes; pass it exactly as it was issued");
     }
     match text.trim().strip_prefix("lockattr").and_then(|rest| rest.split_once('.')) {
@@ -79,12 +79,13 @@ fn decode(payload: &str) -> Option<Ticket> {
     if !Sha256::digest(fields).starts_with(checksum) {
         return None;
     }
-    let owner = Owner::from_uuid(Uuid::from_bytes(take(&mut fields)?));
-    let mut number = || take(&mut fields).map(u64::from_be_bytes);
+    let owner = Owner::from_uuid(Uuid::from_bytes(take_bytes(&mut fields)?));
+    let mut number = || take_bytes(&mut fields).map(u64::from_be_bytes);
     let token = FencingToken::new(number()?);
     let ceiling = Some(number()?).filter(|ceiling| *ceiling != 0).map(FencingToken::new);
     let ttl = Duration::from_nanos(number()?);
-    let mode = match (take(&mut fields)?, NonZeroU32::new(u32::from_be_bytes(take(&mut fields)?))) {
+    let mode = match (take_bytes(&mut fields)?, NonZeroU32::new(u32::from_be_bytes(take_bytes(&mut fields)?)))
+    {
         ([0], None) => Mode::Exclusive,
         ([1], None) => Mode::Shared,
         ([2], Some(permits)) => Mode::Permits(permits),
@@ -105,7 +106,7 @@ fn decode(payload: &str) -> Option<Ticket> {
     })
 }
 
-fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+fn take_bytes<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (first, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
     Some(*first)

@@ -88,10 +88,10 @@ impl Ticket {
         step: Step,
     ) -> Result<Option<Duration>, LockError> {
         let (lease, sent) = (self.lease(), shared.env.now());
-        let response = self.send(shared, step, || shared.store.renew(&lease)).await?;
+        let response = self.send_with_retry(shared, step, || shared.store.renew(&lease)).await?;
         let Renewed::Renewed { remaining } = response else { return Ok(None) };
         if let Some(ceiling) = self.token_ceiling {
-            let record = self.send(shared, step, || shared.store.inspect(&lease.key)).await?;
+            let record = self.send_with_retry(shared, step, || shared.store.inspect(&lease.key)).await?;
             if record.is_some_and(|record| record.token > ceiling) {
                 // The ticket's lease has ended, and a delayed request has acquired the key again for the same owner.
                 // Nobody uses that new lease, so release it. If the release fails, the lease expires.
@@ -112,13 +112,13 @@ impl Ticket {
         let lease = self.lease();
         // Every response counts as success, even "not held": an earlier try of this request may already have released
         // the lease.
-        self.send(shared, Step::Release, || shared.store.release(&lease, None)).await?;
+        self.send_with_retry(shared, Step::Release, || shared.store.release(&lease, None)).await?;
         shared.wait_queues.wake(&lease.key);
         Ok(())
     }
 
     /// Sends an idempotent request, and retries transient failures until the timeout.
-    async fn send<'a, T>(
+    async fn send_with_retry<'a, T>(
         &self,
         shared: &LockerInner,
         step: Step,

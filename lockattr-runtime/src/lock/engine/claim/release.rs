@@ -54,7 +54,7 @@ impl Claim {
                 let ended_by_others = is_first && *response != Released::Released;
                 self.on_release_response(*response, held_for, keep, ended_by_others);
             }
-            Err(error) => observe::release_failed(&self.locked, self.shared.store.name(), error),
+            Err(error) => observe::report_release_failed(&self.locked, self.shared.store.name(), error),
         }
         if is_first && self.is_unused && response.is_err() && !self.leases[0].owner.is_provisional() {
             // A caller that was dropped or shut down gets no error that could carry this warning.
@@ -112,7 +112,7 @@ impl Claim {
                 hold.report_lost(LossCause::NotOurs);
             }
             Some(_) if response != Released::NotHeld => {
-                observe::released(&self.locked, self.shared.store.name(), held_for, kept);
+                observe::report_released(&self.locked, self.shared.store.name(), held_for, kept);
             }
             _ => {}
         }

@@ -68,7 +68,7 @@ fn release_expired_offer(shared: &Arc<LockerInner>, locked: &Locked, offer: Offe
         Offer::QueueGrant(turn) => Claim::from_unclaimed_grant(shared, turn, locked.clone()),
         Offer::Handoff(hold, _) => Claim::from_handoff(shared, &hold),
     };
-    observe::offer_expired(locked, shared.store.name());
+    observe::log_offer_expired(locked, shared.store.name());
 }
 
 /// Renews `hold` if that is due, and schedules its next check.
@@ -159,7 +159,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
             slot.record_success(sent, now);
             *hold.renewal_error.lock() = None;
             let late = hold.update_validity(|validity| validity.record_renewal(sent, now, remaining, random));
-            observe::renewed(hold.name(), shared.store.name(), now, late);
+            observe::report_renewed(hold.name(), shared.store.name(), now, late);
         }
         Some(Ok(None)) => hold.mark_lost(LossCause::NotOurs),
         Some(Err(error)) => {
@@ -173,7 +173,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
                 validity.record_renewal_failure(now, random);
                 validity.defer_renewal(now, error.retry_after().unwrap_or_default());
             });
-            observe::renewal_failed(hold.name(), shared.store.name(), now, Some(&error));
+            observe::report_renewal_failed(hold.name(), shared.store.name(), now, Some(&error));
         }
         None if hold.cached_status() != Status::Held => {}
         None => {
@@ -183,7 +183,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
             slot.record_timeout();
             hold.update_validity(|validity| validity.record_renewal_failure(now, random));
             shared.store.health().record_timeout(now.since(sent));
-            observe::renewal_failed(hold.name(), shared.store.name(), now, None);
+            observe::report_renewal_failed(hold.name(), shared.store.name(), now, None);
         }
     }
     lose_on_panic.0 = None;
@@ -272,7 +272,7 @@ fn wake_or_report_idle_body(shared: &LockerInner, hold: &HeldState) {
     let ttl = hold.leases[0].ttl;
     if idle > ttl * 10 {
         if hold.guards.try_mark_stall_reported() {
-            observe::body_not_polled(hold.name(), idle);
+            observe::log_body_not_polled(hold.name(), idle);
         }
     } else if idle > ttl * 8 {
         hold.guards.wake_bodies();
