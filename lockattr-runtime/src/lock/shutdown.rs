@@ -97,7 +97,7 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
     // Give this process's waitlist entries time to be removed. A leftover entry would delay the next waiter.
     for (shared, end) in latest {
         let limit = shared.env.now().until(end).min(Duration::from_secs(1));
-        shared.with_timeout(limit, pin!(shared.wait_client.drained())).await;
+        shared.with_timeout(limit, pin!(shared.wait_client.wait_until_entries_removed())).await;
     }
     for shared in lockers {
         for (locked, hold) in shared.leases.unconfirmed_releases() {

@@ -129,7 +129,7 @@ pub(crate) fn log_failed_attempt(
     failures: u32,
 ) {
     let (template, name) = (locked.template(), store.name());
-    if failures == FAILURE_WARNING_THRESHOLD && !store.health().is_logged() {
+    if failures == FAILURE_WARNING_THRESHOLD && !store.health().has_logged_outage() {
         warn!(template, store = name, failures, error = %ErrorChain(error), "acquisition keeps failing, retrying");
     } else {
         debug!(template, store = name, error = %ErrorChain(error), "acquisition failed, retrying");

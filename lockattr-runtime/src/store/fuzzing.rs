@@ -22,17 +22,17 @@ use crate::time::Moment;
 
 const TTL: Duration = Duration::from_secs(10);
 /// A time at which the leases in the fuzz targets' seed inputs are live.
-const AT: ClockReading =
+const SEED_TIME: ClockReading =
     ClockReading { now: Moment::from_nanos(5_000), wall: Duration::from_secs(1_700_000_000) };
 /// The owner of a record in the seed inputs.
-const OWNER: Owner = Owner::from_uuid(Uuid::from_u128(1));
+const SEED_OWNER: Owner = Owner::from_uuid(Uuid::from_u128(1));
 /// A member of a group in the seed inputs.
-const MEMBER: Owner = Owner::from_uuid(Uuid::from_u128(2));
+const SEED_MEMBER: Owner = Owner::from_uuid(Uuid::from_u128(2));
 
 /// Parses the URL of any store, and returns the error message if it is rejected.
 #[must_use]
 pub fn url_error(url: &str) -> Option<String> {
-    scheme::parse(url).err().map(|error| error.to_string())
+    scheme::validate_url(url).err().map(|error| error.to_string())
 }
 
 /// The decoded password of an etcd or ZooKeeper URL. The other stores leave decoding to their drivers.
@@ -49,7 +49,7 @@ pub fn cells_record(bytes: &[u8]) {
     assert_eq!(format::encode(&reread), canonical);
     // Writing replaces control characters in the host.
     assert!(reread == stored || stored.record.holder.host.contains(char::is_control));
-    for record in records_after_each_request(&reread.record, ClockReading { now: stored.at, ..AT }) {
+    for record in records_after_each_request(&reread.record, ClockReading { now: stored.at, ..SEED_TIME }) {
         stored.record = record;
         format::decode(&format::encode(&stored)).expect("a changed record is readable");
     }
@@ -68,13 +68,13 @@ pub fn group_label(label: &str) {
     assert!(reread == group || controls(&canonical) < controls(label));
     let holder = Arc::new(Holder::new("", 0, label));
     let record = RecordData {
-        owner: Some(OWNER),
-        expires: Some(AT.now + TTL),
+        owner: Some(SEED_OWNER),
+        expires: Some(SEED_TIME.now + TTL),
         ttl: TTL,
         holder,
         ..RecordData::default()
     };
-    for RecordData { holder, .. } in records_after_each_request(&record, AT) {
+    for RecordData { holder, .. } in records_after_each_request(&record, SEED_TIME) {
         assert!(holder.label.is_empty() || encoding::decode(&holder.label).is_some(), "{holder:?}");
     }
 }
@@ -82,7 +82,7 @@ pub fn group_label(label: &str) {
 /// Parses the fields of a Redis record, and applies every request to it.
 pub fn redis_record(fields: &[redis::Value]) {
     if let Ok(record) = records::decode_record(fields) {
-        records_after_each_request(&record, AT);
+        records_after_each_request(&record, SEED_TIME);
     }
 }
 
@@ -111,8 +111,8 @@ fn records_after_each_request(record: &RecordData, at: ClockReading) -> Vec<Reco
     let lease = |owner, mode| Lease { mode, waits: TTL, ..Lease::new("k", owner, TTL) };
     let newcomer = Owner::from_uuid(Uuid::max());
     for lease in [
-        Lease { once_per: Some(TTL), ..lease(OWNER, Mode::Exclusive) }.clone_with_window_unused(),
-        lease(MEMBER, Mode::Shared),
+        Lease { once_per: Some(TTL), ..lease(SEED_OWNER, Mode::Exclusive) }.clone_with_window_unused(),
+        lease(SEED_MEMBER, Mode::Shared),
         lease(newcomer, Mode::Exclusive),
         lease(newcomer, Mode::Permits(2.try_into().expect("it is not zero"))),
     ] {
@@ -123,8 +123,10 @@ fn records_after_each_request(record: &RecordData, at: ClockReading) -> Vec<Reco
     let token = FencingToken::new(record.token);
     apply(&|next| drop(step(next, ForceRelease(&"k".into(), token), at)));
     apply(&|next| drop(step(next, Reopen(token), at)));
-    apply(&|next| _ = aging::prune_min_holds(next, at));
-    apply(&|next| aging::advance(next, at.now, ClockReading { now: at.now + TTL, ..at }, at.now));
+    apply(&|next| _ = aging::remove_expired_min_holds(next, at));
+    apply(&|next| {
+        aging::advance_record_clock(next, at.now, ClockReading { now: at.now + TTL, ..at }, at.now)
+    });
     record.state(at.now);
     all
 }

@@ -21,7 +21,7 @@ use crate::store::dispatch;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::ops::{
-    self, Acquire, DependsOn, Event, Release, Renew, ReserveEarlierKey, ReserveForWriter, Rule,
+    self, Acquire, Event, Release, Renew, ReserveEarlierKey, ReserveForWriter, ResponseDependsOn, Rule,
 };
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
@@ -36,7 +36,7 @@ const MAX_RESERVATION_ATTEMPTS: usize = 2;
 
 /// How long a request waits for a stripe (one mutex of a [`StripedMutex`]) before replacing it with a new one. This is
 /// well below the timeout of an acquisition attempt, which is a second or more.
-const STRIPE_TIMEOUT: Duration = Duration::from_millis(250);
+const STRIPE_LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Serializes this process's requests to join a group, using one mutex per hash bucket of keys. If many requests read a
 /// record at once, only one of them could write it.
@@ -62,7 +62,7 @@ impl StripedMutex {
                 return Some(guard);
             }
             let keeper = Keeper::get_or_start().ok()?;
-            let timeout = pin!(keeper.sleep_until(Moment::now() + STRIPE_TIMEOUT));
+            let timeout = pin!(keeper.sleep_until(Moment::now() + STRIPE_LOCK_TIMEOUT));
             if let Some(guard) = run_until_cancelled(timeout, pin!(Arc::clone(&stripe).lock_owned())).await {
                 return Some(guard);
             }
@@ -85,7 +85,7 @@ pub(crate) struct Snapshot<V> {
 }
 
 /// The result of a single-request acquisition: the grant, or else the record that prevented it, if known.
-pub(crate) type FastAcquire<V> = Result<Acquired, Option<Snapshot<V>>>;
+pub(crate) type FastPathAcquireResult<V> = Result<Acquired, Option<Snapshot<V>>>;
 
 /// The outcome of a compare-and-swap.
 #[derive(Debug)]
@@ -124,25 +124,33 @@ pub(crate) trait CasBackend: Sync {
 
     /// Whether to write the record even though the rule left it unchanged. A store needs this if only a successful
     /// write can confirm the response's assumption, `depends_on`.
-    fn must_write(&self, _key: &str, _snapshot: &Snapshot<Self::Version>, _depends_on: DependsOn) -> bool {
+    fn must_write_unchanged_record(
+        &self,
+        _key: &str,
+        _snapshot: &Snapshot<Self::Version>,
+        _depends_on: ResponseDependsOn,
+    ) -> bool {
         false
     }
 
     /// Fast path: grants a released or never used key to an owner that has not held it before.
-    fn try_acquire(
+    fn acquire_fast_path(
         &self,
         _lease: &Lease,
-    ) -> impl Future<Output = Result<FastAcquire<Self::Version>, StoreError>> + Send {
+    ) -> impl Future<Output = Result<FastPathAcquireResult<Self::Version>, StoreError>> + Send {
         async { Ok(Err(None)) }
     }
 
     /// Fast path: extends a live lease, and returns its remaining time. `None` falls back to reading the record.
-    fn try_renew(&self, _lease: &Lease) -> impl Future<Output = Result<Option<Duration>, StoreError>> + Send {
+    fn renew_fast_path(
+        &self,
+        _lease: &Lease,
+    ) -> impl Future<Output = Result<Option<Duration>, StoreError>> + Send {
         async { Ok(None) }
     }
 
     /// Fast path: ends a lease. Returns `None` if the outcome has to be read from the record.
-    fn try_release(
+    fn release_fast_path(
         &self,
         _lease: &Lease,
     ) -> impl Future<Output = Result<Option<Released>, StoreError>> + Send {
@@ -165,19 +173,21 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
         };
         let mut after = snapshot.record.clone();
         let (response, event) = ops::step(&mut after, request, snapshot.at)?;
-        if after == snapshot.record && !backend.must_write(key, &snapshot, R::depends_on(&response)) {
+        if after == snapshot.record
+            && !backend.must_write_unchanged_record(key, &snapshot, R::depends_on(&response))
+        {
             return Ok(response);
         }
         match backend.replace(key, &snapshot, &after, event.as_ref()).await? {
             CasResult::Written => return Ok(response),
             CasResult::Conflict => {}
-            CasResult::Pinned(error) => return request.while_pinned(&snapshot.record).ok_or(error),
+            CasResult::Pinned(error) => return request.response_while_pinned(&snapshot.record).ok_or(error),
         }
     }
-    Err(too_many_conflicts())
+    Err(too_many_conflicts_error())
 }
 
-pub(crate) fn too_many_conflicts() -> StoreError {
+pub(crate) fn too_many_conflicts_error() -> StoreError {
     StoreError::refused("too many concurrent updates to the record; retry later")
 }
 
@@ -200,7 +210,7 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
     }
     let mut snapshot = None;
     if lease.once_per.is_none() && lease.token_floor.is_none() {
-        match backend.try_acquire(lease).await? {
+        match backend.acquire_fast_path(lease).await? {
             Ok(granted) => return Ok(granted),
             Err(found) => snapshot = found,
         }
@@ -228,7 +238,7 @@ fn with_truncated_window<S: CasBackend>(lease: &Lease) -> Lease {
 pub(crate) async fn renew(backend: &impl CasBackend, lease: &Lease) -> Result<Renewed, StoreError> {
     if lease.mode == Mode::Exclusive
         && lease.token_floor.is_none()
-        && let Some(remaining) = backend.try_renew(lease).await?
+        && let Some(remaining) = backend.renew_fast_path(lease).await?
     {
         return Ok(Renewed::Renewed { remaining });
     }
@@ -243,7 +253,7 @@ pub(crate) async fn release<S: CasBackend>(
     if lease.mode == Mode::Exclusive
         && keep.is_none()
         && !lease.is_unused
-        && let Some(released) = backend.try_release(lease).await?
+        && let Some(released) = backend.release_fast_path(lease).await?
     {
         return Ok(released);
     }
@@ -267,7 +277,7 @@ pub(crate) async fn reserve_keys_for_writer(backend: &impl CasBackend, leases: &
     ) {
         return;
     }
-    for index in group::reserved(leases, blocked) {
+    for index in group::lower_ranked_key_indexes(leases, blocked) {
         apply_with_retries(
             backend,
             MAX_RESERVATION_ATTEMPTS,

@@ -23,11 +23,11 @@ pub(crate) trait DispatchedStore: Store + Clone {
 }
 
 /// The owner of all `leases`.
-pub(crate) fn owner(leases: &[Lease]) -> Owner {
+pub(crate) fn common_owner(leases: &[Lease]) -> Owner {
     leases.first().map_or_else(Owner::random, |lease| lease.owner)
 }
 
-pub(crate) async fn run<S: DispatchedStore, T: Send + 'static, F>(
+pub(crate) async fn run_as_operation<S: DispatchedStore, T: Send + 'static, F>(
     store: &S,
     priority: Priority,
     work: impl FnOnce(S) -> F,
@@ -43,7 +43,8 @@ where
 
 pub(crate) async fn acquire<S: DispatchedStore>(store: &S, lease: &Lease) -> Result<Acquired, StoreError> {
     let (priority, lease) = (S::acquisition_priority(lease.owner), lease.clone());
-    run(store, priority, |store| async move { cas::acquire(store.cas_backend(), &lease).await }).await
+    run_as_operation(store, priority, |store| async move { cas::acquire(store.cas_backend(), &lease).await })
+        .await
 }
 
 /// Acquires the keys one by one.
@@ -51,7 +52,8 @@ pub(crate) async fn acquire_many<S: DispatchedStore>(
     store: &S,
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
-    let (priority, this, leases) = (S::acquisition_priority(owner(leases)), store.clone(), leases.to_vec());
+    let (priority, this, leases) =
+        (S::acquisition_priority(common_owner(leases)), store.clone(), leases.to_vec());
     let work = Box::pin(async move { cas::acquire_one_by_one(&this, this.cas_backend(), &leases).await });
     match store.dispatcher() {
         Some(dispatcher) => dispatcher.acquire_many(priority, work).await,
@@ -61,7 +63,10 @@ pub(crate) async fn acquire_many<S: DispatchedStore>(
 
 pub(crate) async fn renew(store: &impl DispatchedStore, lease: &Lease) -> Result<Renewed, StoreError> {
     let lease = lease.clone();
-    run(store, Priority::Renewal, |store| async move { cas::renew(store.cas_backend(), &lease).await }).await
+    run_as_operation(store, Priority::Renewal, |store| async move {
+        cas::renew(store.cas_backend(), &lease).await
+    })
+    .await
 }
 
 pub(crate) async fn release(
@@ -70,7 +75,12 @@ pub(crate) async fn release(
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
     let (priority, lease) = (Priority::Release(lease.owner), lease.clone());
-    run(store, priority, |store| async move { cas::release(store.cas_backend(), &lease, keep).await }).await
+    run_as_operation(
+        store,
+        priority,
+        |store| async move { cas::release(store.cas_backend(), &lease, keep).await },
+    )
+    .await
 }
 
 /// Releases the keys one by one.
@@ -79,8 +89,9 @@ pub(crate) async fn release_many(
     leases: &[Lease],
     keep: Option<Duration>,
 ) -> Result<Vec<Released>, StoreError> {
-    let (priority, leases) = (Priority::Release(owner(leases)), leases.to_vec());
-    run(store, priority, |store| async move { release_one_by_one(&store, &leases, keep).await }).await
+    let (priority, leases) = (Priority::Release(common_owner(leases)), leases.to_vec());
+    run_as_operation(store, priority, |store| async move { release_one_by_one(&store, &leases, keep).await })
+        .await
 }
 
 pub(crate) async fn force_release(
@@ -89,7 +100,7 @@ pub(crate) async fn force_release(
     token: FencingToken,
 ) -> Result<Forced, StoreError> {
     let key: Arc<str> = key.into();
-    run(store, Priority::Other, |store| async move {
+    run_as_operation(store, Priority::Other, |store| async move {
         cas::apply_rule(store.cas_backend(), &key, ForceRelease(&key, token)).await
     })
     .await
@@ -101,7 +112,7 @@ pub(crate) async fn reopen(
     token: FencingToken,
 ) -> Result<Reopened, StoreError> {
     let key = key.to_owned();
-    run(store, Priority::Other, |store| async move {
+    run_as_operation(store, Priority::Other, |store| async move {
         cas::apply_rule(store.cas_backend(), &key, Reopen(token)).await
     })
     .await

@@ -11,10 +11,12 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
-use super::cas::{CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts};
+use super::cas::{CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts_error};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Holder, Lease, Mode};
-use crate::store::contract::waitlist::{GRACE_PERIOD, KeyState, WaiterId, WaitlistRequest, WaitlistStatus};
+use crate::store::contract::waitlist::{
+    EVICTION_GRACE_PERIOD, KeyState, WaiterId, WaitlistRequest, WaitlistStatus,
+};
 use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
@@ -27,9 +29,9 @@ pub(crate) const MAX_WAITLIST_ENTRIES: usize = 128;
 pub(crate) const WAITLIST_ENTRY_TTL: Duration = Duration::from_secs(60);
 /// If a key stays available for this long per waiter ahead (up to 12), the caller suspects that those waiters have
 /// crashed.
-const IDLE_SUSPICION_THRESHOLD: Duration = Duration::from_millis(40);
+const KEY_IDLE_TIME_BEFORE_SUSPECTING_WAITER: Duration = Duration::from_millis(40);
 /// A waiter that is suspected to have crashed gets at least this long to refresh its entry before it is evicted.
-const MIN_GRACE_PERIOD: Duration = Duration::from_millis(100);
+const MIN_EVICTION_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// The key of the record that stores the waitlist of `key`. It starts with a control character, which no lock key
 /// contains. It uses a hash of `key`, because the longest lock key leaves no room for a prefix.
@@ -70,7 +72,7 @@ pub(crate) fn encode(entries: &[WaitlistEntry]) -> String {
 
 /// Applies `request` to the waitlist record `list`, and returns the waiter's status. `lock` is the record of the key
 /// itself. Most polls leave `list` unchanged.
-pub(crate) fn step(
+pub(crate) fn apply_request(
     lock: &RecordData,
     list: &mut RecordData,
     lease: &Lease,
@@ -101,27 +103,28 @@ pub(crate) fn step(
         is_shared: lease.mode != Mode::Exclusive,
     });
 
-    let (key, must_attempt) = dry_run(lock, lease, at);
+    let (key, must_attempt) = key_state_and_must_attempt(lock, lease, at);
     let is_available = matches!(key, KeyState::Available { .. });
     // A caller that adds no entry (`ttl` is zero) skips nobody. Many such callers may check at once, and they would all
     // count on the same spare permits.
-    let mut passable = 0..if ttl.is_zero() { 0 } else { skippable_shared_waiters(lock, lease, at) };
+    let mut passable = 0..if ttl.is_zero() { 0 } else { max_shared_waiters_to_skip(lock, lease, at) };
     let (passed, mut waiters_ahead): (Vec<_>, Vec<_>) = (entries.iter_mut().filter(|entry| **entry < own))
         .partition(|entry| entry.is_shared && passable.next().is_some());
     // To evict a waiter that seems dead, shorten its entry's expiry. All versions of lockattr honor the expiry, and a
     // live waiter extends it again. The shorter expiry is stored in the list, so the grace period runs only once,
     // however many callers give up in the meantime.
     let shorten = |entry: &mut WaitlistEntry, left: Duration| entry.expires = entry.expires.min(after(left));
-    if let Some(first) =
-        waiters_ahead.first().filter(|first| first.expires > after(GRACE_PERIOD) && !request.is_cleanup)
+    if let Some(first) = waiters_ahead
+        .first()
+        .filter(|first| first.expires > after(EVICTION_GRACE_PERIOD) && !request.is_cleanup)
     {
         let idle = if let KeyState::Available { idle } = key { idle } else { Duration::ZERO };
         let suspected = request.suspected_waiter.filter(|(id, _)| *id == first.id).map(|(_, time)| time);
         let unused = suspected.unwrap_or_default().max(idle).min(since(first.arrival));
         // The threshold grows with the number of waiters ahead, so that the live waiter nearest to the front acts
         // first. That shortens the fewest entries, each of which costs its waiter a write to restore.
-        if unused >= IDLE_SUSPICION_THRESHOLD * saturating_u32(waiters_ahead.len()).min(12) {
-            let left = GRACE_PERIOD.saturating_sub(unused).max(MIN_GRACE_PERIOD);
+        if unused >= KEY_IDLE_TIME_BEFORE_SUSPECTING_WAITER * saturating_u32(waiters_ahead.len()).min(12) {
+            let left = EVICTION_GRACE_PERIOD.saturating_sub(unused).max(MIN_EVICTION_GRACE_PERIOD);
             for entry in &mut waiters_ahead {
                 shorten(entry, left);
             }
@@ -130,7 +133,7 @@ pub(crate) fn step(
         // The caller is about to skip these waiters, for whom permits are set aside. Shorten their entries, or a dead
         // one would keep its permit unused.
         for entry in passed {
-            shorten(entry, GRACE_PERIOD);
+            shorten(entry, EVICTION_GRACE_PERIOD);
         }
     }
     let (ahead, first) = (saturating_u32(waiters_ahead.len()), waiters_ahead.first().map(|first| **first));
@@ -166,7 +169,7 @@ fn saturating_u32(entries: usize) -> u32 {
 }
 
 /// How many of the earlier readers and permit waiters `lease` need not wait for.
-fn skippable_shared_waiters(lock: &RecordData, lease: &Lease, at: ClockReading) -> usize {
+fn max_shared_waiters_to_skip(lock: &RecordData, lease: &Lease, at: ClockReading) -> usize {
     match lease.mode {
         // A writer waits for earlier sharers, unless a group holds the key. In that case it goes next anyway, because
         // its reservation blocks new readers and permit holders.
@@ -184,7 +187,7 @@ fn skippable_shared_waiters(lock: &RecordData, lease: &Lease, at: ClockReading) 
 ///
 /// A real attempt is needed to block new readers, to shorten a lease after the clock went back, to report a conflicting
 /// mode, or to learn of a grant whose response was lost.
-fn dry_run(lock: &RecordData, lease: &Lease, at: ClockReading) -> (KeyState, bool) {
+fn key_state_and_must_attempt(lock: &RecordData, lease: &Lease, at: ClockReading) -> (KeyState, bool) {
     let mut trial = lock.clone();
     let outcome = ops::step(&mut trial, Acquire(lease), at).map(|(acquired, _)| acquired);
     let conflicts = matches!(outcome, Ok(Acquired::OtherMode { .. }));
@@ -201,13 +204,13 @@ fn dry_run(lock: &RecordData, lease: &Lease, at: ClockReading) -> (KeyState, boo
 
 /// The dispatcher priority of a waitlist request. Removing an entry counts as a release, so that it runs after its
 /// owner's earlier requests.
-pub(crate) fn priority(lease: &Lease, request: WaitlistRequest) -> Priority {
+pub(crate) fn dispatch_priority(lease: &Lease, request: WaitlistRequest) -> Priority {
     if request.is_cleanup { Priority::Release(lease.owner) } else { Priority::Acquisition(lease.owner) }
 }
 
 /// Runs [`apply_request`] and writes the waitlist by compare-and-swap. `snapshots` has the records of the key and of
 /// its waitlist, read in one request.
-pub(crate) async fn update<S: CasBackend>(
+pub(crate) async fn apply_request_with_cas<S: CasBackend>(
     backend: &S,
     lease: &Lease,
     mut request: WaitlistRequest,
@@ -220,7 +223,7 @@ pub(crate) async fn update<S: CasBackend>(
         // MongoDB reports no time for a missing record.
         let at = if lock.at.wall.is_zero() { list.at } else { lock.at };
         let mut after = list.record.clone();
-        let status = step(&lock.record, &mut after, lease, request, at);
+        let status = apply_request(&lock.record, &mut after, lease, request, at);
         if after == list.record {
             return Ok(status);
         }
@@ -233,7 +236,7 @@ pub(crate) async fn update<S: CasBackend>(
             CasResult::Pinned(error) => return Err(error),
         }
     }
-    Err(too_many_conflicts())
+    Err(too_many_conflicts_error())
 }
 
 #[cfg(test)]
@@ -251,8 +254,13 @@ mod tests {
                 [(); 2].map(|()| Lease { mode, ..Lease::new("k", Owner::random(), WAITLIST_ENTRY_TTL) });
             assert!(matches!(ops::step(&mut lock, Acquire(&own), at), Ok((Acquired::Granted { .. }, _))));
             let mut poll = |lease, id| {
-                let status =
-                    step(&lock, &mut list, lease, WaitlistRequest::new(WaiterId(id), Duration::MAX), at);
+                let status = apply_request(
+                    &lock,
+                    &mut list,
+                    lease,
+                    WaitlistRequest::new(WaiterId(id), Duration::MAX),
+                    at,
+                );
                 (status.waiters_ahead, status.should_attempt)
             };
             assert_eq!(poll(&other, 1), (0, false), "{mode:?}");
@@ -269,7 +277,8 @@ mod tests {
         };
         let at = ClockReading { now: Moment::default(), wall: Duration::from_secs(second) };
         let lease = Lease::new("k", Owner::random(), WAITLIST_ENTRY_TTL);
-        step(&lock, list, &lease, WaitlistRequest::new(WaiterId(waiter), Duration::MAX), at).waiters_ahead
+        apply_request(&lock, list, &lease, WaitlistRequest::new(WaiterId(waiter), Duration::MAX), at)
+            .waiters_ahead
     }
 
     #[test]

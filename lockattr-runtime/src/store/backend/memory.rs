@@ -182,7 +182,7 @@ impl Store for MemoryStore {
         let (mut records, at) = (self.records(), self.clock.read());
         let lock = records.get(&lease.key).cloned().unwrap_or_default();
         let list = records.entry(waitlist::record_key(&lease.key).into()).or_default();
-        Ok(waitlist::step(&lock, list, lease, request, at))
+        Ok(waitlist::apply_request(&lock, list, lease, request, at))
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
@@ -242,7 +242,7 @@ impl Store for MemoryStore {
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let (mut records, at) = (self.records(), self.clock.read());
-        let idle = records.iter().filter(|(_, record)| record.is_idle(retention, at));
+        let idle = records.iter().filter(|(_, record)| record.is_collectable(retention, at));
         let idle: Vec<_> = idle.map(|(key, _)| Arc::clone(key)).take(limit).collect();
         for key in &idle {
             records.remove(key);

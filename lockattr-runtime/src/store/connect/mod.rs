@@ -8,7 +8,7 @@ mod stores;
 
 use std::sync::Arc;
 
-use self::scheme::{driver, split};
+use self::scheme::{driver_for_scheme, split_known_scheme};
 use super::backend::quorum::Quorum;
 use super::contract::erased::{ErasedStore, erase};
 use super::support::scheme::normalize;
@@ -60,14 +60,14 @@ pub(crate) async fn connect_quorum_member(url: &str) -> Result<Arc<dyn ErasedSto
 fn connect_single(url: &str) -> BoxFuture<'_, Result<Arc<dyn ErasedStore>, LockError>> {
     Box::pin(async move {
         let url = &*normalize(url);
-        let (scheme, rest) = split(url)?;
-        (driver(&scheme)?.connect)(url, rest).await
+        let (scheme, rest) = split_known_scheme(url)?;
+        (driver_for_scheme(&scheme)?.connect)(url, rest).await
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::scheme::{parse, unknown_scheme};
+    use super::scheme::{unknown_scheme_error, validate_url};
     use super::stores::STORES;
     use super::*;
 
@@ -137,7 +137,7 @@ mod tests {
         assert!(rows.len() > 20, "{rows:?}");
         for row in rows {
             let [_, url, expected] = row[..] else { panic!("{row:?}") };
-            match parse(url.trim_matches('`')) {
+            match validate_url(url.trim_matches('`')) {
                 Ok(()) => assert!(expected.starts_with("works"), "{url} is read"),
                 Err(error) => {
                     let text = error.to_string();
@@ -167,7 +167,7 @@ mod tests {
             ("sqlite", "sqlite"),
             ("zookeepers", "zookeeper"),
         ] {
-            let text = unknown_scheme(scheme).to_string();
+            let text = unknown_scheme_error(scheme).to_string();
             assert!(text.contains(&format!("`{scheme}:` needs the Cargo feature `{feature}`")), "{text}");
             if STORES.iter().any(|store| store.driver.is_none() && store.schemes.contains(&scheme)) {
                 assert!(connect_error(&format!("{scheme}://host")).await.contains(&text), "{scheme}");

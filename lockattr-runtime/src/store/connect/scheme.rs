@@ -4,7 +4,7 @@ use super::stores::{Driver, STORES, StoreEntry, setup_error};
 use crate::error::LockError;
 use crate::store::support::scheme::normalize;
 
-const EXAMPLES: &str =
+const EXAMPLE_URLS_HINT: &str =
     "use a URL such as `postgres://USER:PASSWORD@HOST/DB`, `redis://HOST:6379` or `sqlite:locks.db`";
 
 /// Maps default server ports to URL schemes.
@@ -18,14 +18,14 @@ const DEFAULT_PORTS: [(&str, &str); 6] = [
 ];
 
 /// The URL's scheme, in lower case, and what follows its colon. Fails if no store has that scheme.
-pub(crate) fn split(url: &str) -> Result<(String, &str), LockError> {
+pub(crate) fn split_known_scheme(url: &str) -> Result<(String, &str), LockError> {
     if url.starts_with(['"', '\'', '`']) {
         return Err(setup_error(
             "the URL starts with a quotation mark; remove the quotes, which `docker run --env-file` does not strip",
         ));
     }
     let Some((scheme, rest)) = url.split_once(':') else {
-        return Err(missing_scheme());
+        return Err(missing_scheme_error());
     };
     let scheme = scheme.to_ascii_lowercase();
     // Also accept hyphens, as in `redis-sentinel:`.
@@ -36,9 +36,9 @@ pub(crate) fn split(url: &str) -> Result<(String, &str), LockError> {
     }
     Err(match suggest_correction(&scheme, rest) {
         Some(advice) => setup_error(advice),
-        None if rest.starts_with("//") => unknown_scheme(&scheme),
+        None if rest.starts_with("//") => unknown_scheme_error(&scheme),
         // In `user:password@tcp(host)/db`, the text before the colon is a username.
-        None => missing_scheme(),
+        None => missing_scheme_error(),
     })
 }
 
@@ -49,21 +49,21 @@ pub(crate) fn split(url: &str) -> Result<(String, &str), LockError> {
 /// Returns [`LockError::Setup`] if the scheme is unknown or its feature is disabled.
 pub fn normalize_url(url: &str) -> Result<String, LockError> {
     let url = normalize(url.trim());
-    let (scheme, rest) = split(&url)?;
-    driver(&scheme)?;
+    let (scheme, rest) = split_known_scheme(&url)?;
+    driver_for_scheme(&scheme)?;
     Ok(url[..url.len() - rest.len()].to_ascii_lowercase() + rest)
 }
 
 /// Validates a URL without connecting.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn parse(url: &str) -> Result<(), LockError> {
+pub(crate) fn validate_url(url: &str) -> Result<(), LockError> {
     let url = &*normalize(url);
-    let (scheme, rest) = split(url)?;
-    (driver(&scheme)?.parse)(url, rest)
+    let (scheme, rest) = split_known_scheme(url)?;
+    (driver_for_scheme(&scheme)?.parse)(url, rest)
 }
 
-pub(super) fn driver(scheme: &str) -> Result<Driver, LockError> {
-    find_store(scheme).and_then(|store| store.driver).ok_or_else(|| unknown_scheme(scheme))
+pub(super) fn driver_for_scheme(scheme: &str) -> Result<Driver, LockError> {
+    find_store(scheme).and_then(|store| store.driver).ok_or_else(|| unknown_scheme_error(scheme))
 }
 
 fn find_store(scheme: &str) -> Option<&'static StoreEntry> {
@@ -86,19 +86,19 @@ fn suggest_correction(scheme: &str, rest: &str) -> Option<String> {
     })
 }
 
-pub(super) fn unknown_scheme(scheme: &str) -> LockError {
+pub(super) fn unknown_scheme_error(scheme: &str) -> LockError {
     setup_error(match find_store(scheme).and_then(|store| store.feature) {
         Some(feature) => {
             format!("`{scheme}:` needs the Cargo feature `{feature}`; enable it on the lockattr dependency")
         }
         // A mistyped URL may have anything before its first colon, so that part is not shown.
         _ if !scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte)) => {
-            return missing_scheme();
+            return missing_scheme_error();
         }
-        _ => format!("unknown URL scheme `{scheme}:`; {EXAMPLES}"),
+        _ => format!("unknown URL scheme `{scheme}:`; {EXAMPLE_URLS_HINT}"),
     })
 }
 
-fn missing_scheme() -> LockError {
-    setup_error(format!("the URL has no scheme that lockattr knows; {EXAMPLES}"))
+fn missing_scheme_error() -> LockError {
+    setup_error(format!("the URL has no scheme that lockattr knows; {EXAMPLE_URLS_HINT}"))
 }

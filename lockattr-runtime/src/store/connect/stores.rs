@@ -40,7 +40,7 @@ macro_rules! driver {
 macro_rules! stores {
     ($($feature:literal if $compiled:literal: [$($scheme:literal),+] => $driver:expr;)+) => {
         pub(super) const STORES: &[StoreEntry] = &[
-            StoreEntry { feature: None, schemes: &["memory", "quorum"], driver: Some(BUILT_IN) },
+            StoreEntry { feature: None, schemes: &["memory", "quorum"], driver: Some(MEMORY_DRIVER) },
             $(StoreEntry {
                 feature: Some($feature),
                 schemes: &[$($scheme),+],
@@ -89,7 +89,7 @@ stores! {
     );
 }
 
-const BUILT_IN: Driver = driver!(|url, rest| open_memory(url, rest), open_memory(url, rest));
+const MEMORY_DRIVER: Driver = driver!(|url, rest| open_memory(url, rest), open_memory(url, rest));
 #[cfg(feature = "etcd")]
 const ETCD: Driver = driver!(
     |url, _| backend::etcd::EtcdOptions::new().parse_url(url).map_err(setup_error),

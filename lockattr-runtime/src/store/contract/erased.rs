@@ -91,10 +91,12 @@ impl<S: Store> ErasedStore for Erased<S> {
         &self.health
     }
     fn acquire<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Acquired, StoreError>> {
-        Box::pin(async move { self.health.track(pin!(self.store.acquire(lease))).await })
+        Box::pin(async move { self.health.await_and_record_outcome(pin!(self.store.acquire(lease))).await })
     }
     fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> BoxFuture<'a, Result<Acquired, StoreError>> {
-        Box::pin(async move { self.health.track(pin!(self.store.join(lease, waiting))).await })
+        Box::pin(
+            async move { self.health.await_and_record_outcome(pin!(self.store.join(lease, waiting))).await },
+        )
     }
     fn waitlist<'a>(
         &'a self,
@@ -104,24 +106,30 @@ impl<S: Store> ErasedStore for Erased<S> {
         Box::pin(self.store.waitlist(lease, request))
     }
     fn renew<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Renewed, StoreError>> {
-        Box::pin(async move { self.health.track(pin!(self.store.renew(lease))).await })
+        Box::pin(async move { self.health.await_and_record_outcome(pin!(self.store.renew(lease))).await })
     }
     fn release<'a>(
         &'a self,
         lease: &'a Lease,
         keep: Option<Duration>,
     ) -> BoxFuture<'a, Result<Released, StoreError>> {
-        Box::pin(async move { self.health.track(pin!(self.store.release(lease, keep))).await })
+        Box::pin(
+            async move { self.health.await_and_record_outcome(pin!(self.store.release(lease, keep))).await },
+        )
     }
     fn acquire_many<'a>(&'a self, leases: &'a [Lease]) -> BoxFuture<'a, Result<AcquiredMany, StoreError>> {
-        Box::pin(async move { self.health.track(pin!(self.store.acquire_many(leases))).await })
+        Box::pin(
+            async move { self.health.await_and_record_outcome(pin!(self.store.acquire_many(leases))).await },
+        )
     }
     fn release_many<'a>(
         &'a self,
         leases: &'a [Lease],
         keep: Option<Duration>,
     ) -> BoxFuture<'a, Result<Vec<Released>, StoreError>> {
-        Box::pin(async move { self.health.track(pin!(self.store.release_many(leases, keep))).await })
+        Box::pin(async move {
+            self.health.await_and_record_outcome(pin!(self.store.release_many(leases, keep))).await
+        })
     }
     fn inspect<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
         Box::pin(self.store.inspect(key))

@@ -19,11 +19,11 @@ use crate::rt::sync::Mutex;
 
 /// A request that is dropped after waiting this long counts as a timeout. If it is dropped sooner, its caller may
 /// simply have been cancelled.
-const SILENCE_THRESHOLD: Duration = Duration::from_millis(900);
+const MIN_WAIT_TO_COUNT_AS_TIMEOUT: Duration = Duration::from_millis(900);
 /// An outage is logged only once it has lasted this long, because a retry usually succeeds sooner.
 const MIN_LOGGED_OUTAGE: Duration = Duration::from_secs(1);
 /// At most one outage is logged per interval. Otherwise a store that fails for only one key would flood the log.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const MIN_OUTAGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A store response, as evidence of the store's health.
 pub(crate) trait HealthSignal {
@@ -68,11 +68,11 @@ pub(crate) struct Health {
     store_name: &'static str,
     /// Whether there is an outage. Lets requests to a healthy store skip the mutex.
     has_outage: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<OutageState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct OutageState {
     /// The ongoing outage of each [`Capability`]. They are separate because a store that cannot grant leases may still
     /// renew them.
     outages: [Option<Outage>; 3],
@@ -84,13 +84,13 @@ struct Outage {
     since: Instant,
     last_failure: Instant,
     failures: u32,
-    lost: u32,
+    lost_locks: u32,
     is_logged: bool,
 }
 
 impl Outage {
     fn new(now: Instant) -> Self {
-        Self { since: now, last_failure: now, failures: 0, lost: 0, is_logged: false }
+        Self { since: now, last_failure: now, failures: 0, lost_locks: 0, is_logged: false }
     }
 }
 
@@ -101,12 +101,12 @@ impl Health {
 
     /// Awaits `request` and records its outcome. The request is borrowed because it may be large, and an async function
     /// reserves space twice for a future that it takes by value.
-    pub(crate) async fn track<T: HealthSignal>(
+    pub(crate) async fn await_and_record_outcome<T: HealthSignal>(
         &self,
         request: Pin<&mut impl Future<Output = Result<T, StoreError>>>,
     ) -> Result<T, StoreError> {
         let since = (!T::CALLER_REPORTS_TIMEOUT).then(Instant::now);
-        let mut in_flight = InFlight { health: self, since };
+        let mut in_flight = RecordTimeoutOnDrop { health: self, since };
         let response = request.await;
         in_flight.since = None;
         match &response {
@@ -133,7 +133,7 @@ impl Health {
     }
 
     /// Whether a current outage has been logged.
-    pub(crate) fn is_logged(&self) -> bool {
+    pub(crate) fn has_logged_outage(&self) -> bool {
         self.has_outage.load(Ordering::Relaxed)
             && self.state.lock().outages.iter().flatten().any(|outage| outage.is_logged)
     }
@@ -141,20 +141,20 @@ impl Health {
     /// Counts a lost lock for the message that is logged on recovery.
     pub(crate) fn record_lost_lock(&self) {
         for outage in self.state.lock().outages.iter_mut().flatten() {
-            outage.lost += 1;
+            outage.lost_locks += 1;
         }
     }
 
     fn record_failure(&self, capability: Capability, why: &dyn fmt::Display) {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        let may_log = state.last_logged.is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL);
+        let may_log =
+            state.last_logged.is_none_or(|logged_at| logged_at.elapsed() >= MIN_OUTAGE_LOG_INTERVAL);
         let outage = &mut state.outages[capability as usize];
         // Forget an unlogged outage that has had no failure for a long time. The store may have recovered unnoticed:
         // only a grant ends an outage of grants, and a process that is waiting for a held key gets none.
-        if outage
-            .as_ref()
-            .is_some_and(|outage| !outage.is_logged && outage.last_failure.elapsed() >= LOG_INTERVAL)
-        {
+        if outage.as_ref().is_some_and(|outage| {
+            !outage.is_logged && outage.last_failure.elapsed() >= MIN_OUTAGE_LOG_INTERVAL
+        }) {
             *outage = None;
         }
         let outage = outage.get_or_insert_with(|| Outage::new(now));
@@ -176,22 +176,22 @@ impl Health {
         let ended = ended.filter(|outage| outage.is_logged).min_by_key(|outage| outage.since);
         self.has_outage.store(state.outages.iter().any(Option::is_some), Ordering::Relaxed);
         drop(state);
-        if let Some(Outage { since, failures, lost, .. }) = ended {
+        if let Some(Outage { since, failures, lost_locks: lost, .. }) = ended {
             warn!(store = self.store_name, after = ?since.elapsed(), failures, lost, "store recovered");
         }
     }
 }
 
 /// Guards an in-flight request. Records a timeout if it is dropped after a long wait.
-struct InFlight<'a> {
+struct RecordTimeoutOnDrop<'a> {
     health: &'a Health,
     since: Option<Instant>,
 }
 
-impl Drop for InFlight<'_> {
+impl Drop for RecordTimeoutOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(waited) =
-            self.since.map(|since| since.elapsed()).filter(|waited| *waited >= SILENCE_THRESHOLD)
+            self.since.map(|since| since.elapsed()).filter(|waited| *waited >= MIN_WAIT_TO_COUNT_AS_TIMEOUT)
         {
             self.health.record_timeout(waited);
         }
@@ -223,7 +223,7 @@ mod tests {
     #[tokio::test]
     async fn an_outage_ends_only_when_the_failed_capability_works_again() {
         async fn has_outage_after<T: HealthSignal>(health: &Health, response: Result<T, StoreError>) -> bool {
-            let _ = health.track(pin!(async { response })).await;
+            let _ = health.await_and_record_outcome(pin!(async { response })).await;
             health.has_outage.load(Ordering::Relaxed)
         }
         let remaining = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use crate::lease::{Holder, Owner};
 pub(crate) const MAX_POLL_INTERVAL: Duration = Duration::from_millis(550);
 /// How long an available key is left for the waiters at the front of its waitlist before they are evicted as dead. It
 /// allows for waiters that poll at the slowest rate.
-pub(crate) const GRACE_PERIOD: Duration = Duration::from_millis(700);
+pub(crate) const EVICTION_GRACE_PERIOD: Duration = Duration::from_millis(700);
 
 /// Identifies a waitlist entry. Its low four bytes come from the waiter's owner, so that others can detect when it has
 /// been granted the key. A separate field would not work: earlier releases drop unknown fields when they rewrite a

@@ -66,7 +66,10 @@ impl Watch {
 
     /// Supplies the `OnceLock` in which [`Watch::set_inline_handler`] stores its handler. The store keeps a clone,
     /// through which it calls the handler.
-    pub(crate) fn with_handler_slot(self, inline_handler: Arc<OnceLock<Box<InlineHandler>>>) -> Self {
+    pub(crate) fn with_inline_handler_storage(
+        self,
+        inline_handler: Arc<OnceLock<Box<InlineHandler>>>,
+    ) -> Self {
         Self { inline_handler, ..self }
     }
 

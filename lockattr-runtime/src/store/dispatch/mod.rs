@@ -22,7 +22,8 @@ use tokio::sync::{Semaphore, watch};
 
 use self::operation::Operation;
 pub(crate) use self::operation::{
-    Caller, check_caller, has_slot, mark_started, sequence, wait_in_queue, yield_slot,
+    CallerCancellation, current_sequence_number, fail_if_caller_cancelled, has_slot, mark_started,
+    wait_in_queue, yield_slot,
 };
 use self::priority::InFlightAcquisitions;
 pub(crate) use self::priority::Priority;
@@ -34,7 +35,7 @@ use crate::rt::keeper::Keeper;
 use crate::rt::queue_timeout;
 
 /// The maximum number of pending releases, and separately of other operations. Renewals are unlimited.
-const MAX_PENDING: usize = 32_768;
+const MAX_PENDING_OPERATIONS: usize = 32_768;
 /// How long an operation may wait in the queue if its caller sets no [`queue_timeout`].
 const DEFAULT_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_FULL_BACKOFF: Duration = Duration::from_secs(1);
@@ -95,13 +96,13 @@ impl PriorityLimits {
 
 impl Dispatcher {
     pub(crate) fn new(limits: Limits) -> Self {
-        Self::with_options(limits, MAX_PENDING, None)
+        Self::with_options(limits, MAX_PENDING_OPERATIONS, None)
     }
 
     /// Runs operations on the test's own runtime, whose time can be paused.
     #[cfg(test)]
     pub(crate) fn simulated(limits: Limits) -> Self {
-        Self::with_options(limits, MAX_PENDING, Some(Arc::new(Keeper::on_current_runtime())))
+        Self::with_options(limits, MAX_PENDING_OPERATIONS, Some(Arc::new(Keeper::on_current_runtime())))
     }
 
     fn with_options(limits: Limits, max_pending: usize, keeper: Option<Arc<Keeper>>) -> Self {
@@ -129,7 +130,13 @@ impl Dispatcher {
         work: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> impl Future<Output = Result<T, E>> + Send {
         let work: BoxFuture<'static, _> = Box::pin(priority.scope(work));
-        async move { if operation::belongs_to(&self.0) { work.await } else { self.spawn(priority, work)?.await } }
+        async move {
+            if operation::current_belongs_to(&self.0) {
+                work.await
+            } else {
+                self.spawn(priority, work)?.await
+            }
+        }
     }
 
     /// Sends one request, once the current operation has its slot. Outside of an operation, the request runs as an
@@ -140,7 +147,7 @@ impl Dispatcher {
     ) -> impl Future<Output = Result<T, E>> + Send {
         let (inner, request): (_, BoxFuture<'static, _>) = (Arc::clone(&self.0), Box::pin(request));
         let admitted = async move {
-            operation::admit(&inner.limits_for(Priority::current()).slots).await?;
+            operation::acquire_slot_or_check_cancelled(&inner.limits_for(Priority::current()).slots).await?;
             request.await.inspect(|_| _ = inner.succeeded.fetch_add(1, Ordering::Relaxed))
         };
         async move { self.run(Priority::current(), admitted).await }
@@ -168,13 +175,13 @@ impl Dispatcher {
         work: BoxFuture<'static, Result<T, E>>,
     ) -> Result<impl Future<Output = Result<T, E>> + use<T, E>, StoreError> {
         let inner = Arc::clone(&self.0);
-        check_fork(self.is_forked())?;
+        fail_if_forked(self.is_forked())?;
         let keeper =
             inner.keeper.clone().map_or_else(Keeper::get_or_start, Ok).map_err(StoreError::refused)?;
         let is_release = matches!(priority, Priority::Release(_));
         let pending = Arc::clone(&inner.limits_for(priority).pending).try_acquire_owned();
-        let pending = pending.map_err(|_| overloaded().with_retry_after(QUEUE_FULL_BACKOFF))?;
-        let acquisition = inner.acquisitions.register(priority);
+        let pending = pending.map_err(|_| overloaded_error().with_retry_after(QUEUE_FULL_BACKOFF))?;
+        let acquisition = inner.acquisitions.register_if_acquisition(priority);
         let timeout = queue_timeout::current().or((!is_release).then_some(DEFAULT_QUEUE_TIMEOUT));
         let (mut cancel_on_drop, caller) = (!is_release).then(|| watch::channel(())).unzip();
         let operation = Operation::new(&inner, caller, timeout.map(|timeout| keeper.now() + timeout));
@@ -196,14 +203,14 @@ impl Dispatcher {
 
 /// Awaits a store call as if its caller had been cancelled: requests that are still queued are dropped, and those
 /// already sent report their outcome.
-pub(crate) fn abandoned<F: Future>(call: F) -> impl Future<Output = F::Output> {
+pub(crate) fn with_unsent_requests_cancelled<F: Future>(call: F) -> impl Future<Output = F::Output> {
     ABANDONED.scope((), call)
 }
 
 /// Rejects a request in a forked child, which has neither its parent's threads nor its connections.
 ///
 /// Call it before taking any mutex or semaphore: the fork may have left them locked.
-pub(crate) fn check_fork(is_forked: bool) -> Result<(), StoreError> {
+pub(crate) fn fail_if_forked(is_forked: bool) -> Result<(), StoreError> {
     if is_forked {
         return Err(StoreError::refused(
             "this process was forked after the store was opened; open it again in the child",
@@ -212,7 +219,7 @@ pub(crate) fn check_fork(is_forked: bool) -> Result<(), StoreError> {
     Ok(())
 }
 
-pub(crate) fn overloaded() -> StoreError {
+pub(crate) fn overloaded_error() -> StoreError {
     StoreError::refused(
         "the store is overloaded: too many requests of this process are waiting for it; limit how many tasks acquire \
          locks at once",

@@ -11,12 +11,12 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::{DispatcherInner, Priority, overloaded};
+use super::{DispatcherInner, Priority, overloaded_error};
 use crate::error::StoreError;
 use crate::rt::future::race;
 
 /// The retry delay for an operation that timed out in the queue. It is short because the operation has already waited.
-const REQUEUE_AFTER: Duration = Duration::from_millis(10);
+const RETRY_DELAY_AFTER_QUEUE_TIMEOUT: Duration = Duration::from_millis(10);
 
 tokio::task_local! {
     static CURRENT: Operation;
@@ -58,9 +58,9 @@ impl Operation {
         CURRENT.scope(self, work)
     }
 
-    fn timed_out(&self) -> StoreError {
+    fn queue_timeout_error(&self) -> StoreError {
         if self.dispatcher.succeeded.load(Ordering::Relaxed) > self.succeeded_before {
-            return overloaded().with_retry_after(REQUEUE_AFTER);
+            return overloaded_error().with_retry_after(RETRY_DELAY_AFTER_QUEUE_TIMEOUT);
         }
         StoreError::refused(
             "timed out behind earlier requests that have no response; check whether the store is blocked or overloaded",
@@ -74,15 +74,15 @@ fn with_current<T: Default>(read: impl FnOnce(&Operation) -> T) -> T {
     CURRENT.try_with(read).unwrap_or_default()
 }
 
-pub(super) fn belongs_to(dispatcher: &Arc<DispatcherInner>) -> bool {
+pub(super) fn current_belongs_to(dispatcher: &Arc<DispatcherInner>) -> bool {
     with_current(|operation| Arc::ptr_eq(&operation.dispatcher, dispatcher))
 }
 
 /// Call this before each request. For an operation's first request it waits for a slot. For later requests it only
 /// fails if the caller was cancelled.
-pub(super) async fn admit(slots: &Arc<Semaphore>) -> Result<(), StoreError> {
+pub(super) async fn acquire_slot_or_check_cancelled(slots: &Arc<Semaphore>) -> Result<(), StoreError> {
     if has_slot() {
-        return check_caller();
+        return fail_if_caller_cancelled();
     }
     let slot = wait_in_queue(Arc::clone(slots).acquire_owned()).await?;
     with_current(|operation| {
@@ -113,7 +113,7 @@ pub(super) fn has_started() -> bool {
 }
 
 /// The operation's position in arrival order.
-pub(crate) fn sequence() -> u64 {
+pub(crate) fn current_sequence_number() -> u64 {
     with_current(|operation| operation.sequence)
 }
 
@@ -128,9 +128,9 @@ pub(crate) async fn wait_in_queue<T>(ready: impl Future<Output = T>) -> Result<T
         return Ok(output);
     }
     let cancellation = pin!(async {
-        let Some(mut caller) = Caller::current().0 else { return pending().await };
+        let Some(mut caller) = CallerCancellation::current().0 else { return pending().await };
         caller.changed().await.ok();
-        cancelled()
+        cancelled_error()
     });
     let timeout = pin!(async {
         let Some(deadline) =
@@ -139,7 +139,7 @@ pub(crate) async fn wait_in_queue<T>(ready: impl Future<Output = T>) -> Result<T
             return pending().await;
         };
         sleep_until(deadline).await;
-        CURRENT.with(Operation::timed_out)
+        CURRENT.with(Operation::queue_timeout_error)
     });
     match race(race(cancellation, timeout), ready).await {
         Ok(Ok(error) | Err(error)) => Err(error),
@@ -148,19 +148,19 @@ pub(crate) async fn wait_in_queue<T>(ready: impl Future<Output = T>) -> Result<T
 }
 
 /// Fails if the caller was cancelled. Call it before sending, after any wait for a connection.
-pub(crate) fn check_caller() -> Result<(), StoreError> {
-    Caller::current().check()
+pub(crate) fn fail_if_caller_cancelled() -> Result<(), StoreError> {
+    CallerCancellation::current().fail_if_cancelled()
 }
 
-fn cancelled() -> StoreError {
+fn cancelled_error() -> StoreError {
     StoreError::refused("the request was cancelled before it was sent")
 }
 
 /// A handle that detects whether an operation's caller was cancelled, for another task that sends a request on the
 /// operation's behalf.
-pub(crate) struct Caller(Option<watch::Receiver<()>>);
+pub(crate) struct CallerCancellation(Option<watch::Receiver<()>>);
 
-impl Caller {
+impl CallerCancellation {
     pub(crate) fn current() -> Self {
         // A release is never cancelled, even inside another operation: a multi-key acquisition releases its earlier
         // keys when a later one is busy.
@@ -168,9 +168,9 @@ impl Caller {
         Self(with_current(|operation| operation.caller.clone().filter(|_| !is_release)))
     }
 
-    pub(crate) fn check(&self) -> Result<(), StoreError> {
+    pub(crate) fn fail_if_cancelled(&self) -> Result<(), StoreError> {
         if self.0.as_ref().is_some_and(|caller| caller.has_changed().is_err()) {
-            Err(cancelled())
+            Err(cancelled_error())
         } else {
             Ok(())
         }

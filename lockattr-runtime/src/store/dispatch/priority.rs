@@ -55,29 +55,29 @@ pub(super) struct InFlightGuard {
 
 impl InFlightAcquisitions {
     /// If `priority` is that of an acquisition, counts it as in flight until the returned guard is dropped.
-    pub(super) fn register(&self, priority: Priority) -> Option<InFlightGuard> {
+    pub(super) fn register_if_acquisition(&self, priority: Priority) -> Option<InFlightGuard> {
         let Priority::Acquisition(owner) = priority else { return None };
-        self.owners().entry(owner).or_default().0 += 1;
+        self.lock_owners().entry(owner).or_default().0 += 1;
         Some(InFlightGuard { acquisitions: self.clone(), owner })
     }
 
     /// Waits until this owner has no acquisition in flight.
     pub(super) async fn wait_until_finished(&self, owner: Owner) {
         loop {
-            let ended = self.owners().get(&owner).map(|(_, ended)| Arc::clone(ended).notified_owned());
+            let ended = self.lock_owners().get(&owner).map(|(_, ended)| Arc::clone(ended).notified_owned());
             let Some(ended) = ended else { return };
             ended.await;
         }
     }
 
-    fn owners(&self) -> MutexGuard<'_, InFlightByOwner> {
+    fn lock_owners(&self) -> MutexGuard<'_, InFlightByOwner> {
         self.0.lock()
     }
 }
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        let mut owners = self.acquisitions.owners();
+        let mut owners = self.acquisitions.lock_owners();
         if let Entry::Occupied(mut entry) = owners.entry(self.owner) {
             entry.get_mut().0 -= 1;
             if entry.get().0 == 0 {

@@ -71,7 +71,7 @@ impl<S: Store> FaultStore<S> {
     }
 
     /// Sends one request, injecting the next fault configured for it.
-    async fn send<T, W>(
+    async fn send_with_fault<T, W>(
         &self,
         verb: Verb,
         request: impl Fn(Arc<S>) -> W + Send + Sync + 'static,
@@ -80,7 +80,7 @@ impl<S: Store> FaultStore<S> {
         T: Send + 'static,
         W: Future<Output = Result<T, StoreError>> + Send,
     {
-        let fault = self.faults.next_fault(verb);
+        let fault = self.faults.count_call_and_take_fault(verb);
         let (inner, faults) = (Arc::clone(&self.inner), self.faults.clone());
         let sent = tokio::spawn(async move {
             match fault {
@@ -123,12 +123,12 @@ impl<S: Store> Store for FaultStore<S> {
             supports_rerun_failed retention);
 
     fn supports(&self, feature: Feature) -> bool {
-        !self.faults.hides(feature) && self.inner.supports(feature)
+        !self.faults.is_feature_hidden(feature) && self.inner.supports(feature)
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let lease = lease.clone();
-        self.send(Verb::Acquire, move |inner| {
+        self.send_with_fault(Verb::Acquire, move |inner| {
             let lease = lease.clone();
             async move { inner.acquire(&lease).await }
         })
@@ -142,7 +142,7 @@ impl<S: Store> Store for FaultStore<S> {
             return self.acquire(lease).await;
         }
         let lease = lease.clone();
-        self.send(Verb::Acquire, move |inner| {
+        self.send_with_fault(Verb::Acquire, move |inner| {
             let lease = lease.clone();
             async move { inner.join(&lease, waiting).await }
         })
@@ -150,12 +150,12 @@ impl<S: Store> Store for FaultStore<S> {
     }
 
     fn has_waitlist(&self) -> bool {
-        !self.faults.hides(Feature::Queue) && self.inner.has_waitlist()
+        !self.faults.is_feature_hidden(Feature::Queue) && self.inner.has_waitlist()
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let lease = lease.clone();
-        self.send(Verb::Inspect, move |inner| {
+        self.send_with_fault(Verb::Inspect, move |inner| {
             let lease = lease.clone();
             async move { inner.waitlist(&lease, request).await }
         })
@@ -164,7 +164,7 @@ impl<S: Store> Store for FaultStore<S> {
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let lease = lease.clone();
-        self.send(Verb::Renew, move |inner| {
+        self.send_with_fault(Verb::Renew, move |inner| {
             let lease = lease.clone();
             async move { inner.renew(&lease).await }
         })
@@ -173,7 +173,7 @@ impl<S: Store> Store for FaultStore<S> {
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
         let lease = lease.clone();
-        self.send(Verb::Release, move |inner| {
+        self.send_with_fault(Verb::Release, move |inner| {
             let lease = lease.clone();
             async move { inner.release(&lease, keep).await }
         })
@@ -185,7 +185,7 @@ impl<S: Store> Store for FaultStore<S> {
             return acquire_one_by_one(self, leases).await;
         }
         let leases: Arc<[Lease]> = leases.into();
-        self.send(Verb::Acquire, move |inner| {
+        self.send_with_fault(Verb::Acquire, move |inner| {
             let leases = Arc::clone(&leases);
             async move { inner.acquire_many(&leases).await }
         })
@@ -201,7 +201,7 @@ impl<S: Store> Store for FaultStore<S> {
             return release_one_by_one(self, leases, keep).await;
         }
         let leases: Arc<[Lease]> = leases.into();
-        self.send(Verb::Release, move |inner| {
+        self.send_with_fault(Verb::Release, move |inner| {
             let leases = Arc::clone(&leases);
             async move { inner.release_many(&leases, keep).await }
         })
@@ -210,7 +210,7 @@ impl<S: Store> Store for FaultStore<S> {
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let key: Arc<str> = key.into();
-        self.send(Verb::Inspect, move |inner| {
+        self.send_with_fault(Verb::Inspect, move |inner| {
             let key = Arc::clone(&key);
             async move { inner.inspect(&key).await }
         })
@@ -219,7 +219,7 @@ impl<S: Store> Store for FaultStore<S> {
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
         let (prefix, after): (Arc<str>, Option<Arc<str>>) = (prefix.into(), after.map(Arc::from));
-        self.send(Verb::List, move |inner| {
+        self.send_with_fault(Verb::List, move |inner| {
             let (prefix, after) = (Arc::clone(&prefix), after.clone());
             async move { inner.list(&prefix, after.as_deref(), limit).await }
         })
@@ -228,7 +228,7 @@ impl<S: Store> Store for FaultStore<S> {
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key: Arc<str> = key.into();
-        self.send(Verb::ForceRelease, move |inner| {
+        self.send_with_fault(Verb::ForceRelease, move |inner| {
             let key = Arc::clone(&key);
             async move { inner.force_release(&key, token).await }
         })
@@ -237,7 +237,7 @@ impl<S: Store> Store for FaultStore<S> {
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
         let key: Arc<str> = key.into();
-        self.send(Verb::Reopen, move |inner| {
+        self.send_with_fault(Verb::Reopen, move |inner| {
             let key = Arc::clone(&key);
             async move { inner.reopen(&key, token).await }
         })
@@ -245,15 +245,16 @@ impl<S: Store> Store for FaultStore<S> {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.send(Verb::Collect, move |inner| async move { inner.collect(retention, limit).await }).await
+        self.send_with_fault(Verb::Collect, move |inner| async move { inner.collect(retention, limit).await })
+            .await
     }
 
     fn watch(&self) -> Option<Watch> {
-        if self.faults.hides(Feature::Watch) { None } else { self.inner.watch() }
+        if self.faults.is_feature_hidden(Feature::Watch) { None } else { self.inner.watch() }
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        self.send(Verb::Audit, |inner| async move { inner.audit().await }).await
+        self.send_with_fault(Verb::Audit, |inner| async move { inner.audit().await }).await
     }
 }
 

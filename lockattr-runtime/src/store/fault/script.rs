@@ -124,12 +124,12 @@ impl Faults {
         self.state().late_requests_completed += 1;
     }
 
-    pub(super) fn hides(&self, feature: Feature) -> bool {
+    pub(super) fn is_feature_hidden(&self, feature: Feature) -> bool {
         self.state().hidden_features.contains(&feature)
     }
 
     /// Counts a `verb` request, and returns the fault to inject into it, if any. A queued fault is used up.
-    pub(super) fn next_fault(&self, verb: Verb) -> Option<Fault> {
+    pub(super) fn count_call_and_take_fault(&self, verb: Verb) -> Option<Fault> {
         let mut state = self.state();
         *state.calls.entry(verb).or_default() += 1;
         state

@@ -11,7 +11,7 @@ use crate::time::Moment;
 const MAX_ENTRIES: usize = 1024;
 /// How long the queue stops granting after a request by a waiter that cannot be queued. Such a waiter polls every
 /// second, and would starve if a released key always went straight to the queue.
-const QUEUE_SUSPENSION: Duration = Duration::from_millis(1_500);
+const GRANT_SUSPENSION_TIME: Duration = Duration::from_millis(1_500);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GrantQueue {
@@ -55,14 +55,14 @@ impl GrantQueue {
 
     /// Suspends grants, because a waiter that cannot be queued has requested the key.
     pub(crate) fn suspend(&mut self, now: Moment) {
-        self.suspended_until = now + QUEUE_SUSPENSION;
+        self.suspended_until = now + GRANT_SUSPENSION_TIME;
     }
 
     /// Pops the first unexpired entry, unless grants are suspended.
     pub(crate) fn pop_next(&mut self, now: Moment) -> Option<QueueEntry> {
         let suspended_for = now.until(self.suspended_until);
         // Ignore a suspension that is longer than `suspend` can set: it dates from before the clock went back.
-        if !suspended_for.is_zero() && suspended_for <= QUEUE_SUSPENSION {
+        if !suspended_for.is_zero() && suspended_for <= GRANT_SUSPENSION_TIME {
             return None;
         }
         while let Some(entry) = self.entries.pop_front() {

@@ -46,7 +46,7 @@ impl RecordData {
 
     /// Whether `collect` may delete the record: it has been unused for `retention`, and its `once_per` window has
     /// ended.
-    pub(crate) fn is_idle(&self, retention: Duration, at: ClockReading) -> bool {
+    pub(crate) fn is_collectable(&self, retention: Duration, at: ClockReading) -> bool {
         self.remaining(at.now).is_zero()
             && self.idle_since.saturating_add(retention) <= at.wall
             && self.window_end <= at.wall

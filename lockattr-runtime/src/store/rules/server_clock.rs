@@ -15,8 +15,11 @@ pub(crate) struct ServerClock {
 impl ServerClock {
     /// Adjusts the offset to agree with a response. `date` is the server's time in whole seconds, read at some point
     /// between the local times `sent` and `received`.
-    pub(crate) fn observe(&self, date: SystemTime, sent: SystemTime, received: SystemTime) {
-        let (min, max) = (micros(date) - micros(received), micros(date) + MICROS_PER_SECOND - micros(sent));
+    pub(crate) fn adjust_to_response_date(&self, date: SystemTime, sent: SystemTime, received: SystemTime) {
+        let (min, max) = (
+            unix_micros(date) - unix_micros(received),
+            unix_micros(date) + MICROS_PER_SECOND - unix_micros(sent),
+        );
         // `clamp` would panic if `min > max`, which happens if the local clock was set back during the request.
         let adjust = |offset: i64| Some(offset.min(max).max(min));
         let _ = self.offset_micros.fetch_update(Ordering::Relaxed, Ordering::Relaxed, adjust);
@@ -24,12 +27,12 @@ impl ServerClock {
 
     /// The server's estimated time since 1970. It is not earlier than any `date` that was observed.
     pub(crate) fn now(&self) -> Duration {
-        let now = micros(SystemTime::now()) + self.offset_micros.load(Ordering::Relaxed);
+        let now = unix_micros(SystemTime::now()) + self.offset_micros.load(Ordering::Relaxed);
         Duration::from_micros(now.try_into().unwrap_or_default())
     }
 }
 
-fn micros(time: SystemTime) -> i64 {
+fn unix_micros(time: SystemTime) -> i64 {
     let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     since_1970.as_micros().try_into().unwrap_or_default()
 }
@@ -43,7 +46,7 @@ mod tests {
         let at = |millis| SystemTime::UNIX_EPOCH + Duration::from_millis(millis);
         for (date, offset_millis) in [(10_000, 0), (70_000, 59_400), (2_000, -7_500)] {
             let clock = ServerClock::default();
-            clock.observe(at(date), at(10_500), at(10_600));
+            clock.adjust_to_response_date(at(date), at(10_500), at(10_600));
             assert_eq!(clock.offset_micros.into_inner(), offset_millis * 1000, "{date}");
         }
     }

@@ -177,7 +177,7 @@ impl Broadcast {
         drop(watchers);
         let reader =
             MailboxReceiver { mailbox, release_grant: Box::new(release_grant), fork_guard: ForkGuard::new() };
-        Watch::new(move |cx| reader.poll(cx)).numbered(id).with_handler_slot(inline_handler)
+        Watch::new(move |cx| reader.poll(cx)).numbered(id).with_inline_handler_storage(inline_handler)
     }
 
     pub(crate) fn watchers(&self) -> MutexGuard<'_, Vec<Weak<Mailbox>>> {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 use self::pacing::Pacing;
-use self::place::{RESERVE_INTERVAL, WaitlistHandle};
+use self::place::{RESERVATION_REFRESH_INTERVAL, WaitlistHandle};
 use super::contract::erased::ErasedStore;
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Waiting};
@@ -63,10 +63,10 @@ pub(crate) struct NextPoll {
 
 /// One caller's waitlist entries. Dropping it removes them.
 #[derive(Default)]
-pub(crate) struct WaitlistEntries(Option<Box<State>>);
+pub(crate) struct WaitlistEntries(Option<Box<EntriesInner>>);
 
 #[derive(Default)]
-struct State {
+struct EntriesInner {
     /// One handle per waitlist. The last is for the key that the caller is waiting for; the others keep its position at
     /// its other keys.
     handles: Vec<WaitlistHandle>,
@@ -87,7 +87,7 @@ impl WaitlistEntries {
     /// Keeps the entry for the key that the caller is waiting for, and those whose key index satisfies `is_reserved`.
     /// Removes the others.
     pub(crate) fn retain_reserved(&mut self, is_reserved: impl Fn(usize) -> bool) {
-        if let Some(State { handles, .. }) = self.0.as_deref_mut() {
+        if let Some(EntriesInner { handles, .. }) = self.0.as_deref_mut() {
             let awaited = handles.last().map(|handle| handle.key_index);
             handles.retain(|handle| Some(handle.key_index) == awaited || is_reserved(handle.key_index));
         }
@@ -135,7 +135,7 @@ impl WaitClient {
         if let Some(poll) = &mut response.next_poll
             && entries.0.as_ref().is_some_and(|state| state.handles.len() > 1)
         {
-            poll.after = poll.after.min(RESERVE_INTERVAL);
+            poll.after = poll.after.min(RESERVATION_REFRESH_INTERVAL);
         }
         Ok(response)
     }
@@ -151,7 +151,7 @@ impl WaitClient {
     }
 
     /// Waits until all waitlist entries have been removed.
-    pub(crate) async fn drained(&self) {
+    pub(crate) async fn wait_until_entries_removed(&self) {
         drop(self.entry_permits.acquire_many(MAX_ENTRIES_PER_LOCKER.into()).await);
     }
 
@@ -170,16 +170,16 @@ impl WaitClient {
             let mut start = contended.map(|index| (index, true));
             if start.is_none() {
                 probe = leases.iter().enumerate().find_map(|(index, lease)| {
-                    pacing.reserve_probe(&lease.key, sent).map(|class| (index, class))
+                    pacing.start_waitlist_probe_if_due(&lease.key, sent).map(|class| (index, class))
                 });
                 start = probe.map(|(index, _)| (index, false));
             }
             if let Some((index, is_contended)) = start {
-                entries.0.get_or_insert_default().wait_at(self, leases, params, index, is_contended);
+                entries.0.get_or_insert_default().switch_to_key(self, leases, params, index, is_contended);
             }
         }
         if let Some(state) = &mut entries.0 {
-            let response = state.poll(leases, params).await;
+            let response = state.poll_unless_attempt_is_due(leases, params).await;
             if let Some((_, class)) = probe {
                 self.pacing.lock().record_probe(class, sent, self.env.now());
             }
@@ -192,8 +192,9 @@ impl WaitClient {
             AcquiredMany::Taken { index, remaining, .. }
                 if params.is_front && !leases[index].is_window_used() =>
             {
-                let handle = entries.0.get_or_insert_default().wait_at(self, leases, params, index, true);
-                response.next_poll = handle.map(|handle| handle.on_rejected(remaining, sent));
+                let handle =
+                    entries.0.get_or_insert_default().switch_to_key(self, leases, params, index, true);
+                response.next_poll = handle.map(|handle| handle.next_poll_after_rejection(remaining, sent));
             }
             AcquiredMany::Taken { .. } => entries.leave(),
             _ => {}
@@ -202,10 +203,10 @@ impl WaitClient {
     }
 }
 
-impl State {
+impl EntriesInner {
     /// Makes the key at `index` the one that the caller waits for, and returns its handle. `None` if the locker has
     /// reached its limit of entries.
-    fn wait_at(
+    fn switch_to_key(
         &mut self,
         client: &Arc<WaitClient>,
         leases: &[Lease],
@@ -228,11 +229,15 @@ impl State {
 
     /// Refreshes the entries at the caller's other keys, then polls the waitlist of the key that it is waiting for.
     /// Returns `None` if the caller should attempt to acquire now.
-    async fn poll(&mut self, leases: &[Lease], params: WaitParams) -> Option<JoinResponse> {
+    async fn poll_unless_attempt_is_due(
+        &mut self,
+        leases: &[Lease],
+        params: WaitParams,
+    ) -> Option<JoinResponse> {
         let (handle, earlier) = self.handles.split_last_mut()?;
         for reserved in earlier {
-            reserved.reserve(leases, params, &mut self.arrival).await;
+            reserved.refresh_reservation_if_due(leases, params, &mut self.arrival).await;
         }
-        handle.poll(leases, params, &mut self.arrival).await
+        handle.poll_unless_attempt_is_due(leases, params, &mut self.arrival).await
     }
 }

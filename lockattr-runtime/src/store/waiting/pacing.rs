@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
-use crate::store::contract::waitlist::{GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, WaitlistStatus};
+use crate::store::contract::waitlist::{EVICTION_GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, WaitlistStatus};
 use crate::time::Moment;
 
 pub(super) const MS: Duration = Duration::from_millis(1);
@@ -11,22 +11,22 @@ pub(super) const MS: Duration = Duration::from_millis(1);
 const MIN_POLL_SPACING: Duration = Duration::from_millis(2);
 /// For this long after a key was seen to be contended, a call reads the key's waitlist before it attempts to acquire
 /// it.
-const CONTENTION_TTL: Duration = Duration::from_millis(1_500);
+const REMEMBER_CONTENTION_FOR: Duration = Duration::from_millis(1_500);
 /// A locker spends at most 1/N of its time on probes, which are reads of the waitlist of a key that is not known to be
 /// contended.
-const PROBE_TIME_DIVISOR: u32 = 40;
-const CACHED_KEYS: usize = 256;
+const PROBE_SPACING_IN_ROUND_TRIPS: u32 = 40;
+const KEY_HISTORY_CAPACITY: usize = 256;
 
 /// The minimum interval between the polls of a caller that has waited for `waited`. It is zero for three seconds, and
 /// then grows to its maximum within a minute.
-pub(super) fn backoff(waited: Duration) -> Duration {
+pub(super) fn min_poll_interval_after_waiting(waited: Duration) -> Duration {
     (waited.saturating_sub(Duration::from_secs(3)) / 100).min(MAX_POLL_INTERVAL)
 }
 
 /// The delay after `count` rejected attempts in a row. Its maximum is shorter than a writer's reservation against new
 /// readers, so that the writer retries before the reservation ends.
 pub(super) fn rejection_backoff(count: u32, waited: Duration) -> Duration {
-    (MS * 5 * (1 << count.min(7))).max(backoff(waited) * 4)
+    (MS * 5 * (1 << count.min(7))).max(min_poll_interval_after_waiting(waited) * 4)
 }
 
 /// The time until the next poll, given a `status` that is `elapsed` old.
@@ -61,17 +61,23 @@ struct KeyHistory {
 impl Pacing {
     /// Counts one poll against the locker's rate limit, and returns the delay before it: `interval`, or longer if the
     /// locker is polling for many keys. Short bursts are not delayed, and the added delay is bounded.
-    pub(super) fn reserve_poll(&mut self, interval: Duration, now: Moment) -> Duration {
+    pub(super) fn schedule_rate_limited_poll(&mut self, interval: Duration, now: Moment) -> Duration {
         self.next_poll = (self.next_poll.max(now) + MIN_POLL_SPACING).min(now + MAX_POLL_INTERVAL);
         interval.max(now.until(self.next_poll).saturating_sub(MIN_POLL_SPACING * 32))
     }
 
-    pub(super) fn observe(&mut self, key: &str, status: &WaitlistStatus, is_first_read: bool, now: Moment) {
+    pub(super) fn record_contention(
+        &mut self,
+        key: &str,
+        status: &WaitlistStatus,
+        is_first_read: bool,
+        now: Moment,
+    ) {
         let is_contended = status.other_waiters > 0 || matches!(status.key_state, KeyState::Held { .. });
         // Only a caller's first read may clear the contention. Every waiter finds the key available in the end, which
         // says nothing about what the next call will find.
         if is_contended || is_first_read {
-            self.entry(key).contended_until = if is_contended { now + CONTENTION_TTL } else { now };
+            self.entry(key).contended_until = if is_contended { now + REMEMBER_CONTENTION_FOR } else { now };
         }
     }
 
@@ -82,7 +88,7 @@ impl Pacing {
     pub(super) fn record_release(&mut self, key: &str, held_for: Duration, at: Moment) {
         let class = usize::from(held_for >= MS * 20) + usize::from(held_for >= MS * 500);
         // Keys share cache entries. Do not evict a contended key's entry to record the release of another key.
-        if self.keys.get(hash_and_slot(key).1).is_none_or(|other| other.contended_until <= at)
+        if self.keys.get(hash_and_cache_index(key).1).is_none_or(|other| other.contended_until <= at)
             || self.get(key).is_some()
         {
             self.entry(key).last_release = Some((at, class));
@@ -93,27 +99,28 @@ impl Pacing {
     /// that keeps reacquiring a key may never find it held, and would otherwise not notice its waiters.
     ///
     /// If a probe is due, returns the hold class to pass to [`record_probe`](Self::record_probe).
-    pub(super) fn reserve_probe(&mut self, key: &str, now: Moment) -> Option<usize> {
+    pub(super) fn start_waitlist_probe_if_due(&mut self, key: &str, now: Moment) -> Option<usize> {
         let (released, class) = self.get(key)?.last_release?;
         let next = &mut self.next_probe[class];
-        (now < released + GRACE_PERIOD && *next <= now).then(|| {
-            *next = now + GRACE_PERIOD;
+        (now < released + EVICTION_GRACE_PERIOD && *next <= now).then(|| {
+            *next = now + EVICTION_GRACE_PERIOD;
             class
         })
     }
 
     pub(super) fn record_probe(&mut self, class: usize, sent: Moment, now: Moment) {
-        self.next_probe[class] = sent + (now.since(sent) * PROBE_TIME_DIVISOR).clamp(MS * 10, GRACE_PERIOD);
+        self.next_probe[class] =
+            sent + (now.since(sent) * PROBE_SPACING_IN_ROUND_TRIPS).clamp(MS * 10, EVICTION_GRACE_PERIOD);
     }
 
     fn get(&self, key: &str) -> Option<&KeyHistory> {
-        let (hash, slot) = hash_and_slot(key);
+        let (hash, slot) = hash_and_cache_index(key);
         self.keys.get(slot).filter(|history| history.hash == hash)
     }
 
     fn entry(&mut self, key: &str) -> &mut KeyHistory {
-        let (hash, slot) = hash_and_slot(key);
-        self.keys.resize(CACHED_KEYS, KeyHistory::default());
+        let (hash, slot) = hash_and_cache_index(key);
+        self.keys.resize(KEY_HISTORY_CAPACITY, KeyHistory::default());
         let history = &mut self.keys[slot];
         if history.hash != hash {
             *history = KeyHistory { hash, ..KeyHistory::default() };
@@ -122,7 +129,7 @@ impl Pacing {
     }
 }
 
-fn hash_and_slot(key: &str) -> (u64, usize) {
+fn hash_and_cache_index(key: &str) -> (u64, usize) {
     let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
     (hash, usize::from(hash.to_le_bytes()[0]))
 }

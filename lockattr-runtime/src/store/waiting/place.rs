@@ -13,7 +13,7 @@ use super::{JoinResponse, NextPoll, WaitClient, WaitParams};
 use crate::lease::{AcquiredMany, Lease, Mode};
 use crate::rt::future::run_until_cancelled;
 use crate::store::contract::waitlist::{
-    GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, WaiterId, WaitlistRequest, WaitlistStatus,
+    EVICTION_GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, WaiterId, WaitlistRequest, WaitlistStatus,
 };
 use crate::time::Moment;
 
@@ -21,8 +21,8 @@ use crate::time::Moment;
 const REFRESH_INTERVAL: Duration = Duration::from_millis(300);
 /// How often a multi-key caller refreshes its entry at one key while it waits for another. This must be frequent: the
 /// entry lasts for [`EVICTION_GRACE_PERIOD`], and a refresh extends it only in the second half of that time.
-pub(super) const RESERVE_INTERVAL: Duration = Duration::from_millis(100);
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const RESERVATION_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+const ENTRY_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to a waitlist entry. Dropping it removes the entry in the background.
 pub(super) struct WaitlistHandle {
@@ -76,7 +76,7 @@ impl WaitlistHandle {
 
     /// Polls the waitlist, and returns a "key is held" response if the caller must keep waiting. Returns `None` if the
     /// caller should attempt to acquire now.
-    pub(super) async fn poll(
+    pub(super) async fn poll_unless_attempt_is_due(
         &mut self,
         leases: &[Lease],
         params: WaitParams,
@@ -92,7 +92,7 @@ impl WaitlistHandle {
         if std::mem::take(&mut self.last_request_failed) || is_first && is_cheap && !self.needs_refresh() {
             return None;
         }
-        let status = self.read(leases, params, arrival).await?;
+        let status = self.add_or_refresh_entry(leases, params, arrival).await?;
         if status.should_attempt {
             self.rejections += 1;
             return None;
@@ -109,7 +109,7 @@ impl WaitlistHandle {
 
     /// Sends a waitlist request that adds or refreshes the entry, and returns the response. `None` if the request
     /// fails.
-    pub(super) async fn read(
+    pub(super) async fn add_or_refresh_entry(
         &mut self,
         leases: &[Lease],
         params: WaitParams,
@@ -133,8 +133,8 @@ impl WaitlistHandle {
         (self.entry_may_exist, self.last_request_failed) = (existed || status.arrival.is_some(), false);
         *arrival = status.arrival.or(*arrival);
         let now = client.env.now();
-        client.pacing.lock().observe(&self.lease.key, &status, self.status.is_none(), now);
-        self.update_suspect(&status, now);
+        client.pacing.lock().record_contention(&self.lease.key, &status, self.status.is_none(), now);
+        self.update_suspected_dead_waiter(&status, now);
         self.status = Some((status.clone(), now));
         Some(status)
     }
@@ -143,12 +143,17 @@ impl WaitlistHandle {
     ///
     /// The entry is given a short expiry. Other waiters assume that a first waiter which leaves its key unused is dead,
     /// and evict it, unless its entry expires within the grace period anyway.
-    pub(super) async fn reserve(&mut self, leases: &[Lease], params: WaitParams, arrival: &mut Option<u64>) {
+    pub(super) async fn refresh_reservation_if_due(
+        &mut self,
+        leases: &[Lease],
+        params: WaitParams,
+        arrival: &mut Option<u64>,
+    ) {
         let now = self.client.env.now();
-        if self.status.as_ref().is_none_or(|(_, at)| now.since(*at) >= RESERVE_INTERVAL) {
-            self.read(
+        if self.status.as_ref().is_none_or(|(_, at)| now.since(*at) >= RESERVATION_REFRESH_INTERVAL) {
+            self.add_or_refresh_entry(
                 leases,
-                WaitParams { deadline: params.deadline.min(now + GRACE_PERIOD), ..params },
+                WaitParams { deadline: params.deadline.min(now + EVICTION_GRACE_PERIOD), ..params },
                 arrival,
             )
             .await;
@@ -156,12 +161,13 @@ impl WaitlistHandle {
     }
 
     /// Schedules the next poll after an attempt found the key unavailable for `remaining`.
-    pub(super) fn on_rejected(&mut self, remaining: Duration, sent: Moment) -> NextPoll {
+    pub(super) fn next_poll_after_rejection(&mut self, remaining: Duration, sent: Moment) -> NextPoll {
         let waited = self.client.env.now().since(self.started);
         // One rejection calls for a backoff only after a long wait for a held key. If the list showed the key as
         // available, the attempt has probably just lost a race.
         let is_long_wait_for_held_key = |status: &WaitlistStatus| {
-            matches!(status.key_state, KeyState::Held { .. }) && !pacing::backoff(waited).is_zero()
+            matches!(status.key_state, KeyState::Held { .. })
+                && !pacing::min_poll_interval_after_waiting(waited).is_zero()
         };
         let after = match &self.status {
             _ if self.last_request_failed => pacing::rejection_backoff(1, waited),
@@ -187,7 +193,7 @@ impl WaitlistHandle {
     /// Starts to suspect that the first waiter has crashed if it leaves the key available, or if the key was granted to
     /// someone else while it stayed first. Without the second check, callers that have no entry could keep the key busy
     /// and hide a dead waiter indefinitely.
-    fn update_suspect(&mut self, status: &WaitlistStatus, now: Moment) {
+    fn update_suspected_dead_waiter(&mut self, status: &WaitlistStatus, now: Moment) {
         let first = status.first_waiter.map(|(id, _)| id);
         let before =
             self.status.as_ref().filter(|(before, _)| before.first_waiter.map(|(id, _)| id) == first);
@@ -210,13 +216,14 @@ impl WaitlistHandle {
         // latency grows, to relieve a slow store.
         let latency = now.since(sent);
         let relief = (latency * status.waiters_ahead.saturating_sub(2)).min(MAX_POLL_INTERVAL);
-        let mut after = interval.saturating_sub(latency).max(relief).max(pacing::backoff(waited));
+        let mut after =
+            interval.saturating_sub(latency).max(relief).max(pacing::min_poll_interval_after_waiting(waited));
         // Readers do not wait for each other, so they would all poll at the first waiter's fast rate. Slow them down.
         if self.lease.mode == Mode::Shared {
             after = after.max(MS * 20);
         }
-        after = self.client.pacing.lock().reserve_poll(after, now);
-        if !remaining.is_zero() && pacing::backoff(waited) < MAX_POLL_INTERVAL {
+        after = self.client.pacing.lock().schedule_rate_limited_poll(after, now);
+        if !remaining.is_zero() && pacing::min_poll_interval_after_waiting(waited) < MAX_POLL_INTERVAL {
             after = after.min(remaining);
         }
         if let (KeyState::Available { idle }, Some((_, expires_in))) =
@@ -242,7 +249,7 @@ impl Drop for WaitlistHandle {
         let (client, lease) = (Arc::clone(&self.client), self.lease.clone());
         let request = WaitlistRequest { is_cleanup: true, ..WaitlistRequest::new(self.id, Duration::ZERO) };
         self.client.env.spawn(Box::pin(async move {
-            let timeout = client.env.sleep_until(client.env.now() + CLEANUP_TIMEOUT);
+            let timeout = client.env.sleep_until(client.env.now() + ENTRY_REMOVAL_TIMEOUT);
             // If the removal fails, the entry expires by itself.
             run_until_cancelled(timeout, pin!(client.store.waitlist(&lease, request))).await;
             drop(permit);

@@ -27,14 +27,14 @@ pub(super) struct RecordClock {
 }
 
 impl RecordClock {
-    pub(super) fn time_at(self, moment: Moment) -> Moment {
+    pub(super) fn record_time_at(self, moment: Moment) -> Moment {
         self.base + moment.since(self.since)
     }
 }
 
 /// The version of a record that this process saw last.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Observation {
+pub(super) struct LastSeenVersion {
     stamp: Uuid,
     pub(super) clock: RecordClock,
     /// Whether this process wrote this version. If so, `clock` started before the write and not at the first read, so
@@ -55,7 +55,7 @@ pub(super) struct PendingWrite {
 
 #[derive(Debug)]
 struct CacheEntry<V> {
-    observation: Option<Observation>,
+    observation: Option<LastSeenVersion>,
     /// Writes whose outcome is unknown.
     pending_writes: Vec<PendingWrite>,
     /// What this process wrote last, and its version.
@@ -110,11 +110,11 @@ impl<V: Clone> RecordCache<V> {
 
     /// Notes that `stored` was read from the key at the local time `moment`. Returns what is known about this version
     /// of the record, including its clock.
-    pub(super) fn observe(&self, key: &str, stored: &StoredRecord, moment: Moment) -> Observation {
+    pub(super) fn record_read(&self, key: &str, stored: &StoredRecord, moment: Moment) -> LastSeenVersion {
         self.with_entry(key, |entry| {
             let stamp = stored.stamp;
             let ours = entry.pending_writes.iter().find(|pending| pending.stamp == stamp);
-            let first = Observation {
+            let first = LastSeenVersion {
                 stamp,
                 clock: RecordClock { base: stored.at, since: moment },
                 is_own_write: false,
@@ -122,10 +122,10 @@ impl<V: Clone> RecordCache<V> {
             };
             let observation = match (ours, entry.observation) {
                 (Some(ours), _) => {
-                    Observation { clock: ours.clock, is_own_write: true, is_first_read: false, ..first }
+                    LastSeenVersion { clock: ours.clock, is_own_write: true, is_first_read: false, ..first }
                 }
                 (None, Some(observation)) if observation.stamp == stamp => {
-                    Observation { is_first_read: false, ..observation }
+                    LastSeenVersion { is_first_read: false, ..observation }
                 }
                 _ => first,
             };
@@ -143,7 +143,7 @@ impl<V: Clone> RecordCache<V> {
     }
 
     /// Moves the record's clock forward, after the store showed that more time has passed than this process observed.
-    pub(super) fn advance_clock(&self, key: &str, stamp: Uuid, clock: RecordClock) {
+    pub(super) fn advance_record_clock(&self, key: &str, stamp: Uuid, clock: RecordClock) {
         self.with_entry(key, |entry| {
             // Another thread may have seen a newer record meanwhile.
             if let Some(observation) =
@@ -156,7 +156,7 @@ impl<V: Clone> RecordCache<V> {
 
     /// Returns whether the key's timer cell is due for a check, and if so records the check. This returns `true` at
     /// most once per `interval` for a key.
-    pub(super) fn claim_timer_check(&self, key: &str, now: Moment, interval: Duration) -> bool {
+    pub(super) fn start_timer_check_if_due(&self, key: &str, now: Moment, interval: Duration) -> bool {
         self.with_entry(key, |entry| {
             let is_due = entry.last_timer_check.is_none_or(|last| now.since(last) >= interval);
             if is_due {
@@ -171,10 +171,16 @@ impl<V: Clone> RecordCache<V> {
         self.with_entry(key, |entry| entry.pending_writes.push(write));
     }
 
-    pub(super) fn write_succeeded(&self, key: &str, write: PendingWrite, record: RecordData, version: V) {
+    pub(super) fn record_write_success(
+        &self,
+        key: &str,
+        write: PendingWrite,
+        record: RecordData,
+        version: V,
+    ) {
         self.with_entry(key, |entry| {
             entry.pending_writes.retain(|pending| pending.replaces == write.stamp);
-            entry.observation = Some(Observation {
+            entry.observation = Some(LastSeenVersion {
                 stamp: write.stamp,
                 clock: write.clock,
                 is_own_write: true,
@@ -185,7 +191,7 @@ impl<V: Clone> RecordCache<V> {
     }
 
     /// Records that the write definitely had no effect.
-    pub(super) fn write_failed(&self, key: &str, write: PendingWrite) {
+    pub(super) fn record_write_failure(&self, key: &str, write: PendingWrite) {
         self.with_entry(key, |entry| {
             entry.pending_writes.retain(|pending| pending.stamp != write.stamp);
             (entry.last_written, entry.is_contended) = (None, true);
@@ -199,7 +205,7 @@ impl<V: Clone> RecordCache<V> {
 
     /// The record that this process last wrote to the key, with its version. `None` if another process has probably
     /// changed it since.
-    pub(super) fn last_write(&self, key: &str) -> Option<(RecordData, V, Observation)> {
+    pub(super) fn last_write_if_likely_current(&self, key: &str) -> Option<(RecordData, V, LastSeenVersion)> {
         self.with_entry(key, |entry| {
             let (record, version) = entry.last_written.as_ref()?;
             // Other processes rarely write a held key. If the key is free and contended, one has probably acquired it.
@@ -209,7 +215,7 @@ impl<V: Clone> RecordCache<V> {
     }
 }
 
-impl Observation {
+impl LastSeenVersion {
     pub(super) const fn stamp(&self) -> Uuid {
         self.stamp
     }

@@ -24,7 +24,7 @@ use crate::time::Moment;
 
 const MAGIC: &str = "lockattr";
 const FORMAT_VERSION: &str = "1";
-const MISSING: &str = "-";
+const NONE_PLACEHOLDER: &str = "-";
 const FIELDS_BEFORE_HOST: usize = 14;
 
 /// A record, with the metadata of its last write.
@@ -39,9 +39,10 @@ pub(crate) struct StoredRecord {
 
 pub(crate) fn encode(stored: &StoredRecord) -> Vec<u8> {
     let StoredRecord { stamp, at, record } = stored;
-    let owner =
-        |owner: Option<Owner>| owner.map_or(MISSING.to_owned(), |owner| owner.as_uuid().simple().to_string());
-    let expires = record.expires.map_or(MISSING.to_owned(), |end| end.as_nanos().to_string());
+    let owner = |owner: Option<Owner>| {
+        owner.map_or(NONE_PLACEHOLDER.to_owned(), |owner| owner.as_uuid().simple().to_string())
+    };
+    let expires = record.expires.map_or(NONE_PLACEHOLDER.to_owned(), |end| end.as_nanos().to_string());
     let [ttl, granted_wall, window_end, idle_since] =
         [record.ttl, record.granted_wall, record.window_end, record.idle_since]
             .map(|span| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX));
@@ -106,7 +107,7 @@ fn parse_fields(text: &str) -> Option<StoredRecord> {
         return None;
     };
     let id = |word| match word {
-        MISSING => Some(None),
+        NONE_PLACEHOLDER => Some(None),
         word => Uuid::try_parse(word).ok().map(|id| Some(Owner::from_uuid(id))),
     };
     let moment = |word: &str| word.parse().ok().map(Moment::from_nanos);
@@ -115,7 +116,7 @@ fn parse_fields(text: &str) -> Option<StoredRecord> {
         owner: id(owner)?,
         last_owner: id(last)?,
         token: token.parse().ok()?,
-        expires: if expires == MISSING { None } else { Some(moment(expires)?) },
+        expires: if expires == NONE_PLACEHOLDER { None } else { Some(moment(expires)?) },
         ttl: span(ttl)?,
         granted: moment(granted)?,
         granted_wall: span(wall)?,

@@ -25,9 +25,9 @@ use crate::lease::{Holder, RecordState};
 use crate::store::contract::{Audit, TtlRange, Watch};
 
 /// The tracing target of warnings that explain a skipped or repeated job. The CLI prints them.
-const OPERATOR_TARGET: &str = "lockattr_runtime::store::operator";
+const OPERATOR_LOG_TARGET: &str = "lockattr_runtime::store::operator";
 
-pub(crate) type Page<V> = Vec<(String, Cell<V>)>;
+pub(crate) type ScanPage<V> = Vec<(String, Cell<V>)>;
 
 /// A key-value store with compare-and-swap, which [`CellStore`] turns into a [`Store`](crate::store::Store).
 ///

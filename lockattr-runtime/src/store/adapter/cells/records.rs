@@ -11,25 +11,27 @@ use uuid::Uuid;
 
 use super::cache::{PendingWrite, RecordCache, RecordClock};
 use super::format::{self, StoredRecord};
-use super::{Cell, Cells, Change, OPERATOR_TARGET, timer};
+use super::{Cell, Cells, Change, OPERATOR_LOG_TARGET, timer};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Released, Renewed};
-use crate::store::adapter::cas::{CasBackend, CasResult, FastAcquire, Snapshot, StripedMutex};
+use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, StripedMutex};
 use crate::store::rules::clock::{self, ClockReading};
 use crate::store::rules::group::{self, aging};
-use crate::store::rules::ops::{self, Acquire, DependsOn, Event, MAX_CLOCK_SKEW, Release, Renew, Rule};
+use crate::store::rules::ops::{
+    self, Acquire, Event, MAX_CLOCK_SKEW, Release, Renew, ResponseDependsOn, Rule,
+};
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// If the wall clock shows that a minimum hold ended this long ago, the hold is treated as over even though its marker
 /// still exists. With less clock skew than this, the server ends the hold first, by removing the marker.
-const MARKER_GRACE: Duration = Duration::from_secs(5);
+const MAX_MARKER_LAG_AFTER_MIN_HOLD: Duration = Duration::from_secs(5);
 /// A warning is logged if the last `once_per` grant is dated further than this in the future, which shows clock skew
 /// between clients.
-const MAX_SKEW: Duration = Duration::from_secs(5);
+const CLOCK_SKEW_WARNING_THRESHOLD: Duration = Duration::from_secs(5);
 /// A cap on how long ago the wall clock may claim that a lease ended. Without it, a clock that is decades off would
 /// overflow the record's time.
-const MAX_OVERDUE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const MAX_ASSUMED_TIME_SINCE_EXPIRY: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// What all clones of a store share.
 pub(super) struct CellStoreInner<C: Cells> {
@@ -75,13 +77,16 @@ impl<C: Cells> CellStoreInner<C> {
     }
 
     /// Reads a record, and writes nothing.
-    pub(super) async fn peek(&self, key: &str) -> Result<Snapshot<RecordVersion<C::Version>>, StoreError> {
+    pub(super) async fn read_without_writing(
+        &self,
+        key: &str,
+    ) -> Result<Snapshot<RecordVersion<C::Version>>, StoreError> {
         let cell = self.cells.read(key).await?;
-        self.snapshot(key, cell)
+        self.decode_and_cache_snapshot(key, cell)
     }
 
     /// Decodes `cell`, which was read before this call, and computes the record's current time.
-    pub(super) fn snapshot(
+    pub(super) fn decode_and_cache_snapshot(
         &self,
         key: &str,
         cell: Cell<C::Version>,
@@ -89,20 +94,21 @@ impl<C: Cells> CellStoreInner<C> {
         let Cell { bytes, version, age, is_marked, .. } = cell;
         let stored = format::decode(&bytes)?;
         let read = self.clock.read();
-        let observation = self.cache.observe(key, &stored, read.now);
+        let observation = self.cache.record_read(key, &stored, read.now);
         if observation.is_first_read {
             self.warn_of_future_grant(&stored.record, read.wall);
         }
-        let watched = observation.clock.time_at(read.now);
+        let watched = observation.clock.record_time_at(read.now);
         let aged = stored.at + age.unwrap_or_default();
-        let ended = known_end_time(&stored, read.wall, age, is_marked, observation.is_first_read);
+        let ended =
+            record_time_if_known_expired(&stored, read.wall, age, is_marked, observation.is_first_read);
         let now = watched.max(aged).max(ended.unwrap_or_default());
         let StoredRecord { stamp, at: written_at, mut record } = stored;
         if now > watched {
-            self.cache.advance_clock(key, stamp, RecordClock { base: now, since: read.now });
+            self.cache.advance_record_clock(key, stamp, RecordClock { base: now, since: read.now });
         }
         let at = ClockReading { now, wall: effective_wall_time(read.wall, &record) };
-        let has_pruned_holds = aging::prune_min_holds(&mut record, ClockReading { now, ..read });
+        let has_pruned_holds = aging::remove_expired_min_holds(&mut record, ClockReading { now, ..read });
         let version = RecordVersion {
             cell_version: version,
             stamp,
@@ -116,9 +122,9 @@ impl<C: Cells> CellStoreInner<C> {
 
     fn warn_of_future_grant(&self, record: &RecordData, wall: Duration) {
         let ahead = record.granted_wall.saturating_sub(wall);
-        if ahead > MAX_SKEW && record.window_end > record.granted_wall {
+        if ahead > CLOCK_SKEW_WARNING_THRESHOLD && record.window_end > record.granted_wall {
             tracing::warn!(
-                target: OPERATOR_TARGET,
+                target: OPERATOR_LOG_TARGET,
                 store = self.cells.name(),
                 "the last `once_per` run is dated {}s in the future, so the job may repeat or be skipped; synchronize the \
                  clocks of all hosts",
@@ -135,7 +141,7 @@ impl<C: Cells> CellStoreInner<C> {
     ) -> Result<Snapshot<RecordVersion<C::Version>>, StoreError> {
         let StoredRecord { stamp, at, record } = format::decode(&cell.bytes)?;
         if record.expires.is_some() {
-            return self.snapshot(key, cell);
+            return self.decode_and_cache_snapshot(key, cell);
         }
         let read = self.clock.read();
         let version = RecordVersion {
@@ -155,10 +161,10 @@ impl<C: Cells> CellStoreInner<C> {
 
     /// The record as this process last wrote it, if it is probably unchanged.
     fn cached_snapshot(&self, key: &str) -> Option<Snapshot<RecordVersion<C::Version>>> {
-        let (record, cell_version, observation) = self.cache.last_write(key)?;
+        let (record, cell_version, observation) = self.cache.last_write_if_likely_current(key)?;
         let read = self.clock.read();
         let at = ClockReading {
-            now: observation.clock.time_at(read.now),
+            now: observation.clock.record_time_at(read.now),
             wall: effective_wall_time(read.wall, &record),
         };
         let version = RecordVersion {
@@ -191,7 +197,7 @@ impl<C: Cells> CellStoreInner<C> {
     }
 
     /// Deletes a record if it is unchanged since `snapshot`.
-    pub(super) async fn remove(
+    pub(super) async fn remove_if_unchanged(
         &self,
         key: &str,
         snapshot: &Snapshot<RecordVersion<C::Version>>,
@@ -203,7 +209,7 @@ impl<C: Cells> CellStoreInner<C> {
 
 /// If the marker or the wall clock shows that all of the record's leases and minimum holds have ended, returns the time
 /// that the record's clock must therefore have reached.
-fn known_end_time(
+fn record_time_if_known_expired(
     stored: &StoredRecord,
     wall: Duration,
     age: Option<Duration>,
@@ -218,11 +224,13 @@ fn known_end_time(
     match is_marked {
         // The marker is gone, but the server does not report since when. Estimate that by the wall clock, or the lock
         // delay would restart in each new process.
-        Some(false) if is_first_read => Some(end + overdue.unwrap_or_default().min(MAX_OVERDUE)),
+        Some(false) if is_first_read => {
+            Some(end + overdue.unwrap_or_default().min(MAX_ASSUMED_TIME_SINCE_EXPIRY))
+        }
         Some(false) => Some(end),
         // The marker still exists, but it may last much too long: etcd restarts all its leases at each election. So let
         // the wall clock end a minimum hold.
-        Some(true) => (overdue? >= MARKER_GRACE && has_no_holder(record)).then_some(end),
+        Some(true) => (overdue? >= MAX_MARKER_LAG_AFTER_MIN_HOLD && has_no_holder(record)).then_some(end),
         None => (overdue.is_some() && has_no_holder(record)).then_some(end),
     }
 }
@@ -247,8 +255,8 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {
-        let snapshot = self.snapshot(key, self.read_and_restore_timing(key).await?)?;
-        Ok(self.check_timer_if_due(key, snapshot).await)
+        let snapshot = self.decode_and_cache_snapshot(key, self.read_and_restore_timing(key).await?)?;
+        Ok(self.apply_or_start_timer_if_due(key, snapshot).await)
     }
 
     async fn replace(
@@ -263,7 +271,7 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
             // The key was never granted. Write a record anyway, so that a late request hits a version conflict.
             record.idle_since = snapshot.at.wall;
         }
-        let (stamp, at) = timer::next_stamp(snapshot, after);
+        let (stamp, at) = timer::stamp_and_time_for_write(snapshot, after);
         let clock = RecordClock { base: at, since: snapshot.version.read_time };
         let write = PendingWrite { stamp, replaces: snapshot.version.stamp, clock };
         let stored = StoredRecord { stamp, at: clock.base, record };
@@ -273,53 +281,61 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
         self.cache.begin_write(key, write);
         match self.cells.replace(key, &snapshot.version.cell_version, change).await {
             Ok(Some(version)) => {
-                self.cache.write_succeeded(key, write, stored.record, version);
+                self.cache.record_write_success(key, write, stored.record, version);
                 Ok(CasResult::Written)
             }
             Ok(None) => {
-                self.cache.write_failed(key, write);
+                self.cache.record_write_failure(key, write);
                 Ok(CasResult::Conflict)
             }
             Err(error) => {
                 if !error.is_unknown() {
-                    self.cache.write_failed(key, write);
+                    self.cache.record_write_failure(key, write);
                 }
                 Err(error)
             }
         }
     }
 
-    fn must_write(&self, key: &str, snapshot: &Snapshot<Self::Version>, depends_on: DependsOn) -> bool {
+    fn must_write_unchanged_record(
+        &self,
+        key: &str,
+        snapshot: &Snapshot<Self::Version>,
+        depends_on: ResponseDependsOn,
+    ) -> bool {
         match depends_on {
             // Store the removal of expired minimum holds. That shortens the marker, so that a crashed holder's key is
             // freed on time. A live holder is unaffected.
             _ if snapshot.version.has_pruned_holds => true,
-            DependsOn::Record => false,
+            ResponseDependsOn::Record => false,
             // A lease's remaining time is reliable only if this process wrote the record. For a group it never is,
             // because the key's timer cell may have counted more time than the record shows.
-            DependsOn::Clock => {
+            ResponseDependsOn::Clock => {
                 !snapshot.version.is_timed_from_write
                     || aging::holder_times(&snapshot.record, snapshot.at.now).is_some()
             }
-            DependsOn::NoPendingWrite => self.cache.has_pending_write(key, snapshot.version.stamp),
+            ResponseDependsOn::NoPendingWrite => self.cache.has_pending_write(key, snapshot.version.stamp),
         }
     }
 
-    async fn try_acquire(&self, lease: &Lease) -> Result<FastAcquire<Self::Version>, StoreError> {
+    async fn acquire_fast_path(
+        &self,
+        lease: &Lease,
+    ) -> Result<FastPathAcquireResult<Self::Version>, StoreError> {
         match self.apply_from_cache(&lease.key, Acquire(lease)).await? {
             Some(granted @ Acquired::Granted { .. }) => Ok(Ok(granted)),
             _ => Ok(Err(None)),
         }
     }
 
-    async fn try_renew(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
+    async fn renew_fast_path(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
         match self.apply_from_cache(&lease.key, Renew(lease)).await? {
             Some(Renewed::Renewed { remaining }) => Ok(Some(remaining)),
             _ => Ok(None),
         }
     }
 
-    async fn try_release(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
+    async fn release_fast_path(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
         let response = self.apply_from_cache(&lease.key, Release(lease, None)).await?;
         Ok(response.filter(|response| *response == Released::Released))
     }

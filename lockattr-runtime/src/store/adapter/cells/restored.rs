@@ -6,7 +6,7 @@
 //! Invariant: the bytes stay the same, so a live holder keeps its lease, and the new count starts after its last renewal.
 
 use super::records::CellStoreInner;
-use super::{Cell, Cells, Change, OPERATOR_TARGET, format};
+use super::{Cell, Cells, Change, OPERATOR_LOG_TARGET, format};
 use crate::error::StoreError;
 
 impl<C: Cells> CellStoreInner<C> {
@@ -22,7 +22,7 @@ impl<C: Cells> CellStoreInner<C> {
             cell.version = version;
             self.restored_warning.call_once(|| {
                 tracing::warn!(
-                    target: OPERATOR_TARGET,
+                    target: OPERATOR_LOG_TARGET,
                     store = self.cells.name(),
                     "a lock record was restored or copied without its age; unless it is renewed, it expires in {span:.0?}"
                 );

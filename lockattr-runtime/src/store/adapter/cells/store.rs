@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::records::CellStoreInner;
-use super::{Cells, Page};
+use super::{Cells, ScanPage};
 use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Record, RecordState, Released, Renewed,
@@ -19,7 +19,7 @@ use crate::store::dispatch::{Dispatcher, Priority};
 use crate::store::rules::clock::Clock;
 
 /// How many records one request reads.
-const PAGE_SIZE: usize = 1000;
+const SCAN_PAGE_SIZE: usize = 1000;
 
 /// An adapter that implements [`Store`] on top of [`Cells`].
 ///
@@ -96,8 +96,8 @@ impl<C: Cells> CellStore<C> {
         &self,
         prefix: &str,
         after: Option<&str>,
-    ) -> Result<(Page<C::Version>, bool), StoreError> {
-        let mut page = self.cells().scan(prefix, after, PAGE_SIZE).await?;
+    ) -> Result<(ScanPage<C::Version>, bool), StoreError> {
+        let mut page = self.cells().scan(prefix, after, SCAN_PAGE_SIZE).await?;
         if self.cells().scans_in_order() {
             // A server may return fewer keys than requested, so only an empty page is the last.
             let is_last = page.is_empty();
@@ -182,7 +182,7 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        let snapshot = self.inner.peek(key).await?;
+        let snapshot = self.inner.read_without_writing(key).await?;
         // A key that was requested but never granted has no token.
         Ok((snapshot.record.token > 0).then(|| snapshot.record.to_record(key.into(), snapshot.at)))
     }
@@ -237,8 +237,8 @@ impl<C: Cells> Store for CellStore<C> {
                 // Skip unrelated data that other applications keep in the same store.
                 let Ok(snapshot) = self.inner.snapshot_from_scan(&key, cell) else { continue };
                 if removed < limit
-                    && snapshot.record.is_idle(retention, snapshot.at)
-                    && self.inner.remove(&key, &snapshot).await?
+                    && snapshot.record.is_collectable(retention, snapshot.at)
+                    && self.inner.remove_if_unchanged(&key, &snapshot).await?
                 {
                     removed += 1;
                 }

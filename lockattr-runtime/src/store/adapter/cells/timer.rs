@@ -24,16 +24,16 @@ use crate::key::truncate;
 use crate::lease::Holder;
 use crate::store::adapter::cas::{CasBackend as _, CasResult, Snapshot};
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::group::aging::{self, HolderTimes};
+use crate::store::rules::group::aging::{self, HolderRenewalTimes};
 use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// A timer cell's name starts with up to this many bytes of its lock's key, so that access permissions on a key prefix
 /// cover both cells.
-const PREFIX_BYTES: usize = 300;
+const MAX_KEY_BYTES_IN_TIMER_NAME: usize = 300;
 /// How many times to try writing a timer's elapsed time to a contended record. A later request tries again.
-const MAX_ATTEMPTS: usize = 8;
+const MAX_RECORD_WRITE_ATTEMPTS: usize = 8;
 
 type CellSnapshot<C> = Snapshot<RecordVersion<<C as Cells>::Version>>;
 
@@ -43,13 +43,16 @@ fn stamp_series(stamp: Uuid) -> u64 {
     stamp.as_u64_pair().0
 }
 
-fn next_in_series(stamp: Uuid) -> Uuid {
+fn new_stamp_in_same_series(stamp: Uuid) -> Uuid {
     Uuid::from_u64_pair(stamp_series(stamp), Uuid::new_v4().as_u64_pair().1)
 }
 
 /// Chooses the stamp (unique ID) for the write that replaces `snapshot` with `after`, and the time on the record's
 /// clock to store with it.
-pub(super) fn next_stamp<V>(snapshot: &Snapshot<RecordVersion<V>>, after: &RecordData) -> (Uuid, Moment) {
+pub(super) fn stamp_and_time_for_write<V>(
+    snapshot: &Snapshot<RecordVersion<V>>,
+    after: &RecordData,
+) -> (Uuid, Moment) {
     let now = snapshot.at.now;
     if aging::holder_times(after, now).is_none() {
         return (Uuid::new_v4(), now);
@@ -57,17 +60,17 @@ pub(super) fn next_stamp<V>(snapshot: &Snapshot<RecordVersion<V>>, after: &Recor
     // Continue the stamp series only if the group changed. A write that leaves the group as it is may confirm a
     // member's lease without recording whose, so it must invalidate the timer.
     let continues = !snapshot.version.stamp.is_nil() && after.holder != snapshot.record.holder;
-    let stamp = if continues { next_in_series(snapshot.version.stamp) } else { Uuid::new_v4() };
+    let stamp = if continues { new_stamp_in_same_series(snapshot.version.stamp) } else { Uuid::new_v4() };
     // Add a nanosecond, so that the renewals in this write are strictly earlier than those in any later write.
     (stamp, now + Duration::from_nanos(1))
 }
 
 fn timer_key(key: &str) -> String {
-    let prefix = truncate(key, PREFIX_BYTES);
+    let prefix = truncate(key, MAX_KEY_BYTES_IN_TIMER_NAME);
     format!("{prefix}:timer:{}", HEXLOWER.encode(&Sha256::digest(key)[..16]))
 }
 
-struct Timer<V> {
+struct GroupExpiryTimer<V> {
     version: V,
     /// The ID of the timer's write. It is in the same [`stamp_series`] as the lock record was when the timer started.
     stamp: Uuid,
@@ -78,10 +81,13 @@ struct Timer<V> {
     elapsed: Duration,
 }
 
-impl<V> Timer<V> {
+impl<V> GroupExpiryTimer<V> {
     /// The renewal times of the record's holders, if this timer is still valid for the record and some holder has not
     /// renewed since it started.
-    fn stale_holders(&self, snapshot: &Snapshot<RecordVersion<V>>) -> Option<HolderTimes> {
+    fn holder_times_if_any_unrenewed(
+        &self,
+        snapshot: &Snapshot<RecordVersion<V>>,
+    ) -> Option<HolderRenewalTimes> {
         let is_valid = stamp_series(self.stamp) == stamp_series(snapshot.version.stamp)
             && self.start <= snapshot.version.written_at;
         aging::holder_times(&snapshot.record, snapshot.at.now)
@@ -92,7 +98,7 @@ impl<V> Timer<V> {
 impl<C: Cells> CellStoreInner<C> {
     /// Checks the key's timer cell, at most twice per TTL: applies its elapsed time to the record, or starts it.
     /// Returns the record as it is afterwards.
-    pub(super) async fn check_timer_if_due(
+    pub(super) async fn apply_or_start_timer_if_due(
         &self,
         key: &str,
         mut snapshot: CellSnapshot<C>,
@@ -100,11 +106,11 @@ impl<C: Cells> CellStoreInner<C> {
         // The timer is not needed if this process wrote the record last, because it has measured all the time since.
         let is_due = !snapshot.version.is_timed_from_write
             && aging::holder_times(&snapshot.record, snapshot.at.now).is_some_and(|holders| {
-                self.cache.claim_timer_check(key, self.clock.read().now, holders.shortest_ttl / 2)
+                self.cache.start_timer_check_if_due(key, self.clock.read().now, holders.shortest_ttl / 2)
             });
         // Only log a failure. It merely delays the expiry of a crashed holder, so it must not fail a renewal or a
         // release.
-        if is_due && let Err(error) = Box::pin(self.check_timer(key, &mut snapshot)).await {
+        if is_due && let Err(error) = Box::pin(self.apply_or_start_timer(key, &mut snapshot)).await {
             let why = error.source().map(tracing::field::display);
             tracing::warn!(
                 store = self.cells.name(),
@@ -115,23 +121,27 @@ impl<C: Cells> CellStoreInner<C> {
         snapshot
     }
 
-    async fn check_timer(&self, key: &str, snapshot: &mut CellSnapshot<C>) -> Result<(), StoreError> {
+    async fn apply_or_start_timer(
+        &self,
+        key: &str,
+        snapshot: &mut CellSnapshot<C>,
+    ) -> Result<(), StoreError> {
         let name = timer_key(key);
         let timer = self.read_timer(&name).await?;
-        let restarts = match timer.stale_holders(snapshot) {
+        let restarts = match timer.holder_times_if_any_unrenewed(snapshot) {
             None => true,
             Some(holders) if timer.elapsed < timer.duration => holders.shortest_ttl < timer.duration,
             // The timer has run out. A store may read a cell's marker just after its bytes, so read the timer again to
             // confirm that both came from the same write.
             Some(_) => {
                 self.read_timer(&name).await?.stamp == timer.stamp
-                    && self.apply_timer(key, &timer, snapshot).await?
+                    && self.try_advance_record_by_timer(key, &timer, snapshot).await?
             }
         };
         if restarts { self.start_timer(&name, &timer.version, snapshot).await } else { Ok(()) }
     }
 
-    async fn read_timer(&self, name: &str) -> Result<Timer<C::Version>, StoreError> {
+    async fn read_timer(&self, name: &str) -> Result<GroupExpiryTimer<C::Version>, StoreError> {
         let Cell { bytes, version, age, is_marked, .. } = self.read_and_restore_timing(name).await?;
         let stored = format::decode(&bytes)?;
         if stored.record.token > 0 {
@@ -139,22 +149,22 @@ impl<C: Cells> CellStoreInner<C> {
                 .not_retryable());
         }
         let (now, span) = (self.clock.read().now, stored.record.ttl);
-        let watched = self.cache.observe(name, &stored, now).clock.time_at(now).since(stored.at);
+        let watched = self.cache.record_read(name, &stored, now).clock.record_time_at(now).since(stored.at);
         let marked = if is_marked == Some(false) { span } else { Duration::ZERO };
         let elapsed = watched.max(marked).max(age.unwrap_or_default());
-        Ok(Timer { version, stamp: stored.stamp, start: stored.at, duration: span, elapsed })
+        Ok(GroupExpiryTimer { version, stamp: stored.stamp, start: stored.at, duration: span, elapsed })
     }
 
     /// Advances the record by the time that `timer` measured. Returns `false` if every try hit a write conflict.
-    async fn apply_timer(
+    async fn try_advance_record_by_timer(
         &self,
         key: &str,
-        timer: &Timer<C::Version>,
+        timer: &GroupExpiryTimer<C::Version>,
         snapshot: &mut CellSnapshot<C>,
     ) -> Result<bool, StoreError> {
         let now = timer.start + timer.elapsed;
-        for _ in 0..MAX_ATTEMPTS {
-            if now <= snapshot.at.now || timer.stale_holders(snapshot).is_none() {
+        for _ in 0..MAX_RECORD_WRITE_ATTEMPTS {
+            if now <= snapshot.at.now || timer.holder_times_if_any_unrenewed(snapshot).is_none() {
                 return Ok(true);
             }
             let later = Snapshot {
@@ -163,9 +173,9 @@ impl<C: Cells> CellStoreInner<C> {
                 record: snapshot.record.clone(),
             };
             let mut after = snapshot.record.clone();
-            aging::advance(&mut after, snapshot.at.now, later.at, timer.start);
+            aging::advance_record_clock(&mut after, snapshot.at.now, later.at, timer.start);
             let replaced = self.replace(key, &later, &after, Some(&Event::Freed(key.into()))).await?;
-            *snapshot = self.peek(key).await?;
+            *snapshot = self.read_without_writing(key).await?;
             if matches!(replaced, CasResult::Written) {
                 return Ok(true);
             }
@@ -182,7 +192,7 @@ impl<C: Cells> CellStoreInner<C> {
         let at = snapshot.version.written_at;
         let holders = aging::holder_times(&snapshot.record, snapshot.at.now)
             .filter(|holders| holders.oldest_renewal < at);
-        let Some(HolderTimes { shortest_ttl: ttl, .. }) = holders else { return Ok(()) };
+        let Some(HolderRenewalTimes { shortest_ttl: ttl, .. }) = holders else { return Ok(()) };
         let holder = Arc::new(Holder::new("", 0, "timer of a shared key"));
         let record = RecordData {
             ttl,
@@ -190,8 +200,11 @@ impl<C: Cells> CellStoreInner<C> {
             holder,
             ..RecordData::default()
         };
-        let bytes =
-            format::encode(&StoredRecord { stamp: next_in_series(snapshot.version.stamp), at, record });
+        let bytes = format::encode(&StoredRecord {
+            stamp: new_stamp_in_same_series(snapshot.version.stamp),
+            at,
+            record,
+        });
         // Ignore a conflict: it means that another process has started the timer, which works just as well.
         self.cells.replace(name, version, Change::new(&bytes, Some(ttl), false)).await.map(drop)
     }

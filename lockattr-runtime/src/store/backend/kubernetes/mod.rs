@@ -17,7 +17,7 @@ use self::codec::{Codec, Version};
 use self::connection::Connection;
 use self::url::Url;
 use crate::error::{LockError, Step, StoreError};
-use crate::store::adapter::cells::{Cell, CellStore, Cells, Change, Page};
+use crate::store::adapter::cells::{Cell, CellStore, Cells, Change, ScanPage};
 use crate::store::contract::{Audit, TtlRange, Watch};
 use crate::store::rules::clock::Clock;
 use crate::store::support::listener::Listener;
@@ -130,7 +130,7 @@ impl Cells for Kubernetes {
         Ok(Some(if deletes { None } else { Some(codec::resource_version(lease)?) }))
     }
 
-    async fn scan(&self, _: &str, _: Option<&str>, limit: usize) -> Result<Page<Version>, StoreError> {
+    async fn scan(&self, _: &str, _: Option<&str>, limit: usize) -> Result<ScanPage<Version>, StoreError> {
         let (mut found, mut cursor) = (Vec::new(), String::new());
         loop {
             let page = self

@@ -209,7 +209,7 @@ impl MongoDbStore {
             let (record, at) = found.map(|found| (found.record, found.server_time)).unwrap_or_default();
             snapshots.push(cas::Snapshot { record, version: (), at });
         }
-        waitlist::update(self, lease, request, snapshots).await
+        waitlist::apply_request_with_cas(self, lease, request, snapshots).await
     }
 }
 
@@ -260,9 +260,11 @@ impl Store for MongoDbStore {
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
-        let (priority, lease) = (waitlist::priority(lease, request), lease.clone());
-        dispatched::run(self, priority, |store| async move { store.update_waitlist(&lease, request).await })
-            .await
+        let (priority, lease) = (waitlist::dispatch_priority(lease, request), lease.clone());
+        dispatched::run_as_operation(self, priority, |store| async move {
+            store.update_waitlist(&lease, request).await
+        })
+        .await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {

@@ -9,7 +9,7 @@ use super::{Quorum, options};
 use crate::error::StoreError;
 use crate::lease::{Lease, Released, Renewed};
 use crate::rt::queue_timeout;
-use crate::store::dispatch::check_fork;
+use crate::store::dispatch::fail_if_forked;
 
 /// The default timeouts for requests such as `inspect` and `audit`, which have no lease TTL to derive a timeout from.
 const READ_TIMEOUTS: RoundTimeouts =
@@ -47,7 +47,7 @@ impl Quorum {
         on_abandon: OnAbandon<T>,
         request: impl Fn(DynStore) -> StoreFuture<T>,
     ) -> Result<Round<T>, StoreError> {
-        check_fork(self.env.is_forked())?;
+        fail_if_forked(self.env.is_forked())?;
         let mut round = Round::new(&self.env, on_abandon);
         for node in self.nodes.iter() {
             round.add(node, &request);

@@ -135,8 +135,11 @@ impl<T: Send + 'static> Drop for Round<T> {
 }
 
 async fn finish<T>(flight: InFlight<T>, undo: Option<(Lease, Predicate<T>)>) {
-    let response =
-        if undo.is_some() { dispatch::abandoned(flight.request).await } else { flight.request.await };
+    let response = if undo.is_some() {
+        dispatch::with_unsent_requests_cancelled(flight.request).await
+    } else {
+        flight.request.await
+    };
     if let Some((lease, predicate)) = undo
         && predicate(&response)
         && let Err(error) = flight.node.release(&lease, None).await

@@ -30,7 +30,7 @@ use crate::error::{LockError, StoreError};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
 };
-use crate::store::adapter::dispatched::owner;
+use crate::store::adapter::dispatched::common_owner;
 use crate::store::adapter::waitlist;
 use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::{Limits, Priority};
@@ -174,7 +174,7 @@ impl Store for SqliteStore {
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let lease = lease.clone();
-        self.on_keeper(waitlist::priority(&lease, request), |connection| async move {
+        self.on_keeper(waitlist::dispatch_priority(&lease, request), |connection| async move {
             connection.watched_keys.insert(&lease);
             let keys = [Arc::clone(&lease.key), waitlist::record_key(&lease.key).into()];
             // Most polls leave the waitlist unchanged. So first apply the request to a copy, without the database's
@@ -182,12 +182,12 @@ impl Store for SqliteStore {
             let lock = connection.read(&keys[0]).await?.unwrap_or_default();
             let before = connection.read(&keys[1]).await?.unwrap_or_default();
             let mut list = before.clone();
-            let status = waitlist::step(&lock, &mut list, &lease, request, connection.clock.read());
+            let status = waitlist::apply_request(&lock, &mut list, &lease, request, connection.clock.read());
             if list == before {
                 return Ok(status);
             }
             let update = |lists: &mut [RecordData], at| {
-                Ok((waitlist::step(&lock, &mut lists[0], &lease, request, at), None))
+                Ok((waitlist::apply_request(&lock, &mut lists[0], &lease, request, at), None))
             };
             connection.apply_rule(&keys[1..], false, update).await
         })
@@ -217,7 +217,8 @@ impl Store for SqliteStore {
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let (priority, leases, store) = (Priority::Acquisition(owner(leases)), leases.to_vec(), self.clone());
+        let (priority, leases, store) =
+            (Priority::Acquisition(common_owner(leases)), leases.to_vec(), self.clone());
         let work = async move {
             let durable = leases.iter().any(|lease| lease.once_per.is_some());
             let connection = Arc::clone(&store.0);
@@ -240,7 +241,7 @@ impl Store for SqliteStore {
     ) -> Result<Vec<Released>, StoreError> {
         let leases = leases.to_vec();
         self.apply_rule(
-            Priority::Release(owner(&leases)),
+            Priority::Release(common_owner(&leases)),
             keys(&leases),
             keep.is_some(),
             move |records, at| ops::release_many(records, &leases, keep, at),

@@ -25,22 +25,22 @@ impl Member {
 /// The shortest TTL and the oldest renewal among a group's members that have not released the key, including those
 /// whose lease has expired.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct HolderTimes {
+pub(crate) struct HolderRenewalTimes {
     pub(crate) shortest_ttl: Duration,
     pub(crate) oldest_renewal: Moment,
 }
 
 /// Summarizes the leases of the record's group. `None` unless the record belongs to a group with at least one holder.
-pub(crate) fn holder_times(record: &RecordData, now: Moment) -> Option<HolderTimes> {
+pub(crate) fn holder_times(record: &RecordData, now: Moment) -> Option<HolderRenewalTimes> {
     let group = Group::from_record(record, now)?;
     let shortest_ttl = group.holders().map(|member| member.ttl).min()?;
     let oldest_renewal = group.holders().map(Member::last_renewed).min()?;
-    Some(HolderTimes { shortest_ttl, oldest_renewal })
+    Some(HolderRenewalTimes { shortest_ttl, oldest_renewal })
 }
 
 /// Removes the minimum holds that are over by the wall clock. Returns whether holders remain and the record now expires
 /// earlier.
-pub(crate) fn prune_min_holds(record: &mut RecordData, at: ClockReading) -> bool {
+pub(crate) fn remove_expired_min_holds(record: &mut RecordData, at: ClockReading) -> bool {
     let Some(mut group) = Group::from_record(record, at.now) else { return false };
     let is_overdue = |member: &Member| {
         member.owner.is_none()
@@ -52,18 +52,18 @@ pub(crate) fn prune_min_holds(record: &mut RecordData, at: ClockReading) -> bool
     }
     group.members.retain(|member| !is_overdue(member));
     let (has_holders, expires) = (group.holders().next().is_some(), record.expires);
-    group.save(record, at);
+    group.write_to_record(record, at);
     has_holders && record.expires < expires
 }
 
 /// Moves the record's clock forward from `now` to `to`. Only the members last renewed before `cutoff` lose that time;
 /// the others keep the time that they have left.
-pub(crate) fn advance(record: &mut RecordData, now: Moment, to: ClockReading, cutoff: Moment) {
+pub(crate) fn advance_record_clock(record: &mut RecordData, now: Moment, to: ClockReading, cutoff: Moment) {
     let Some(mut group) = Group::from_record(record, now) else { return };
     let lag = now.until(to.now);
     for member in group.members.iter_mut().filter(|member| member.last_renewed() >= cutoff) {
         (member.expires, member.granted) = (member.expires + lag, member.granted + lag);
     }
     group.reserved_until = group.reserved_until + lag;
-    group.save(record, to);
+    group.write_to_record(record, to);
 }

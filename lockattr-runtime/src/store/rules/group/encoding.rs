@@ -36,7 +36,7 @@ pub(crate) fn encode(group: &Group) -> String {
         let owner = owner.map_or_else(|| NO_OWNER.to_owned(), encode_owner);
         let (expires, ttl, granted) = (expires.as_nanos(), ttl.as_nanos(), granted.as_nanos());
         let Holder { host, pid, label } = &**holder;
-        let (host, label) = (sanitize(host), sanitize(label));
+        let (host, label) = (replace_control_chars(host), replace_control_chars(label));
         let _ = write!(text, "\n{owner} {token} {expires} {ttl} {granted} {pid} {host}\t{label}");
     }
     text
@@ -81,7 +81,7 @@ fn parse_moment(word: &str) -> Option<Moment> {
 }
 
 /// Replaces the characters that separate fields and lines.
-fn sanitize(text: &str) -> String {
+fn replace_control_chars(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 

@@ -21,7 +21,7 @@ use crate::time::Moment;
 
 /// A waiting writer blocks new members for this long after each of its requests, or until its wait ends if that is
 /// sooner. It retries within a second. If it gives up, other callers are delayed by at most this long.
-const WRITER_RESERVATION: Duration = Duration::from_millis(2_500);
+const MAX_WRITER_RESERVATION_TIME: Duration = Duration::from_millis(2_500);
 /// How many former members are remembered, so that their late requests are rejected.
 const MAX_FORMER_MEMBERS: usize = 16;
 
@@ -51,7 +51,7 @@ struct Member {
 
 impl Member {
     /// How much longer this member can block `lease`, including the lock delay.
-    fn blocks_for(&self, lease: &Lease, now: Moment) -> Duration {
+    fn remaining_blocking_time(&self, lease: &Lease, now: Moment) -> Duration {
         let delay = if self.owner.is_some() { lease.lock_delay } else { Duration::ZERO };
         now.until(self.expires + delay)
     }
@@ -106,13 +106,13 @@ impl Group {
         self.holders().next().map(|member| Arc::clone(&member.holder))
     }
 
-    fn position(&self, owner: Owner) -> Option<usize> {
+    fn member_index(&self, owner: Owner) -> Option<usize> {
         self.members.iter().position(|member| member.owner == Some(owner))
     }
 
     /// The response if `lease` cannot get a new grant: a rejection, or the grant that it already has. `None` if it can.
-    pub(super) fn response_without_grant(&self, lease: &Lease, now: Moment) -> Option<Acquired> {
-        if let Some(at) = self.position(lease.owner) {
+    pub(super) fn rejection_or_existing_grant(&self, lease: &Lease, now: Moment) -> Option<Acquired> {
+        if let Some(at) = self.member_index(lease.owner) {
             let Member { token, expires, .. } = self.members[at];
             let remaining = now.until(expires);
             let token = FencingToken::new(token);
@@ -122,7 +122,7 @@ impl Group {
         if self.former_members.contains(&lease.owner) {
             return Some(Acquired::Spent);
         }
-        let blocked_for = self.members.iter().map(|member| member.blocks_for(lease, now));
+        let blocked_for = self.members.iter().map(|member| member.remaining_blocking_time(lease, now));
         let in_use: Vec<_> = blocked_for.filter(|left| !left.is_zero()).collect();
         let holder = self.first_holder();
         if !in_use.is_empty() && self.mode != lease.mode {
@@ -131,7 +131,7 @@ impl Group {
         let reservation = now.until(self.reserved_until);
         // A waiting writer blocks new members. Ignore a reservation that is longer than any writer can make: it dates
         // from before the clock went back.
-        if !reservation.is_zero() && reservation <= WRITER_RESERVATION {
+        if !reservation.is_zero() && reservation <= MAX_WRITER_RESERVATION_TIME {
             return Some(Acquired::Taken { remaining: reservation, holder, queued: false });
         }
         let Mode::Permits(permits) = lease.mode else { return None };
@@ -143,9 +143,9 @@ impl Group {
     }
 
     /// Adds `lease` as a member, and removes the members whose leases have expired and whose lock delay has passed.
-    pub(super) fn admit(&mut self, lease: &Lease, token: u64, now: Moment) {
+    pub(super) fn add_member_and_prune_expired(&mut self, lease: &Lease, token: u64, now: Moment) {
         self.mode = lease.mode;
-        let is_expired = |member: &Member| member.blocks_for(lease, now).is_zero();
+        let is_expired = |member: &Member| member.remaining_blocking_time(lease, now).is_zero();
         let (expired, staying) =
             std::mem::take(&mut self.members).into_iter().partition::<Vec<_>, _>(is_expired);
         self.members = staying;
@@ -162,18 +162,18 @@ impl Group {
 
     /// Temporarily blocks new members on behalf of a writer that will wait for `waits`.
     fn block_new_members(mut self, record: &mut RecordData, waits: Duration, at: ClockReading) {
-        let reservation = waits.min(WRITER_RESERVATION);
+        let reservation = waits.min(MAX_WRITER_RESERVATION_TIME);
         // Rewrite the reservation only if less than half of it is left, or it is implausibly long. A write on every
         // attempt would delay the members' renewals.
-        if !(reservation / 2..=WRITER_RESERVATION).contains(&at.now.until(self.reserved_until)) {
+        if !(reservation / 2..=MAX_WRITER_RESERVATION_TIME).contains(&at.now.until(self.reserved_until)) {
             self.reserved_until = at.now + reservation;
-            self.save(record, at);
+            self.write_to_record(record, at);
         }
     }
 
     /// Writes the group into the record, where an exclusive request sees it as a single holder. Frees the record if no
     /// members are left.
-    pub(super) fn save(self, record: &mut RecordData, at: ClockReading) {
+    pub(super) fn write_to_record(self, record: &mut RecordData, at: ClockReading) {
         if let Some(end) = self.members.iter().map(|member| member.expires).max() {
             if record.owner != Some(self.owner) {
                 record.last_owner = record.owner.or(record.last_owner);
@@ -193,7 +193,7 @@ impl Group {
 /// Renews a member's lease. Call `clamp_expiry` on `record` first.
 pub(crate) fn renew(record: &mut RecordData, lease: &Lease, at: ClockReading) -> Renewed {
     let Some(mut group) = Group::from_record(record, at.now) else { return Renewed::Lost };
-    let Some(index) = group.position(lease.owner) else { return Renewed::Lost };
+    let Some(index) = group.member_index(lease.owner) else { return Renewed::Lost };
     let member = &mut group.members[index];
     if member.expires <= at.now {
         return Renewed::Lost;
@@ -203,7 +203,7 @@ pub(crate) fn renew(record: &mut RecordData, lease: &Lease, at: ClockReading) ->
         (member.expires, member.ttl) = (new_expiry, lease.ttl);
     }
     let remaining = at.now.until(member.expires);
-    group.save(record, at);
+    group.write_to_record(record, at);
     Renewed::Renewed { remaining }
 }
 
@@ -215,7 +215,7 @@ pub(crate) fn release(
     at: ClockReading,
 ) -> Released {
     let Some(mut group) = Group::from_record(record, at.now) else { return Released::NotHeld };
-    let Some(index) = group.position(lease.owner) else {
+    let Some(index) = group.member_index(lease.owner) else {
         let has_left = group.former_members.contains(&lease.owner);
         return if has_left { Released::AlreadyReleased } else { Released::NotHeld };
     };
@@ -228,7 +228,7 @@ pub(crate) fn release(
             group.members.push(member);
         }
     }
-    group.save(record, at);
+    group.write_to_record(record, at);
     Released::Released
 }
 
@@ -237,13 +237,13 @@ pub(crate) fn is_group(holder: &Holder) -> bool {
 }
 
 pub(crate) fn is_member(record: &RecordData, owner: Owner, now: Moment) -> bool {
-    Group::from_record(record, now).is_some_and(|group| group.position(owner).is_some())
+    Group::from_record(record, now).is_some_and(|group| group.member_index(owner).is_some())
 }
 
 /// How many permits are unavailable to `lease`.
 pub(crate) fn permits_in_use(record: &RecordData, lease: &Lease, now: Moment) -> usize {
     let members = Group::from_record(record, now).map(|group| group.members).unwrap_or_default();
-    members.iter().filter(|member| !member.blocks_for(lease, now).is_zero()).count()
+    members.iter().filter(|member| !member.remaining_blocking_time(lease, now).is_zero()).count()
 }
 
 /// Whether the record belongs to a group whose members are all in a minimum hold.
@@ -261,17 +261,17 @@ pub(crate) fn has_min_hold(record: &RecordData, now: Moment) -> bool {
 
 /// Whether a permit was released between `before` and `after`.
 pub(crate) fn permit_was_released(before: &Holder, after: &Holder) -> bool {
-    group_after_leave(before, after).is_some_and(|group| matches!(group.mode, Mode::Permits(_)))
+    group_if_member_left(before, after).is_some_and(|group| matches!(group.mode, Mode::Permits(_)))
 }
 
 /// Whether a member left the group between `before` and `after`.
 #[cfg(any(test, feature = "redis"))]
 pub(crate) fn member_has_left(before: &Holder, after: &Holder) -> bool {
-    group_after_leave(before, after).is_some()
+    group_if_member_left(before, after).is_some()
 }
 
 /// The group in `after`, if it has fewer members than the one in `before`.
-fn group_after_leave(before: &Holder, after: &Holder) -> Option<Group> {
+fn group_if_member_left(before: &Holder, after: &Holder) -> Option<Group> {
     let (before, after) = encoding::decode(&before.label).zip(encoding::decode(&after.label))?;
     (before.members.len() > after.members.len()).then_some(after)
 }
@@ -294,7 +294,8 @@ pub(crate) fn reserve_for_writer(record: &mut RecordData, lease: &Lease, at: Clo
     }
     let Some(group) = Group::from_record(record, at.now) else { return false };
     // The writer may have been rejected only because its `once_per` window is used. No reservation is made then.
-    let is_blocked = group.members.iter().any(|member| !member.blocks_for(lease, at.now).is_zero());
+    let is_blocked =
+        group.members.iter().any(|member| !member.remaining_blocking_time(lease, at.now).is_zero());
     if is_blocked {
         group.block_new_members(record, lease.waits, at);
     }
@@ -319,7 +320,7 @@ pub(crate) fn reserve_keys_for_writer(
 ) {
     let waits = leases[blocked].waits;
     if reserve_for_writer(&mut records[blocked], &leases[blocked], at) {
-        for index in reserved(leases, blocked) {
+        for index in lower_ranked_key_indexes(leases, blocked) {
             reserve_earlier_key(&mut records[index], waits, at);
         }
     }
@@ -329,7 +330,7 @@ pub(crate) fn reserve_keys_for_writer(
 ///
 /// Reserving a later key could deadlock: a member of the blocking group may be waiting for that key, so the member
 /// would wait for the writer, and the writer for the member.
-pub(crate) fn reserved(leases: &[Lease], blocked: usize) -> impl Iterator<Item = usize> {
+pub(crate) fn lower_ranked_key_indexes(leases: &[Lease], blocked: usize) -> impl Iterator<Item = usize> {
     (0..leases.len()).filter(move |&index| (leases[index].rank, index) < (leases[blocked].rank, blocked))
 }
 

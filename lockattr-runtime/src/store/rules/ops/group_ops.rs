@@ -21,17 +21,17 @@ pub(crate) fn acquire(
     }
     let group = Group::from_record(record, at.now);
     let response = match &group {
-        Some(group) => group.response_without_grant(lease, at.now),
-        None => super::response_without_grant(record, lease, at),
+        Some(group) => group.rejection_or_existing_grant(lease, at.now),
+        None => super::rejection_or_existing_grant(record, lease, at),
     };
     if let Some(response) = response {
         return Ok(response);
     }
     let (first, last) = super::next_token_block(record, lease, at)?;
     let mut group = group.unwrap_or_else(|| Group::new(lease));
-    group.admit(lease, first, at.now);
+    group.add_member_and_prune_expired(lease, first, at.now);
     (record.token, record.granted, record.granted_wall) = (last, at.now, at.wall);
-    group.save(record, at);
+    group.write_to_record(record, at);
     Ok(Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl })
 }
 

@@ -35,7 +35,7 @@ pub(crate) enum Event {
 
 /// What a response assumes when it is returned without a write to the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DependsOn {
+pub(crate) enum ResponseDependsOn {
     Record,
     /// The store's clock is accurate, because the response states how long a lease lasts.
     Clock,
@@ -54,12 +54,12 @@ pub(crate) trait Rule: Copy + Send + Sync {
         at: ClockReading,
     ) -> Result<(Self::Response, Option<Event>), StoreError>;
 
-    fn depends_on(_response: &Self::Response) -> DependsOn {
-        DependsOn::Record
+    fn depends_on(_response: &Self::Response) -> ResponseDependsOn {
+        ResponseDependsOn::Record
     }
 
     /// The response while an application transaction pins the record. `None` if the request must be retried.
-    fn while_pinned(self, _record: &RecordData) -> Option<Self::Response> {
+    fn response_while_pinned(self, _record: &RecordData) -> Option<Self::Response> {
         None
     }
 }
@@ -94,7 +94,7 @@ impl Rule for Acquire<'_> {
         if lease.mode != Mode::Exclusive {
             return Ok((group_ops::acquire(record, lease, at)?, None));
         }
-        if let Some(response) = response_without_grant(record, lease, at) {
+        if let Some(response) = rejection_or_existing_grant(record, lease, at) {
             if let Acquired::Taken { .. } = response {
                 group::reserve_for_writer(record, lease, at);
             }
@@ -109,7 +109,7 @@ impl Rule for Acquire<'_> {
         record.token = last;
         (record.expires, record.ttl) = (Some(at.now + lease.ttl), lease.ttl);
         (record.granted, record.granted_wall) = (at.now, at.wall);
-        if let Some(left) = window_remaining(lease, at.wall, at.wall) {
+        if let Some(left) = time_left_in_used_window(lease, at.wall, at.wall) {
             record.window_end = record.window_end.max(at.wall.saturating_add(left));
         }
         record.idle_since = at.wall.saturating_add(lease.ttl);
@@ -117,12 +117,16 @@ impl Rule for Acquire<'_> {
         Ok((Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl }, None))
     }
 
-    fn depends_on(response: &Acquired) -> DependsOn {
-        if matches!(response, Acquired::Granted { .. }) { DependsOn::Clock } else { DependsOn::Record }
+    fn depends_on(response: &Acquired) -> ResponseDependsOn {
+        if matches!(response, Acquired::Granted { .. }) {
+            ResponseDependsOn::Clock
+        } else {
+            ResponseDependsOn::Record
+        }
     }
 
     /// The holder keeps the key until its transaction ends, even if its lease has expired.
-    fn while_pinned(self, record: &RecordData) -> Option<Acquired> {
+    fn response_while_pinned(self, record: &RecordData) -> Option<Acquired> {
         record.owner.filter(|owner| *owner != self.0.owner)?;
         let (remaining, holder) = (Duration::ZERO, group::reported_holder(&record.holder));
         Some(Acquired::Taken { remaining, holder, queued: false })
@@ -130,7 +134,7 @@ impl Rule for Acquire<'_> {
 }
 
 /// The response if `lease` cannot get a new grant: a rejection, or the grant that it already has. `None` if it can.
-pub(crate) fn response_without_grant(
+pub(crate) fn rejection_or_existing_grant(
     record: &RecordData,
     lease: &Lease,
     at: ClockReading,
@@ -157,7 +161,8 @@ pub(crate) fn response_without_grant(
         return None;
     }
     // A key that was never granted has not used its window.
-    let remaining = window_remaining(lease, record.granted_wall, at.wall).filter(|_| record.token > 0)?;
+    let remaining =
+        time_left_in_used_window(lease, record.granted_wall, at.wall).filter(|_| record.token > 0)?;
     lease.remark(Remark::WindowUsed(group::reported_holder(&record.holder)));
     Some(Acquired::Taken { remaining, holder: None, queued: false })
 }
@@ -168,7 +173,7 @@ pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 
 /// The time left in the `once_per` window that contains `wall`. `None` if `granted` is in another window, or `lease`
 /// has no `once_per`.
-fn window_remaining(lease: &Lease, granted: Duration, wall: Duration) -> Option<Duration> {
+fn time_left_in_used_window(lease: &Lease, granted: Duration, wall: Duration) -> Option<Duration> {
     let length = lease.once_per?;
     let window = length.as_nanos().max(1);
     // A clock that was set back must not open a used window again.
@@ -288,8 +293,8 @@ impl Rule for Renew<'_> {
         Ok((Renewed::Renewed { remaining: record.remaining(at.now) }, None))
     }
 
-    fn depends_on(response: &Renewed) -> DependsOn {
-        if *response == Renewed::Lost { DependsOn::Record } else { DependsOn::Clock }
+    fn depends_on(response: &Renewed) -> ResponseDependsOn {
+        if *response == Renewed::Lost { ResponseDependsOn::Record } else { ResponseDependsOn::Clock }
     }
 }
 
@@ -318,7 +323,7 @@ impl Rule for Release<'_> {
             return Ok((if was_queued { Released::Released } else { response }, None));
         }
         let event = if record.expires.is_none() {
-            grant_to_next(record, at).or_else(|| Some(Event::Freed(Arc::clone(&lease.key))))
+            grant_to_first_queued(record, at).or_else(|| Some(Event::Freed(Arc::clone(&lease.key))))
         } else {
             // Members remain, but they may all have crashed and expired, in which case the key is available.
             let is_over = record.remaining(at.now).is_zero();
@@ -330,8 +335,12 @@ impl Rule for Release<'_> {
         Ok((response, event))
     }
 
-    fn depends_on(response: &Released) -> DependsOn {
-        if *response == Released::Released { DependsOn::Record } else { DependsOn::NoPendingWrite }
+    fn depends_on(response: &Released) -> ResponseDependsOn {
+        if *response == Released::Released {
+            ResponseDependsOn::Record
+        } else {
+            ResponseDependsOn::NoPendingWrite
+        }
     }
 }
 
@@ -364,7 +373,7 @@ fn release_exclusive(
 }
 
 /// Grants a free key to the first waiter in its queue, as if that waiter had just requested it.
-fn grant_to_next(record: &mut RecordData, at: ClockReading) -> Option<Event> {
+fn grant_to_first_queued(record: &mut RecordData, at: ClockReading) -> Option<Event> {
     while let Some(waiter) = record.queue.pop_next(at.now) {
         if let Ok((Acquired::Granted { token, .. }, _)) = Acquire(&waiter.lease).apply(record, at) {
             let mut queue_grant =

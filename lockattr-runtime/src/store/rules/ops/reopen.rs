@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use super::{Event, Rule, window_remaining};
+use super::{Event, Rule, time_left_in_used_window};
 use crate::error::StoreError;
 use crate::lease::{FencingToken, Lease, Reopened};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::record_data::RecordData;
 
 /// The coarsest resolution at which a store keeps times.
-const CLOCK_RESOLUTION: Duration = Duration::from_millis(1);
+const COARSEST_STORE_CLOCK_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// Reopens the `once_per` window that the grant of `lease` used, which must be the record's last grant.
 ///
@@ -19,12 +19,15 @@ const CLOCK_RESOLUTION: Duration = Duration::from_millis(1);
 /// with a slow clock, or for a caller with a longer window.
 pub(super) fn reopen_window(record: &mut RecordData, lease: &Lease) {
     let granted = record.granted_wall;
-    if let Some((length, left)) = lease.once_per.zip(window_remaining(lease, granted, granted)) {
-        backdate(record, length.saturating_sub(left).saturating_add(CLOCK_RESOLUTION));
+    if let Some((length, left)) = lease.once_per.zip(time_left_in_used_window(lease, granted, granted)) {
+        backdate_last_grant(
+            record,
+            length.saturating_sub(left).saturating_add(COARSEST_STORE_CLOCK_RESOLUTION),
+        );
     }
 }
 
-fn backdate(record: &mut RecordData, by: Duration) {
+fn backdate_last_grant(record: &mut RecordData, by: Duration) {
     record.granted = record.granted - by;
     record.granted_wall = record.granted_wall.saturating_sub(by);
 }
@@ -48,14 +51,14 @@ impl Rule for Reopen {
         if record.token != self.0.get() || !record.remaining(at.now).is_zero() {
             return Ok((Reopened::Taken, None));
         }
-        backdate(record, record.granted_wall);
+        backdate_last_grant(record, record.granted_wall);
         // Increment the token, because some stores detect a concurrent write by the token and do not compare the time
         // of the grant.
         record.token = record.token.saturating_add(1);
         Ok((Reopened::Reopened, None))
     }
 
-    fn while_pinned(self, _: &RecordData) -> Option<Reopened> {
+    fn response_while_pinned(self, _: &RecordData) -> Option<Reopened> {
         Some(Reopened::Taken)
     }
 }

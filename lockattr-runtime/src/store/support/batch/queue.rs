@@ -13,7 +13,7 @@ use super::{Applied, BatchBackend, BatchKind};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
 use crate::rt::sync::Mutex;
-use crate::store::dispatch::{self, Caller, Priority};
+use crate::store::dispatch::{self, CallerCancellation, Priority};
 
 /// How long the next batch waits for the response to the previous one. This is less than the jitter that the flow
 /// control of renewals tolerates.
@@ -38,7 +38,7 @@ pub(super) struct BatchQueue(Mutex<State>);
 struct State {
     /// The queued requests, by the sequence number of their operation. So an operation on several keys has the same
     /// position in the queue for each of its keys.
-    requests: BTreeMap<u64, (Lease, Caller, Responder)>,
+    requests: BTreeMap<u64, (Lease, CallerCancellation, Responder)>,
     is_draining: bool,
 }
 
@@ -50,10 +50,10 @@ impl BatchQueue {
         lease: Lease,
     ) -> Outcome {
         let (responder, mut outcome) = oneshot::channel();
-        let id = dispatch::sequence();
+        let id = dispatch::current_sequence_number();
         let was_draining = {
             let mut state = self.0.lock();
-            state.requests.insert(id, (lease, Caller::current(), responder));
+            state.requests.insert(id, (lease, CallerCancellation::current(), responder));
             std::mem::replace(&mut state.is_draining, true)
         };
         if !was_draining {
@@ -127,7 +127,7 @@ impl Batch {
             while by_key.len() < self.capacity
                 && let Some((_, (lease, caller, responder))) = state.requests.pop_first()
             {
-                if let Err(cancelled) = caller.check() {
+                if let Err(cancelled) = caller.fail_if_cancelled() {
                     responder.send(Err(cancelled)).ok();
                 } else {
                     by_key.entry(Arc::clone(&lease.key)).or_insert((replies.len(), lease));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{QueryError, RecordRow, SqlDriver, SqlStore, TableName};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Released};
-use crate::store::adapter::cas::{FastAcquire, Snapshot};
+use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
 use crate::store::adapter::dispatched;
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::rules::ops::Event;
@@ -62,7 +62,7 @@ pub(crate) trait Dialect: SqlDriver {
     fn acquire_unbatched(
         store: &SqlStore<Self>,
         lease: &Lease,
-    ) -> impl Future<Output = StoreResult<FastAcquire<Version>>> + Send;
+    ) -> impl Future<Output = StoreResult<FastPathAcquireResult<Version>>> + Send;
     fn renew_unbatched(
         store: &SqlStore<Self>,
         lease: &Lease,

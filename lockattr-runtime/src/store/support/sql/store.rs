@@ -15,12 +15,12 @@ use crate::error::{LockError, Step};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
 };
-use crate::store::adapter::cas::{CasBackend, CasResult, FastAcquire, Snapshot, StripedMutex};
+use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, StripedMutex};
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
 use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Dispatcher;
-use crate::store::rules::ops::{DependsOn, Event};
+use crate::store::rules::ops::{Event, ResponseDependsOn};
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{self, Batch, BatchBackend, BatchKind, BatchResult, Batcher, Route};
 
@@ -135,7 +135,7 @@ impl<D: Dialect> SqlStore<D> {
         request: WaitlistRequest,
     ) -> StoreResult<WaitlistStatus> {
         let snapshots = self.read_all(&[&lease.key, &waitlist::record_key(&lease.key)]).await?;
-        waitlist::update(self, lease, request, snapshots).await
+        waitlist::apply_request_with_cas(self, lease, request, snapshots).await
     }
 
     pub(crate) fn decode_snapshot(row: &D::Row) -> StoreResult<Snapshot<Version>> {
@@ -155,8 +155,13 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
 
     /// A retried acquisition that finds its own grant writes the record again, although nothing changes. The first
     /// write may not have reached the synchronous replicas yet, and the second one commits only once both have.
-    fn must_write(&self, _key: &str, _snapshot: &Snapshot<Version>, depends_on: DependsOn) -> bool {
-        depends_on == DependsOn::Clock
+    fn must_write_unchanged_record(
+        &self,
+        _key: &str,
+        _snapshot: &Snapshot<Version>,
+        depends_on: ResponseDependsOn,
+    ) -> bool {
+        depends_on == ResponseDependsOn::Clock
     }
 
     async fn read(&self, key: &str) -> StoreResult<Snapshot<Version>> {
@@ -173,21 +178,21 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
         self.to_cas_result(D::replace(self, key, snapshot, after, event).await).await
     }
 
-    async fn try_acquire(&self, lease: &Lease) -> StoreResult<FastAcquire<Version>> {
+    async fn acquire_fast_path(&self, lease: &Lease) -> StoreResult<FastPathAcquireResult<Version>> {
         match batch::route(self, BatchKind::Acquire, lease).await? {
             Route::Batched(applied) => Ok(Ok(applied.into_grant(lease))),
             Route::Unbatched(_in_progress) => D::acquire_unbatched(self, lease).await,
         }
     }
 
-    async fn try_renew(&self, lease: &Lease) -> StoreResult<Option<Duration>> {
+    async fn renew_fast_path(&self, lease: &Lease) -> StoreResult<Option<Duration>> {
         match batch::route(self, BatchKind::Renew, lease).await? {
             Route::Batched(applied) => Ok(Some(applied.remaining)),
             Route::Unbatched(_in_progress) => Ok(D::renew_unbatched(self, lease).await?.then_some(lease.ttl)),
         }
     }
 
-    async fn try_release(&self, lease: &Lease) -> StoreResult<Option<Released>> {
+    async fn release_fast_path(&self, lease: &Lease) -> StoreResult<Option<Released>> {
         batch::release(self, lease).await
     }
 }
@@ -244,9 +249,11 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> StoreResult<WaitlistStatus> {
-        let (priority, lease) = (waitlist::priority(lease, request), lease.clone());
-        dispatched::run(self, priority, |store| async move { D::waitlist(&store, &lease, request).await })
-            .await
+        let (priority, lease) = (waitlist::dispatch_priority(lease, request), lease.clone());
+        dispatched::run_as_operation(self, priority, |store| async move {
+            D::waitlist(&store, &lease, request).await
+        })
+        .await
     }
 
     async fn acquire(&self, lease: &Lease) -> StoreResult<Acquired> {

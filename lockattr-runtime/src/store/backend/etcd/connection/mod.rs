@@ -173,7 +173,7 @@ impl Connection {
             let (mut why, members) = (String::new(), this.members.len());
             let mut misconfigured = vec![false; members];
             for round in 0..2 * members {
-                dispatch::check_caller()?;
+                dispatch::fail_if_caller_cancelled()?;
                 let (member, sent_at) = (this.current_member(), Instant::now());
                 // The first pass over the members uses a short timeout. If none responded, the second pass allows the
                 // full timeout.
@@ -230,7 +230,7 @@ impl Connection {
                 let why = why.unwrap_or_else(|_| format!("no response within {hedge_delay:?}"));
                 return Err(StoreError::refused(format!("{}: {why}", this.members[member].address)));
             };
-            dispatch::check_caller()?;
+            dispatch::fail_if_caller_cancelled()?;
             let mut response = Box::pin(this.members[member].send(&this.connector, client, &request));
             let response = if let Ok(response) = timeout(hedge_delay, &mut response).await {
                 response

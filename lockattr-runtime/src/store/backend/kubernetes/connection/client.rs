@@ -126,7 +126,7 @@ impl ClientCache {
         if let Some(client) = self.current().clone().filter(is_new) {
             return Ok(client);
         }
-        dispatch::check_caller()?;
+        dispatch::fail_if_caller_cancelled()?;
         // Load in a separate task, so that loading continues if a renewal stops waiting for it.
         tokio::spawn(Arc::clone(self).load(next_refresh, reason)).await.map_err(StoreError::refused)?
     }

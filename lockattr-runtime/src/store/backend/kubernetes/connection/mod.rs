@@ -124,14 +124,14 @@ impl Connection {
         path: &str,
         body: &str,
     ) -> Result<Response, StoreError> {
-        dispatch::check_caller()?;
+        dispatch::fail_if_caller_cancelled()?;
         let exchange = async {
             let sent = SystemTime::now();
             let (head, body) = client.send(method, path, body).await?.into_parts();
             let time = |name| DateTimeParser::new().parse_timestamp(head.headers.get(name)?).ok();
             let date = time(header::DATE);
             if let Some(date) = date {
-                self.clock.observe(date.into(), sent, SystemTime::now());
+                self.clock.adjust_to_response_date(date.into(), sent, SystemTime::now());
             }
             let seconds =
                 head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());

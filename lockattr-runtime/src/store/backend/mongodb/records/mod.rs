@@ -15,7 +15,7 @@ use super::queries::{
 use super::{MAX_TIME, MongoDbStore, error};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner, Released};
-use crate::store::adapter::cas::{CasBackend, CasResult, FastAcquire, Snapshot, StripedMutex};
+use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, StripedMutex};
 use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::Event;
@@ -81,7 +81,7 @@ impl CasBackend for MongoDbStore {
             .await
     }
 
-    async fn try_acquire(&self, lease: &Lease) -> Result<FastAcquire<()>, StoreError> {
+    async fn acquire_fast_path(&self, lease: &Lease) -> Result<FastPathAcquireResult<()>, StoreError> {
         let Some(applied) = update_as_owner(self, BatchKind::Acquire, lease, queries::try_acquire).await?
         else {
             // The key was not granted, so read who holds it. That information is only advisory, so it may come from
@@ -97,13 +97,13 @@ impl CasBackend for MongoDbStore {
         Ok(Ok(applied.into_grant(lease)))
     }
 
-    async fn try_renew(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
+    async fn renew_fast_path(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
         Ok(update_as_owner(self, BatchKind::Renew, lease, queries::try_renew)
             .await?
             .map(|applied| applied.remaining))
     }
 
-    async fn try_release(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
+    async fn release_fast_path(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
         release(self, lease).await
     }
 }

@@ -15,7 +15,7 @@ use super::queries::{
 use super::{audit, error, last_row_i64};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
-use crate::store::adapter::cas::{FastAcquire, Snapshot};
+use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
 use crate::store::contract::Audit;
 use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
@@ -102,7 +102,10 @@ impl Dialect for MySql {
         )? > 0)
     }
 
-    async fn acquire_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<FastAcquire<Version>> {
+    async fn acquire_unbatched(
+        store: &SqlStore<Self>,
+        lease: &Lease,
+    ) -> StoreResult<FastPathAcquireResult<Version>> {
         let rows = match store.query(queries::try_acquire(&store.table, lease)).await {
             Ok(rows) => rows,
             // Another caller is creating the same record concurrently.

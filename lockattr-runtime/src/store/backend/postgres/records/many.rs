@@ -8,7 +8,7 @@ use sqlx::postgres::Postgres;
 use super::{begin_for_current_priority, replace_statement};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease};
-use crate::store::adapter::cas::{CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts};
+use crate::store::adapter::cas::{CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts_error};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::{self, Acquire, Event, Rule as _};
 use crate::store::rules::record_data::RecordData;
@@ -61,7 +61,7 @@ impl SqlStore<Postgres> {
                 CasResult::Pinned(error) => return while_pinned(&snapshots).ok_or(error),
             }
         }
-        Err(too_many_conflicts())
+        Err(too_many_conflicts_error())
     }
 
     pub(super) async fn acquire_all(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
@@ -69,7 +69,7 @@ impl SqlStore<Postgres> {
             let rejections = leases
                 .iter()
                 .zip(snapshots)
-                .map(|(lease, snapshot)| Acquire(lease).while_pinned(&snapshot.record));
+                .map(|(lease, snapshot)| Acquire(lease).response_while_pinned(&snapshot.record));
             rejections.enumerate().find_map(|(index, rejection)| match rejection? {
                 Acquired::Taken { remaining, holder, .. } => {
                     Some(AcquiredMany::Taken { index, remaining, holder })

@@ -19,8 +19,8 @@ use super::queries::{
 use super::{error, watch};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Owner, Released};
-use crate::store::adapter::cas::{FastAcquire, Snapshot};
-use crate::store::adapter::dispatched::{self, owner};
+use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
+use crate::store::adapter::dispatched::{self, common_owner};
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Priority;
 use crate::store::rules::ops::{self, Event};
@@ -112,7 +112,10 @@ impl Dialect for Postgres {
             .is_empty())
     }
 
-    async fn acquire_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<FastAcquire<Version>> {
+    async fn acquire_unbatched(
+        store: &SqlStore<Self>,
+        lease: &Lease,
+    ) -> StoreResult<FastPathAcquireResult<Version>> {
         let returns_record = store.state.swap_contended(&lease.key, true);
         let rows = store.run(queries::try_acquire(&store.table, lease, returns_record)).await?;
         let Some(row) = rows.first() else { return Ok(Err(None)) };
@@ -162,7 +165,8 @@ impl Dialect for Postgres {
     }
 
     async fn acquire_many(store: &SqlStore<Self>, leases: &[Lease]) -> StoreResult<AcquiredMany> {
-        let (priority, this, leases) = (Priority::Acquisition(owner(leases)), store.clone(), leases.to_vec());
+        let (priority, this, leases) =
+            (Priority::Acquisition(common_owner(leases)), store.clone(), leases.to_vec());
         store.pool.dispatcher.acquire_many(priority, async move { this.acquire_all(&leases).await }).await
     }
 
@@ -171,12 +175,12 @@ impl Dialect for Postgres {
         leases: &[Lease],
         keep: Option<Duration>,
     ) -> StoreResult<Vec<Released>> {
-        let (priority, leases) = (Priority::Release(owner(leases)), leases.to_vec());
+        let (priority, leases) = (Priority::Release(common_owner(leases)), leases.to_vec());
         let release = |store: SqlStore<Self>| async move {
             let rule = |records: &mut [RecordData], at| ops::release_many(records, &leases, keep, at);
             store.apply_to_all(&leases, rule, |_| false, |_| None).await
         };
-        dispatched::run(store, priority, release).await
+        dispatched::run_as_operation(store, priority, release).await
     }
 }
 

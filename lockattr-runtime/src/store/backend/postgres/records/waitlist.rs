@@ -40,7 +40,7 @@ pub(super) async fn update(
         .iter()
         .map(SqlStore::<Postgres>::decode_snapshot)
         .collect::<StoreResult<_>>()?;
-    waitlist::update(store, lease, request, snapshots).await
+    waitlist::apply_request_with_cas(store, lease, request, snapshots).await
 }
 
 /// Builds SQL that appends a waiter to the waitlist's row. It does not depend on an earlier read of the list, so

@@ -18,7 +18,7 @@ use crate::lease::{Owner, Record};
 use crate::store::adapter::cas::{CasBackend, CasResult, Snapshot, StripedMutex};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
-use crate::store::rules::ops::{DependsOn, Event};
+use crate::store::rules::ops::{Event, ResponseDependsOn};
 use crate::store::rules::queue::GrantQueue;
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
@@ -138,12 +138,17 @@ impl CasBackend for Arc<Connection> {
     /// Whether to write the record even though the request did not change it. With `replicas`, a retried request may
     /// find its own earlier write (a grant, or the minimum hold of a sharer that has left), which the replicas never
     /// acknowledged. Writing it again makes the request wait for their acknowledgements.
-    fn must_write(&self, _: &str, seen: &Snapshot<Self::Version>, depends_on: DependsOn) -> bool {
+    fn must_write_unchanged_record(
+        &self,
+        _: &str,
+        seen: &Snapshot<Self::Version>,
+        depends_on: ResponseDependsOn,
+    ) -> bool {
         self.node.replicas() > 0
             && match depends_on {
-                DependsOn::Clock => true,
-                DependsOn::NoPendingWrite => group::has_min_hold(&seen.record, seen.at.now),
-                DependsOn::Record => false,
+                ResponseDependsOn::Clock => true,
+                ResponseDependsOn::NoPendingWrite => group::has_min_hold(&seen.record, seen.at.now),
+                ResponseDependsOn::Record => false,
             }
     }
 

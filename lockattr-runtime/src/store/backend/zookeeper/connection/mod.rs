@@ -265,7 +265,7 @@ impl Connection {
                 timeout(CONNECT_TIMEOUT, client.get_or_try_init(|| self.open_session(session_timeout))).await;
             let session = client.map_err(|_| self.no_response_error())??;
             if timeout(RECONNECT_TIMEOUT, wait_until_connected(&session.client)).await.is_ok() {
-                dispatch::check_caller()?;
+                dispatch::fail_if_caller_cancelled()?;
                 if marker.is_some() && session.is_stale(Moment::now()) {
                     continue;
                 }

@@ -178,7 +178,11 @@ fn the_wall_clock_ends_minimum_holds_but_never_leases() {
         let mut record = held_by(&[&member, &reader()]);
         apply(&mut record, Release(&member, Some(SECOND * hold)), at(2));
         let reading = ClockReading { now: at(now).now, wall: at(wall).wall };
-        assert_eq!(aging::prune_min_holds(&mut record, reading), expires_earlier, "{hold} {reading:?}");
+        assert_eq!(
+            aging::remove_expired_min_holds(&mut record, reading),
+            expires_earlier,
+            "{hold} {reading:?}"
+        );
         assert_eq!(group::has_min_hold(&record, at(2).now), !is_removed, "{hold} {reading:?}");
         assert!(matches!(record.state(at(10).now), RecordState::Shared { .. }));
     }
@@ -189,7 +193,7 @@ fn advancing_the_record_ages_only_members_renewed_before_the_cutoff() {
     let (stale, recent) = (reader(), reader());
     let mut record = held_by(&[&stale, &recent]);
     expect_held(&mut record, &writer(), at(1));
-    aging::advance(&mut record, at(1).now, at(10), at(1).now);
+    aging::advance_record_clock(&mut record, at(1).now, at(10), at(1).now);
     assert_eq!(apply(&mut record, Renew(&stale), at(10)), Renewed::Lost);
     assert_eq!(record.remaining(at(10).now), TTL);
     assert_eq!(expect_held(&mut record, &reader(), at(10)), SECOND * 2);

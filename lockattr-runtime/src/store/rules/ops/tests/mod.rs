@@ -127,7 +127,7 @@ fn a_once_per_window_allows_one_grant() {
     let next = Lease { once_per: minutely.once_per, ..lease() };
     // 1_700_000_000 seconds after 1970 are 20 seconds into a minute.
     assert_eq!(expect_held(&mut record, &next, at(1)), SECOND * 39);
-    assert!(!record.is_idle(Duration::ZERO, at(39)) && record.is_idle(Duration::ZERO, at(40)));
+    assert!(!record.is_collectable(Duration::ZERO, at(39)) && record.is_collectable(Duration::ZERO, at(40)));
     expect_grant(&mut record, &next, at(40));
     apply(&mut record, Release(&next, None), at(40));
     // The clock was set back into the previous window.

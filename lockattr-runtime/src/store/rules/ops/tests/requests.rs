@@ -41,21 +41,21 @@ fn a_renewal_to_the_same_expiry_changes_nothing() {
 
 #[test]
 fn each_response_declares_whether_it_depends_on_record_clock_or_pending_writes() {
-    assert_eq!(Acquire::depends_on(&Acquired::granted(FencingToken::new(1), TTL)), DependsOn::Clock);
-    assert_eq!(Acquire::depends_on(&Acquired::Spent), DependsOn::Record);
-    assert_eq!(Renew::depends_on(&Renewed::renewed(TTL)), DependsOn::Clock);
-    assert_eq!(Renew::depends_on(&Renewed::Lost), DependsOn::Record);
-    assert_eq!(Release::depends_on(&Released::Released), DependsOn::Record);
-    assert_eq!(Release::depends_on(&Released::NotHeld), DependsOn::NoPendingWrite);
+    assert_eq!(Acquire::depends_on(&Acquired::granted(FencingToken::new(1), TTL)), ResponseDependsOn::Clock);
+    assert_eq!(Acquire::depends_on(&Acquired::Spent), ResponseDependsOn::Record);
+    assert_eq!(Renew::depends_on(&Renewed::renewed(TTL)), ResponseDependsOn::Clock);
+    assert_eq!(Renew::depends_on(&Renewed::Lost), ResponseDependsOn::Record);
+    assert_eq!(Release::depends_on(&Released::Released), ResponseDependsOn::Record);
+    assert_eq!(Release::depends_on(&Released::NotHeld), ResponseDependsOn::NoPendingWrite);
 }
 
 #[test]
 fn a_pinned_record_is_reported_as_held_except_to_its_owner() {
     let (record, owner) = held_record();
     let taken = Acquired::taken(Duration::ZERO, Some(Arc::default()));
-    assert_eq!(Acquire(&lease()).while_pinned(&record), Some(taken));
-    assert_eq!(Acquire(&owner).while_pinned(&record), None);
-    assert_eq!(Reopen(FencingToken::new(record.token)).while_pinned(&record), Some(Reopened::Taken));
+    assert_eq!(Acquire(&lease()).response_while_pinned(&record), Some(taken));
+    assert_eq!(Acquire(&owner).response_while_pinned(&record), None);
+    assert_eq!(Reopen(FencingToken::new(record.token)).response_while_pinned(&record), Some(Reopened::Taken));
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn a_forced_release_needs_a_lease_and_its_token() {
 #[test]
 fn a_window_stays_used_if_the_clock_goes_back_by_less_than_an_hour() {
     let (daily, midnight) = (once_per(86_400), SECOND * 86_400 * 20_000);
-    let left = |back| window_remaining(&daily, midnight, midnight.saturating_sub(SECOND * back));
+    let left = |back| time_left_in_used_window(&daily, midnight, midnight.saturating_sub(SECOND * back));
     assert_eq!(left(3_599), Some(SECOND * (86_400 + 3_599)));
     assert_eq!(left(3_600), None);
 }
@@ -109,7 +109,7 @@ fn a_window_stays_used_if_the_clock_goes_back_by_less_than_an_hour() {
 #[test]
 fn the_time_before_the_first_offset_counts_as_a_window() {
     let lease = Lease { window_offset: SECOND * 30, ..once_per(60) };
-    assert_eq!(window_remaining(&lease, SECOND, SECOND * 10), Some(SECOND * 20));
+    assert_eq!(time_left_in_used_window(&lease, SECOND, SECOND * 10), Some(SECOND * 20));
 }
 
 #[test]

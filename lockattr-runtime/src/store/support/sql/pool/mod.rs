@@ -198,7 +198,7 @@ impl<DB: SqlDriver> Pool<DB> {
 }
 
 fn unless_cancelled<C>(connection: PoolConnection<C>) -> Result<PoolConnection<C>, QueryError> {
-    if let Err(cancelled) = dispatch::check_caller() {
+    if let Err(cancelled) = dispatch::fail_if_caller_cancelled() {
         connection.return_to_pool();
         return Err(cancelled.into());
     }

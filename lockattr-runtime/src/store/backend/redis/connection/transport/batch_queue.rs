@@ -100,7 +100,7 @@ impl BatchState {
             self.waiting.reserve(self.waiting.len());
         }
         if self.waiting.len() >= MAX_WAITING {
-            return Err(dispatch::overloaded());
+            return Err(dispatch::overloaded_error());
         }
         self.waiting.push_back(request);
         Ok(())

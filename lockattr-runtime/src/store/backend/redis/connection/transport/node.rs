@@ -31,7 +31,7 @@ use crate::rt::sync::Mutex;
 use crate::store::backend::redis::codec::{self, DEFAULT_PREFIX};
 use crate::store::backend::redis::error;
 use crate::store::contract::Wake;
-use crate::store::dispatch::check_fork;
+use crate::store::dispatch::fail_if_forked;
 use crate::store::support::broadcast::Broadcast;
 use crate::time::Moment;
 
@@ -132,7 +132,7 @@ impl Node {
 
     /// Fails in a forked child process, which cannot use the parent's keeper thread or connections.
     pub(crate) fn check_not_forked(&self) -> Result<(), StoreError> {
-        check_fork(self.is_forked())
+        fail_if_forked(self.is_forked())
     }
 
     /// Returns the open connection, connecting first if there is none.
