@@ -15,8 +15,8 @@ pub(crate) async fn connect(url: &str) -> Result<SqlBaseline<Postgres>, sqlx::Er
     let is_granted = |rows: &[PgRow]| !rows.is_empty();
     Ok(SqlBaseline {
         connection: std::sync::Arc::new(connection.into()),
-        acquire: |lease| statements::try_acquire(&TableName::default('"'), lease, false),
-        release: |lease| statements::try_release(&TableName::default('"'), lease, false),
+        acquire: |lease| statements::acquire_sql(&TableName::default('"'), lease, false),
+        release: |lease| statements::release_sql(&TableName::default('"'), lease, false),
         is_granted,
     })
 }

@@ -16,7 +16,7 @@ use super::rules::clock::ClockReading;
 use super::rules::group::{aging, encoding};
 use super::rules::ops::{Acquire, ForceRelease, Release, Renew, Reopen, step};
 use super::rules::record_data::RecordData;
-use super::support::url::Address;
+use super::support::url::ClusterUrl;
 use crate::lease::{FencingToken, Holder, Lease, Mode, Owner};
 use crate::time::Moment;
 
@@ -38,7 +38,7 @@ pub fn url_error(url: &str) -> Option<String> {
 /// The decoded password of an etcd or ZooKeeper URL. The other stores leave decoding to their drivers.
 #[must_use]
 pub fn cluster_password(url: &str) -> Option<String> {
-    Address::read(url, "1")?.user.map(|(_, password)| password)
+    ClusterUrl::parse(url, "1")?.username_and_password.map(|(_, password)| password)
 }
 
 /// A `Cells` record has a stable round trip, and is still readable after any request.

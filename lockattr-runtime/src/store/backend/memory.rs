@@ -106,7 +106,7 @@ impl MemoryStore {
         while let Some(current) = event.take() {
             match current {
                 Event::Freed(key) => self.notifier.notify_freed(&key),
-                Event::Wanted(key, watch) => self.notifier.notify_others(watch, &Wake::Wanted(key)),
+                Event::Wanted(key, watch) => self.notifier.notify_all_except(watch, &Wake::Wanted(key)),
                 Event::Granted(watch, turn) => {
                     // If the waiter's watch is closed, nobody can take this queue grant. Releasing it passes the key to
                     // the next waiter.

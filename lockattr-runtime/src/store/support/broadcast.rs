@@ -36,7 +36,7 @@ impl fmt::Debug for Mailbox {
 #[derive(Debug, Default)]
 struct MailboxState {
     wakes: VecDeque<Wake>,
-    missed: bool,
+    has_missed_wakeups: bool,
     waker: Option<Waker>,
     /// The watcher has been dropped.
     closed: bool,
@@ -53,7 +53,7 @@ impl Mailbox {
         if state.wakes.len() < MAILBOX_CAPACITY || matches!(wake, Wake::Granted(_)) {
             state.wakes.push_back(wake);
         } else {
-            state.missed = true;
+            state.has_missed_wakeups = true;
         }
         Ok(state.waker.take())
     }
@@ -70,7 +70,7 @@ struct MailboxReceiver {
 impl MailboxReceiver {
     fn poll(&self, cx: &Context<'_>) -> Poll<Option<Wake>> {
         let mut state = self.mailbox.state.lock();
-        if std::mem::take(&mut state.missed) {
+        if std::mem::take(&mut state.has_missed_wakeups) {
             state.wakes.retain(|wake| matches!(wake, Wake::Granted(_)));
             return Poll::Ready(Some(Wake::Missed));
         }
@@ -105,11 +105,11 @@ impl Drop for MailboxReceiver {
 impl Broadcast {
     /// Notifies every watcher that `key` may be free.
     pub(crate) fn notify_freed(&self, key: &Arc<str>) {
-        self.notify_others(0, &Wake::Freed(Arc::clone(key)));
+        self.notify_all_except(0, &Wake::Freed(Arc::clone(key)));
     }
 
     /// Notifies every watcher except the one with this ID.
-    pub(crate) fn notify_others(&self, id: u64, wake: &Wake) {
+    pub(crate) fn notify_all_except(&self, id: u64, wake: &Wake) {
         let mut wakers = Vec::new();
         self.watchers().retain(|watcher| {
             let Some(mailbox) = watcher.upgrade() else { return false };
@@ -146,12 +146,12 @@ impl Broadcast {
     }
 
     /// Notifies every watcher that it may have missed wakeups.
-    pub(crate) fn notify_lagged(&self) {
+    pub(crate) fn notify_missed_wakeups(&self) {
         let mut wakers = Vec::new();
         self.watchers().retain(|watcher| {
             let Some(mailbox) = watcher.upgrade() else { return false };
             let mut state = mailbox.state.lock();
-            state.missed = true;
+            state.has_missed_wakeups = true;
             wakers.extend(state.waker.take());
             true
         });

@@ -47,7 +47,7 @@ impl Credentials {
         Self { user: None, password: password.into() }
     }
 
-    pub(crate) fn parts(&self) -> (Option<&str>, &str) {
+    pub(crate) fn user_and_password(&self) -> (Option<&str>, &str) {
         (self.user.as_deref(), &self.password)
     }
 }

@@ -28,11 +28,11 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(crate) struct Listener {
     wakeups: Broadcast,
-    task: Mutex<Weak<TaskGuard>>,
+    task: Mutex<Weak<StopTaskOnDrop>>,
 }
 
 /// Stops the background listening task when dropped.
-struct TaskGuard {
+struct StopTaskOnDrop {
     stop: Arc<Notify>,
     fork_guard: ForkGuard,
 }
@@ -56,7 +56,10 @@ impl Listener {
         }))
     }
 
-    fn get_or_spawn_task<W>(&self, listen: impl Fn(Broadcast) -> W + Send + 'static) -> Option<Arc<TaskGuard>>
+    fn get_or_spawn_task<W>(
+        &self,
+        listen: impl Fn(Broadcast) -> W + Send + 'static,
+    ) -> Option<Arc<StopTaskOnDrop>>
     where
         W: Future<Output = StoreError> + Send + 'static,
     {
@@ -67,7 +70,7 @@ impl Listener {
         let stop = Arc::new(Notify::new());
         let work = listen_with_retries(self.wakeups.clone(), listen);
         Keeper::get_or_start().ok()?.spawn(run_until_stopped(Arc::clone(&stop), work));
-        let task = Arc::new(TaskGuard { stop, fork_guard: ForkGuard::new() });
+        let task = Arc::new(StopTaskOnDrop { stop, fork_guard: ForkGuard::new() });
         *slot = Arc::downgrade(&task);
         Some(task)
     }
@@ -100,7 +103,7 @@ async fn run_until_stopped(stop: Arc<Notify>, work: impl Future<Output = ()>) {
     wait_for_either(pin!(work), pin!(stop.notified())).await;
 }
 
-impl Drop for TaskGuard {
+impl Drop for StopTaskOnDrop {
     fn drop(&mut self) {
         // Skip this in a forked child, where the listening task does not exist. If `stop` was locked internally during
         // the fork, notifying it would block forever.
@@ -110,7 +113,7 @@ impl Drop for TaskGuard {
     }
 }
 
-impl fmt::Debug for TaskGuard {
+impl fmt::Debug for StopTaskOnDrop {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Task")
     }

@@ -9,34 +9,34 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-const MIN_SILENCE: Duration = Duration::from_secs(1);
-const MAX_SILENCE: Duration = Duration::from_secs(3);
+const MIN_STALL_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Detects that one driver client has stopped getting responses to its requests.
 #[derive(Default)]
 pub(crate) struct StallDetector {
     /// How long the client may get no response before it counts as stalled. This is twice the latency of its first
     /// response, within fixed bounds, so that the client of a slow server is not replaced repeatedly.
-    max_silence: OnceLock<Duration>,
-    responses: AtomicU64,
+    stall_timeout: OnceLock<Duration>,
+    success_count: AtomicU64,
 }
 
 impl StallDetector {
     /// Awaits `request`. Calls `on_stall` meanwhile if this client has worked before but now gets no responses at all.
-    pub(crate) async fn watch<T, E>(
+    pub(crate) async fn run_detecting_stall<T, E>(
         &self,
         request: impl Future<Output = Result<T, E>>,
         on_stall: impl FnOnce(),
     ) -> Result<T, E> {
-        let (sent, responses) = (Instant::now(), self.responses.load(Ordering::Relaxed));
+        let (sent, responses) = (Instant::now(), self.success_count.load(Ordering::Relaxed));
         let mut request = pin!(request);
-        let response = match self.max_silence.get() {
+        let response = match self.stall_timeout.get() {
             None => request.await,
             Some(&limit) => {
                 if let Ok(response) = timeout(limit, &mut request).await {
                     response
                 } else {
-                    if self.responses.load(Ordering::Relaxed) == responses {
+                    if self.success_count.load(Ordering::Relaxed) == responses {
                         on_stall();
                     }
                     request.await
@@ -44,15 +44,16 @@ impl StallDetector {
             }
         };
         if response.is_ok() {
-            self.responses.fetch_add(1, Ordering::Relaxed);
-            self.max_silence.get_or_init(|| (sent.elapsed() * 2).clamp(MIN_SILENCE, MAX_SILENCE));
+            self.success_count.fetch_add(1, Ordering::Relaxed);
+            self.stall_timeout
+                .get_or_init(|| (sent.elapsed() * 2).clamp(MIN_STALL_TIMEOUT, MAX_STALL_TIMEOUT));
         }
         response
     }
 
     /// How many requests have succeeded.
     #[cfg(feature = "mongodb-core")]
-    pub(crate) fn responses(&self) -> u64 {
-        self.responses.load(Ordering::Relaxed)
+    pub(crate) fn success_count(&self) -> u64 {
+        self.success_count.load(Ordering::Relaxed)
     }
 }

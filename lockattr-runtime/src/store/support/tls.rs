@@ -7,7 +7,7 @@ pub(crate) const UNVERIFIED_WARNING: &str = "TLS certificate verification is dis
 
 /// The TLS parameters of a URL. The files are paths to PEM files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tls {
+pub(crate) struct TlsUrlSettings {
     pub(crate) ca: Option<String>,
     pub(crate) cert: Option<String>,
     pub(crate) key: Option<String>,
@@ -16,26 +16,26 @@ pub(crate) struct Tls {
 }
 
 /// The contents of the PEM files.
-pub(crate) struct Pem {
+pub(crate) struct PemContents {
     pub(crate) ca: Option<Vec<u8>>,
     /// The client's certificate and private key.
     pub(crate) identity: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-impl Tls {
+impl TlsUrlSettings {
     /// Applies a percent-decoded parameter. Returns `false` if it is not one of these settings.
-    pub(crate) fn apply_parameter(&mut self, name: &str, value: &str) -> Result<bool, String> {
+    pub(crate) fn apply_if_tls_parameter(&mut self, name: &str, value: &str) -> Result<bool, String> {
         let normalized = name.to_ascii_lowercase().replace(['-', '_'], "");
         let normalized =
             normalized.strip_prefix("ssl").or(normalized.strip_prefix("tls")).unwrap_or(&normalized);
         let is_consistent = match normalized {
             "ca" | "cacert" | "cacerts" | "cafile" | "rootcert" => {
-                set_consistently(&mut self.ca, value.to_owned())
+                set_and_check_consistent(&mut self.ca, value.to_owned())
             }
-            "cert" | "certfile" => set_consistently(&mut self.cert, value.to_owned()),
-            "key" | "keyfile" => set_consistently(&mut self.key, value.to_owned()),
+            "cert" | "certfile" => set_and_check_consistent(&mut self.cert, value.to_owned()),
+            "key" | "keyfile" => set_and_check_consistent(&mut self.key, value.to_owned()),
             "insecure" | "skipverify" | "insecureskipverify" | "insecureskiptlsverify" => {
-                set_consistently(&mut self.verify, !parse_flag(name, value)?)
+                set_and_check_consistent(&mut self.verify, !parse_flag(name, value)?)
             }
             "certreqs" | "verifypeer" | "rejectunauthorized" => {
                 let verify = match &*value.to_ascii_lowercase() {
@@ -44,7 +44,7 @@ impl Tls {
                     "required" | "cert_required" | "optional" | "cert_optional" | "full" | "ca" => true,
                     _ => parse_flag(name, value)?,
                 };
-                set_consistently(&mut self.verify, verify)
+                set_and_check_consistent(&mut self.verify, verify)
             }
             _ => return Ok(false),
         };
@@ -63,7 +63,7 @@ impl Tls {
     }
 
     /// Reads the files. Without `key`, the private key must be in the certificate's file.
-    pub(crate) fn read_files(&self) -> Result<Pem, String> {
+    pub(crate) fn read_files(&self) -> Result<PemContents, String> {
         let ca = self.ca.as_ref().map(|path| read_pem("ca", path, "CERTIFICATE")).transpose()?;
         let identity = match (&self.cert, &self.key) {
             (None, None) => None,
@@ -79,12 +79,12 @@ impl Tls {
                 Some((certificate, key))
             }
         };
-        Ok(Pem { ca, identity })
+        Ok(PemContents { ca, identity })
     }
 }
 
 /// Stores `value` in `slot`. Returns `false` if `slot` previously had a different value.
-fn set_consistently<T: PartialEq>(slot: &mut Option<T>, value: T) -> bool {
+fn set_and_check_consistent<T: PartialEq>(slot: &mut Option<T>, value: T) -> bool {
     slot.replace(value).is_none_or(|old| slot.as_ref() == Some(&old))
 }
 

@@ -6,7 +6,7 @@ use super::connection::{Connection, Connector};
 use super::error::tls_connect_error;
 use super::{Etcd, EtcdStore};
 use crate::error::{LockError, Step};
-use crate::store::support::tls::Tls;
+use crate::store::support::tls::TlsUrlSettings;
 
 /// Options for opening an [`EtcdStore`].
 ///
@@ -73,12 +73,12 @@ impl EtcdOptions {
     pub async fn connect(mut self, url: &str) -> Result<EtcdStore, LockError> {
         let setup = |reason| LockError::Setup { reason };
         let (address, tls) = self.parse_url(url).map_err(setup)?;
-        let connector = Connector::new(address.user, tls.as_ref()).map_err(setup)?;
+        let connector = Connector::new(address.username_and_password, tls.as_ref()).map_err(setup)?;
         let secure = if tls.is_some() { "s" } else { "" };
         let hosts = address.hosts.iter().map(|host| format!("http{secure}://{host}")).collect();
         let store = Etcd {
             cluster: format!("etcd{secure}://{}", address.hosts.join(",")),
-            is_unverified: tls.as_ref().is_some_and(Tls::is_insecure),
+            is_unverified: tls.as_ref().is_some_and(TlsUrlSettings::is_insecure),
             ..Etcd::new(Connection::new(hosts, connector), &self)
         }
         .into_store();

@@ -1,18 +1,18 @@
 //! Parses an `etcd:` URL.
 
 use super::options::EtcdOptions;
-use crate::store::support::tls::{Tls, parse_flag};
-use crate::store::support::url::{Address, split};
+use crate::store::support::tls::{TlsUrlSettings, parse_flag};
+use crate::store::support::url::{ClusterUrl, split};
 
 const DEFAULT_PORT: &str = "2379";
 
 impl EtcdOptions {
-    pub(crate) fn parse_url(&mut self, url: &str) -> Result<(Address, Option<Tls>), String> {
-        let mut address = Address::read(url, DEFAULT_PORT).ok_or(
+    pub(crate) fn parse_url(&mut self, url: &str) -> Result<(ClusterUrl, Option<TlsUrlSettings>), String> {
+        let mut address = ClusterUrl::parse(url, DEFAULT_PORT).ok_or(
             "invalid etcd URL; expected `etcd://user:password@host1:2379,host2:2379/directory`, with each \
              special character in the credentials percent-encoded",
         )?;
-        let tls = address.take_tls(url, "etcds")?;
+        let tls = address.take_tls_parameters(url, "etcds")?;
         for (name, value) in &address.parameters {
             if name != "leading_slash" {
                 return Err(format!(
@@ -22,7 +22,7 @@ impl EtcdOptions {
             }
             self.leading_slash = parse_flag(name, value)?;
         }
-        if let Some(directory) = &address.directory {
+        if let Some(directory) = &address.key_directory {
             self.directory.clone_from(directory);
         }
         Ok((address, tls))

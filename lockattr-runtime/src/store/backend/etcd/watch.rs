@@ -36,7 +36,7 @@ async fn receive(
     while let Some(message) = stream.message().await? {
         if message.created() {
             // The stream does not report earlier releases. This makes every waiter poll once.
-            wakeups.notify_lagged();
+            wakeups.notify_missed_wakeups();
         }
         if message.canceled() {
             return Ok(format!("etcd cancelled the watch: {}", message.cancel_reason()));

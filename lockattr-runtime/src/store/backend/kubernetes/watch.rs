@@ -33,7 +33,7 @@ async fn receive(connection: &Arc<Connection>, codec: &Codec, wakeups: &Broadcas
     if !response.status().is_success() {
         return Err(super::error::status_error(response.status().as_u16(), "cannot watch"));
     }
-    wakeups.notify_lagged();
+    wakeups.notify_missed_wakeups();
     let mut buffer = Vec::new();
     while let Some(frame) = response.frame().await {
         buffer.extend(frame.map_err(StoreError::refused)?.into_data().unwrap_or_default());

@@ -30,7 +30,7 @@ async fn receive(connection: &Connection, wakeups: &Broadcast) -> Result<(), Sto
     let stream = collection.watch().pipeline(release_events_pipeline()).max_await_time(MAX_AWAIT_TIME).await;
     let mut stream = stream.map_err(|error| error::read_error(&error))?.with_type::<Document>();
     // The stream does not report earlier releases, so make every waiter poll once.
-    wakeups.notify_lagged();
+    wakeups.notify_missed_wakeups();
     while stream.is_alive() {
         let change = stream.next_if_any().await.map_err(|error| error::read_error(&error))?;
         let key =

@@ -20,19 +20,19 @@ const MIN_SEMI_SYNC_TIMEOUT_MS: u64 = 3_600_000;
 pub(super) struct ServerSettings<'a> {
     settings: HashMap<&'a str, &'a str>,
     /// The number of connected replicas, or `None` if the user cannot see other users' connections.
-    replicas: Option<i64>,
+    replica_count: Option<i64>,
 }
 
 /// Checks that the server accepts writes and has a compatible lock table.
-pub(super) async fn check(store: &SqlStore<MySql>) -> Result<(), StoreError> {
-    let rows = match store.query(queries::select_server_status(&store.table)).await {
+pub(super) async fn check_server_and_table(store: &SqlStore<MySql>) -> Result<(), StoreError> {
+    let rows = match store.query(queries::select_server_status_sql(&store.table)).await {
         Err(failed) if error::is_denied_or_unsupported(&failed) => {
             tracing::warn!("cannot check the MySQL lock table's engine; make sure that it is InnoDB");
-            return store.run(queries::check_table(&store.table)).await.map(drop);
+            return store.query_or_store_error(queries::check_table_sql(&store.table)).await.map(drop);
         }
         rows => rows.map_err(|failed| error::request_error(failed, &store.table))?,
     };
-    let row = rows.first().ok_or_else(MySql::unexpected_response)?;
+    let row = rows.first().ok_or_else(MySql::unexpected_response_error)?;
     let product: &str = row.try_get("product").map_err(MySql::decode_error)?;
     if product.contains("TiDB") {
         return Err(StoreError::refused("TiDB is not supported; use another store").not_retryable());
@@ -41,7 +41,7 @@ pub(super) async fn check(store: &SqlStore<MySql>) -> Result<(), StoreError> {
     if !matches!(is_read_only, "0" | "OFF") {
         return Err(StoreError::refused(error::READ_ONLY_MESSAGE));
     }
-    store.run(queries::check_table(&store.table)).await?;
+    store.query_or_store_error(queries::check_table_sql(&store.table)).await?;
     let engine: Option<&str> = row.try_get("engine").map_err(MySql::decode_error)?;
     match engine {
         Some(engine) if engine.eq_ignore_ascii_case("InnoDB") => Ok(()),
@@ -65,12 +65,12 @@ pub(super) fn access_denied_audit() -> Audit {
 
 impl<'a> ServerSettings<'a> {
     pub(super) fn from_rows(rows: &'a [MySqlRow]) -> Result<Self, StoreError> {
-        let (_, settings) = rows.split_last().ok_or_else(MySql::unexpected_response)?;
+        let (_, settings) = rows.split_last().ok_or_else(MySql::unexpected_response_error)?;
         let settings = settings.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));
         let settings = settings.collect::<Result<_, _>>().map_err(MySql::decode_error)?;
         let replicas = last_row_i64(rows, "replicas")?;
         let is_known = replicas > 0 || last_row_i64(rows, "sees_replicas")? > 0;
-        Ok(Self { settings, replicas: is_known.then_some(replicas) })
+        Ok(Self { settings, replica_count: is_known.then_some(replicas) })
     }
 
     /// Looks up a variable of semi-synchronous replication. The `*` in `pattern` stands for `source` or `master`, since
@@ -156,7 +156,7 @@ impl<'a> ServerSettings<'a> {
             "`sync_binlog` is not 1, so a machine crash can lose locks; set it to 1",
         );
         find(
-            self.replicas.is_some_and(|count| count > 0) && !is_semi_synchronous,
+            self.replica_count.is_some_and(|count| count > 0) && !is_semi_synchronous,
             Level::None,
             "asynchronous replicas or other clients read the binary log, so a failover can lose locks; \
              enable semi-synchronous replication",
@@ -164,7 +164,7 @@ impl<'a> ServerSettings<'a> {
         // Without the `PROCESS` privilege, replicas are invisible. lockattr's documented minimum privileges do not
         // include it, so this finding does not lower the audit's guarantee level.
         find(
-            self.replicas.is_none() && may_log && !is_semi_synchronous,
+            self.replica_count.is_none() && may_log && !is_semi_synchronous,
             Level::P2,
             "cannot check for asynchronous replicas, with which a failover may lose the last grants; run the \
              audit as a user with the `PROCESS` privilege",
@@ -192,9 +192,11 @@ mod tests {
             (&[("group_replication_group_name", "a")], Some("Group Replication")),
         ] {
             let durable = [("innodb_flush_log_at_trx_commit", "1"), ("log_bin", "OFF")];
-            let audit =
-                ServerSettings { settings: durable.iter().chain(cluster).copied().collect(), replicas: None }
-                    .audit();
+            let audit = ServerSettings {
+                settings: durable.iter().chain(cluster).copied().collect(),
+                replica_count: None,
+            }
+            .audit();
             let urgent = audit.findings.iter().find(|finding| finding.is_urgent);
             assert_eq!((audit.level, urgent.is_some()), (Level::P2, expected.is_some()), "{cluster:?}");
             assert!(urgent.zip(expected).is_none_or(|(finding, name)| finding.text.contains(name)));
@@ -210,7 +212,8 @@ mod tests {
             (&[flush], Level::None),
             (&[("log_bin", "OFF")], Level::None),
         ] {
-            let server = ServerSettings { settings: settings.iter().copied().collect(), replicas: Some(0) };
+            let server =
+                ServerSettings { settings: settings.iter().copied().collect(), replica_count: Some(0) };
             assert_eq!(server.audit().level, level, "{settings:?}");
         }
     }

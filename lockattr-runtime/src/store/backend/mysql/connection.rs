@@ -12,7 +12,7 @@ use crate::rt::future::BoxFuture;
 use crate::store::support::sql::SqlDriver;
 
 impl SqlDriver for MySql {
-    type State = ();
+    type BackendState = ();
 
     const PRODUCT_NAME: &'static str = "MySQL";
     const TLS_FEATURE: &'static str = "mysql-tls";
@@ -44,7 +44,7 @@ impl SqlDriver for MySql {
         error::connect_error_message(error)
     }
 
-    fn rejects_login(error: &dyn DatabaseError) -> bool {
+    fn is_permanent_login_error(error: &dyn DatabaseError) -> bool {
         // Access denied, an unknown database, a blocked host, an expired or locked account, or TLS required.
         matches!(
             error_number(error),
@@ -60,7 +60,7 @@ impl SqlDriver for MySql {
         matches!(options.get_ssl_mode(), MySqlSslMode::VerifyCa)
     }
 
-    fn adjust_options(options: MySqlConnectOptions) -> MySqlConnectOptions {
+    fn override_driver_options(options: MySqlConnectOptions) -> MySqlConnectOptions {
         options
     }
 

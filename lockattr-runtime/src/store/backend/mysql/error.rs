@@ -50,7 +50,7 @@ pub(super) fn is_denied_or_unsupported(failed: &QueryError) -> bool {
 }
 
 /// Whether another transaction has the record locked.
-pub(super) fn is_locked(failed: &QueryError) -> bool {
+pub(super) fn is_row_lock_error(failed: &QueryError) -> bool {
     failed
         .database_error()
         .is_some_and(|error| matches!(error_number(error), LOCK_NOWAIT | LOCK_WAIT_TIMEOUT))
@@ -67,7 +67,7 @@ pub(super) fn had_no_effect(number: u16) -> bool {
 }
 
 pub(super) fn request_error(failed: QueryError, table: &TableName) -> StoreError {
-    let db_error = match failed.into_database_error::<MySql>() {
+    let db_error = match failed.try_into_database_error::<MySql>() {
         Ok(db_error) => db_error,
         Err(error) => return error,
     };
@@ -91,7 +91,7 @@ pub(super) fn create_table_error(failed: QueryError, table: &TableName) -> Store
     StoreError::refused(format!(
         "the MySQL user may not create the table `{}`: {message}; {}",
         table.unquoted(),
-        table.create_denied_advice(queries::ddl)
+        table.create_denied_advice(queries::create_table_sql)
     ))
     .lasting()
 }
@@ -130,7 +130,7 @@ fn error_message(number: u16, message: &str, table: &TableName) -> String {
     match number {
         NO_SUCH_TABLE => format!(
             "the MySQL table `{name}` does not exist; {}",
-            table.missing_table_advice("MySqlStore", queries::ddl)
+            table.missing_table_advice("MySqlStore", queries::create_table_sql)
         ),
         number if is_permission_denied(number) => format!(
             "the MySQL user lacks permissions: {message}; run `grant select, insert, update, delete on \

@@ -10,7 +10,7 @@ use crate::error::LockError;
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::sql::{ParsedUrl, SettingsSource, SqlOptions, SqlStore};
 
-const QUOTE: char = '`';
+const IDENTIFIER_QUOTE: char = '`';
 
 /// Options for opening a [`MySqlStore`].
 ///
@@ -34,7 +34,7 @@ pub struct MySqlOptions {
 
 impl Default for MySqlOptions {
     fn default() -> Self {
-        Self { sql: SqlOptions::new(QUOTE) }
+        Self { sql: SqlOptions::new(IDENTIFIER_QUOTE) }
     }
 }
 
@@ -94,7 +94,7 @@ impl MySqlOptions {
     /// Returns the `CREATE TABLE` statement, for use in your own migrations.
     #[must_use]
     pub fn ddl(&self) -> String {
-        queries::ddl(&self.sql.table)
+        queries::create_table_sql(&self.sql.table)
     }
 
     /// Creates a store from sqlx's connection options. It connects lazily, so problems surface on the first request.
@@ -127,7 +127,7 @@ impl MySqlOptions {
     pub async fn connect(mut self, url: &str) -> Result<MySqlStore, LockError> {
         let target = self.parse_url(url).map_err(|reason| LockError::Setup { reason })?;
         let (migrate, store) = (self.sql.migrate, self.open_with(SettingsSource::Url(target)));
-        store.0.prepare(migrate, &store.0.pool.connector.addresses()).await?;
+        store.0.migrate_and_check(migrate, &store.0.pool.connector.comma_separated_addresses()).await?;
         Ok(store)
     }
 
@@ -135,7 +135,7 @@ impl MySqlOptions {
     /// repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn parse_url(&mut self, url: &str) -> Result<ParsedUrl<MySqlConnectOptions>, String> {
         let accepted = "`lockattr_migrate=true` or `=false`, `lockattr_table=name`, and the driver's own, such as `ssl-mode=`";
-        url::parse(&self.sql.apply_url(url, None, accepted)?, &self.sql.table)
+        url::parse(&self.sql.apply_and_strip_lockattr_parameters(url, None, accepted)?, &self.sql.table)
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
         let mut options = MySqlOptions::new();
         for scheme in ["mysql", "mariadb"] {
             let url = format!("{scheme}://ann:p%40ss@host:7000/app?lockattr_migrate=true&lockattr_table=a.b");
-            let read = options.parse_url(&url).unwrap().hosts.remove(0);
+            let read = options.parse_url(&url).unwrap().host_options.remove(0);
             assert_eq!((read.get_host(), read.get_port(), read.get_database()), ("host", 7000, Some("app")));
             assert_eq!((options.sql.migrate, options.sql.table.quoted()), (true, "`a`.`b`"));
         }

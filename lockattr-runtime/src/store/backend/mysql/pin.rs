@@ -18,9 +18,9 @@ impl PinStore for MySqlStore {
         transaction: &mut MySqlConnection,
     ) -> Result<bool, StoreError> {
         let (count, table) = (leases.len(), &self.0.table);
-        let mut locking = sqlx::query(AssertSqlSafe(queries::pin(table, count))).persistent(false);
+        let mut locking = sqlx::query(AssertSqlSafe(queries::pin_sql(table, count))).persistent(false);
         let mut checking =
-            sqlx::query(AssertSqlSafe(queries::select_is_held(table, count))).persistent(false);
+            sqlx::query(AssertSqlSafe(queries::select_is_held_sql(table, count))).persistent(false);
         for lease in leases {
             let key = lease.key.as_bytes();
             locking = locking.bind(key);
@@ -38,18 +38,20 @@ impl PinStore for MySqlStore {
     async fn is_pinned(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let table = &self.0.table;
         if last_row_i64(
-            &Priority::Renewal.scope(self.0.run(queries::select_is_owned(table, leases))).await?,
+            &Priority::Renewal
+                .scope(self.0.query_or_store_error(queries::select_is_owned_sql(table, leases)))
+                .await?,
             "is_owned",
         )? == 0
         {
             return Ok(false);
         }
         match Priority::Renewal
-            .scope(self.0.query(queries::lock_nowait(table, leases.iter().map(|lease| &*lease.key))))
+            .scope(self.0.query(queries::lock_rows_nowait_sql(table, leases.iter().map(|lease| &*lease.key))))
             .await
         {
             Ok(_) => Ok(false),
-            Err(failed) if error::is_locked(&failed) => Ok(true),
+            Err(failed) if error::is_row_lock_error(&failed) => Ok(true),
             Err(failed) => Err(error::request_error(failed, table)),
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::lease::{Lease, Owner};
 use crate::store::rules::record_data::MAX_TOKEN;
-use crate::store::support::sql::{TableName, hexadecimal, micros};
+use crate::store::support::sql::{TableName, hex_encode, micros};
 
 /// Runs on every new connection, since the pool or the server may have other session defaults. Without it, a grant
 /// could stay invisible in an open transaction, an overlong value could be truncated silently, requests that wait for a
@@ -31,21 +31,21 @@ pub(super) const EPOCH: &str = "timestamp'1970-01-01 00:00:00'";
 pub(super) const SELECT_ROW_COUNT: &str = "select cast(row_count() as signed) as done";
 
 /// The columns of a record, in the form that `RecordRow` decodes.
-pub(super) fn columns() -> String {
+pub(super) fn record_columns_sql() -> String {
     format!(
         "hex(lock_key) as lock_key, hex(owner) as owner, hex(last_owner) as last_owner, token, \
          {} as expires_us, ttl_us, {} as granted_us, {} as window_us, {} as idle_us, \
          hex(host) as host, pid, hex(label) as label, {} as at_us",
-        unix_micros("expires_at"),
-        unix_micros("granted_at"),
-        unix_micros("window_until"),
-        unix_micros("idle_since"),
-        unix_micros(CLOCK),
+        unix_micros_sql("expires_at"),
+        unix_micros_sql("granted_at"),
+        unix_micros_sql("window_until"),
+        unix_micros_sql("idle_since"),
+        unix_micros_sql(CLOCK),
     )
 }
 
 /// Creates the table. Error messages also show this statement for users to run.
-pub(super) fn ddl(table: &TableName) -> String {
+pub(super) fn create_table_sql(table: &TableName) -> String {
     let table = table.quoted();
     format!(
         "create table if not exists {table} (\n  \
@@ -66,12 +66,12 @@ pub(super) fn ddl(table: &TableName) -> String {
 }
 
 /// Builds a query that fails if the table is missing, incompatible or not readable.
-pub(super) fn check_table(table: &TableName) -> String {
-    format!("select {} from {} limit 0", columns(), table.quoted())
+pub(super) fn check_table_sql(table: &TableName) -> String {
+    format!("select {} from {} limit 0", record_columns_sql(), table.quoted())
 }
 
 /// Selects whether the server is read-only, its version, and the table's engine.
-pub(super) fn select_server_status(table: &TableName) -> String {
+pub(super) fn select_server_status_sql(table: &TableName) -> String {
     let (schema, name) = table.unquoted().rsplit_once('.').unwrap_or(("", table.unquoted()));
     let schema = if schema.is_empty() { "database()".to_owned() } else { format!("'{schema}'") };
     format!(
@@ -82,18 +82,18 @@ pub(super) fn select_server_status(table: &TableName) -> String {
 
 pub(super) fn bytes_literal(value: &str) -> String {
     // `x''` is an error in this dialect.
-    if value.is_empty() { "''".to_owned() } else { format!("x'{}'", hexadecimal(value.as_bytes())) }
+    if value.is_empty() { "''".to_owned() } else { format!("x'{}'", hex_encode(value.as_bytes())) }
 }
 
 pub(super) fn uuid_literal(owner: Owner) -> String {
-    format!("x'{}'", hexadecimal(owner.as_uuid().as_bytes()))
+    format!("x'{}'", hex_encode(owner.as_uuid().as_bytes()))
 }
 
-pub(super) fn unix_micros(time: &str) -> String {
+pub(super) fn unix_micros_sql(time: &str) -> String {
     format!("timestampdiff(microsecond, {EPOCH}, {time})")
 }
 
-fn now_plus(micros: i64) -> String {
+fn now_plus_micros_sql(micros: i64) -> String {
     format!("{CLOCK} + interval {micros} microsecond")
 }
 
@@ -107,7 +107,7 @@ fn now_plus(micros: i64) -> String {
 ///
 /// The `update` returns the token through `last_insert_id`. That value survives a rollback, as when Galera retries the
 /// `update`, so it counts only if the row changed.
-pub(super) fn try_acquire(table: &TableName, lease: &Lease) -> String {
+pub(super) fn acquire_sql(table: &TableName, lease: &Lease) -> String {
     let (tokens, owner) = (u64::from(lease.tokens.max(1)), uuid_literal(lease.owner));
     let is_free =
         format!("expires_at is null and not (last_owner <=> {owner}) and token <= {}", MAX_TOKEN - tokens);
@@ -121,14 +121,14 @@ pub(super) fn try_acquire(table: &TableName, lease: &Lease) -> String {
          label = {label}, expires_at = {expiry}, owner = {owner} \
          where coalesce(@lockattr_free, 1) = 1 and lock_key = {key} and {is_free}; \
          select cast(if(row_count() > 0, last_insert_id(), 0) as signed) as granted",
-        columns = columns(),
-        insert = insert_if_absent(table, &lease.key, " where @lockattr_free is null"),
+        columns = record_columns_sql(),
+        insert = insert_if_absent_sql(table, &lease.key, " where @lockattr_free is null"),
         table = table.quoted(),
         key = bytes_literal(&lease.key),
-        now = unix_micros(CLOCK),
+        now = unix_micros_sql(CLOCK),
         more = tokens - 1,
         ttl = micros(lease.ttl),
-        expiry = now_plus(micros(lease.ttl)),
+        expiry = now_plus_micros_sql(micros(lease.ttl)),
         host = bytes_literal(&lease.holder.host),
         pid = lease.holder.pid,
         label = bytes_literal(&lease.holder.label),
@@ -136,12 +136,12 @@ pub(super) fn try_acquire(table: &TableName, lease: &Lease) -> String {
 }
 
 /// Builds SQL that extends an unexpired lease. The last row's `done` reports whether it did.
-pub(super) fn try_renew(table: &TableName, lease: &Lease) -> String {
-    let expiry = now_plus(micros(lease.ttl));
+pub(super) fn renew_sql(table: &TableName, lease: &Lease) -> String {
+    let expiry = now_plus_micros_sql(micros(lease.ttl));
     format!(
         "{locked}update {table} set idle_since = {expiry}, ttl_us = {ttl}, expires_at = {expiry} \
          where lock_key = {key} and owner = {owner} and expires_at > {CLOCK} and expires_at < {expiry}; {SELECT_ROW_COUNT}",
-        locked = lock_nowait(table, std::iter::once(&*lease.key)),
+        locked = lock_rows_nowait_sql(table, std::iter::once(&*lease.key)),
         table = table.quoted(),
         ttl = micros(lease.ttl),
         key = bytes_literal(&lease.key),
@@ -150,7 +150,7 @@ pub(super) fn try_renew(table: &TableName, lease: &Lease) -> String {
 }
 
 /// Builds SQL that releases a lease. The last row's `done` reports whether it did.
-pub(super) fn try_release(table: &TableName, lease: &Lease) -> String {
+pub(super) fn release_sql(table: &TableName, lease: &Lease) -> String {
     format!(
         "update {table} set last_owner = owner, idle_since = {CLOCK}, expires_at = null, owner = null \
          where lock_key = {key} and owner = {owner}; {SELECT_ROW_COUNT}",
@@ -166,14 +166,14 @@ const UNION_ALL: &str = " union all ";
 
 /// Builds a query that locks the records of `count` keys, each bound as a `?`, until the transaction ends. It reads the
 /// current rows, not the transaction's snapshot.
-pub(super) fn pin(table: &TableName, count: usize) -> String {
+pub(super) fn pin_sql(table: &TableName, count: usize) -> String {
     let one = format!("(select 1 from {} where lock_key = ? lock in share mode)", table.quoted());
     vec![one; count].join(UNION_ALL)
 }
 
 /// Selects, as `is_held`, whether the owners still hold all `count` keys now that their rows are locked. Keys and
 /// owners are bound as `?` parameters, because the application may log the SQL.
-pub(super) fn select_is_held(table: &TableName, count: usize) -> String {
+pub(super) fn select_is_held_sql(table: &TableName, count: usize) -> String {
     let one = format!(
         "(select count(*) from {} where lock_key = ? and owner = ? and expires_at > {CLOCK} lock in share mode)",
         table.quoted()
@@ -182,7 +182,7 @@ pub(super) fn select_is_held(table: &TableName, count: usize) -> String {
 }
 
 /// Selects, as `is_owned`, whether the records of all `leases` still have their owners. Waits for no lock.
-pub(super) fn select_is_owned(table: &TableName, leases: &[Lease]) -> String {
+pub(super) fn select_is_owned_sql(table: &TableName, leases: &[Lease]) -> String {
     let is_own = |lease: &Lease| {
         format!("lock_key = {} and owner = {}", bytes_literal(&lease.key), uuid_literal(lease.owner))
     };
@@ -197,7 +197,7 @@ pub(super) fn select_is_owned(table: &TableName, leases: &[Lease]) -> String {
 /// Builds a statement that briefly locks the records of `keys`. It fails at once if another transaction has locked one
 /// of them, since waiting would block a connection that other renewals need. The first `nowait` is for MySQL 8.0.1 and
 /// later, the second for MariaDB.
-pub(super) fn lock_nowait<'a>(table: &TableName, keys: impl Iterator<Item = &'a str>) -> String {
+pub(super) fn lock_rows_nowait_sql<'a>(table: &TableName, keys: impl Iterator<Item = &'a str>) -> String {
     let table = table.quoted();
     let one = |key| {
         format!(
@@ -210,7 +210,7 @@ pub(super) fn lock_nowait<'a>(table: &TableName, keys: impl Iterator<Item = &'a 
 
 /// Builds a statement that creates a free record for `key` if there is none. `condition` is an optional `where` clause
 /// that can suppress the insert.
-pub(super) fn insert_if_absent(table: &TableName, key: &str, condition: &str) -> String {
+pub(super) fn insert_if_absent_sql(table: &TableName, key: &str, condition: &str) -> String {
     format!(
         "insert into {table} (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
          select {key}, 0, 0, {EPOCH}, {CLOCK}, '', 0, '' from dual{condition} \
@@ -220,22 +220,22 @@ pub(super) fn insert_if_absent(table: &TableName, key: &str, condition: &str) ->
     )
 }
 
-pub(super) fn list_page(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
+pub(super) fn list_page_sql(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
     let after = after.map_or(String::new(), |after| format!(" and lock_key > {}", bytes_literal(after)));
     // UTF-8 never contains the byte 0xFF, so the range from `prefix` to `end` has exactly the keys that begin with the
     // prefix.
-    let end = hexadecimal(&[prefix.as_bytes(), &[0xFF]].concat());
+    let end = hex_encode(&[prefix.as_bytes(), &[0xFF]].concat());
     format!(
         "select {} from {} where lock_key >= {} and lock_key < x'{end}'{after} and expires_at > {CLOCK} \
          order by {table}.lock_key limit {limit}",
-        columns(),
+        record_columns_sql(),
         table.quoted(),
         bytes_literal(prefix),
         table = table.quoted(),
     )
 }
 
-fn idle_condition(retention: Duration) -> String {
+fn unused_record_condition_sql(retention: Duration) -> String {
     format!(
         "idle_since <= {CLOCK} - interval {} microsecond and (expires_at is null or expires_at <= {CLOCK}) \
          and (window_until is null or window_until <= {CLOCK})",
@@ -245,30 +245,30 @@ fn idle_condition(retention: Duration) -> String {
 
 /// Builds a query for the keys of long-unused records, which may be deleted. Finding them is a separate step because a
 /// `delete` with this condition would lock every row that it scans.
-pub(super) fn select_idle_keys(table: &TableName, retention: Duration, limit: usize) -> String {
+pub(super) fn select_unused_keys_sql(table: &TableName, retention: Duration, limit: usize) -> String {
     format!(
         "select hex(lock_key) as lock_key from {} where {} limit {limit}",
         table.quoted(),
-        idle_condition(retention)
+        unused_record_condition_sql(retention)
     )
 }
 
 /// Builds SQL that deletes the records of the hex-encoded `keys` that are still unused. The `limit` makes the server
 /// use the index even for a small table, so that it locks no other rows.
-pub(super) fn collect(table: &TableName, retention: Duration, keys: &[String]) -> String {
+pub(super) fn delete_unused_records_sql(table: &TableName, retention: Duration, keys: &[String]) -> String {
     let keys: Vec<_> = keys.iter().map(|key| format!("x'{key}'")).collect();
     format!(
         "delete from {} where lock_key in ({}) and {} limit {}; select cast(row_count() as signed) as removed",
         table.quoted(),
         keys.join(", "),
-        idle_condition(retention),
+        unused_record_condition_sql(retention),
         keys.len()
     )
 }
 
 /// Returns server variables as name-value rows, omitting any that the server lacks, and then a row with the number of
 /// replicas visible to the user. Backups and change data capture read the same log, and count as replicas.
-pub(super) const AUDIT: &str = "\
+pub(super) const AUDIT_QUERY: &str = "\
 show variables where variable_name in ('innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', 'wsrep_provider', \
 'wsrep_sync_wait', 'group_replication_group_name') or variable_name like 'rpl_semi_sync_%'; \
 show global status where variable_name in ('Rpl_semi_sync_master_status', 'Rpl_semi_sync_source_status'); \

@@ -3,38 +3,38 @@
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
 use crate::store::support::sql::url::{
-    DriverParameters, UnsupportedParameter, query_pairs, rewrite, split_at_hosts,
+    UnsupportedParameter, UrlParameterRules, query_pairs, rewrite_for_driver, split_at_hosts,
 };
-use crate::store::support::sql::{ParsedUrl, TableName, UrlComponent, check_components};
-use crate::store::support::url::{ignored_values, percent_decode};
+use crate::store::support::sql::{ParsedUrl, TableName, UrlComponent, reject_contradicting_parameters};
+use crate::store::support::url::{ignored_parameter_values, percent_decode};
 
 const SOCKET_PARAMETERS: &[&str] = &["socket", "socketpath", "unixsock", "unixsocket", "unixsocketpath"];
 
 /// How to treat the parameters of a MySQL URL. The names are those of MySQL's own programs, and of drivers for Java, Go
 /// and JavaScript.
-const DRIVER: DriverParameters = DriverParameters {
+const URL_PARAMETER_RULES: UrlParameterRules = UrlParameterRules {
     // The character set and time zone are omitted: the statements depend on neither, and other drivers use values for
     // them that the server would reject.
     supported: &["socket", "user", "password", "statement-cache-capacity"],
-    mode_names: ["disabled", "preferred", "preferred", "required", "verify_ca", "verify_identity"],
-    key_variable: None,
+    ssl_mode_names: ["disabled", "preferred", "preferred", "required", "verify_ca", "verify_identity"],
+    private_key_env_var: None,
     unsupported: &[
         UnsupportedParameter {
             names: &["sslcapath", "sslcrl", "sslcrlpath", "sslcipher", "tlsciphersuites"],
             harmless_values: &[],
-            implied_by: None,
+            satisfied_by_ssl_mode: None,
             advice: "is not supported; remove it, and pass any private CA as `ssl-ca=`",
         },
         UnsupportedParameter {
             names: &["tlsversion", "enabledtlsprotocols"],
             harmless_values: &["tlsv1.2", "tlsv1.2,tlsv1.3"],
-            implied_by: None,
+            satisfied_by_ssl_mode: None,
             advice: "is not supported with this value; remove it to negotiate TLS 1.2 or 1.3",
         },
         UnsupportedParameter {
             names: &["user", "username", "password", "pass"],
             harmless_values: &[],
-            implied_by: None,
+            satisfied_by_ssl_mode: None,
             advice: "is not supported; use `mysql://user:password@host/database`",
         },
     ],
@@ -54,7 +54,7 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
     // The driver rejects a user before an empty host, so insert its default host.
     let lacks_host = host.is_empty() && before.ends_with('@');
     let url = if lacks_host { &format!("{before}localhost{after}") } else { url };
-    let rewritten = rewrite(&DRIVER, url)?;
+    let rewritten = rewrite_for_driver(&URL_PARAMETER_RULES, url)?;
     let mut options: MySqlConnectOptions = rewritten.url.parse().map_err(|_| INVALID_URL_MESSAGE)?;
     // Apply JDBC's `user=` and `password=` parameters here, because sqlx ignores them.
     for (name, value) in query_pairs(&rewritten.url) {
@@ -69,7 +69,8 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
     // lockattr 0.1.0 ignores them, so honouring them would move existing locks to another server.
     if lacks_host
         && options.get_socket().is_none()
-        && let Some(socket) = ignored_values(url, &[], SOCKET_PARAMETERS).find(|path| !path.is_empty())
+        && let Some(socket) =
+            ignored_parameter_values(url, &[], SOCKET_PARAMETERS).find(|path| !path.is_empty())
     {
         options = options.socket(socket);
     }
@@ -87,12 +88,18 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
         ("table", table.unquoted(), &["table", "tablename"]),
     ];
     let form = "`mysql://user:password@host:3306/database?socket=/path&lockattr_table=name`";
-    check_components(url, &["socket"], &used, form)?;
+    reject_contradicting_parameters(url, &["socket"], &used, form)?;
     let has_ca = rewritten.tls.files.ca.is_some();
     let is_unverified = (rewritten.tls.skips_verification || has_ca)
         && matches!(options.get_ssl_mode(), MySqlSslMode::Preferred | MySqlSslMode::Required);
-    let verification_notes = rewritten.tls.verification_notes();
-    Ok(ParsedUrl { hosts: vec![options], is_unverified, has_ca, verification_notes, warnings: Vec::new() })
+    let verification_notes = rewritten.tls.tls_error_notes();
+    Ok(ParsedUrl {
+        host_options: vec![options],
+        is_tls_unverified: is_unverified,
+        has_ca,
+        tls_error_notes: verification_notes,
+        warnings: Vec::new(),
+    })
 }
 
 #[cfg(test)]
@@ -110,7 +117,7 @@ mod tests {
         ] {
             let read = parse(&format!("mysql://host/app?{query}"), &TableName::default('`'))
                 .unwrap()
-                .hosts
+                .host_options
                 .remove(0);
             assert_eq!(format!("{:?}", read.get_ssl_mode()), expected, "{query}");
         }
@@ -126,7 +133,7 @@ mod tests {
     fn a_url_with_a_user_and_no_host_is_parsed() {
         let read = parse("mysql://ann:p%40ss@/app?unix_socket=/cloudsql/x", &TableName::default('`'))
             .unwrap()
-            .hosts
+            .host_options
             .remove(0);
         assert_eq!((read.get_username(), read.get_host()), ("ann", "localhost"));
         assert_eq!(read.get_socket().and_then(|socket| socket.to_str()), Some("/cloudsql/x"));

@@ -17,20 +17,20 @@ const UNSUPPORTED_PRODUCTS: [(&str, &str); 3] =
 impl SqlStore<Postgres> {
     /// Runs a diagnostic query that locking does not depend on, and returns its last row. Returns `None` if the role
     /// may not run the query or the server does not support it.
-    async fn query_optional(&self, text: String) -> Result<Option<PgRow>, StoreError> {
+    async fn query_row_if_permitted(&self, text: String) -> Result<Option<PgRow>, StoreError> {
         match self.query(text).await {
-            Ok(mut rows) => rows.pop().ok_or_else(Postgres::unexpected_response).map(Some),
+            Ok(mut rows) => rows.pop().ok_or_else(Postgres::unexpected_response_error).map(Some),
             Err(failed) if error::is_denied_or_unsupported(&failed) => Ok(None),
             Err(failed) => Err(Postgres::to_store_error(self, failed).await),
         }
     }
 
-    pub(super) async fn check(&self) -> Result<(), StoreError> {
+    pub(super) async fn check_server_and_cache_schema(&self) -> Result<(), StoreError> {
         let table = &self.table;
         self.check_server().await?;
-        self.run(queries::check_table(table)).await?;
+        self.query_or_store_error(queries::check_table_sql(table)).await?;
         if !table.unquoted().contains('.')
-            && let Some(row) = self.query_optional(queries::select_schema(table)).await?
+            && let Some(row) = self.query_row_if_permitted(queries::select_schema_sql(table)).await?
         {
             self.state.schema.set(row.try_get("schema").map_err(Postgres::decode_error)?).ok();
         }
@@ -38,7 +38,7 @@ impl SqlStore<Postgres> {
     }
 
     async fn check_server(&self) -> Result<(), StoreError> {
-        let row = self.query_optional(queries::SELECT_PRODUCT.to_owned()).await?;
+        let row = self.query_row_if_permitted(queries::SELECT_PRODUCT.to_owned()).await?;
         let product: &str =
             row.as_ref().map_or(Ok(""), |row| row.try_get("product")).map_err(Postgres::decode_error)?;
         if let Some((_, name)) = UNSUPPORTED_PRODUCTS.iter().find(|(word, _)| product.contains(word)) {
@@ -46,7 +46,7 @@ impl SqlStore<Postgres> {
                 StoreError::refused(format!("{name} is not supported; use another store")).not_retryable()
             );
         }
-        let Some(row) = self.query_optional(queries::SELECT_SERVER_STATUS.to_owned()).await? else {
+        let Some(row) = self.query_row_if_permitted(queries::SELECT_SERVER_STATUS.to_owned()).await? else {
             return Ok(());
         };
         if row.try_get("is_standby").map_err(Postgres::decode_error)? {
@@ -70,12 +70,12 @@ impl SqlStore<Postgres> {
     /// Fails unless the lock table is in one of `schemas`, the comma-separated value of a URL parameter such as
     /// `schema=`. The driver ignores that parameter. Honouring it would move the locks, and so allow a second holder
     /// while older lockattr versions still run.
-    pub(super) async fn check_schema(&self, schemas: &str) -> Result<(), StoreError> {
+    pub(super) async fn check_table_is_in_schemas(&self, schemas: &str) -> Result<(), StoreError> {
         let table = &self.table;
-        let rows = self.run(queries::select_schema(table)).await?;
+        let rows = self.query_or_store_error(queries::select_schema_sql(table)).await?;
         let used: String = rows
             .first()
-            .ok_or_else(Postgres::unexpected_response)?
+            .ok_or_else(Postgres::unexpected_response_error)?
             .try_get("schema")
             .map_err(Postgres::decode_error)?;
         if schemas.split(',').any(|name| name.trim().trim_matches('"') == used) {
@@ -91,13 +91,15 @@ impl SqlStore<Postgres> {
     }
 
     pub(super) async fn audit_settings(&self) -> Result<Audit, StoreError> {
-        for replicas in [queries::COUNT_REPLICAS, "null::bigint"] {
-            if let Some(row) = self.query_optional(queries::audit(&self.table, replicas)).await? {
+        for replicas in [queries::COUNT_REPLICAS_QUERY, "null::bigint"] {
+            if let Some(row) =
+                self.query_row_if_permitted(queries::audit_settings_sql(&self.table, replicas)).await?
+            {
                 return audit_from_row(&row);
             }
         }
         // The audit queries also fail if the lock table is missing, so rule that out before reporting denied access.
-        self.run(queries::check_table(&self.table)).await?;
+        self.query_or_store_error(queries::check_table_sql(&self.table)).await?;
         Ok(access_denied_audit())
     }
 }

@@ -4,14 +4,14 @@ use sqlx::error::DatabaseError;
 use sqlx::postgres::{PgConnectOptions, PgSslMode, Postgres};
 
 use super::error::{
-    self, INSUFFICIENT_PRIVILEGE, INVALID_SCHEMA_NAME, READ_ONLY, TRANSACTION_TIMEOUTS, UNDEFINED_TABLE,
-    is_fatal,
+    self, INSUFFICIENT_PRIVILEGE, INVALID_SCHEMA_NAME, READ_ONLY, TRANSACTION_TIMEOUT_CODES, UNDEFINED_TABLE,
+    is_fatal_to_session,
 };
 use crate::rt::future::BoxFuture;
 use crate::store::support::sql::SqlDriver;
 
 impl SqlDriver for Postgres {
-    type State = super::State;
+    type BackendState = super::PostgresState;
 
     const PRODUCT_NAME: &'static str = "PostgreSQL";
     const TLS_FEATURE: &'static str = "postgres-tls";
@@ -41,7 +41,7 @@ impl SqlDriver for Postgres {
         error::connect_error_message(error)
     }
 
-    fn rejects_login(error: &dyn DatabaseError) -> bool {
+    fn is_permanent_login_error(error: &dyn DatabaseError) -> bool {
         match error.code().as_deref() {
             // Bad credentials, an unknown database, or an invalid setting in the URL.
             Some("28000" | "28P01" | "3D000" | INSUFFICIENT_PRIVILEGE | "42704" | "22023") => true,
@@ -59,8 +59,8 @@ impl SqlDriver for Postgres {
         // Reconnect if the server ended the session, if another server may be the primary by now, or if the fix may be
         // a setting that applies only to new sessions.
         error.code().is_some_and(|code| {
-            is_fatal(&code)
-                || TRANSACTION_TIMEOUTS.contains(&&*code)
+            is_fatal_to_session(&code)
+                || TRANSACTION_TIMEOUT_CODES.contains(&&*code)
                 || [READ_ONLY, UNDEFINED_TABLE, INVALID_SCHEMA_NAME].contains(&&*code)
         })
     }
@@ -73,7 +73,7 @@ impl SqlDriver for Postgres {
         matches!(options.get_ssl_mode(), PgSslMode::VerifyCa)
     }
 
-    fn adjust_options(options: PgConnectOptions) -> PgConnectOptions {
+    fn override_driver_options(options: PgConnectOptions) -> PgConnectOptions {
         // By default the driver sends this startup parameter, which a proxy may reject.
         options.extra_float_digits(None)
     }

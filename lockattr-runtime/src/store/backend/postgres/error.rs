@@ -17,7 +17,7 @@ const SERIALIZATION_FAILURE: &str = "40001";
 const IN_FAILED_TRANSACTION: &str = "25P02";
 pub(super) const READ_ONLY: &str = "25006";
 /// The codes with which the server ends a session whose transaction has timed out. The transaction is rolled back.
-pub(super) const TRANSACTION_TIMEOUTS: [&str; 2] = ["25P03", "25P04"];
+pub(super) const TRANSACTION_TIMEOUT_CODES: [&str; 2] = ["25P03", "25P04"];
 const MULTI_KEY_CONFLICT: &str = "22P02";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
@@ -55,24 +55,24 @@ pub(super) fn read_only_primary_error() -> StoreError {
 }
 
 /// Whether another transaction has a record locked.
-pub(super) fn is_locked(failed: &QueryError) -> bool {
+pub(super) fn is_row_lock_error(failed: &QueryError) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == LOCK_NOT_AVAILABLE)
 }
 
 /// Whether `code` means that the session may have ended, leaving it unknown whether the transaction committed. These
 /// are the classes "connection exception", "operator intervention", "system error" and "internal error" (PostgreSQL's
 /// manual, "PostgreSQL Error Codes"), and 40003, "statement completion unknown".
-pub(super) fn is_fatal(code: &str) -> bool {
+pub(super) fn is_fatal_to_session(code: &str) -> bool {
     ["08", "57P", "58", "XX"].iter().any(|class| code.starts_with(class)) || code == "40003"
 }
 
 pub(super) fn request_error(failed: QueryError, table: &TableName) -> StoreError {
-    let db_error = match failed.into_database_error::<Postgres>() {
+    let db_error = match failed.try_into_database_error::<Postgres>() {
         Ok(db_error) => db_error,
         Err(error) => return error,
     };
     let code = db_error.code().unwrap_or_default();
-    if is_fatal(&code) {
+    if is_fatal_to_session(&code) {
         return StoreError::unknown(format!("PostgreSQL error: {}", db_error.message()));
     }
     let error = StoreError::refused(error_message(&code, db_error.message(), table));
@@ -90,7 +90,7 @@ pub(super) fn create_table_error(failed: QueryError, table: &TableName) -> Store
     StoreError::refused(format!(
         "the PostgreSQL user may not create the table `{}`: {message}; {}",
         table.unquoted(),
-        table.create_denied_advice(queries::ddl)
+        table.create_denied_advice(queries::create_table_sql)
     ))
     .lasting()
 }
@@ -131,7 +131,7 @@ pub(super) fn error_message(code: &str, message: &str, table: &TableName) -> Str
         ),
         UNDEFINED_TABLE => format!(
             "the PostgreSQL table `{name}` does not exist; {}",
-            table.missing_table_advice("PostgresStore", queries::ddl)
+            table.missing_table_advice("PostgresStore", queries::create_table_sql)
         ),
         INSUFFICIENT_PRIVILEGE => format!(
             "the PostgreSQL user lacks permissions: {message}; run `grant select, insert, update, delete \
@@ -148,7 +148,7 @@ pub(super) fn error_message(code: &str, message: &str, table: &TableName) -> Str
             .to_owned(),
         "22P05" | "22021" => "the database's encoding cannot represent the key or the holder's name; use a UTF8 database"
             .to_owned(),
-        _ if TRANSACTION_TIMEOUTS.contains(&code) => {
+        _ if TRANSACTION_TIMEOUT_CODES.contains(&code) => {
             "the transaction exceeded PostgreSQL's `transaction_timeout`".to_owned()
         }
         "53100" => "the PostgreSQL server's disk is full".to_owned(),

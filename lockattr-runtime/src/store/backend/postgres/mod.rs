@@ -45,21 +45,22 @@ use crate::store::support::sql::SqlStore;
 pub struct PostgresStore(SqlStore<Postgres>);
 
 #[derive(Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct PostgresState {
     /// The schema that contains the lock table, if the table's name has none. It is set when the table is checked.
     schema: OnceLock<String>,
-    notifies: bool,
+    notifies_on_release: bool,
     listener: Listener,
     /// Hashes of keys that are probably held. An attempt on such a key also reads its record, which saves a second
     /// request.
-    contended_keys: [AtomicU64; 32],
+    contended_key_hashes: [AtomicU64; 32],
 }
 
-impl State {
+impl PostgresState {
     /// Records whether `key` is probably held, and returns the previous guess.
-    fn swap_contended(&self, key: &str, is_expected: bool) -> bool {
+    fn replace_contention_hint(&self, key: &str, is_expected: bool) -> bool {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
-        let slot = &self.contended_keys[usize::from(hash.to_le_bytes()[0]) % self.contended_keys.len()];
+        let slot =
+            &self.contended_key_hashes[usize::from(hash.to_le_bytes()[0]) % self.contended_key_hashes.len()];
         slot.swap(if is_expected { hash } else { 0 }, Ordering::Relaxed) == hash
     }
 }
@@ -106,13 +107,13 @@ impl PostgresStore {
     /// [`LockError::Store`] if the server is unreachable, the user may not create tables, or an existing table is
     /// incompatible.
     pub async fn migrate(&self) -> Result<(), LockError> {
-        self.0.prepare(true, self.0.table.unquoted()).await
+        self.0.migrate_and_check(true, self.0.table.unquoted()).await
     }
 
     /// Returns the `CREATE TABLE` statement, for use in your own migrations.
     #[must_use]
     pub fn ddl(&self) -> String {
-        queries::ddl(&self.0.table)
+        queries::create_table_sql(&self.0.table)
     }
 }
 

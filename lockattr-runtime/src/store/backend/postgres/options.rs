@@ -5,12 +5,12 @@ use std::future::Future;
 
 use sqlx::postgres::{PgConnectOptions, PgPool, Postgres};
 
-use super::{PostgresStore, State, queries, url};
+use super::{PostgresState, PostgresStore, queries, url};
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
-use crate::store::support::sql::{ParsedUrl, SettingsSource, SqlOptions, SqlStore, ignored_values};
+use crate::store::support::sql::{ParsedUrl, SettingsSource, SqlOptions, SqlStore, ignored_parameter_values};
 
-const QUOTE: char = '"';
+const IDENTIFIER_QUOTE: char = '"';
 
 /// Options for opening a [`PostgresStore`].
 ///
@@ -35,7 +35,7 @@ pub struct PostgresOptions {
 
 impl Default for PostgresOptions {
     fn default() -> Self {
-        Self { sql: SqlOptions::new(QUOTE), notify: false }
+        Self { sql: SqlOptions::new(IDENTIFIER_QUOTE), notify: false }
     }
 }
 
@@ -107,7 +107,7 @@ impl PostgresOptions {
     /// Returns the `CREATE TABLE` statement, for use in your own migrations.
     #[must_use]
     pub fn ddl(&self) -> String {
-        queries::ddl(&self.sql.table)
+        queries::create_table_sql(&self.sql.table)
     }
 
     /// Creates a store from sqlx's connection options. It connects lazily, so problems surface on the first request.
@@ -117,7 +117,11 @@ impl PostgresOptions {
     }
 
     fn open_with(self, settings: SettingsSource<Postgres>) -> PostgresStore {
-        PostgresStore(SqlStore::new(self.sql, settings, State { notifies: self.notify, ..State::default() }))
+        PostgresStore(SqlStore::new(
+            self.sql,
+            settings,
+            PostgresState { notifies_on_release: self.notify, ..PostgresState::default() },
+        ))
     }
 
     /// Creates a store with a pool's connection settings. It connects lazily.
@@ -144,15 +148,15 @@ impl PostgresOptions {
         let schemas: Vec<_> = if self.sql.table.unquoted().contains('.') {
             Vec::new()
         } else {
-            ignored_values(url, &[], &["currentschema", "schema", "searchpath"]).collect()
+            ignored_parameter_values(url, &[], &["currentschema", "schema", "searchpath"]).collect()
         };
         let store = self.open_with(SettingsSource::Url(target));
-        let location = store.0.pool.connector.addresses();
+        let location = store.0.pool.connector.comma_separated_addresses();
         for schemas in &schemas {
-            let checked = store.0.check_schema(schemas).await;
+            let checked = store.0.check_table_is_in_schemas(schemas).await;
             checked.map_err(|source| LockError::store_error(&location, Step::Connect, "postgres", source))?;
         }
-        store.0.prepare(migrate, &location).await?;
+        store.0.migrate_and_check(migrate, &location).await?;
         Ok(store)
     }
 
@@ -161,7 +165,10 @@ impl PostgresOptions {
     pub(crate) fn parse_url(&mut self, url: &str) -> Result<ParsedUrl<PgConnectOptions>, String> {
         let accepted = "`lockattr_migrate=` and `lockattr_notify=` with `true` or `false`, `lockattr_table=name`, and the \
                         driver's own, such as `sslmode=`";
-        url::parse(&self.sql.apply_url(url, Some(&mut self.notify), accepted)?, &self.sql.table)
+        url::parse(
+            &self.sql.apply_and_strip_lockattr_parameters(url, Some(&mut self.notify), accepted)?,
+            &self.sql.table,
+        )
     }
 }
 
@@ -173,7 +180,7 @@ mod tests {
     fn urls_set_connection_and_store_options() {
         let mut options = PostgresOptions::new();
         let url = "postgres://ann:p%40ss@host:7000/app?lockattr_migrate=true&sslmode=disable&lockattr_table=a.b&lockattr_notify=true";
-        let read = options.parse_url(url).unwrap().hosts.remove(0);
+        let read = options.parse_url(url).unwrap().host_options.remove(0);
         assert_eq!((read.get_host(), read.get_port(), read.get_database()), ("host", 7000, Some("app")));
         assert_eq!(
             (options.sql.migrate, options.notify, options.sql.table.quoted()),
@@ -182,7 +189,7 @@ mod tests {
         let read = options
             .parse_url("postgresql:///app?host=/run/x&user=ann&lockattr_migrate=false")
             .unwrap()
-            .hosts
+            .host_options
             .remove(0);
         assert_eq!(read.get_socket().map(|socket| socket.display().to_string()).as_deref(), Some("/run/x"));
         assert_eq!((options.sql.migrate, read.get_username()), (false, "ann"));

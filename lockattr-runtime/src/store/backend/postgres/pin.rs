@@ -14,7 +14,7 @@ impl PinStore for PostgresStore {
     type Connection = PgConnection;
 
     async fn pin_leases(&self, leases: &[Lease], transaction: &mut PgConnection) -> Result<bool, StoreError> {
-        let text = AssertSqlSafe(queries::pin(&self.0.table, leases.len()));
+        let text = AssertSqlSafe(queries::pin_sql(&self.0.table, leases.len()));
         // Binding parameters prepares the statement. That is safe even behind a connection pooler, which does not
         // switch connections within a transaction.
         let mut query = sqlx::query(text).persistent(false);
@@ -28,9 +28,11 @@ impl PinStore for PostgresStore {
     }
 
     async fn is_pinned(&self, leases: &[Lease]) -> Result<bool, StoreError> {
-        let rows = Priority::Renewal.scope(self.0.run(queries::is_pinned(&self.0.table, leases))).await?;
+        let rows = Priority::Renewal
+            .scope(self.0.query_or_store_error(queries::is_pinned_sql(&self.0.table, leases)))
+            .await?;
         rows.first()
-            .ok_or_else(Postgres::unexpected_response)?
+            .ok_or_else(Postgres::unexpected_response_error)?
             .try_get("is_kept")
             .map_err(Postgres::decode_error)
     }
@@ -40,6 +42,6 @@ impl PostgresStore {
     /// Builds a statement that fails unless each key is held by the lease with the given last token. If it succeeds,
     /// the keys stay held until the transaction ends.
     pub(crate) fn pin_or_fail_statement(&self, keys: &[(&str, FencingToken)]) -> String {
-        queries::pin_or_fail(&self.0.table, keys)
+        queries::pin_or_fail_sql(&self.0.table, keys)
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::lease::{FencingToken, Lease, Owner};
 use crate::store::rules::record_data::MAX_TOKEN;
-use crate::store::support::sql::{TableName, hexadecimal, micros};
+use crate::store::support::sql::{TableName, hex_encode, micros};
 
 pub(super) const BEGIN: &str =
     "set transaction isolation level read committed; set local lock_timeout = 2000; ";
@@ -34,7 +34,7 @@ encode(convert_to(l.host, 'UTF8'), 'hex') as host, l.pid, encode(convert_to(l.la
 (extract(epoch from clock_timestamp()) * 1000000)::bigint as at_us";
 
 /// Creates the table. Error messages also show this statement for users to run.
-pub(super) fn ddl(table: &TableName) -> String {
+pub(super) fn create_table_sql(table: &TableName) -> String {
     let table = table.quoted();
     format!(
         "create table if not exists {table} (\n  \
@@ -56,16 +56,16 @@ pub(super) fn ddl(table: &TableName) -> String {
 
 /// Builds SQL that creates the table, and its schema if that is missing. It avoids `create schema if not exists`, which
 /// needs the `create` privilege even if the schema exists.
-pub(super) fn migrate(table: &TableName) -> String {
-    let Some((schema, _)) = table.quoted().split_once('.') else { return ddl(table) };
+pub(super) fn create_schema_and_table_sql(table: &TableName) -> String {
+    let Some((schema, _)) = table.quoted().split_once('.') else { return create_table_sql(table) };
     format!(
         "do $$ begin if to_regnamespace('{schema}') is null then create schema {schema}; end if; end $$; {}",
-        ddl(table)
+        create_table_sql(table)
     )
 }
 
 /// Builds a query that fails if the table is missing, incompatible or not readable.
-pub(super) fn check_table(table: &TableName) -> String {
+pub(super) fn check_table_sql(table: &TableName) -> String {
     format!("{BEGIN}select {COLUMNS} from {} l limit 0", table.quoted())
 }
 
@@ -78,12 +78,12 @@ current_setting('server_version_num')::bigint as version";
 
 /// Selects, as `is_of_user`, whether the read-only setting comes from the role or the connection rather than from the
 /// server's configuration.
-pub(super) const READ_ONLY_SOURCE: &str = "\
+pub(super) const SELECT_IS_ROLE_READ_ONLY: &str = "\
 select source in ('client', 'database user', 'user') as is_of_user from pg_settings \
 where name = 'default_transaction_read_only'";
 
 /// Builds a query for the schema that contains the table, or in which the table would be created.
-pub(super) fn select_schema(table: &TableName) -> String {
+pub(super) fn select_schema_sql(table: &TableName) -> String {
     format!(
         "select coalesce((select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace \
          where c.oid = to_regclass('{}')), current_schema(), '')::text as schema",
@@ -97,7 +97,7 @@ pub(super) fn text_literal(value: &str) -> String {
     if value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"\x01:._-/{}".contains(&byte)) {
         return format!("E'{}'::text", value.replace('\x01', "\\x01"));
     }
-    format!("convert_from(decode('{}', 'hex'), 'UTF8')", hexadecimal(value.as_bytes()))
+    format!("convert_from(decode('{}', 'hex'), 'UTF8')", hex_encode(value.as_bytes()))
 }
 
 pub(super) fn uuid_literal(owner: Owner) -> String {
@@ -109,7 +109,7 @@ pub(super) fn begin_with_lock_timeout(wait: Duration) -> String {
     format!("{BEGIN}set local lock_timeout = {}; ", wait.as_millis().max(1))
 }
 
-fn now_plus(micros: i64) -> String {
+fn now_plus_micros_sql(micros: i64) -> String {
     format!("{CLOCK} + {micros} * interval '1 microsecond'")
 }
 
@@ -117,10 +117,10 @@ fn now_plus(micros: i64) -> String {
 ///
 /// The column `granted` has the last fencing token of the grant. With `returns_record`, the statement always returns a
 /// row, which also contains the previous record. That saves a request if the key is held, but is 25% slower.
-pub(super) fn try_acquire(table: &TableName, lease: &Lease, returns_record: bool) -> String {
+pub(super) fn acquire_sql(table: &TableName, lease: &Lease, returns_record: bool) -> String {
     let (tokens, ttl) = (u64::from(lease.tokens.max(1)), micros(lease.ttl));
     let (table, key, owner, end) =
-        (table.quoted(), text_literal(&lease.key), uuid_literal(lease.owner), now_plus(ttl));
+        (table.quoted(), text_literal(&lease.key), uuid_literal(lease.owner), now_plus_micros_sql(ttl));
     let is_free = format!(
         "l.expires_at is null and l.last_owner is distinct from {owner} and l.token <= {}",
         MAX_TOKEN - tokens
@@ -157,14 +157,14 @@ pub(super) fn try_acquire(table: &TableName, lease: &Lease, returns_record: bool
 }
 
 /// Builds SQL that extends an unexpired lease, and returns a row if it did.
-pub(super) fn try_renew(table: &TableName, lease: &Lease) -> String {
+pub(super) fn renew_sql(table: &TableName, lease: &Lease) -> String {
     let ttl = micros(lease.ttl);
     format!(
         "{begin}update {table} set expires_at = {end}, idle_since = {end}, ttl_us = {ttl} \
          where lock_key = {key} and owner = {owner} and expires_at > {CLOCK} and expires_at <= {end} returning 1 as done",
         begin = begin_with_lock_timeout(RENEW_LOCK_TIMEOUT.min(lease.ttl / 12)),
         table = table.quoted(),
-        end = now_plus(ttl),
+        end = now_plus_micros_sql(ttl),
         key = text_literal(&lease.key),
         owner = uuid_literal(lease.owner),
     )
@@ -179,7 +179,7 @@ const CHANNEL_PREFIX: &str = "lockattr:";
 pub(super) const LISTENER_SETTING: &str = "lockattr.listens";
 
 /// Selects the table's channel as `channel`, and whether the session has `LISTENER_SETTING` as `is_own`.
-pub(super) fn select_channel(table: &TableName) -> String {
+pub(super) fn select_notify_channel_sql(table: &TableName) -> String {
     format!(
         "select '{CHANNEL_PREFIX}' || '{}'::regclass::oid as channel, \
          coalesce(current_setting('{LISTENER_SETTING}', true), '') = 'on' as is_own",
@@ -195,7 +195,7 @@ pub(super) fn notify_clause(notifies: bool) -> String {
 }
 
 /// Builds SQL that releases a lease, and returns a row if it did.
-pub(super) fn try_release(table: &TableName, lease: &Lease, notifies: bool) -> String {
+pub(super) fn release_sql(table: &TableName, lease: &Lease, notifies: bool) -> String {
     format!(
         "{BEGIN}update {} l set owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK} \
          where l.lock_key = {} and l.owner = {} returning 1 as done{}",
@@ -211,7 +211,7 @@ pub(super) fn try_release(table: &TableName, lease: &Lease, notifies: bool) -> S
 ///
 /// Locking may take a while, so the outer query reads the clock afterwards; the planner never inlines a locking
 /// subquery. The rows are locked in the order in which acquisitions write them, which prevents deadlocks.
-fn lock_held_rows(table: &TableName, held: &str, count: usize) -> String {
+fn lock_held_rows_sql(table: &TableName, held: &str, count: usize) -> String {
     format!(
         "with kept as (select l.expires_at from {} l where {held} order by l.lock_key for share) \
          select count(*) filter (where expires_at > {CLOCK}) = {count} as is_held from kept",
@@ -221,15 +221,15 @@ fn lock_held_rows(table: &TableName, held: &str, count: usize) -> String {
 
 /// Builds a query that pins `count` keys, bound as `$1`, `$3`, …, and returns whether the owners `$2`, `$4`, … hold
 /// them. They are bound parameters because the application may log the SQL, and owners are secret.
-pub(super) fn pin(table: &TableName, count: usize) -> String {
+pub(super) fn pin_sql(table: &TableName, count: usize) -> String {
     let is_own = |n: usize| format!("l.lock_key = ${} and uuid_send(l.owner) = ${}", 2 * n + 1, 2 * n + 2);
-    lock_held_rows(table, &(0..count).map(is_own).collect::<Vec<_>>().join(" or "), count)
+    lock_held_rows_sql(table, &(0..count).map(is_own).collect::<Vec<_>>().join(" or "), count)
 }
 
 /// Builds a statement that pins `keys`, and fails unless each key's record is held and has the given token. It
 /// identifies leases by token rather than by owner, because the application may log the SQL and a token cannot release
 /// a lock.
-pub(super) fn pin_or_fail(table: &TableName, keys: &[(&str, FencingToken)]) -> String {
+pub(super) fn pin_or_fail_sql(table: &TableName, keys: &[(&str, FencingToken)]) -> String {
     let is_own = |(key, token): &(&str, FencingToken)| {
         format!("l.lock_key = {} and l.token = {token} and l.owner is not null", text_literal(key))
     };
@@ -237,13 +237,13 @@ pub(super) fn pin_or_fail(table: &TableName, keys: &[(&str, FencingToken)]) -> S
     format!(
         "select (case when is_held then '1' else 'lockattr: the lock is not held any more; roll the transaction back' \
          end)::int as pinned from ({}) pin",
-        lock_held_rows(table, &held, keys.len())
+        lock_held_rows_sql(table, &held, keys.len())
     )
 }
 
 /// Builds a query for whether the records of all `leases` still have their owners, and another transaction has locked
 /// one of them. The query waits for no lock and changes nothing, so its commit need not wait for the disk or a replica.
-pub(super) fn is_pinned(table: &TableName, leases: &[Lease]) -> String {
+pub(super) fn is_pinned_sql(table: &TableName, leases: &[Lease]) -> String {
     let is_own = |lease: &Lease| {
         format!("l.lock_key = {} and l.owner = {}", text_literal(&lease.key), uuid_literal(lease.owner))
     };
@@ -260,7 +260,7 @@ pub(super) fn is_pinned(table: &TableName, leases: &[Lease]) -> String {
 
 /// Builds a query for one page of the held records. Index scans are disabled because they would fetch a table page for
 /// every free record, whereas other scans read each page once.
-pub(super) fn list_page(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
+pub(super) fn list_page_sql(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
     let after = after.map_or(String::new(), |after| format!(" and l.lock_key > {}", text_literal(after)));
     format!(
         "{BEGIN}set local enable_indexscan = off; select {COLUMNS} from {} l where l.expires_at is not null \
@@ -271,7 +271,7 @@ pub(super) fn list_page(table: &TableName, prefix: &str, after: Option<&str>, li
     )
 }
 
-pub(super) fn collect(table: &TableName, retention: Duration, limit: usize) -> String {
+pub(super) fn delete_unused_records_sql(table: &TableName, retention: Duration, limit: usize) -> String {
     let table = table.quoted();
     format!(
         "{BEGIN}delete from {table} where lock_key in (select l.lock_key from {table} l \
@@ -285,14 +285,14 @@ pub(super) fn collect(table: &TableName, retention: Duration, limit: usize) -> S
 
 /// A query that counts the replicas. It excludes backups and change data capture, which `pg_stat_replication` also
 /// lists. Backups are recognised by name too, because an unprivileged user cannot see their `state`.
-pub(super) const COUNT_REPLICAS: &str = "\
+pub(super) const COUNT_REPLICAS_QUERY: &str = "\
 select count(*) from pg_stat_replication r where r.state is distinct from 'backup' \
 and coalesce(r.application_name, '') not in ('pg_basebackup', 'pg_receivewal') and not exists \
 (select 1 from pg_replication_slots s where s.active_pid = r.pid and s.slot_type = 'logical')";
 
 /// Builds the query for the server and table settings that the audit checks. `replicas` is the SQL expression that
 /// counts the replicas.
-pub(super) fn audit(table: &TableName, replicas: &str) -> String {
+pub(super) fn audit_settings_sql(table: &TableName, replicas: &str) -> String {
     format!(
         "select current_setting('fsync') as fsync, current_setting('synchronous_commit') as synchronous_commit, \
          current_setting('full_page_writes') as full_page_writes, \
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn pin_statements_avoid_keywords_that_postgres_11_lacks() {
         let table = TableName::default('"');
-        let texts = [pin(&table, 2), pin_or_fail(&table, &[("k", FencingToken::new(7))])];
+        let texts = [pin_sql(&table, 2), pin_or_fail_sql(&table, &[("k", FencingToken::new(7))])];
         assert!(texts.iter().all(|text| !text.contains("materialized")), "{texts:?}");
     }
 }

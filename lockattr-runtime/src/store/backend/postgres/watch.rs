@@ -17,21 +17,25 @@ use crate::store::support::broadcast::Broadcast;
 use crate::store::support::sql::{Pool, SqlDriver, TableName};
 
 /// The timeout for connecting, and for each request on the listening connection.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the store checks that the connection still works and the table is still the same.
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The error with which a connection pooler rejects `LISTENER_SETTING`. If a pooler silently drops the setting instead,
 /// the listener reports this error itself.
 const POOLER_ERROR: &str = "unsupported startup parameter";
 
 /// Forwards release notifications to `wakes` until the connection fails, and returns the reason for the failure.
-pub(super) async fn listen(pool: Arc<Pool<Postgres>>, table: TableName, wakes: Broadcast) -> StoreError {
+pub(super) async fn listen_until_error(
+    pool: Arc<Pool<Postgres>>,
+    table: TableName,
+    wakes: Broadcast,
+) -> StoreError {
     let options = match pool.connector.primary_options().await {
         Ok(options) => options,
         Err(why) => return StoreError::refused(why),
     };
     let address = Postgres::address(&options);
-    StoreError::refused(match receive(options, &table, &wakes).await {
+    StoreError::refused(match connect_and_forward_notifications(options, &table, &wakes).await {
         Ok(()) => "the `LISTEN` connection was lost".to_owned(),
         // The connection goes through a pooler, so reconnecting would not help. Never return, which prevents retries.
         Err(error) if error.to_string().contains(POOLER_ERROR) => {
@@ -42,11 +46,15 @@ pub(super) async fn listen(pool: Arc<Pool<Postgres>>, table: TableName, wakes: B
     })
 }
 
-async fn receive(options: PgConnectOptions, table: &TableName, wakes: &Broadcast) -> Result<(), Error> {
+async fn connect_and_forward_notifications(
+    options: PgConnectOptions,
+    table: &TableName,
+    wakes: &Broadcast,
+) -> Result<(), Error> {
     // The driver's listener accepts only a connection from a pool.
     let pool = PgPoolOptions::new()
         .max_connections(1)
-        .acquire_timeout(TIMEOUT)
+        .acquire_timeout(REQUEST_TIMEOUT)
         .idle_timeout(None)
         .max_lifetime(None)
         .connect_lazy_with(options.options([(queries::LISTENER_SETTING, "on")]));
@@ -54,8 +62,9 @@ async fn receive(options: PgConnectOptions, table: &TableName, wakes: &Broadcast
     listener.eager_reconnect(false);
     let mut subscribed = String::new();
     loop {
-        let query = sqlx::raw_sql(AssertSqlSafe(queries::select_channel(table)));
-        let row = timeout(TIMEOUT, listener.fetch_one(query)).await.map_err(|_| timed_out())??;
+        let query = sqlx::raw_sql(AssertSqlSafe(queries::select_notify_channel_sql(table)));
+        let row =
+            timeout(REQUEST_TIMEOUT, listener.fetch_one(query)).await.map_err(|_| timeout_error())??;
         if !row.try_get::<bool, _>("is_own")? {
             return Err(Error::Io(std::io::Error::other(POOLER_ERROR)));
         }
@@ -65,12 +74,12 @@ async fn receive(options: PgConnectOptions, table: &TableName, wakes: &Broadcast
                 listener.unlisten_all().await?;
                 listener.listen(&channel).await
             };
-            timeout(TIMEOUT, subscribe).await.map_err(|_| timed_out())??;
+            timeout(REQUEST_TIMEOUT, subscribe).await.map_err(|_| timeout_error())??;
             subscribed = channel;
             // Notifications sent before this subscription are lost, so make every waiter poll once.
-            wakes.notify_lagged();
+            wakes.notify_missed_wakeups();
         }
-        let next_check = Instant::now() + CHECK_INTERVAL;
+        let next_check = Instant::now() + CONNECTION_CHECK_INTERVAL;
         while let Ok(received) = timeout_at(next_check, listener.try_recv()).await {
             let Some(notification) = received? else { return Ok(()) };
             wakes.notify_freed(&Arc::from(notification.payload()));
@@ -78,6 +87,6 @@ async fn receive(options: PgConnectOptions, table: &TableName, wakes: &Broadcast
     }
 }
 
-fn timed_out() -> Error {
+fn timeout_error() -> Error {
     Error::Io(std::io::ErrorKind::TimedOut.into())
 }

@@ -4,8 +4,8 @@ use zookeeper_client::{Client, Connector};
 
 use super::connection::TLS_PREFIX;
 use super::options::ZooKeeperOptions;
-use crate::store::support::tls::Tls;
-use crate::store::support::url::{Address, split};
+use crate::store::support::tls::TlsUrlSettings;
+use crate::store::support::url::{ClusterUrl, split};
 
 const DEFAULT_PORT: &str = "2181";
 
@@ -15,12 +15,12 @@ impl ZooKeeperOptions {
     pub(crate) fn parse_url(
         self,
         url: &str,
-    ) -> Result<(Vec<String>, String, Connector, Option<Tls>), String> {
-        let mut address = Address::read(url, DEFAULT_PORT).ok_or(
+    ) -> Result<(Vec<String>, String, Connector, Option<TlsUrlSettings>), String> {
+        let mut address = ClusterUrl::parse(url, DEFAULT_PORT).ok_or(
             "invalid ZooKeeper URL; expected `zookeeper://user:password@host1:2181,host2:2181/root`, with \
              each special character in the credentials percent-encoded",
         )?;
-        let tls = address.take_tls(url, "zookeepers")?;
+        let tls = address.take_tls_parameters(url, "zookeepers")?;
         for (name, value) in std::mem::take(&mut address.parameters) {
             if name != "backup" || address.add_hosts(&value, DEFAULT_PORT).is_none() {
                 return Err(format!(
@@ -32,12 +32,12 @@ impl ZooKeeperOptions {
         let is_secure = tls.is_some();
         let tls = tls.filter(|tls| !tls.is_empty() || self.connector.is_none());
         let mut connector = self.connector.unwrap_or_else(Client::connector);
-        if let Some((name, password)) = &address.user {
+        if let Some((name, password)) = &address.username_and_password {
             connector = connector.with_auth("digest", format!("{name}:{password}").as_bytes());
         }
         let hosts = address.hosts.into_iter();
         let hosts = hosts.map(|host| if is_secure { format!("{TLS_PREFIX}{host}") } else { host }).collect();
-        Ok((hosts, address.directory.unwrap_or(self.root), connector, tls))
+        Ok((hosts, address.key_directory.unwrap_or(self.root), connector, tls))
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) async fn listen(records: Arc<ZooKeeperCells>, wakeups: Broadcast) -> 
         Err(error) => return StoreError::refused(error),
     };
     // The watch does not report releases from before it was set, so make every waiter retry once.
-    wakeups.notify_lagged();
+    wakeups.notify_missed_wakeups();
     loop {
         let event = watch.changed().await;
         match event.event_type {

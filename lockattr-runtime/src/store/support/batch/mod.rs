@@ -29,35 +29,36 @@ pub(crate) enum BatchKind {
 
 /// The result of a request that a batch has applied.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedRequest {
     pub(crate) last_token: u64,
-    pub(crate) remaining: Duration,
+    pub(crate) remaining_ttl: Duration,
     is_not_held: bool,
 }
 
-impl Applied {
+impl AppliedRequest {
     /// The result of a release whose owner does not appear in the key's record. Cancelled calls cause many such
     /// releases, so the batch answers them itself: sent individually, they would delay real releases.
-    pub(crate) const NOT_HELD: Self = Self { last_token: 0, remaining: Duration::ZERO, is_not_held: true };
+    pub(crate) const NOT_HELD: Self =
+        Self { last_token: 0, remaining_ttl: Duration::ZERO, is_not_held: true };
 
     pub(crate) fn new(last_token: u64, remaining: Duration) -> Self {
-        Self { last_token, remaining, is_not_held: false }
+        Self { last_token, remaining_ttl: remaining, is_not_held: false }
     }
 
     pub(crate) fn into_grant(self, lease: &Lease) -> Acquired {
         let first = self.last_token.saturating_sub(u64::from(lease.tokens.max(1)) - 1);
-        Acquired::Granted { token: FencingToken::new(first), remaining: self.remaining }
+        Acquired::Granted { token: FencingToken::new(first), remaining: self.remaining_ttl }
     }
 }
 
 /// The requests that a batch has applied, each with its index in [`Batch::get_or_take_leases`]. Requests that are not
 /// listed were skipped, and have had no effect.
-pub(crate) type BatchResult = Result<Vec<(usize, Applied)>, StoreError>;
+pub(crate) type BatchResult = Result<Vec<(usize, AppliedRequest)>, StoreError>;
 
 /// What a backend provides for batching.
 pub(crate) trait BatchBackend: Clone + Send + Sync + 'static {
     /// The maximum number of requests in a batch.
-    const MAX_SIZE: usize = 256;
+    const MAX_BATCH_SIZE: usize = 256;
 
     fn batcher(&self) -> &Batcher;
 
@@ -83,11 +84,11 @@ pub(crate) fn copy_error(error: &StoreError) -> StoreError {
 /// The batching state of one store.
 pub(crate) struct Batcher {
     queues: [Arc<BatchQueue>; 3],
-    in_progress: AtomicUsize,
-    threshold: AtomicUsize,
+    requests_in_progress: AtomicUsize,
+    batching_threshold: AtomicUsize,
     /// Limits how many releases that a batch has skipped are sent individually at once. They may wait for pinned rows,
     /// and must leave a connection free for later batches.
-    skipped_releases: Semaphore,
+    skipped_release_permits: Semaphore,
 }
 
 impl Batcher {
@@ -95,26 +96,26 @@ impl Batcher {
     pub(crate) fn new(threshold: usize) -> Self {
         Self {
             queues: Default::default(),
-            in_progress: AtomicUsize::new(0),
-            threshold: AtomicUsize::new(threshold),
-            skipped_releases: Semaphore::new(threshold.div_ceil(2)),
+            requests_in_progress: AtomicUsize::new(0),
+            batching_threshold: AtomicUsize::new(threshold),
+            skipped_release_permits: Semaphore::new(threshold.div_ceil(2)),
         }
     }
 
     /// Disables batching, so that all further requests are sent individually.
     pub(crate) fn disable(&self) {
-        self.threshold.store(usize::MAX, Ordering::Relaxed);
+        self.batching_threshold.store(usize::MAX, Ordering::Relaxed);
     }
 
     /// Counts a request as in progress until the returned guard is dropped. The `bool` is whether to send the request
     /// in a batch.
     fn begin_request(&self, lease: &Lease) -> (InProgressGuard<'_>, bool) {
-        let others = self.in_progress.fetch_add(1, Ordering::Relaxed);
-        let is_batched = others >= self.threshold.load(Ordering::Relaxed)
+        let others = self.requests_in_progress.fetch_add(1, Ordering::Relaxed);
+        let is_batched = others >= self.batching_threshold.load(Ordering::Relaxed)
             && lease.holder.host.len() + lease.holder.label.len() <= MAX_HOLDER_BYTES
             // An operation that holds a dispatcher slot while it waits for a batch could leave no slot for that batch.
             && !dispatch::has_slot();
-        (InProgressGuard(&self.in_progress), is_batched)
+        (InProgressGuard(&self.requests_in_progress), is_batched)
     }
 }
 
@@ -127,46 +128,48 @@ impl Drop for InProgressGuard<'_> {
     }
 }
 
-pub(crate) enum Route<'a> {
-    Batched(Applied),
+pub(crate) enum BatchAttempt<'a> {
+    Batched(AppliedRequest),
     /// The request was not batched, or its batch skipped it. The caller must send it individually, and keep the guard
     /// until the response arrives.
     Unbatched(InProgressGuard<'a>),
 }
 
 /// Sends an acquisition or a renewal in a batch, if the store is busy.
-pub(crate) async fn route<'a>(
+pub(crate) async fn send_in_batch_if_busy<'a>(
     store: &'a impl BatchBackend,
     kind: BatchKind,
     lease: &Lease,
-) -> Result<Route<'a>, StoreError> {
+) -> Result<BatchAttempt<'a>, StoreError> {
     let (in_progress, is_batched) = store.batcher().begin_request(lease);
     if !is_batched {
-        return Ok(Route::Unbatched(in_progress));
+        return Ok(BatchAttempt::Unbatched(in_progress));
     }
-    Ok(submit(store, kind, lease).await?.map_or(Route::Unbatched(in_progress), Route::Batched))
+    Ok(send_in_batch(store, kind, lease)
+        .await?
+        .map_or(BatchAttempt::Unbatched(in_progress), BatchAttempt::Batched))
 }
 
 /// Releases a lease, in a batch if the store is busy. Returns `None` if nothing was released and the caller must read
 /// the record to find out why.
-pub(crate) async fn release(
+pub(crate) async fn release_batched_or_alone(
     store: &impl BatchBackend,
     lease: &Lease,
 ) -> Result<Option<Released>, StoreError> {
     let (_in_progress, is_batched) = store.batcher().begin_request(lease);
     let _permit = if is_batched {
-        if let Some(applied) = submit(store, BatchKind::Release, lease).await? {
+        if let Some(applied) = send_in_batch(store, BatchKind::Release, lease).await? {
             return Ok(Some(if applied.is_not_held { Released::NotHeld } else { Released::Released }));
         }
-        dispatch::wait_in_queue(store.batcher().skipped_releases.acquire()).await?.ok()
+        dispatch::wait_in_queue(store.batcher().skipped_release_permits.acquire()).await?.ok()
     } else {
         None
     };
     Ok(store.release_unbatched(lease).await?.then_some(Released::Released))
 }
 
-async fn submit(store: &impl BatchBackend, kind: BatchKind, lease: &Lease) -> queue::Outcome {
-    let outcome = store.batcher().queues[kind as usize].request(store, kind, lease.clone()).await;
+async fn send_in_batch(store: &impl BatchBackend, kind: BatchKind, lease: &Lease) -> queue::RequestOutcome {
+    let outcome = store.batcher().queues[kind as usize].enqueue_and_wait(store, kind, lease.clone()).await;
     if matches!(outcome, Ok(Some(_))) {
         dispatch::mark_started();
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
-use super::{Applied, BatchBackend, BatchKind};
+use super::{AppliedRequest, BatchBackend, BatchKind};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
 use crate::rt::sync::Mutex;
@@ -24,8 +24,8 @@ const MAX_WAIT_FOR_CONNECTION: Duration = Duration::from_millis(250);
 
 /// The result of one request in a batch. `Ok(None)` means that the batch skipped the request, which must then be sent
 /// individually.
-pub(super) type Outcome = Result<Option<Applied>, StoreError>;
-type Responder = oneshot::Sender<Outcome>;
+pub(super) type RequestOutcome = Result<Option<AppliedRequest>, StoreError>;
+type Responder = oneshot::Sender<RequestOutcome>;
 
 fn interrupted_error() -> StoreError {
     StoreError::unknown("the task that sent the request has ended without a response")
@@ -43,12 +43,12 @@ struct State {
 }
 
 impl BatchQueue {
-    pub(super) async fn request(
+    pub(super) async fn enqueue_and_wait(
         self: &Arc<Self>,
         store: &impl BatchBackend,
         kind: BatchKind,
         lease: Lease,
-    ) -> Outcome {
+    ) -> RequestOutcome {
         let (responder, mut outcome) = oneshot::channel();
         let id = dispatch::current_sequence_number();
         let was_draining = {
@@ -57,7 +57,7 @@ impl BatchQueue {
             std::mem::replace(&mut state.is_draining, true)
         };
         if !was_draining {
-            tokio::spawn(Arc::clone(self).drain(store.clone(), kind));
+            tokio::spawn(Arc::clone(self).send_batches_until_empty(store.clone(), kind));
         }
         match dispatch::wait_in_queue(&mut outcome).await {
             Ok(outcome) => return outcome.map_err(|_| interrupted_error())?,
@@ -67,25 +67,25 @@ impl BatchQueue {
         outcome.await.map_err(|_| interrupted_error())?
     }
 
-    async fn drain<B: BatchBackend>(self: Arc<Self>, store: B, kind: BatchKind) {
-        while self.continue_draining() {
+    async fn send_batches_until_empty<B: BatchBackend>(self: Arc<Self>, store: B, kind: BatchKind) {
+        while self.refresh_is_draining() {
             let batch = Arc::new(Batch {
                 kind,
-                capacity: B::MAX_SIZE,
+                capacity: B::MAX_BATCH_SIZE,
                 queue: Arc::clone(&self),
                 leases: OnceLock::new(),
                 responders: Mutex::default(),
-                filled: Notify::new(),
+                filled_signal: Notify::new(),
             });
-            let sending = tokio::spawn(Arc::clone(&batch).send(store.clone()));
-            let is_filled = timeout(MAX_WAIT_FOR_CONNECTION, batch.filled.notified()).await.is_ok();
-            if is_filled && self.0.lock().requests.len() < B::MAX_SIZE {
+            let sending = tokio::spawn(Arc::clone(&batch).send_and_respond(store.clone()));
+            let is_filled = timeout(MAX_WAIT_FOR_CONNECTION, batch.filled_signal.notified()).await.is_ok();
+            if is_filled && self.0.lock().requests.len() < B::MAX_BATCH_SIZE {
                 timeout(MAX_WAIT_FOR_RESPONSE, sending).await.ok();
             }
         }
     }
 
-    fn continue_draining(&self) -> bool {
+    fn refresh_is_draining(&self) -> bool {
         let mut state = self.0.lock();
         state.is_draining = !state.requests.is_empty();
         state.is_draining
@@ -101,7 +101,7 @@ pub(crate) struct Batch {
     /// Each request's reply channel, in arrival order, with the request's index in `leases`. A second request for the
     /// same key has no index, and is reported as skipped.
     responders: Mutex<Vec<(Option<usize>, Responder)>>,
-    filled: Notify,
+    filled_signal: Notify,
 }
 
 impl Batch {
@@ -120,7 +120,7 @@ impl Batch {
     ///
     /// The first call removes the requests from the queue, after which they cannot be cancelled. So call this only once
     /// there is a connection to send them on.
-    pub(crate) fn leases(&self) -> &[Lease] {
+    pub(crate) fn get_or_take_leases(&self) -> &[Lease] {
         self.leases.get_or_init(|| {
             let (mut state, mut replies) = (self.queue.0.lock(), self.responders.lock());
             let mut by_key = BTreeMap::new();
@@ -137,16 +137,16 @@ impl Batch {
             for (index, (arrival, _)) in by_key.values().enumerate() {
                 replies[*arrival].0 = Some(index);
             }
-            self.filled.notify_one();
+            self.filled_signal.notify_one();
             by_key.into_values().map(|(_, lease)| lease).collect()
         })
     }
 
-    async fn send<B: BatchBackend>(self: Arc<Self>, store: B) {
+    async fn send_and_respond<B: BatchBackend>(self: Arc<Self>, store: B) {
         let response = self.priority().scope(store.send(Arc::clone(&self))).await.map(BTreeMap::from_iter);
         // If connecting failed, the batch has not taken any requests from the queue yet. Take them now, so that they
         // get the error.
-        self.leases();
+        self.get_or_take_leases();
         for (index, responder) in self.responders.lock().drain(..) {
             let outcome = match (index, &response) {
                 (None, _) => Ok(None),

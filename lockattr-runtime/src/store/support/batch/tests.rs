@@ -38,12 +38,12 @@ struct SimulatedBackend(Arc<Batcher>, Arc<Mutex<History>>, Dispatcher);
 impl SimulatedBackend {
     fn new(random: u64) -> Self {
         let ledger = History { rng_state: random, ..History::default() };
-        let batcher = Batcher { threshold: AtomicUsize::new(0), ..Batcher::new(2) };
+        let batcher = Batcher { batching_threshold: AtomicUsize::new(0), ..Batcher::new(2) };
         Self(Arc::new(batcher), Arc::new(Mutex::new(ledger)), Dispatcher::simulated(Limits::MULTIPLEXED))
     }
 
     /// Sends a request through a batch, as one operation.
-    async fn submit(&self, kind: BatchKind, lease: &Lease) -> queue::Outcome {
+    async fn submit(&self, kind: BatchKind, lease: &Lease) -> queue::RequestOutcome {
         let priority = match kind {
             BatchKind::Acquire => Priority::Acquisition(lease.owner),
             BatchKind::Renew => Priority::Renewal,
@@ -52,8 +52,10 @@ impl SimulatedBackend {
         let (store, lease) = (self.clone(), lease.clone());
         let work = async move {
             match kind {
-                BatchKind::Release => Ok(release(&store, &lease).await?.map(|_| Applied::default())),
-                _ => submit(&store, kind, &lease).await,
+                BatchKind::Release => {
+                    Ok(release_batched_or_alone(&store, &lease).await?.map(|_| AppliedRequest::default()))
+                }
+                _ => send_in_batch(&store, kind, &lease).await,
             }
         };
         self.2.run(priority, work).await
@@ -90,7 +92,7 @@ impl SimulatedBackend {
             match (outcome, self.request_state(&lease, kind)) {
                 (Ok(Ok(Some(applied))), Some(RequestState::Applied)) => {
                     assert!(
-                        kind == BatchKind::Release || applied.remaining == lease.ttl,
+                        kind == BatchKind::Release || applied.remaining_ttl == lease.ttl,
                         "another's response"
                     );
                 }
@@ -124,7 +126,7 @@ impl BatchBackend for SimulatedBackend {
         if kind != BatchKind::Release && self.random_below(10) == 0 {
             return Err(StoreError::refused("no connection"));
         }
-        let leases = batch.leases();
+        let leases = batch.get_or_take_leases();
         self.record_violation_if(!leases.is_sorted_by(|a, b| a.key < b.key), "keys are repeated or unsorted");
         let largest = self.1.lock().largest_batch.max(leases.len());
         self.1.lock().largest_batch = largest;
@@ -145,7 +147,9 @@ impl BatchBackend for SimulatedBackend {
         for (index, lease) in leases.iter().enumerate() {
             let fate = if self.random_below(5) == 0 { RequestState::Skipped } else { RequestState::Applied };
             self.record(lease, kind, if is_lost { RequestState::Unknown } else { fate });
-            applied.extend((fate == RequestState::Applied).then_some((index, Applied::new(1, lease.ttl))));
+            applied.extend(
+                (fate == RequestState::Applied).then_some((index, AppliedRequest::new(1, lease.ttl))),
+            );
         }
         if is_lost { Err(StoreError::unknown("no response")) } else { Ok(applied) }
     }
@@ -179,7 +183,7 @@ async fn every_request_gets_its_own_outcome_under_faults() {
         assert_eq!(Arc::strong_count(&store.0), 1, "a task keeps the idle store alive");
         largest = largest.max(store.1.lock().largest_batch);
     }
-    assert_eq!(largest, SimulatedBackend::MAX_SIZE);
+    assert_eq!(largest, SimulatedBackend::MAX_BATCH_SIZE);
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,31 +20,31 @@ pub(crate) type StoreResult<T> = Result<T, StoreError>;
 /// The statements and record operations that differ between PostgreSQL and MySQL.
 pub(crate) trait Dialect: SqlDriver {
     const STORE_NAME: &'static str;
-    const MAX_BATCH: usize = 256;
+    const MAX_BATCH_SIZE: usize = 256;
 
-    const DDL: fn(&TableName) -> String;
+    const CREATE_TABLE_SQL: fn(&TableName) -> String;
     /// A statement that fails if the table is missing, incompatible or not readable.
     const CHECK_TABLE_QUERY: fn(&TableName) -> String;
     const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String;
     /// Whether a query failed because another transaction has locked the row or the table.
-    const IS_LOCKED: fn(&QueryError) -> bool;
+    const IS_ROW_LOCK_ERROR: fn(&QueryError) -> bool;
     /// Whether the server has aborted the statement in favour of a concurrent one.
-    const IS_CONFLICT: fn(&QueryError) -> bool;
+    const IS_CONFLICT_ERROR: fn(&QueryError) -> bool;
     const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError;
 
     /// Builds the statements that read the records of `keys`. They return one row per key, which includes the server's
     /// current time.
-    fn read_query(table: &TableName, keys: &[&str]) -> String;
-    fn decode(row: &Self::Row) -> StoreResult<RecordRow>;
-    fn version(row: &Self::Row, decoded: &RecordRow) -> StoreResult<Version>;
+    fn select_records_sql(table: &TableName, keys: &[&str]) -> String;
+    fn decode_record_row(row: &Self::Row) -> StoreResult<RecordRow>;
+    fn row_version(row: &Self::Row, decoded: &RecordRow) -> StoreResult<Version>;
 
     fn to_store_error(store: &SqlStore<Self>, failed: QueryError) -> impl Future<Output = StoreError> + Send;
 
     /// Checks that the server accepts writes and has a compatible table.
-    fn check(store: &SqlStore<Self>) -> impl Future<Output = StoreResult<()>> + Send;
+    fn check_server_and_table(store: &SqlStore<Self>) -> impl Future<Output = StoreResult<()>> + Send;
     fn audit(store: &SqlStore<Self>) -> impl Future<Output = StoreResult<Audit>> + Send;
     fn location(store: &SqlStore<Self>) -> Option<String>;
-    fn collect(
+    fn delete_unused_records(
         store: &SqlStore<Self>,
         retention: Duration,
         limit: usize,
@@ -52,7 +52,7 @@ pub(crate) trait Dialect: SqlDriver {
 
     /// Overwrites the record with `after` unless it has changed since `snapshot`, and returns whether it was written.
     /// Like the next four methods, this implements its counterpart in `CasBackend` or `BatchBackend`.
-    fn replace(
+    fn replace_if_unchanged(
         store: &SqlStore<Self>,
         key: &str,
         snapshot: &Snapshot<Version>,

@@ -15,7 +15,7 @@ pub(crate) type Options<DB> = <<DB as Database>::Connection as sqlx::Connection>
 /// The connection handling that differs between PostgreSQL and MySQL.
 pub(crate) trait SqlDriver: Database + Sized {
     /// The backend-specific state that a `SqlStore` keeps besides its pool and its table name.
-    type State: std::fmt::Debug + Send + Sync;
+    type BackendState: std::fmt::Debug + Send + Sync;
 
     /// The server's name in errors.
     const PRODUCT_NAME: &'static str;
@@ -43,7 +43,7 @@ pub(crate) trait SqlDriver: Database + Sized {
     fn skips_hostname_check(options: &Options<Self>) -> bool;
 
     /// Overrides driver settings that the store must not use.
-    fn adjust_options(options: Options<Self>) -> Options<Self>;
+    fn override_driver_options(options: Options<Self>) -> Options<Self>;
 
     /// Sets the password and, if there is one, the user.
     fn with_credentials(options: Options<Self>, user: Option<&str>, password: &str) -> Options<Self>;
@@ -54,7 +54,7 @@ pub(crate) trait SqlDriver: Database + Sized {
     /// Explains the connection errors that are specific to this server.
     fn connect_error_message(error: &sqlx::Error) -> Option<String>;
 
-    fn unexpected_response() -> StoreError {
+    fn unexpected_response_error() -> StoreError {
         StoreError::unknown(format!("unexpected response from the {} server", Self::PRODUCT_NAME))
     }
 
@@ -68,7 +68,9 @@ pub(crate) trait SqlDriver: Database + Sized {
     fn explain_connect_error(error: &sqlx::Error, address: &str) -> (String, bool) {
         let (why, is_permanent) = match error {
             sqlx::Error::Io(error) => explain_io_error(error, Self::PRODUCT_NAME, address),
-            sqlx::Error::Database(error) => (error.message().to_owned(), Self::rejects_login(&**error)),
+            sqlx::Error::Database(error) => {
+                (error.message().to_owned(), Self::is_permanent_login_error(&**error))
+            }
             sqlx::Error::Tls(error) => {
                 let text = error.to_string();
                 let why = if text.contains("without TLS") {
@@ -104,7 +106,7 @@ pub(crate) trait SqlDriver: Database + Sized {
 
     /// Whether the server will keep rejecting new connections with `error` until the client or the server is
     /// reconfigured.
-    fn rejects_login(error: &dyn DatabaseError) -> bool;
+    fn is_permanent_login_error(error: &dyn DatabaseError) -> bool;
 
     /// Whether the connection must not be reused after this error.
     fn should_close_connection(error: &dyn DatabaseError) -> bool;
@@ -170,7 +172,7 @@ impl QueryError {
     }
 
     /// Returns the server's error, or else a `StoreError` that describes the failure.
-    pub(crate) fn into_database_error<DB: SqlDriver>(self) -> Result<Box<dyn DatabaseError>, StoreError> {
+    pub(crate) fn try_into_database_error<DB: SqlDriver>(self) -> Result<Box<dyn DatabaseError>, StoreError> {
         let server = format!("the {} server", DB::PRODUCT_NAME);
         Err(match self {
             Self::Sqlx(sqlx::Error::Database(db_error)) => return Ok(db_error),

@@ -34,21 +34,21 @@ pub(crate) enum SettingsSource<DB: Database> {
 #[cfg_attr(test, derive(Debug))]
 pub(crate) struct ParsedUrl<O> {
     /// The driver's connection options for each host in the URL. Never empty.
-    pub(crate) hosts: Vec<O>,
+    pub(crate) host_options: Vec<O>,
     /// Whether the URL opts out of certificate verification, or names a CA that is not used.
-    pub(crate) is_unverified: bool,
+    pub(crate) is_tls_unverified: bool,
     pub(crate) has_ca: bool,
     /// One sentence for each setting that implicitly turned on certificate verification. They are appended to the error
     /// if the TLS handshake fails.
-    pub(crate) verification_notes: Vec<String>,
+    pub(crate) tls_error_notes: Vec<String>,
     pub(crate) warnings: Vec<String>,
 }
 
 pub(crate) struct Connector<DB: Database> {
     settings: SettingsSource<DB>,
-    provider: Option<CredentialsProvider>,
+    credentials_provider: Option<CredentialsProvider>,
     /// The index of the last known primary.
-    primary: AtomicUsize,
+    primary_index: AtomicUsize,
 }
 
 pub(super) struct ConnectError {
@@ -66,7 +66,7 @@ impl From<String> for ConnectError {
 
 impl<DB: SqlDriver> Connector<DB> {
     pub(crate) fn new(settings: SettingsSource<DB>, provider: Option<CredentialsProvider>) -> Self {
-        let login = Self { settings, provider, primary: AtomicUsize::new(0) };
+        let login = Self { settings, credentials_provider: provider, primary_index: AtomicUsize::new(0) };
         for warning in login.warnings() {
             tracing::warn!("{warning}");
         }
@@ -83,32 +83,35 @@ impl<DB: SqlDriver> Connector<DB> {
     fn warnings(&self) -> Vec<&str> {
         let mut warnings = Vec::new();
         if let Some(target) = self.parsed_url() {
-            warnings.extend(target.is_unverified.then_some(tls::UNVERIFIED_WARNING));
+            warnings.extend(target.is_tls_unverified.then_some(tls::UNVERIFIED_WARNING));
             warnings.extend(target.warnings.iter().map(String::as_str));
         }
-        if self.hosts().iter().any(DB::skips_hostname_check) {
+        if self.host_options().iter().any(DB::skips_hostname_check) {
             warnings.push(ANY_PUBLIC_CERTIFICATE_WARNING);
         }
         warnings
     }
 
     /// The settings for each host, without credentials from the provider.
-    pub(crate) fn hosts(&self) -> Vec<Options<DB>> {
+    pub(crate) fn host_options(&self) -> Vec<Options<DB>> {
         let hosts = match &self.settings {
             SettingsSource::Explicit(options) => vec![options.clone()],
-            SettingsSource::Url(target) => target.hosts.clone(),
+            SettingsSource::Url(target) => target.host_options.clone(),
             SettingsSource::Pool(pool) => vec![(*pool.connect_options()).clone()],
         };
         // Disable the driver's statement logging, because the statements contain owner IDs, which are secret.
-        hosts.into_iter().map(|options| DB::adjust_options(options).disable_statement_logging()).collect()
+        hosts
+            .into_iter()
+            .map(|options| DB::override_driver_options(options).disable_statement_logging())
+            .collect()
     }
 
-    pub(crate) fn addresses(&self) -> String {
-        self.hosts().iter().map(DB::address).collect::<Vec<_>>().join(",")
+    pub(crate) fn comma_separated_addresses(&self) -> String {
+        self.host_options().iter().map(DB::address).collect::<Vec<_>>().join(",")
     }
 
     /// Adds findings about the connection settings, such as unverified TLS, to `audit`.
-    pub(crate) fn audit(&self, mut audit: Audit) -> Audit {
+    pub(crate) fn add_connection_findings(&self, mut audit: Audit) -> Audit {
         let warnings = self.warnings();
         if warnings.is_empty() && self.parsed_url().is_some_and(|target| target.has_ca) {
             audit.findings.push(Finding::new(Level::P2, SYSTEM_CAS_FINDING));
@@ -119,18 +122,25 @@ impl<DB: SqlDriver> Connector<DB> {
 
     /// The current settings for the last known primary.
     pub(crate) async fn primary_options(&self) -> Result<Options<DB>, String> {
-        Ok(self.hosts_with_credentials().await?.swap_remove(self.primary.load(Ordering::Relaxed)))
+        Ok(self
+            .host_options_with_credentials()
+            .await?
+            .swap_remove(self.primary_index.load(Ordering::Relaxed)))
     }
 
-    async fn hosts_with_credentials(&self) -> Result<Vec<Options<DB>>, String> {
-        let Some(provider) = &self.provider else { return Ok(self.hosts()) };
+    async fn host_options_with_credentials(&self) -> Result<Vec<Options<DB>>, String> {
+        let Some(provider) = &self.credentials_provider else { return Ok(self.host_options()) };
         let credentials = provider.fetch().await?;
-        let (user, password) = credentials.parts();
-        Ok(self.hosts().into_iter().map(|options| DB::with_credentials(options, user, password)).collect())
+        let (user, password) = credentials.user_and_password();
+        Ok(self
+            .host_options()
+            .into_iter()
+            .map(|options| DB::with_credentials(options, user, password))
+            .collect())
     }
 
     /// Leaks the application's pool, which a forked child does not own and must never drop.
-    pub(super) fn leak_pool(&self) {
+    pub(super) fn leak_application_pool(&self) {
         if let SettingsSource::Pool(pool) = &self.settings {
             std::mem::forget(pool.clone());
         }
@@ -140,37 +150,38 @@ impl<DB: SqlDriver> Connector<DB> {
     /// primary, so that an unreachable host delays only the failover, not every connection. Calls `on_failover` if the
     /// primary has changed.
     pub(super) async fn connect(&self, on_failover: impl FnOnce()) -> Result<DB::Connection, ConnectError> {
-        let hosts = self.hosts_with_credentials().await?;
-        let first = self.primary.load(Ordering::Relaxed);
+        let hosts = self.host_options_with_credentials().await?;
+        let first = self.primary_index.load(Ordering::Relaxed);
         let (mut reasons, mut has_tls_failed) = (Vec::new(), false);
         let (mut is_from_server, mut is_rejected, mut has_logged_in) = (false, false, false);
         for index in (first..hosts.len()).chain(0..first) {
             let address = DB::address(&hosts[index]);
-            let reason = match timeout(CONNECT_TIMEOUT, Self::open(&hosts[index], hosts.len() > 1)).await {
-                Ok(Ok(Some(connection))) => {
-                    if self.primary.swap(index, Ordering::Relaxed) != index {
-                        on_failover();
+            let reason =
+                match timeout(CONNECT_TIMEOUT, Self::connect_to_host(&hosts[index], hosts.len() > 1)).await {
+                    Ok(Ok(Some(connection))) => {
+                        if self.primary_index.swap(index, Ordering::Relaxed) != index {
+                            on_failover();
+                        }
+                        return Ok(connection);
                     }
-                    return Ok(connection);
-                }
-                Ok(Ok(None)) => {
-                    has_logged_in = true;
-                    "read-only".to_owned()
-                }
-                Ok(Err(error)) => {
-                    let (reason, is_permanent) = DB::explain_connect_error(&error, &address);
-                    is_rejected |= is_permanent;
-                    has_tls_failed |= is_tls_failure(&error);
-                    is_from_server |= error.as_database_error().is_some();
-                    reason
-                }
-                Err(_) => {
-                    format!(
-                        "connecting to the {} server timed out after {CONNECT_TIMEOUT:?}",
-                        DB::PRODUCT_NAME
-                    )
-                }
-            };
+                    Ok(Ok(None)) => {
+                        has_logged_in = true;
+                        "read-only".to_owned()
+                    }
+                    Ok(Err(error)) => {
+                        let (reason, is_permanent) = DB::explain_connect_error(&error, &address);
+                        is_rejected |= is_permanent;
+                        has_tls_failed |= is_tls_failure(&error);
+                        is_from_server |= error.as_database_error().is_some();
+                        reason
+                    }
+                    Err(_) => {
+                        format!(
+                            "connecting to the {} server timed out after {CONNECT_TIMEOUT:?}",
+                            DB::PRODUCT_NAME
+                        )
+                    }
+                };
             reasons.push(if hosts.len() > 1 { format!("{address}: {reason}") } else { reason });
         }
         let mut why = reasons.join("; ");
@@ -178,7 +189,7 @@ impl<DB: SqlDriver> Connector<DB> {
             why = format!("found no primary among the hosts ({why})");
         }
         if let Some(target) = self.parsed_url().filter(|_| has_tls_failed) {
-            why.extend(target.verification_notes.iter().flat_map(|note| [". ", note.as_str()]));
+            why.extend(target.tls_error_notes.iter().flat_map(|note| [". ", note.as_str()]));
         }
         // A rejected login is permanent only if no host accepted it: a read-only standby that did may yet be promoted.
         let why = StoreError::refused(why).not_retryable_if(is_rejected && !has_logged_in).into();
@@ -187,7 +198,7 @@ impl<DB: SqlDriver> Connector<DB> {
 
     /// Opens a connection to one host and sets up its session. Returns `None` if `must_be_writable` is set and the host
     /// is read-only.
-    async fn open(
+    async fn connect_to_host(
         options: &Options<DB>,
         must_be_writable: bool,
     ) -> Result<Option<DB::Connection>, sqlx::Error> {

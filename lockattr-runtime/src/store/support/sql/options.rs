@@ -2,7 +2,7 @@
 
 use super::TableName;
 use crate::store::support::credentials::CredentialsProvider;
-use crate::store::support::scheme::normalize;
+use crate::store::support::scheme::normalize_scheme;
 use crate::store::support::url::{extract_lockattr_parameters, unknown_parameter_error};
 
 #[derive(Clone, Debug)]
@@ -10,28 +10,28 @@ pub(crate) struct SqlOptions {
     pub(crate) table: TableName,
     pub(crate) migrate: bool,
     pub(crate) credentials: Option<CredentialsProvider>,
-    quote: char,
+    identifier_quote: char,
 }
 
 impl SqlOptions {
     pub(crate) fn new(quote: char) -> Self {
-        Self { table: TableName::default(quote), migrate: false, credentials: None, quote }
+        Self { table: TableName::default(quote), migrate: false, credentials: None, identifier_quote: quote }
     }
 
     pub(crate) fn set_table(&mut self, name: &str) -> Result<(), String> {
-        self.table = TableName::new(name, self.quote)?;
+        self.table = TableName::new(name, self.identifier_quote)?;
         Ok(())
     }
 
     /// Applies the URL's `lockattr_` parameters, and returns the URL without them. `notify` is `None` if the dialect
     /// has no notifications. `accepted` lists the valid parameters, for error messages.
-    pub(crate) fn apply_url(
+    pub(crate) fn apply_and_strip_lockattr_parameters(
         &mut self,
         url: &str,
         mut notify: Option<&mut bool>,
         accepted: &str,
     ) -> Result<String, String> {
-        let (for_driver, ours) = extract_lockattr_parameters(&normalize(url))?;
+        let (for_driver, ours) = extract_lockattr_parameters(&normalize_scheme(url))?;
         for (name, value) in ours {
             match (name.as_str(), value.parse(), &mut notify) {
                 ("lockattr_migrate", Ok(flag), _) => self.migrate = flag,

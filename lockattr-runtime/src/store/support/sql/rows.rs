@@ -18,7 +18,7 @@ use crate::time::Moment;
 pub(crate) struct RecordRow {
     pub(crate) key: Arc<str>,
     pub(crate) record: RecordData,
-    pub(crate) at: ClockReading,
+    pub(crate) read_at: ClockReading,
 }
 
 impl RecordRow {
@@ -51,7 +51,8 @@ impl RecordRow {
             let owner = bytes(column)?.map(|bytes| Uuid::from_slice(&bytes).map(Owner::from_uuid));
             owner.transpose().map_err(corrupt_record_error)
         };
-        let span = |column: &str| number(column).map(|micros| duration(micros.unwrap_or_default()));
+        let span =
+            |column: &str| number(column).map(|micros| duration_from_micros(micros.unwrap_or_default()));
         let key = text("lock_key")?;
         // Reject missing values in these columns, because defaulting them to zero would make a held lock look free. A
         // row without a key stands for a missing record, and has only the server's time.
@@ -64,10 +65,10 @@ impl RecordRow {
         let entry = RecordData {
             owner: owner("owner")?,
             last_owner: owner("last_owner")?,
-            token: to_unsigned(number("token")?.unwrap_or_default()),
-            expires: number("expires_us")?.map(moment),
+            token: to_unsigned_or_zero(number("token")?.unwrap_or_default()),
+            expires: number("expires_us")?.map(moment_from_micros),
             ttl: span("ttl_us")?,
-            granted: moment(number("granted_us")?.unwrap_or_default()),
+            granted: moment_from_micros(number("granted_us")?.unwrap_or_default()),
             granted_wall: span("granted_us")?,
             window_end: span("window_us")?,
             idle_since: span("idle_us")?,
@@ -79,17 +80,21 @@ impl RecordRow {
             queue: GrantQueue::default(),
         };
         let at = number("at_us")?.unwrap_or_default();
-        Ok(Self { key: key.into(), record: entry, at: ClockReading { now: moment(at), wall: duration(at) } })
+        Ok(Self {
+            key: key.into(),
+            record: entry,
+            read_at: ClockReading { now: moment_from_micros(at), wall: duration_from_micros(at) },
+        })
     }
 
     /// Whether the row contains a record. For a key without a record, some statements still return a row that has only
     /// the server's time.
-    pub(crate) fn exists(&self) -> bool {
+    pub(crate) fn has_record(&self) -> bool {
         !self.key.is_empty()
     }
 
     pub(crate) fn into_record(self) -> Record {
-        self.record.to_record(self.key, self.at)
+        self.record.to_record(self.key, self.read_at)
     }
 }
 
@@ -97,16 +102,16 @@ fn corrupt_record_error(error: impl std::fmt::Display) -> StoreError {
     StoreError::refused(format!("a record of the table cannot be read: {error}")).not_retryable()
 }
 
-fn to_unsigned(number: i64) -> u64 {
+fn to_unsigned_or_zero(number: i64) -> u64 {
     u64::try_from(number).unwrap_or_default()
 }
 
-fn duration(micros: i64) -> Duration {
-    Duration::from_micros(to_unsigned(micros))
+fn duration_from_micros(micros: i64) -> Duration {
+    Duration::from_micros(to_unsigned_or_zero(micros))
 }
 
-fn moment(micros: i64) -> Moment {
-    Moment::default() + duration(micros)
+fn moment_from_micros(micros: i64) -> Moment {
+    Moment::default() + duration_from_micros(micros)
 }
 
 /// Converts a duration to whole microseconds for use in SQL. The result is capped at 1,000 years, which both servers
@@ -117,11 +122,11 @@ pub(crate) fn micros(span: Duration) -> i64 {
 }
 
 /// Converts to the server's microseconds since 1970, as in [`RecordRow`], rounding up.
-pub(crate) fn clock_us(moment: Moment) -> i64 {
+pub(crate) fn to_unix_micros(moment: Moment) -> i64 {
     i64::try_from(moment.as_nanos().div_ceil(1000)).unwrap_or(i64::MAX)
 }
 
 /// Hex-encodes `bytes`, so that they need no escaping in any dialect or under any setting.
-pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
+pub(crate) fn hex_encode(bytes: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(bytes)
 }

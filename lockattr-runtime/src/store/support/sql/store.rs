@@ -22,21 +22,23 @@ use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistSta
 use crate::store::dispatch::Dispatcher;
 use crate::store::rules::ops::{Event, ResponseDependsOn};
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{self, Batch, BatchBackend, BatchKind, BatchResult, Batcher, Route};
+use crate::store::support::batch::{
+    self, Batch, BatchAttempt, BatchBackend, BatchKind, BatchResult, Batcher,
+};
 
 pub(crate) struct SqlStore<D: SqlDriver>(Arc<SqlStoreInner<D>>);
 
 pub(crate) struct SqlStoreInner<D: SqlDriver> {
     pub(crate) pool: Arc<Pool<D>>,
     pub(crate) table: TableName,
-    pub(crate) state: D::State,
+    pub(crate) state: D::BackendState,
     pub(crate) batcher: Batcher,
     key_locks: StripedMutex,
 }
 
 impl<D: Dialect> SqlStore<D> {
     /// Creates a store that connects on its first request.
-    pub(crate) fn new(options: SqlOptions, settings: SettingsSource<D>, state: D::State) -> Self {
+    pub(crate) fn new(options: SqlOptions, settings: SettingsSource<D>, state: D::BackendState) -> Self {
         let pool = Arc::new(Pool::new(Connector::new(settings, options.credentials)));
         Self(Arc::new(SqlStoreInner {
             pool,
@@ -49,13 +51,13 @@ impl<D: Dialect> SqlStore<D> {
 
     /// Creates the table if `migrate` is set, then checks the server and the table. `location` identifies the server or
     /// table in error messages.
-    pub(crate) async fn prepare(&self, migrate: bool, location: &str) -> Result<(), LockError> {
+    pub(crate) async fn migrate_and_check(&self, migrate: bool, location: &str) -> Result<(), LockError> {
         let prepared = async {
             if migrate {
                 self.create_table().await?;
             }
-            self.table.show_ddl_again();
-            D::check(self).await
+            self.table.include_ddl_in_next_error();
+            D::check_server_and_table(self).await
         };
         prepared
             .await
@@ -63,14 +65,14 @@ impl<D: Dialect> SqlStore<D> {
     }
 
     async fn create_table(&self) -> StoreResult<()> {
-        self.table.mark_migrated();
+        self.table.mark_migration_requested();
         // Check whether the table exists before creating it, so that a user without the `create` privilege can use an
         // existing table.
         let Err(failed) = self.query(D::CHECK_TABLE_QUERY(&self.table)).await else { return Ok(()) };
-        if D::IS_LOCKED(&failed) {
+        if D::IS_ROW_LOCK_ERROR(&failed) {
             return Err(D::to_store_error(self, failed).await);
         }
-        let Err(failed) = self.query(D::DDL(&self.table)).await else { return Ok(()) };
+        let Err(failed) = self.query(D::CREATE_TABLE_SQL(&self.table)).await else { return Ok(()) };
         // If two processes create the table at once, one of them fails although the table now exists.
         self.query(D::CHECK_TABLE_QUERY(&self.table))
             .await
@@ -79,11 +81,11 @@ impl<D: Dialect> SqlStore<D> {
     }
 
     pub(crate) async fn query(&self, statements: String) -> Result<Vec<D::Row>, QueryError> {
-        self.pool.send(|| Some(statements)).await
+        self.pool.send_query(|| Some(statements)).await
     }
 
     /// Like [`query`](Self::query), but converts any failure to a `StoreError`.
-    pub(crate) async fn run(&self, statements: String) -> StoreResult<Vec<D::Row>> {
+    pub(crate) async fn query_or_store_error(&self, statements: String) -> StoreResult<Vec<D::Row>> {
         match self.query(statements).await {
             Ok(rows) => Ok(rows),
             Err(failed) => Err(D::to_store_error(self, failed).await),
@@ -98,8 +100,8 @@ impl<D: Dialect> SqlStore<D> {
         match has_matched {
             Ok(true) => Ok(CasResult::Written),
             Ok(false) => Ok(CasResult::Conflict),
-            Err(failed) if D::IS_CONFLICT(&failed) => Ok(CasResult::Conflict),
-            Err(failed) if D::IS_LOCKED(&failed) => {
+            Err(failed) if D::IS_CONFLICT_ERROR(&failed) => Ok(CasResult::Conflict),
+            Err(failed) if D::IS_ROW_LOCK_ERROR(&failed) => {
                 Ok(CasResult::Pinned(D::to_store_error(self, failed).await))
             }
             Err(failed) => Err(D::to_store_error(self, failed).await),
@@ -115,18 +117,23 @@ impl<D: Dialect> SqlStore<D> {
     ) -> Result<Vec<D::Row>, QueryError> {
         let (store, batch) = (self.clone(), Arc::clone(batch));
         self.pool
-            .send(move || {
-                (!batch.leases().is_empty()).then(|| statements(&store, batch.kind, batch.leases()))
+            .send_query(move || {
+                (!batch.get_or_take_leases().is_empty())
+                    .then(|| statements(&store, batch.kind, batch.get_or_take_leases()))
             })
             .await
     }
 
     /// Reads the records of `keys`, and returns them in the same order.
-    pub(crate) async fn read_all(&self, keys: &[&str]) -> StoreResult<Vec<Snapshot<Version>>> {
+    pub(crate) async fn read_snapshots(&self, keys: &[&str]) -> StoreResult<Vec<Snapshot<Version>>> {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        self.run(D::read_query(&self.table, keys)).await?.iter().map(Self::decode_snapshot).collect()
+        self.query_or_store_error(D::select_records_sql(&self.table, keys))
+            .await?
+            .iter()
+            .map(Self::decode_snapshot)
+            .collect()
     }
 
     pub(crate) async fn update_waitlist(
@@ -134,13 +141,13 @@ impl<D: Dialect> SqlStore<D> {
         lease: &Lease,
         request: WaitlistRequest,
     ) -> StoreResult<WaitlistStatus> {
-        let snapshots = self.read_all(&[&lease.key, &waitlist::record_key(&lease.key)]).await?;
+        let snapshots = self.read_snapshots(&[&lease.key, &waitlist::record_key(&lease.key)]).await?;
         waitlist::apply_request_with_cas(self, lease, request, snapshots).await
     }
 
     pub(crate) fn decode_snapshot(row: &D::Row) -> StoreResult<Snapshot<Version>> {
-        let decoded = D::decode(row)?;
-        Ok(Snapshot { version: D::version(row, &decoded)?, record: decoded.record, at: decoded.at })
+        let decoded = D::decode_record_row(row)?;
+        Ok(Snapshot { version: D::row_version(row, &decoded)?, record: decoded.record, at: decoded.read_at })
     }
 }
 
@@ -165,7 +172,7 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
     }
 
     async fn read(&self, key: &str) -> StoreResult<Snapshot<Version>> {
-        self.read_all(&[key]).await?.pop().ok_or_else(D::unexpected_response)
+        self.read_snapshots(&[key]).await?.pop().ok_or_else(D::unexpected_response_error)
     }
 
     async fn replace(
@@ -175,30 +182,32 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
         after: &RecordData,
         event: Option<&Event>,
     ) -> StoreResult<CasResult> {
-        self.to_cas_result(D::replace(self, key, snapshot, after, event).await).await
+        self.to_cas_result(D::replace_if_unchanged(self, key, snapshot, after, event).await).await
     }
 
     async fn acquire_fast_path(&self, lease: &Lease) -> StoreResult<FastPathAcquireResult<Version>> {
-        match batch::route(self, BatchKind::Acquire, lease).await? {
-            Route::Batched(applied) => Ok(Ok(applied.into_grant(lease))),
-            Route::Unbatched(_in_progress) => D::acquire_unbatched(self, lease).await,
+        match batch::send_in_batch_if_busy(self, BatchKind::Acquire, lease).await? {
+            BatchAttempt::Batched(applied) => Ok(Ok(applied.into_grant(lease))),
+            BatchAttempt::Unbatched(_in_progress) => D::acquire_unbatched(self, lease).await,
         }
     }
 
     async fn renew_fast_path(&self, lease: &Lease) -> StoreResult<Option<Duration>> {
-        match batch::route(self, BatchKind::Renew, lease).await? {
-            Route::Batched(applied) => Ok(Some(applied.remaining)),
-            Route::Unbatched(_in_progress) => Ok(D::renew_unbatched(self, lease).await?.then_some(lease.ttl)),
+        match batch::send_in_batch_if_busy(self, BatchKind::Renew, lease).await? {
+            BatchAttempt::Batched(applied) => Ok(Some(applied.remaining_ttl)),
+            BatchAttempt::Unbatched(_in_progress) => {
+                Ok(D::renew_unbatched(self, lease).await?.then_some(lease.ttl))
+            }
         }
     }
 
     async fn release_fast_path(&self, lease: &Lease) -> StoreResult<Option<Released>> {
-        batch::release(self, lease).await
+        batch::release_batched_or_alone(self, lease).await
     }
 }
 
 impl<D: Dialect> BatchBackend for SqlStore<D> {
-    const MAX_SIZE: usize = D::MAX_BATCH;
+    const MAX_BATCH_SIZE: usize = D::MAX_BATCH_SIZE;
 
     fn batcher(&self) -> &Batcher {
         &self.batcher
@@ -282,8 +291,8 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> StoreResult<Vec<Record>> {
-        let rows = self.run(D::LIST_QUERY(&self.table, prefix, after, limit)).await?;
-        rows.iter().map(|row| D::decode(row).map(RecordRow::into_record)).collect()
+        let rows = self.query_or_store_error(D::LIST_QUERY(&self.table, prefix, after, limit)).await?;
+        rows.iter().map(|row| D::decode_record_row(row).map(RecordRow::into_record)).collect()
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> StoreResult<Forced> {
@@ -295,7 +304,7 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> StoreResult<usize> {
-        D::collect(self, retention, limit).await
+        D::delete_unused_records(self, retention, limit).await
     }
 
     fn watch(&self) -> Option<Watch> {
@@ -303,7 +312,7 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     async fn audit(&self) -> StoreResult<Audit> {
-        Ok(self.pool.connector.audit(D::audit(self).await?))
+        Ok(self.pool.connector.add_connection_findings(D::audit(self).await?))
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::SqlDriver;
 
 /// No write is sent while at least this many sessions are stuck in their commit.
-const MAX_STUCK: usize = 4;
+const MAX_STUCK_SESSIONS: usize = 4;
 
 #[derive(Default)]
 pub(super) struct StuckCommitCheck {
@@ -23,7 +23,7 @@ impl StuckCommitCheck {
         self.is_known_healthy.store(false, Ordering::Relaxed);
     }
 
-    pub(super) async fn are_stuck<DB: SqlDriver>(
+    pub(super) async fn has_too_many_stuck_commits<DB: SqlDriver>(
         &self,
         connection: &mut DB::Connection,
     ) -> Result<bool, sqlx::Error> {
@@ -37,6 +37,6 @@ impl StuckCommitCheck {
             Err(error) => return Err(error),
         };
         self.is_known_healthy.store(stuck == 0, Ordering::Relaxed);
-        Ok(stuck >= MAX_STUCK)
+        Ok(stuck >= MAX_STUCK_SESSIONS)
     }
 }

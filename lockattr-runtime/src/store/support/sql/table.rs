@@ -16,7 +16,7 @@ pub(crate) struct TableName {
     /// Whether an error has already included the `create table` statement.
     is_ddl_shown: Arc<AtomicBool>,
     /// Whether the store was configured to create the table.
-    is_migrated: Arc<AtomicBool>,
+    is_migration_requested: Arc<AtomicBool>,
 }
 
 impl TableName {
@@ -34,7 +34,7 @@ impl TableName {
             quoted: quoted.join(".").into(),
             unquoted: name.into(),
             is_ddl_shown: Arc::default(),
-            is_migrated: Arc::default(),
+            is_migration_requested: Arc::default(),
         })
     }
 
@@ -43,7 +43,7 @@ impl TableName {
             quoted: format!("{quote}{DEFAULT_NAME}{quote}").into(),
             unquoted: DEFAULT_NAME.into(),
             is_ddl_shown: Arc::default(),
-            is_migrated: Arc::default(),
+            is_migration_requested: Arc::default(),
         }
     }
 
@@ -52,14 +52,14 @@ impl TableName {
         &self.quoted
     }
 
-    pub(crate) fn mark_migrated(&self) {
-        self.is_migrated.store(true, Ordering::Relaxed);
+    pub(crate) fn mark_migration_requested(&self) {
+        self.is_migration_requested.store(true, Ordering::Relaxed);
     }
 
     /// The advice that ends an error about a missing table. Only the first such error includes the `create table`
     /// statement.
     pub(crate) fn missing_table_advice(&self, store: &str, ddl: impl FnOnce(&Self) -> String) -> String {
-        let advice = if !self.is_migrated.load(Ordering::Relaxed) {
+        let advice = if !self.is_migration_requested.load(Ordering::Relaxed) {
             format!("create it with `{store}::migrate` or `lockattr_migrate=true` in the URL")
         } else if self.unquoted.contains('.') {
             "restart to create it again".to_owned()
@@ -88,7 +88,7 @@ impl TableName {
 
     /// Makes the next error about a missing table include the `create table` statement again. Called before an explicit
     /// check of the table, whose error the user will read.
-    pub(crate) fn show_ddl_again(&self) {
+    pub(crate) fn include_ddl_in_next_error(&self) {
         self.is_ddl_shown.store(false, Ordering::Relaxed);
     }
 
@@ -119,7 +119,7 @@ mod tests {
         ] {
             let table = TableName::new(name, '"').unwrap();
             if is_migrated {
-                table.mark_migrated();
+                table.mark_migration_requested();
             }
             let remedy = table.missing_table_advice("PostgresStore", |_| String::new());
             for option in ["lockattr_migrate", "lockattr_table"] {

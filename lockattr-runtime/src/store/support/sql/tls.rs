@@ -2,7 +2,7 @@
 //!
 //! Invariant: no parameter lowers an explicit `sslmode`. Where clients disagree on a spelling, the strictest meaning applies.
 
-use crate::store::support::tls::{Tls, parse_flag};
+use crate::store::support::tls::{TlsUrlSettings, parse_flag};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SslMode {
@@ -18,10 +18,10 @@ pub(crate) enum SslMode {
 #[derive(Default)]
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct TlsParameters {
-    files: Tls,
+    files: TlsUrlSettings,
     mode: Option<SslMode>,
     /// The name of a parameter such as `ssl=true`, which enables TLS without choosing a mode.
-    enabled_by: Option<String>,
+    enabling_parameter: Option<String>,
     /// The strictest TLS mode that any parameter requires, and the name of that parameter.
     min_mode: Option<(SslMode, String)>,
     skips_verification: bool,
@@ -31,7 +31,7 @@ pub(super) struct TlsParameters {
     /// Whether the certificate was given as `sslcert`. If there is no private key, that is Prisma's name for the CA.
     cert_may_be_ca: bool,
     uses_system_ca: bool,
-    channel_binding: Option<bool>,
+    requires_channel_binding: Option<bool>,
 }
 
 pub(crate) struct TlsConfig {
@@ -39,11 +39,11 @@ pub(crate) struct TlsConfig {
     pub(crate) mode: Option<SslMode>,
     /// Whether the URL has an `sslmode` parameter, as opposed to other parameters that imply a mode.
     pub(crate) is_mode_explicit: bool,
-    pub(crate) files: Tls,
+    pub(crate) files: TlsUrlSettings,
     /// Whether the URL explicitly disables certificate verification.
     pub(crate) skips_verification: bool,
     pub(crate) uses_system_ca: bool,
-    pub(crate) channel_binding: Option<bool>,
+    pub(crate) requires_channel_binding: Option<bool>,
 }
 
 /// The note for a TLS error that explains why `setting`, which requires channel binding, makes lockattr reject a server
@@ -58,8 +58,8 @@ pub(crate) fn channel_binding_note(setting: &str) -> String {
 impl TlsConfig {
     /// Notes to append to a TLS error: one if the URL's `channel_binding=require` turned on certificate verification,
     /// and otherwise none.
-    pub(crate) fn verification_notes(&self) -> Vec<String> {
-        let binds = self.channel_binding == Some(true);
+    pub(crate) fn tls_error_notes(&self) -> Vec<String> {
+        let binds = self.requires_channel_binding == Some(true);
         binds.then(|| channel_binding_note("channel_binding=require")).into_iter().collect()
     }
 }
@@ -81,7 +81,7 @@ impl SslMode {
 impl TlsParameters {
     /// Applies a parameter, given its normalized name and its decoded value in lower case. Returns `false` if it is not
     /// a TLS setting.
-    pub(super) fn apply_parameter(
+    pub(super) fn apply_if_tls_parameter(
         &mut self,
         (name, raw): (&str, &str),
         normalized: &str,
@@ -90,16 +90,18 @@ impl TlsParameters {
         let is_on = || !matches!(value, "off" | "none") && parse_flag(name, value) != Ok(false);
         match (normalized, value) {
             ("sslmode", _) => {
-                self.mode = Some(self.parse_mode(value).ok_or_else(|| {
+                self.mode = Some(self.parse_mode_and_record_opt_out(value).ok_or_else(|| {
                     format!("`{name}=` takes `disable`, `prefer`, `require`, `verify-ca` or `verify-full`")
                 })?);
             }
-            ("ssl" | "tls" | "usessl" | "requiressl", _) => match self.parse_mode(value) {
-                Some(mode) if mode >= SslMode::Require => self.require_mode(mode, name),
-                None if is_on() => self.enabled_by = Some(name.to_owned()),
+            ("ssl" | "tls" | "usessl" | "requiressl", _) => match self.parse_mode_and_record_opt_out(value) {
+                Some(mode) if mode >= SslMode::Require => self.raise_min_mode(mode, name),
+                None if is_on() => self.enabling_parameter = Some(name.to_owned()),
                 _ => {}
             },
-            ("channelbinding", _) => self.channel_binding = Some(!matches!(value, "disable" | "prefer")),
+            ("channelbinding", _) => {
+                self.requires_channel_binding = Some(!matches!(value, "disable" | "prefer"))
+            }
             ("sslaccept", "accept_invalid_certs")
             | ("sslfactory", "org.postgresql.ssl.nonvalidatingfactory") => self.skips_verification = true,
             ("sslaccept", _) | ("sslfactory", "org.postgresql.ssl.defaultjavasslfactory") => {
@@ -120,16 +122,17 @@ impl TlsParameters {
                 self.set_verification(true, "sslrootcert");
             }
             ("trustservercertificate", _) => self.skips_verification |= parse_flag(name, value)?,
-            _ => return self.apply_common_parameter(name, normalized, raw),
+            _ => return self.apply_if_common_parameter(name, normalized, raw),
         }
         Ok(true)
     }
 
     /// Applies a TLS parameter that all stores accept, such as `ca=`, and returns whether `name` is one. As in sqlx,
     /// the last of a repeated parameter wins.
-    fn apply_common_parameter(&mut self, name: &str, normalized: &str, raw: &str) -> Result<bool, String> {
-        let mut one = Tls::default();
-        let is_applied = one.apply_parameter(if normalized == "serversslcert" { "ca" } else { name }, raw)?;
+    fn apply_if_common_parameter(&mut self, name: &str, normalized: &str, raw: &str) -> Result<bool, String> {
+        let mut one = TlsUrlSettings::default();
+        let is_applied =
+            one.apply_if_tls_parameter(if normalized == "serversslcert" { "ca" } else { name }, raw)?;
         if let Some(verify) = one.verify {
             self.set_verification(verify, name);
         } else if one.ca.is_some() {
@@ -143,7 +146,7 @@ impl TlsParameters {
         Ok(is_applied)
     }
 
-    fn parse_mode(&mut self, value: &str) -> Option<SslMode> {
+    fn parse_mode_and_record_opt_out(&mut self, value: &str) -> Option<SslMode> {
         let opts_out = matches!(
             &*value.replace(['-', '_', ' '], ""),
             "noverify" | "skipverify" | "trust" | r#"{"rejectunauthorized":false}"#
@@ -154,19 +157,19 @@ impl TlsParameters {
 
     fn set_verification(&mut self, verify: bool, name: &str) {
         if verify {
-            self.require_mode(SslMode::VerifyFull, name);
+            self.raise_min_mode(SslMode::VerifyFull, name);
         } else {
             self.skips_verification = true;
         }
     }
 
-    fn require_mode(&mut self, mode: SslMode, name: &str) {
+    fn raise_min_mode(&mut self, mode: SslMode, name: &str) {
         self.min_mode = self.min_mode.take().max(Some((mode, name.to_owned())));
     }
 
     /// Combines the parameters into the final TLS settings, or reports a contradiction. `has_default_key` is whether
     /// the driver finds a private key in the environment.
-    pub(super) fn resolve(mut self, has_default_key: bool) -> Result<TlsConfig, String> {
+    pub(super) fn into_config(mut self, has_default_key: bool) -> Result<TlsConfig, String> {
         if self.files.cert.is_some() && self.files.key.is_none() && !has_default_key {
             if self.cert_may_be_ca && self.files.ca.is_none() {
                 (self.files.ca, self.ca_enables_verification) = (self.files.cert.take(), true);
@@ -176,16 +179,16 @@ impl TlsParameters {
         }
         let is_disabled = self.mode == Some(SslMode::Disable);
         let implied = if self.skips_verification { SslMode::Require } else { SslMode::VerifyFull };
-        if let Some(name) = self.enabled_by.take().filter(|_| self.mode < Some(SslMode::Require)) {
-            self.require_mode(implied, &name);
+        if let Some(name) = self.enabling_parameter.take().filter(|_| self.mode < Some(SslMode::Require)) {
+            self.raise_min_mode(implied, &name);
         }
         if self.ca_enables_verification && !is_disabled && self.mode < Some(SslMode::VerifyCa) {
-            self.require_mode(implied, "ca");
+            self.raise_min_mode(implied, "ca");
         }
-        if self.channel_binding == Some(true) {
+        if self.requires_channel_binding == Some(true) {
             // sqlx has no channel binding, and sends the password to any server that requests it. Verifying the
             // certificate protects the password instead.
-            self.require_mode(SslMode::VerifyFull, "channel_binding");
+            self.raise_min_mode(SslMode::VerifyFull, "channel_binding");
         }
         // Reject a URL that both disables and requires TLS. The exception is `sslrootcert=system`, which overrides
         // every mode, because existing URLs depend on that.
@@ -202,14 +205,20 @@ impl TlsParameters {
         if self.ca_enables_verification && self.skips_verification && mode == Some(SslMode::Require) {
             self.files.ca = None;
         }
-        let Self { files, skips_verification: opts_out, uses_system_ca, channel_binding, .. } = self;
+        let Self {
+            files,
+            skips_verification: opts_out,
+            uses_system_ca,
+            requires_channel_binding: channel_binding,
+            ..
+        } = self;
         Ok(TlsConfig {
             mode,
             is_mode_explicit: self.mode.is_some(),
             files,
             skips_verification: opts_out,
             uses_system_ca,
-            channel_binding,
+            requires_channel_binding: channel_binding,
         })
     }
 }

@@ -3,17 +3,19 @@
 use std::iter::repeat;
 
 use super::tls::{self, SslMode, TlsConfig};
-use crate::store::support::url::{decode_name, normalize_name, percent_decode, split, warn_ignored};
+use crate::store::support::url::{
+    decode_name, normalize_name, percent_decode, split, warn_about_ignored_parameters,
+};
 
 /// Describes the URL parameters of an sqlx driver.
-pub(crate) struct DriverParameters {
+pub(crate) struct UrlParameterRules {
     /// The parameter names that the driver reads, in their exact spelling. An entry that ends in `[`, such as
     /// `options[`, matches every name that starts with it.
     pub(crate) supported: &'static [&'static str],
     /// The driver's name for each [`SslMode`].
-    pub(crate) mode_names: [&'static str; 6],
+    pub(crate) ssl_mode_names: [&'static str; 6],
     /// The environment variable from which the driver reads a private key's path.
-    pub(crate) key_variable: Option<&'static str>,
+    pub(crate) private_key_env_var: Option<&'static str>,
     pub(crate) unsupported: &'static [UnsupportedParameter],
 }
 
@@ -26,15 +28,15 @@ pub(crate) struct UnsupportedParameter {
     pub(crate) harmless_values: &'static [&'static str],
     /// The lowest TLS mode that provides the requested guarantee anyway. From this mode on, the parameters are
     /// accepted.
-    pub(crate) implied_by: Option<SslMode>,
+    pub(crate) satisfied_by_ssl_mode: Option<SslMode>,
     /// The rest of the error message, which begins with "the URL's `name=` ".
     pub(crate) advice: &'static str,
 }
 
-const KEY_STORE_PARAMETERS: UnsupportedParameter = UnsupportedParameter {
+const UNSUPPORTED_KEY_STORE_PARAMETERS: UnsupportedParameter = UnsupportedParameter {
     names: &["sslidentity", "sslpassword"],
     harmless_values: &[],
-    implied_by: None,
+    satisfied_by_ssl_mode: None,
     advice: "is not supported; pass unencrypted PEM files as `cert=` and `key=`",
 };
 
@@ -46,21 +48,21 @@ pub(crate) struct DriverUrl {
 
 /// Rewrites `url` so that it has only parameters that sqlx reads. Each security parameter is either translated or
 /// rejected, and other unknown parameters are dropped with a warning.
-pub(crate) fn rewrite(driver: &DriverParameters, url: &str) -> Result<DriverUrl, String> {
+pub(crate) fn rewrite_for_driver(driver: &UrlParameterRules, url: &str) -> Result<DriverUrl, String> {
     // sqlx ignores everything after a `#`, whereas psql reads parameters there. Honouring a `host=` after the `#` would
     // move existing locks to another server, so only security parameters are taken from that part.
     let (visible, fragment) = url.split_once('#').unwrap_or((url, ""));
-    let hidden = split::pairs(fragment.split_once(['?', '&']).unwrap_or_default().1);
+    let hidden = split::parameters_with_values(fragment.split_once(['?', '&']).unwrap_or_default().1);
     let (base, rest) = (split::at_query(visible).0, split::at_query(url).1);
     let (mut read, mut ignored, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
     let mut tls = tls::TlsParameters::default();
     for ((name, raw), is_visible) in query_pairs(visible).zip(repeat(true)).chain(hidden.zip(repeat(false))) {
         let (name, normalized) = (decode_name(name), normalize_name(name));
         let value = percent_decode(raw).unwrap_or_default().to_ascii_lowercase();
-        if tls.apply_parameter((&name, raw), &normalized, &value)? {
+        if tls.apply_if_tls_parameter((&name, raw), &normalized, &value)? {
             continue;
         }
-        let mut others = driver.unsupported.iter().chain([&KEY_STORE_PARAMETERS]);
+        let mut others = driver.unsupported.iter().chain([&UNSUPPORTED_KEY_STORE_PARAMETERS]);
         if driver
             .supported
             .iter()
@@ -76,7 +78,7 @@ pub(crate) fn rewrite(driver: &DriverParameters, url: &str) -> Result<DriverUrl,
                 unsupported.push((name, other));
             }
         } else if normalized.contains("ssl") || normalized.contains("tls") {
-            let name = split::quote_parameter(rest, &name);
+            let name = split::quoted_name_unless_password(rest, &name);
             return Err(format!(
                 "unknown TLS parameter{name} in the URL; use `sslmode=`, `ca=`, `cert=` and `key=`"
             ));
@@ -84,22 +86,22 @@ pub(crate) fn rewrite(driver: &DriverParameters, url: &str) -> Result<DriverUrl,
             ignored.push(name);
         }
     }
-    let tls = tls.resolve(driver.key_variable.and_then(std::env::var_os).is_some())?;
+    let tls = tls.into_config(driver.private_key_env_var.and_then(std::env::var_os).is_some())?;
     for (name, other) in unsupported {
-        if other.implied_by.is_none() || tls.mode < other.implied_by {
+        if other.satisfied_by_ssl_mode.is_none() || tls.mode < other.satisfied_by_ssl_mode {
             return Err(format!("the URL's `{name}=` {}", other.advice));
         }
     }
-    warn_ignored(rest, ignored.iter().map(String::as_str));
+    warn_about_ignored_parameters(rest, ignored.iter().map(String::as_str));
     let files = [("ca", &tls.files.ca), ("cert", &tls.files.cert), ("key", &tls.files.key)];
-    read.extend(tls.mode.map(|mode| format!("ssl-mode={}", driver.mode_names[mode as usize])));
+    read.extend(tls.mode.map(|mode| format!("ssl-mode={}", driver.ssl_mode_names[mode as usize])));
     read.extend(files.iter().filter_map(|(name, path)| Some(format!("ssl-{name}={}", path.as_ref()?))));
     Ok(DriverUrl { url: format!("{base}?{}", read.join("&")), tls })
 }
 
 /// The parameters of `url`, undecoded.
 pub(crate) fn query_pairs(url: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
-    split::pairs(split::at_query(url).1.split('#').next().unwrap_or_default())
+    split::parameters_with_values(split::at_query(url).1.split('#').next().unwrap_or_default())
 }
 
 /// Splits `url` into the scheme with the login, the hosts, and the rest.
@@ -114,14 +116,14 @@ pub(crate) fn split_at_hosts(url: &str) -> (&str, &str, &str) {
 mod tests {
     use super::*;
 
-    const DRIVER: DriverParameters = DriverParameters {
+    const DRIVER: UrlParameterRules = UrlParameterRules {
         supported: &["host", "options["],
-        mode_names: ["off", "allow", "prefer", "on", "ca", "full"],
-        key_variable: None,
+        ssl_mode_names: ["off", "allow", "prefer", "on", "ca", "full"],
+        private_key_env_var: None,
         unsupported: &[UnsupportedParameter {
             names: &["bind"],
             harmless_values: &["no"],
-            implied_by: Some(SslMode::VerifyFull),
+            satisfied_by_ssl_mode: Some(SslMode::VerifyFull),
             advice: "is bad",
         }],
     };
@@ -155,7 +157,7 @@ mod tests {
             ("sslcert=a&sslkey=b", "ssl-cert=a&ssl-key=b"),
             ("ca=A%20b&cert=c", "ssl-mode=full&ssl-ca=A%20b&ssl-cert=c&ssl-key=c"),
         ] {
-            let url = rewrite(&DRIVER, &format!("x://y?{query}")).unwrap().url;
+            let url = rewrite_for_driver(&DRIVER, &format!("x://y?{query}")).unwrap().url;
             assert_eq!(url, format!("x://y?{expected}"), "{query}");
         }
     }
@@ -170,7 +172,7 @@ mod tests {
             ("ssl=true&sslmode=disable", "`ssl=` requires TLS"),
             ("password=a&hunter2ssl=b", "unknown TLS parameter"),
         ] {
-            let why = rewrite(&DRIVER, &format!("x://y?{query}")).err().unwrap();
+            let why = rewrite_for_driver(&DRIVER, &format!("x://y?{query}")).err().unwrap();
             assert!(why.contains(words) && !why.contains("hunter2"), "{query}: {why}");
         }
     }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::{normalize_name, warn_ignored};
+use super::{normalize_name, warn_about_ignored_parameters};
 
 /// Removes the parameters whose normalized names match `is_irrelevant`, and logs a warning that names them.
 pub(crate) fn strip_parameters(url: &str, is_irrelevant: impl Fn(&str) -> bool) -> Cow<'_, str> {
@@ -16,7 +16,7 @@ pub(crate) fn strip_parameters(url: &str, is_irrelevant: impl Fn(&str) -> bool) 
     if ignored.is_empty() || rest.contains('@') {
         return url.into();
     }
-    warn_ignored(rest, ignored.iter().filter_map(|pair| pair.split('=').next()));
+    warn_about_ignored_parameters(rest, ignored.iter().filter_map(|pair| pair.split('=').next()));
     let separator = if kept.is_empty() { "" } else { "?" };
     format!("{base}{separator}{}{fragment}", kept.join("&")).into()
 }

@@ -3,26 +3,26 @@
 //! Invariant: no message repeats any part of a URL, since any part may be the password.
 
 use super::{percent_decode, split};
-use crate::store::support::tls::{Tls, parse_flag};
+use crate::store::support::tls::{TlsUrlSettings, parse_flag};
 
 /// The percent-decoded parts of a cluster's URL.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Address {
+pub(crate) struct ClusterUrl {
     /// The servers, each as `host:port`.
     pub(crate) hosts: Vec<String>,
     /// The username and password.
-    pub(crate) user: Option<(String, String)>,
+    pub(crate) username_and_password: Option<(String, String)>,
     /// The path under which the keys are stored, if the URL has one.
-    pub(crate) directory: Option<String>,
+    pub(crate) key_directory: Option<String>,
     pub(crate) parameters: Vec<(String, String)>,
 }
 
-impl Address {
+impl ClusterUrl {
     /// Parses `scheme://user:password@host1:1,host2/directory?name=value`. Hosts without a port get `port`.
-    pub(crate) fn read(url: &str, port: &str) -> Option<Self> {
+    pub(crate) fn parse(url: &str, port: &str) -> Option<Self> {
         let (_, rest) = url.split_once("://")?;
         let (location, query) = split::at_query(rest);
-        let (login, hosts, directory) = split::hosts(location);
+        let (login, hosts, directory) = split::into_login_hosts_and_path(location);
         // An `@` in the path suggests an unencoded `/` in the password.
         if directory.contains('@') {
             return None;
@@ -35,24 +35,29 @@ impl Address {
         let parameters = split::parameters(query);
         Some(Self {
             hosts: hosts.map(|host| with_default_port(host, port)).collect::<Option<_>>()?,
-            user,
-            directory: if has_directory { Some(percent_decode(directory)?) } else { None },
+            username_and_password: user,
+            key_directory: if has_directory { Some(percent_decode(directory)?) } else { None },
             parameters: parameters.map(|(name, value)| decode_pair((name, value?))).collect::<Option<_>>()?,
         })
     }
 
     /// Removes the TLS parameters from `self.parameters`. Returns their settings if TLS is enabled, either by
     /// `tls=true` or because `secure` is the scheme of `url`.
-    pub(crate) fn take_tls(&mut self, url: &str, secure: &str) -> Result<Option<Tls>, String> {
+    pub(crate) fn take_tls_parameters(
+        &mut self,
+        url: &str,
+        secure: &str,
+    ) -> Result<Option<TlsUrlSettings>, String> {
         let (scheme, _) = url.split_once(':').unwrap_or_default();
-        let (mut enabled, mut tls) = (scheme.eq_ignore_ascii_case(secure).then_some(true), Tls::default());
+        let (mut enabled, mut tls) =
+            (scheme.eq_ignore_ascii_case(secure).then_some(true), TlsUrlSettings::default());
         for (name, value) in std::mem::take(&mut self.parameters) {
             if matches!(&*name, "tls" | "ssl" | "use_ssl") {
                 let value = parse_flag(&name, &value)?;
                 if enabled.replace(value) == Some(!value) {
                     return Err(format!("`{name}=` contradicts the rest of the URL; remove it"));
                 }
-            } else if !tls.apply_parameter(&name, &value)? {
+            } else if !tls.apply_if_tls_parameter(&name, &value)? {
                 self.parameters.push((name, value));
             }
         }
@@ -96,14 +101,14 @@ mod tests {
 
     #[test]
     fn a_url_is_parsed_and_percent_decoded() {
-        let read = |url| Address::read(url, "7").unwrap();
+        let read = |url| ClusterUrl::parse(url, "7").unwrap();
         let address = read("x://ann:p%40ss@one:7000,two,[::1],[::2]:9/app/locks?ca=%2Fetc%2Fca.pem&b=c");
         assert_eq!(address.hosts, ["one:7000", "two:7", "[::1]:7", "[::2]:9"]);
-        assert_eq!(address.user, Some(("ann".to_owned(), "p@ss".to_owned())));
-        assert_eq!(address.directory.as_deref(), Some("app/locks"));
+        assert_eq!(address.username_and_password, Some(("ann".to_owned(), "p@ss".to_owned())));
+        assert_eq!(address.key_directory.as_deref(), Some("app/locks"));
         assert_eq!(address.parameters[0], ("ca".to_owned(), "/etc/ca.pem".to_owned()));
-        let only_host = Address { hosts: vec!["one:7".to_owned()], ..Address::default() };
-        assert_eq!((read("x://one"), read("x://one/?")), (Address { ..only_host }, read("x://one//")));
+        let only_host = ClusterUrl { hosts: vec!["one:7".to_owned()], ..ClusterUrl::default() };
+        assert_eq!((read("x://one"), read("x://one/?")), (ClusterUrl { ..only_host }, read("x://one//")));
     }
 
     #[test]
@@ -112,7 +117,7 @@ mod tests {
             "x:one", "x://", "x://ann@one", "x://a:b@c:port", "x://a:b%@one", "x://one,,two", "x://one?a",
             "x://a:20/b@one", "x://a:b@c/d@one",
         ] {
-            assert_eq!(Address::read(url, "7"), None, "{url}");
+            assert_eq!(ClusterUrl::parse(url, "7"), None, "{url}");
         }
     }
 }

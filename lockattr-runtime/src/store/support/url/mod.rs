@@ -11,13 +11,13 @@ mod hosts;
 pub(crate) mod split;
 
 pub(crate) use self::client_parameters::strip_parameters;
-pub(crate) use self::hosts::Address;
+pub(crate) use self::hosts::ClusterUrl;
 
 /// Returns the URL without the parameters whose names begin with `lockattr`, and those parameters.
 ///
 /// The driver ignores unknown parameters, so a misspelt lockattr parameter must not reach it.
 pub(crate) fn extract_lockattr_parameters(url: &str) -> Result<(String, Vec<(String, String)>), String> {
-    check_userinfo(url)?;
+    reject_unencoded_credentials(url)?;
     let (location, query) = split::at_query(url);
     let (mut ours, mut others) = (Vec::new(), Vec::new());
     for (name, value) in split::parameters(query) {
@@ -37,7 +37,7 @@ pub(crate) fn extract_lockattr_parameters(url: &str) -> Result<(String, Vec<(Str
 ///
 /// Such a URL has an `@` after the apparent host. A database name may contain an `@` too, so the `@` counts only if a
 /// `#` precedes it, or a `/` or `:` follows it.
-pub(crate) fn check_userinfo(url: &str) -> Result<(), String> {
+pub(crate) fn reject_unencoded_credentials(url: &str) -> Result<(), String> {
     let (_, location) = url.split_once("://").unwrap_or_default();
     let (location, _) = split::at_query(location);
     let (host, rest) = location.split_at(location.find(['/', '#']).unwrap_or(location.len()));
@@ -62,14 +62,14 @@ pub(crate) type UrlComponent<'a> = (&'a str, &'a str, &'a [&'a str]);
 /// lockattr versions still run.
 ///
 /// `reads` lists the names that the driver honours, and `form` is the URL format that the error suggests.
-pub(crate) fn check_components(
+pub(crate) fn reject_contradicting_parameters(
     url: &str,
     reads: &[&str],
     used: &[UrlComponent<'_>],
     form: &str,
 ) -> Result<(), String> {
     for (what, value, names) in used {
-        if ignored_values(url, reads, names).any(|named| named != *value) {
+        if ignored_parameter_values(url, reads, names).any(|named| named != *value) {
             return Err(format!(
                 "an unsupported URL parameter names another {what}; remove it to keep the locks where they are, or stop \
                  all processes and move them by setting the {what} as in {form}"
@@ -81,14 +81,14 @@ pub(crate) fn check_components(
 
 /// The decoded values of parameters that the driver ignores: those whose normalized name is in `names`, unless `reads`
 /// lists their exact spelling as one that the driver reads.
-pub(crate) fn ignored_values<'a>(
+pub(crate) fn ignored_parameter_values<'a>(
     url: &'a str,
     reads: &'a [&'a str],
     names: &'a [&'a str],
 ) -> impl Iterator<Item = String> + 'a {
     let (_, query) = split::at_query(url);
     let query = query.split('#').next().unwrap_or_default();
-    split::pairs(query).filter_map(|(name, value)| {
+    split::parameters_with_values(query).filter_map(|(name, value)| {
         let normalized = normalize_name(name);
         let is_ignored = names.contains(&&*normalized) && !reads.contains(&&*decode_name(name));
         is_ignored.then(|| percent_decode(value).unwrap_or_default())
@@ -102,7 +102,7 @@ pub(crate) fn unknown_parameter_error(url: &str, name: &str, takes: &str) -> Str
 }
 
 /// Logs the names of the parameters of `query` that are not used.
-pub(crate) fn warn_ignored<'a>(query: &str, names: impl Iterator<Item = &'a str>) {
+pub(crate) fn warn_about_ignored_parameters<'a>(query: &str, names: impl Iterator<Item = &'a str>) {
     let parameters = names.filter(|name| !split::may_be_password(query, name)).collect::<Vec<_>>().join(", ");
     if !parameters.is_empty() {
         tracing::warn!(parameters, "ignoring URL parameters that have no effect on locks");
@@ -150,7 +150,7 @@ mod tests {
         let check = |url: &str| {
             let used: [UrlComponent<'_>; 2] =
                 [("server", "db/1", &["host", "socketpath"]), ("port", "7", &["port"])];
-            check_components(url, &["host"], &used, "`x://host:port`")
+            reject_contradicting_parameters(url, &["host"], &used, "`x://host:port`")
         };
         for url in
             ["x://y", "x://y?", "x://y?host=z&other=a", "x://y?port=7&socket-path=db%2F1", "x://y?a=b#port=8"]
@@ -169,13 +169,13 @@ mod tests {
             "x://ann:12/34@host/app", "x://ann:12/34@host:5432", "x://ann:12#34@host",
             "x://ann:12#3/4@host/app?a=b", "x://ann:p@ss/12@host/app",
         ] {
-            let why = check_userinfo(url).unwrap_err();
+            let why = reject_unencoded_credentials(url).unwrap_err();
             assert!(why.contains("%2F") && !why.contains("12"), "{url}: {why}");
         }
         for url in
             ["x://host:1/my@app", "x://ann:pw@/run/a@b/c", "x:///run/a@b/c", "x://host/a?b=/c@d/", "x://"]
         {
-            assert_eq!(check_userinfo(url), Ok(()), "{url}");
+            assert_eq!(reject_unencoded_credentials(url), Ok(()), "{url}");
         }
     }
 

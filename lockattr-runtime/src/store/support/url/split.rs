@@ -23,25 +23,25 @@ pub(crate) fn may_be_password(query: &str, name: &str) -> bool {
 
 /// Formats a parameter name for an error message, as a space followed by `` `name=` ``. Returns an empty string if the
 /// name may be part of a password.
-pub(crate) fn quote_parameter(query: &str, name: &str) -> String {
+pub(crate) fn quoted_name_unless_password(query: &str, name: &str) -> String {
     if may_be_password(query, name) { String::new() } else { format!(" `{}=`", name.escape_debug()) }
 }
 
 /// Names a parameter of `query` for an error, unless it may be part of a password.
 pub(crate) fn describe_parameter(query: &str, name: &str) -> String {
-    match quote_parameter(query, name) {
+    match quoted_name_unless_password(query, name) {
         quoted if quoted.is_empty() => "a URL parameter".to_owned(),
         quoted => format!("the URL parameter{quoted}"),
     }
 }
 
 /// The parameters that have a value.
-pub(crate) fn pairs(query: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
+pub(crate) fn parameters_with_values(query: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
     parameters(query).filter_map(|(name, value)| Some((name, value?)))
 }
 
 /// Splits `user:password@host1,host2/path` into the login with its `@`, at least one host, and the path.
-pub(crate) fn hosts(location: &str) -> (&str, impl Iterator<Item = &str> + Clone, &str) {
+pub(crate) fn into_login_hosts_and_path(location: &str) -> (&str, impl Iterator<Item = &str> + Clone, &str) {
     let (authority, path) = location.split_once('/').unwrap_or((location, ""));
     let (login, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
     (login, hosts.split(','), path)

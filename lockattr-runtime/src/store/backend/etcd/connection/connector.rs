@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, Error};
 
-use crate::store::support::tls::Tls;
+use crate::store::support::tls::TlsUrlSettings;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a connection with a request in flight is pinged. etcd closes a connection that is pinged more often than
@@ -24,7 +24,7 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    pub(crate) fn new(user: Option<(String, String)>, tls: Option<&Tls>) -> Result<Self, String> {
+    pub(crate) fn new(user: Option<(String, String)>, tls: Option<&TlsUrlSettings>) -> Result<Self, String> {
         let settings = ConnectOptions::new()
             .with_connect_timeout(CONNECT_TIMEOUT)
             .with_keep_alive(HTTP2_KEEPALIVE_INTERVAL, HTTP2_KEEPALIVE_TIMEOUT)
@@ -49,7 +49,7 @@ impl Connector {
     }
 
     #[cfg(feature = "etcd-tls-no-provider")]
-    fn with_tls(mut self, tls: &Tls) -> Result<Self, String> {
+    fn with_tls(mut self, tls: &TlsUrlSettings) -> Result<Self, String> {
         use etcd_client::{Certificate, Identity, TlsOptions};
 
         let (pem, mut options) = (tls.read_files()?, TlsOptions::new());

@@ -233,6 +233,6 @@ impl Client {
             body.collect_bytes().await.map(|_| head.status).map_err(StoreError::unknown)
         };
         // Send the probe through the stall detector, which detects stalls only on a pool that has had a response.
-        self.stalls().watch(exchange, || ()).await.is_ok_and(|status| !status.is_server_error())
+        self.stalls().run_detecting_stall(exchange, || ()).await.is_ok_and(|status| !status.is_server_error())
     }
 }

@@ -143,7 +143,8 @@ impl Connection {
         };
         let reconnect = || self.clients.reconnect(client);
         let response =
-            tokio::time::timeout(RESPONSE_TIMEOUT, client.stalls().watch(exchange, reconnect)).await;
+            tokio::time::timeout(RESPONSE_TIMEOUT, client.stalls().run_detecting_stall(exchange, reconnect))
+                .await;
         response.map_err(|_| {
             reconnect();
             StoreError::unknown(format!("no response within {RESPONSE_TIMEOUT:?}"))

@@ -186,7 +186,7 @@ impl ClientCache {
         self.seeds.apply(&mut settings);
         if let Some(credentials) = &credentials {
             let credential = settings.credential.get_or_insert_with(Credential::default);
-            let (user, password) = credentials.parts();
+            let (user, password) = credentials.user_and_password();
             credential.username = user.map(str::to_owned).or(credential.username.take());
             credential.password = Some(password.to_owned());
             if credential.username.is_none() {

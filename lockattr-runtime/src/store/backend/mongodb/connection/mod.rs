@@ -141,7 +141,7 @@ impl Connection {
         let cached = self.clients.get().await?;
         let request = with_timeout(work.clone()(self.collection_of(&cached.client)));
         let response = {
-            let mut request = pin!(cached.stalls.watch(request, || self.recover(&cached)));
+            let mut request = pin!(cached.stalls.run_detecting_stall(request, || self.recover(&cached)));
             match run_until_cancelled(pin!(cached.replaced.notified()), &mut request).await {
                 Some(response) => Some(response),
                 // The client was replaced while the request was waiting. Resend a renewal on the new client: waiting on

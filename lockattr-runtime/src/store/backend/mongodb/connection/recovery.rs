@@ -41,13 +41,13 @@ impl Silence {
     fn new(client: &CachedClient) -> Self {
         Self {
             stalls: Arc::clone(&client.stalls),
-            responses: client.stalls.responses(),
+            responses: client.stalls.success_count(),
             noticed_at: Moment::now(),
         }
     }
 
     fn has_ended(&self) -> bool {
-        self.stalls.responses() != self.responses
+        self.stalls.success_count() != self.responses
     }
 }
 
@@ -119,5 +119,5 @@ impl Connection {
 async fn ping(cached: Arc<CachedClient>) {
     let admin = cached.client.database("admin");
     let ping = admin.run_command(doc! {"ping": 1}).selection_criteria(ReadPreference::Primary.into());
-    cached.stalls.watch(timeout(RESPONSE_TIMEOUT, ping), || {}).await.ok();
+    cached.stalls.run_detecting_stall(timeout(RESPONSE_TIMEOUT, ping), || {}).await.ok();
 }

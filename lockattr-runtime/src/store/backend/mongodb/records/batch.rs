@@ -16,7 +16,7 @@ use crate::store::backend::mongodb::connection::retry_during_election;
 use crate::store::backend::mongodb::queries::{self, LeaseArgs};
 use crate::store::backend::mongodb::{MAX_TIME, MongoDbStore, error, run_aggregation};
 use crate::store::support::batch::{
-    self, Applied, Batch, BatchBackend, BatchKind, BatchResult, Batcher, Route,
+    self, AppliedRequest, Batch, BatchAttempt, BatchBackend, BatchKind, BatchResult, Batcher,
 };
 
 type LockCollection = Collection<Document>;
@@ -29,7 +29,7 @@ impl BatchBackend for MongoDbStore {
     async fn send(&self, batch: Arc<Batch>) -> BatchResult {
         let kind = batch.kind;
         let work = move |records: LockCollection| async move {
-            match (kind, batch.leases()) {
+            match (kind, batch.get_or_take_leases()) {
                 (_, []) => Ok(Vec::new()),
                 (BatchKind::Acquire, leases) => acquire(&records, leases).await,
                 (BatchKind::Renew, leases) => renew(&records, leases).await,
@@ -63,8 +63,8 @@ pub(super) async fn route_with_election_retry<'a>(
     store: &'a MongoDbStore,
     kind: BatchKind,
     lease: &Lease,
-) -> Result<(Route<'a>, bool), StoreError> {
-    retry_during_election(|| batch::route(store, kind, lease), |_| true).await
+) -> Result<(BatchAttempt<'a>, bool), StoreError> {
+    retry_during_election(|| batch::send_in_batch_if_busy(store, kind, lease), |_| true).await
 }
 
 async fn acquire(records: &LockCollection, leases: &[Lease]) -> BatchResult {
@@ -101,14 +101,14 @@ async fn release(records: &LockCollection, leases: &[Lease]) -> BatchResult {
         let still_held = read_owned_records(records, leases).await.map_err(error::unknown_after_write)?;
         held.retain(|(index, _)| still_held.iter().all(|(other, _)| other != index));
     }
-    let not_held = others.into_iter().map(|(index, _)| (index, Applied::NOT_HELD));
-    Ok(held.into_iter().map(|(index, _)| (index, Applied::default())).chain(not_held).collect())
+    let not_held = others.into_iter().map(|(index, _)| (index, AppliedRequest::NOT_HELD));
+    Ok(held.into_iter().map(|(index, _)| (index, AppliedRequest::default())).chain(not_held).collect())
 }
 
 /// Reads the records after a write, and returns the token and remaining time of each of `leases` that is live.
 async fn read_live_leases(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     let applied = |(index, found): (usize, LockDocument)| {
-        Some((index, Applied::new(found.record.token, found.remaining_ttl()?)))
+        Some((index, AppliedRequest::new(found.record.token, found.remaining_ttl()?)))
     };
     Ok(read_owned_records(records, leases)
         .await

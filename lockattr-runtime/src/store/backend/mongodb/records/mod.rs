@@ -20,7 +20,7 @@ use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{Applied, BatchKind, Route, release};
+use crate::store::support::batch::{AppliedRequest, BatchAttempt, BatchKind, release_batched_or_alone};
 use crate::time::Moment;
 
 /// The field with the time at which one sharer last released the key while other sharers still held it. Such a release
@@ -100,11 +100,11 @@ impl CasBackend for MongoDbStore {
     async fn renew_fast_path(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
         Ok(update_as_owner(self, BatchKind::Renew, lease, queries::try_renew)
             .await?
-            .map(|applied| applied.remaining))
+            .map(|applied| applied.remaining_ttl))
     }
 
     async fn release_fast_path(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
-        release(self, lease).await
+        release_batched_or_alone(self, lease).await
     }
 }
 
@@ -115,10 +115,10 @@ async fn update_as_owner(
     kind: BatchKind,
     lease: &Lease,
     body: fn(LeaseArgs) -> Bson,
-) -> Result<Option<Applied>, StoreError> {
+) -> Result<Option<AppliedRequest>, StoreError> {
     let (_in_progress, is_unknown) = match batch::route_with_election_retry(store, kind, lease).await? {
-        (Route::Batched(applied), _) => return Ok(Some(applied)),
-        (Route::Unbatched(in_progress), is_unknown) => (in_progress, is_unknown),
+        (BatchAttempt::Batched(applied), _) => return Ok(Some(applied)),
+        (BatchAttempt::Unbatched(in_progress), is_unknown) => (in_progress, is_unknown),
     };
     let owned = lease.clone();
     let pipeline = move || queries::pipeline_for_lease(&owned, body);
@@ -127,7 +127,7 @@ async fn update_as_owner(
         document.map_err(|error| if is_unknown { error::into_unknown_outcome(error) } else { error })?;
     let found = document.map(|document| LockDocument::decode(&lease.key, &document)).transpose()?;
     let held = found.filter(|found| found.record.owner == Some(lease.owner));
-    Ok(held.and_then(|found| Some(Applied::new(found.record.token, found.remaining_ttl()?))))
+    Ok(held.and_then(|found| Some(AppliedRequest::new(found.record.token, found.remaining_ttl()?))))
 }
 
 /// An update pipeline that creates a free record if the key has no document. `granted_at` is zero, because the first

@@ -2,8 +2,8 @@
 
 use mongodb::options::ConnectionString;
 
-use crate::store::support::tls::{Tls, parse_flag};
-use crate::store::support::url::{normalize_name, split, warn_ignored};
+use crate::store::support::tls::{TlsUrlSettings, parse_flag};
+use crate::store::support::url::{normalize_name, split, warn_about_ignored_parameters};
 
 /// Parameters of other drivers that are ignored, because they affect neither where locks are stored nor how they are
 /// protected.
@@ -19,7 +19,7 @@ const UNIMPLEMENTED: [&str; 2] = ["sockettimeoutms", "waitqueuetimeoutms"];
 /// Returns the URL with only parameters that the driver accepts. Values stay percent-encoded.
 pub(super) fn translate(url: &str) -> Result<String, String> {
     let (base, query) = split::at_query(url);
-    let (mut kept, mut ignored, mut tls) = (Vec::new(), Vec::new(), Tls::default());
+    let (mut kept, mut ignored, mut tls) = (Vec::new(), Vec::new(), TlsUrlSettings::default());
     for (name, value) in split::parameters(query) {
         let (key, value) = (normalize_name(name), value.unwrap_or_default());
         let unsupported = || {
@@ -64,7 +64,7 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
                 kept.push(format!("tlscertificatekeyfile={value}"));
             }
             "sslcertificateauthorityfile" => kept.push(format!("tlscafile={value}")),
-            _ if tls.apply_parameter(name, value)? => {}
+            _ if tls.apply_if_tls_parameter(name, value)? => {}
             _ => return Err(unsupported()),
         }
     }
@@ -78,7 +78,7 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
     kept.extend(tls.ca.map(|path| format!("tlscafile={path}")));
     kept.extend(tls.cert.map(|path| format!("tlscertificatekeyfile={path}")));
     kept.extend(tls.verify.map(|verify| format!("tlsinsecure={}", !verify)));
-    warn_ignored(query, ignored.into_iter());
+    warn_about_ignored_parameters(query, ignored.into_iter());
     Ok(if kept.is_empty() { base.to_owned() } else { format!("{base}?{}", kept.join("&")) })
 }
 

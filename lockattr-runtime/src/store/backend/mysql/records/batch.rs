@@ -11,20 +11,20 @@ use sqlx::mysql::MySql;
 
 use crate::error::StoreError;
 use crate::lease::Lease;
-use crate::store::backend::mysql::queries::{CLOCK, EPOCH, bytes_literal, unix_micros, uuid_literal};
+use crate::store::backend::mysql::queries::{CLOCK, EPOCH, bytes_literal, unix_micros_sql, uuid_literal};
 use crate::store::backend::mysql::{error, last_row_i64};
 use crate::store::rules::record_data::MAX_TOKEN;
-use crate::store::support::batch::{Applied, Batch, BatchKind, BatchResult};
+use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, micros};
 
 /// The maximum number of requests in a batch. Each row is matched to its request with MySQL's `field()`, which searches
 /// linearly, so a larger batch costs more per key.
-pub(super) const MAX_SIZE: usize = 96;
-const _: () = assert!(MAX_SIZE * 4 <= 1024, "positions must fit `group_concat_max_len`");
+pub(super) const MAX_BATCH_SIZE: usize = 96;
+const _: () = assert!(MAX_BATCH_SIZE * 4 <= 1024, "positions must fit `group_concat_max_len`");
 
 pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> BatchResult {
     let rows =
-        match store.query_batch(batch, |store, kind, leases| statements(&store.table, kind, leases)).await {
+        match store.query_batch(batch, |store, kind, leases| batch_sql(&store.table, kind, leases)).await {
             Ok(rows) => rows,
             Err(failed) => {
                 // A syntax error means that the server lacks `skip locked`, as before MySQL 8.0 and MariaDB 10.6. Stop
@@ -45,21 +45,23 @@ pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> BatchRe
     let not_held: Option<&str> = row.try_get("not_held").map_err(MySql::decode_error)?;
     let entries = log.split_terminator(',').chain(not_held.unwrap_or_default().split_terminator(','));
     entries
-        .map(|entry| decode_applied(entry, batch.leases()).ok_or_else(MySql::unexpected_response))
+        .map(|entry| {
+            decode_applied(entry, batch.get_or_take_leases()).ok_or_else(MySql::unexpected_response_error)
+        })
         .collect()
 }
 
-fn decode_applied(entry: &str, leases: &[Lease]) -> Option<(usize, Applied)> {
+fn decode_applied(entry: &str, leases: &[Lease]) -> Option<(usize, AppliedRequest)> {
     let mut fields = entry.split(':');
     let index = fields.next()?.parse::<usize>().ok()?.checked_sub(1)?;
-    let Some(token) = fields.next() else { return Some((index, Applied::NOT_HELD)) };
+    let Some(token) = fields.next() else { return Some((index, AppliedRequest::NOT_HELD)) };
     let last_token = u64::try_from(token.parse::<i64>().ok()?).unwrap_or_default();
-    Some((index, Applied::new(last_token, leases.get(index)?.ttl)))
+    Some((index, AppliedRequest::new(last_token, leases.get(index)?.ttl)))
 }
 
 /// Builds the batched form of `acquire_sql`, `renew_sql` or `release_sql` in `queries`. The SQL returns
 /// `position:token,` for each changed row, and the positions of the releases whose owner is not in the record.
-fn statements(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
+fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
     let keys: Vec<_> = leases.iter().map(|lease| bytes_literal(&lease.key)).collect();
     let each_key = |between: &str, text: &dyn Fn(usize, &str) -> String| {
         keys.iter().zip(1..).map(|(key, n)| text(n, key)).collect::<Vec<_>>().join(between)
@@ -103,7 +105,7 @@ fn statements(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
                 format!(
                     "token = greatest(token, {now} - 1) + {tokens}, ttl_us = {ttl}, granted_at = {CLOCK}, \
                      host = {host}, pid = {pid}, label = {label}, expires_at = {end}, owner = {owner}",
-                    now = unix_micros(CLOCK),
+                    now = unix_micros_sql(CLOCK),
                     host = value(|lease| bytes_literal(&lease.holder.host)),
                     pid = number(|lease| lease.holder.pid.to_string()),
                     label = value(|lease| bytes_literal(&lease.holder.label)),

@@ -9,8 +9,8 @@ use sqlx::Row as _;
 use sqlx::mysql::{MySql, MySqlRow};
 
 use super::queries::{
-    self, EPOCH, SELECT_ROW_COUNT, bytes_literal, columns, insert_if_absent, lock_nowait, unix_micros,
-    uuid_literal,
+    self, EPOCH, SELECT_ROW_COUNT, bytes_literal, insert_if_absent_sql, lock_rows_nowait_sql,
+    record_columns_sql, unix_micros_sql, uuid_literal,
 };
 use super::{audit, error, last_row_i64};
 use crate::error::StoreError;
@@ -19,45 +19,45 @@ use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
 use crate::store::contract::Audit;
 use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{Applied, Batch, BatchResult};
+use crate::store::support::batch::{AppliedRequest, Batch, BatchResult};
 use crate::store::support::sql::{
-    Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, clock_us,
-    micros,
+    Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, micros,
+    to_unix_micros,
 };
 
 impl Dialect for MySql {
     const STORE_NAME: &'static str = "mysql";
-    const MAX_BATCH: usize = batch::MAX_SIZE;
-    const DDL: fn(&TableName) -> String = queries::ddl;
-    const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check_table;
-    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::list_page;
-    const IS_LOCKED: fn(&QueryError) -> bool = error::is_locked;
-    const IS_CONFLICT: fn(&QueryError) -> bool = error::is_deadlock;
+    const MAX_BATCH_SIZE: usize = batch::MAX_BATCH_SIZE;
+    const CREATE_TABLE_SQL: fn(&TableName) -> String = queries::create_table_sql;
+    const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check_table_sql;
+    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::list_page_sql;
+    const IS_ROW_LOCK_ERROR: fn(&QueryError) -> bool = error::is_row_lock_error;
+    const IS_CONFLICT_ERROR: fn(&QueryError) -> bool = error::is_deadlock;
     const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError = error::create_table_error;
 
-    fn read_query(table: &TableName, keys: &[&str]) -> String {
-        keys.iter().map(|key| select_record(table, key)).collect::<Vec<_>>().join("; ")
+    fn select_records_sql(table: &TableName, keys: &[&str]) -> String {
+        keys.iter().map(|key| select_record_sql(table, key)).collect::<Vec<_>>().join("; ")
     }
 
-    fn decode(row: &MySqlRow) -> StoreResult<RecordRow> {
+    fn decode_record_row(row: &MySqlRow) -> StoreResult<RecordRow> {
         RecordRow::decode(row)
     }
 
     /// There is no version column: `replace_if_unchanged` compares the row's fields instead.
-    fn version(_: &MySqlRow, decoded: &RecordRow) -> StoreResult<Version> {
-        Ok(decoded.exists().then(String::new))
+    fn row_version(_: &MySqlRow, decoded: &RecordRow) -> StoreResult<Version> {
+        Ok(decoded.has_record().then(String::new))
     }
 
     async fn to_store_error(store: &SqlStore<Self>, failed: QueryError) -> StoreError {
         error::request_error(failed, &store.table)
     }
 
-    async fn check(store: &SqlStore<Self>) -> StoreResult<()> {
-        audit::check(store).await
+    async fn check_server_and_table(store: &SqlStore<Self>) -> StoreResult<()> {
+        audit::check_server_and_table(store).await
     }
 
     async fn audit(store: &SqlStore<Self>) -> StoreResult<Audit> {
-        match store.query(queries::AUDIT.to_owned()).await {
+        match store.query(queries::AUDIT_QUERY.to_owned()).await {
             Ok(rows) => Ok(audit::ServerSettings::from_rows(&rows)?.audit()),
             Err(failed) if error::is_denied_or_unsupported(&failed) => Ok(audit::access_denied_audit()),
             Err(failed) => Err(error::request_error(failed, &store.table)),
@@ -66,24 +66,32 @@ impl Dialect for MySql {
 
     fn location(store: &SqlStore<Self>) -> Option<String> {
         let (login, table) = (&store.pool.connector, store.table.unquoted());
-        let options = login.hosts().pop()?;
+        let options = login.host_options().pop()?;
         let (database, table) =
             table.split_once('.').unwrap_or((options.get_database().unwrap_or_default(), table));
-        Some(format!("mysql://{}/{database} (table {table})", login.addresses()))
+        Some(format!("mysql://{}/{database} (table {table})", login.comma_separated_addresses()))
     }
 
-    async fn collect(store: &SqlStore<Self>, retention: Duration, limit: usize) -> StoreResult<usize> {
-        let rows = store.run(queries::select_idle_keys(&store.table, retention, limit)).await?;
+    async fn delete_unused_records(
+        store: &SqlStore<Self>,
+        retention: Duration,
+        limit: usize,
+    ) -> StoreResult<usize> {
+        let rows = store
+            .query_or_store_error(queries::select_unused_keys_sql(&store.table, retention, limit))
+            .await?;
         let keys: Result<Vec<String>, _> = rows.iter().map(|row| row.try_get("lock_key")).collect();
         let keys = keys.map_err(Self::decode_error)?;
         if keys.is_empty() {
             return Ok(0);
         }
-        let rows = store.run(queries::collect(&store.table, retention, &keys)).await?;
+        let rows = store
+            .query_or_store_error(queries::delete_unused_records_sql(&store.table, retention, &keys))
+            .await?;
         Ok(usize::try_from(last_row_i64(&rows, "removed")?).unwrap_or_default())
     }
 
-    async fn replace(
+    async fn replace_if_unchanged(
         store: &SqlStore<Self>,
         key: &str,
         snapshot: &Snapshot<Version>,
@@ -95,9 +103,10 @@ impl Dialect for MySql {
         // time. Lock it with `nowait` first, to fail rather than wait.
         let takes_over =
             snapshot.record.owner.is_some() && after.owner.is_some() && after.owner != snapshot.record.owner;
-        let locked = if takes_over { lock_nowait(table, std::iter::once(key)) } else { String::new() };
+        let locked =
+            if takes_over { lock_rows_nowait_sql(table, std::iter::once(key)) } else { String::new() };
         Ok(last_row_i64(
-            &store.query(locked + &replace_statement(table, key, snapshot, after)).await?,
+            &store.query(locked + &replace_if_unchanged_sql(table, key, snapshot, after)).await?,
             "done",
         )? > 0)
     }
@@ -106,7 +115,7 @@ impl Dialect for MySql {
         store: &SqlStore<Self>,
         lease: &Lease,
     ) -> StoreResult<FastPathAcquireResult<Version>> {
-        let rows = match store.query(queries::try_acquire(&store.table, lease)).await {
+        let rows = match store.query(queries::acquire_sql(&store.table, lease)).await {
             Ok(rows) => rows,
             // Another caller is creating the same record concurrently.
             Err(failed) if error::is_deadlock(&failed) => return Ok(Err(None)),
@@ -114,7 +123,7 @@ impl Dialect for MySql {
         };
         let last = last_row_i64(&rows, "granted")?;
         if last > 0 {
-            return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).into_grant(lease)));
+            return Ok(Ok(AppliedRequest::new(last.unsigned_abs(), lease.ttl).into_grant(lease)));
         }
         let [row, _] = &rows[..] else { return Ok(Err(None)) };
         // If the record was free, another caller won the race, and this snapshot is stale.
@@ -123,11 +132,15 @@ impl Dialect for MySql {
     }
 
     async fn renew_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
-        Ok(last_row_i64(&store.run(queries::try_renew(&store.table, lease)).await?, "done")? > 0)
+        Ok(last_row_i64(&store.query_or_store_error(queries::renew_sql(&store.table, lease)).await?, "done")?
+            > 0)
     }
 
     async fn release_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
-        Ok(last_row_i64(&store.run(queries::try_release(&store.table, lease)).await?, "done")? > 0)
+        Ok(last_row_i64(
+            &store.query_or_store_error(queries::release_sql(&store.table, lease)).await?,
+            "done",
+        )? > 0)
     }
 
     async fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> BatchResult {
@@ -136,10 +149,10 @@ impl Dialect for MySql {
 }
 
 /// Builds a query for the record of `key` and the server's time. If there is no record, the row has only the time.
-fn select_record(table: &TableName, key: &str) -> String {
+fn select_record_sql(table: &TableName, key: &str) -> String {
     format!(
         "select {} from (select 1) one left join {} on lock_key = {}",
-        columns(),
+        record_columns_sql(),
         table.quoted(),
         bytes_literal(key)
     )
@@ -147,7 +160,7 @@ fn select_record(table: &TableName, key: &str) -> String {
 
 /// Builds SQL that replaces the record in `snapshot` with `after`. The last row's `done` is zero if the record has
 /// changed since the snapshot. If there was no record, a free one is created first, as for an acquisition.
-fn replace_statement(
+fn replace_if_unchanged_sql(
     table: &TableName,
     key: &str,
     snapshot: &Snapshot<Version>,
@@ -163,7 +176,8 @@ fn replace_statement(
     } else {
         time(micros(after.idle_since))
     };
-    let insert = if snapshot.version.is_some() { String::new() } else { insert_if_absent(table, key, "") };
+    let insert =
+        if snapshot.version.is_some() { String::new() } else { insert_if_absent_sql(table, key, "") };
     format!(
         "{insert}update {table} set last_owner = {last_owner}, token = {new_token}, ttl_us = {ttl}, \
          granted_at = {granted}, window_until = {window}, idle_since = {idle}, host = {host}, pid = {pid}, label = {new_label}, \
@@ -175,18 +189,18 @@ fn replace_statement(
         last_owner = owner(after.last_owner),
         new_token = after.token,
         ttl = micros(after.ttl),
-        granted = time(clock_us(after.granted)),
+        granted = time(to_unix_micros(after.granted)),
         window = if after.window_end.is_zero() { "null".to_owned() } else { time(micros(after.window_end)) },
         host = bytes_literal(&after.holder.host),
         pid = after.holder.pid,
         new_label = bytes_literal(&after.holder.label),
-        new_expires = after.expires.map_or("null".to_owned(), |end| time(clock_us(end))),
+        new_expires = after.expires.map_or("null".to_owned(), |end| time(to_unix_micros(end))),
         new_owner = owner(after.owner),
         key = bytes_literal(key),
         owner = owner(before.owner),
         token = before.token,
         label = bytes_literal(&before.holder.label),
-        expires_us = unix_micros("expires_at"),
-        expires = before.expires.map_or("null".to_owned(), |end| clock_us(end).to_string()),
+        expires_us = unix_micros_sql("expires_at"),
+        expires = before.expires.map_or("null".to_owned(), |end| to_unix_micros(end).to_string()),
     )
 }

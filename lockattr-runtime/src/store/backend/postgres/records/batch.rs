@@ -12,8 +12,8 @@ use crate::lease::Lease;
 use crate::store::backend::postgres::error;
 use crate::store::backend::postgres::queries::{self, CLOCK, RENEW_LOCK_TIMEOUT};
 use crate::store::rules::record_data::MAX_TOKEN;
-use crate::store::support::batch::{Applied, Batch, BatchKind, BatchResult};
-use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, hexadecimal, micros};
+use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
+use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, hex_encode, micros};
 
 /// Settings that make the planner use the primary key's index. A lock table's statistics are often stale, and the
 /// planner would then scan the whole table for every batch.
@@ -22,53 +22,54 @@ const FORCE_INDEX_SCAN: &str = "set local enable_seqscan = off; set local enable
 
 pub(super) async fn send(store: &SqlStore<Postgres>, batch: &Arc<Batch>) -> BatchResult {
     let sent = store.query_batch(batch, |store, kind, leases| {
-        statement(&store.table, kind, leases, store.state.notifies)
+        batch_sql(&store.table, kind, leases, store.state.notifies_on_release)
     });
     match sent.await {
-        Ok(rows) => rows.iter().map(|row| decode_applied(row, batch.leases())).collect(),
+        Ok(rows) => rows.iter().map(|row| decode_applied(row, batch.get_or_take_leases())).collect(),
         Err(failed) => failed.into_batch_result(|failed| error::request_error(failed, &store.table)),
     }
 }
 
-fn decode_applied(row: &PgRow, leases: &[Lease]) -> Result<(usize, Applied), StoreError> {
+fn decode_applied(row: &PgRow, leases: &[Lease]) -> Result<(usize, AppliedRequest), StoreError> {
     let key: &str = row.try_get(0).map_err(Postgres::decode_error)?;
     let token: Option<i64> = row.try_get(1).map_err(Postgres::decode_error)?;
-    let index =
-        leases.binary_search_by_key(&key, |lease| &lease.key).map_err(|_| Postgres::unexpected_response())?;
-    let Some(token) = token else { return Ok((index, Applied::NOT_HELD)) };
-    Ok((index, Applied::new(u64::try_from(token).unwrap_or_default(), leases[index].ttl)))
+    let index = leases
+        .binary_search_by_key(&key, |lease| &lease.key)
+        .map_err(|_| Postgres::unexpected_response_error())?;
+    let Some(token) = token else { return Ok((index, AppliedRequest::NOT_HELD)) };
+    Ok((index, AppliedRequest::new(u64::try_from(token).unwrap_or_default(), leases[index].ttl)))
 }
 
 /// Builds an `unnest(…)` expression that yields one value per lease. It uses an array literal, which the server parses
 /// much faster than a `values` list.
-fn unnest_column<T: Display>(leases: &[Lease], sql_type: &str, value: impl Fn(&Lease) -> T) -> String {
+fn unnest_column_sql<T: Display>(leases: &[Lease], sql_type: &str, value: impl Fn(&Lease) -> T) -> String {
     let values: Vec<_> = leases.iter().map(|lease| value(lease).to_string()).collect();
     format!("unnest('{{\"{}\"}}'::{sql_type}[])", values.join("\",\""))
 }
 
-fn unnest_text_column(leases: &[Lease], text: impl Fn(&Lease) -> &str) -> String {
-    let digits = unnest_column(leases, "text", |lease| hexadecimal(text(lease).as_bytes()));
+fn unnest_text_column_sql(leases: &[Lease], text: impl Fn(&Lease) -> &str) -> String {
+    let digits = unnest_column_sql(leases, "text", |lease| hex_encode(text(lease).as_bytes()));
     format!("convert_from(decode({digits}, 'hex'), 'UTF8')")
 }
 
 /// Builds the batched form of `acquire_sql`, `renew_sql` or `release_sql` in `queries`. The statement returns the key
 /// and token of each changed row, and the key with a null token for a release whose owner is not in the record.
-fn statement(table: &TableName, kind: BatchKind, leases: &[Lease], notifies: bool) -> String {
+fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease], notifies: bool) -> String {
     let table = table.quoted();
     let end = format!("{CLOCK} + a.ttl * interval '1 microsecond'");
     let mut columns = vec![
-        unnest_text_column(leases, |lease| &lease.key) + " as lock_key",
-        unnest_column(leases, "uuid", |lease| *lease.owner.as_uuid()) + " as owner",
-        unnest_column(leases, "bigint", |lease| micros(lease.ttl)) + " as ttl",
+        unnest_text_column_sql(leases, |lease| &lease.key) + " as lock_key",
+        unnest_column_sql(leases, "uuid", |lease| *lease.owner.as_uuid()) + " as owner",
+        unnest_column_sql(leases, "bigint", |lease| micros(lease.ttl)) + " as ttl",
     ];
     let mut others = String::new();
     let (condition, changes) = match kind {
         BatchKind::Acquire => {
             columns.extend([
-                unnest_column(leases, "bigint", |lease| lease.tokens.max(1)) + " as tokens",
-                unnest_text_column(leases, |lease| &lease.holder.host) + " as host",
-                unnest_column(leases, "bigint", |lease| lease.holder.pid) + " as pid",
-                unnest_text_column(leases, |lease| &lease.holder.label) + " as label",
+                unnest_column_sql(leases, "bigint", |lease| lease.tokens.max(1)) + " as tokens",
+                unnest_text_column_sql(leases, |lease| &lease.holder.host) + " as host",
+                unnest_column_sql(leases, "bigint", |lease| lease.holder.pid) + " as pid",
+                unnest_text_column_sql(leases, |lease| &lease.holder.label) + " as label",
             ]);
             let token = format!("(extract(epoch from {CLOCK}) * 1000000)::bigint + a.tokens - 1");
             others = format!(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sqlx::postgres::Postgres;
 
-use super::{begin_for_current_priority, replace_statement};
+use super::{begin_sql_for_current_priority, replace_if_unchanged_sql};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease};
 use crate::store::adapter::cas::{CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts_error};
@@ -16,7 +16,7 @@ use crate::store::support::sql::{SqlStore, Version};
 
 impl SqlStore<Postgres> {
     /// Runs `rule` on the records of several keys: reads all in one request, and replaces all or none in another.
-    pub(super) async fn apply_to_all<T: Send>(
+    pub(super) async fn apply_rule_atomically<T: Send>(
         &self,
         leases: &[Lease],
         rule: impl Fn(&mut [RecordData], ClockReading) -> Result<(T, Vec<Event>), StoreError> + Sync,
@@ -25,7 +25,7 @@ impl SqlStore<Postgres> {
     ) -> Result<T, StoreError> {
         let keys: Vec<_> = leases.iter().map(|lease| &*lease.key).collect();
         for _ in 0..MAX_CAS_ATTEMPTS {
-            let snapshots = self.read_all(&keys).await?;
+            let snapshots = self.read_snapshots(&keys).await?;
             let at = snapshots.last().map(|snapshot| snapshot.at).unwrap_or_default();
             let mut records: Vec<_> = snapshots.iter().map(|snapshot| snapshot.record.clone()).collect();
             let (response, events) = rule(&mut records, at)?;
@@ -38,13 +38,13 @@ impl SqlStore<Postgres> {
                 .zip(&records)
                 .filter(|((_, snapshot), after)| writes_all || snapshot.record != **after);
             let statements = changes.map(|((lease, snapshot), after)| {
-                let notifies = self.state.notifies && events.contains(&Event::Freed(Arc::clone(&lease.key)));
+                let notifies = self.state.notifies_on_release && events.contains(&Event::Freed(Arc::clone(&lease.key)));
                 // If another caller has changed this record, the statement casts a message to `int`. That fails, and so
                 // rolls back the writes to the other keys.
                 let text = format!(
                     "with done as ({}) select (case when count(*) = 1 then '1' else 'lockattr: another caller was faster \
                      with one of several keys, so it tries again' end)::int from done; ",
-                    replace_statement(&self.table, &lease.key, snapshot, after, notifies)
+                    replace_if_unchanged_sql(&self.table, &lease.key, snapshot, after, notifies)
                 );
                 (&lease.key, text)
             });
@@ -53,8 +53,9 @@ impl SqlStore<Postgres> {
             if statements.is_empty() {
                 return Ok(response);
             }
-            let text =
-                statements.into_values().fold(begin_for_current_priority(), |message, text| message + &text);
+            let text = statements
+                .into_values()
+                .fold(begin_sql_for_current_priority(), |message, text| message + &text);
             match self.to_cas_result(self.query(text).await.map(|rows| !rows.is_empty())).await? {
                 CasResult::Written => return Ok(response),
                 CasResult::Conflict => {}
@@ -79,6 +80,6 @@ impl SqlStore<Postgres> {
         };
         let rule = |records: &mut [RecordData], at| ops::acquire_many(records, leases, at);
         let is_grant = |response: &AcquiredMany| matches!(response, AcquiredMany::Granted { .. });
-        self.apply_to_all(leases, rule, is_grant, pinned).await
+        self.apply_rule_atomically(leases, rule, is_grant, pinned).await
     }
 }

@@ -25,31 +25,31 @@ use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Wa
 use crate::store::dispatch::Priority;
 use crate::store::rules::ops::{self, Event};
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{Applied, Batch, BatchResult};
+use crate::store::support::batch::{AppliedRequest, Batch, BatchResult};
 use crate::store::support::sql::{
-    Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, clock_us,
-    micros,
+    Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, micros,
+    to_unix_micros,
 };
 
 impl Dialect for Postgres {
     const STORE_NAME: &'static str = "postgres";
-    const DDL: fn(&TableName) -> String = queries::migrate;
-    const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check_table;
-    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::list_page;
-    const IS_LOCKED: fn(&QueryError) -> bool = error::is_locked;
-    const IS_CONFLICT: fn(&QueryError) -> bool = error::is_conflict;
+    const CREATE_TABLE_SQL: fn(&TableName) -> String = queries::create_schema_and_table_sql;
+    const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check_table_sql;
+    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::list_page_sql;
+    const IS_ROW_LOCK_ERROR: fn(&QueryError) -> bool = error::is_row_lock_error;
+    const IS_CONFLICT_ERROR: fn(&QueryError) -> bool = error::is_conflict;
     const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError = error::create_table_error;
 
-    fn read_query(table: &TableName, keys: &[&str]) -> String {
+    fn select_records_sql(table: &TableName, keys: &[&str]) -> String {
         // Without a lock timeout, a table locked for maintenance would block the connection indefinitely.
-        begin_for_current_priority() + &select_records(table, keys)
+        begin_sql_for_current_priority() + &select_by_keys_sql(table, keys)
     }
 
-    fn decode(row: &PgRow) -> StoreResult<RecordRow> {
+    fn decode_record_row(row: &PgRow) -> StoreResult<RecordRow> {
         RecordRow::decode(row)
     }
 
-    fn version(row: &PgRow, _: &RecordRow) -> StoreResult<Version> {
+    fn row_version(row: &PgRow, _: &RecordRow) -> StoreResult<Version> {
         row.try_get("version").map_err(Self::decode_error)
     }
 
@@ -61,7 +61,7 @@ impl Dialect for Postgres {
         }
         // The pool has closed the connection that got the read-only error, so this query reaches the current primary.
         // It finds out whether the role or the server is read-only.
-        let text = format!("{}; {}", queries::SELECT_SERVER_STATUS, queries::READ_ONLY_SOURCE);
+        let text = format!("{}; {}", queries::SELECT_SERVER_STATUS, queries::SELECT_IS_ROLE_READ_ONLY);
         let server = store.query(text).await.ok();
         let is = |column| server.iter().flatten().find_map(|row| row.try_get::<bool, _>(column).ok());
         match (is("is_standby"), is("is_read_only"), is("is_of_user")) {
@@ -71,8 +71,8 @@ impl Dialect for Postgres {
         }
     }
 
-    async fn check(store: &SqlStore<Self>) -> StoreResult<()> {
-        store.check().await
+    async fn check_server_and_table(store: &SqlStore<Self>) -> StoreResult<()> {
+        store.check_server_and_cache_schema().await
     }
 
     async fn audit(store: &SqlStore<Self>) -> StoreResult<Audit> {
@@ -81,32 +81,39 @@ impl Dialect for Postgres {
 
     fn location(store: &SqlStore<Self>) -> Option<String> {
         let login = &store.pool.connector;
-        let options = login.hosts().pop()?;
+        let options = login.host_options().pop()?;
         let database = options.get_database().unwrap_or(options.get_username());
         let schema = store.state.schema.get().map_or(String::new(), |schema| format!("{schema}."));
         Some(format!(
             "postgres://{}/{database} (table {schema}{})",
-            login.addresses(),
+            login.comma_separated_addresses(),
             store.table.unquoted()
         ))
     }
 
-    async fn collect(store: &SqlStore<Self>, retention: Duration, limit: usize) -> StoreResult<usize> {
-        Ok(store.run(queries::collect(&store.table, retention, limit)).await?.len())
+    async fn delete_unused_records(
+        store: &SqlStore<Self>,
+        retention: Duration,
+        limit: usize,
+    ) -> StoreResult<usize> {
+        Ok(store
+            .query_or_store_error(queries::delete_unused_records_sql(&store.table, retention, limit))
+            .await?
+            .len())
     }
 
-    async fn replace(
+    async fn replace_if_unchanged(
         store: &SqlStore<Self>,
         key: &str,
         snapshot: &Snapshot<Version>,
         after: &RecordData,
         event: Option<&Event>,
     ) -> Result<bool, QueryError> {
-        let notifies = store.state.notifies && matches!(event, Some(Event::Freed(_)));
+        let notifies = store.state.notifies_on_release && matches!(event, Some(Event::Freed(_)));
         Ok(!store
             .query(
-                begin_for_current_priority()
-                    + &replace_statement(&store.table, key, snapshot, after, notifies),
+                begin_sql_for_current_priority()
+                    + &replace_if_unchanged_sql(&store.table, key, snapshot, after, notifies),
             )
             .await?
             .is_empty())
@@ -116,12 +123,13 @@ impl Dialect for Postgres {
         store: &SqlStore<Self>,
         lease: &Lease,
     ) -> StoreResult<FastPathAcquireResult<Version>> {
-        let returns_record = store.state.swap_contended(&lease.key, true);
-        let rows = store.run(queries::try_acquire(&store.table, lease, returns_record)).await?;
+        let returns_record = store.state.replace_contention_hint(&lease.key, true);
+        let rows =
+            store.query_or_store_error(queries::acquire_sql(&store.table, lease, returns_record)).await?;
         let Some(row) = rows.first() else { return Ok(Err(None)) };
         if let Some(last) = row.try_get::<Option<i64>, _>("granted").map_err(Self::decode_error)? {
-            store.state.swap_contended(&lease.key, false);
-            return Ok(Ok(Applied::new(last.unsigned_abs(), lease.ttl).into_grant(lease)));
+            store.state.replace_contention_hint(&lease.key, false);
+            return Ok(Ok(AppliedRequest::new(last.unsigned_abs(), lease.ttl).into_grant(lease)));
         }
         // If the record was free or missing, another caller won the race, and the record must be read again.
         let expires: Option<i64> = row.try_get("expires_us").map_err(Self::decode_error)?;
@@ -129,11 +137,14 @@ impl Dialect for Postgres {
     }
 
     async fn renew_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
-        Ok(!store.run(queries::try_renew(&store.table, lease)).await?.is_empty())
+        Ok(!store.query_or_store_error(queries::renew_sql(&store.table, lease)).await?.is_empty())
     }
 
     async fn release_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
-        Ok(!store.run(queries::try_release(&store.table, lease, store.state.notifies)).await?.is_empty())
+        Ok(!store
+            .query_or_store_error(queries::release_sql(&store.table, lease, store.state.notifies_on_release))
+            .await?
+            .is_empty())
     }
 
     async fn waitlist(
@@ -151,17 +162,20 @@ impl Dialect for Postgres {
     fn supports(store: &SqlStore<Self>, feature: Feature) -> bool {
         match feature {
             Feature::AtomicMany => true,
-            Feature::Watch => store.state.notifies,
+            Feature::Watch => store.state.notifies_on_release,
             _ => feature.is_supported_by_rules(),
         }
     }
 
     fn watch(store: &SqlStore<Self>) -> Option<Watch> {
-        if store.pool.dispatcher.is_forked() || !store.state.notifies {
+        if store.pool.dispatcher.is_forked() || !store.state.notifies_on_release {
             return None;
         }
         let (pool, table) = (Arc::clone(&store.pool), store.table.clone());
-        store.state.listener.watch(move |wakes| watch::listen(Arc::clone(&pool), table.clone(), wakes))
+        store
+            .state
+            .listener
+            .watch(move |wakes| watch::listen_until_error(Arc::clone(&pool), table.clone(), wakes))
     }
 
     async fn acquire_many(store: &SqlStore<Self>, leases: &[Lease]) -> StoreResult<AcquiredMany> {
@@ -178,14 +192,14 @@ impl Dialect for Postgres {
         let (priority, leases) = (Priority::Release(common_owner(leases)), leases.to_vec());
         let release = |store: SqlStore<Self>| async move {
             let rule = |records: &mut [RecordData], at| ops::release_many(records, &leases, keep, at);
-            store.apply_to_all(&leases, rule, |_| false, |_| None).await
+            store.apply_rule_atomically(&leases, rule, |_| false, |_| None).await
         };
         dispatched::run_as_operation(store, priority, release).await
     }
 }
 
 /// Begins a transaction, with the lock timeout for the current operation's priority.
-fn begin_for_current_priority() -> String {
+fn begin_sql_for_current_priority() -> String {
     if let Priority::Acquisition(_) = Priority::current() {
         begin_with_lock_timeout(ACQUIRE_LOCK_TIMEOUT)
     } else {
@@ -195,7 +209,7 @@ fn begin_for_current_priority() -> String {
 
 /// Builds a query that returns a row for each key, with the server's time. If a key has no record, its row has only the
 /// time.
-fn select_records(table: &TableName, keys: &[&str]) -> String {
+fn select_by_keys_sql(table: &TableName, keys: &[&str]) -> String {
     let rows: Vec<_> =
         keys.iter().enumerate().map(|(n, key)| format!("({n}, {})", text_literal(key))).collect();
     format!(
@@ -208,7 +222,7 @@ fn select_records(table: &TableName, keys: &[&str]) -> String {
 
 /// Builds a statement that replaces the record in `snapshot` with `after`. It returns a row unless the record has
 /// changed since the snapshot.
-fn replace_statement(
+fn replace_if_unchanged_sql(
     table: &TableName,
     key: &str,
     snapshot: &Snapshot<Version>,
@@ -223,8 +237,8 @@ fn replace_statement(
         ("last_owner", owner(after.last_owner)),
         ("token", after.token.to_string()),
         ("ttl_us", micros(after.ttl).to_string()),
-        ("expires_at", after.expires.map_or("null".to_owned(), |end| time(clock_us(end)))),
-        ("granted_at", time(clock_us(after.granted))),
+        ("expires_at", after.expires.map_or("null".to_owned(), |end| time(to_unix_micros(end)))),
+        ("granted_at", time(to_unix_micros(after.granted))),
         ("window_until", window.unwrap_or("null".to_owned())),
         ("idle_since", time(micros(after.idle_since))),
         ("host", text_literal(&after.holder.host)),
@@ -249,6 +263,6 @@ fn replace_statement(
         queries::notify_clause(notifies),
         token = snapshot.record.token,
         owner = owner(snapshot.record.owner),
-        expires = snapshot.record.expires.map_or("null".to_owned(), |end| clock_us(end).to_string()),
+        expires = snapshot.record.expires.map_or("null".to_owned(), |end| to_unix_micros(end).to_string()),
     )
 }

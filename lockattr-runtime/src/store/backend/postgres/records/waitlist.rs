@@ -7,7 +7,7 @@
 
 use sqlx::postgres::Postgres;
 
-use super::{begin_for_current_priority, select_records};
+use super::{begin_sql_for_current_priority, select_by_keys_sql};
 use crate::lease::{Lease, Mode};
 use crate::store::adapter::waitlist::{self, MAX_WAITLIST_ENTRIES, WAITLIST_ENTRY_TTL};
 use crate::store::backend::postgres::queries::{CLOCK, NOW_US, text_literal};
@@ -18,7 +18,7 @@ use crate::store::support::sql::{SqlStore, StoreResult, TableName, micros};
 const ENTRY_BYTES: usize = 47;
 /// Settings for a waitlist transaction. Sequential scans are off because the table's statistics are often stale. The
 /// commit is asynchronous because losing an entry in a crash affects only the order of waiters.
-const SETTINGS: &str = "set local enable_seqscan = off; set local synchronous_commit = off; ";
+const TRANSACTION_SETTINGS_SQL: &str = "set local enable_seqscan = off; set local synchronous_commit = off; ";
 
 pub(super) async fn update(
     store: &SqlStore<Postgres>,
@@ -26,16 +26,16 @@ pub(super) async fn update(
     request: WaitlistRequest,
 ) -> StoreResult<WaitlistStatus> {
     if request.is_contended || request.arrival.is_some() {
-        store.state.swap_contended(&lease.key, true);
+        store.state.replace_contention_hint(&lease.key, true);
     }
     let list = waitlist::record_key(&lease.key);
-    let mut message = begin_for_current_priority() + SETTINGS;
+    let mut message = begin_sql_for_current_priority() + TRANSACTION_SETTINGS_SQL;
     if request.is_contended && request.arrival.is_none() {
-        message += &append(&store.table, &list, lease.mode, request);
+        message += &append_waiter_sql(&store.table, &list, lease.mode, request);
     }
-    message += &select_records(&store.table, &[&lease.key, &list]);
+    message += &select_by_keys_sql(&store.table, &[&lease.key, &list]);
     let snapshots = store
-        .run(message)
+        .query_or_store_error(message)
         .await?
         .iter()
         .map(SqlStore::<Postgres>::decode_snapshot)
@@ -45,7 +45,7 @@ pub(super) async fn update(
 
 /// Builds SQL that appends a waiter to the waitlist's row. It does not depend on an earlier read of the list, so
 /// waiters that arrive concurrently do not conflict.
-fn append(table: &TableName, list: &str, mode: Mode, request: WaitlistRequest) -> String {
+fn append_waiter_sql(table: &TableName, list: &str, mode: Mode, request: WaitlistRequest) -> String {
     let id = text_literal(&format!("{:016x}", request.id.0));
     let entry = format!(
         "concat_ws(':', to_hex({NOW_US}), {id}, to_hex({NOW_US} + {ttl}), {is_shared})",

@@ -7,31 +7,33 @@ use tracing::dispatcher::{self, Dispatch};
 
 use crate::rt::sync::Mutex;
 use crate::store::support::sql::url::{
-    DriverParameters, UnsupportedParameter, query_pairs, rewrite, split_at_hosts,
+    UnsupportedParameter, UrlParameterRules, query_pairs, rewrite_for_driver, split_at_hosts,
 };
-use crate::store::support::sql::{ParsedUrl, SslMode, TableName, UrlComponent, check_components};
+use crate::store::support::sql::{
+    ParsedUrl, SslMode, TableName, UrlComponent, reject_contradicting_parameters,
+};
 use crate::store::support::url::split;
 
 /// How to treat the parameters of a PostgreSQL URL. The names are those of libpq (PostgreSQL's manual, "Parameter Key
 /// Words"), and some of other languages' drivers.
-const DRIVER: DriverParameters = DriverParameters {
+const URL_PARAMETER_RULES: UrlParameterRules = UrlParameterRules {
     supported: &[
         "host", "hostaddr", "port", "dbname", "user", "password", "application_name", "options", "options[",
         "statement-cache-capacity",
     ],
-    mode_names: ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"],
-    key_variable: Some("PGSSLKEY"),
+    ssl_mode_names: ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"],
+    private_key_env_var: Some("PGSSLKEY"),
     unsupported: &[
         UnsupportedParameter {
             names: &["requireauth"],
             harmless_values: &["disable", "prefer"],
-            implied_by: Some(SslMode::VerifyFull),
+            satisfied_by_ssl_mode: Some(SslMode::VerifyFull),
             advice: "is not supported; add `sslmode=verify-full` to authenticate the server",
         },
         UnsupportedParameter {
             names: &["sslcrl", "sslcrldir", "requirepeer"],
             harmless_values: &[],
-            implied_by: None,
+            satisfied_by_ssl_mode: None,
             advice: "is not supported; remove it if you can do without this check",
         },
         UnsupportedParameter {
@@ -40,25 +42,25 @@ const DRIVER: DriverParameters = DriverParameters {
                 "sslcompression",
             ],
             harmless_values: &["tlsv1", "tlsv1.1", "tlsv1.2", "postgres", "0", "1"],
-            implied_by: None,
+            satisfied_by_ssl_mode: None,
             advice: "is not supported with this value; remove it to negotiate TLS 1.2 or 1.3",
         },
         UnsupportedParameter {
             names: &["sslcertmode", "gssencmode"],
             harmless_values: &["allow", "disable", "prefer"],
-            implied_by: None,
+            satisfied_by_ssl_mode: None,
             advice: "is not supported with this value; use `sslmode=verify-full`",
         },
         UnsupportedParameter {
             names: &["targetsessionattrs"],
             harmless_values: &["any", "read-write", "primary"],
-            implied_by: None,
+            satisfied_by_ssl_mode: None,
             advice: "selects a standby, but locks need the primary; use `read-write`",
         },
         UnsupportedParameter {
             names: &["username"],
             harmless_values: &[],
-            implied_by: None,
+            satisfied_by_ssl_mode: None,
             advice: "is not supported; use `user=`",
         },
     ],
@@ -76,15 +78,15 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<PgConnectO
         (before, "", after) if before.ends_with('@') => &move_credentials_to_query(before, after),
         _ => url,
     };
-    let rewritten = rewrite(&DRIVER, url)?;
+    let rewritten = rewrite_for_driver(&URL_PARAMETER_RULES, url)?;
     let mut hosts = Vec::new();
-    for single in split_hosts(&rewritten.url)? {
+    for single in split_into_single_host_urls(&rewritten.url)? {
         let options: PgConnectOptions =
             without_logging(|| single.parse()).map_err(|_| INVALID_URL_MESSAGE)?;
-        check_location(url, &options, table)?;
+        reject_contradicting_location(url, &options, table)?;
         hosts.push(options);
     }
-    let mut target = tls::apply(&rewritten.tls, hosts)?;
+    let mut target = tls::apply_url_and_env_settings(&rewritten.tls, hosts)?;
     // Only warn about repeated `host=` parameters, of which the last one wins. Treating them as a list would send
     // existing URLs to a different server.
     if query_pairs(url).filter(|(name, _)| *name == "host").count() > 1 {
@@ -95,7 +97,7 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<PgConnectO
 
 /// Splits a URL with libpq's comma-separated lists of hosts and ports into one URL per host. A single value, such as
 /// one port, applies to all hosts.
-fn split_hosts(url: &str) -> Result<Vec<String>, String> {
+fn split_into_single_host_urls(url: &str) -> Result<Vec<String>, String> {
     let list = |text: &str| -> Vec<String> {
         text.replace("%2C", ",").replace("%2c", ",").split(',').map(str::to_owned).collect()
     };
@@ -119,7 +121,11 @@ fn split_hosts(url: &str) -> Result<Vec<String>, String> {
     Ok((0..count).map(nth).collect())
 }
 
-fn check_location(url: &str, options: &PgConnectOptions, table: &TableName) -> Result<(), String> {
+fn reject_contradicting_location(
+    url: &str,
+    options: &PgConnectOptions,
+    table: &TableName,
+) -> Result<(), String> {
     let socket = options.get_socket().and_then(|socket| socket.to_str()).unwrap_or_default();
     let port = options.get_port().to_string();
     // The database defaults to the username.
@@ -132,7 +138,7 @@ fn check_location(url: &str, options: &PgConnectOptions, table: &TableName) -> R
         ("table", table.unquoted(), &["table", "tablename"]),
     ];
     let form = "`postgres://user:password@host:5432/database?lockattr_table=name`";
-    check_components(url, &["host", "hostaddr", "port", "dbname"], &used, form)
+    reject_contradicting_parameters(url, &["host", "hostaddr", "port", "dbname"], &used, form)
 }
 
 /// Runs `read` with logging off. If a URL has no password, the driver searches `~/.pgpass` and logs its malformed
@@ -170,7 +176,7 @@ mod tests {
     use super::*;
 
     fn options(url: &str) -> PgConnectOptions {
-        parse(url, &TableName::default('"')).unwrap().hosts.remove(0)
+        parse(url, &TableName::default('"')).unwrap().host_options.remove(0)
     }
 
     #[test]
@@ -184,7 +190,8 @@ mod tests {
             ("/d?host=a&host=b&port=1", "b:1", true),
         ] {
             let target = read(rest).unwrap();
-            let hosts = target.hosts.iter().map(|host| format!("{}:{}", host.get_host(), host.get_port()));
+            let hosts =
+                target.host_options.iter().map(|host| format!("{}:{}", host.get_host(), host.get_port()));
             assert_eq!(
                 (
                     &*hosts.collect::<Vec<_>>().join(" "),

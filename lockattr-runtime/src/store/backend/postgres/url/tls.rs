@@ -9,7 +9,7 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use crate::store::support::sql::{ParsedUrl, SslMode, TlsConfig, channel_binding_note};
 
 /// libpq's environment variables that request checks that sqlx lacks, each with the values that request no check.
-const UNSUPPORTED_VARIABLES: [(&str, &[&str]); 7] = [
+const UNSUPPORTED_ENV_VARS: [(&str, &[&str]); 7] = [
     ("PGSSLCRL", &[]),
     ("PGSSLCRLDIR", &[]),
     ("PGREQUIREPEER", &[]),
@@ -19,17 +19,17 @@ const UNSUPPORTED_VARIABLES: [(&str, &[&str]); 7] = [
     ("PGSSLMINPROTOCOLVERSION", &["tlsv1", "tlsv1.1", "tlsv1.2"]),
 ];
 
-const VERIFICATION_ENABLED_BY_URL: &str =
+const VERIFICATION_ENABLED_BY_URL_NOTE: &str =
     "`sslrootcert=` turned on certificate verification; to connect without it, remove that parameter";
 
-fn verification_enabled_by(source: &str) -> String {
+fn verification_enabled_note(source: &str) -> String {
     format!(
         "`{source}` turned on certificate verification; to connect without it, set `sslmode=no-verify` in the URL"
     )
 }
 
 /// The variable or the file that supplied the default CA at `path`.
-fn ca_source(path: &Path) -> String {
+fn describe_ca_source(path: &Path) -> String {
     env_var("PGSSLROOTCERT").map_or_else(|| path.display().to_string(), |_| "PGSSLROOTCERT".to_owned())
 }
 
@@ -37,11 +37,11 @@ fn env_var(name: &str) -> Option<String> {
     env::var_os(name).map(|value| value.to_string_lossy().into_owned()).filter(|value| !value.is_empty())
 }
 
-fn is_set_except(name: &str, harmless: &[&str]) -> bool {
+fn env_var_has_value_other_than(name: &str, harmless: &[&str]) -> bool {
     env_var(name).is_some_and(|value| !harmless.contains(&&*value.to_ascii_lowercase()))
 }
 
-fn default_file(name: &str) -> Option<PathBuf> {
+fn existing_libpq_config_file(name: &str) -> Option<PathBuf> {
     let directory = if cfg!(windows) {
         PathBuf::from(env::var_os("APPDATA")?).join("postgresql")
     } else {
@@ -50,7 +50,7 @@ fn default_file(name: &str) -> Option<PathBuf> {
     Some(directory.join(name)).filter(|path| path.exists())
 }
 
-fn default_mode() -> Result<Option<SslMode>, String> {
+fn ssl_mode_from_env() -> Result<Option<SslMode>, String> {
     let Some(value) = env_var("PGSSLMODE") else {
         return Ok(env_var("PGREQUIRESSL").filter(|value| value.starts_with('1')).map(|_| SslMode::Require));
     };
@@ -58,10 +58,12 @@ fn default_mode() -> Result<Option<SslMode>, String> {
     Ok(Some(SslMode::parse(&value).ok_or(invalid)?))
 }
 
-fn ignored_check_warnings(mode: SslMode) -> Vec<String> {
-    let variables =
-        UNSUPPORTED_VARIABLES.into_iter().filter(|(name, harmless)| is_set_except(name, harmless));
-    let revocations = default_file("root.crl").filter(|_| mode >= SslMode::VerifyCa).map(|_| "root.crl");
+fn unsupported_setting_warnings(mode: SslMode) -> Vec<String> {
+    let variables = UNSUPPORTED_ENV_VARS
+        .into_iter()
+        .filter(|(name, harmless)| env_var_has_value_other_than(name, harmless));
+    let revocations =
+        existing_libpq_config_file("root.crl").filter(|_| mode >= SslMode::VerifyCa).map(|_| "root.crl");
     let warning = |name| {
         format!(
             "the driver ignores `{name}`, so it may accept a server or certificate that psql would reject"
@@ -74,28 +76,30 @@ fn is_socket(options: &PgConnectOptions) -> bool {
     options.get_socket().is_some() || options.get_host().starts_with('/')
 }
 
-pub(super) fn apply(
+pub(super) fn apply_url_and_env_settings(
     url: &TlsConfig,
     hosts: Vec<PgConnectOptions>,
 ) -> Result<ParsedUrl<PgConnectOptions>, String> {
-    let default = if url.is_mode_explicit { None } else { default_mode()? };
+    let default = if url.is_mode_explicit { None } else { ssl_mode_from_env()? };
     let mut mode = url.mode.max(default).unwrap_or(SslMode::Prefer);
     let names_ca = url.files.ca.is_some() || url.uses_system_ca || url.skips_verification;
     let (uses_system_ca, default_ca) = match env_var("PGSSLROOTCERT") {
         _ if names_ca || mode == SslMode::Disable => (false, None),
         Some(name) if name == "system" => (true, None),
         Some(path) => (false, Some(PathBuf::from(path)).filter(|path| path.exists())),
-        None => (false, default_file("root.crt")),
+        None => (false, existing_libpq_config_file("root.crt")),
     };
     // libpq ignores the TLS mode on a Unix socket, where PostgreSQL offers no TLS. A socket may be a tunnel, though, so
     // TLS is still used if the server offers it, and verification that the URL itself requests is never dropped.
     let mut socket_verifies =
         url.mode >= Some(SslMode::VerifyCa) || url.mode == Some(SslMode::Require) && url.files.ca.is_some();
-    let mut verification_notes = url.verification_notes();
+    let mut verification_notes = url.tls_error_notes();
     if mode >= SslMode::VerifyCa && url.mode < default {
-        verification_notes.push(verification_enabled_by("PGSSLMODE"));
+        verification_notes.push(verification_enabled_note("PGSSLMODE"));
     }
-    if url.channel_binding.is_none() && is_set_except("PGCHANNELBINDING", &["disable", "prefer"]) {
+    if url.requires_channel_binding.is_none()
+        && env_var_has_value_other_than("PGCHANNELBINDING", &["disable", "prefer"])
+    {
         if mode == SslMode::Disable {
             return Err("`PGCHANNELBINDING` requires TLS, but the SSL mode disables it; remove one of them"
                 .to_owned());
@@ -105,7 +109,7 @@ pub(super) fn apply(
     }
     if uses_system_ca && mode < SslMode::VerifyFull {
         mode = SslMode::VerifyFull;
-        verification_notes.push(verification_enabled_by("PGSSLROOTCERT=system"));
+        verification_notes.push(verification_enabled_note("PGSSLROOTCERT=system"));
     }
     // A CA from the environment counts only from `require` on. In `prefer` mode libpq falls back to plain text, so such
     // a CA guarantees nothing.
@@ -113,11 +117,11 @@ pub(super) fn apply(
     if has_ca && mode == SslMode::Require {
         mode = SslMode::VerifyCa;
         verification_notes.push(match &default_ca {
-            Some(path) => verification_enabled_by(&ca_source(path)),
-            None => VERIFICATION_ENABLED_BY_URL.to_owned(),
+            Some(path) => verification_enabled_note(&describe_ca_source(path)),
+            None => VERIFICATION_ENABLED_BY_URL_NOTE.to_owned(),
         });
     } else if let Some(path) = default_ca.as_ref().filter(|_| has_ca) {
-        verification_notes.push(format!("The CA certificate comes from `{}`", ca_source(path)));
+        verification_notes.push(format!("The CA certificate comes from `{}`", describe_ca_source(path)));
     }
     let configure = |options: PgConnectOptions| {
         let mode = if is_socket(&options) && !socket_verifies { mode.min(SslMode::Prefer) } else { mode };
@@ -141,5 +145,11 @@ pub(super) fn apply(
         (url.skips_verification || has_ca) && matches!(mode, SslMode::Prefer | SslMode::Require);
     let has_ca = has_ca && (socket_verifies || !hosts.iter().all(is_socket));
     let hosts = hosts.into_iter().map(configure).collect();
-    Ok(ParsedUrl { hosts, is_unverified, has_ca, verification_notes, warnings: ignored_check_warnings(mode) })
+    Ok(ParsedUrl {
+        host_options: hosts,
+        is_tls_unverified: is_unverified,
+        has_ca,
+        tls_error_notes: verification_notes,
+        warnings: unsupported_setting_warnings(mode),
+    })
 }

@@ -15,7 +15,8 @@ pub(super) fn parse_sentinel(
     others: &Parameters,
 ) -> Result<Endpoint, String> {
     let form = || format!("invalid Sentinel URL; use {SENTINEL_FORMAT}");
-    let (login, mut hosts, path) = split::hosts(location.strip_prefix("//").ok_or_else(form)?);
+    let (login, mut hosts, path) =
+        split::into_login_hosts_and_path(location.strip_prefix("//").ok_or_else(form)?);
     let given = others.primary.as_deref().or(Some(fragment).filter(|name| !name.is_empty()));
     let parts: Vec<_> = given.into_iter().chain(path.split('/').filter(|part| !part.is_empty())).collect();
     let (name, database) = match parts[..] {
@@ -61,7 +62,8 @@ pub(super) fn parse_cluster(
     others: &Parameters,
 ) -> Result<Endpoint, String> {
     let form = || format!("invalid Redis Cluster URL; use {CLUSTER_FORMAT}, without a database number");
-    let (login, hosts, path) = split::hosts(location.strip_prefix("//").ok_or_else(form)?);
+    let (login, hosts, path) =
+        split::into_login_hosts_and_path(location.strip_prefix("//").ok_or_else(form)?);
     if !matches!(path, "" | "0") {
         return Err(form());
     }

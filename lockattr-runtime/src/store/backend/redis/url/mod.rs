@@ -11,8 +11,8 @@ use self::parameters::{Login, Parameters};
 use super::connection::topology::endpoint::Endpoint;
 use super::connection::transport::config::Config;
 use super::connection::transport::tls;
-use crate::store::support::tls::Tls;
-use crate::store::support::url::{check_userinfo, split, strip_parameters};
+use crate::store::support::tls::TlsUrlSettings;
+use crate::store::support::url::{reject_unencoded_credentials, split, strip_parameters};
 
 const SINGLE_SERVER_FORMAT: &str =
     "`redis://user:password@host:6379/0`, or `redis+unix:///run/redis.sock?db=0&user=name&pass=password`";
@@ -33,7 +33,7 @@ pub(crate) fn is_redis_scheme(scheme: &str) -> bool {
 }
 
 pub(super) fn parse(url: &str, options: &mut Config) -> Result<Endpoint, String> {
-    check_userinfo(url)?;
+    reject_unencoded_credentials(url)?;
     let url = &*strip_parameters(url, |name| IGNORED_PARAMETER_WORDS.iter().any(|word| name.contains(word)));
     let (scheme, rest) = url.split_once(':').unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
@@ -87,7 +87,7 @@ pub(super) fn parse(url: &str, options: &mut Config) -> Result<Endpoint, String>
     Ok(Endpoint::new(&client))
 }
 
-fn open_client(url: &str, form: &str, login: &Login, tls: &Tls) -> Result<Client, String> {
+fn open_client(url: &str, form: &str, login: &Login, tls: &TlsUrlSettings) -> Result<Client, String> {
     let invalid = |error: redis::RedisError| {
         let why = error.to_string();
         let why = why.split(" - ").next().unwrap_or_default();

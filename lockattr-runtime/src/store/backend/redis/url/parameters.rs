@@ -1,7 +1,7 @@
 //! The query of a Redis URL, including the spellings of redis-py, go-redis, Lettuce and fred.
 
 use crate::store::backend::redis::connection::transport::config::{Config, HOUR};
-use crate::store::support::tls::{Tls, parse_flag};
+use crate::store::support::tls::{TlsUrlSettings, parse_flag};
 use crate::store::support::url::split;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(super) struct Parameters {
     /// Additional Sentinels or seed nodes.
     pub(super) hosts: Vec<String>,
     pub(super) wants_tls: Option<bool>,
-    pub(super) tls: Tls,
+    pub(super) tls: TlsUrlSettings,
 }
 
 impl Parameters {
@@ -35,8 +35,11 @@ impl Parameters {
             redis::parse_redis_url(&format!("redis://host?{query}")).ok_or("the URL's query is invalid")?;
         for (name, value) in url.query_pairs() {
             if !all.apply(&name, &value, options)? {
-                let name =
-                    if value.is_empty() { String::new() } else { split::quote_parameter(query, &name) };
+                let name = if value.is_empty() {
+                    String::new()
+                } else {
+                    split::quoted_name_unless_password(query, &name)
+                };
                 return Err(format!(
                     "unknown URL parameter{name}; Redis accepts `allow_eviction=`, `retention=`, `replicas=`, `ca=`, \
                      `cert=`, `key=`, `insecure=`, `sentinel_username=` and `sentinel_password=`"
@@ -75,11 +78,11 @@ impl Parameters {
             "addr" | "node" => self.hosts.push(value.to_owned()),
             "ssl" | "tls" => self.wants_tls = self.wants_tls.max(Some(parse_flag(name, value)?)),
             "ssl_check_hostname" if parse_flag(name, value)? => {
-                return self.tls.apply_parameter("insecure", "false");
+                return self.tls.apply_if_tls_parameter("insecure", "false");
             }
             // The store always uses RESP3, and verifies the hostname whenever it verifies the certificate.
             "protocol" | "ssl_check_hostname" => {}
-            _ => return self.tls.apply_parameter(name, value),
+            _ => return self.tls.apply_if_tls_parameter(name, value),
         }
         Ok(true)
     }

@@ -89,7 +89,7 @@ pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> S
         }
     };
     // Keys may have been released before the notifier was created, so make every waiter retry once.
-    wakeups.notify_lagged();
+    wakeups.notify_missed_wakeups();
     loop {
         let is_notified = timeout(PATH_CHECK_INTERVAL, notifier.notified()).await.is_ok();
         if !notifier.is_current() {

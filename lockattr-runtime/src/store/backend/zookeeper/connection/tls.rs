@@ -8,9 +8,9 @@ use zookeeper_client::Connector;
 
 #[allow(unused_imports, reason = "shadowed if the driver has TLS")]
 use self::fallback::{TlsOptions, WithTls as _};
-use crate::store::support::tls::Tls;
+use crate::store::support::tls::TlsUrlSettings;
 
-pub(crate) fn configure(connector: Connector, tls: &Tls) -> Result<Connector, String> {
+pub(crate) fn configure(connector: Connector, tls: &TlsUrlSettings) -> Result<Connector, String> {
     if tls.is_insecure() {
         return Err(
             "the ZooKeeper driver cannot skip certificate verification; replace `insecure=` with `ca=`"

@@ -13,16 +13,17 @@ use crate::store::support::sql::login::ConnectError;
 impl<DB: SqlDriver> Pool<DB> {
     /// Opens a new connection. If connecting is slow and another request frees a connection first, returns that one
     /// instead, and finishes connecting in the background.
-    pub(super) async fn grow(
+    pub(super) async fn connect_or_reuse(
         self: &Arc<Self>,
         is_urgent: bool,
     ) -> Result<PoolConnection<DB::Connection>, ConnectError> {
         let this = Arc::clone(self);
-        let mut connect = Box::pin(async move { this.connector.connect(|| this.idle_list.clear()).await });
+        let mut connect =
+            Box::pin(async move { this.connector.connect(|| this.connections.close_idle()).await });
         let reuse = pin!(async {
             tokio::time::sleep(SLOW_CONNECT_THRESHOLD).await;
-            if let Ok(permit) = Arc::clone(&self.handshakes).acquire_owned().await
-                && let Ok(connection) = self.idle_list.wait_for_connection(is_urgent).await
+            if let Ok(permit) = Arc::clone(&self.background_connect_permits).acquire_owned().await
+                && let Ok(connection) = self.connections.wait_for_connection(is_urgent).await
             {
                 return (connection, permit);
             }
@@ -30,14 +31,16 @@ impl<DB: SqlDriver> Pool<DB> {
         });
         let (connection, permit) = match race(reuse, &mut connect).await {
             Ok(reused) => reused,
-            Err(connected) => return connected.map(|connection| self.idle_list.add(connection)),
+            Err(connected) => {
+                return connected.map(|connection| self.connections.add_checked_out(connection));
+            }
         };
-        let idle_list = self.idle_list.clone();
+        let idle_list = self.connections.clone();
         tokio::spawn(async move {
             if let Ok(connection) = connect.await
                 && idle_list.open_count() < MAX_CONNECTIONS
             {
-                idle_list.add(connection).return_to_pool();
+                idle_list.add_checked_out(connection).return_to_pool();
             }
             drop(permit);
         });

@@ -16,15 +16,15 @@ use crate::time::Moment;
 /// few minutes, Azure's after four, and the next request would never get a response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(crate) struct IdleList<C>(Arc<Mutex<State<C>>>);
+pub(crate) struct ConnectionList<C>(Arc<Mutex<State<C>>>);
 
 struct State<C> {
     /// The idle connections, each with the time of its last use. The most recently used is last.
     idle: Vec<(C, Moment)>,
     /// Idle connections that may be dead, because another connection failed or stopped responding. They are not handed
     /// out, and are closed when a new connection is added.
-    suspects: Vec<(C, Moment)>,
-    in_use: usize,
+    possibly_dead: Vec<(C, Moment)>,
+    in_use_count: usize,
     /// Renewals and releases that are waiting for a connection. They are served before `other_waiters`.
     urgent_waiters: Waiters<C>,
     other_waiters: Waiters<C>,
@@ -34,7 +34,7 @@ type Waiters<C> = VecDeque<oneshot::Sender<PoolConnection<C>>>;
 
 /// A connection that is checked out of the pool. Dropping it closes the connection.
 pub(crate) struct PoolConnection<C> {
-    list: IdleList<C>,
+    list: ConnectionList<C>,
     connection: Option<C>,
 }
 
@@ -44,10 +44,10 @@ pub(crate) enum CheckoutError {
     /// No connection is in use, so none will be returned.
     NoneInUse,
     /// A connection was closed, so the server may have room for a new one.
-    Closed,
+    ConnectionClosed,
 }
 
-impl<C> IdleList<C> {
+impl<C> ConnectionList<C> {
     /// Checks out an idle connection, if there is one.
     pub(crate) fn try_checkout(&self) -> Option<PoolConnection<C>> {
         let (old, connection) = {
@@ -62,11 +62,11 @@ impl<C> IdleList<C> {
 
     /// Adds a newly opened connection, checked out to the request that opened it. Also closes the idle connections that
     /// were set aside as possibly dead.
-    pub(crate) fn add(&self, connection: C) -> PoolConnection<C> {
+    pub(crate) fn add_checked_out(&self, connection: C) -> PoolConnection<C> {
         let suspects = {
             let mut state = self.state();
-            state.in_use += 1;
-            std::mem::take(&mut state.suspects)
+            state.in_use_count += 1;
+            std::mem::take(&mut state.possibly_dead)
         };
         drop(suspects);
         self.wrap_connection(connection)
@@ -83,7 +83,7 @@ impl<C> IdleList<C> {
                 drop(state);
                 return Ok(self.wrap_connection(connection));
             }
-            if state.in_use == 0 {
+            if state.in_use_count == 0 {
                 return Err(CheckoutError::NoneInUse);
             }
             let (sender, receiver) = oneshot::channel();
@@ -91,37 +91,37 @@ impl<C> IdleList<C> {
             waiters.push_back(sender);
             receiver
         };
-        receiver.await.map_err(|_| CheckoutError::Closed)
+        receiver.await.map_err(|_| CheckoutError::ConnectionClosed)
     }
 
     /// The number of connections, idle or in use.
     pub(super) fn open_count(&self) -> usize {
         let state = self.state();
-        state.idle.len() + state.in_use
+        state.idle.len() + state.in_use_count
     }
 
     /// Sets the currently idle connections aside as possibly dead. They stay open, but are no longer handed out.
-    pub(super) fn mark_idle_as_suspect(&self) {
-        let State { idle, suspects, .. } = &mut *self.state();
+    pub(super) fn mark_idle_as_possibly_dead(&self) {
+        let State { idle, possibly_dead: suspects, .. } = &mut *self.state();
         suspects.append(idle);
     }
 
-    pub(super) fn take_suspects(&self) -> Vec<PoolConnection<C>> {
+    pub(super) fn checkout_possibly_dead(&self) -> Vec<PoolConnection<C>> {
         let mut state = self.state();
-        state.in_use += state.suspects.len();
-        state.suspects.drain(..).map(|(connection, _)| self.wrap_connection(connection)).collect()
+        state.in_use_count += state.possibly_dead.len();
+        state.possibly_dead.drain(..).map(|(connection, _)| self.wrap_connection(connection)).collect()
     }
 
     /// Closes all connections that are not in use, including those set aside as possibly dead.
-    pub(crate) fn clear(&self) {
-        self.mark_idle_as_suspect();
-        let suspects = std::mem::take(&mut self.state().suspects);
+    pub(crate) fn close_idle(&self) {
+        self.mark_idle_as_possibly_dead();
+        let suspects = std::mem::take(&mut self.state().possibly_dead);
         drop(suspects);
     }
 
     /// Leaks the connections in a forked child, which must not close its parent's connections. This does not lock the
     /// mutex, which may be locked forever in the child.
-    pub(crate) fn leak(&self) {
+    pub(crate) fn leak_connections(&self) {
         std::mem::forget(self.clone());
     }
 
@@ -137,7 +137,7 @@ impl<C> IdleList<C> {
 impl<C> State<C> {
     fn take_idle(&mut self) -> Option<C> {
         let (connection, _) = self.idle.pop()?;
-        self.in_use += 1;
+        self.in_use_count += 1;
         Some(connection)
     }
 
@@ -156,7 +156,7 @@ impl<C> PoolConnection<C> {
         loop {
             let mut state = list.state();
             let Some(next) = state.pop_waiter() else {
-                state.in_use -= 1;
+                state.in_use_count -= 1;
                 state.idle.extend(self.connection.take().map(|connection| (connection, Moment::now())));
                 return;
             };
@@ -187,28 +187,28 @@ impl<C> Drop for PoolConnection<C> {
         let Some(connection) = self.connection.take() else { return };
         drop(connection);
         let mut state = self.list.state();
-        state.in_use -= 1;
+        state.in_use_count -= 1;
         // Wake one waiter, which can open a replacement. If no connection is left in use, wake them all.
-        let limit = if state.in_use == 0 { usize::MAX } else { 1 };
+        let limit = if state.in_use_count == 0 { usize::MAX } else { 1 };
         let woken: Vec<_> = std::iter::from_fn(|| state.pop_waiter()).take(limit).collect();
         drop(state);
         drop(woken);
     }
 }
 
-impl<C> Clone for IdleList<C> {
+impl<C> Clone for ConnectionList<C> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<C> Default for IdleList<C> {
+impl<C> Default for ConnectionList<C> {
     fn default() -> Self {
         let (urgent, others) = (VecDeque::new(), VecDeque::new());
         Self(Arc::new(Mutex::new(State {
             idle: Vec::new(),
-            suspects: Vec::new(),
-            in_use: 0,
+            possibly_dead: Vec::new(),
+            in_use_count: 0,
             urgent_waiters: urgent,
             other_waiters: others,
         })))
@@ -231,9 +231,9 @@ mod tests {
 
     #[test]
     fn a_connection_goes_to_the_most_urgent_request_that_still_waits() {
-        let list = IdleList::default();
+        let list = ConnectionList::default();
         assert!(list.try_checkout().is_none());
-        let first = list.add(7);
+        let first = list.add_checked_out(7);
         let (mut other, mut urgent) =
             (pin!(list.wait_for_connection(false)), pin!(list.wait_for_connection(true)));
         assert!(poll(other.as_mut()).is_none() && poll(urgent.as_mut()).is_none());
@@ -253,8 +253,8 @@ mod tests {
 
     #[test]
     fn a_connection_that_was_idle_for_long_is_closed() {
-        let list = IdleList::default();
-        let (old, new) = (list.add(1), list.add(2));
+        let list = ConnectionList::default();
+        let (old, new) = (list.add_checked_out(1), list.add_checked_out(2));
         old.return_to_pool();
         new.return_to_pool();
         let age = |by: Duration| {
@@ -269,12 +269,12 @@ mod tests {
 
     #[test]
     fn a_request_waits_only_while_a_connection_is_in_use() {
-        let list = IdleList::default();
+        let list = ConnectionList::default();
         assert_eq!(
             poll(pin!(list.wait_for_connection(true))).and_then(Result::err),
             Some(CheckoutError::NoneInUse)
         );
-        let (one, two) = (list.add(1), list.add(2));
+        let (one, two) = (list.add_checked_out(1), list.add_checked_out(2));
         let mut waiting = [
             Box::pin(list.wait_for_connection(true)),
             Box::pin(list.wait_for_connection(true)),
@@ -283,10 +283,10 @@ mod tests {
         assert!(waiting.iter_mut().all(|waiting| poll(waiting.as_mut()).is_none()));
         drop(one);
         let woken = waiting.each_mut().map(|waiting| poll(waiting.as_mut()).and_then(Result::err));
-        assert_eq!(woken, [Some(CheckoutError::Closed), None, None]);
+        assert_eq!(woken, [Some(CheckoutError::ConnectionClosed), None, None]);
         drop(two);
         for waiting in &mut waiting[1..] {
-            assert_eq!(poll(waiting.as_mut()).and_then(Result::err), Some(CheckoutError::Closed));
+            assert_eq!(poll(waiting.as_mut()).and_then(Result::err), Some(CheckoutError::ConnectionClosed));
         }
         assert_eq!(
             poll(pin!(list.wait_for_connection(true))).and_then(Result::err),

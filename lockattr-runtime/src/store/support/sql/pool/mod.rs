@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::idle::{CheckoutError, IdleList, PoolConnection};
+use self::idle::{CheckoutError, ConnectionList, PoolConnection};
 use super::driver::{QueryError, SqlDriver};
 use super::login::{ConnectError, Connector};
 use super::stuck_commits::StuckCommitCheck;
@@ -31,25 +31,25 @@ use crate::store::dispatch::{self, Dispatcher, Limits, Priority};
 pub(super) const MAX_CONNECTIONS: usize = 4;
 /// How many operations of each kind may run concurrently. Neither acquisitions nor releases can occupy every
 /// connection, so a renewal waits behind a few of them at most.
-const LIMITS: Limits =
+const CONCURRENCY_LIMITS: Limits =
     Limits { renewals: 8 * MAX_CONNECTIONS, releases: MAX_CONNECTIONS - 1, others: MAX_CONNECTIONS - 1 };
 /// After this long, a request that is connecting also accepts a connection that another request frees.
 const SLOW_CONNECT_THRESHOLD: Duration = Duration::from_millis(250);
 /// If a request gets no response for this long, the server may be gone, so the idle connections are set aside as
 /// possibly dead.
-const SILENCE_THRESHOLD: Duration = Duration::from_secs(1);
+const UNRESPONSIVE_THRESHOLD: Duration = Duration::from_secs(1);
 /// How long a request waits for its response. This exceeds the locker's own five-second timeout, so the locker has
 /// stopped waiting by then.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Pool<DB: SqlDriver> {
     pub(crate) connector: Connector<DB>,
-    idle_list: IdleList<DB::Connection>,
+    connections: ConnectionList<DB::Connection>,
     pub(crate) dispatcher: Dispatcher,
-    in_flight: Semaphore,
+    in_flight_permits: Semaphore,
     unresponsive_permits: Semaphore,
     /// Limits how many connection attempts continue in the background after their request has taken another connection.
-    handshakes: Arc<Semaphore>,
+    background_connect_permits: Arc<Semaphore>,
     stuck_commit_check: StuckCommitCheck,
 }
 
@@ -58,17 +58,17 @@ impl<DB: SqlDriver> Pool<DB> {
     pub(crate) fn new(connector: Connector<DB>) -> Self {
         Self {
             connector,
-            idle_list: IdleList::default(),
-            dispatcher: Dispatcher::new(LIMITS),
-            in_flight: Semaphore::new(MAX_CONNECTIONS),
+            connections: ConnectionList::default(),
+            dispatcher: Dispatcher::new(CONCURRENCY_LIMITS),
+            in_flight_permits: Semaphore::new(MAX_CONNECTIONS),
             unresponsive_permits: Semaphore::new(MAX_CONNECTIONS),
-            handshakes: Arc::new(Semaphore::new(MAX_CONNECTIONS - 1)),
+            background_connect_permits: Arc::new(Semaphore::new(MAX_CONNECTIONS - 1)),
             stuck_commit_check: StuckCommitCheck::default(),
         }
     }
 
     /// Calls `build_sql` once there is a connection, sends its statements as one message, and returns all their rows.
-    pub(crate) async fn send(
+    pub(crate) async fn send_query(
         self: &Arc<Self>,
         build_sql: impl FnOnce() -> Option<String> + Send + 'static,
     ) -> Result<Vec<DB::Row>, QueryError> {
@@ -80,16 +80,16 @@ impl<DB: SqlDriver> Pool<DB> {
         self: &Arc<Self>,
         build_sql: impl FnOnce() -> Option<String>,
     ) -> Result<Vec<DB::Row>, QueryError> {
-        let permit = dispatch::wait_in_queue(self.in_flight.acquire()).await?.ok();
+        let permit = dispatch::wait_in_queue(self.in_flight_permits.acquire()).await?.ok();
         let was_sent_promptly = AtomicBool::new(false);
         let mut request = pin!(self.execute(build_sql, &was_sent_promptly));
-        if let Ok(response) = timeout(SILENCE_THRESHOLD, &mut request).await {
+        if let Ok(response) = timeout(UNRESPONSIVE_THRESHOLD, &mut request).await {
             return response;
         }
         // The response is late, so the idle connections may be dead. That does not follow if the request lost its time
         // waiting for a connection.
         if was_sent_promptly.load(Ordering::Relaxed) {
-            self.idle_list.mark_idle_as_suspect();
+            self.connections.mark_idle_as_possibly_dead();
         }
         // Exchange the in-flight permit and the dispatcher slot for an "unresponsive" permit, so that this slow request
         // does not block others. If none is left, keep both.
@@ -103,7 +103,7 @@ impl<DB: SqlDriver> Pool<DB> {
         };
         // If a response does arrive, the server was merely slow, so ping the connections that were set aside in order
         // to reuse them.
-        request.await.inspect(|_| _ = self.check_suspects(RESPONSE_TIMEOUT))
+        request.await.inspect(|_| _ = self.ping_possibly_dead_if_any(RESPONSE_TIMEOUT))
     }
 
     async fn execute(
@@ -120,7 +120,8 @@ impl<DB: SqlDriver> Pool<DB> {
         let rows = async {
             // Skip the check for operations with `Priority::Other`, so that operators can still inspect locks while
             // commits are stuck.
-            if priority != Priority::Other && self.stuck_commit_check.are_stuck::<DB>(&mut connection).await?
+            if priority != Priority::Other
+                && self.stuck_commit_check.has_too_many_stuck_commits::<DB>(&mut connection).await?
             {
                 return Ok(None);
             }
@@ -148,14 +149,14 @@ impl<DB: SqlDriver> Pool<DB> {
                     }
                     Some(cause) if !DB::should_close_connection(cause) => connection.return_to_pool(),
                     // Whatever ended this connection has probably ended the others.
-                    Some(_) => self.idle_list.clear(),
-                    None => self.idle_list.mark_idle_as_suspect(),
+                    Some(_) => self.connections.close_idle(),
+                    None => self.connections.mark_idle_as_possibly_dead(),
                 }
                 Err(QueryError::Sqlx(error))
             }
             Err(_) => {
                 self.stuck_commit_check.record_timeout();
-                self.idle_list.mark_idle_as_suspect();
+                self.connections.mark_idle_as_possibly_dead();
                 Err(StoreError::unknown(format!(
                     "the {} server did not respond within ten seconds",
                     DB::PRODUCT_NAME
@@ -173,31 +174,31 @@ impl<DB: SqlDriver> Pool<DB> {
     ) -> Result<PoolConnection<DB::Connection>, QueryError> {
         let end = Instant::now() + RESPONSE_TIMEOUT;
         loop {
-            if let Some(idle) = self.idle_list.try_checkout() {
+            if let Some(idle) = self.connections.try_checkout() {
                 return Ok(idle);
             }
-            let ConnectError { error: why, is_from_server } = match self.grow(is_urgent).await {
-                Ok(connection) => return unless_cancelled(connection),
+            let ConnectError { error: why, is_from_server } = match self.connect_or_reuse(is_urgent).await {
+                Ok(connection) => return return_to_pool_if_cancelled(connection),
                 Err(not_connected) => not_connected,
             };
             // If the server has just rejected a connection, it is responsive. An existing connection that does not
             // answer a ping quickly is then dead, so a short timeout suffices.
-            let ping_timeout = if is_from_server { SILENCE_THRESHOLD } else { RESPONSE_TIMEOUT };
-            let deadline = match (self.check_suspects(ping_timeout), is_from_server) {
+            let ping_timeout = if is_from_server { UNRESPONSIVE_THRESHOLD } else { RESPONSE_TIMEOUT };
+            let deadline = match (self.ping_possibly_dead_if_any(ping_timeout), is_from_server) {
                 (_, true) => end,
-                (true, false) => end.min(Instant::now() + SILENCE_THRESHOLD),
+                (true, false) => end.min(Instant::now() + UNRESPONSIVE_THRESHOLD),
                 (false, false) => return Err(why),
             };
-            match timeout_at(deadline, self.idle_list.wait_for_connection(is_urgent)).await {
-                Ok(Ok(connection)) => return unless_cancelled(connection),
-                Ok(Err(CheckoutError::Closed)) => {}
+            match timeout_at(deadline, self.connections.wait_for_connection(is_urgent)).await {
+                Ok(Ok(connection)) => return return_to_pool_if_cancelled(connection),
+                Ok(Err(CheckoutError::ConnectionClosed)) => {}
                 Ok(Err(CheckoutError::NoneInUse)) | Err(_) => return Err(why),
             }
         }
     }
 }
 
-fn unless_cancelled<C>(connection: PoolConnection<C>) -> Result<PoolConnection<C>, QueryError> {
+fn return_to_pool_if_cancelled<C>(connection: PoolConnection<C>) -> Result<PoolConnection<C>, QueryError> {
     if let Err(cancelled) = dispatch::fail_if_caller_cancelled() {
         connection.return_to_pool();
         return Err(cancelled.into());
@@ -216,8 +217,8 @@ impl<DB: SqlDriver> Drop for Pool<DB> {
     fn drop(&mut self) {
         if self.dispatcher.is_forked() {
             // Closing the connections here would end the parent process's sessions.
-            self.idle_list.leak();
-            self.connector.leak_pool();
+            self.connections.leak_connections();
+            self.connector.leak_application_pool();
         }
     }
 }
@@ -238,7 +239,7 @@ mod tests {
         Options<DB>: fmt::Debug,
     {
         let connector = Connector::<DB>::new(SettingsSource::Explicit(options), None);
-        let options = format!("{:?}", connector.hosts());
+        let options = format!("{:?}", connector.host_options());
         options.split_once("log_settings").expect("the driver's options tell").1.to_owned()
     }
 

@@ -89,7 +89,7 @@ impl Dialer {
     async fn clients(&self, login: Option<Credentials>) -> Result<Vec<Client>, ConnectError> {
         let addresses = self.discovery.addresses(self.settings.addr()).await?;
         let mut settings = self.settings.redis_settings().clone();
-        if let Some((user, password)) = login.as_ref().map(Credentials::parts) {
+        if let Some((user, password)) = login.as_ref().map(Credentials::user_and_password) {
             settings = settings.set_password(password);
             if let Some(user) = user {
                 settings = settings.set_username(user);

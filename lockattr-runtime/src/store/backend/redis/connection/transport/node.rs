@@ -281,7 +281,7 @@ impl Node {
         }
         // Notifications that were published before the subscription started are lost, so every waiter is woken to poll
         // once.
-        self.wakeups.notify_lagged();
+        self.wakeups.notify_missed_wakeups();
     }
 
     /// Discards the connection with this ID and, if the store is watched, reconnects and resubscribes in the

@@ -7,9 +7,9 @@ use redis::aio::MultiplexedConnection;
 use redis::io::AsyncDNSResolver;
 use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, RedisError, RedisFuture};
 
-use crate::store::support::tls::{Tls, is_name_mismatch};
+use crate::store::support::tls::{TlsUrlSettings, is_name_mismatch};
 
-pub(crate) fn client(info: ConnectionInfo, tls: &Tls) -> Result<Client, String> {
+pub(crate) fn client(info: ConnectionInfo, tls: &TlsUrlSettings) -> Result<Client, String> {
     let mut address = info.addr().clone();
     if let ConnectionAddr::TcpTls { insecure, .. } = &mut address {
         if *insecure && tls.verify == Some(true) {
