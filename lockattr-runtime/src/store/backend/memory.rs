@@ -65,29 +65,29 @@ impl MemoryStore {
     /// Deletes all records, simulating the restart of a server without persistence.
     #[cfg(feature = "testing")]
     pub fn forget_all(&self) {
-        self.records().clear();
+        self.lock_records().clear();
     }
 
-    fn records(&self) -> MutexGuard<'_, RecordMap> {
+    fn lock_records(&self) -> MutexGuard<'_, RecordMap> {
         // Every step leaves the map consistent, so a panic elsewhere does not damage it.
         self.records.lock()
     }
 
-    fn step<R: Rule>(&self, key: &Arc<str>, request: R) -> Result<R::Response, StoreError> {
-        let (mut records, at) = (self.records(), self.clock.read());
-        let (response, event) = step_record(&mut records, key, request, at)?;
-        self.publish(&mut records, event, at);
+    fn apply_rule_and_notify<R: Rule>(&self, key: &Arc<str>, request: R) -> Result<R::Response, StoreError> {
+        let (mut records, at) = (self.lock_records(), self.clock.read());
+        let (response, event) = apply_rule_to_record(&mut records, key, request, at)?;
+        self.notify_watches(&mut records, event, at);
         Ok(response)
     }
 
     /// Runs `step` on copies of the records of the leases' keys. If it succeeds, stores the results and notifies the
     /// watches of its events.
-    fn step_many<T>(
+    fn update_records_and_notify<T>(
         &self,
         leases: &[Lease],
         step: impl FnOnce(&mut [RecordData], ClockReading) -> Result<(T, Vec<Event>), StoreError>,
     ) -> Result<T, StoreError> {
-        let (mut records, at) = (self.records(), self.clock.read());
+        let (mut records, at) = (self.lock_records(), self.clock.read());
         let known = |lease: &Lease| records.get(&lease.key).cloned().unwrap_or_default();
         let mut changed: Vec<_> = leases.iter().map(known).collect();
         let (response, events) = step(&mut changed, at)?;
@@ -97,12 +97,12 @@ impl MemoryStore {
             }
         }
         for event in events {
-            self.publish(&mut records, Some(event), at);
+            self.notify_watches(&mut records, Some(event), at);
         }
         Ok(response)
     }
 
-    fn publish(&self, records: &mut RecordMap, mut event: Option<Event>, at: ClockReading) {
+    fn notify_watches(&self, records: &mut RecordMap, mut event: Option<Event>, at: ClockReading) {
         while let Some(current) = event.take() {
             match current {
                 Event::Freed(key) => self.notifier.notify_freed(&key),
@@ -112,7 +112,7 @@ impl MemoryStore {
                     // the next waiter.
                     if let Err(Wake::Granted(turn)) = self.notifier.notify(watch, Wake::Granted(turn)) {
                         let lease = turn.into_lease();
-                        event = step_record(records, &lease.key, Release(&lease, None), at)
+                        event = apply_rule_to_record(records, &lease.key, Release(&lease, None), at)
                             .ok()
                             .and_then(|(_, event)| event);
                     }
@@ -123,7 +123,7 @@ impl MemoryStore {
 }
 
 /// Applies `request` to the record of `key`. If the key has no record and the request writes nothing, none is created.
-fn step_record<R: Rule>(
+fn apply_rule_to_record<R: Rule>(
     records: &mut RecordMap,
     key: &Arc<str>,
     request: R,
@@ -169,36 +169,37 @@ impl Store for MemoryStore {
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        self.step(&lease.key, Acquire(lease))
+        self.apply_rule_and_notify(&lease.key, Acquire(lease))
     }
 
     async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
-        self.step(&lease.key, Join(lease, waiting))
+        self.apply_rule_and_notify(&lease.key, Join(lease, waiting))
     }
 
     /// Lockers normally wait in this store's granting queue and never call this method. It serves wrappers that
     /// simulate a database by returning `true` from `has_waitlist`.
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
-        let (mut records, at) = (self.records(), self.clock.read());
+        let (mut records, at) = (self.lock_records(), self.clock.read());
         let lock = records.get(&lease.key).cloned().unwrap_or_default();
         let list = records.entry(waitlist::record_key(&lease.key).into()).or_default();
         Ok(waitlist::apply_request(&lock, list, lease, request, at))
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        self.step(&lease.key, Renew(lease))
+        self.apply_rule_and_notify(&lease.key, Renew(lease))
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        self.step(&lease.key, Release(lease, keep))
+        self.apply_rule_and_notify(&lease.key, Release(lease, keep))
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let response = self.step_many(leases, |records, at| ops::acquire_many(records, leases, at))?;
+        let response =
+            self.update_records_and_notify(leases, |records, at| ops::acquire_many(records, leases, at))?;
         if let AcquiredMany::Taken { index, .. } = response
             && !leases[index].waits.is_zero()
         {
-            self.step(&leases[index].key, SuspendQueue(&leases[index].key))?;
+            self.apply_rule_and_notify(&leases[index].key, SuspendQueue(&leases[index].key))?;
         }
         Ok(response)
     }
@@ -208,16 +209,16 @@ impl Store for MemoryStore {
         leases: &[Lease],
         keep: Option<Duration>,
     ) -> Result<Vec<Released>, StoreError> {
-        self.step_many(leases, |records, at| ops::release_many(records, leases, keep, at))
+        self.update_records_and_notify(leases, |records, at| ops::release_many(records, leases, keep, at))
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        let (records, at) = (self.records(), self.clock.read());
+        let (records, at) = (self.lock_records(), self.clock.read());
         Ok(records.get_key_value(key).map(|(key, record)| record.to_record(Arc::clone(key), at)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        let (records, at) = (self.records(), self.clock.read());
+        let (records, at) = (self.lock_records(), self.clock.read());
         let start = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
@@ -233,15 +234,15 @@ impl Store for MemoryStore {
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key = Arc::from(key);
-        self.step(&key, ForceRelease(&key, token))
+        self.apply_rule_and_notify(&key, ForceRelease(&key, token))
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        self.step(&key.into(), Reopen(token))
+        self.apply_rule_and_notify(&key.into(), Reopen(token))
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        let (mut records, at) = (self.records(), self.clock.read());
+        let (mut records, at) = (self.lock_records(), self.clock.read());
         let idle = records.iter().filter(|(_, record)| record.is_collectable(retention, at));
         let idle: Vec<_> = idle.map(|(key, _)| Arc::clone(key)).take(limit).collect();
         for key in &idle {
@@ -255,7 +256,7 @@ impl Store for MemoryStore {
         Some(self.notifier.watch_with_grants(move |turn| {
             let lease = turn.into_lease();
             // A release on records in memory cannot fail.
-            store.step(&lease.key, Release(&lease, None)).ok();
+            store.apply_rule_and_notify(&lease.key, Release(&lease, None)).ok();
         }))
     }
 

@@ -49,7 +49,7 @@ pub(crate) async fn connect(url: &str) -> Result<Arc<dyn ErasedStore>, LockError
 /// quorum from using the others.
 pub(crate) async fn connect_quorum_member(url: &str) -> Result<Arc<dyn ErasedStore>, LockError> {
     #[cfg(feature = "redis")]
-    if let Some(store) = super::backend::redis::RedisOptions::open_url(url)? {
+    if let Some(store) = super::backend::redis::RedisOptions::open_if_redis_url(url)? {
         return Ok(erase(store));
     }
     connect_single(url).await

@@ -102,7 +102,7 @@ const MONGODB: Driver = driver!(
 );
 #[cfg(feature = "redis")]
 const REDIS: Driver = driver!(
-    |url, _| backend::redis::RedisOptions::open_url(url),
+    |url, _| backend::redis::RedisOptions::open_if_redis_url(url),
     backend::redis::RedisStore::connect(url).await
 );
 

@@ -3,8 +3,8 @@
 use std::error::Error as _;
 use std::time::Duration;
 
-use super::round::{DynStore, OnAbandon, Round, RoundTimeouts, StoreFuture};
-use super::votes::{Votes, majority};
+use super::round::{AbandonedRequestPolicy, DynStore, RequestRound, RoundTimeouts, StoreFuture};
+use super::votes::{NodeResponses, majority_size};
 use super::{Quorum, options};
 use crate::error::StoreError;
 use crate::lease::{Lease, Released, Renewed};
@@ -13,15 +13,15 @@ use crate::store::dispatch::fail_if_forked;
 
 /// The default timeouts for requests such as `inspect` and `audit`, which have no lease TTL to derive a timeout from.
 const READ_TIMEOUTS: RoundTimeouts =
-    RoundTimeouts { majority: Duration::from_millis(4_500), stragglers: Duration::from_secs(1) };
+    RoundTimeouts { for_majority: Duration::from_millis(4_500), for_stragglers: Duration::from_secs(1) };
 
 impl Quorum {
-    pub(super) fn majority(&self) -> usize {
-        majority(self.nodes.len())
+    pub(super) fn majority_size(&self) -> usize {
+        majority_size(self.nodes.len())
     }
 
     /// The timeouts for a request about a lease of `ttl`.
-    pub(super) fn lease_timeouts(&self, ttl: Duration) -> RoundTimeouts {
+    pub(super) fn timeouts_for_lease(&self, ttl: Duration) -> RoundTimeouts {
         options::round_timeouts(self.node_timeout, ttl)
     }
 
@@ -35,30 +35,33 @@ impl Quorum {
     pub(super) async fn send_to_all<T: Send + 'static>(
         &self,
         timeouts: RoundTimeouts,
-        on_abandon: OnAbandon<T>,
+        on_abandon: AbandonedRequestPolicy<T>,
         request: impl Fn(DynStore) -> StoreFuture<T>,
     ) -> Result<Vec<Result<T, StoreError>>, StoreError> {
-        Ok(self.round(on_abandon, request)?.responses(timeouts, self.majority(), |_| true).await)
+        Ok(self
+            .new_round_to_all_nodes(on_abandon, request)?
+            .send_and_collect_responses(timeouts, self.majority_size(), |_| true)
+            .await)
     }
 
     /// Prepares a round with one request for each node. Nothing is sent until the caller polls for the responses.
-    pub(super) fn round<T: Send + 'static>(
+    pub(super) fn new_round_to_all_nodes<T: Send + 'static>(
         &self,
-        on_abandon: OnAbandon<T>,
+        on_abandon: AbandonedRequestPolicy<T>,
         request: impl Fn(DynStore) -> StoreFuture<T>,
-    ) -> Result<Round<T>, StoreError> {
+    ) -> Result<RequestRound<T>, StoreError> {
         fail_if_forked(self.env.is_forked())?;
-        let mut round = Round::new(&self.env, on_abandon);
+        let mut round = RequestRound::new(&self.env, on_abandon);
         for node in self.nodes.iter() {
-            round.add(node, &request);
+            round.add_request(node, &request);
         }
         Ok(round)
     }
 
     /// Builds the error for a request that did not succeed on a majority, listing each node's failure. `what` is the
     /// action that a majority had to perform, such as "renew the lock".
-    pub(super) fn no_majority_error<T>(&self, responses: &Votes<T>, what: &str) -> StoreError {
-        let mut text = format!("{} of the {} stores must {what}", self.majority(), self.nodes.len());
+    pub(super) fn no_majority_error<T>(&self, responses: &NodeResponses<T>, what: &str) -> StoreError {
+        let mut text = format!("{} of the {} stores must {what}", self.majority_size(), self.nodes.len());
         let (mut is_unknown, mut lasting, mut permanent) = (false, 0, 0);
         for (number, (node, response)) in (1_usize..).zip(self.nodes.iter().zip(responses)) {
             if let Err(error) = response {
@@ -78,7 +81,7 @@ impl Quorum {
         let error = if is_unknown { StoreError::unknown(text) } else { StoreError::refused(text) };
         // A majority can still succeed while at most `spare` nodes fail. The combined error is therefore lasting, or
         // not retryable, only if more nodes than that return such an error.
-        let spare = self.nodes.len() - self.majority();
+        let spare = self.nodes.len() - self.majority_size();
         if lasting > spare { error.lasting() } else { error.not_retryable_if(permanent > spare) }
     }
 
@@ -87,7 +90,7 @@ impl Quorum {
         &self,
         responses: Vec<Result<T, StoreError>>,
     ) -> Result<Vec<T>, StoreError> {
-        if responses.iter().filter(|response| response.is_ok()).count() < self.majority() {
+        if responses.iter().filter(|response| response.is_ok()).count() < self.majority_size() {
             return Err(self.no_majority_error(&responses, "respond"));
         }
         Ok(responses.into_iter().flatten().collect())
@@ -99,11 +102,11 @@ pub(super) fn cause_message(error: &StoreError) -> String {
     error.source().map_or_else(String::new, ToString::to_string)
 }
 
-pub(super) fn renew(node: DynStore, lease: Lease) -> StoreFuture<Renewed> {
+pub(super) fn renew_on_node(node: DynStore, lease: Lease) -> StoreFuture<Renewed> {
     Box::pin(async move { node.renew(&lease).await })
 }
 
-pub(super) fn release(node: DynStore, lease: Lease, keep: Option<Duration>) -> StoreFuture<Released> {
+pub(super) fn release_on_node(node: DynStore, lease: Lease, keep: Option<Duration>) -> StoreFuture<Released> {
     // Disables the queue timeout, so that a busy node does not reject the release. The caller sees success once a
     // majority has responded, and would never retry on that node.
     Box::pin(async move { queue_timeout::scope(None, node.release(&lease, keep)).await })

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use super::Quorum;
-use super::fanout::{cause_message, release, renew};
-use super::round::{OnAbandon, Round};
-use super::votes::{self, Verdict, Votes};
+use super::fanout::{cause_message, release_on_node, renew_on_node};
+use super::round::{AbandonedRequestPolicy, RequestRound};
+use super::votes::{self, AcquireVerdict, NodeResponses};
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Lease, Mode, RemarkSlot, Renewed};
 
@@ -20,29 +20,36 @@ impl Quorum {
         // previous holder's release would wrongly report a takeover of an expired lease.
         let lease = &Lease { remarks: RemarkSlot::default(), ..lease.clone() };
         let sent = self.env.now();
-        let on_abandon =
-            OnAbandon::Release { until: sent + lease.ttl, lease: lease.clone(), predicate: votes::may_hold };
+        let on_abandon = AbandonedRequestPolicy::FinishAndRelease {
+            until: sent + lease.ttl,
+            lease: lease.clone(),
+            needs_release: votes::node_may_hold_lease,
+        };
         let responses = self
-            .send_to_all(self.lease_timeouts(lease.ttl), on_abandon, |node| {
+            .send_to_all(self.timeouts_for_lease(lease.ttl), on_abandon, |node| {
                 let lease = lease.clone();
                 Box::pin(async move { node.acquire(&lease).await })
             })
             .await?;
         let outcome = match votes::tally_acquire(&responses) {
-            Verdict::Granted { token, remaining } => {
+            AcquireVerdict::Granted { token, remaining } => {
                 let remaining = remaining.saturating_sub(self.env.now().since(sent));
                 return Ok(Acquired::Granted { token, remaining });
             }
-            Verdict::WriteBack { token } => match self.write_back(lease, token, &responses).await {
-                Ok(remaining) => return Ok(Acquired::Granted { token, remaining }),
-                Err(failure) => Err(failure),
-            },
-            Verdict::Held { remaining, holder } => Ok(Acquired::Taken { remaining, holder, queued: false }),
-            Verdict::Spent => Ok(Acquired::Spent),
-            Verdict::Failed => {
+            AcquireVerdict::NeedsTokenWriteBack { token } => {
+                match self.write_token_to_granting_nodes(lease, token, &responses).await {
+                    Ok(remaining) => return Ok(Acquired::Granted { token, remaining }),
+                    Err(failure) => Err(failure),
+                }
+            }
+            AcquireVerdict::Held { remaining, holder } => {
+                Ok(Acquired::Taken { remaining, holder, queued: false })
+            }
+            AcquireVerdict::Spent => Ok(Acquired::Spent),
+            AcquireVerdict::TooFewResponses => {
                 let failure = self.no_majority_error(&responses, "grant the lock");
                 // If the request had no effect on any node, the same owner may retry.
-                let did_any = responses.iter().any(votes::may_hold);
+                let did_any = responses.iter().any(votes::node_may_hold_lease);
                 Err(if did_any {
                     StoreError::unknown(cause_message(&failure)).with_retry_policy_of(&failure)
                 } else {
@@ -50,17 +57,17 @@ impl Quorum {
                 })
             }
         };
-        self.undo(lease, &responses).await;
+        self.release_partial_grants(lease, &responses).await;
         outcome
     }
 
     /// Writes `token` to the nodes that granted the lease, if they still hold it. Returns how long a majority of
     /// all nodes then keeps the lease.
-    async fn write_back(
+    async fn write_token_to_granting_nodes(
         &self,
         lease: &Lease,
         token: FencingToken,
-        responses: &Votes<Acquired>,
+        responses: &NodeResponses<Acquired>,
     ) -> Result<Duration, StoreError> {
         let shortest = responses.iter().flatten().filter_map(|response| match response {
             Acquired::Granted { remaining, .. } => Some(*remaining),
@@ -71,16 +78,18 @@ impl Quorum {
         let ttl = shortest.min().unwrap_or(lease.ttl) / 2;
         let raised = Lease { ttl, token_floor: Some(token.get()), ..lease.clone() };
         let sent = self.env.now();
-        let mut round = Round::new(&self.env, OnAbandon::Cancel);
+        let mut round = RequestRound::new(&self.env, AbandonedRequestPolicy::Cancel);
         for (node, response) in self.nodes.iter().zip(responses) {
             if matches!(response, Ok(Acquired::Granted { .. })) {
-                round.add(node, |node| renew(node, raised.clone()));
+                round.add_request(node, |node| renew_on_node(node, raised.clone()));
             }
         }
         let raised = round
-            .responses(self.lease_timeouts(lease.ttl), self.majority(), |one| *one != Renewed::Lost)
+            .send_and_collect_responses(self.timeouts_for_lease(lease.ttl), self.majority_size(), |one| {
+                *one != Renewed::Lost
+            })
             .await;
-        let validity = votes::confirmed_remaining(&raised, self.majority());
+        let validity = votes::renewed_ttl_on_majority(&raised, self.majority_size());
         let left = validity.map(|validity| validity.saturating_sub(self.env.now().since(sent)));
         left.filter(|left| !left.is_zero()).ok_or_else(|| {
             StoreError::unknown(format!(
@@ -92,16 +101,20 @@ impl Quorum {
     }
 
     /// Releases whatever the nodes may hold for a failed acquisition.
-    async fn undo(&self, lease: &Lease, responses: &Votes<Acquired>) {
-        let mut round = Round::new(&self.env, OnAbandon::Finish { until: self.env.now() + lease.ttl });
+    async fn release_partial_grants(&self, lease: &Lease, responses: &NodeResponses<Acquired>) {
+        let mut round = RequestRound::new(
+            &self.env,
+            AbandonedRequestPolicy::Finish { until: self.env.now() + lease.ttl },
+        );
         for (node, response) in self.nodes.iter().zip(responses) {
-            if votes::may_hold(response) {
-                round.add(node, |node| release(node, lease.clone(), None));
+            if votes::node_may_hold_lease(response) {
+                round.add_request(node, |node| release_on_node(node, lease.clone(), None));
             }
         }
         let granted =
             responses.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count();
-        let released = round.responses(self.lease_timeouts(lease.ttl), granted, |_| true).await;
+        let released =
+            round.send_and_collect_responses(self.timeouts_for_lease(lease.ttl), granted, |_| true).await;
         for failure in released.iter().filter_map(|response| response.as_ref().err()) {
             tracing::debug!(
                 error = cause_message(failure),

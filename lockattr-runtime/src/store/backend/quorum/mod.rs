@@ -25,11 +25,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::fanout::{cause_message, release, renew};
+use self::fanout::{cause_message, release_on_node, renew_on_node};
 pub use self::options::QuorumOptions;
 use self::records::MajorityRecord;
-use self::round::{DynStore, OnAbandon, Round, RoundTimeouts};
-use self::votes::Votes;
+use self::round::{AbandonedRequestPolicy, DynStore, RequestRound, RoundTimeouts};
+use self::votes::NodeResponses;
 use crate::error::{LockError, StoreError};
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed};
 use crate::rt::env::Env;
@@ -98,25 +98,25 @@ impl Quorum {
     }
 
     /// Each node's record of a key, or the node's error.
-    async fn inspect_all(
+    async fn inspect_on_all_nodes(
         &self,
         key: &Arc<str>,
     ) -> Result<Vec<Result<Option<Record>, StoreError>>, StoreError> {
-        self.send_to_all(self.read_timeouts(), OnAbandon::Cancel, |node| {
+        self.send_to_all(self.read_timeouts(), AbandonedRequestPolicy::Cancel, |node| {
             let key = Arc::clone(key);
             Box::pin(async move { node.inspect(&key).await })
         })
         .await
     }
 
-    fn majority_record(
+    fn record_agreed_by_majority(
         &self,
         key: &Arc<str>,
-        responses: &Votes<Option<Record>>,
+        responses: &NodeResponses<Option<Record>>,
     ) -> Result<Option<Record>, StoreError> {
         let seen: Vec<_> = responses.iter().flatten().map(Option::as_ref).collect();
         match records::majority_record(key, &seen, self.nodes.len()) {
-            _ if seen.len() < self.majority() => Err(self.no_majority_error(responses, "respond")),
+            _ if seen.len() < self.majority_size() => Err(self.no_majority_error(responses, "respond")),
             MajorityRecord::Undecided => Err(self.no_majority_error(responses, "agree on the holder")),
             MajorityRecord::Absent => Ok(None),
             MajorityRecord::Record(record) => Ok(Some(record)),
@@ -143,7 +143,7 @@ impl Store for Quorum {
     }
 
     fn ttl_range(&self) -> TtlRange {
-        options::ttl_range(&self.nodes)
+        options::common_ttl_range(&self.nodes)
     }
 
     fn supports(&self, feature: Feature) -> bool {
@@ -160,10 +160,12 @@ impl Store for Quorum {
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let sent = self.env.now();
-        let request = |node| renew(node, lease.clone());
-        let round = self.round(OnAbandon::Cancel, request)?;
+        let request = |node| renew_on_node(node, lease.clone());
+        let round = self.new_round_to_all_nodes(AbandonedRequestPolicy::Cancel, request)?;
         let responses = round
-            .responses(self.lease_timeouts(lease.ttl), self.majority(), |one| *one != Renewed::Lost)
+            .send_and_collect_responses(self.timeouts_for_lease(lease.ttl), self.majority_size(), |one| {
+                *one != Renewed::Lost
+            })
             .await;
         match votes::tally_renew(&responses) {
             Some(Renewed::Renewed { remaining }) => {
@@ -176,16 +178,16 @@ impl Store for Quorum {
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        let on_abandon = OnAbandon::Finish { until: self.env.now() + lease.ttl };
-        let request = |node| release(node, lease.clone(), keep);
-        let responses = self.send_to_all(self.lease_timeouts(lease.ttl), on_abandon, request).await?;
+        let on_abandon = AbandonedRequestPolicy::Finish { until: self.env.now() + lease.ttl };
+        let request = |node| release_on_node(node, lease.clone(), keep);
+        let responses = self.send_to_all(self.timeouts_for_lease(lease.ttl), on_abandon, request).await?;
         votes::tally_release(&responses).ok_or_else(|| self.no_majority_error(&responses, "release the lock"))
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let key = Arc::from(key);
-        let responses = self.inspect_all(&key).await?;
-        self.majority_record(&key, &responses)
+        let responses = self.inspect_on_all_nodes(&key).await?;
+        self.record_agreed_by_majority(&key, &responses)
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
@@ -194,7 +196,7 @@ impl Store for Quorum {
         let mut records = Vec::new();
         while records.len() < limit {
             let responses = self
-                .send_to_all(RoundTimeouts::fixed(SCAN_TIMEOUT), OnAbandon::Cancel, |node| {
+                .send_to_all(RoundTimeouts::fixed(SCAN_TIMEOUT), AbandonedRequestPolicy::Cancel, |node| {
                     let (prefix, after) = (Arc::clone(&prefix), after.clone());
                     Box::pin(async move { node.list(&prefix, after.as_deref(), limit).await })
                 })
@@ -202,10 +204,10 @@ impl Store for Quorum {
             let page = records::merge_pages(&self.require_majority(responses)?, limit, self.nodes.len());
             records.extend(page.records);
             unclear.extend(page.undecided_keys);
-            if page.next.is_none() {
+            if page.next_page_after.is_none() {
                 break;
             }
-            after = page.next;
+            after = page.next_page_after;
         }
         let mut unclear = unclear.into_iter();
         while is_whole
@@ -224,14 +226,17 @@ impl Store for Quorum {
     /// a majority agrees.
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key = Arc::from(key);
-        let responses = self.inspect_all(&key).await?;
-        let record = self.majority_record(&key, &responses)?;
+        let responses = self.inspect_on_all_nodes(&key).await?;
+        let record = self.record_agreed_by_majority(&key, &responses)?;
         if record.is_none_or(|record| record.token != token) {
             return Ok(Forced::Changed);
         }
         // Each node is sent the token from its own record, because a node frees the key only if the token matches. A
         // node that missed the write-back of the majority's token has a smaller one.
-        let mut round = Round::new(&self.env, OnAbandon::Finish { until: self.env.now() + SCAN_TIMEOUT });
+        let mut round = RequestRound::new(
+            &self.env,
+            AbandonedRequestPolicy::Finish { until: self.env.now() + SCAN_TIMEOUT },
+        );
         for (node, response) in self.nodes.iter().zip(responses) {
             // Records that look free are force-released too: an expired lease looks free, but still blocks callers that
             // have a lock delay.
@@ -239,12 +244,15 @@ impl Store for Quorum {
                 && record.token <= token
             {
                 let key = Arc::clone(&key);
-                round.add(node, |node| Box::pin(async move { node.force_release(&key, record.token).await }));
+                round.add_request(node, |node| {
+                    Box::pin(async move { node.force_release(&key, record.token).await })
+                });
             }
         }
-        let responses = round.responses(self.read_timeouts(), self.majority(), |_| true).await;
+        let responses =
+            round.send_and_collect_responses(self.read_timeouts(), self.majority_size(), |_| true).await;
         let forced = responses.iter().filter(|response| matches!(response, Ok(Forced::Released))).count();
-        if forced >= self.majority() {
+        if forced >= self.majority_size() {
             return Ok(Forced::Released);
         }
         if forced == 0 && responses.iter().all(Result::is_ok) {
@@ -261,7 +269,7 @@ impl Store for Quorum {
     /// removed different keys, so the true total can be higher.
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let responses = self
-            .send_to_all(RoundTimeouts::fixed(SCAN_TIMEOUT), OnAbandon::Cancel, |node| {
+            .send_to_all(RoundTimeouts::fixed(SCAN_TIMEOUT), AbandonedRequestPolicy::Cancel, |node| {
                 Box::pin(async move { node.collect(retention, limit).await })
             })
             .await?;
@@ -270,7 +278,7 @@ impl Store for Quorum {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let responses = self
-            .send_to_all(self.read_timeouts(), OnAbandon::Cancel, |node| {
+            .send_to_all(self.read_timeouts(), AbandonedRequestPolicy::Cancel, |node| {
                 Box::pin(async move { node.audit().await })
             })
             .await?;

@@ -67,7 +67,7 @@ impl QuorumOptions {
     ///
     /// [`LockError::Setup`], see [`Quorum::new`].
     pub fn open(self) -> Result<Quorum, LockError> {
-        check_nodes(&self.nodes).map_err(|reason| LockError::Setup { reason })?;
+        validate_nodes(&self.nodes).map_err(|reason| LockError::Setup { reason })?;
         Ok(Quorum {
             nodes: self.nodes.into(),
             env: Arc::new(SystemEnv::new()),
@@ -85,7 +85,7 @@ impl fmt::Debug for QuorumOptions {
     }
 }
 
-fn check_nodes(nodes: &[DynStore]) -> Result<(), String> {
+fn validate_nodes(nodes: &[DynStore]) -> Result<(), String> {
     let count = nodes.len();
     if count < MIN_NODES || count.is_multiple_of(2) {
         return Err(format!("a quorum needs an odd number of stores, at least {MIN_NODES}, but has {count}"));
@@ -107,7 +107,7 @@ fn check_nodes(nodes: &[DynStore]) -> Result<(), String> {
             }
         }
     }
-    let range = ttl_range(nodes);
+    let range = common_ttl_range(nodes);
     if range.min > range.max {
         return Err(format!(
             "no `expires` suits all stores of the quorum: one requires at least {:?}, and another allows at \
@@ -119,7 +119,7 @@ fn check_nodes(nodes: &[DynStore]) -> Result<(), String> {
 }
 
 /// The TTLs that all nodes support.
-pub(super) fn ttl_range(nodes: &[DynStore]) -> TtlRange {
+pub(super) fn common_ttl_range(nodes: &[DynStore]) -> TtlRange {
     let ranges = || nodes.iter().map(|node| node.ttl_range());
     let all = TtlRange::default();
     TtlRange::new(
@@ -136,7 +136,7 @@ pub(super) fn round_timeouts(wanted: Option<Duration>, ttl: Duration) -> RoundTi
     // the token back), and preferably a third that releases the grants after a failure.
     match wanted {
         Some(wanted) => RoundTimeouts::fixed(wanted.min(attempt / 3).min(ttl / 4)),
-        None => RoundTimeouts { majority: (attempt * 9 / 20).min(ttl / 4), stragglers: usual },
+        None => RoundTimeouts { for_majority: (attempt * 9 / 20).min(ttl / 4), for_stragglers: usual },
     }
 }
 
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn node_timeouts_are_a_fraction_of_the_ttl() {
         let millis = Duration::from_millis;
-        let limit = |wanted, ttl| round_timeouts(wanted, ttl).stragglers;
+        let limit = |wanted, ttl| round_timeouts(wanted, ttl).for_stragglers;
         assert_eq!(limit(None, millis(100)), millis(5));
         assert_eq!(limit(None, millis(60_000)), millis(50));
         assert_eq!(limit(Some(millis(200)), millis(60_000)), millis(200));

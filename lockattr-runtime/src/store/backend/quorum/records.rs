@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::votes::majority;
+use super::votes::majority_size;
 use crate::lease::{FencingToken, Record, RecordState};
 
 /// What the nodes agree on about one key.
@@ -23,7 +23,7 @@ pub(super) enum MajorityRecord {
 /// Combines the nodes' records of one key. `seen` has an entry for each node that responded, and `nodes` is the total
 /// number of nodes, including those that did not.
 pub(super) fn majority_record(key: &Arc<str>, seen: &[Option<&Record>], nodes: usize) -> MajorityRecord {
-    let majority = majority(nodes);
+    let majority = majority_size(nodes);
     let records = || seen.iter().copied().flatten();
     let alike = |one: &Record| records().filter(|other| is_same_grant(one, other)).count();
     let most_common =
@@ -31,7 +31,7 @@ pub(super) fn majority_record(key: &Arc<str>, seen: &[Option<&Record>], nodes: u
     if let Some(record) = most_common {
         let count = alike(record);
         if count >= majority {
-            return MajorityRecord::Record(with_majority_expiry(record, records(), majority));
+            return MajorityRecord::Record(record_with_majority_expiry(record, records(), majority));
         }
         if count + (nodes - seen.len()) >= majority {
             return MajorityRecord::Undecided;
@@ -51,7 +51,7 @@ fn is_same_grant(one: &Record, other: &Record) -> bool {
 
 /// Among the nodes' records that show the same grant as `record`, returns the one whose expiry would leave fewer than a
 /// majority holding the key.
-fn with_majority_expiry<'a>(
+fn record_with_majority_expiry<'a>(
     record: &Record,
     all: impl Iterator<Item = &'a Record>,
     majority: usize,
@@ -68,17 +68,17 @@ fn with_majority_expiry<'a>(
 }
 
 /// One page of a list, combined from the pages of the nodes that responded.
-pub(super) struct Page {
+pub(super) struct MergedPage {
     pub(super) records: Vec<Record>,
     /// The key after which the next page begins; `None` at the end.
-    pub(super) next: Option<Arc<str>>,
+    pub(super) next_page_after: Option<Arc<str>>,
     /// The keys whose holder too few nodes agree on.
     pub(super) undecided_keys: Vec<Arc<str>>,
 }
 
 /// Merges the nodes' responses to `list`, each of at most `limit` records, into one page. `nodes` is the total number
 /// of nodes, including those that did not respond.
-pub(super) fn merge_pages(pages: &[Vec<Record>], limit: usize, nodes: usize) -> Page {
+pub(super) fn merge_pages(pages: &[Vec<Record>], limit: usize, nodes: usize) -> MergedPage {
     // A node that returned a full page may have more keys after its last one. The merged page therefore ends at the
     // smallest last key of any full page.
     let full = pages.iter().filter(|page| page.len() >= limit);
@@ -99,7 +99,7 @@ pub(super) fn merge_pages(pages: &[Vec<Record>], limit: usize, nodes: usize) -> 
             MajorityRecord::Record(_) | MajorityRecord::Absent => {}
         }
     }
-    Page { records, next, undecided_keys: unclear }
+    MergedPage { records, next_page_after: next, undecided_keys: unclear }
 }
 
 #[cfg(test)]
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_with_one_token_decides() {
+    fn a_key_is_held_only_if_a_majority_reports_the_same_token() {
         let seen = [Some(held("k", 7, 9)), Some(held("k", 7, 3)), Some(held("k", 7, 5)), Some(free(6)), None];
         assert_eq!(majority_of_five(&seen), MajorityRecord::Record(held("k", 7, 3)));
         let split =
@@ -155,9 +155,9 @@ mod tests {
         let joined = merge_pages(&[one(), other(), other()], 2, 3);
         // The other two nodes have not reached `c` yet.
         let keys: Vec<_> = joined.records.iter().map(|record| &*record.key).collect();
-        assert_eq!((keys, joined.next.as_deref()), (vec!["a", "b"], Some("b")));
+        assert_eq!((keys, joined.next_page_after.as_deref()), (vec!["a", "b"], Some("b")));
         let last = merge_pages(&[vec![held("c", 1, 1)], vec![held("c", 1, 1)], vec![]], 2, 3);
-        assert_eq!((last.records.len(), last.next, last.undecided_keys.len()), (1, None, 0));
+        assert_eq!((last.records.len(), last.next_page_after, last.undecided_keys.len()), (1, None, 0));
         let doubtful = merge_pages(&[vec![held("c", 1, 1)], vec![]], 2, 3);
         assert_eq!((doubtful.records.len(), doubtful.undecided_keys), (0, vec!["c".into()]));
     }

@@ -24,52 +24,52 @@ pub(super) type StoreFuture<T> = BoxFuture<'static, Result<T, StoreError>>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RoundTimeouts {
     /// How long to wait while the missing responses can still change the outcome.
-    pub(super) majority: Duration,
+    pub(super) for_majority: Duration,
     /// How long to wait for the remaining nodes once the outcome is decided. It is extended if the decision itself was
     /// slow.
-    pub(super) stragglers: Duration,
+    pub(super) for_stragglers: Duration,
 }
 
 impl RoundTimeouts {
     pub(super) const fn fixed(timeout: Duration) -> Self {
-        Self { majority: timeout, stragglers: timeout }
+        Self { for_majority: timeout, for_stragglers: timeout }
     }
 }
 
 /// What happens to a request when its caller has stopped waiting.
-pub(super) enum OnAbandon<T> {
+pub(super) enum AbandonedRequestPolicy<T> {
     /// The request is dropped, because it only reads or because nothing depends on its completion.
     Cancel,
     /// The request continues in the background, and is dropped if it has not finished by `until`.
     Finish { until: Moment },
     /// Like `Finish`, but `lease` is then released on that node if `needs_release` returns true for the late response.
-    Release { until: Moment, lease: Lease, predicate: Predicate<T> },
+    FinishAndRelease { until: Moment, lease: Lease, needs_release: ResponsePredicate<T> },
 }
 
-type Predicate<T> = fn(&Result<T, StoreError>) -> bool;
+type ResponsePredicate<T> = fn(&Result<T, StoreError>) -> bool;
 
-struct InFlight<T> {
+struct PendingNodeRequest<T> {
     index: usize,
     node: DynStore,
     request: StoreFuture<T>,
 }
 
-pub(super) struct Round<T: Send + 'static> {
+pub(super) struct RequestRound<T: Send + 'static> {
     env: Env,
-    in_flight: Vec<InFlight<T>>,
-    on_abandon: OnAbandon<T>,
+    in_flight: Vec<PendingNodeRequest<T>>,
+    on_abandon: AbandonedRequestPolicy<T>,
 }
 
-impl<T: Send + 'static> Round<T> {
+impl<T: Send + 'static> RequestRound<T> {
     /// Creates a round that has no requests yet.
-    pub(super) fn new(env: &Env, on_abandon: OnAbandon<T>) -> Self {
+    pub(super) fn new(env: &Env, on_abandon: AbandonedRequestPolicy<T>) -> Self {
         Self { env: Arc::clone(env), in_flight: Vec::new(), on_abandon }
     }
 
     /// Adds a request. It is sent when [`send_and_collect_responses`](Self::send_and_collect_responses) is polled.
-    pub(super) fn add(&mut self, node: &DynStore, request: impl FnOnce(DynStore) -> StoreFuture<T>) {
+    pub(super) fn add_request(&mut self, node: &DynStore, request: impl FnOnce(DynStore) -> StoreFuture<T>) {
         let (index, request) = (self.in_flight.len(), request(Arc::clone(node)));
-        self.in_flight.push(InFlight { index, node: Arc::clone(node), request });
+        self.in_flight.push(PendingNodeRequest { index, node: Arc::clone(node), request });
     }
 
     /// Sends the requests, and returns their results in the order in which they were added. A request that times out
@@ -77,7 +77,7 @@ impl<T: Send + 'static> Round<T> {
     ///
     /// The round is decided once `counts` has returned true for `needed` responses, or once that has become impossible.
     /// From then on, the remaining nodes get only the shorter timeout for stragglers.
-    pub(super) async fn responses(
+    pub(super) async fn send_and_collect_responses(
         mut self,
         timeouts: RoundTimeouts,
         needed: usize,
@@ -85,7 +85,7 @@ impl<T: Send + 'static> Round<T> {
     ) -> Vec<Result<T, StoreError>> {
         let mut responses: Vec<_> = self.in_flight.iter().map(|_| None).collect();
         let (mut timer, started) = (None, self.env.now());
-        let (mut counted, mut is_decided, mut timeout) = (0, false, timeouts.majority);
+        let (mut counted, mut is_decided, mut timeout) = (0, false, timeouts.for_majority);
         poll_fn(|cx| {
             self.in_flight.retain_mut(|flight| match flight.request.as_mut().poll(cx) {
                 Poll::Ready(response) => {
@@ -101,7 +101,7 @@ impl<T: Send + 'static> Round<T> {
             if !is_decided && (counted >= needed || counted + self.in_flight.len() < needed) {
                 // The outcome is decided. The remaining nodes still get 1.5 times as long as the decision took, so that
                 // nodes with a similar latency are not cut off.
-                timeout = timeout.min(timeouts.stragglers.max(self.env.now().since(started) * 3 / 2));
+                timeout = timeout.min(timeouts.for_stragglers.max(self.env.now().since(started) * 3 / 2));
                 (is_decided, timer) = (true, None);
             }
             timer.get_or_insert_with(|| self.env.sleep_until(started + timeout)).as_mut().poll(cx)
@@ -112,12 +112,14 @@ impl<T: Send + 'static> Round<T> {
     }
 }
 
-impl<T: Send + 'static> Drop for Round<T> {
+impl<T: Send + 'static> Drop for RequestRound<T> {
     fn drop(&mut self) {
         let (until, lease) = match &self.on_abandon {
-            OnAbandon::Cancel => return,
-            OnAbandon::Finish { until } => (*until, None),
-            OnAbandon::Release { until, lease, predicate } => (*until, Some((lease, *predicate))),
+            AbandonedRequestPolicy::Cancel => return,
+            AbandonedRequestPolicy::Finish { until } => (*until, None),
+            AbandonedRequestPolicy::FinishAndRelease { until, lease, needs_release: predicate } => {
+                (*until, Some((lease, *predicate)))
+            }
         };
         // A forked child has no keeper thread that could finish the pending requests.
         if self.env.is_forked() {
@@ -127,14 +129,17 @@ impl<T: Send + 'static> Drop for Round<T> {
             let (env, lease) =
                 (Arc::clone(&self.env), lease.map(|(lease, predicate)| (lease.clone(), predicate)));
             self.env.spawn(Box::pin(async move {
-                let rest = pin!(finish(flight, lease));
+                let rest = pin!(finish_abandoned_request(flight, lease));
                 wait_for_either(env.sleep_until(until), rest).await;
             }));
         }
     }
 }
 
-async fn finish<T>(flight: InFlight<T>, undo: Option<(Lease, Predicate<T>)>) {
+async fn finish_abandoned_request<T>(
+    flight: PendingNodeRequest<T>,
+    undo: Option<(Lease, ResponsePredicate<T>)>,
+) {
     let response = if undo.is_some() {
         dispatch::with_unsent_requests_cancelled(flight.request).await
     } else {

@@ -10,16 +10,16 @@ use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Holder, Released, Renewed};
 
 /// The responses to one round, in the order of the nodes. A node that timed out has an error.
-pub(crate) type Votes<T> = [Result<T, StoreError>];
+pub(crate) type NodeResponses<T> = [Result<T, StoreError>];
 
 /// How many of `nodes` are a majority. Two majorities have a node in common.
-pub(crate) const fn majority(nodes: usize) -> usize {
+pub(crate) const fn majority_size(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
 /// The combined result of the nodes' responses to `acquire`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum AcquireVerdict {
     /// A majority of the nodes granted the lease, all with this same token.
     Granted {
         token: FencingToken,
@@ -28,7 +28,7 @@ pub(crate) enum Verdict {
     /// A majority granted the lease, but no majority has the same token. `token` is the largest of them, and must be
     /// written to a majority before the caller gets it. Otherwise a later majority that excludes the node with this
     /// token could issue a smaller one.
-    WriteBack {
+    NeedsTokenWriteBack {
         token: FencingToken,
     },
     Held {
@@ -37,11 +37,11 @@ pub(crate) enum Verdict {
     },
     Spent,
     /// Fewer than a majority responded.
-    Failed,
+    TooFewResponses,
 }
 
-pub(crate) fn tally_acquire(responses: &Votes<Acquired>) -> Verdict {
-    let majority = majority(responses.len());
+pub(crate) fn tally_acquire(responses: &NodeResponses<Acquired>) -> AcquireVerdict {
+    let majority = majority_size(responses.len());
     let (mut granted, mut taken, mut spent) = (Vec::new(), Vec::new(), 0);
     for response in responses.iter().flatten() {
         match response {
@@ -52,39 +52,42 @@ pub(crate) fn tally_acquire(responses: &Votes<Acquired>) -> Verdict {
         }
     }
     if granted.len() >= majority {
-        return grant_verdict(&granted, majority);
+        return verdict_for_majority_grant(&granted, majority);
     }
     if granted.len() + taken.len() + spent < majority {
-        return Verdict::Failed;
+        return AcquireVerdict::TooFewResponses;
     }
     if spent > 0 {
-        return Verdict::Spent;
+        return AcquireVerdict::Spent;
     }
     if taken.is_empty() {
-        return Verdict::Failed;
+        return AcquireVerdict::TooFewResponses;
     }
     let needed = majority - granted.len();
     let mut left: Vec<_> = taken.iter().map(|(remaining, _)| *remaining).collect();
     left.sort();
-    Verdict::Held { remaining: left[needed.min(left.len()) - 1], holder: most_frequent_holder(&taken) }
+    AcquireVerdict::Held { remaining: left[needed.min(left.len()) - 1], holder: most_frequent_holder(&taken) }
 }
 
-fn grant_verdict(granted: &[(FencingToken, Duration)], majority: usize) -> Verdict {
+fn verdict_for_majority_grant(granted: &[(FencingToken, Duration)], majority: usize) -> AcquireVerdict {
     let largest = granted.iter().map(|(token, _)| *token).max().unwrap_or(FencingToken::new(0));
     let carries =
         |token: FencingToken| granted.iter().filter(|(other, _)| *other == token).count() >= majority;
     // A token that a majority shares is used even if it is not the largest, because an earlier attempt may already have
     // returned it to this owner. A node that granted the lease late may have a larger one.
     let Some((token, _)) = granted.iter().find(|(token, _)| carries(*token)) else {
-        return Verdict::WriteBack { token: largest };
+        return AcquireVerdict::NeedsTokenWriteBack { token: largest };
     };
     let same = granted.iter().filter(|(other, _)| other == token).map(|(_, remaining)| *remaining);
-    Verdict::Granted { token: *token, remaining: majority_remaining(same, majority).unwrap_or_default() }
+    AcquireVerdict::Granted {
+        token: *token,
+        remaining: remaining_ttl_on_majority(same, majority).unwrap_or_default(),
+    }
 }
 
 /// Given the time that the lease has left on each node, returns how long a majority of the nodes still holds it. `None`
 /// if fewer than `majority` times are given.
-fn majority_remaining(remaining: impl Iterator<Item = Duration>, majority: usize) -> Option<Duration> {
+fn remaining_ttl_on_majority(remaining: impl Iterator<Item = Duration>, majority: usize) -> Option<Duration> {
     let mut remaining: Vec<_> = remaining.collect();
     remaining.sort_by(|one, other| other.cmp(one));
     remaining.get(majority - 1).copied()
@@ -98,9 +101,9 @@ fn most_frequent_holder(taken: &[(Duration, Option<Arc<Holder>>)]) -> Option<Arc
 }
 
 /// Tallies the responses to `renew`; `None` if there is a majority for neither a renewal nor a loss.
-pub(crate) fn tally_renew(responses: &Votes<Renewed>) -> Option<Renewed> {
-    let majority = majority(responses.len());
-    if let Some(remaining) = confirmed_remaining(responses, majority) {
+pub(crate) fn tally_renew(responses: &NodeResponses<Renewed>) -> Option<Renewed> {
+    let majority = majority_size(responses.len());
+    if let Some(remaining) = renewed_ttl_on_majority(responses, majority) {
         return Some(Renewed::Renewed { remaining });
     }
     let lost = responses.iter().filter(|response| matches!(response, Ok(Renewed::Lost))).count();
@@ -108,17 +111,20 @@ pub(crate) fn tally_renew(responses: &Votes<Renewed>) -> Option<Renewed> {
 }
 
 /// How long a majority of nodes keeps the lease; `None` if too few have renewed it.
-pub(crate) fn confirmed_remaining(responses: &Votes<Renewed>, majority: usize) -> Option<Duration> {
+pub(crate) fn renewed_ttl_on_majority(
+    responses: &NodeResponses<Renewed>,
+    majority: usize,
+) -> Option<Duration> {
     let remaining = responses.iter().flatten().filter_map(|response| match response {
         Renewed::Renewed { remaining } => Some(*remaining),
         Renewed::Lost => None,
     });
-    majority_remaining(remaining, majority)
+    remaining_ttl_on_majority(remaining, majority)
 }
 
 /// Tallies the responses to `release`; `None` if fewer than a majority responded.
-pub(crate) fn tally_release(responses: &Votes<Released>) -> Option<Released> {
-    let majority = majority(responses.len());
+pub(crate) fn tally_release(responses: &NodeResponses<Released>) -> Option<Released> {
+    let majority = majority_size(responses.len());
     let count = |wanted| responses.iter().flatten().filter(|response| **response == wanted).count();
     let (released, already, not_held) =
         (count(Released::Released), count(Released::AlreadyReleased), count(Released::NotHeld));
@@ -134,7 +140,7 @@ pub(crate) fn tally_release(responses: &Votes<Released>) -> Option<Released> {
 }
 
 /// Whether a node that gave this response to `acquire` may hold the lease.
-pub(crate) fn may_hold(response: &Result<Acquired, StoreError>) -> bool {
+pub(crate) fn node_may_hold_lease(response: &Result<Acquired, StoreError>) -> bool {
     match response {
         Ok(Acquired::Granted { .. }) => true,
         Ok(Acquired::Taken { .. } | Acquired::OtherMode { .. } | Acquired::Spent) => false,
@@ -172,12 +178,12 @@ mod tests {
 
     #[test]
     fn a_majority_counts_all_nodes_not_only_those_that_responded() {
-        assert_eq!([3, 5, 7].map(majority), [2, 3, 4]);
+        assert_eq!([3, 5, 7].map(majority_size), [2, 3, 4]);
         assert_eq!(
             tally_acquire(&[granted(7), granted(7), dead()]),
-            Verdict::Granted { token: FencingToken::new(7), remaining: SECOND }
+            AcquireVerdict::Granted { token: FencingToken::new(7), remaining: SECOND }
         );
-        assert_eq!(tally_acquire(&[granted(7), dead(), dead()]), Verdict::Failed);
+        assert_eq!(tally_acquire(&[granted(7), dead(), dead()]), AcquireVerdict::TooFewResponses);
         assert_eq!(tally_renew(&[renewal(1), dead(), dead()]), None);
         assert_eq!(tally_renew(&[Ok(Renewed::Lost), dead(), dead()]), None);
         assert_eq!(tally_release(&[Ok(Released::Released), dead(), dead()]), None);
@@ -185,31 +191,34 @@ mod tests {
 
     #[test]
     fn the_largest_token_is_written_back_unless_a_majority_has_the_same() {
-        let largest = Verdict::WriteBack { token: FencingToken::new(9) };
+        let largest = AcquireVerdict::NeedsTokenWriteBack { token: FencingToken::new(9) };
         assert_eq!(tally_acquire(&[granted(7), granted(9), granted(8), dead(), dead()]), largest);
         assert_eq!(tally_acquire(&[granted(9), granted(9), granted(8), granted(8), dead()]), largest);
         let settled = tally_acquire(&[granted(12), granted(7), granted(7), granted(9), granted(7)]);
-        assert_eq!(settled, Verdict::Granted { token: FencingToken::new(7), remaining: SECOND });
+        assert_eq!(settled, AcquireVerdict::Granted { token: FencingToken::new(7), remaining: SECOND });
     }
 
     #[test]
     fn a_split_vote_means_held_and_too_few_votes_mean_failure() {
         let split = tally_acquire(&[granted(1), granted(2), held(9, "a"), held(4, "b"), held(6, "b")]);
-        let Verdict::Held { remaining, holder } = split else { panic!("{split:?}") };
+        let AcquireVerdict::Held { remaining, holder } = split else { panic!("{split:?}") };
         assert_eq!((remaining, holder.unwrap().label.as_str()), (4 * SECOND, "b"));
         assert!(matches!(
             tally_acquire(&[held(9, "a"), held(8, "a"), held(7, "a"), dead(), dead()]),
-            Verdict::Held { remaining, .. } if remaining == 9 * SECOND
+            AcquireVerdict::Held { remaining, .. } if remaining == 9 * SECOND
         ));
-        assert_eq!(tally_acquire(&[held(9, "a"), held(8, "a"), dead(), dead(), dead()]), Verdict::Failed);
-        assert_eq!(tally_acquire(&[dead(), dead(), dead()]), Verdict::Failed);
+        assert_eq!(
+            tally_acquire(&[held(9, "a"), held(8, "a"), dead(), dead(), dead()]),
+            AcquireVerdict::TooFewResponses
+        );
+        assert_eq!(tally_acquire(&[dead(), dead(), dead()]), AcquireVerdict::TooFewResponses);
     }
 
     #[test]
     fn an_owner_spent_on_one_node_is_spent_unless_a_majority_grants_it() {
-        assert_eq!(tally_acquire(&[spent(), held(1, "a"), granted(1)]), Verdict::Spent);
-        assert!(matches!(tally_acquire(&[spent(), granted(1), granted(1)]), Verdict::Granted { .. }));
-        assert_eq!(tally_acquire(&[spent(), dead(), dead()]), Verdict::Failed);
+        assert_eq!(tally_acquire(&[spent(), held(1, "a"), granted(1)]), AcquireVerdict::Spent);
+        assert!(matches!(tally_acquire(&[spent(), granted(1), granted(1)]), AcquireVerdict::Granted { .. }));
+        assert_eq!(tally_acquire(&[spent(), dead(), dead()]), AcquireVerdict::TooFewResponses);
     }
 
     #[test]
@@ -221,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_not_a_loss() {
+    fn a_node_error_does_not_count_as_a_vote_that_the_lease_is_lost() {
         let (lost, one) = (|| Ok(Renewed::Lost), || renewal(1));
         assert_eq!(tally_renew(&[lost(), lost(), one(), one(), dead()]), None);
         assert_eq!(tally_renew(&[lost(), lost(), lost(), one(), dead()]), Some(Renewed::Lost));

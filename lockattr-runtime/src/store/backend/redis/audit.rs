@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::connection::Connection;
+use super::connection::StoreConnection;
 use super::connection::topology::endpoint::Topology;
 use super::connection::topology::sentinel::Sentinels;
 use super::connection::transport::info::ServerInfo;
@@ -28,11 +28,11 @@ struct AuditContext {
 }
 
 /// Audits the server, or all primaries of a cluster. The result has the lowest level of any of them.
-pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> {
+pub(super) async fn audit(connection: &StoreConnection) -> Result<Audit, StoreError> {
     let mut all = Audit::new(Level::P2, Vec::new());
-    for (node, replicas) in connection.primaries().await? {
-        let server = request::info(&node).await?;
-        node.eviction.update_policy(&server);
+    for (node, replicas) in connection.primaries_with_replica_counts().await? {
+        let server = request::fetch_server_info(&node).await?;
+        node.eviction.record_server_policy(&server);
         let known = match connection.endpoint.sentinels() {
             Some(sentinels) => sentinel_replica_count(&node, Arc::clone(sentinels)).await?,
             None => Ok(replicas),
@@ -53,7 +53,7 @@ pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> 
                 is_memorydb,
                 uses_whole_cluster: is_node,
                 known_replicas: known,
-                required_replicas: node.replicas(),
+                required_replicas: node.required_replica_acks(),
             },
         );
         all.level = all.level.min(audit.level);
@@ -63,7 +63,7 @@ pub(super) async fn audit(connection: &Connection) -> Result<Audit, StoreError> 
             }
         }
     }
-    if connection.endpoint.is_unverified() {
+    if connection.endpoint.skips_tls_verification() {
         all.findings.push(tls::unverified_finding(Level::P2));
     }
     Ok(all)
@@ -75,7 +75,10 @@ async fn sentinel_replica_count(
     sentinels: Arc<Sentinels>,
 ) -> Result<Result<u32, String>, StoreError> {
     // The query needs timers for its timeouts. It runs on the keeper, because the caller's executor may have none.
-    let known = node.keeper().map_err(StoreError::refused)?.spawn(async move { sentinels.replicas().await });
+    let known = node
+        .keeper()
+        .map_err(StoreError::refused)?
+        .spawn(async move { sentinels.query_replica_count().await });
     known.await.map_err(StoreError::refused)
 }
 
@@ -88,7 +91,7 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
              and grant the user `+info`";
         return Audit::new(Level::None, vec![Finding::new(Level::None, text)]);
     }
-    for (field, question) in invalid_info_fields(server, is_memorydb) {
+    for (field, question) in missing_or_invalid_info_fields(server, is_memorydb) {
         let text = format!(
             "`INFO` has no valid `{field}`, so it is unknown whether {question}; check the server's settings"
         );
@@ -125,7 +128,7 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
     if server.is_cluster() && !context.uses_whole_cluster {
         let text = "the server is a Redis Cluster node and rejects other nodes' keys; use `redis+cluster:`";
         add_finding(if is_memorydb { Level::P2 } else { Level::None }, text.to_owned());
-    } else if !is_memorydb && let Some((level, text)) = replication_finding(server, context) {
+    } else if !is_memorydb && let Some((level, text)) = failover_risk_finding(server, context) {
         add_finding(level, text);
     }
     if context.uses_whole_cluster && context.required_replicas > 0 && !is_memorydb {
@@ -144,8 +147,11 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
 
 /// The `INFO` fields that are missing or have an unexpected value. Each is paired with a phrase that completes the
 /// message "it is unknown whether ...".
-fn invalid_info_fields(server: &ServerInfo, is_memorydb: bool) -> Vec<(&'static str, &'static str)> {
-    const RESTART_QUESTION: &str = "held locks survive a restart";
+fn missing_or_invalid_info_fields(
+    server: &ServerInfo,
+    is_memorydb: bool,
+) -> Vec<(&'static str, &'static str)> {
+    const RESTART_DURABILITY_PHRASE: &str = "held locks survive a restart";
     let mut open = Vec::new();
     let mut check = |field, is_valid: fn(&str) -> bool, question| {
         if !is_valid(server.field(field)) {
@@ -154,9 +160,13 @@ fn invalid_info_fields(server: &ServerInfo, is_memorydb: bool) -> Vec<(&'static 
     };
     check("maxmemory_policy", |policy| !policy.is_empty(), "the server evicts held locks");
     if !is_memorydb {
-        check("aof_enabled", |flag| matches!(flag, "0" | "1"), RESTART_QUESTION);
+        check("aof_enabled", |flag| matches!(flag, "0" | "1"), RESTART_DURABILITY_PHRASE);
         if server.field("aof_enabled") == "1" {
-            check("aof_last_write_status", |status| matches!(status, "ok" | "err"), RESTART_QUESTION);
+            check(
+                "aof_last_write_status",
+                |status| matches!(status, "ok" | "err"),
+                RESTART_DURABILITY_PHRASE,
+            );
         }
         check("connected_slaves", |count| count.parse::<u32>().is_ok(), "a failover may lose locks");
     }
@@ -167,7 +177,7 @@ fn invalid_info_fields(server: &ServerInfo, is_memorydb: bool) -> Vec<(&'static 
 ///
 /// `WAIT` returns how many replicas have a write, but not which ones. The replica that a failover promotes is therefore
 /// only certain to have a grant if all replicas must acknowledge it.
-fn replication_finding(
+fn failover_risk_finding(
     server: &ServerInfo,
     AuditContext { known_replicas: known, required_replicas, uses_whole_cluster: is_node, .. }: AuditContext,
 ) -> Option<(Level, String)> {
@@ -211,7 +221,7 @@ mod tests {
     #[test]
     fn a_single_durable_server_gets_the_highest_level() {
         let server = ServerInfo::durable(&[]);
-        assert_eq!(server.rejection_reason(), None);
+        assert_eq!(server.unusable_role_reason(), None);
         assert_eq!(audit_server(&server, AuditContext::default()).level, Level::P2);
     }
 

@@ -16,7 +16,7 @@ use crate::time::Moment;
 
 pub(super) const DEFAULT_PREFIX: &str = "lockattr:";
 
-pub(super) fn put_keys<'a>(
+pub(super) fn append_key_count_and_keys<'a>(
     command: &mut Cmd,
     keys: impl IntoIterator<Item = &'a str, IntoIter: ExactSizeIterator>,
 ) {
@@ -27,30 +27,33 @@ pub(super) fn put_keys<'a>(
     });
 }
 
-pub(super) fn put_owner(command: &mut Cmd, owner: Owner) {
+pub(super) fn append_owner(command: &mut Cmd, owner: Owner) {
     let mut text = [0; 32];
     command.arg(&*owner.as_uuid().simple().encode_lower(&mut text));
 }
 
 /// Appends the arguments for acquiring one lease.
-pub(super) fn put_lease(command: &mut Cmd, lease: &Lease) {
-    put_owner(command, lease.owner);
-    command.arg(micros(lease.ttl));
-    put_holder(command, &lease.holder);
-    put_lease_args(command, lease_args(lease));
+pub(super) fn append_lease(command: &mut Cmd, lease: &Lease) {
+    append_owner(command, lease.owner);
+    command.arg(saturating_micros(lease.ttl));
+    append_holder(command, &lease.holder);
+    append_lease_options(command, lease_option_args(lease));
 }
 
 /// A lease's options as script arguments, in this order: lock delay, number of tokens to reserve, token floor,
 /// `once_per` window length and window offset. Durations are in microseconds.
-pub(super) type LeaseArgs = [u64; 5];
+pub(super) type LeaseOptionArgs = [u64; 5];
 
-pub(super) fn lease_args(lease: &Lease) -> LeaseArgs {
-    let window = lease.once_per.map_or(0, |window| micros(window).max(1));
+pub(super) fn lease_option_args(lease: &Lease) -> LeaseOptionArgs {
+    let window = lease.once_per.map_or(0, |window| saturating_micros(window).max(1));
     let (tokens, floor) = (lease.tokens.max(1).into(), lease.token_floor.unwrap_or_default());
-    [micros_ceil(lease.lock_delay), tokens, floor, window, micros(lease.window_offset)]
+    [micros_ceil(lease.lock_delay), tokens, floor, window, saturating_micros(lease.window_offset)]
 }
 
-pub(super) fn put_lease_args(command: &mut Cmd, [delay, tokens, floor, window, offset]: LeaseArgs) {
+pub(super) fn append_lease_options(
+    command: &mut Cmd,
+    [delay, tokens, floor, window, offset]: LeaseOptionArgs,
+) {
     if (delay, tokens, floor, window) == (0, 1, 0, 0) {
         command.arg("");
     } else if offset == 0 {
@@ -60,7 +63,7 @@ pub(super) fn put_lease_args(command: &mut Cmd, [delay, tokens, floor, window, o
     }
 }
 
-pub(super) fn micros(span: Duration) -> u64 {
+pub(super) fn saturating_micros(span: Duration) -> u64 {
     u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }
 
@@ -72,7 +75,7 @@ pub(super) fn micros_ceil(span: Duration) -> u64 {
 
 /// Appends the holder as one argument: host, process ID and label, one per line. Only the label, which comes last, may
 /// contain line breaks.
-pub(super) fn put_holder(command: &mut Cmd, holder: &Holder) {
+pub(super) fn append_holder(command: &mut Cmd, holder: &Holder) {
     let Holder { host, pid, label } = holder;
     if host.contains('\n') {
         command.write_arg_fmt(format_args!("{}\n{pid}\n{label}", host.replace('\n', " ")));
@@ -91,16 +94,19 @@ pub(super) fn parse_holder(text: &str) -> Arc<Holder> {
 pub(super) fn decode_acquired(response: &Value, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
     if let (Value::Int(token @ 1..), [lease]) = (response, leases) {
         let tokens = vec![FencingToken::new(to_u64(*token)?)];
-        return Ok(AcquiredMany::Granted { tokens, remaining: Duration::from_micros(micros(lease.ttl)) });
+        return Ok(AcquiredMany::Granted {
+            tokens,
+            remaining: Duration::from_micros(saturating_micros(lease.ttl)),
+        });
     }
     let items = as_array(response)?;
     let index = |items: &[Value]| {
         to_usize(u64_at(items, 1)?)?
             .checked_sub(1)
             .filter(|index| *index < leases.len())
-            .ok_or_else(unexpected_response)
+            .ok_or_else(unexpected_response_error)
     };
-    match status_code(items)? {
+    match leading_status_code(items)? {
         1 => {
             let end = leases.len() + 2;
             let tokens: Result<_, StoreError> =
@@ -124,12 +130,12 @@ pub(super) fn decode_acquired(response: &Value, leases: &[Lease]) -> Result<Acqu
             })
         }
         -1 => Ok(AcquiredMany::Spent { index: index(items)? }),
-        -2 => Err(foreign_value_error()),
+        -2 => Err(non_lock_data_error()),
         -3 => Err(StoreError::refused(
             "the next fencing token would exceed 2^53, the largest that Redis scripts can represent exactly",
         )
         .not_retryable()),
-        _ => Err(unexpected_response()),
+        _ => Err(unexpected_response_error()),
     }
 }
 
@@ -140,21 +146,21 @@ fn holder_at(items: &[Value], at: usize) -> Result<Option<Arc<Holder>>, StoreErr
 }
 
 /// Whether this response of the join script says that the caller, who did not get the key, is now in the key's queue.
-pub(super) fn is_queued(response: &Value) -> bool {
+pub(super) fn was_owner_queued(response: &Value) -> bool {
     matches!(response, Value::Array(items) if items.get(4) == Some(&Value::Int(1)))
 }
 
 /// Appends the channel and watch ID on which the waiter receives its queue grant, and the TTL of its queue entry.
-pub(super) fn put_queue_args(command: &mut Cmd, channel: &str, waiting: Waiting) {
+pub(super) fn append_join_queue_args(command: &mut Cmd, channel: &str, waiting: Waiting) {
     let Waiting { watch, asked, stays, .. } = waiting;
     command.arg(channel);
     command.write_arg_fmt(format_args!("{watch} {}", asked.as_nanos()));
-    command.arg(micros(stays));
+    command.arg(saturating_micros(stays));
 }
 
 /// Decodes a pub/sub message from this process's queue grant channel. Returns the ID of the watch that the message is
 /// addressed to, and the wakeup to deliver.
-pub(crate) fn decode_message(message: &str) -> Option<(u64, Wake)> {
+pub(crate) fn decode_wakeup_message(message: &str) -> Option<(u64, Wake)> {
     let (kind, rest) = message.split_once(' ')?;
     let (watch, rest) = rest.split_once(' ')?;
     let wake = match kind {
@@ -178,13 +184,14 @@ pub(super) fn decode_renewed(response: &Value) -> Result<Renewed, StoreError> {
     match response {
         Value::Int(-1) => Ok(Renewed::Lost),
         Value::Int(left) => Ok(Renewed::Renewed { remaining: Duration::from_micros(to_u64(*left)?) }),
-        _ => Err(unexpected_response()),
+        _ => Err(unexpected_response_error()),
     }
 }
 
 pub(super) fn decode_released_many(response: &Value, leases: usize) -> Result<Vec<Released>, StoreError> {
-    let codes =
-        Some(as_array(response)?).filter(|codes| codes.len() == leases).ok_or_else(unexpected_response)?;
+    let codes = Some(as_array(response)?)
+        .filter(|codes| codes.len() == leases)
+        .ok_or_else(unexpected_response_error)?;
     codes.iter().map(decode_released).collect()
 }
 
@@ -193,21 +200,21 @@ pub(super) fn decode_released(code: &Value) -> Result<Released, StoreError> {
         Value::Int(1) => Ok(Released::Released),
         Value::Int(2) => Ok(Released::AlreadyReleased),
         Value::Int(0) => Ok(Released::NotHeld),
-        _ => Err(unexpected_response()),
+        _ => Err(unexpected_response_error()),
     }
 }
 
 pub(super) fn decode_count(response: &Value) -> Result<usize, StoreError> {
     match response {
         Value::Int(count) => to_usize(to_u64(*count)?),
-        _ => Err(unexpected_response()),
+        _ => Err(unexpected_response_error()),
     }
 }
 
 /// The cursor and the keys of a `SCAN`. Skips keys that are not UTF-8, which cannot belong to this store.
-pub(super) fn decode_scan(response: &Value) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
+pub(super) fn decode_scan_cursor_and_keys(response: &Value) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
     let [Value::BulkString(cursor), Value::Array(keys)] = as_array(response)? else {
-        return Err(unexpected_response());
+        return Err(unexpected_response_error());
     };
     let keys = keys
         .iter()
@@ -219,15 +226,15 @@ pub(super) fn decode_scan(response: &Value) -> Result<(Vec<u8>, Vec<Arc<str>>), 
     Ok((cursor.clone(), keys))
 }
 
-pub(super) fn foreign_value_error() -> StoreError {
-    StoreError::refused(super::error::FOREIGN_VALUE_MESSAGE).not_retryable()
+pub(super) fn non_lock_data_error() -> StoreError {
+    StoreError::refused(super::error::NON_LOCK_DATA_MESSAGE).not_retryable()
 }
 
 /// Converts the result of a multi-key acquisition that had only one lease into the single-key result type.
-pub(super) fn into_single(response: AcquiredMany, queued: bool) -> Result<Acquired, StoreError> {
+pub(super) fn into_single_key_result(response: AcquiredMany, queued: bool) -> Result<Acquired, StoreError> {
     Ok(match response {
         AcquiredMany::Granted { tokens, remaining } => {
-            let token = tokens.first().copied().ok_or_else(unexpected_response)?;
+            let token = tokens.first().copied().ok_or_else(unexpected_response_error)?;
             Acquired::Granted { token, remaining }
         }
         AcquiredMany::Taken { remaining, holder, .. } => Acquired::Taken { remaining, holder, queued },
@@ -237,37 +244,37 @@ pub(super) fn into_single(response: AcquiredMany, queued: bool) -> Result<Acquir
 }
 
 /// The error for a malformed response, which leaves the request's outcome unknown.
-pub(super) fn unexpected_response() -> StoreError {
+pub(super) fn unexpected_response_error() -> StoreError {
     StoreError::unknown("unexpected response to a Redis script; check whether a proxy modifies it")
 }
 
 pub(super) fn as_array(value: &Value) -> Result<&[Value], StoreError> {
     match value {
         Value::Array(items) => Ok(items),
-        _ => Err(unexpected_response()),
+        _ => Err(unexpected_response_error()),
     }
 }
 
-fn status_code(items: &[Value]) -> Result<i64, StoreError> {
+fn leading_status_code(items: &[Value]) -> Result<i64, StoreError> {
     match items.first() {
         Some(Value::Int(number)) => Ok(*number),
-        _ => Err(unexpected_response()),
+        _ => Err(unexpected_response_error()),
     }
 }
 
 fn u64_at(items: &[Value], at: usize) -> Result<u64, StoreError> {
     match items.get(at) {
         Some(Value::Int(number)) => to_u64(*number),
-        _ => Err(unexpected_response()),
+        _ => Err(unexpected_response_error()),
     }
 }
 
 fn to_u64(number: i64) -> Result<u64, StoreError> {
-    u64::try_from(number).map_err(|_| unexpected_response())
+    u64::try_from(number).map_err(|_| unexpected_response_error())
 }
 
 fn to_usize(number: u64) -> Result<usize, StoreError> {
-    usize::try_from(number).map_err(|_| unexpected_response())
+    usize::try_from(number).map_err(|_| unexpected_response_error())
 }
 
 fn duration_at(items: &[Value], at: usize) -> Result<Duration, StoreError> {
@@ -277,7 +284,7 @@ fn duration_at(items: &[Value], at: usize) -> Result<Duration, StoreError> {
 fn string_at(items: &[Value], at: usize) -> Result<String, StoreError> {
     match items.get(at) {
         Some(Value::BulkString(bytes)) => Ok(String::from_utf8_lossy(bytes).into_owned()),
-        _ => Err(unexpected_response()),
+        _ => Err(unexpected_response_error()),
     }
 }
 

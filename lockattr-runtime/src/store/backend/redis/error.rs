@@ -14,48 +14,49 @@ use crate::error::{Capability, StoreError};
 use crate::store::support::tls;
 
 /// The minimal ACL permissions of the store's user, in the syntax of `ACL SETUSER`.
-pub(super) const ACL_PERMISSIONS: &str = "~lockattr:* resetchannels &lockattr:* +ping +hello +select +info +eval +evalsha +time \
+pub(super) const REQUIRED_ACL_PERMISSIONS: &str = "~lockattr:* resetchannels &lockattr:* +ping +hello +select +info +eval +evalsha +time \
      +hmget +hgetall +hset +hdel +persist +pexpire +scan +publish +subscribe +pubsub|numsub";
 
 /// The error codes that mean that the server did not execute the request.
-const NO_EFFECT_CODES: [&str; 20] = [
+const NOT_EXECUTED_ERROR_CODES: [&str; 20] = [
     "ASK", "BUSY", "CLUSTERDOWN", "CROSSSLOT", "DENIED", "LOADING", "MASTERDOWN", "MISCONF", "MOVED",
     "NOAUTH", "NOPERM", "NOREPLICAS", "NOSCRIPT", "OOM", "READONLY", "TRYAGAIN", "UNBLOCKED", "UNKILLABLE",
     "WRONGPASS", "WRONGTYPE",
 ];
 
-pub(super) fn is_no_script(error: &RedisError) -> bool {
+pub(super) fn is_script_not_cached(error: &RedisError) -> bool {
     error.kind() == redis::ErrorKind::Server(ServerErrorKind::NoScript)
 }
 
 /// Whether the server lacks a command, or does not allow it in scripts.
-pub(super) fn is_unsupported(error: &RedisError) -> bool {
-    let detail = detail(error).to_ascii_lowercase();
+pub(super) fn is_unsupported_command(error: &RedisError) -> bool {
+    let detail = detail_without_arguments(error).to_ascii_lowercase();
     ["unknown command", "unsupported command", "command called from", "not allowed from script"]
         .iter()
         .any(|words| detail.contains(words))
 }
 
 /// Whether the user lacks permission for one of the keys.
-pub(super) fn is_key_denied(error: &RedisError) -> bool {
-    code(error).as_deref() == Some("NOPERM") && error.detail().is_some_and(|text| text.contains("key"))
+pub(super) fn is_key_access_denied(error: &RedisError) -> bool {
+    server_error_code(error).as_deref() == Some("NOPERM")
+        && error.detail().is_some_and(|text| text.contains("key"))
 }
 
 /// Whether the store has to reconnect after this error, because the connection broke or the server is now a replica.
 pub(super) fn needs_reconnect(error: &RedisError) -> bool {
-    error.is_io_error() || matches!(code(error).as_deref(), Some("READONLY" | "MASTERDOWN"))
+    error.is_io_error() || matches!(server_error_code(error).as_deref(), Some("READONLY" | "MASTERDOWN"))
 }
 
 /// Whether the server rejected a write because it cannot save to disk or has too few replicas. Such a server may have
 /// been replaced in a failover without knowing it.
 pub(super) fn rejects_writes(error: &RedisError) -> bool {
-    matches!(code(error).as_deref(), Some("MISCONF" | "NOREPLICAS"))
+    matches!(server_error_code(error).as_deref(), Some("MISCONF" | "NOREPLICAS"))
 }
 
 /// Converts the driver's error for a request that was sent into a `StoreError`, which says whether the request may have
 /// had an effect. `script` is used to name the command that failed.
-pub(super) fn request_error(error: &RedisError, script: Option<&Script>) -> StoreError {
-    let Some(code) = code(error) else {
+pub(super) fn to_store_error(error: &RedisError, script: Option<&Script>) -> StoreError {
+    let Some(code) = server_error_code(error) else {
         let why = if error.is_io_error() {
             "the connection to the Redis server was lost before it responded".to_owned()
         } else {
@@ -63,15 +64,15 @@ pub(super) fn request_error(error: &RedisError, script: Option<&Script>) -> Stor
         };
         return StoreError::unknown(why);
     };
-    let detail = detail(error);
-    let command = script.and_then(|script| script.command_at_line(failed_line_number(&detail)?));
-    if is_denied(&code, &detail) {
+    let detail = detail_without_arguments(error);
+    let command = script.and_then(|script| script.command_at_line(failed_script_line_number(&detail)?));
+    if is_permission_denied(&code, &detail) {
         let what = match command {
             Some(command) => format!("the command `{}` is denied", command.to_lowercase()),
             None => strip_script_location(&detail).to_owned(),
         };
         let text = format!(
-            "the Redis user lacks a permission: {what}; grant `{ACL_PERMISSIONS}` (on Redis 6.0, omit `resetchannels \
+            "the Redis user lacks a permission: {what}; grant `{REQUIRED_ACL_PERMISSIONS}` (on Redis 6.0, omit `resetchannels \
              &lockattr:*`)"
         );
         // `PERSIST` or `PEXPIRE` is the last command of a grant. If it was denied, the script's earlier writes have
@@ -96,7 +97,7 @@ pub(super) fn request_error(error: &RedisError, script: Option<&Script>) -> Stor
         }
         "MISCONF" => "the Redis server rejects writes because it cannot save to disk".to_owned(),
         "BUSY" => "the Redis server is busy with a long-running script".to_owned(),
-        "WRONGTYPE" => FOREIGN_VALUE_MESSAGE.to_owned(),
+        "WRONGTYPE" => NON_LOCK_DATA_MESSAGE.to_owned(),
         "MOVED" | "ASK" => {
             "the key belongs to another node of the Redis Cluster; use `redis+cluster:`".to_owned()
         }
@@ -109,8 +110,8 @@ pub(super) fn request_error(error: &RedisError, script: Option<&Script>) -> Stor
     };
     let is_permanent =
         matches!(&*code, "CROSSSLOT" | "DENIED" | "NOAUTH" | "NOPROTO" | "WRONGPASS" | "WRONGTYPE")
-            || is_unsupported(error);
-    if !NO_EFFECT_CODES.contains(&code.as_str()) {
+            || is_unsupported_command(error);
+    if !NOT_EXECUTED_ERROR_CODES.contains(&code.as_str()) {
         return StoreError::unknown(text).not_retryable_if(is_permanent);
     }
     StoreError::refused(text).not_retryable_if(is_permanent).with_failed_capability(match code.as_str() {
@@ -120,24 +121,26 @@ pub(super) fn request_error(error: &RedisError, script: Option<&Script>) -> Stor
     })
 }
 
-pub(super) const FOREIGN_VALUE_MESSAGE: &str = "the Redis key contains data that lockattr did not write; use a prefix that \
+pub(super) const NON_LOCK_DATA_MESSAGE: &str = "the Redis key contains data that lockattr did not write; use a prefix that \
     nothing else writes to, such as the default `lockattr:`. To replace an existing lock, follow \
     `lockattr::guide::recipes::migration`";
 
 const AUTH_FAILED_MESSAGE: &str = "authentication failed; check the Redis username and password";
 
 /// Whether connecting will keep failing until the client or the server is reconfigured.
-pub(super) fn is_permanent(error: &RedisError) -> bool {
+pub(super) fn is_permanent_connect_error(error: &RedisError) -> bool {
     use redis::ErrorKind::{AuthenticationFailed, InvalidClientConfig, RESP3NotSupported};
 
     // rustls reports a failed handshake as `InvalidData`.
     matches!(io_kind(error), Some(ErrorKind::InvalidData | ErrorKind::PermissionDenied))
         || matches!(error.kind(), AuthenticationFailed | InvalidClientConfig | RESP3NotSupported)
-        || ["DB index", "SELECT is not allowed"].iter().any(|words| detail(error).contains(words))
-        || !request_error(error, None).is_retryable()
+        || ["DB index", "SELECT is not allowed"]
+            .iter()
+            .any(|words| detail_without_arguments(error).contains(words))
+        || !to_store_error(error, None).is_retryable()
 }
 
-pub(super) fn is_closed(error: &RedisError) -> bool {
+pub(super) fn is_connection_closed(error: &RedisError) -> bool {
     matches!(
         io_kind(error),
         Some(ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)
@@ -160,7 +163,7 @@ pub(super) fn connect_error_message(error: &RedisError) -> String {
             ErrorKind::ConnectionRefused => "connection refused; check the address and that the server is running".to_owned(),
             ErrorKind::NotFound => "there is no such socket".to_owned(),
             ErrorKind::PermissionDenied => "permission denied for the socket".to_owned(),
-            _ if is_closed(error) => {
+            _ if is_connection_closed(error) => {
                 "the server closed the connection during the handshake; use `rediss:` if it requires TLS, and bypass any \
                  proxy that lacks RESP3 (`HELLO 3`), such as twemproxy".to_owned()
             }
@@ -174,7 +177,7 @@ ErrorKind::InvalidData => format!("the TLS handshake failed ({error}); check tha
     match error.kind() {
         redis::ErrorKind::AuthenticationFailed => AUTH_FAILED_MESSAGE.to_owned(),
         kind if kind == redis::ErrorKind::RESP3NotSupported
-            || is_unsupported(error) && detail(error).contains("HELLO") =>
+            || is_unsupported_command(error) && detail_without_arguments(error).contains("HELLO") =>
         {
             "the server or proxy does not support RESP3; connect directly to Redis 6 or later".to_owned()
         }
@@ -183,7 +186,7 @@ ErrorKind::InvalidData => format!("the TLS handshake failed ({error}); check tha
                 .to_owned()
         }
         redis::ErrorKind::Server(_) | redis::ErrorKind::Extension => {
-            let error = request_error(error, None);
+            let error = to_store_error(error, None);
             error.source().map_or_else(String::new, ToString::to_string)
         }
         _ => text,
@@ -198,7 +201,7 @@ fn io_kind(error: &RedisError) -> Option<ErrorKind> {
 }
 
 /// The code of a server error. If a script fails, Redis 6 returns `ERR`, with the real code in the message.
-fn code(error: &RedisError) -> Option<String> {
+fn server_error_code(error: &RedisError) -> Option<String> {
     let code = error.code()?;
     let inner = || {
         let (_, inner) = error.detail()?.rsplit_once("@user_script:")?;
@@ -210,19 +213,19 @@ fn code(error: &RedisError) -> Option<String> {
 }
 
 /// The server's message without the request's arguments, which it may echo.
-fn detail(error: &RedisError) -> String {
+fn detail_without_arguments(error: &RedisError) -> String {
     let text = error.detail().unwrap_or_default();
     text.split(", with args beginning with").next().unwrap_or_default().to_owned()
 }
 
-fn is_denied(code: &str, detail: &str) -> bool {
+fn is_permission_denied(code: &str, detail: &str) -> bool {
     code == "NOPERM"
         || detail.contains("can't run this command or subcommand")
         || detail.contains("no permissions to")
 }
 
 /// The number of the script's line that failed.
-fn failed_line_number(detail: &str) -> Option<usize> {
+fn failed_script_line_number(detail: &str) -> Option<usize> {
     let (_, after) = detail.rsplit_once("@user_script:")?;
     let digits = after.trim_start();
     digits[..digits.find(|c: char| !c.is_ascii_digit()).unwrap_or(digits.len())].parse().ok()
@@ -261,7 +264,7 @@ mod tests {
             "Error running script (call to f_64): @user_script:{line}: @user_script: {line}: -NOPERM this user has no permissions to run the 'hset' command or its subcommand "
         );
         for detail in [now, before] {
-            let error = request_error(&server_error("ERR", &detail), Some(&ACQUIRE));
+            let error = to_store_error(&server_error("ERR", &detail), Some(&ACQUIRE));
             assert!(!error.is_unknown() && message_of(&error).contains("`hset`"), "{}", message_of(&error));
         }
     }
@@ -270,7 +273,7 @@ mod tests {
     #[test]
     fn a_rejected_login_is_not_a_lasting_error() {
         for code in ["NOAUTH", "WRONGPASS"] {
-            let error = request_error(
+            let error = to_store_error(
                 &server_error(code, "invalid username-password pair or user is disabled."),
                 None,
             );
@@ -293,8 +296,8 @@ mod tests {
         let wrong_type =
             "Error running script (call to f_64): @user_script:23: WRONGTYPE Operation against a key";
         assert!(
-            message_of(&request_error(&server_error("ERR", wrong_type), None))
-                .contains(FOREIGN_VALUE_MESSAGE)
+            message_of(&to_store_error(&server_error("ERR", wrong_type), None))
+                .contains(NON_LOCK_DATA_MESSAGE)
         );
     }
 
@@ -307,7 +310,7 @@ mod tests {
         let detail = format!(
             "The user executing the script can't run this command or subcommand script: 64, on @user_script:{line}."
         );
-        assert!(request_error(&server_error("ERR", &detail), Some(&ACQUIRE)).is_unknown());
+        assert!(to_store_error(&server_error("ERR", &detail), Some(&ACQUIRE)).is_unknown());
     }
 
     #[test]
@@ -325,7 +328,7 @@ mod tests {
                 ),
             ),
         ] {
-            let error = request_error(&error, Some(&RELEASE));
+            let error = to_store_error(&error, Some(&RELEASE));
             assert!(
                 !error.is_unknown() && message_of(&error).contains("memory is full"),
                 "{}",
@@ -338,7 +341,7 @@ mod tests {
     fn errors_do_not_echo_request_arguments() {
         let error =
             server_error("ERR", "unknown command 'EVALSHA', with args beginning with: 'secret' 'owner' ");
-        let error = request_error(&error, None);
+        let error = to_store_error(&error, None);
         assert!(
             message_of(&error).contains("unknown command") && !message_of(&error).contains("secret"),
             "{}",
@@ -357,9 +360,9 @@ mod tests {
 
     #[test]
     fn unrecognised_errors_have_an_unknown_outcome() {
-        assert!(request_error(&server_error("ERR", "something else"), None).is_unknown());
+        assert!(to_store_error(&server_error("ERR", "something else"), None).is_unknown());
         assert!(
-            request_error(&RedisError::from(std::io::Error::from(ErrorKind::TimedOut)), None).is_unknown()
+            to_store_error(&RedisError::from(std::io::Error::from(ErrorKind::TimedOut)), None).is_unknown()
         );
     }
 }

@@ -33,7 +33,7 @@ use std::time::Duration;
 use redis::Client;
 
 use self::codec::DEFAULT_PREFIX;
-use self::connection::Connection;
+use self::connection::StoreConnection;
 pub use self::options::RedisOptions;
 use self::records::{locks, scan};
 use crate::error::{LockError, StoreError};
@@ -70,7 +70,7 @@ use crate::store::rules::ops::Reopen;
 /// A release hands the lock to the waiting processes in arrival order. The manual's
 /// [Redis page](https://docs.rs/lockattr/latest/lockattr/guide/stores/redis/index.html#implementation-notes) lists the exceptions.
 #[derive(Clone, Debug)]
-pub struct RedisStore(Arc<Connection>);
+pub struct RedisStore(Arc<StoreConnection>);
 
 impl RedisStore {
     /// Connects to `url` with the default [`RedisOptions`], and checks that the server is suitable.
@@ -107,7 +107,7 @@ impl Store for RedisStore {
     }
 
     fn location(&self) -> Option<String> {
-        Some(self.0.endpoint.location())
+        Some(self.0.endpoint.url_without_credentials())
     }
 
     fn default_prefix(&self) -> &'static str {
@@ -117,8 +117,8 @@ impl Store for RedisStore {
     fn supports(&self, feature: Feature) -> bool {
         match feature {
             Feature::AtomicMany => !self.0.is_sharded(),
-            Feature::Queue => locks::has_queue(&self.0),
-            Feature::Watch => !self.0.node.cannot_subscribe(),
+            Feature::Queue => locks::supports_granting_queue(&self.0),
+            Feature::Watch => !self.0.node.is_subscription_rejected(),
             _ => feature.is_supported_by_rules(),
         }
     }
@@ -140,7 +140,7 @@ impl Store for RedisStore {
         lease: &Lease,
         waiting: Waiting,
     ) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
-        locks::join(&self.0, lease, waiting)
+        locks::acquire_or_join_queue(&self.0, lease, waiting)
     }
 
     fn renew(&self, lease: &Lease) -> impl Future<Output = Result<Renewed, StoreError>> + Send {
@@ -159,7 +159,7 @@ impl Store for RedisStore {
         &self,
         leases: &[Lease],
     ) -> impl Future<Output = Result<AcquiredMany, StoreError>> + Send {
-        self.0.run_multi_key(move || locks::acquire_many(self, &self.0, leases))
+        self.0.retry_if_sharding_detected(move || locks::acquire_many(self, &self.0, leases))
     }
 
     fn release_many(
@@ -167,7 +167,7 @@ impl Store for RedisStore {
         leases: &[Lease],
         keep: Option<Duration>,
     ) -> impl Future<Output = Result<Vec<Released>, StoreError>> + Send {
-        self.0.run_multi_key(move || locks::release_many(self, &self.0, leases, keep))
+        self.0.retry_if_sharding_detected(move || locks::release_many(self, &self.0, leases, keep))
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
@@ -175,7 +175,7 @@ impl Store for RedisStore {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.0.run_multi_key(move || scan::list(&self.0, prefix, after, limit)).await
+        self.0.retry_if_sharding_detected(move || scan::list(&self.0, prefix, after, limit)).await
     }
 
     fn force_release(
@@ -191,11 +191,13 @@ impl Store for RedisStore {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.0.run_multi_key(move || scan::remove_old(&self.0, retention, limit)).await
+        self.0
+            .retry_if_sharding_detected(move || scan::remove_unused_records(&self.0, retention, limit))
+            .await
     }
 
     fn watch(&self) -> Option<Watch> {
-        watch::watch(&self.0)
+        watch::subscribe_to_wakeups(&self.0)
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::connection::Connection;
+use super::connection::StoreConnection;
 use super::connection::topology::endpoint::Endpoint;
 use super::connection::topology::sentinel::Sentinels;
-use super::connection::transport::config::{Config, HOUR, RETENTION};
+use super::connection::transport::config::{Config, HOUR, MAX_RECORD_RETENTION};
 use super::{RedisStore, url};
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
@@ -49,7 +49,7 @@ impl RedisOptions {
     ///
     /// It must exceed every [`lock_delay`](crate::Locker::lock_delay). Use the same value in all processes.
     pub fn retention(mut self, retention: Duration) -> Self {
-        self.config.retention = retention.clamp(HOUR, RETENTION);
+        self.config.retention = retention.clamp(HOUR, MAX_RECORD_RETENTION);
         self
     }
 
@@ -99,7 +99,7 @@ impl RedisOptions {
     /// and RESP3.
     #[must_use]
     pub fn open(self, client: &redis::Client) -> RedisStore {
-        RedisStore(Connection::new(Endpoint::new(client), self.config))
+        RedisStore(StoreConnection::new(Endpoint::new(client), self.config))
     }
 
     /// Creates a store on the primary that `sentinels` monitor under the name `primary`. It connects on first use.
@@ -128,7 +128,7 @@ impl RedisOptions {
         sentinels: impl IntoIterator<Item = redis::Client>,
     ) -> RedisStore {
         let sentinels = Sentinels::new(primary.to_owned(), sentinels.into_iter().collect());
-        RedisStore(Connection::new(Endpoint::sentinel(client, sentinels), self.config))
+        RedisStore(StoreConnection::new(Endpoint::sentinel(client, sentinels), self.config))
     }
 
     /// Creates a store on the Redis Cluster that `node` belongs to. It connects on first use.
@@ -148,7 +148,7 @@ impl RedisOptions {
     /// ```
     #[must_use]
     pub fn open_cluster(self, node: &redis::Client, others: &[redis::Client]) -> RedisStore {
-        RedisStore(Connection::new(Endpoint::cluster(node, others), self.config))
+        RedisStore(StoreConnection::new(Endpoint::cluster(node, others), self.config))
     }
 
     /// Connects to `url` and checks that the server is suitable.
@@ -158,7 +158,7 @@ impl RedisOptions {
     /// See [`RedisStore::connect`], which also lists the URL formats.
     pub async fn connect(self, url: &str) -> Result<RedisStore, LockError> {
         let store = self.open_redis_url(url)?;
-        match store.0.check().await {
+        match store.0.connect_and_check_required_commands().await {
             Ok(()) => Ok(store),
             Err(source) => {
                 Err(LockError::store_error(&store.0.endpoint.to_string(), Step::Connect, "redis", source))
@@ -167,7 +167,7 @@ impl RedisOptions {
     }
 
     /// Opens the store that `url` names, without connecting. `None` if the URL belongs to another store.
-    pub(crate) fn open_url(url: &str) -> Result<Option<RedisStore>, LockError> {
+    pub(crate) fn open_if_redis_url(url: &str) -> Result<Option<RedisStore>, LockError> {
         let (scheme, _) = url.split_once(':').unwrap_or_default();
         if url::is_redis_scheme(&scheme.to_ascii_lowercase()) {
             Self::new().open_redis_url(url).map(Some)
@@ -178,7 +178,7 @@ impl RedisOptions {
 
     fn open_redis_url(mut self, url: &str) -> Result<RedisStore, LockError> {
         let endpoint = url::parse(url, &mut self.config).map_err(|reason| LockError::Setup { reason })?;
-        Ok(RedisStore(Connection::new(endpoint, self.config)))
+        Ok(RedisStore(StoreConnection::new(endpoint, self.config)))
     }
 }
 

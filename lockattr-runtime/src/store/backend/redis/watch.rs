@@ -4,15 +4,15 @@
 
 use std::sync::Arc;
 
-use super::connection::Connection;
-use super::connection::transport::node::GrantReleaser;
+use super::connection::StoreConnection;
+use super::connection::transport::node::UnclaimedGrantReleaser;
 use super::records::locks;
 use crate::lease::Turn;
 use crate::store::contract::Watch;
 
 /// The stream of queue grants, and of wakeups for keys that other processes released. If the server rejects the
 /// subscription, the stream yields one `Wake::Missed` and nothing more.
-pub(super) fn watch(connection: &Arc<Connection>) -> Option<Watch> {
+pub(super) fn subscribe_to_wakeups(connection: &Arc<StoreConnection>) -> Option<Watch> {
     let node = &connection.node;
     if node.is_forked() {
         return None;
@@ -24,11 +24,11 @@ pub(super) fn watch(connection: &Arc<Connection>) -> Option<Watch> {
     let watch = node
         .wakeups
         .watch_with_grants(move |queue_grant| Arc::clone(&releaser).release_unclaimed(queue_grant));
-    node.subscribe(keeper, Arc::<Connection>::downgrade(connection));
+    node.enable_subscriptions(keeper, Arc::<StoreConnection>::downgrade(connection));
     Some(watch)
 }
 
-impl GrantReleaser for Connection {
+impl UnclaimedGrantReleaser for StoreConnection {
     fn release_unclaimed(self: Arc<Self>, queue_grant: Turn) {
         let Ok(keeper) = self.node.keeper().cloned() else { return };
         keeper.spawn(async move {

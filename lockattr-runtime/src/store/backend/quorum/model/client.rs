@@ -1,7 +1,7 @@
 //! The model's client. It acts on verdicts as `grant.rs` does.
 
 use super::nodes::{AttemptId, NODES, Node, Request, Response, Variant};
-use crate::store::backend::quorum::votes::{Verdict, may_hold};
+use crate::store::backend::quorum::votes::{AcquireVerdict, node_may_hold_lease};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Phase {
@@ -69,7 +69,7 @@ impl Client {
             Phase::Acquiring => {
                 let verdict =
                     variant.verdict((0..NODES).map(|node| Response::to_acquired(response(node))).collect());
-                matches!(verdict, Verdict::Granted { .. } | Verdict::WriteBack { .. })
+                matches!(verdict, AcquireVerdict::Granted { .. } | AcquireVerdict::NeedsTokenWriteBack { .. })
             }
             _ => variant.is_confirmed(
                 &(0..NODES).map(|node| Response::to_renewed(response(node))).collect::<Vec<_>>(),
@@ -128,9 +128,11 @@ impl Client {
         }
         let responses = || in_time.iter().map(|response| Response::to_acquired(*response));
         match variant.verdict(responses().collect()) {
-            Verdict::Granted { token, .. } => Some(token.get()),
-            Verdict::WriteBack { token } if variant == Variant::NoWriteBack => Some(token.get()),
-            Verdict::WriteBack { token } => {
+            AcquireVerdict::Granted { token, .. } => Some(token.get()),
+            AcquireVerdict::NeedsTokenWriteBack { token } if variant == Variant::NoWriteBack => {
+                Some(token.get())
+            }
+            AcquireVerdict::NeedsTokenWriteBack { token } => {
                 let token = token.get();
                 self.phase = Phase::WritingBack { token };
                 for (node, in_time) in nodes.iter_mut().zip(in_time) {
@@ -144,10 +146,10 @@ impl Client {
                 }
                 None
             }
-            Verdict::Held { .. } | Verdict::Spent | Verdict::Failed => {
+            AcquireVerdict::Held { .. } | AcquireVerdict::Spent | AcquireVerdict::TooFewResponses => {
                 self.phase = Phase::Idle;
                 for (node, result) in nodes.iter_mut().zip(responses()) {
-                    if may_hold(&result) {
+                    if node_may_hold_lease(&result) {
                         node.requests.insert(Request::Release(self.attempt));
                     }
                 }
@@ -182,7 +184,9 @@ impl Client {
 
 /// Handles a response to `attempt`'s `acquire` that arrives after its client has stopped waiting for it.
 pub(super) fn on_late_response(variant: Variant, attempt: AttemptId, response: Response, node: &mut Node) {
-    if may_hold(&Response::to_acquired(Some(response))) && variant != Variant::LateGrantsNotReleased {
+    if node_may_hold_lease(&Response::to_acquired(Some(response)))
+        && variant != Variant::LateGrantsNotReleased
+    {
         node.requests.insert(Request::Release(attempt));
     }
 }

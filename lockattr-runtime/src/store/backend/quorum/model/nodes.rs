@@ -48,7 +48,7 @@ impl Variant {
     }
 
     /// The verdict on these responses. A node that timed out has an error.
-    pub(super) fn verdict(self, responses: Vec<Result<Acquired, StoreError>>) -> votes::Verdict {
+    pub(super) fn verdict(self, responses: Vec<Result<Acquired, StoreError>>) -> votes::AcquireVerdict {
         match self {
             Self::MajorityOfResponses => {
                 let in_time: Vec<_> = responses.into_iter().flatten().map(Ok).collect();
@@ -59,9 +59,9 @@ impl Variant {
     }
 
     /// Whether enough nodes have confirmed the token of a grant.
-    pub(super) fn is_confirmed(self, responses: &votes::Votes<Renewed>) -> bool {
-        let needed = if self == Self::OneConfirmation { 1 } else { votes::majority(NODES) };
-        votes::confirmed_remaining(responses, needed).is_some()
+    pub(super) fn is_confirmed(self, responses: &votes::NodeResponses<Renewed>) -> bool {
+        let needed = if self == Self::OneConfirmation { 1 } else { votes::majority_size(NODES) };
+        votes::renewed_ttl_on_majority(responses, needed).is_some()
     }
 
     /// The wall clock of a node. After a restart it is ahead of all tokens that were given out before.

@@ -171,7 +171,7 @@ async fn a_renewal_with_too_few_responses_is_not_a_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn distant_nodes_all_take_part() {
+async fn nodes_with_similar_high_latency_all_get_the_lease() {
     let fixture = FiveNodes::with_clocks([2, 4, 1, 0, 3]);
     fixture.inject_fault(&[0, 1, 2], Fault::LateAnswer(Duration::from_millis(400)));
     fixture.inject_fault(&[3, 4], Fault::LateAnswer(Duration::from_millis(500)));

@@ -66,7 +66,7 @@ async fn a_permanent_rejection_by_a_majority_ends_the_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_draws_a_new_owner_each_time_its_vote_was_split() {
+async fn a_waiter_retries_with_a_new_owner_after_each_split_vote() {
     let fixture = FiveNodes::new();
     // Another contender died while it held three of the nodes, and its leases last longer than a dozen
     // attempts.

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use redis::{Cmd, RedisError};
 
 use self::topology::cluster::Cluster;
-use self::topology::endpoint::{Endpoint, StaticDiscovery, Topology};
+use self::topology::endpoint::{Endpoint, FixedAddressDiscovery, Topology};
 use self::transport::batch_queue::BatchOp;
 use self::transport::config::Config;
 use self::transport::node::Node;
@@ -23,7 +23,7 @@ use crate::store::adapter::cas::StripedMutex;
 use crate::store::support::tls;
 
 /// The connections to all servers of one `RedisStore`, shared by its clones.
-pub(crate) struct Connection {
+pub(crate) struct StoreConnection {
     pub(super) endpoint: Endpoint,
     /// The primary or, in a cluster, any one node. Pub/sub notifications arrive through this node.
     pub(super) node: Arc<Node>,
@@ -31,13 +31,13 @@ pub(crate) struct Connection {
     pub(super) cas_locks: StripedMutex,
 }
 
-impl Connection {
+impl StoreConnection {
     pub(super) fn new(endpoint: Endpoint, config: Config) -> Arc<Self> {
-        if endpoint.is_unverified() {
+        if endpoint.skips_tls_verification() {
             tls::warn_unverified();
         }
         let (node, cluster) = match &endpoint.topology {
-            Topology::Single => (endpoint.new_node(Arc::new(StaticDiscovery), &config), None),
+            Topology::Single => (endpoint.new_node(Arc::new(FixedAddressDiscovery), &config), None),
             Topology::Sentinel(sentinels) => (endpoint.new_node(sentinels.clone(), &config), None),
             Topology::Cluster(seeds) => {
                 let cluster = Cluster::new(&endpoint, seeds, config);
@@ -49,18 +49,20 @@ impl Connection {
 
     /// Runs a script on the server that has `key`. In a cluster, the script's other keys must be in the same hash slot.
     /// `fill` appends the keys and arguments to the command.
-    pub(super) async fn run(
+    pub(super) async fn run_script(
         &self,
         key: &str,
         script: &Script,
         fill: impl Fn(&mut Cmd, &Node) + Send + Sync,
     ) -> Result<ScriptReply, StoreError> {
-        self.try_run(key, script, fill).await?.map_err(|error| error::request_error(&error, Some(script)))
+        self.run_script_with_raw_error(key, script, fill)
+            .await?
+            .map_err(|error| error::to_store_error(&error, Some(script)))
     }
 
     /// Like [`run_script`](Self::run_script), but under load a request for a single lease is sent as part of a batch.
     /// In that case it is encoded from `operation`, and `fill` is not called.
-    pub(super) async fn run_or_batch(
+    pub(super) async fn run_script_or_batch(
         &self,
         leases: &[Lease],
         operation: BatchOp,
@@ -68,49 +70,50 @@ impl Connection {
         fill: impl Fn(&mut Cmd, &Node) + Send + Sync,
     ) -> Result<ScriptReply, StoreError> {
         if let ([lease], None) = (leases, &self.cluster)
-            && let Some(response) = request::send_batched(&self.node, script, lease, operation).await?
+            && let Some(response) =
+                request::send_in_batch_if_busy(&self.node, script, lease, operation).await?
         {
             return Ok(response);
         }
         // Boxed, so that the futures of batched requests stay small.
-        Box::pin(self.run(&leases[0].key, script, fill)).await
+        Box::pin(self.run_script(&leases[0].key, script, fill)).await
     }
 
     /// Like [`run_script`](Self::run_script), but returns the driver's error unconverted, in the inner `Result`.
-    pub(super) async fn try_run(
+    pub(super) async fn run_script_with_raw_error(
         &self,
         key: &str,
         script: &Script,
         fill: impl Fn(&mut Cmd, &Node) + Send + Sync,
     ) -> Result<Result<ScriptReply, RedisError>, StoreError> {
         match &self.cluster {
-            Some(cluster) => cluster.try_run(key, script, &fill).await,
-            None => request::send(&self.node, script, false, &fill).await,
+            Some(cluster) => cluster.run_script_following_redirects(key, script, &fill).await,
+            None => request::send_script(&self.node, script, false, &fill).await,
         }
     }
 
     /// All primaries, each with the number of replicas that its cluster reports.
-    pub(super) async fn primaries(&self) -> Result<Vec<(Arc<Node>, u32)>, StoreError> {
+    pub(super) async fn primaries_with_replica_counts(&self) -> Result<Vec<(Arc<Node>, u32)>, StoreError> {
         match &self.cluster {
-            Some(cluster) => cluster.primaries().await,
+            Some(cluster) => cluster.fetch_primaries_with_replica_counts().await,
             None => Ok(vec![(Arc::clone(&self.node), 0)]),
         }
     }
 
     /// Splits `keys` into the chunks that one script may touch: all at once or, in a cluster, one by one, since they
     /// may be in different slots.
-    pub(super) async fn key_chunks<'a>(
+    pub(super) async fn split_keys_if_sharded<'a>(
         &self,
         keys: &'a [Arc<str>],
     ) -> Result<std::slice::Chunks<'a, Arc<str>>, StoreError> {
-        Ok(keys.chunks(if self.detect_sharding().await? { 1 } else { keys.len().max(1) }))
+        Ok(keys.chunks(if self.connect_and_detect_sharding().await? { 1 } else { keys.len().max(1) }))
     }
 
     /// Whether keys may be on different servers. Unless the store is configured for a cluster, this connects first,
     /// because only the server can tell.
-    pub(super) async fn detect_sharding(&self) -> Result<bool, StoreError> {
+    pub(super) async fn connect_and_detect_sharding(&self) -> Result<bool, StoreError> {
         if self.cluster.is_none() {
-            self.node.link().await?;
+            self.node.get_or_connect().await?;
         }
         Ok(self.is_sharded())
     }
@@ -122,7 +125,7 @@ impl Connection {
 
     /// Runs a multi-key operation. If the server rejects it and thereby turns out to be sharded, runs it again; the
     /// operation then sees `is_sharded` and sends one key at a time.
-    pub(super) async fn run_multi_key<T, F: Future<Output = Result<T, StoreError>>>(
+    pub(super) async fn retry_if_sharding_detected<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         operation: impl Fn() -> F,
     ) -> Result<T, StoreError> {
@@ -136,23 +139,23 @@ impl Connection {
     }
 
     /// Connects, and rejects a server that lacks a command which every lock needs.
-    pub(super) async fn check(&self) -> Result<(), StoreError> {
-        let connection = self.node.link().await?;
-        self.primaries().await?;
+    pub(super) async fn connect_and_check_required_commands(&self) -> Result<(), StoreError> {
+        let connection = self.node.get_or_connect().await?;
+        self.primaries_with_replica_counts().await?;
         // The probe script names a dummy key, because proxies need one to route it. Only an "unsupported command" error
         // fails the check, so errors about that key do not matter.
         let mut probes = vec![(
             redis::cmd("EVAL").arg("return redis.call('TIME')").arg(1).arg("lockattr:").clone(),
             "the server does not support Lua scripts that call `TIME`, which lock expiry requires; use another server",
         )];
-        if self.node.replicas() > 0 {
+        if self.node.required_replica_acks() > 0 {
             probes.push((
                 redis::cmd("WAIT").arg(0).arg(1).clone(),
                 "the server does not support `WAIT`, which `replicas` requires; remove the option or use another server",
             ));
         }
         for (probe, why) in probes {
-            if connection.send(&probe).await.is_err_and(|error| error::is_unsupported(&error)) {
+            if connection.send(&probe).await.is_err_and(|error| error::is_unsupported_command(&error)) {
                 return Err(StoreError::refused(why).lasting());
             }
         }
@@ -160,7 +163,7 @@ impl Connection {
     }
 }
 
-impl fmt::Debug for Connection {
+impl fmt::Debug for StoreConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Connection").field("place", &self.endpoint.to_string()).finish_non_exhaustive()
     }

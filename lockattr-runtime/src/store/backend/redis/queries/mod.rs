@@ -22,8 +22,8 @@ impl Script {
     }
 
     /// Whether this script can grant a lock to its caller.
-    pub(super) fn is_acquisition(&self) -> bool {
-        [&ACQUIRE, &JOIN, &GRANT].iter().any(|script| std::ptr::eq(self, LazyLock::force(script)))
+    pub(super) fn is_acquisition_script(&self) -> bool {
+        [&ACQUIRE, &JOIN, &REPLACE_TO_GRANT].iter().any(|script| std::ptr::eq(self, LazyLock::force(script)))
     }
 
     /// The name of the Redis command that the script calls on `line`. The first line is 1.
@@ -62,11 +62,11 @@ scripts! {
 
 /// The same source as [`REPLACE`], used for writes that add a holder. It is a separate static so that
 /// `is_acquisition_script`, which compares addresses, can tell the two uses apart.
-pub(super) static GRANT: LazyLock<Script> = LazyLock::new(|| Script::new(REPLACE.text.clone()));
+pub(super) static REPLACE_TO_GRANT: LazyLock<Script> = LazyLock::new(|| Script::new(REPLACE.text.clone()));
 
 /// The script that runs a batch of acquisitions and releases. It handles the common cases inline, and calls the
 /// single-request scripts, which it embeds as Lua functions, for all other cases.
-pub(super) static BATCH: LazyLock<Script> = LazyLock::new(|| {
+pub(super) static BATCH_SCRIPT: LazyLock<Script> = LazyLock::new(|| {
     let (now, keep) = (include_str!("lua/now.lua"), include_str!("lua/keep.lua"));
     let functions = [("acquire", &ACQUIRE), ("join", &JOIN), ("release", &RELEASE)].map(|(name, script)| {
         format!("{name} = function(KEYS, ARGV)\n{}end,\n", script.text.replace(now, ""))

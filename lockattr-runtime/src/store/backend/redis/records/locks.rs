@@ -9,8 +9,8 @@ use redis::{Cmd, Value};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Released, Renewed, Waiting};
 use crate::store::adapter::cas;
-use crate::store::backend::redis::codec::{self, put_keys};
-use crate::store::backend::redis::connection::Connection;
+use crate::store::backend::redis::codec::{self, append_key_count_and_keys};
+use crate::store::backend::redis::connection::StoreConnection;
 use crate::store::backend::redis::connection::transport::batch_queue::BatchOp;
 use crate::store::backend::redis::connection::transport::node::Node;
 use crate::store::backend::redis::connection::transport::request::ScriptReply;
@@ -21,63 +21,67 @@ use crate::store::rules::group;
 
 /// How long releases stop granting a key to its queue after `suspend_queue_grants`. A waiter that is not in the queue
 /// polls once a second, so this must be longer, or that waiter would never find the key free.
-const QUEUE_SUSPENSION: Duration = Duration::from_millis(1_500);
+const QUEUE_SUSPENSION_DURATION: Duration = Duration::from_millis(1_500);
 
-pub(crate) async fn acquire(connection: &Arc<Connection>, lease: &Lease) -> Result<Acquired, StoreError> {
-    check_lock_delay(connection, std::slice::from_ref(lease))?;
+pub(crate) async fn acquire(
+    connection: &Arc<StoreConnection>,
+    lease: &Lease,
+) -> Result<Acquired, StoreError> {
+    check_lock_delay_within_retention(connection, std::slice::from_ref(lease))?;
     if lease.mode != Mode::Exclusive {
         return Box::pin(cas::acquire(connection, lease)).await;
     }
-    if lease.once_per.is_some() && connection.node.replicas() > 0 {
+    if lease.once_per.is_some() && connection.node.required_replica_acks() > 0 {
         // Checks the replicas with a read first. A grant that they fail to acknowledge would use up the `once_per`
         // window and have to be undone. From Redis 7.2, this check detects only disconnected replicas.
-        let read_args = |command: &mut Cmd, _: &Node| put_keys(command, [&*lease.key]);
-        connection.run(&lease.key, &LOOK, read_args).await?.wait_for_replicas(lease.ttl).await?;
+        let read_args = |command: &mut Cmd, _: &Node| append_key_count_and_keys(command, [&*lease.key]);
+        connection.run_script(&lease.key, &LOOK, read_args).await?.wait_for_replicas(lease.ttl).await?;
     }
-    codec::into_single(acquire_all(connection, std::slice::from_ref(lease)).await?, false)
+    codec::into_single_key_result(run_acquire_script(connection, std::slice::from_ref(lease)).await?, false)
 }
 
-pub(crate) async fn join(
-    connection: &Arc<Connection>,
+pub(crate) async fn acquire_or_join_queue(
+    connection: &Arc<StoreConnection>,
     lease: &Lease,
     waiting: Waiting,
 ) -> Result<Acquired, StoreError> {
-    check_lock_delay(connection, std::slice::from_ref(lease))?;
+    check_lock_delay_within_retention(connection, std::slice::from_ref(lease))?;
     let can_queue = waiting.watch != 0 && lease.once_per.is_none() && lease.mode == Mode::Exclusive;
-    if !can_queue || !has_queue(connection) || !connection.node.is_listening() {
+    if !can_queue || !supports_granting_queue(connection) || !connection.node.is_subscribed() {
         let response = Box::pin(acquire(connection, lease)).await?;
         // A waiter that can never join the queue suspends the queue's grants, so that it does not starve. That is
         // unnecessary in a cluster, which has no queue, and for a waiter that will join as soon as the server has
         // confirmed this process's subscription.
-        let may_queue_later = connection.node.is_cluster() || has_queue(connection) && can_queue;
+        let may_queue_later =
+            connection.node.is_cluster() || supports_granting_queue(connection) && can_queue;
         if !may_queue_later && matches!(response, Acquired::Taken { .. }) && !waiting.stays.is_zero() {
-            suspend_queue(connection, &lease.key).await;
+            suspend_queue_grants(connection, &lease.key).await;
         }
         return Ok(response);
     }
-    let response = join_queue(connection, lease, waiting).await?;
+    let response = run_join_script(connection, lease, waiting).await?;
     if matches!(response, Acquired::Taken { queued: false, .. }) && !waiting.stays.is_zero() {
         // The queue is full, so this waiter has to poll. Suspending the queue's grants gives it a chance to get the
         // key.
-        suspend_queue(connection, &lease.key).await;
+        suspend_queue_grants(connection, &lease.key).await;
     }
     Ok(response)
 }
 
-pub(crate) async fn renew(connection: &Arc<Connection>, lease: &Lease) -> Result<Renewed, StoreError> {
+pub(crate) async fn renew(connection: &Arc<StoreConnection>, lease: &Lease) -> Result<Renewed, StoreError> {
     if lease.mode != Mode::Exclusive {
         return Box::pin(cas::renew(connection, lease)).await;
     }
     let fill = |command: &mut Cmd, node: &Node| {
-        put_keys(command, [&*lease.key]);
-        command.arg(node.retention());
-        codec::put_owner(command, lease.owner);
+        append_key_count_and_keys(command, [&*lease.key]);
+        command.arg(node.retention_script_arg());
+        codec::append_owner(command, lease.owner);
         command
-            .arg(codec::micros(lease.ttl))
+            .arg(codec::saturating_micros(lease.ttl))
             .arg(lease.tokens.max(1))
             .arg(lease.token_floor.unwrap_or_default());
     };
-    let response = connection.run(&lease.key, &RENEW, fill).await?;
+    let response = connection.run_script(&lease.key, &RENEW, fill).await?;
     let renewed = codec::decode_renewed(&response.value)?;
     if renewed != Renewed::Lost {
         response.wait_for_replicas(lease.ttl).await?;
@@ -86,26 +90,27 @@ pub(crate) async fn renew(connection: &Arc<Connection>, lease: &Lease) -> Result
 }
 
 pub(crate) async fn release(
-    connection: &Arc<Connection>,
+    connection: &Arc<StoreConnection>,
     lease: &Lease,
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
     if lease.mode != Mode::Exclusive || lease.is_unused {
         return Box::pin(cas::release(connection, lease, keep)).await;
     }
-    codec::decode_released(&release_all(connection, std::slice::from_ref(lease), keep).await?)
+    codec::decode_released(&run_release_script(connection, std::slice::from_ref(lease), keep).await?)
 }
 
 pub(crate) async fn acquire_many(
     store: &impl Store,
-    connection: &Arc<Connection>,
+    connection: &Arc<StoreConnection>,
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
-    check_lock_delay(connection, leases)?;
-    let is_atomic =
-        !connection.detect_sharding().await? && leases.len() > 1 && leases[0].mode == Mode::Exclusive;
+    check_lock_delay_within_retention(connection, leases)?;
+    let is_atomic = !connection.connect_and_detect_sharding().await?
+        && leases.len() > 1
+        && leases[0].mode == Mode::Exclusive;
     let response = if is_atomic {
-        acquire_all(connection, leases).await?
+        run_acquire_script(connection, leases).await?
     } else {
         cas::acquire_one_by_one(store, connection, leases).await?
     };
@@ -115,66 +120,72 @@ pub(crate) async fn acquire_many(
         && !leases[index].waits.is_zero()
         && !connection.node.is_cluster()
     {
-        suspend_queue(connection, &leases[index].key).await;
+        suspend_queue_grants(connection, &leases[index].key).await;
     }
     Ok(response)
 }
 
 pub(crate) async fn release_many(
     store: &impl Store,
-    connection: &Arc<Connection>,
+    connection: &Arc<StoreConnection>,
     leases: &[Lease],
     keep: Option<Duration>,
 ) -> Result<Vec<Released>, StoreError> {
     let has_script = |lease: &Lease| lease.mode == Mode::Exclusive && !lease.is_unused;
-    if connection.detect_sharding().await? || leases.len() < 2 || !leases.iter().all(has_script) {
+    if connection.connect_and_detect_sharding().await? || leases.len() < 2 || !leases.iter().all(has_script) {
         return release_one_by_one(store, leases, keep).await;
     }
-    codec::decode_released_many(&release_all(connection, leases, keep).await?, leases.len())
+    codec::decode_released_many(&run_release_script(connection, leases, keep).await?, leases.len())
 }
 
 pub(crate) async fn force_release(
-    connection: &Arc<Connection>,
+    connection: &Arc<StoreConnection>,
     key: &str,
     token: FencingToken,
 ) -> Result<Forced, StoreError> {
     let fill = |command: &mut Cmd, node: &Node| {
-        put_keys(command, [key]);
-        node.put_common_args(command);
+        append_key_count_and_keys(command, [key]);
+        node.append_retention_and_release_channel(command);
         command.arg(token.get());
     };
-    Ok(match codec::decode_count(&connection.run(key, &FORCE, fill).await?.value)? {
+    Ok(match codec::decode_count(&connection.run_script(key, &FORCE, fill).await?.value)? {
         0 => Forced::Changed,
         1 => Forced::Released,
-        _ => return Err(codec::unexpected_response()),
+        _ => return Err(codec::unexpected_response_error()),
     })
 }
 
 /// Rejects a lock delay that is longer than the retention, because the record could be deleted before the delay ends.
-fn check_lock_delay(connection: &Arc<Connection>, leases: &[Lease]) -> Result<(), StoreError> {
-    let retention = connection.node.retention().unsigned_abs();
+fn check_lock_delay_within_retention(
+    connection: &Arc<StoreConnection>,
+    leases: &[Lease],
+) -> Result<(), StoreError> {
+    let retention = connection.node.retention_script_arg().unsigned_abs();
     if leases.iter().all(|lease| lease.lock_delay.as_millis() <= u128::from(retention)) {
         return Ok(());
     }
     Err(StoreError::refused("the lock delay exceeds the store's retention; raise `retention`").lasting())
 }
 
-async fn acquire_all(connection: &Arc<Connection>, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
+async fn run_acquire_script(
+    connection: &Arc<StoreConnection>,
+    leases: &[Lease],
+) -> Result<AcquiredMany, StoreError> {
     let fill = |command: &mut Cmd, node: &Node| {
-        put_keys(command, leases.iter().map(|lease| &*lease.key));
-        node.put_common_args(command);
+        append_key_count_and_keys(command, leases.iter().map(|lease| &*lease.key));
+        node.append_retention_and_release_channel(command);
         for lease in leases {
-            codec::put_lease(command, lease);
+            codec::append_lease(command, lease);
         }
     };
-    let response = connection.run_or_batch(leases, BatchOp::Acquire(None), &ACQUIRE, fill).await?;
-    decode_acquired(connection, &response, leases).await
+    let response = connection.run_script_or_batch(leases, BatchOp::Acquire(None), &ACQUIRE, fill).await?;
+    process_acquire_reply(connection, &response, leases).await
 }
 
 /// Decodes the reply to an acquisition, and waits for the replicas to acknowledge a grant. If readers or permit holders
 /// block a lease, also reserves the key for that lease, so that no new ones are admitted.
-async fn decode_acquired(
-    connection: &Arc<Connection>,
+async fn process_acquire_reply(
+    connection: &Arc<StoreConnection>,
     response: &ScriptReply,
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
@@ -196,23 +207,23 @@ async fn decode_acquired(
 }
 
 /// Releases `leases` with one script. Returns the undecoded reply: an array of status codes, or one code for one lease.
-async fn release_all(
-    connection: &Arc<Connection>,
+async fn run_release_script(
+    connection: &Arc<StoreConnection>,
     leases: &[Lease],
     keep: Option<Duration>,
 ) -> Result<Value, StoreError> {
     let fill = |command: &mut Cmd, node: &Node| {
-        put_keys(command, leases.iter().map(|lease| &*lease.key));
-        node.put_common_args(command);
+        append_key_count_and_keys(command, leases.iter().map(|lease| &*lease.key));
+        node.append_retention_and_release_channel(command);
         command.arg(codec::micros_ceil(keep.unwrap_or_default()));
         for lease in leases {
-            codec::put_owner(command, lease.owner);
+            codec::append_owner(command, lease.owner);
         }
         if connection.node.is_cluster() {
             command.arg("1");
         }
     };
-    let response = connection.run_or_batch(leases, BatchOp::Release(keep), &RELEASE, fill).await?;
+    let response = connection.run_script_or_batch(leases, BatchOp::Release(keep), &RELEASE, fill).await?;
     if keep.is_some() {
         response.wait_for_replicas(leases[0].ttl).await?;
     }
@@ -222,36 +233,41 @@ async fn release_all(
 /// Whether a release may grant the key directly to the next queued waiter. This is off in a cluster, without a
 /// subscription, and with the `replicas` option, because such a grant could not wait for the replicas'
 /// acknowledgements.
-pub(crate) fn has_queue(connection: &Arc<Connection>) -> bool {
-    !connection.node.is_cluster() && !connection.node.cannot_subscribe() && connection.node.replicas() == 0
+pub(crate) fn supports_granting_queue(connection: &Arc<StoreConnection>) -> bool {
+    !connection.node.is_cluster()
+        && !connection.node.is_subscription_rejected()
+        && connection.node.required_replica_acks() == 0
 }
 
-async fn join_queue(
-    connection: &Arc<Connection>,
+async fn run_join_script(
+    connection: &Arc<StoreConnection>,
     lease: &Lease,
     waiting: Waiting,
 ) -> Result<Acquired, StoreError> {
     let fill = |command: &mut Cmd, node: &Node| {
-        put_keys(command, [&*lease.key]);
-        node.put_common_args(command);
-        codec::put_lease(command, lease);
-        codec::put_queue_args(command, node.grant_channel(), waiting);
+        append_key_count_and_keys(command, [&*lease.key]);
+        node.append_retention_and_release_channel(command);
+        codec::append_lease(command, lease);
+        codec::append_join_queue_args(command, node.queue_grant_channel(), waiting);
     };
     let response = connection
-        .run_or_batch(std::slice::from_ref(lease), BatchOp::Acquire(Some(waiting)), &JOIN, fill)
+        .run_script_or_batch(std::slice::from_ref(lease), BatchOp::Acquire(Some(waiting)), &JOIN, fill)
         .await?;
-    let queued = codec::is_queued(&response.value);
-    codec::into_single(decode_acquired(connection, &response, std::slice::from_ref(lease)).await?, queued)
+    let queued = codec::was_owner_queued(&response.value);
+    codec::into_single_key_result(
+        process_acquire_reply(connection, &response, std::slice::from_ref(lease)).await?,
+        queued,
+    )
 }
 
 /// Makes releases free the key for a while, instead of granting it to the next queued waiter. Otherwise the key could
 /// pass from one queued waiter to the next forever, and starve the waiters that are not in the queue.
-async fn suspend_queue(connection: &Arc<Connection>, key: &str) {
+async fn suspend_queue_grants(connection: &Arc<StoreConnection>, key: &str) {
     let fill = |command: &mut Cmd, node: &Node| {
-        put_keys(command, [key]);
-        node.put_common_args(command);
-        command.arg(codec::micros(QUEUE_SUSPENSION));
+        append_key_count_and_keys(command, [key]);
+        node.append_retention_and_release_channel(command);
+        command.arg(codec::saturating_micros(QUEUE_SUSPENSION_DURATION));
     };
     // If this fails, the waiter's next attempt repeats it.
-    let _ = connection.run(key, &OPEN, fill).await;
+    let _ = connection.run_script(key, &OPEN, fill).await;
 }

@@ -9,10 +9,10 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 use uuid::Uuid;
 
-use super::codec::{self, as_array, put_keys, unexpected_response};
-use super::connection::Connection;
+use super::codec::{self, append_key_count_and_keys, as_array, unexpected_response_error};
+use super::connection::StoreConnection;
 use super::connection::transport::node::Node;
-use super::queries::{GRANT, LOOK, REPLACE};
+use super::queries::{LOOK, REPLACE, REPLACE_TO_GRANT};
 use crate::error::StoreError;
 use crate::lease::{Owner, Record};
 use crate::store::adapter::cas::{CasBackend, CasResult, Snapshot, StripedMutex};
@@ -25,13 +25,15 @@ use crate::time::Moment;
 
 /// Reads the records of `keys`, omitting the keys that have none.
 pub(super) async fn read_records(
-    connection: &Arc<Connection>,
+    connection: &Arc<StoreConnection>,
     keys: &[Arc<str>],
 ) -> Result<Vec<Record>, StoreError> {
     let mut records = Vec::new();
-    for keys in connection.key_chunks(keys).await? {
-        let fill = |command: &mut Cmd, _: &Node| put_keys(command, keys.iter().map(|key| &**key));
-        let (entries, at) = decode_records(&connection.run(&keys[0], &LOOK, fill).await?.value, keys.len())?;
+    for keys in connection.split_keys_if_sharded(keys).await? {
+        let fill =
+            |command: &mut Cmd, _: &Node| append_key_count_and_keys(command, keys.iter().map(|key| &**key));
+        let (entries, at) =
+            decode_records(&connection.run_script(&keys[0], &LOOK, fill).await?.value, keys.len())?;
         let entries = keys.iter().zip(entries);
         records.extend(entries.filter_map(|(key, entry)| Some(entry?.to_record(Arc::clone(key), at))));
     }
@@ -45,9 +47,9 @@ fn decode_records(
 ) -> Result<(Vec<Option<RecordData>>, ClockReading), StoreError> {
     let Some((at, records)) = as_array(response)?.split_last().filter(|(_, records)| records.len() == keys)
     else {
-        return Err(unexpected_response());
+        return Err(unexpected_response_error());
     };
-    let at = as_u64(at)?;
+    let at = parse_u64(at)?;
     let now = ClockReading { now: moment_from_micros(at), wall: Duration::from_micros(at) };
     let entries = records.iter().map(|record| match record {
         Value::Nil => Ok(None),
@@ -58,29 +60,32 @@ fn decode_records(
 
 pub(crate) fn decode_record(fields: &[Value]) -> Result<RecordData, StoreError> {
     let [token, owner, previous, expires, ttl, granted, window, holder] = fields else {
-        return Err(unexpected_response());
+        return Err(unexpected_response_error());
     };
-    let owner = as_owner(owner)?;
+    let owner = parse_optional_owner(owner)?;
     let expires = as_str(expires)?;
     let is_free = expires.starts_with('-');
-    let end: u64 = expires.trim_start_matches('-').parse().map_err(|_| unexpected_response())?;
-    let granted = as_u64(granted)?;
+    let end: u64 = expires.trim_start_matches('-').parse().map_err(|_| unexpected_response_error())?;
+    let granted = parse_u64(granted)?;
     // A record that is neither free nor has a `holder` field is in its minimum hold: the key is unavailable, but nobody
     // owns it.
-    let (owner, last_owner) =
-        if is_free || *holder == Value::Nil { (None, owner) } else { (owner, as_owner(previous)?) };
+    let (owner, last_owner) = if is_free || *holder == Value::Nil {
+        (None, owner)
+    } else {
+        (owner, parse_optional_owner(previous)?)
+    };
     Ok(RecordData {
         owner,
         last_owner,
-        token: as_u64(token)?,
+        token: parse_u64(token)?,
         expires: (!is_free).then(|| moment_from_micros(end)),
-        ttl: Duration::from_micros(as_u64(ttl)?),
+        ttl: Duration::from_micros(parse_u64(ttl)?),
         granted: moment_from_micros(granted),
         granted_wall: Duration::from_micros(granted),
         window_end: if *window == Value::Nil {
             Duration::ZERO
         } else {
-            Duration::from_micros(as_u64(window)?)
+            Duration::from_micros(parse_u64(window)?)
         },
         idle_since: Duration::from_micros(end),
         holder: if *holder == Value::Nil { Arc::default() } else { codec::parse_holder(as_str(holder)?) },
@@ -90,21 +95,23 @@ pub(crate) fn decode_record(fields: &[Value]) -> Result<RecordData, StoreError> 
 
 fn as_str(value: &Value) -> Result<&str, StoreError> {
     match value {
-        Value::BulkString(bytes) => std::str::from_utf8(bytes).map_err(|_| unexpected_response()),
-        _ => Err(unexpected_response()),
+        Value::BulkString(bytes) => std::str::from_utf8(bytes).map_err(|_| unexpected_response_error()),
+        _ => Err(unexpected_response_error()),
     }
 }
 
-fn as_u64(value: &Value) -> Result<u64, StoreError> {
-    as_str(value)?.parse().map_err(|_| unexpected_response())
+fn parse_u64(value: &Value) -> Result<u64, StoreError> {
+    as_str(value)?.parse().map_err(|_| unexpected_response_error())
 }
 
-fn as_owner(value: &Value) -> Result<Option<Owner>, StoreError> {
+fn parse_optional_owner(value: &Value) -> Result<Option<Owner>, StoreError> {
     let digits = as_str(value)?;
     if digits.is_empty() {
         return Ok(None);
     }
-    Uuid::try_parse(digits).map(|owner| Some(Owner::from_uuid(owner))).map_err(|_| unexpected_response())
+    Uuid::try_parse(digits)
+        .map(|owner| Some(Owner::from_uuid(owner)))
+        .map_err(|_| unexpected_response_error())
 }
 
 fn moment_from_micros(micros: u64) -> Moment {
@@ -115,16 +122,16 @@ fn moment_to_micros(moment: Moment) -> u64 {
     moment.as_nanos().div_ceil(1000)
 }
 
-fn put_owner(command: &mut Cmd, owner: Option<Owner>) {
+fn append_optional_owner(command: &mut Cmd, owner: Option<Owner>) {
     match owner {
-        Some(owner) => codec::put_owner(command, owner),
+        Some(owner) => codec::append_owner(command, owner),
         None => {
             command.arg("");
         }
     }
 }
 
-impl CasBackend for Arc<Connection> {
+impl CasBackend for Arc<StoreConnection> {
     /// The raw token, owner, expiry and holder fields as they were read, which a write compares to detect a concurrent
     /// change. All are empty if the key has no record.
     type Version = [Vec<u8>; 4];
@@ -144,7 +151,7 @@ impl CasBackend for Arc<Connection> {
         seen: &Snapshot<Self::Version>,
         depends_on: ResponseDependsOn,
     ) -> bool {
-        self.node.replicas() > 0
+        self.node.required_replica_acks() > 0
             && match depends_on {
                 ResponseDependsOn::Clock => true,
                 ResponseDependsOn::NoPendingWrite => group::has_min_hold(&seen.record, seen.at.now),
@@ -153,7 +160,8 @@ impl CasBackend for Arc<Connection> {
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {
-        let response = self.run(key, &LOOK, |command, _| put_keys(command, [key])).await?.value;
+        let response =
+            self.run_script(key, &LOOK, |command, _| append_key_count_and_keys(command, [key])).await?.value;
         let (mut records, at) = decode_records(&response, 1)?;
         let fields =
             as_array(&response)?.first().and_then(|record| as_array(record).ok()).unwrap_or_default();
@@ -172,21 +180,21 @@ impl CasBackend for Arc<Connection> {
         event: Option<&Event>,
     ) -> Result<CasResult, StoreError> {
         let fill = |command: &mut Cmd, node: &Node| {
-            put_keys(command, [key]);
-            node.put_common_args(command);
+            append_key_count_and_keys(command, [key]);
+            node.append_retention_and_release_channel(command);
             for field in &seen.version {
                 command.arg(field);
             }
             command.arg(after.token);
-            put_owner(command, after.owner.or(after.last_owner));
-            put_owner(command, after.owner.and(after.last_owner));
+            append_optional_owner(command, after.owner.or(after.last_owner));
+            append_optional_owner(command, after.owner.and(after.last_owner));
             command.arg(after.expires.map(|end| moment_to_micros(end).to_string()).unwrap_or_default());
             command.arg(codec::micros_ceil(after.ttl)).arg(moment_to_micros(after.granted));
             if after.owner.is_none() && after.expires.is_some() {
                 // An empty holder marks a minimum hold: the key is unavailable, but nobody owns it.
                 command.arg("");
             } else {
-                codec::put_holder(command, &after.holder);
+                codec::append_holder(command, &after.holder);
             }
             // Forces a notification whenever the key or a permit may have become free, even if the record shows no
             // waiters. Processes that run lockattr's first version do not record that they wait for permits of several
@@ -200,7 +208,7 @@ impl CasBackend for Arc<Connection> {
             command.arg(u8::from(should_notify));
         };
         let grants = after.token != seen.record.token && after.expires.is_some_and(|end| end > seen.at.now);
-        let response = self.run(key, if grants { &GRANT } else { &REPLACE }, fill).await?;
+        let response = self.run_script(key, if grants { &REPLACE_TO_GRANT } else { &REPLACE }, fill).await?;
         match &response.value {
             Value::Int(1) => {
                 // A release does not wait for the replicas: if a failover loses it, the lease merely lasts until it
@@ -214,8 +222,8 @@ impl CasBackend for Arc<Connection> {
                 Ok(CasResult::Written)
             }
             Value::Int(0) => Ok(CasResult::Conflict),
-            Value::Int(-2) => Err(codec::foreign_value_error()),
-            _ => Err(unexpected_response()),
+            Value::Int(-2) => Err(codec::non_lock_data_error()),
+            _ => Err(unexpected_response_error()),
         }
     }
 }

@@ -11,31 +11,31 @@ use redis::Cmd;
 use super::read_records;
 use crate::error::StoreError;
 use crate::lease::{Record, RecordState};
-use crate::store::backend::redis::codec::{self, DEFAULT_PREFIX, put_keys};
-use crate::store::backend::redis::connection::Connection;
-use crate::store::backend::redis::connection::transport::config::RETENTION;
+use crate::store::backend::redis::codec::{self, DEFAULT_PREFIX, append_key_count_and_keys};
+use crate::store::backend::redis::connection::StoreConnection;
+use crate::store::backend::redis::connection::transport::config::MAX_RECORD_RETENTION;
 use crate::store::backend::redis::connection::transport::node::Node;
 use crate::store::backend::redis::connection::transport::request;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::COLLECT;
 
 /// How many keys one request covers.
-const PAGE_SIZE: usize = 512;
+const KEYS_PER_REQUEST: usize = 512;
 /// The `SCAN` cursor before the first page, and after the last.
 const START_CURSOR: &[u8] = b"0";
 
 /// The records that are not free, whose keys begin with `prefix` and come after `after`, in byte order.
 pub(crate) async fn list(
-    connection: &Arc<Connection>,
+    connection: &Arc<StoreConnection>,
     prefix: &str,
     after: Option<&str>,
     limit: usize,
 ) -> Result<Vec<Record>, StoreError> {
     let mut keys = BTreeSet::new();
-    for (node, _) in connection.primaries().await? {
+    for (node, _) in connection.primaries_with_replica_counts().await? {
         let mut cursor = START_CURSOR.to_vec();
         loop {
-            let (next, found) = scan(&node, &cursor, prefix).await?;
+            let (next, found) = scan_key_page(&node, &cursor, prefix).await?;
             let wanted = |key: &Arc<str>| key.starts_with(prefix) && after.is_none_or(|after| &**key > after);
             keys.extend(found.into_iter().filter(wanted));
             if next == START_CURSOR {
@@ -45,7 +45,7 @@ pub(crate) async fn list(
         }
     }
     let (keys, mut records): (Vec<_>, Vec<_>) = (keys.into_iter().collect(), Vec::new());
-    for batch in keys.chunks(PAGE_SIZE) {
+    for batch in keys.chunks(KEYS_PER_REQUEST) {
         if records.len() >= limit {
             break;
         }
@@ -57,24 +57,24 @@ pub(crate) async fn list(
 }
 
 /// Removes up to `limit` records that nobody has used for `retention`, and returns how many.
-pub(crate) async fn remove_old(
-    connection: &Arc<Connection>,
+pub(crate) async fn remove_unused_records(
+    connection: &Arc<StoreConnection>,
     retention: Duration,
     limit: usize,
 ) -> Result<usize, StoreError> {
     // Lockers call `collect` with the maximum retention, and must not scan a database that other programs use too. The
     // server has already expired records of that age by their key TTL, unless its eviction policy forced the store to
     // omit key TTLs.
-    if retention >= RETENTION {
+    if retention >= MAX_RECORD_RETENTION {
         return Ok(0);
     }
     let mut removed = 0;
-    for (node, _) in connection.primaries().await? {
+    for (node, _) in connection.primaries_with_replica_counts().await? {
         let mut cursor = START_CURSOR.to_vec();
         loop {
-            let (next, keys) = scan(&node, &cursor, "").await?;
-            for keys in connection.key_chunks(&keys).await? {
-                removed += remove(connection, keys, retention, limit - removed).await?;
+            let (next, keys) = scan_key_page(&node, &cursor, "").await?;
+            for keys in connection.split_keys_if_sharded(&keys).await? {
+                removed += remove_unused_among_keys(connection, keys, retention, limit - removed).await?;
             }
             if removed >= limit {
                 return Ok(removed);
@@ -89,8 +89,8 @@ pub(crate) async fn remove_old(
 }
 
 /// Removes up to `limit` of the records of `keys` that nobody has used for `retention`, and returns how many.
-async fn remove(
-    connection: &Arc<Connection>,
+async fn remove_unused_among_keys(
+    connection: &Arc<StoreConnection>,
     keys: &[Arc<str>],
     retention: Duration,
     limit: usize,
@@ -98,30 +98,34 @@ async fn remove(
     let Some(first) = keys.first() else { return Ok(0) };
     let run = async |keys: &[Arc<str>]| {
         let fill = |command: &mut Cmd, _: &Node| {
-            put_keys(command, keys.iter().map(|key| &**key));
+            append_key_count_and_keys(command, keys.iter().map(|key| &**key));
             command.arg(codec::micros_ceil(retention)).arg(limit);
         };
-        connection.try_run(first, &COLLECT, fill).await
+        connection.run_script_with_raw_error(first, &COLLECT, fill).await
     };
     let mut response = run(keys).await?;
-    if response.as_ref().is_err_and(error::is_key_denied) {
+    if response.as_ref().is_err_and(error::is_key_access_denied) {
         let ours: Vec<_> = keys.iter().filter(|key| key.starts_with(DEFAULT_PREFIX)).cloned().collect();
         response = run(&ours).await?;
     }
     match response {
         Ok(response) => codec::decode_count(&response.value),
-        Err(error) => Err(error::request_error(&error, Some(&COLLECT))),
+        Err(error) => Err(error::to_store_error(&error, Some(&COLLECT))),
     }
 }
 
 /// Runs one `SCAN` for hashes whose keys begin with `prefix`. Returns the next cursor and the keys.
-async fn scan(node: &Arc<Node>, cursor: &[u8], prefix: &str) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
+async fn scan_key_page(
+    node: &Arc<Node>,
+    cursor: &[u8],
+    prefix: &str,
+) -> Result<(Vec<u8>, Vec<Arc<str>>), StoreError> {
     let mut command = redis::cmd("SCAN");
-    command.arg(cursor).arg("COUNT").arg(PAGE_SIZE).arg("TYPE").arg("hash");
+    command.arg(cursor).arg("COUNT").arg(KEYS_PER_REQUEST).arg("TYPE").arg("hash");
     if !prefix.is_empty() {
         command.arg("MATCH").arg(prefix_glob(prefix));
     }
-    codec::decode_scan(&request::send_command(node, &command).await?)
+    codec::decode_scan_cursor_and_keys(&request::send_command(node, &command).await?)
 }
 
 /// The glob that matches all keys that begin with `prefix`.

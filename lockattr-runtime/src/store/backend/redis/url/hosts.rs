@@ -1,7 +1,7 @@
 //! URLs with several hosts: Sentinels, or nodes of a cluster.
 
-use super::parameters::Parameters;
-use super::{CLUSTER_FORMAT, SENTINEL_FORMAT, open_client};
+use super::parameters::QueryParameters;
+use super::{CLUSTER_URL_EXAMPLE, SENTINEL_URL_EXAMPLE, client_from_url};
 use crate::store::backend::redis::connection::topology::endpoint::Endpoint;
 use crate::store::backend::redis::connection::topology::sentinel::Sentinels;
 use crate::store::support::url::split;
@@ -12,12 +12,12 @@ pub(super) fn parse_sentinel(
     server: &str,
     location: &str,
     fragment: &str,
-    others: &Parameters,
+    others: &QueryParameters,
 ) -> Result<Endpoint, String> {
-    let form = || format!("invalid Sentinel URL; use {SENTINEL_FORMAT}");
+    let form = || format!("invalid Sentinel URL; use {SENTINEL_URL_EXAMPLE}");
     let (login, mut hosts, path) =
         split::into_login_hosts_and_path(location.strip_prefix("//").ok_or_else(form)?);
-    let given = others.primary.as_deref().or(Some(fragment).filter(|name| !name.is_empty()));
+    let given = others.primary_name.as_deref().or(Some(fragment).filter(|name| !name.is_empty()));
     let parts: Vec<_> = given.into_iter().chain(path.split('/').filter(|part| !part.is_empty())).collect();
     let (name, database) = match parts[..] {
         [name] => (name, others.database.as_deref().unwrap_or("0")),
@@ -36,16 +36,16 @@ pub(super) fn parse_sentinel(
         let has_port =
             host.rsplit_once(':').is_some_and(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
         let port = if has_port { "" } else { ":26379" };
-        open_client(
+        client_from_url(
             &format!("{server}://{login}{host}{port}/{database}"),
-            SENTINEL_FORMAT,
+            SENTINEL_URL_EXAMPLE,
             from_query,
             &others.tls,
         )
     };
     // In a go-redis URL, the credentials before the host are the Sentinels'.
     let (login, sentinel_login) = if others.has_master_name { ("", login) } else { (login, "") };
-    let sentinels = hosts.clone().chain(others.hosts.iter().map(String::as_str));
+    let sentinels = hosts.clone().chain(others.extra_hosts.iter().map(String::as_str));
     let sentinels = sentinels.map(|host| open_host(sentinel_login, host, 0, &others.sentinel_login));
     let sentinels = Sentinels::new(name.to_owned(), sentinels.collect::<Result<_, _>>()?);
     Ok(Endpoint::sentinel(
@@ -59,9 +59,9 @@ pub(super) fn parse_cluster(
     server: &str,
     location: &str,
     fragment: &str,
-    others: &Parameters,
+    others: &QueryParameters,
 ) -> Result<Endpoint, String> {
-    let form = || format!("invalid Redis Cluster URL; use {CLUSTER_FORMAT}, without a database number");
+    let form = || format!("invalid Redis Cluster URL; use {CLUSTER_URL_EXAMPLE}, without a database number");
     let (login, hosts, path) =
         split::into_login_hosts_and_path(location.strip_prefix("//").ok_or_else(form)?);
     if !matches!(path, "" | "0") {
@@ -69,11 +69,11 @@ pub(super) fn parse_cluster(
     }
     // The driver rejects an empty fragment.
     let fragment = if fragment.is_empty() { String::new() } else { format!("#{fragment}") };
-    let hosts = hosts.chain(others.hosts.iter().map(String::as_str));
+    let hosts = hosts.chain(others.extra_hosts.iter().map(String::as_str));
     let nodes = hosts.map(|host| {
-        open_client(
+        client_from_url(
             &format!("{server}://{login}{host}/{fragment}"),
-            CLUSTER_FORMAT,
+            CLUSTER_URL_EXAMPLE,
             &others.login,
             &others.tls,
         )

@@ -7,21 +7,21 @@ mod parameters;
 
 use redis::Client;
 
-use self::parameters::{Login, Parameters};
+use self::parameters::{QueryParameters, UrlCredentials};
 use super::connection::topology::endpoint::Endpoint;
 use super::connection::transport::config::Config;
 use super::connection::transport::tls;
 use crate::store::support::tls::TlsUrlSettings;
 use crate::store::support::url::{reject_unencoded_credentials, split, strip_parameters};
 
-const SINGLE_SERVER_FORMAT: &str =
+const SINGLE_SERVER_URL_EXAMPLE: &str =
     "`redis://user:password@host:6379/0`, or `redis+unix:///run/redis.sock?db=0&user=name&pass=password`";
-const SENTINEL_FORMAT: &str = "`redis+sentinel://user:password@host1:26379,host2:26379/mymaster/0`";
-const CLUSTER_FORMAT: &str = "`redis+cluster://user:password@host1:6379,host2:6379`";
+const SENTINEL_URL_EXAMPLE: &str = "`redis+sentinel://user:password@host1:26379,host2:26379/mymaster/0`";
+const CLUSTER_URL_EXAMPLE: &str = "`redis+cluster://user:password@host1:6379,host2:6379`";
 
 /// A query parameter is ignored if its name contains one of these. They cover other Redis clients' settings for
 /// timeouts, pools, retries and encodings.
-const IGNORED_PARAMETER_WORDS: [&str; 10] = [
+const IGNORED_PARAMETER_SUBSTRINGS: [&str; 10] = [
     "timeout", "pool", "conn", "retry", "retries", "keepalive", "healthcheck", "encoding", "decoderesponses",
     "clientname",
 ];
@@ -34,13 +34,14 @@ pub(crate) fn is_redis_scheme(scheme: &str) -> bool {
 
 pub(super) fn parse(url: &str, options: &mut Config) -> Result<Endpoint, String> {
     reject_unencoded_credentials(url)?;
-    let url = &*strip_parameters(url, |name| IGNORED_PARAMETER_WORDS.iter().any(|word| name.contains(word)));
+    let url =
+        &*strip_parameters(url, |name| IGNORED_PARAMETER_SUBSTRINGS.iter().any(|word| name.contains(word)));
     let (scheme, rest) = url.split_once(':').unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
     let (server, kind) = scheme.split_once(['+', '-']).unwrap_or((&scheme, ""));
     let (location, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (location, query) = split::at_query(location);
-    let mut parameters = Parameters::parse(query, options)?;
+    let mut parameters = QueryParameters::parse(query, options)?;
     let is_socket = server == "unix" || kind == "unix";
     let has_tls = matches!(server, "rediss" | "valkeys") || parameters.wants_tls == Some(true) && !is_socket;
     if parameters.wants_tls.is_some_and(|wanted| wanted != has_tls) {
@@ -64,36 +65,50 @@ pub(super) fn parse(url: &str, options: &mut Config) -> Result<Endpoint, String>
             parameters.has_master_name = false;
             return hosts::parse_sentinel(server, location, fragment, &parameters);
         }
-        "" if parameters.has_master_name || parameters.primary.is_some() && !parameters.hosts.is_empty() => {
+        "" if parameters.has_master_name
+            || parameters.primary_name.is_some() && !parameters.extra_hosts.is_empty() =>
+        {
             return hosts::parse_sentinel(server, location, fragment, &parameters);
         }
         _ if parameters.has_master_name => {
             return Err(format!("`master_name=` contradicts the scheme `{scheme}:`"));
         }
         "cluster" => return hosts::parse_cluster(server, location, fragment, &parameters),
-        _ if !parameters.hosts.is_empty() && parameters.database.as_deref().is_some_and(|db| db != "0") => {
-            return Err(format!("Redis Cluster only has database 0; remove `db=`, as in {CLUSTER_FORMAT}"));
+        _ if !parameters.extra_hosts.is_empty()
+            && parameters.database.as_deref().is_some_and(|db| db != "0") =>
+        {
+            return Err(format!(
+                "Redis Cluster only has database 0; remove `db=`, as in {CLUSTER_URL_EXAMPLE}"
+            ));
         }
-        _ if !parameters.hosts.is_empty() => {
+        _ if !parameters.extra_hosts.is_empty() => {
             return hosts::parse_cluster(server, location, fragment, &parameters);
         }
         "" => &format!("{server}:{rest}"),
         _ => url,
     };
-    let client = open_client(url, SINGLE_SERVER_FORMAT, &parameters.login, &parameters.tls)?;
+    let client = client_from_url(url, SINGLE_SERVER_URL_EXAMPLE, &parameters.login, &parameters.tls)?;
     if !is_socket {
-        check_database(parameters.database.as_deref(), client.get_connection_info().redis_settings().db())?;
+        check_db_parameter_matches_path(
+            parameters.database.as_deref(),
+            client.get_connection_info().redis_settings().db(),
+        )?;
     }
     Ok(Endpoint::new(&client))
 }
 
-fn open_client(url: &str, form: &str, login: &Login, tls: &TlsUrlSettings) -> Result<Client, String> {
+fn client_from_url(
+    url: &str,
+    form: &str,
+    login: &UrlCredentials,
+    tls: &TlsUrlSettings,
+) -> Result<Client, String> {
     let invalid = |error: redis::RedisError| {
         let why = error.to_string();
         let why = why.split(" - ").next().unwrap_or_default();
         format!(
             "invalid Redis URL ({why}); use {form}, and percent-encode special characters in the username and \
-             password. For several hosts, use {SENTINEL_FORMAT} or {CLUSTER_FORMAT}"
+             password. For several hosts, use {SENTINEL_URL_EXAMPLE} or {CLUSTER_URL_EXAMPLE}"
         )
     };
     let info = Client::open(url).map_err(invalid)?.get_connection_info().clone();
@@ -111,13 +126,13 @@ fn open_client(url: &str, form: &str, login: &Login, tls: &TlsUrlSettings) -> Re
     if let Some(password) = &login.password {
         settings = settings.set_password(password);
     }
-    tls::client(info.set_redis_settings(settings), tls)
+    tls::client_with_tls_settings(info.set_redis_settings(settings), tls)
 }
 
 /// Rejects a `db=` parameter (`named`) that differs from the database in the URL's path (`used`). The driver ignores
 /// `db=` for TCP. If this version honoured it, its locks would be in another database than those of older versions with
 /// the same URL, and the two would not exclude each other.
-fn check_database(named: Option<&str>, used: i64) -> Result<(), String> {
+fn check_db_parameter_matches_path(named: Option<&str>, used: i64) -> Result<(), String> {
     match named.map(str::parse::<u16>) {
         None => Ok(()),
         Some(Ok(number)) if i64::from(number) == used => Ok(()),
@@ -149,7 +164,7 @@ mod tests {
         let settings = endpoint.settings().redis_settings();
         assert_eq!((settings.username(), settings.password()), (Some("ann"), Some("p@ss")));
         assert_eq!((settings.db(), options.allow_eviction), (3, true));
-        assert_eq!(endpoint.location(), "redis://host:7000/3");
+        assert_eq!(endpoint.url_without_credentials(), "redis://host:7000/3");
         let endpoint = parse_with_defaults("redis+unix:///run/x.sock?db=2&user=ann&pass=secret").unwrap();
         assert_eq!(endpoint.to_string(), "/run/x.sock, database 2");
     }
@@ -193,7 +208,7 @@ mod tests {
                 format!("`mymaster`, the primary of the Sentinels a:26379 and ::1:7000, database {database}");
             assert_eq!(endpoint.to_string(), text, "{url}");
             assert_eq!(
-                endpoint.location(),
+                endpoint.url_without_credentials(),
                 format!("redis+sentinel://a:26379,[::1]:7000/mymaster/{database}")
             );
         }

@@ -5,28 +5,28 @@ use crate::store::support::tls::{TlsUrlSettings, parse_flag};
 use crate::store::support::url::split;
 
 #[derive(Default)]
-pub(super) struct Login {
+pub(super) struct UrlCredentials {
     pub(super) user: Option<String>,
     pub(super) password: Option<String>,
 }
 
 /// The URL's query parameters that say where and how to connect. Store options, such as `retention=`, go into `Config`.
 #[derive(Default)]
-pub(super) struct Parameters {
+pub(super) struct QueryParameters {
     pub(super) database: Option<String>,
-    pub(super) login: Login,
-    pub(super) sentinel_login: Login,
+    pub(super) login: UrlCredentials,
+    pub(super) sentinel_login: UrlCredentials,
     /// The name that Sentinels know the primary by.
-    pub(super) primary: Option<String>,
+    pub(super) primary_name: Option<String>,
     /// The URL has go-redis's `master_name=`, which implies Sentinel.
     pub(super) has_master_name: bool,
     /// Additional Sentinels or seed nodes.
-    pub(super) hosts: Vec<String>,
+    pub(super) extra_hosts: Vec<String>,
     pub(super) wants_tls: Option<bool>,
     pub(super) tls: TlsUrlSettings,
 }
 
-impl Parameters {
+impl QueryParameters {
     pub(super) fn parse(query: &str, options: &mut Config) -> Result<Self, String> {
         let mut all = Self::default();
         // Uses the driver's URL parser, so that values are decoded exactly as the driver decodes those of a Unix socket
@@ -34,7 +34,7 @@ impl Parameters {
         let url =
             redis::parse_redis_url(&format!("redis://host?{query}")).ok_or("the URL's query is invalid")?;
         for (name, value) in url.query_pairs() {
-            if !all.apply(&name, &value, options)? {
+            if !all.apply_if_recognized(&name, &value, options)? {
                 let name = if value.is_empty() {
                     String::new()
                 } else {
@@ -49,7 +49,7 @@ impl Parameters {
         Ok(all)
     }
 
-    fn apply(&mut self, name: &str, value: &str, options: &mut Config) -> Result<bool, String> {
+    fn apply_if_recognized(&mut self, name: &str, value: &str, options: &mut Config) -> Result<bool, String> {
         // An empty username or password counts as absent, since it usually comes from an unset environment variable.
         let credential = || (!value.is_empty()).then(|| value.to_owned());
         match name {
@@ -69,13 +69,13 @@ impl Parameters {
             "sentinel_username" | "sentinelUsername" => self.sentinel_login.user = credential(),
             "sentinel_password" | "sentinelPassword" => self.sentinel_login.password = credential(),
             "sentinelMasterId" | "sentinelServiceName" | "master_name" => {
-                self.primary = Some(value.to_owned());
+                self.primary_name = Some(value.to_owned());
                 self.has_master_name = name == "master_name";
             }
             "addr" | "node" if value.contains(['/', '?', '#', '@']) => {
                 return Err(format!("`{name}=` must be `host:port`"));
             }
-            "addr" | "node" => self.hosts.push(value.to_owned()),
+            "addr" | "node" => self.extra_hosts.push(value.to_owned()),
             "ssl" | "tls" => self.wants_tls = self.wants_tls.max(Some(parse_flag(name, value)?)),
             "ssl_check_hostname" if parse_flag(name, value)? => {
                 return self.tls.apply_if_tls_parameter("insecure", "false");

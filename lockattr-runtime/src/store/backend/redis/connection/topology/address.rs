@@ -18,7 +18,7 @@ pub(super) fn join_for_display<T: ToString>(addresses: impl IntoIterator<Item = 
 }
 
 /// The hostnames among these addresses, if they use TLS.
-pub(super) fn tls_names<'a>(addresses: impl IntoIterator<Item = &'a ConnectionAddr>) -> Vec<String> {
+pub(super) fn tls_hostnames<'a>(addresses: impl IntoIterator<Item = &'a ConnectionAddr>) -> Vec<String> {
     let name = |address: &ConnectionAddr| match address {
         ConnectionAddr::TcpTls { host, .. } if host.parse::<std::net::IpAddr>().is_err() => {
             Some(host.clone())

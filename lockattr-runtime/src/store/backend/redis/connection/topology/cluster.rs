@@ -16,28 +16,28 @@ use redis::{Cmd, ConnectionAddr, ErrorKind, RedisError, ServerErrorKind};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::address::{tls_names, with_host_and_port};
+use super::address::{tls_hostnames, with_host_and_port};
 use super::endpoint::Endpoint;
-use super::slots::{self, Address, Primary, SlotMap, slot};
+use super::slots::{self, Address, PrimaryInfo, SlotMap, hash_slot};
 use crate::error::StoreError;
 use crate::rt::future::BoxFuture;
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::connection::transport::config::Config;
 use crate::store::backend::redis::connection::transport::connect_error::ConnectError;
 use crate::store::backend::redis::connection::transport::dial::CONNECT_TIMEOUT;
-use crate::store::backend::redis::connection::transport::discovery::{Discovery, OpenResult};
+use crate::store::backend::redis::connection::transport::discovery::{ConnectResult, ServerDiscovery};
 use crate::store::backend::redis::connection::transport::node::Node;
 use crate::store::backend::redis::connection::transport::request::{self, ScriptReply};
-use crate::store::backend::redis::connection::transport::staggered::Staggered;
+use crate::store::backend::redis::connection::transport::staggered::StaggeredAttempts;
 use crate::store::backend::redis::queries::Script;
 
 /// How many times one script may be sent while following redirects. Usually the first redirect leads to the right node.
-const MAX_HOPS: usize = 8;
+const MAX_REDIRECT_HOPS: usize = 8;
 /// How long a node may take to return the slot map before the next one is queried too.
-const SLOTS_TIMEOUT: Duration = Duration::from_millis(500);
+const SLOT_MAP_STAGGER_DELAY: Duration = Duration::from_millis(500);
 
 /// A hash slot, and the `host:port` of the node that has just failed to serve it.
-type FailedSlot = (u16, String);
+type SlotAndFailedNode = (u16, String);
 
 pub(crate) struct Cluster {
     /// A connection to an arbitrary node of the cluster, used only to read the slot map and to receive notifications.
@@ -55,18 +55,18 @@ struct ClusterState {
     slots: SlotMap,
     /// How many times the slot map has been refreshed.
     generation: u64,
-    connections: HashMap<Address, Arc<Node>>,
+    nodes: HashMap<Address, Arc<Node>>,
 }
 
 impl Cluster {
     pub(crate) fn new(endpoint: &Endpoint, seeds: &[ConnectionAddr], config: Config) -> Arc<Self> {
         Arc::new_cyclic(|cluster| Self {
             seed: endpoint.new_node(
-                Arc::new(SeedDiscovery { addresses: seeds.to_vec(), cluster: cluster.clone() }),
+                Arc::new(AnyClusterNodeDiscovery { addresses: seeds.to_vec(), cluster: cluster.clone() }),
                 &config,
             ),
             endpoint: endpoint.clone(),
-            seed_tls_names: tls_names(seeds),
+            seed_tls_names: tls_hostnames(seeds),
             config,
             state: Mutex::default(),
             refresh_lock: tokio::sync::Mutex::default(),
@@ -74,13 +74,13 @@ impl Cluster {
     }
 
     /// The addresses of all primaries in the cached slot map.
-    fn addresses(&self) -> Vec<Address> {
+    fn primary_addresses(&self) -> Vec<Address> {
         self.state.lock().slots.primaries.iter().map(|primary| primary.address.clone()).collect()
     }
 
     /// The hostnames that the certificate of the node at `address` may be issued for: the one that the node announces,
     /// and those in the URL.
-    fn tls_names(&self, address: &ConnectionAddr) -> Vec<String> {
+    fn fallback_tls_hostnames(&self, address: &ConnectionAddr) -> Vec<String> {
         let (state, address) = (self.state.lock(), address.to_string());
         let node = state.slots.primaries.iter().find(|primary| format_address(&primary.address) == address);
         node.and_then(|node| node.hostname.as_ref())
@@ -90,30 +90,30 @@ impl Cluster {
             .collect()
     }
 
-    fn set_slots(&self, slots: SlotMap) {
+    fn replace_slot_map(&self, slots: SlotMap) {
         let mut state = self.state.lock();
-        state.connections.retain(|address, _| slots.primaries.iter().any(|one| one.address == *address));
+        state.nodes.retain(|address, _| slots.primaries.iter().any(|one| one.address == *address));
         state.slots = slots;
         state.generation += 1;
     }
 
     /// Runs a script on the node that has `key`, following `MOVED` and `ASK` redirects. The inner `Result` has the
     /// driver's unconverted error.
-    pub(crate) async fn try_run(
+    pub(crate) async fn run_script_following_redirects(
         self: &Arc<Self>,
         key: &str,
         script: &Script,
         fill: &(impl Fn(&mut Cmd, &Node) + Sync),
     ) -> Result<Result<ScriptReply, RedisError>, StoreError> {
-        let slot = slot(key);
+        let slot = hash_slot(key);
         let (mut node, mut is_asking) = (self.node_for_slot(slot).await?, false);
-        for _ in 0..MAX_HOPS {
-            let error = match request::send(&node, script, is_asking, fill).await {
+        for _ in 0..MAX_REDIRECT_HOPS {
+            let error = match request::send_script(&node, script, is_asking, fill).await {
                 Ok(Err(error)) if error.kind() != ErrorKind::Server(ServerErrorKind::ClusterDown) => error,
                 Ok(Ok(response)) => return Ok(Ok(response)),
                 failed => {
                     // The node is unreachable or has left the cluster, and another may have replaced it by now.
-                    self.refresh_slots(Some((slot, node.dialer.settings.addr().to_string()))).await?;
+                    self.refresh_slot_map(Some((slot, node.dialer.settings.addr().to_string()))).await?;
                     let next = self.node_for_slot(slot).await?;
                     if Arc::ptr_eq(&next, &node) {
                         return failed;
@@ -130,9 +130,9 @@ impl Cluster {
             // `ASK` means that the slot is still migrating to that node.
             is_asking = error.kind() == ErrorKind::Server(ServerErrorKind::Ask);
             if !is_asking {
-                self.state.lock().slots.set_owner(slot, next.clone());
+                self.state.lock().slots.set_primary_for_slot(slot, next.clone());
             }
-            node = self.node(next);
+            node = self.get_or_create_node(next);
         }
         Err(StoreError::refused(
             "too many redirects: the Redis Cluster nodes disagree on which one serves the key",
@@ -140,31 +140,35 @@ impl Cluster {
     }
 
     /// The connections to all primaries, each with its number of replicas.
-    pub(crate) async fn primaries(self: &Arc<Self>) -> Result<Vec<(Arc<Node>, u32)>, StoreError> {
-        self.refresh_slots(None).await?;
+    pub(crate) async fn fetch_primaries_with_replica_counts(
+        self: &Arc<Self>,
+    ) -> Result<Vec<(Arc<Node>, u32)>, StoreError> {
+        self.refresh_slot_map(None).await?;
         let primaries = self.state.lock().slots.primaries.clone();
-        let open = |Primary { address, replicas, .. }| (self.node(address), replicas);
+        let open = |PrimaryInfo { address, replica_count: replicas, .. }| {
+            (self.get_or_create_node(address), replicas)
+        };
         Ok(primaries.into_iter().map(open).collect())
     }
 
     async fn node_for_slot(self: &Arc<Self>, slot: u16) -> Result<Arc<Node>, StoreError> {
         self.seed.check_not_forked()?;
         for is_last in [false, true] {
-            let owner = self.state.lock().slots.owner(slot).cloned();
+            let owner = self.state.lock().slots.primary_for_slot(slot).cloned();
             match owner {
-                Some(owner) => return Ok(self.node(owner)),
+                Some(owner) => return Ok(self.get_or_create_node(owner)),
                 None if is_last => break,
-                None => self.refresh_slots(None).await?,
+                None => self.refresh_slot_map(None).await?,
             }
         }
         Err(StoreError::refused("no Redis Cluster node currently serves the key's slot"))
     }
 
-    fn node(self: &Arc<Self>, address: Address) -> Arc<Node> {
-        match self.state.lock().connections.entry(address) {
+    fn get_or_create_node(self: &Arc<Self>, address: Address) -> Arc<Node> {
+        match self.state.lock().nodes.entry(address) {
             Entry::Occupied(entry) => Arc::clone(entry.get()),
             Entry::Vacant(new) => {
-                let member = Arc::new(PinnedAddress(Arc::downgrade(self)));
+                let member = Arc::new(ClusterPrimaryDiscovery(Arc::downgrade(self)));
                 let node = self.endpoint.with_address(new.key()).new_node(member, &self.config);
                 Arc::clone(new.insert(node))
             }
@@ -172,39 +176,39 @@ impl Cluster {
     }
 
     /// Refreshes the slot map, and returns whether that succeeded and the map has no primary at `address`.
-    async fn has_left(self: &Arc<Self>, address: &str) -> bool {
-        self.refresh_slots(None).await.is_ok()
-            && !self.addresses().iter().any(|primary| format_address(primary) == address)
+    async fn refresh_and_check_primary_gone(self: &Arc<Self>, address: &str) -> bool {
+        self.refresh_slot_map(None).await.is_ok()
+            && !self.primary_addresses().iter().any(|primary| format_address(primary) == address)
     }
 
     /// Refreshes the slot map. Concurrent callers share one refresh.
-    async fn refresh_slots(self: &Arc<Self>, failed: Option<FailedSlot>) -> Result<(), StoreError> {
+    async fn refresh_slot_map(self: &Arc<Self>, failed: Option<SlotAndFailedNode>) -> Result<(), StoreError> {
         self.seed.check_not_forked()?;
         let before = self.state.lock().generation;
         let (caller, response) = oneshot::channel();
         // The refresh runs on the keeper. Other callers wait for it, and would be blocked if it ran in a caller's
         // future that is no longer polled.
         let keeper = self.seed.keeper().map_err(StoreError::refused)?;
-        keeper.spawn(Arc::clone(self).run_refresh(before, failed, caller));
+        keeper.spawn(Arc::clone(self).refresh_unless_newer_generation(before, failed, caller));
         response.await.unwrap_or_else(|error| Err(StoreError::refused(error)))
     }
 
     /// Fetches the slot map from `node`; `None` if that node has left the cluster. If `node` is the seed connection, it
     /// first reconnects, usually to another node, and tries once more.
-    async fn fetch_slots_from(&self, node: &Arc<Node>) -> Result<Option<SlotMap>, StoreError> {
-        let mut response = request::send_command(node, &slots::slots_command()).await?;
+    async fn fetch_slot_map_from(&self, node: &Arc<Node>) -> Result<Option<SlotMap>, StoreError> {
+        let mut response = request::send_command(node, &slots::cluster_slots_command()).await?;
         if Arc::ptr_eq(node, &self.seed) && SlotMap::parse(&response, "").is_none() {
-            self.seed.drop_link_and_resubscribe(self.seed.link().await?.id);
-            response = request::send_command(node, &slots::slots_command()).await?;
+            self.seed.discard_connection_and_resubscribe(self.seed.get_or_connect().await?.id);
+            response = request::send_command(node, &slots::cluster_slots_command()).await?;
         }
         Ok(SlotMap::parse(&response, &node.host()))
     }
 
     /// Refreshes the slot map for a caller that has seen generation `before`, unless it has been refreshed since.
-    async fn run_refresh(
+    async fn refresh_unless_newer_generation(
         self: Arc<Self>,
         before: u64,
-        failed: Option<FailedSlot>,
+        failed: Option<SlotAndFailedNode>,
         caller: oneshot::Sender<Result<(), StoreError>>,
     ) {
         let _reading = self.refresh_lock.lock().await;
@@ -212,40 +216,43 @@ impl Cluster {
             return;
         }
         let is_known = self.state.lock().generation > before;
-        let response = if is_known { Ok(()) } else { self.fetch_slots(failed).await };
+        let response = if is_known { Ok(()) } else { self.fetch_and_replace_slot_map(failed).await };
         let _ = caller.send(response);
     }
 
     /// Queries one node after another for the slot map, and stores the result. If `failed` is set, prefers a map that
     /// assigns the failed slot to a different node, because a node that is cut off from its cluster still reports the
     /// old primary. If no node has such a map, uses the first one received.
-    async fn fetch_slots(self: &Arc<Self>, failed: Option<FailedSlot>) -> Result<(), StoreError> {
+    async fn fetch_and_replace_slot_map(
+        self: &Arc<Self>,
+        failed: Option<SlotAndFailedNode>,
+    ) -> Result<(), StoreError> {
         let has_failed =
             |address: &Address| failed.as_ref().is_some_and(|(_, node)| format_address(address) == *node);
         let is_fresh = |slots: &SlotMap| match &failed {
-            Some((slot, _)) => slots.owner(*slot).is_some_and(|owner| !has_failed(owner)),
+            Some((slot, _)) => slots.primary_for_slot(*slot).is_some_and(|owner| !has_failed(owner)),
             None => true,
         };
-        let others = self.addresses().into_iter().filter(|address| !has_failed(address));
-        let others = others.map(|address| self.node(address));
+        let others = self.primary_addresses().into_iter().filter(|address| !has_failed(address));
+        let others = others.map(|address| self.get_or_create_node(address));
         let (mut first, mut failure) = (None, None);
-        let mut attempts = Staggered::new(SLOTS_TIMEOUT);
+        let mut attempts = StaggeredAttempts::new(SLOT_MAP_STAGGER_DELAY);
         for node in [Arc::clone(&self.seed)].into_iter().chain(others) {
             attempts.push(async move {
-                timeout(CONNECT_TIMEOUT + SLOTS_TIMEOUT, self.fetch_slots_from(&node)).await
+                timeout(CONNECT_TIMEOUT + SLOT_MAP_STAGGER_DELAY, self.fetch_slot_map_from(&node)).await
             });
         }
-        while let Some(response) = attempts.next(first.is_none()).await {
+        while let Some(response) = attempts.next_completed(first.is_none()).await {
             match response {
                 Ok(Ok(Some(slots))) if is_fresh(&slots) => {
                     if first.is_some()
-                        && let Ok(Some(connection)) = self.seed.try_link()
+                        && let Ok(Some(connection)) = self.seed.get_or_start_connecting()
                     {
                         // An earlier response had a stale map, so the seed connection may lead to a node that is cut
                         // off from the cluster. Reconnecting usually picks another node.
-                        self.seed.drop_link_and_resubscribe(connection.id);
+                        self.seed.discard_connection_and_resubscribe(connection.id);
                     }
-                    self.set_slots(slots);
+                    self.replace_slot_map(slots);
                     return Ok(());
                 }
                 Ok(Ok(Some(slots))) => first = first.or(Some(slots)),
@@ -254,24 +261,26 @@ impl Cluster {
             }
         }
         let no_response = || StoreError::refused("no Redis Cluster node responded");
-        self.set_slots(first.ok_or_else(|| failure.unwrap_or_else(no_response))?);
+        self.replace_slot_map(first.ok_or_else(|| failure.unwrap_or_else(no_response))?);
         Ok(())
     }
 }
 
 /// Finds any node of the cluster, among the configured ones and the known primaries.
-struct SeedDiscovery {
+struct AnyClusterNodeDiscovery {
     addresses: Vec<ConnectionAddr>,
     cluster: Weak<Cluster>,
 }
 
-impl Discovery for SeedDiscovery {
-    fn addresses<'a>(
+impl ServerDiscovery for AnyClusterNodeDiscovery {
+    fn candidate_addresses<'a>(
         &'a self,
         configured: &'a ConnectionAddr,
     ) -> BoxFuture<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
         let mut addresses = self.addresses.clone();
-        for (host, port) in self.cluster.upgrade().map(|cluster| cluster.addresses()).unwrap_or_default() {
+        for (host, port) in
+            self.cluster.upgrade().map(|cluster| cluster.primary_addresses()).unwrap_or_default()
+        {
             let node = with_host_and_port(configured, host.to_string(), port);
             if !addresses.contains(&node) {
                 addresses.push(node);
@@ -280,15 +289,19 @@ impl Discovery for SeedDiscovery {
         Box::pin(ready(Ok(addresses)))
     }
 
-    fn tls_names(&self, address: &ConnectionAddr) -> Vec<String> {
-        self.cluster.upgrade().map(|cluster| cluster.tls_names(address)).unwrap_or_default()
+    fn fallback_tls_hostnames(&self, address: &ConnectionAddr) -> Vec<String> {
+        self.cluster.upgrade().map(|cluster| cluster.fallback_tls_hostnames(address)).unwrap_or_default()
     }
 
-    fn verify<'a>(&'a self, _: &'a ConnectionAddr, opened: OpenResult) -> BoxFuture<'a, OpenResult> {
+    fn validate_new_connection<'a>(
+        &'a self,
+        _: &'a ConnectionAddr,
+        opened: ConnectResult,
+    ) -> BoxFuture<'a, ConnectResult> {
         Box::pin(async move {
             let (connection, server) = opened?;
             if connection
-                .send(&slots::slots_command())
+                .send(&slots::cluster_slots_command())
                 .await
                 .is_ok_and(|response| SlotMap::parse(&response, "").is_none())
             {
@@ -299,24 +312,24 @@ impl Discovery for SeedDiscovery {
         })
     }
 
-    fn is_seed(&self) -> bool {
+    fn accepts_any_cluster_node(&self) -> bool {
         true
     }
 }
 
 /// The discovery for the connection to one primary of a cluster. It always uses the same address, and reports a
 /// failover once the cluster has no primary there.
-struct PinnedAddress(Weak<Cluster>);
+struct ClusterPrimaryDiscovery(Weak<Cluster>);
 
-impl Discovery for PinnedAddress {
-    fn tls_names(&self, address: &ConnectionAddr) -> Vec<String> {
-        self.0.upgrade().map(|cluster| cluster.tls_names(address)).unwrap_or_default()
+impl ServerDiscovery for ClusterPrimaryDiscovery {
+    fn fallback_tls_hostnames(&self, address: &ConnectionAddr) -> Vec<String> {
+        self.0.upgrade().map(|cluster| cluster.fallback_tls_hostnames(address)).unwrap_or_default()
     }
 
-    fn has_moved<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
+    fn is_failing_server_replaced<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             let Some(cluster) = self.0.upgrade() else { return false };
-            cluster.has_left(address).await
+            cluster.refresh_and_check_primary_gone(address).await
         })
     }
 }

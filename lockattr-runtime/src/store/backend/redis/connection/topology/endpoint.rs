@@ -14,7 +14,7 @@ use super::sentinel::Sentinels;
 use super::slots::Address;
 use crate::store::backend::redis::connection::transport::config::Config;
 use crate::store::backend::redis::connection::transport::dial::Dialer;
-use crate::store::backend::redis::connection::transport::discovery::Discovery;
+use crate::store::backend::redis::connection::transport::discovery::ServerDiscovery;
 use crate::store::backend::redis::connection::transport::node::Node;
 
 #[derive(Clone)]
@@ -36,9 +36,9 @@ pub(crate) enum Topology {
 }
 
 /// Finds a single server, which has no failover.
-pub(crate) struct StaticDiscovery;
+pub(crate) struct FixedAddressDiscovery;
 
-impl Discovery for StaticDiscovery {}
+impl ServerDiscovery for FixedAddressDiscovery {}
 
 impl Endpoint {
     /// An endpoint for the single server that `client` points to.
@@ -46,7 +46,7 @@ impl Endpoint {
         let info = client.get_connection_info().clone();
         let settings =
             info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3).set_skip_set_lib_name();
-        let tcp = tcp_settings(info.tcp_settings().clone());
+        let tcp = with_nodelay_and_keepalive(info.tcp_settings().clone());
         Self { settings: info.set_redis_settings(settings).set_tcp_settings(tcp), topology: Topology::Single }
     }
 
@@ -70,11 +70,11 @@ impl Endpoint {
 
     /// Creates a `Node` with this endpoint's settings, which gets its server's address from `discovery`. It does not
     /// connect yet.
-    pub(crate) fn new_node(&self, discovery: Arc<dyn Discovery>, config: &Config) -> Arc<Node> {
+    pub(crate) fn new_node(&self, discovery: Arc<dyn ServerDiscovery>, config: &Config) -> Arc<Node> {
         let (name, settings) = (self.to_string(), self.settings().clone());
         Node::new(
             Dialer {
-                name,
+                display_name: name,
                 settings,
                 discovery,
                 credentials_provider: config.credentials_provider.clone(),
@@ -96,7 +96,7 @@ impl Endpoint {
     }
 
     /// The effective URL, without credentials or options.
-    pub(crate) fn location(&self) -> String {
+    pub(crate) fn url_without_credentials(&self) -> String {
         let (address, database) = (self.settings.addr(), self.settings.redis_settings().db());
         let scheme = if matches!(address, ConnectionAddr::TcpTls { .. }) { "rediss" } else { "redis" };
         match &self.topology {
@@ -105,13 +105,13 @@ impl Endpoint {
             }
             Topology::Single => format!("{scheme}://{}/{database}", url_host_list([address])),
             Topology::Sentinel(all) => {
-                format!("{scheme}+sentinel://{}/{}/{database}", url_host_list(all.hosts()), all.name)
+                format!("{scheme}+sentinel://{}/{}/{database}", url_host_list(all.hosts()), all.primary_name)
             }
             Topology::Cluster(nodes) => format!("{scheme}+cluster://{}", url_host_list(nodes)),
         }
     }
 
-    pub(crate) fn is_unverified(&self) -> bool {
+    pub(crate) fn skips_tls_verification(&self) -> bool {
         matches!(self.settings.addr(), ConnectionAddr::TcpTls { insecure: true, .. })
     }
 
@@ -127,7 +127,7 @@ impl Endpoint {
 }
 
 /// Enables `TCP_NODELAY`, and keepalive probes and `TCP_USER_TIMEOUT` to detect a dead peer.
-fn tcp_settings(settings: TcpSettings) -> TcpSettings {
+fn with_nodelay_and_keepalive(settings: TcpSettings) -> TcpSettings {
     let settings = settings.set_nodelay(true);
     let settings = match settings.keepalive() {
         Some(_) => settings,

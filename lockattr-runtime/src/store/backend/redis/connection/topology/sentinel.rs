@@ -13,10 +13,10 @@ use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ErrorKind, RedisError
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::address::{join_for_display, tls_names, with_host_and_port};
+use super::address::{join_for_display, tls_hostnames, with_host_and_port};
 use crate::rt::future::BoxFuture;
 use crate::store::backend::redis::connection::transport::connect_error::ConnectError;
-use crate::store::backend::redis::connection::transport::discovery::{Discovery, OpenResult};
+use crate::store::backend::redis::connection::transport::discovery::{ConnectResult, ServerDiscovery};
 use crate::store::backend::redis::connection::transport::{dial, tls};
 use crate::store::backend::redis::error;
 
@@ -27,13 +27,13 @@ const MIN_SENTINEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The Sentinels that watch a primary.
 pub(crate) struct Sentinels {
     /// The name under which the Sentinels monitor the primary, such as `mymaster`.
-    pub(super) name: String,
+    pub(super) primary_name: String,
     clients: Vec<Client>,
 }
 
 impl Sentinels {
     pub(crate) fn new(name: String, clients: Vec<Client>) -> Self {
-        Self { name, clients }
+        Self { primary_name: name, clients }
     }
 
     pub(super) fn hosts(&self) -> impl Iterator<Item = &ConnectionAddr> {
@@ -41,19 +41,19 @@ impl Sentinels {
     }
 
     /// Host and port of the primary.
-    async fn primary(&self) -> Result<(String, u16), ConnectError> {
-        self.primary_with_votes().await.map(|(primary, _)| primary)
+    async fn query_primary_address(&self) -> Result<(String, u16), ConnectError> {
+        self.query_primary_with_vote_count().await.map(|(primary, _)| primary)
     }
 
     /// Whether more than half of all Sentinels report a primary that is not at `address`.
     async fn majority_names_another_primary(&self, address: &str) -> bool {
-        let named = self.primary_with_votes().await;
+        let named = self.query_primary_with_vote_count().await;
         named.is_ok_and(|((host, port), count)| {
             count * 2 > self.clients.len() && format!("{host}:{port}") != address
         })
     }
 
-    async fn primary_with_votes(&self) -> Result<((String, u16), usize), ConnectError> {
+    async fn query_primary_with_vote_count(&self) -> Result<((String, u16), usize), ConnectError> {
         self.most_common_response("GET-MASTER-ADDR-BY-NAME", |response| {
             redis::from_redis_value(response).ok()
         })
@@ -61,7 +61,7 @@ impl Sentinels {
     }
 
     /// How many replicas there are, including those that are currently unreachable.
-    pub(crate) async fn replicas(&self) -> Result<u32, String> {
+    pub(crate) async fn query_replica_count(&self) -> Result<u32, String> {
         self.most_common_response("REPLICAS", |response| match response {
             Value::Array(replicas) => u32::try_from(replicas.len()).ok(),
             _ => None,
@@ -79,7 +79,7 @@ impl Sentinels {
     ) -> Result<(T, usize), ConnectError> {
         let mut queries = JoinSet::new();
         for client in &self.clients {
-            let (client, name) = (client.clone(), self.name.clone());
+            let (client, name) = (client.clone(), self.primary_name.clone());
             queries.spawn(async move {
                 let response =
                     timeout(dial::CONNECT_TIMEOUT, query_sentinel(&client, subcommand, &name)).await;
@@ -93,7 +93,7 @@ impl Sentinels {
                     }
                     Ok(Err(error)) => ConnectError {
                         reason: sentinel_error_message(&error),
-                        is_permanent: error::is_permanent(&error),
+                        is_permanent: error::is_permanent_connect_error(&error),
                     },
                     Err(_) => {
                         ConnectError::timeout(dial::CONNECT_TIMEOUT, client.get_connection_info().addr())
@@ -119,7 +119,7 @@ impl Sentinels {
                         return Ok(votes.swap_remove(at));
                     }
                 }
-                Err(why) => failure = Some(why.combine_with(failure)),
+                Err(why) => failure = Some(why.merge_with_earlier_failure(failure)),
             }
         }
         let winner = votes.into_iter().max_by_key(|(_, count)| *count);
@@ -132,22 +132,26 @@ impl Sentinels {
     }
 }
 
-impl Discovery for Sentinels {
-    fn addresses<'a>(
+impl ServerDiscovery for Sentinels {
+    fn candidate_addresses<'a>(
         &'a self,
         configured: &'a ConnectionAddr,
     ) -> BoxFuture<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
         Box::pin(async move {
-            let (host, port) = self.primary().await?;
+            let (host, port) = self.query_primary_address().await?;
             Ok(vec![with_host_and_port(configured, host, port)])
         })
     }
 
-    fn tls_names(&self, _: &ConnectionAddr) -> Vec<String> {
-        tls_names(self.hosts())
+    fn fallback_tls_hostnames(&self, _: &ConnectionAddr) -> Vec<String> {
+        tls_hostnames(self.hosts())
     }
 
-    fn verify<'a>(&'a self, address: &'a ConnectionAddr, opened: OpenResult) -> BoxFuture<'a, OpenResult> {
+    fn validate_new_connection<'a>(
+        &'a self,
+        address: &'a ConnectionAddr,
+        opened: ConnectResult,
+    ) -> BoxFuture<'a, ConnectResult> {
         // During a failover the Sentinels may still name the former primary.
         let opened = opened.and_then(|(connection, server)| {
             if server.is_replica() {
@@ -161,13 +165,13 @@ impl Discovery for Sentinels {
         ))
     }
 
-    fn has_moved<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
-        Box::pin(
-            async move { self.primary().await.is_ok_and(|(host, port)| format!("{host}:{port}") != address) },
-        )
+    fn is_failing_server_replaced<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            self.query_primary_address().await.is_ok_and(|(host, port)| format!("{host}:{port}") != address)
+        })
     }
 
-    fn is_replaced<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
+    fn is_healthy_server_replaced<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(self.majority_names_another_primary(address))
     }
 }
@@ -196,6 +200,6 @@ fn sentinel_error_message(error: &RedisError) -> String {
 impl fmt::Display for Sentinels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addresses = self.hosts();
-        write!(f, "`{}`, the primary of the Sentinels {}", self.name, join_for_display(addresses))
+        write!(f, "`{}`, the primary of the Sentinels {}", self.primary_name, join_for_display(addresses))
     }
 }

@@ -13,14 +13,14 @@ const SLOT_COUNT: u16 = 16_384;
 pub(super) type Address = (Arc<str>, u16);
 
 /// The command that fetches the slot map.
-pub(super) fn slots_command() -> Cmd {
+pub(super) fn cluster_slots_command() -> Cmd {
     let mut command = redis::cmd("CLUSTER");
     command.arg("SLOTS");
     command
 }
 
 /// The slot of a key. If the key has a hash tag (`{...}`), only the tag is hashed, so that keys can share a slot.
-pub(super) fn slot(key: &str) -> u16 {
+pub(super) fn hash_slot(key: &str) -> u16 {
     let tag = key.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
     let hashed = tag.map(|(tag, _)| tag).filter(|tag| !tag.is_empty()).unwrap_or(key);
     // CRC-16 with the polynomial x^16 + x^12 + x^5 + 1, as the specification of Redis Cluster has it.
@@ -43,14 +43,14 @@ pub(super) fn parse_redirect(text: &str, queried_host: &str) -> Option<Address> 
 
 /// A primary as listed in the response to `CLUSTER SLOTS`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Primary {
+pub(super) struct PrimaryInfo {
     pub(super) address: Address,
-    pub(super) replicas: u32,
+    pub(super) replica_count: u32,
     pub(super) hostname: Option<String>,
 }
 
 /// Reads `cluster-announce-hostname` from the metadata of a node.
-fn hostname(metadata: &Value) -> Option<String> {
+fn announced_hostname(metadata: &Value) -> Option<String> {
     let is_hostname = |key: &Value| matches!(key, Value::BulkString(key) if key == b"hostname");
     let (_, name) = metadata.as_map_iter()?.find(|(key, _)| is_hostname(key))?;
     redis::from_redis_value_ref(name).ok().filter(|name: &String| !name.is_empty())
@@ -59,9 +59,9 @@ fn hostname(metadata: &Value) -> Option<String> {
 /// One node's view of its cluster's slot map.
 #[derive(Debug, Default)]
 pub(super) struct SlotMap {
-    pub(super) primaries: Vec<Primary>,
+    pub(super) primaries: Vec<PrimaryInfo>,
     /// For each slot, the index of its primary in `primaries`.
-    owners: Vec<Option<usize>>,
+    primary_index_by_slot: Vec<Option<usize>>,
 }
 
 impl SlotMap {
@@ -84,38 +84,38 @@ impl SlotMap {
                 _ => return None,
             };
             let address = (Arc::from(host), u16::try_from(*port).ok()?);
-            let at = slots.index_or_insert(address);
-            slots.primaries[at].replicas = u32::try_from(replicas.len()).ok()?;
-            slots.primaries[at].hostname = primary.get(3).and_then(hostname);
+            let at = slots.find_or_insert_primary(address);
+            slots.primaries[at].replica_count = u32::try_from(replicas.len()).ok()?;
+            slots.primaries[at].hostname = primary.get(3).and_then(announced_hostname);
             for slot in u16::try_from(*first).ok()?..=u16::try_from(*last).ok()? {
-                *slots.owner_mut(slot)? = Some(at);
+                *slots.primary_index_mut(slot)? = Some(at);
             }
         }
         (!slots.primaries.is_empty()).then_some(slots)
     }
 
-    fn index_or_insert(&mut self, address: Address) -> usize {
+    fn find_or_insert_primary(&mut self, address: Address) -> usize {
         let known = self.primaries.iter().position(|primary| primary.address == address);
         known.unwrap_or_else(|| {
-            self.primaries.push(Primary { address, replicas: 0, hostname: None });
+            self.primaries.push(PrimaryInfo { address, replica_count: 0, hostname: None });
             self.primaries.len() - 1
         })
     }
 
-    fn owner_mut(&mut self, slot: u16) -> Option<&mut Option<usize>> {
-        self.owners.resize(usize::from(SLOT_COUNT), None);
-        self.owners.get_mut(usize::from(slot))
+    fn primary_index_mut(&mut self, slot: u16) -> Option<&mut Option<usize>> {
+        self.primary_index_by_slot.resize(usize::from(SLOT_COUNT), None);
+        self.primary_index_by_slot.get_mut(usize::from(slot))
     }
 
-    pub(super) fn owner(&self, slot: u16) -> Option<&Address> {
-        let owner = self.owners.get(usize::from(slot)).copied().flatten()?;
+    pub(super) fn primary_for_slot(&self, slot: u16) -> Option<&Address> {
+        let owner = self.primary_index_by_slot.get(usize::from(slot)).copied().flatten()?;
         self.primaries.get(owner).map(|primary| &primary.address)
     }
 
     /// Records a `MOVED` redirect.
-    pub(super) fn set_owner(&mut self, slot: u16, to: Address) {
-        let at = self.index_or_insert(to);
-        if let Some(owner) = self.owner_mut(slot) {
+    pub(super) fn set_primary_for_slot(&mut self, slot: u16, to: Address) {
+        let at = self.find_or_insert_primary(to);
+        if let Some(owner) = self.primary_index_mut(slot) {
             *owner = Some(at);
         }
     }
@@ -136,7 +136,7 @@ mod tests {
             ("a{}{b}", 15_033),
             ("", 0),
         ] {
-            assert_eq!(slot(key), expected, "{key}");
+            assert_eq!(hash_slot(key), expected, "{key}");
         }
     }
 
@@ -158,11 +158,14 @@ mod tests {
         ]);
         let mut slots = SlotMap::parse(&response, "a").unwrap();
         let address = |host: &str, port| (Arc::from(host), port);
-        assert_eq!((slots.owner(99), slots.primaries[0].replicas), (Some(&address("a", 7000)), 1));
-        assert_eq!(slots.owner(100), Some(&address("c", 7002)));
-        slots.set_owner(100, address("d", 7003));
         assert_eq!(
-            (slots.owner(100), slots.owner(101)),
+            (slots.primary_for_slot(99), slots.primaries[0].replica_count),
+            (Some(&address("a", 7000)), 1)
+        );
+        assert_eq!(slots.primary_for_slot(100), Some(&address("c", 7002)));
+        slots.set_primary_for_slot(100, address("d", 7003));
+        assert_eq!(
+            (slots.primary_for_slot(100), slots.primary_for_slot(101)),
             (Some(&address("d", 7003)), Some(&address("c", 7002)))
         );
         assert!(SlotMap::parse(&Value::Nil, "a").is_none());

@@ -36,7 +36,7 @@ impl ConnectError {
     pub(crate) fn from_driver_error(address: &ConnectionAddr, error: RedisError) -> Self {
         // A closed TLS connection may mean a rejected client certificate. In TLS 1.3 the server rejects it only after
         // the handshake, and the alert that says so may be lost.
-        if matches!(address, ConnectionAddr::TcpTls { .. }) && error::is_closed(&error) {
+        if matches!(address, ConnectionAddr::TcpTls { .. }) && error::is_connection_closed(&error) {
             return Self::transient(
                 "the server closed the connection during the handshake; if it requires a client certificate, pass one \
                  that it trusts with `cert=` and `key=`. Also check that the port supports TLS and RESP3",
@@ -55,7 +55,7 @@ impl ConnectError {
 
     /// Merges this failure with the `earlier` failure to connect to another candidate server. The result has the
     /// earlier message, and is permanent only if both are, since a retry needs just one server to recover.
-    pub(crate) fn combine_with(self, earlier: Option<Self>) -> Self {
+    pub(crate) fn merge_with_earlier_failure(self, earlier: Option<Self>) -> Self {
         let Some(earlier) = earlier else { return self };
         Self { is_permanent: earlier.is_permanent && self.is_permanent, ..earlier }
     }
@@ -63,6 +63,9 @@ impl ConnectError {
 
 impl From<RedisError> for ConnectError {
     fn from(error: RedisError) -> Self {
-        Self { reason: error::connect_error_message(&error), is_permanent: error::is_permanent(&error) }
+        Self {
+            reason: error::connect_error_message(&error),
+            is_permanent: error::is_permanent_connect_error(&error),
+        }
     }
 }

@@ -8,10 +8,10 @@ use redis::{AsyncConnectionConfig, Client, ConnectionInfo, PushInfo, RedisError}
 use tokio::time::timeout;
 
 use super::connect_error::ConnectError;
-use super::discovery::{Discovery, OpenResult};
+use super::discovery::{ConnectResult, ServerDiscovery};
 use super::info::ServerInfo;
-use super::link::Link;
-use super::staggered::Staggered;
+use super::link::NodeConnection;
+use super::staggered::StaggeredAttempts;
 use super::tls;
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 
@@ -20,15 +20,15 @@ const PIPELINE_CAPACITY: usize = 1024;
 /// How long connecting to one server may take, including the handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long one node of a cluster is tried before the next one is tried too.
-const HEAD_START: Duration = Duration::from_secs(1);
+const CONNECT_STAGGER_DELAY: Duration = Duration::from_secs(1);
 
 /// Opens connections to the server of one `Node`.
 pub(crate) struct Dialer {
     /// Address and database, for error messages.
-    pub(crate) name: String,
+    pub(crate) display_name: String,
     /// The settings of each connection. `discovery` may replace the address in them.
     pub(crate) settings: ConnectionInfo,
-    pub(crate) discovery: Arc<dyn Discovery>,
+    pub(crate) discovery: Arc<dyn ServerDiscovery>,
     pub(crate) credentials_provider: Option<CredentialsProvider>,
     /// The server has rejected a multi-key script with `CROSSSLOT`, so its keys are sharded. Redis Enterprise does this
     /// even though its `INFO` reports no cluster.
@@ -38,11 +38,11 @@ pub(crate) struct Dialer {
 impl Dialer {
     /// Connects to the first candidate address that works. Must run on the keeper. `on_push` receives the server's push
     /// messages.
-    pub(super) async fn open(
+    pub(super) async fn connect(
         &self,
         link_id: u64,
         on_push: impl Fn(PushInfo) -> Result<(), ()> + Send + Sync + 'static,
-    ) -> OpenResult {
+    ) -> ConnectResult {
         let config = AsyncConnectionConfig::new()
             .set_response_timeout(None)
             .set_connection_timeout(None)
@@ -52,42 +52,51 @@ impl Dialer {
             Some(provider) => Some(provider.fetch().await.map_err(ConnectError::transient)?),
             None => None,
         };
-        let mut clients = self.clients(login).await?;
+        let mut clients = self.clients_for_candidate_addresses(login).await?;
         // Starts with a different address on each reconnection, because the previous connection may have led to a node
         // that is cut off from its cluster.
         let first = usize::try_from(link_id).unwrap_or_default() % clients.len().max(1);
         clients.rotate_left(first);
-        let (mut attempts, mut failure) = (Staggered::new(HEAD_START), None);
+        let (mut attempts, mut failure) = (StaggeredAttempts::new(CONNECT_STAGGER_DELAY), None);
         for client in &clients {
             attempts
                 .push(async { timeout(CONNECT_TIMEOUT, self.connect_to(client, &config, link_id)).await });
         }
-        while let Some(opened) = attempts.next(true).await {
+        while let Some(opened) = attempts.next_completed(true).await {
             match opened.unwrap_or_else(|_| Err(ConnectError::timeout(CONNECT_TIMEOUT, self.settings.addr())))
             {
                 Ok(found) => return Ok(found),
-                Err(why) => failure = Some(why.combine_with(failure)),
+                Err(why) => failure = Some(why.merge_with_earlier_failure(failure)),
             }
         }
         Err(failure.unwrap_or_else(|| ConnectError::permanent("no server is configured")))
     }
 
-    async fn connect_to(&self, client: &Client, config: &AsyncConnectionConfig, link_id: u64) -> OpenResult {
+    async fn connect_to(
+        &self,
+        client: &Client,
+        config: &AsyncConnectionConfig,
+        link_id: u64,
+    ) -> ConnectResult {
         let address = client.get_connection_info().addr();
         let opened = async {
-            let connection = tls::connect(client, config, &self.discovery.tls_names(address)).await?;
-            let mut link = Link::new(connection, link_id, Arc::clone(&self.is_sharded));
+            let connection =
+                tls::connect(client, config, &self.discovery.fallback_tls_hostnames(address)).await?;
+            let mut link = NodeConnection::new(connection, link_id, Arc::clone(&self.is_sharded));
             let server = ServerInfo::fetch(&link).await?;
             link.address = address.to_string();
             Ok::<_, RedisError>((link, server))
         };
         let opened = opened.await.map_err(|error| ConnectError::from_driver_error(address, error));
-        self.discovery.verify(address, opened).await
+        self.discovery.validate_new_connection(address, opened).await
     }
 
     /// Builds a client for each address to try. `login`, if given, replaces the configured username and password.
-    async fn clients(&self, login: Option<Credentials>) -> Result<Vec<Client>, ConnectError> {
-        let addresses = self.discovery.addresses(self.settings.addr()).await?;
+    async fn clients_for_candidate_addresses(
+        &self,
+        login: Option<Credentials>,
+    ) -> Result<Vec<Client>, ConnectError> {
+        let addresses = self.discovery.candidate_addresses(self.settings.addr()).await?;
         let mut settings = self.settings.redis_settings().clone();
         if let Some((user, password)) = login.as_ref().map(Credentials::user_and_password) {
             settings = settings.set_password(password);

@@ -6,16 +6,16 @@ use redis::ConnectionAddr;
 
 use super::connect_error::ConnectError;
 use super::info::ServerInfo;
-use super::link::Link;
+use super::link::NodeConnection;
 use crate::rt::future::BoxFuture;
 
 /// A new connection with its server's `INFO`, or the reason why connecting failed.
-pub(crate) type OpenResult = Result<(Link, ServerInfo), ConnectError>;
+pub(crate) type ConnectResult = Result<(NodeConnection, ServerInfo), ConnectError>;
 
 /// Finds a node's server, and detects failovers. The defaults describe a server at a fixed address.
-pub(crate) trait Discovery: Send + Sync {
+pub(crate) trait ServerDiscovery: Send + Sync {
     /// The addresses to try for a new connection.
-    fn addresses<'a>(
+    fn candidate_addresses<'a>(
         &'a self,
         configured: &'a ConnectionAddr,
     ) -> BoxFuture<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
@@ -24,30 +24,34 @@ pub(crate) trait Discovery: Send + Sync {
 
     /// The hostnames to verify the server's certificate against, if the server is addressed by an IP address that its
     /// certificate does not cover.
-    fn tls_names(&self, _address: &ConnectionAddr) -> Vec<String> {
+    fn fallback_tls_hostnames(&self, _address: &ConnectionAddr) -> Vec<String> {
         Vec::new()
     }
 
     /// Checks the result of connecting to one of the candidate addresses. If this returns an error, the next address is
     /// tried.
-    fn verify<'a>(&'a self, _address: &'a ConnectionAddr, opened: OpenResult) -> BoxFuture<'a, OpenResult> {
+    fn validate_new_connection<'a>(
+        &'a self,
+        _address: &'a ConnectionAddr,
+        opened: ConnectResult,
+    ) -> BoxFuture<'a, ConnectResult> {
         Box::pin(ready(opened))
     }
 
     /// Whether a failover has replaced the server at this address, which has stopped responding or rejects writes.
-    fn has_moved<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
+    fn is_failing_server_replaced<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(ready(false))
     }
 
     /// Whether a failover has replaced the server at this address, although it still looks healthy. This needs stronger
     /// evidence than for a failing server, such as a majority of the Sentinels.
-    fn is_replaced<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
+    fn is_healthy_server_replaced<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(ready(false))
     }
 
     /// Whether this is a cluster's seed connection. It may lead to any node, even a replica, because it is only used
     /// for the slot map and for notifications.
-    fn is_seed(&self) -> bool {
+    fn accepts_any_cluster_node(&self) -> bool {
         false
     }
 }

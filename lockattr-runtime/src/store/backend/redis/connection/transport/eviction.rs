@@ -9,45 +9,48 @@ use super::info::ServerInfo;
 use crate::error::{Capability, StoreError};
 use crate::store::backend::redis::queries::Script;
 
-const REMEDY: &str = "turn eviction off (`noeviction`), set the policy to `volatile-lru`, use another server, or set \
+const EVICTION_FIX_ADVICE: &str = "turn eviction off (`noeviction`), set the policy to `volatile-lru`, use another server, or set \
                       `allow_eviction`";
 
 #[derive(Debug, Default)]
-pub(crate) struct Eviction {
+pub(crate) struct EvictionPolicyTracker {
     /// The user has set `allow_eviction`, which accepts a policy that may evict held locks.
-    is_allowed: bool,
+    allow_eviction: bool,
     /// The policy may evict keys that have a TTL, so records in use must not be given one.
-    pub(super) is_volatile: AtomicBool,
+    pub(super) may_evict_keys_with_ttl: AtomicBool,
     /// The policy was acceptable on some earlier connection, so this process may still hold locks on the server.
-    was_accepted: AtomicBool,
+    was_ever_acceptable: AtomicBool,
     rejects_grants: AtomicBool,
 }
 
-impl Eviction {
+impl EvictionPolicyTracker {
     pub(super) fn new(is_allowed: bool) -> Self {
-        Self { is_allowed, ..Self::default() }
+        Self { allow_eviction: is_allowed, ..Self::default() }
     }
 
-    fn rejection_reason(&self, server: &ServerInfo) -> Option<String> {
-        server.eviction_risk().filter(|_| !self.is_allowed).map(|why| format!("{why}; {REMEDY}"))
+    fn unsafe_policy_message(&self, server: &ServerInfo) -> Option<String> {
+        server
+            .eviction_risk()
+            .filter(|_| !self.allow_eviction)
+            .map(|why| format!("{why}; {EVICTION_FIX_ADVICE}"))
     }
 
     /// Records the policy that a new connection found. An unsafe policy fails the connection only if no earlier
     /// connection was accepted, because locks that are already held must still be renewed and released.
-    pub(super) fn accept_policy(&self, server: &ServerInfo) -> Result<(), String> {
-        if let Some(why) = self.rejection_reason(server)
-            && !self.was_accepted.load(Ordering::Relaxed)
+    pub(super) fn check_and_record_policy_on_connect(&self, server: &ServerInfo) -> Result<(), String> {
+        if let Some(why) = self.unsafe_policy_message(server)
+            && !self.was_ever_acceptable.load(Ordering::Relaxed)
         {
             return Err(why);
         }
-        self.was_accepted.store(true, Ordering::Relaxed);
-        self.update_policy(server);
+        self.was_ever_acceptable.store(true, Ordering::Relaxed);
+        self.record_server_policy(server);
         Ok(())
     }
 
-    pub(crate) fn update_policy(&self, server: &ServerInfo) {
-        self.is_volatile.store(server.evicts_volatile(), Ordering::Relaxed);
-        let objection = self.rejection_reason(server);
+    pub(crate) fn record_server_policy(&self, server: &ServerInfo) {
+        self.may_evict_keys_with_ttl.store(server.may_evict_keys_with_ttl(), Ordering::Relaxed);
+        let objection = self.unsafe_policy_message(server);
         let was_known = self.rejects_grants.swap(objection.is_some(), Ordering::Relaxed);
         if let Some(why) = objection.filter(|_| !was_known) {
             tracing::warn!(store = "redis", "new locks are rejected: {why}");
@@ -55,9 +58,11 @@ impl Eviction {
     }
 
     /// Rejects a script that would grant a lock which the server may evict.
-    pub(super) fn check_policy(&self, script: &Script) -> Result<(), StoreError> {
-        if self.rejects_grants.load(Ordering::Relaxed) && script.is_acquisition() {
-            let why = format!("the server's `maxmemory-policy` now allows it to evict held locks; {REMEDY}");
+    pub(super) fn reject_acquisition_if_evictable(&self, script: &Script) -> Result<(), StoreError> {
+        if self.rejects_grants.load(Ordering::Relaxed) && script.is_acquisition_script() {
+            let why = format!(
+                "the server's `maxmemory-policy` now allows it to evict held locks; {EVICTION_FIX_ADVICE}"
+            );
             return Err(StoreError::refused(why).lasting().with_failed_capability(Capability::Grant));
         }
         Ok(())

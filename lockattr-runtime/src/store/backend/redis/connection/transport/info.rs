@@ -4,29 +4,33 @@ use std::collections::HashMap;
 
 use redis::{RedisError, Value};
 
-use super::link::Link;
-use crate::store::backend::redis::error::is_unsupported;
+use super::link::NodeConnection;
+use crate::store::backend::redis::error::is_unsupported_command;
 
 /// A synthetic field that is set if the fields came from `HELLO` instead of `INFO`. It cannot collide with a real
 /// field, because those have no colon in their names.
-const FROM_HELLO: &str = ":hello";
+const FROM_HELLO_MARKER_FIELD: &str = ":hello";
 
 /// The fields of `INFO`.
 #[derive(Debug)]
 pub(crate) struct ServerInfo(HashMap<String, String>);
 
-fn is_forbidden(error: &RedisError) -> bool {
-    error.code() == Some("NOPERM") || is_unsupported(error)
+fn is_command_denied_or_unsupported(error: &RedisError) -> bool {
+    error.code() == Some("NOPERM") || is_unsupported_command(error)
 }
 
 impl ServerInfo {
     /// Queries the server. If `INFO` is forbidden or disabled, falls back to `HELLO`, which reports less.
-    pub(crate) async fn fetch(connection: &Link) -> Result<Self, RedisError> {
+    pub(crate) async fn fetch(connection: &NodeConnection) -> Result<Self, RedisError> {
         match connection.send(&redis::cmd("INFO")).await {
-            Err(error) if is_forbidden(&error) => match connection.send(&redis::cmd("HELLO")).await {
-                Err(error) if is_forbidden(&error) => Ok(Self::from_hello(Value::Map(Vec::new()))),
-                hello => hello.map(Self::from_hello),
-            },
+            Err(error) if is_command_denied_or_unsupported(&error) => {
+                match connection.send(&redis::cmd("HELLO")).await {
+                    Err(error) if is_command_denied_or_unsupported(&error) => {
+                        Ok(Self::from_hello(Value::Map(Vec::new())))
+                    }
+                    hello => hello.map(Self::from_hello),
+                }
+            }
             info => Ok(Self::parse(&redis::from_redis_value::<String>(info?)?)),
         }
     }
@@ -45,8 +49,12 @@ impl ServerInfo {
         let field = |name: &str| hello.get(name).map_or("", String::as_str);
         let role = if field("role") == "replica" { "slave" } else { "master" };
         let cluster = if field("mode") == "cluster" { "1" } else { "0" };
-        let fields =
-            [("server_mode", field("mode")), ("role", role), ("cluster_enabled", cluster), (FROM_HELLO, "1")];
+        let fields = [
+            ("server_mode", field("mode")),
+            ("role", role),
+            ("cluster_enabled", cluster),
+            (FROM_HELLO_MARKER_FIELD, "1"),
+        ];
         Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into())
     }
 
@@ -54,16 +62,16 @@ impl ServerInfo {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    pub(crate) fn is_on(&self, name: &str) -> bool {
+    pub(crate) fn is_field_enabled(&self, name: &str) -> bool {
         !matches!(self.field(name), "" | "0")
     }
 
     pub(crate) fn is_from_hello(&self) -> bool {
-        self.is_on(FROM_HELLO)
+        self.is_field_enabled(FROM_HELLO_MARKER_FIELD)
     }
 
     pub(crate) fn is_cluster(&self) -> bool {
-        self.is_on("cluster_enabled")
+        self.is_field_enabled("cluster_enabled")
     }
 
     pub(crate) fn is_replica(&self) -> bool {
@@ -86,13 +94,13 @@ impl ServerInfo {
     }
 
     /// Whether the eviction policy may single out keys that have a TTL, so that setting one could get a record evicted.
-    pub(crate) fn evicts_volatile(&self) -> bool {
+    pub(crate) fn may_evict_keys_with_ttl(&self) -> bool {
         let policy = self.field("maxmemory_policy");
         policy != "noeviction" && !policy.starts_with("allkeys-")
     }
 
     /// Why the store must not use the server; `None` if it may.
-    pub(crate) fn rejection_reason(&self) -> Option<String> {
+    pub(crate) fn unusable_role_reason(&self) -> Option<String> {
         // Valkey reports the mode as `server_mode`, and Redis as `redis_mode`.
         if [self.field("redis_mode"), self.field("server_mode")].contains(&"sentinel") {
             return Some("the server is a Sentinel; use `redis+sentinel://host:26379/mymaster`".to_owned());
@@ -139,13 +147,17 @@ mod tests {
             ]))
         };
         let primary = greeted("standalone", "master");
-        assert_eq!((primary.rejection_reason(), primary.is_cluster()), (None, false));
-        assert!(primary.evicts_volatile());
+        assert_eq!((primary.unusable_role_reason(), primary.is_cluster()), (None, false));
+        assert!(primary.may_evict_keys_with_ttl());
         assert!(greeted("cluster", "master").is_cluster());
         assert!(
-            greeted("standalone", "replica").rejection_reason().is_some_and(|why| why.contains("replica"))
+            greeted("standalone", "replica")
+                .unusable_role_reason()
+                .is_some_and(|why| why.contains("replica"))
         );
-        assert!(greeted("sentinel", "master").rejection_reason().is_some_and(|why| why.contains("Sentinel")));
+        assert!(
+            greeted("sentinel", "master").unusable_role_reason().is_some_and(|why| why.contains("Sentinel"))
+        );
     }
 
     #[test]
@@ -163,10 +175,10 @@ mod tests {
         for (name, limit) in [("allkeys-lru", "0"), ("volatile-lru", "1"), ("noeviction", ""), ("", "")] {
             assert_eq!(policy(name, limit).eviction_risk(), None);
         }
-        assert!(policy("optimistic-volatile", "1").evicts_volatile());
+        assert!(policy("optimistic-volatile", "1").may_evict_keys_with_ttl());
         for mode in ["redis_mode", "server_mode"] {
-            assert!(ServerInfo::durable(&[(mode, "sentinel")]).rejection_reason().is_some());
+            assert!(ServerInfo::durable(&[(mode, "sentinel")]).unusable_role_reason().is_some());
         }
-        assert!(ServerInfo::durable(&[("role", "slave")]).rejection_reason().is_some());
+        assert!(ServerInfo::durable(&[("role", "slave")]).unusable_role_reason().is_some());
     }
 }

@@ -13,22 +13,22 @@ use redis::{Cmd, RedisError, Value};
 use tokio::sync::Notify;
 
 use super::batch_queue::BatchQueue;
-use super::replicas::ReplicaAcks;
+use super::replicas::ReplicaAckTracker;
 use crate::rt::future::run_until_cancelled;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
 
-pub(crate) struct Link {
+pub(crate) struct NodeConnection {
     connection: MultiplexedConnection,
     /// Distinguishes this connection from the earlier and later connections of the same `Node`.
     pub(crate) id: u64,
     /// Host and port of the server.
     pub(super) address: String,
-    pub(super) acks: ReplicaAcks,
-    pub(super) batches: BatchQueue,
-    pub(super) subscribed: AtomicBool,
+    pub(super) replica_acks: ReplicaAckTracker,
+    pub(super) batch_queue: BatchQueue,
+    pub(super) subscription_requested: AtomicBool,
     /// The server has confirmed the subscription.
-    pub(super) listening: AtomicBool,
+    pub(super) subscription_confirmed: AtomicBool,
     /// The server has rejected a script with `CROSSSLOT`. The flag is shared with the `Dialer`, so that it outlives
     /// this connection.
     pub(super) is_sharded: Arc<AtomicBool>,
@@ -40,17 +40,17 @@ pub(crate) struct Link {
     /// Set by each response. The watchdog clears it, and later reads it to see whether the connection is silent.
     pub(super) has_responded: AtomicBool,
     /// The server has rejected a write, so the watchdog's next check must test whether a failover has replaced it.
-    pub(super) suspects_failover: AtomicBool,
+    pub(super) needs_failover_check: AtomicBool,
 }
 
 /// Counts a request as in flight until it is dropped.
 struct InFlightGuard<'a> {
-    link: &'a Link,
+    link: &'a NodeConnection,
     completed: bool,
 }
 
 impl<'a> InFlightGuard<'a> {
-    fn new(link: &'a Link) -> Self {
+    fn new(link: &'a NodeConnection) -> Self {
         link.in_flight.fetch_add(1, Ordering::Relaxed);
         Self { link, completed: false }
     }
@@ -67,23 +67,23 @@ impl Drop for InFlightGuard<'_> {
     }
 }
 
-impl Link {
+impl NodeConnection {
     pub(super) fn new(connection: MultiplexedConnection, id: u64, is_sharded: Arc<AtomicBool>) -> Self {
         Self {
             connection,
             id,
             is_sharded,
             address: String::new(),
-            acks: ReplicaAcks::default(),
-            batches: BatchQueue::default(),
-            subscribed: AtomicBool::new(false),
-            listening: AtomicBool::new(false),
+            replica_acks: ReplicaAckTracker::default(),
+            batch_queue: BatchQueue::default(),
+            subscription_requested: AtomicBool::new(false),
+            subscription_confirmed: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             on_close: Notify::new(),
             in_flight: AtomicUsize::new(0),
             has_abandoned_request: AtomicBool::new(false),
             has_responded: AtomicBool::new(false),
-            suspects_failover: AtomicBool::new(false),
+            needs_failover_check: AtomicBool::new(false),
         }
     }
 
@@ -91,7 +91,7 @@ impl Link {
     pub(crate) async fn send(&self, command: &Cmd) -> Result<Value, RedisError> {
         let mut connection = self.connection.clone();
         let request = pin!(connection.send_packed_command(command));
-        self.wait_for(request).await.and_then(Value::extract_error)
+        self.await_response_unless_closed(request).await.and_then(Value::extract_error)
     }
 
     /// Like `send`, but preceded by `ASKING` if `is_asking`, for a key that is migrating to this server.
@@ -103,20 +103,22 @@ impl Link {
         both.cmd("ASKING").add_command(command.clone());
         let mut connection = self.connection.clone();
         // Boxed, so that the futures of all other requests stay small.
-        let responses = self.wait_for(Box::pin(connection.send_packed_commands(&both, 1, 1)).as_mut()).await;
+        let responses = self
+            .await_response_unless_closed(Box::pin(connection.send_packed_commands(&both, 1, 1)).as_mut())
+            .await;
         Ok(responses?.pop().unwrap_or(Value::Nil)).and_then(Value::extract_error)
     }
 
     /// Sends a script by its hash, or in full if the server does not know it. `command` builds the request from the
     /// command name and the hash or source, and appends the keys and arguments.
-    pub(super) async fn run(
+    pub(super) async fn run_script(
         &self,
         script: &Script,
         is_asking: bool,
         command: &(impl Fn(&str, &str) -> Cmd + Sync),
     ) -> Result<Value, RedisError> {
         let mut response = self.send_with_asking(&command("EVALSHA", &script.hash), is_asking).await;
-        if response.as_ref().is_err_and(error::is_no_script) {
+        if response.as_ref().is_err_and(error::is_script_not_cached) {
             response = self.send_with_asking(&command("EVAL", &script.text), is_asking).await;
         }
         if response.as_ref().is_err_and(|error| error.code() == Some("CROSSSLOT")) {
@@ -125,7 +127,7 @@ impl Link {
         response
     }
 
-    pub(super) async fn wait_for<T>(
+    pub(super) async fn await_response_unless_closed<T>(
         &self,
         mut request: Pin<&mut impl Future<Output = Result<T, RedisError>>>,
     ) -> Result<T, RedisError> {
@@ -146,7 +148,7 @@ impl Link {
         for channel in channels {
             self.connection.clone().subscribe(channel).await?;
         }
-        self.listening.store(true, Ordering::Release);
+        self.subscription_confirmed.store(true, Ordering::Release);
         Ok(())
     }
 
@@ -156,7 +158,7 @@ impl Link {
     }
 
     /// Leaks the connection. A forked child calls this, because dropping it there could close the parent's connection.
-    pub(super) fn forget(link: Arc<Self>) {
+    pub(super) fn leak_after_fork(link: Arc<Self>) {
         std::mem::forget(link);
     }
 
@@ -166,19 +168,19 @@ impl Link {
     }
 
     /// How many requests await a response.
-    pub(super) fn in_flight(&self) -> usize {
+    pub(super) fn requests_in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed)
     }
 
     /// Whether the server has responded to all requests.
     pub(super) fn is_idle(&self) -> bool {
-        self.in_flight() == 0 && !self.has_abandoned_request.load(Ordering::Relaxed)
+        self.requests_in_flight() == 0 && !self.has_abandoned_request.load(Ordering::Relaxed)
     }
 
     /// Makes the watchdog's next check test whether a failover has replaced this server. This avoids reconnecting after
     /// every rejected write when there was no failover.
-    pub(super) fn suspect_failover(&self) {
-        self.suspects_failover.store(true, Ordering::Relaxed);
+    pub(super) fn request_failover_check(&self) {
+        self.needs_failover_check.store(true, Ordering::Relaxed);
     }
 }
 
@@ -186,7 +188,7 @@ pub(super) fn no_response_error() -> RedisError {
     io::Error::from(io::ErrorKind::TimedOut).into()
 }
 
-impl fmt::Debug for Link {
+impl fmt::Debug for NodeConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Link").field("number", &self.id).finish_non_exhaustive()
     }

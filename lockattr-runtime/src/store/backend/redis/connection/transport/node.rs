@@ -19,9 +19,9 @@ use uuid::Uuid;
 use super::config::Config;
 use super::connect_error::ConnectError;
 use super::dial::Dialer;
-use super::eviction::Eviction;
+use super::eviction::EvictionPolicyTracker;
 use super::info::ServerInfo;
-use super::link::Link;
+use super::link::NodeConnection;
 use super::watchdog::run_watchdog;
 use crate::error::StoreError;
 use crate::lease::Turn;
@@ -36,12 +36,12 @@ use crate::store::support::broadcast::Broadcast;
 use crate::time::Moment;
 
 /// The backoff after a failed connection attempt. It doubles with each further failure.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
+const INITIAL_RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(1);
 /// How often the server's eviction policy is checked, since it can change at run time.
 const SETTINGS_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(crate) trait GrantReleaser: Send + Sync {
+pub(crate) trait UnclaimedGrantReleaser: Send + Sync {
     /// Releases, in the background, a lock that was granted to a waiter that has gone.
     fn release_unclaimed(self: Arc<Self>, queue_grant: Turn);
 }
@@ -49,30 +49,30 @@ pub(crate) trait GrantReleaser: Send + Sync {
 pub(crate) struct Node {
     pub(crate) dialer: Arc<Dialer>,
     retention: Duration,
-    replicas: u32,
+    required_replica_acks: u32,
     release_channel: String,
     /// This process's private channel. It carries queue grants for its waiters, and notifications that others are
     /// waiting.
-    grant_channel: String,
-    process: ForkGuard,
+    queue_grant_channel: String,
+    fork_guard: ForkGuard,
     keeper: OnceLock<Arc<Keeper>>,
-    state: Mutex<State>,
+    state: Mutex<ConnectionState>,
     state_changed: Notify,
-    next_link_id: AtomicU64,
+    next_connection_id: AtomicU64,
     is_cluster: AtomicBool,
-    pub(crate) eviction: Eviction,
+    pub(crate) eviction: EvictionPolicyTracker,
     pub(crate) wakeups: Broadcast,
     /// Releases queue grants whose waiter has gone. It is set by the first `Store::watch` call, so its presence also
     /// means that new connections must subscribe.
-    grant_releaser: OnceLock<Weak<dyn GrantReleaser>>,
+    grant_releaser: OnceLock<Weak<dyn UnclaimedGrantReleaser>>,
     /// The server rejected the last `SUBSCRIBE`, usually because the Redis user lacks the permission.
-    cannot_subscribe: AtomicBool,
+    is_subscription_rejected: AtomicBool,
 }
 
-enum State {
+enum ConnectionState {
     Idle,
     Connecting,
-    Up(Arc<Link>),
+    Up(Arc<NodeConnection>),
     Down { why: ConnectError, failures: u32, until: Moment },
 }
 
@@ -81,39 +81,39 @@ impl Node {
         let channel = format!("{DEFAULT_PREFIX}freed:{}", dialer.settings.redis_settings().db());
         let grant_channel = format!("{DEFAULT_PREFIX}turn:{}", Uuid::new_v4().simple());
         Arc::new(Self {
-            is_cluster: AtomicBool::new(dialer.discovery.is_seed()),
+            is_cluster: AtomicBool::new(dialer.discovery.accepts_any_cluster_node()),
             dialer: Arc::new(dialer),
             retention: config.retention,
-            replicas: config.replicas,
+            required_replica_acks: config.replicas,
             release_channel: channel,
-            grant_channel,
-            process: ForkGuard::new(),
+            queue_grant_channel: grant_channel,
+            fork_guard: ForkGuard::new(),
             keeper: OnceLock::new(),
-            state: Mutex::new(State::Idle),
+            state: Mutex::new(ConnectionState::Idle),
             state_changed: Notify::new(),
-            next_link_id: AtomicU64::new(0),
-            eviction: Eviction::new(config.allow_eviction),
+            next_connection_id: AtomicU64::new(0),
+            eviction: EvictionPolicyTracker::new(config.allow_eviction),
             wakeups: Broadcast::default(),
             grant_releaser: OnceLock::new(),
-            cannot_subscribe: AtomicBool::new(false),
+            is_subscription_rejected: AtomicBool::new(false),
         })
     }
 
     /// How many replicas must acknowledge a grant before it is returned to the caller.
-    pub(crate) fn replicas(&self) -> u32 {
-        self.replicas
+    pub(crate) fn required_replica_acks(&self) -> u32 {
+        self.required_replica_acks
     }
 
     /// The retention as the scripts expect it: how long a record is kept after its last use, in milliseconds. It is
     /// negated if the server may evict keys that have a TTL, which tells the scripts not to set one on a record in use.
-    pub(crate) fn retention(&self) -> i64 {
+    pub(crate) fn retention_script_arg(&self) -> i64 {
         let retention = i64::try_from(self.retention.as_millis()).unwrap_or(i64::MAX);
-        if self.eviction.is_volatile.load(Ordering::Relaxed) { -retention } else { retention }
+        if self.eviction.may_evict_keys_with_ttl.load(Ordering::Relaxed) { -retention } else { retention }
     }
 
     /// Appends the retention, and the channel on which releases are published.
-    pub(crate) fn put_common_args(&self, command: &mut Cmd) {
-        command.arg(self.retention()).arg(&self.release_channel);
+    pub(crate) fn append_retention_and_release_channel(&self, command: &mut Cmd) {
+        command.arg(self.retention_script_arg()).arg(&self.release_channel);
     }
 
     /// Whether the server reported being a Redis Cluster node when this node last connected.
@@ -123,8 +123,8 @@ impl Node {
 
     /// The host of the open connection, or the configured host if there is no connection.
     pub(crate) fn host(&self) -> String {
-        let address = match &*self.state() {
-            State::Up(connection) => connection.address.clone(),
+        let address = match &*self.lock_state() {
+            ConnectionState::Up(connection) => connection.address.clone(),
             _ => self.dialer.settings.addr().to_string(),
         };
         address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host).to_owned()
@@ -136,11 +136,11 @@ impl Node {
     }
 
     /// Returns the open connection, connecting first if there is none.
-    pub(crate) async fn link(self: &Arc<Self>) -> Result<Arc<Link>, StoreError> {
+    pub(crate) async fn get_or_connect(self: &Arc<Self>) -> Result<Arc<NodeConnection>, StoreError> {
         self.check_not_forked()?;
         loop {
             let changed = self.state_changed.notified();
-            if let Some(connection) = self.try_link()? {
+            if let Some(connection) = self.get_or_start_connecting()? {
                 return Ok(connection);
             }
             changed.await;
@@ -149,64 +149,69 @@ impl Node {
 
     /// Returns the open connection without waiting, or `None` while connecting. Starts a connection attempt if there is
     /// none, but fails with the previous attempt's error during the backoff after it.
-    pub(crate) fn try_link(self: &Arc<Self>) -> Result<Option<Arc<Link>>, StoreError> {
-        let mut state = self.state();
+    pub(crate) fn get_or_start_connecting(
+        self: &Arc<Self>,
+    ) -> Result<Option<Arc<NodeConnection>>, StoreError> {
+        let mut state = self.lock_state();
         let failures = match &*state {
-            State::Up(connection) => return Ok(Some(Arc::clone(connection))),
-            State::Down { why, until, .. } if Moment::now() < *until => {
+            ConnectionState::Up(connection) => return Ok(Some(Arc::clone(connection))),
+            ConnectionState::Down { why, until, .. } if Moment::now() < *until => {
                 return Err(why.to_store_error());
             }
-            State::Connecting => return Ok(None),
-            State::Down { failures, .. } => *failures,
-            State::Idle => 0,
+            ConnectionState::Connecting => return Ok(None),
+            ConnectionState::Down { failures, .. } => *failures,
+            ConnectionState::Idle => 0,
         };
         let keeper = self.keeper().map_err(StoreError::refused)?;
-        *state = State::Connecting;
-        keeper.spawn(Arc::clone(self).establish(failures));
+        *state = ConnectionState::Connecting;
+        keeper.spawn(Arc::clone(self).connect_and_update_state(failures));
         Ok(None)
     }
 
-    async fn establish(self: Arc<Self>, failures: u32) {
+    async fn connect_and_update_state(self: Arc<Self>, failures: u32) {
         let node = Arc::clone(&self);
         // Connects in a separate task. A panic would otherwise leave the state at `Connecting`, and every later request
         // would wait forever.
-        let attempt = tokio::spawn(async move { node.open_link().await });
+        let attempt = tokio::spawn(async move { node.open_and_validate_connection().await });
         let outcome = attempt.await.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string())));
         let connection = outcome.as_ref().ok().cloned();
-        *self.state() = match outcome {
-            Ok(connection) => State::Up(connection),
+        *self.lock_state() = match outcome {
+            Ok(connection) => ConnectionState::Up(connection),
             Err(why) => {
-                let backoff = INITIAL_BACKOFF.saturating_mul(1 << failures.min(10)).min(MAX_BACKOFF);
-                let why = why.context(&format!("cannot connect to the Redis server at {}", self.dialer.name));
-                State::Down { why, failures: failures + 1, until: Moment::now() + backoff }
+                let backoff = INITIAL_RECONNECT_BACKOFF
+                    .saturating_mul(1 << failures.min(10))
+                    .min(MAX_RECONNECT_BACKOFF);
+                let why = why
+                    .context(&format!("cannot connect to the Redis server at {}", self.dialer.display_name));
+                ConnectionState::Down { why, failures: failures + 1, until: Moment::now() + backoff }
             }
         };
         self.state_changed.notify_waiters();
         if let Some(connection) = connection
             && self.grant_releaser.get().is_some()
         {
-            self.listen(&connection).await;
+            self.subscribe_on_connection(&connection).await;
         }
     }
 
     /// Connects, rejects a server that is unsuitable for locks, and starts the connection's monitoring tasks.
-    async fn open_link(self: &Arc<Self>) -> Result<Arc<Link>, ConnectError> {
-        let link_id = self.next_link_id.fetch_add(1, Ordering::Relaxed);
+    async fn open_and_validate_connection(self: &Arc<Self>) -> Result<Arc<NodeConnection>, ConnectError> {
+        let link_id = self.next_connection_id.fetch_add(1, Ordering::Relaxed);
         let weak = Arc::downgrade(self);
         let (connection, server) =
-            self.dialer.open(link_id, move |push| on_push(&weak, link_id, &push)).await?;
-        if self.dialer.discovery.is_seed() && !server.is_cluster() {
+            self.dialer.connect(link_id, move |push| handle_push_message(&weak, link_id, &push)).await?;
+        if self.dialer.discovery.accepts_any_cluster_node() && !server.is_cluster() {
             return Err(ConnectError::permanent("the server is not a Redis Cluster node; use `redis:`"));
         }
         // A cluster's seed connection may lead to a replica, because it only reads the slot map and receives
         // notifications. Every other server must be able to hold locks.
-        if !(self.dialer.discovery.is_seed() && server.is_replica()) {
+        if !(self.dialer.discovery.accepts_any_cluster_node() && server.is_replica()) {
             // Finding a replica is not a permanent error, because a failover may promote it.
             let is_permanent = !server.is_replica();
             server
-                .rejection_reason()
+                .unusable_role_reason()
                 .map_or(Ok(()), |why| Err(ConnectError { reason: why, is_permanent }))?;
-            self.eviction.accept_policy(&server).map_err(ConnectError::permanent)?;
+            self.eviction.check_and_record_policy_on_connect(&server).map_err(ConnectError::permanent)?;
         }
         self.is_cluster.store(server.is_cluster(), Ordering::Relaxed);
         let connection = Arc::new(connection);
@@ -214,64 +219,70 @@ impl Node {
         let dialer = Arc::downgrade(&self.dialer);
         tokio::spawn(run_watchdog(Arc::downgrade(&connection), dialer, move |connection| {
             if let Some(node) = weak.upgrade() {
-                node.drop_link_and_resubscribe(connection.id);
+                node.discard_connection_and_resubscribe(connection.id);
             }
         }));
-        tokio::spawn(poll_settings(Arc::downgrade(self), Arc::downgrade(&connection)));
+        tokio::spawn(recheck_server_settings_periodically(Arc::downgrade(self), Arc::downgrade(&connection)));
         Ok(connection)
     }
 
     /// Handles a request's error. Discards the connection if it broke or its server is now a replica. If the server
     /// merely rejects writes, has the watchdog check for a failover.
-    pub(super) fn on_error(&self, connection: &Link, error: &RedisError) {
+    pub(super) fn discard_connection_if_needed(&self, connection: &NodeConnection, error: &RedisError) {
         if error::needs_reconnect(error) {
-            self.drop_link(connection.id);
+            self.discard_connection(connection.id);
         } else if error::rejects_writes(error) {
-            connection.suspect_failover();
+            connection.request_failover_check();
         }
     }
 
-    pub(super) fn drop_link(&self, link_id: u64) {
-        let mut state = self.state();
-        if matches!(&*state, State::Up(connection) if connection.id == link_id) {
-            *state = State::Idle;
+    pub(super) fn discard_connection(&self, link_id: u64) {
+        let mut state = self.lock_state();
+        if matches!(&*state, ConnectionState::Up(connection) if connection.id == link_id) {
+            *state = ConnectionState::Idle;
         }
     }
 
     /// Subscribes to the server's notifications, now and after each reconnection. Only the first call has an effect.
-    pub(crate) fn subscribe(self: &Arc<Self>, keeper: &Keeper, releaser: Weak<dyn GrantReleaser>) {
+    pub(crate) fn enable_subscriptions(
+        self: &Arc<Self>,
+        keeper: &Keeper,
+        releaser: Weak<dyn UnclaimedGrantReleaser>,
+    ) {
         if self.grant_releaser.set(releaser).is_ok() {
-            keeper.spawn(resubscribe(Arc::downgrade(self)));
+            keeper.spawn(reconnect_and_subscribe(Arc::downgrade(self)));
         }
     }
 
     /// Whether the subscription is active, so that this process receives its queue grants.
-    pub(crate) fn is_listening(&self) -> bool {
-        matches!(&*self.state(), State::Up(connection) if connection.listening.load(Ordering::Acquire))
+    pub(crate) fn is_subscribed(&self) -> bool {
+        matches!(&*self.lock_state(), ConnectionState::Up(connection) if connection.subscription_confirmed.load(Ordering::Acquire))
     }
 
     /// The channel on which this process receives queue grants.
-    pub(crate) fn grant_channel(&self) -> &str {
-        &self.grant_channel
+    pub(crate) fn queue_grant_channel(&self) -> &str {
+        &self.queue_grant_channel
     }
 
     /// Whether the server rejected the last attempt to subscribe.
-    pub(crate) fn cannot_subscribe(&self) -> bool {
-        self.cannot_subscribe.load(Ordering::Relaxed)
+    pub(crate) fn is_subscription_rejected(&self) -> bool {
+        self.is_subscription_rejected.load(Ordering::Relaxed)
     }
 
-    async fn listen(self: &Arc<Self>, connection: &Link) {
-        if connection.subscribed.swap(true, Ordering::AcqRel) {
+    async fn subscribe_on_connection(self: &Arc<Self>, connection: &NodeConnection) {
+        if connection.subscription_requested.swap(true, Ordering::AcqRel) {
             return;
         }
-        match connection.subscribe(&[&self.release_channel, &self.grant_channel]).await {
-            Ok(()) => self.cannot_subscribe.store(false, Ordering::Relaxed),
+        match connection.subscribe(&[&self.release_channel, &self.queue_grant_channel]).await {
+            Ok(()) => self.is_subscription_rejected.store(false, Ordering::Relaxed),
             // Reconnects here, because the disconnection may have been reported before this became the node's current
             // connection, in which case it was ignored.
-            Err(error) if error.is_io_error() => return self.drop_link_and_resubscribe(connection.id),
+            Err(error) if error.is_io_error() => {
+                return self.discard_connection_and_resubscribe(connection.id);
+            }
             Err(error) => {
                 let why = error::connect_error_message(&error);
-                self.cannot_subscribe.store(true, Ordering::Relaxed);
+                self.is_subscription_rejected.store(true, Ordering::Relaxed);
                 tracing::debug!(
                     store = "redis",
                     why,
@@ -286,17 +297,17 @@ impl Node {
 
     /// Discards the connection with this ID and, if the store is watched, reconnects and resubscribes in the
     /// background. A process that is only waiting would otherwise miss all notifications until its next request.
-    pub(crate) fn drop_link_and_resubscribe(self: &Arc<Self>, link_id: u64) {
-        self.drop_link(link_id);
+    pub(crate) fn discard_connection_and_resubscribe(self: &Arc<Self>, link_id: u64) {
+        self.discard_connection(link_id);
         if self.grant_releaser.get().is_some()
             && let Ok(keeper) = self.keeper()
         {
-            keeper.spawn(resubscribe(Arc::downgrade(self)));
+            keeper.spawn(reconnect_and_subscribe(Arc::downgrade(self)));
         }
     }
 
     /// Delivers a wakeup to the watch with this ID. A queue grant that cannot be delivered is released.
-    pub(crate) fn notify(&self, watch: u64, wake: Wake) {
+    pub(crate) fn deliver_wakeup_or_release_grant(&self, watch: u64, wake: Wake) {
         if let Err(Wake::Granted(queue_grant)) = self.wakeups.deliver_inline(watch, wake)
             && let Some(releaser) = self.grant_releaser.get().and_then(Weak::upgrade)
         {
@@ -313,10 +324,10 @@ impl Node {
     }
 
     pub(crate) fn is_forked(&self) -> bool {
-        self.process.is_forked()
+        self.fork_guard.is_forked()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, ConnectionState> {
         self.state.lock()
     }
 }
@@ -324,53 +335,54 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if self.is_forked()
-            && let State::Up(connection) = std::mem::replace(self.state.get_mut(), State::Idle)
+            && let ConnectionState::Up(connection) =
+                std::mem::replace(self.state.get_mut(), ConnectionState::Idle)
         {
-            Link::forget(connection);
+            NodeConnection::leak_after_fork(connection);
         }
     }
 }
 
 /// Periodically rechecks the server's settings, until the connection or its store is dropped.
-async fn poll_settings(node: Weak<Node>, connection: Weak<Link>) {
+async fn recheck_server_settings_periodically(node: Weak<Node>, connection: Weak<NodeConnection>) {
     loop {
         tokio::time::sleep(SETTINGS_CHECK_INTERVAL).await;
         let Some((node, connection)) = node.upgrade().zip(connection.upgrade()) else { return };
         if let Ok(server) = ServerInfo::fetch(&connection).await {
-            node.eviction.update_policy(&server);
+            node.eviction.record_server_policy(&server);
         }
-        if node.cannot_subscribe() {
+        if node.is_subscription_rejected() {
             // The Redis user may have been granted the permission to subscribe since the last attempt.
-            connection.subscribed.store(false, Ordering::Release);
-            node.listen(&connection).await;
+            connection.subscription_requested.store(false, Ordering::Release);
+            node.subscribe_on_connection(&connection).await;
         }
     }
 }
 
 /// Reconnects, retrying until it succeeds, and then subscribes. This needs its own task because a process that only
 /// waits for notifications sends no request that would trigger a reconnection.
-async fn resubscribe(node: Weak<Node>) {
+async fn reconnect_and_subscribe(node: Weak<Node>) {
     while let Some(node) = node.upgrade() {
-        if let Ok(connection) = node.link().await {
-            node.listen(&connection).await;
+        if let Ok(connection) = node.get_or_connect().await {
+            node.subscribe_on_connection(&connection).await;
             return;
         }
         drop(node);
-        tokio::time::sleep(MAX_BACKOFF).await;
+        tokio::time::sleep(MAX_RECONNECT_BACKOFF).await;
     }
 }
 
 /// Handles a push message from the server. The connection's task calls it, so it must not block.
-fn on_push(node: &Weak<Node>, link_id: u64, push: &PushInfo) -> Result<(), ()> {
+fn handle_push_message(node: &Weak<Node>, link_id: u64, push: &PushInfo) -> Result<(), ()> {
     let node = node.upgrade().ok_or(())?;
     match (&push.kind, &push.data[..]) {
-        (PushKind::Disconnection, _) => node.drop_link_and_resubscribe(link_id),
+        (PushKind::Disconnection, _) => node.discard_connection_and_resubscribe(link_id),
         (PushKind::Message, [Value::BulkString(channel), Value::BulkString(message)]) => {
             let Ok(message) = std::str::from_utf8(message) else { return Ok(()) };
-            if *channel != node.grant_channel.as_bytes() {
+            if *channel != node.queue_grant_channel.as_bytes() {
                 node.wakeups.notify_freed(&Arc::from(message));
-            } else if let Some((watch, wake)) = codec::decode_message(message) {
-                node.notify(watch, wake);
+            } else if let Some((watch, wake)) = codec::decode_wakeup_message(message) {
+                node.deliver_wakeup_or_release_grant(watch, wake);
             }
         }
         _ => {}

@@ -13,19 +13,19 @@ use crate::time::Moment;
 
 /// The minimum timeout of a `WAIT` command. It gives the replicas a chance even if a request has used up its time
 /// waiting for an earlier `WAIT` to finish.
-const MIN_WAIT_TIMEOUT: Duration = Duration::from_millis(50);
+const MIN_WAIT_COMMAND_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Tracks which of one connection's writes the replicas have acknowledged.
 #[derive(Debug, Default)]
-pub(super) struct ReplicaAcks {
+pub(super) struct ReplicaAckTracker {
     /// How many writes have needed acknowledgement so far. Each write takes the incremented count as its sequence
     /// number.
     write_count: AtomicU64,
-    last: Mutex<LastAck>,
+    progress: Mutex<ReplicaAckProgress>,
 }
 
 #[derive(Debug, Default)]
-struct LastAck {
+struct ReplicaAckProgress {
     /// The replicas have acknowledged all writes up to this sequence number.
     acked_up_to: u64,
     /// The result of the latest `WAIT`: the sequence number of the last write that it covered, and how many replicas
@@ -33,7 +33,7 @@ struct LastAck {
     last_wait: (u64, u32),
 }
 
-impl ReplicaAcks {
+impl ReplicaAckTracker {
     /// Waits until `wanted` replicas have acknowledged all completed writes on this connection, or until `end`, and
     /// returns how many have. `send` must send its command on the connection that made the writes.
     pub(super) async fn wait_for_acks<F: Future<Output = Result<Value, RedisError>>>(
@@ -44,7 +44,7 @@ impl ReplicaAcks {
     ) -> Result<u32, RedisError> {
         let number = self.write_count.fetch_add(1, Ordering::AcqRel) + 1;
         loop {
-            let mut last = self.last.lock().await;
+            let mut last = self.progress.lock().await;
             if last.acked_up_to >= number {
                 return Ok(wanted);
             }
@@ -59,7 +59,7 @@ impl ReplicaAcks {
             let upto = self.write_count.load(Ordering::Acquire);
             // Uses one long `WAIT` instead of several short ones. Each new `WAIT` would wait for the connection's
             // newest write, so a lagging replica might never satisfy any of them.
-            let time = Moment::now().until(end).max(MIN_WAIT_TIMEOUT);
+            let time = Moment::now().until(end).max(MIN_WAIT_COMMAND_TIMEOUT);
             let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             let mut command = redis::cmd("WAIT");
             command.arg(wanted).arg(time);

@@ -9,7 +9,7 @@ use redis::{Cmd, RedisError, Value};
 use super::batch;
 use super::batch_queue::BatchOp;
 use super::info::ServerInfo;
-use super::link::Link;
+use super::link::NodeConnection;
 use super::node::Node;
 use crate::error::{Capability, StoreError};
 use crate::lease::Lease;
@@ -24,14 +24,14 @@ const REPLICA_ACK_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Sends a script to `node`. `fill` appends the keys and arguments. `is_asking` sends `ASKING` first, for a key that is
 /// migrating to this server. The inner `Result` has the driver's unconverted error.
-pub(crate) async fn send(
+pub(crate) async fn send_script(
     node: &Arc<Node>,
     script: &Script,
     is_asking: bool,
     fill: &(impl Fn(&mut Cmd, &Node) + Sync),
 ) -> Result<Result<ScriptReply, RedisError>, StoreError> {
-    let connection = node.link().await?;
-    node.eviction.check_policy(script)?;
+    let connection = node.get_or_connect().await?;
+    node.eviction.reject_acquisition_if_evictable(script)?;
     let command = |name: &str, script: &str| {
         // Enough for a request about one key, so that the buffer does not grow.
         let mut command = Cmd::with_capacity(12, 256);
@@ -39,13 +39,13 @@ pub(crate) async fn send(
         fill(&mut command, node);
         command
     };
-    let sent = (node.replicas() > 0).then(Moment::now);
-    Ok(ScriptReply::new(connection.run(script, is_asking, &command).await, node, connection, sent))
+    let sent = (node.required_replica_acks() > 0).then(Moment::now);
+    Ok(ScriptReply::new(connection.run_script(script, is_asking, &command).await, node, connection, sent))
 }
 
 /// If the connection is busy, sends the request as part of a batch instead of running `script` for it. Returns `None`
 /// if the caller has to send the request alone.
-pub(crate) async fn send_batched(
+pub(crate) async fn send_in_batch_if_busy(
     node: &Arc<Node>,
     script: &Script,
     lease: &Lease,
@@ -53,34 +53,37 @@ pub(crate) async fn send_batched(
 ) -> Result<Option<ScriptReply>, StoreError> {
     node.check_not_forked()?;
     // Requests to a cluster node are never batched, because the keys of one script must share a hash slot.
-    let Some(connection) =
-        node.try_link()?.filter(|connection| !node.is_cluster() && batch::should_batch(connection))
+    let Some(connection) = node
+        .get_or_start_connecting()?
+        .filter(|connection| !node.is_cluster() && batch::should_batch(connection))
     else {
         return Ok(None);
     };
-    node.eviction.check_policy(script)?;
-    let sent = (node.replicas() > 0).then(Moment::now);
-    let Some(response) = batch::send(node, &connection, lease, operation).await? else { return Ok(None) };
+    node.eviction.reject_acquisition_if_evictable(script)?;
+    let sent = (node.required_replica_acks() > 0).then(Moment::now);
+    let Some(response) = batch::send_in_batch(node, &connection, lease, operation).await? else {
+        return Ok(None);
+    };
     ScriptReply::new(response, node, connection, sent)
         .map(Some)
-        .map_err(|error| error::request_error(&error, Some(script)))
+        .map_err(|error| error::to_store_error(&error, Some(script)))
 }
 
 /// Sends one command.
 pub(crate) async fn send_command(node: &Arc<Node>, command: &Cmd) -> Result<Value, StoreError> {
-    let connection = node.link().await?;
+    let connection = node.get_or_connect().await?;
     connection.send(command).await.map_err(|error| {
-        node.on_error(&connection, &error);
-        error::request_error(&error, None)
+        node.discard_connection_if_needed(&connection, &error);
+        error::to_store_error(&error, None)
     })
 }
 
 /// Fetches the server's `INFO`.
-pub(crate) async fn info(node: &Arc<Node>) -> Result<ServerInfo, StoreError> {
-    let connection = node.link().await?;
+pub(crate) async fn fetch_server_info(node: &Arc<Node>) -> Result<ServerInfo, StoreError> {
+    let connection = node.get_or_connect().await?;
     ServerInfo::fetch(&connection).await.map_err(|error| {
-        node.on_error(&connection, &error);
-        error::request_error(&error, None)
+        node.discard_connection_if_needed(&connection, &error);
+        error::to_store_error(&error, None)
     })
 }
 
@@ -88,7 +91,7 @@ pub(crate) struct ScriptReply {
     pub(crate) value: Value,
     /// The node and connection that carried the request, and when it was sent, for `wait_for_replicas`. `None` if no
     /// replica acknowledgements are required.
-    origin: Option<(Arc<Node>, Arc<Link>, Moment)>,
+    write_to_acknowledge: Option<(Arc<Node>, Arc<NodeConnection>, Moment)>,
 }
 
 impl ScriptReply {
@@ -96,37 +99,41 @@ impl ScriptReply {
     fn new(
         response: Result<Value, RedisError>,
         node: &Arc<Node>,
-        connection: Arc<Link>,
+        connection: Arc<NodeConnection>,
         sent: Option<Moment>,
     ) -> Result<Self, RedisError> {
-        let value = response.inspect_err(|error| node.on_error(&connection, error))?;
-        Ok(Self { value, origin: sent.map(|sent| (Arc::clone(node), connection, sent)) })
+        let value = response.inspect_err(|error| node.discard_connection_if_needed(&connection, error))?;
+        Ok(Self { value, write_to_acknowledge: sent.map(|sent| (Arc::clone(node), connection, sent)) })
     }
 
     /// Waits until the configured number of replicas has acknowledged the write. Until then the lease must not be
     /// considered valid, because a failover could lose it. `ttl` is the lease's TTL, which limits the wait.
     pub(crate) async fn wait_for_replicas(&self, ttl: Duration) -> Result<(), StoreError> {
-        let Some((node, connection, sent)) = self.origin.clone() else { return Ok(()) };
+        let Some((node, connection, sent)) = self.write_to_acknowledge.clone() else { return Ok(()) };
         // Waits for at most an eighth of the TTL, because the locker times out after a sixth and would not see a later
         // error.
         let end = sent + REPLICA_ACK_TIMEOUT.min(ttl / 8);
         // The `WAIT` runs on the keeper. Other locks' requests wait for it, and would be blocked if it ran in a
         // caller's future that is no longer polled.
         let keeper = Arc::clone(node.keeper().map_err(StoreError::unknown)?);
-        keeper.spawn(wait_for_acks(node, connection, end)).await.map_err(StoreError::unknown)?
+        keeper.spawn(require_replica_acks(node, connection, end)).await.map_err(StoreError::unknown)?
     }
 }
 
-async fn wait_for_acks(node: Arc<Node>, connection: Arc<Link>, end: Moment) -> Result<(), StoreError> {
-    let wanted = node.replicas();
+async fn require_replica_acks(
+    node: Arc<Node>,
+    connection: Arc<NodeConnection>,
+    end: Moment,
+) -> Result<(), StoreError> {
+    let wanted = node.required_replica_acks();
     let connection = &*connection;
     let send_wait = |command| async move { connection.send(&command).await };
-    match connection.acks.wait_for_acks(send_wait, wanted, end).await {
+    match connection.replica_acks.wait_for_acks(send_wait, wanted, end).await {
         Ok(replicas) if replicas >= wanted => Ok(()),
         Ok(replicas) => {
             // Missing acknowledgements may mean that a failover has replaced this server. Reconnecting finds the
             // current primary.
-            node.drop_link(connection.id);
+            node.discard_connection(connection.id);
             Err(StoreError::unknown(format!(
                 "{replicas} of the {wanted} replicas that `replicas` requires acknowledged the write, so a failover \
                  could lose it; restore the missing replicas"
@@ -134,13 +141,13 @@ async fn wait_for_acks(node: Arc<Node>, connection: Arc<Link>, end: Moment) -> R
             .with_failed_capability(Capability::Renew))
         }
         Err(error) => {
-            node.on_error(connection, &error);
+            node.discard_connection_if_needed(connection, &error);
             // The write before the `WAIT` has been applied, so the outcome is unknown.
             if error.code() == Some("NOPERM") {
                 let why = "the Redis user lacks the `+wait` permission, which `replicas` requires";
                 return Err(StoreError::unknown(why).lasting());
             }
-            let error = error::request_error(&error, None);
+            let error = error::to_store_error(&error, None);
             Err(StoreError::unknown(error.source().map_or_else(String::new, ToString::to_string)))
         }
     }

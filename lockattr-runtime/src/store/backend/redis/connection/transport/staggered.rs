@@ -9,15 +9,15 @@ use tokio::time::timeout;
 
 use crate::rt::future::BoxFuture;
 
-pub(crate) struct Staggered<'a, T> {
+pub(crate) struct StaggeredAttempts<'a, T> {
     attempts: Vec<BoxFuture<'a, T>>,
-    started: usize,
+    running_count: usize,
     delay: Duration,
 }
 
-impl<'a, T> Staggered<'a, T> {
+impl<'a, T> StaggeredAttempts<'a, T> {
     pub(crate) fn new(delay: Duration) -> Self {
-        Self { attempts: Vec::new(), started: 0, delay }
+        Self { attempts: Vec::new(), running_count: 0, delay }
     }
 
     /// Adds an attempt, which must have its own timeout.
@@ -27,21 +27,21 @@ impl<'a, T> Staggered<'a, T> {
 
     /// Starts one more attempt now and another after each delay, and returns the output of the first one to finish.
     /// Returns `None` if no attempts are left or, unless `waits_for_all` is set, one delay after the last has started.
-    pub(crate) async fn next(&mut self, waits_for_all: bool) -> Option<T> {
+    pub(crate) async fn next_completed(&mut self, waits_for_all: bool) -> Option<T> {
         while !self.attempts.is_empty() {
-            self.started = self.attempts.len().min(self.started + 1);
+            self.running_count = self.attempts.len().min(self.running_count + 1);
             let finished = poll_fn(|cx| {
-                let running = self.attempts[..self.started].iter_mut().enumerate();
+                let running = self.attempts[..self.running_count].iter_mut().enumerate();
                 let mut polls =
                     running.map(|(at, attempt)| attempt.as_mut().poll(cx).map(|output| (at, output)));
                 polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
             });
             if let Ok((at, output)) = timeout(self.delay, finished).await {
                 drop(self.attempts.remove(at));
-                self.started -= 1;
+                self.running_count -= 1;
                 return Some(output);
             }
-            if !waits_for_all && self.started == self.attempts.len() {
+            if !waits_for_all && self.running_count == self.attempts.len() {
                 break;
             }
         }

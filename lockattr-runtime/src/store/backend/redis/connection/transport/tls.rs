@@ -9,7 +9,7 @@ use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, Redis
 
 use crate::store::support::tls::{TlsUrlSettings, is_name_mismatch};
 
-pub(crate) fn client(info: ConnectionInfo, tls: &TlsUrlSettings) -> Result<Client, String> {
+pub(crate) fn client_with_tls_settings(info: ConnectionInfo, tls: &TlsUrlSettings) -> Result<Client, String> {
     let mut address = info.addr().clone();
     if let ConnectionAddr::TcpTls { insecure, .. } = &mut address {
         if *insecure && tls.verify == Some(true) {
@@ -57,7 +57,7 @@ pub(crate) async fn connect(
         }
         let address =
             ConnectionAddr::TcpTls { host: name.clone(), port, insecure, tls_params: tls_params.clone() };
-        let config = config.clone().set_dns_resolver(ResolveTo(ip));
+        let config = config.clone().set_dns_resolver(FixedIpResolver(ip));
         result = Client::open(info.clone().set_addr(address))?
             .get_multiplexed_async_connection_with_config(&config)
             .await;
@@ -67,9 +67,9 @@ pub(crate) async fn connect(
 
 /// A DNS resolver that resolves every hostname to one IP address. It is the only way to make the driver connect to that
 /// address while verifying the certificate against a hostname.
-struct ResolveTo(IpAddr);
+struct FixedIpResolver(IpAddr);
 
-impl AsyncDNSResolver for ResolveTo {
+impl AsyncDNSResolver for FixedIpResolver {
     fn resolve<'a, 'b: 'a>(
         &'a self,
         _: &'b str,

@@ -10,38 +10,43 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::dial::Dialer;
-use super::link::Link;
+use super::link::NodeConnection;
 use crate::time::Moment;
 
 /// How often the watchdog checks that the connection responds.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Once in this many checks, the watchdog also tests whether a server that looks healthy was replaced in a failover.
-const CHECKS_PER_FAILOVER_CHECK: usize = 10;
+const TICKS_BETWEEN_FAILOVER_CHECKS: usize = 10;
 /// How long the watchdog waits for the response to its `PING` if there is no earlier evidence that the connection is
 /// dead. It is longer than any of the locker's request timeouts.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+const PING_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// If the sleep between two checks takes longer than this, the process was paused, and the network may have dropped its
 /// connections in the meantime.
-const FREEZE_THRESHOLD: Duration = Duration::from_secs(5);
+const PROCESS_PAUSE_THRESHOLD: Duration = Duration::from_secs(5);
 /// How much longer a silent connection gets to respond after a new connection to its server has succeeded. A server
 /// that resumes after a stall may respond on the new connection slightly before the old one.
-const GRACE_PERIOD: Duration = Duration::from_millis(100);
+const OLD_CONNECTION_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// Calls `on_lost` and closes the connection if its server stops responding or is replaced. Runs on the keeper.
 ///
 /// This is a separate task because a request cannot detect a dead connection: its caller may time out and drop it long
 /// before.
-pub(super) async fn run_watchdog(connection: Weak<Link>, weak_dialer: Weak<Dialer>, on_lost: impl Fn(&Link)) {
+pub(super) async fn run_watchdog(
+    connection: Weak<NodeConnection>,
+    weak_dialer: Weak<Dialer>,
+    on_lost: impl Fn(&NodeConnection),
+) {
     for tick in 1_usize.. {
         let before = Moment::now();
         sleep(CHECK_INTERVAL).await;
-        let was_frozen = Moment::now().since(before) > FREEZE_THRESHOLD;
+        let was_frozen = Moment::now().since(before) > PROCESS_PAUSE_THRESHOLD;
         let Some(connection) = connection.upgrade() else { return };
         // Checks for a failover even if the server responds, because a former primary that is cut off from the other
         // servers may continue to do so.
-        let has_moved = connection.suspects_failover.swap(false, Ordering::Relaxed)
-            && has_moved(&connection, &weak_dialer).await
-            || tick.is_multiple_of(CHECKS_PER_FAILOVER_CHECK) && is_replaced(&connection, &weak_dialer).await;
+        let has_moved = connection.needs_failover_check.swap(false, Ordering::Relaxed)
+            && is_failing_server_replaced(&connection, &weak_dialer).await
+            || tick.is_multiple_of(TICKS_BETWEEN_FAILOVER_CHECKS)
+                && is_healthy_server_replaced(&connection, &weak_dialer).await;
         if !has_moved && !was_frozen && connection.is_idle() {
             continue;
         }
@@ -49,7 +54,7 @@ pub(super) async fn run_watchdog(connection: Weak<Link>, weak_dialer: Weak<Diale
             || !is_responsive(
                 &connection,
                 &weak_dialer,
-                if was_frozen { GRACE_PERIOD } else { CHECK_INTERVAL },
+                if was_frozen { OLD_CONNECTION_GRACE_PERIOD } else { CHECK_INTERVAL },
             )
             .await
         {
@@ -63,12 +68,12 @@ pub(super) async fn run_watchdog(connection: Weak<Link>, weak_dialer: Weak<Diale
 
 /// Sends a `PING`, and returns whether the connection is alive. It counts as dead if the `PING` fails or times out, if
 /// a failover is detected first, or if it stays silent for `delay` although a new connection to the server succeeds.
-async fn is_responsive(connection: &Link, weak_dialer: &Weak<Dialer>, mut delay: Duration) -> bool {
+async fn is_responsive(connection: &NodeConnection, weak_dialer: &Weak<Dialer>, mut delay: Duration) -> bool {
     let ping = pin!(async { !connection.ping().await.is_err_and(|error| error.is_io_error()) });
     let failover = pin!(async {
         loop {
             sleep(CHECK_INTERVAL).await;
-            if has_moved(connection, weak_dialer).await {
+            if is_failing_server_replaced(connection, weak_dialer).await {
                 return false;
             }
         }
@@ -79,8 +84,8 @@ async fn is_responsive(connection: &Link, weak_dialer: &Weak<Dialer>, mut delay:
         loop {
             connection.has_responded.store(false, Ordering::Relaxed);
             sleep(std::mem::replace(&mut delay, CHECK_INTERVAL)).await;
-            if is_silent() && can_connect(weak_dialer).await {
-                sleep(GRACE_PERIOD).await;
+            if is_silent() && can_open_new_connection(weak_dialer).await {
+                sleep(OLD_CONNECTION_GRACE_PERIOD).await;
                 if is_silent() {
                     return false;
                 }
@@ -91,20 +96,20 @@ async fn is_responsive(connection: &Link, weak_dialer: &Weak<Dialer>, mut delay:
     let first = poll_fn(|cx| {
         checks.iter_mut().map(|check| check.as_mut().poll(cx)).find(Poll::is_ready).unwrap_or(Poll::Pending)
     });
-    timeout(SILENCE_TIMEOUT, first).await.unwrap_or(false)
+    timeout(PING_RESPONSE_TIMEOUT, first).await.unwrap_or(false)
 }
 
-async fn can_connect(weak_dialer: &Weak<Dialer>) -> bool {
+async fn can_open_new_connection(weak_dialer: &Weak<Dialer>) -> bool {
     let Some(dialer) = weak_dialer.upgrade() else { return false };
-    dialer.open(0, |_| Ok(())).await.is_ok()
+    dialer.connect(0, |_| Ok(())).await.is_ok()
 }
 
-async fn has_moved(connection: &Link, weak_dialer: &Weak<Dialer>) -> bool {
+async fn is_failing_server_replaced(connection: &NodeConnection, weak_dialer: &Weak<Dialer>) -> bool {
     let Some(dialer) = weak_dialer.upgrade() else { return true };
-    dialer.discovery.has_moved(&connection.address).await
+    dialer.discovery.is_failing_server_replaced(&connection.address).await
 }
 
-async fn is_replaced(connection: &Link, weak_dialer: &Weak<Dialer>) -> bool {
+async fn is_healthy_server_replaced(connection: &NodeConnection, weak_dialer: &Weak<Dialer>) -> bool {
     let Some(dialer) = weak_dialer.upgrade() else { return true };
-    dialer.discovery.is_replaced(&connection.address).await
+    dialer.discovery.is_healthy_server_replaced(&connection.address).await
 }
