@@ -25,7 +25,7 @@ impl Baseline for MongoDb {
     async fn acquire(&self, lease: &Lease) {
         let step = self.0.find_one_and_update(
             doc! {"_id": &*lease.key},
-            pipelines::pipeline_for_lease(lease, pipelines::try_acquire),
+            pipelines::pipeline_for_lease(lease, pipelines::acquire_expr),
         );
         let found =
             step.upsert(true).return_document(ReturnDocument::After).await.expect("the server answers");
@@ -35,7 +35,7 @@ impl Baseline for MongoDb {
     async fn release(&self, lease: &Lease) {
         let step = self.0.find_one_and_update(
             doc! {"_id": &*lease.key},
-            pipelines::pipeline_for_lease(lease, pipelines::try_release),
+            pipelines::pipeline_for_lease(lease, pipelines::release_expr),
         );
         step.return_document(ReturnDocument::Before).await.expect("the server answers").expect("a document");
     }

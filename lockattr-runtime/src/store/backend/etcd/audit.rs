@@ -11,7 +11,7 @@ use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::audit::FEW_MEMBERS_FINDING;
 
 /// The first release of each series in which a former leader cannot revoke leases; see etcd's issue 15247.
-const SAFE_LEADERS: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
+const FIRST_SAFE_VERSIONS: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
 pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreError> {
     let request = |client: Arc<Client>| async move {
@@ -28,7 +28,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
         let members = client.cluster_client().member_list().await.ok().map(|list| list.members().len());
         Ok((version, is_restricted, members))
     };
-    let (version, is_restricted, members) = connection.read(request).await?;
+    let (version, is_restricted, members) = connection.send_idempotent(request).await?;
     let mut findings = Vec::new();
     if is_restricted {
         // The level is not lowered, because every release that restricts the `Status` call to root is newer than
@@ -61,7 +61,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
 fn is_safe_version(version: &str) -> bool {
     let numbers: Vec<u32> = version.split(['.', '-']).filter_map(|number| number.parse().ok()).collect();
     let [major, minor, patch, ..] = numbers[..] else { return false };
-    let same_series = SAFE_LEADERS.iter().find(|safe| (safe.0, safe.1) == (major, minor));
+    let same_series = FIRST_SAFE_VERSIONS.iter().find(|safe| (safe.0, safe.1) == (major, minor));
     same_series.map_or((major, minor) > (3, 5), |safe| patch >= safe.2)
 }
 

@@ -140,7 +140,7 @@ pub(super) fn request_error(error: &Error) -> StoreError {
 /// If the server closed the connection, adds a hint to check the TLS port and the client certificate. In TLS 1.3 the
 /// server rejects a client certificate only after the handshake, and the driver often loses the alert that gives the
 /// reason.
-pub(super) fn tls_connect_error(error: StoreError) -> StoreError {
+pub(super) fn add_tls_hint_if_connection_closed(error: StoreError) -> StoreError {
     let why = error.source().map(ToString::to_string).unwrap_or_default();
     if !error.is_retryable() || !["closed", "pipe", "reset"].iter().any(|word| why.contains(word)) {
         return error;

@@ -70,8 +70,8 @@ pub struct Etcd {
     records: EtcdCells,
     listener: Listener,
     /// The scheme and hosts, if known.
-    cluster: String,
-    is_unverified: bool,
+    cluster_url: String,
+    skips_tls_verification: bool,
 }
 
 impl fmt::Debug for Etcd {
@@ -86,7 +86,12 @@ impl Etcd {
             connection: Arc::new(connection),
             codec: Codec::new(&options.directory, options.leading_slash),
         };
-        Self { records, listener: Listener::default(), cluster: "etcd".to_owned(), is_unverified: false }
+        Self {
+            records,
+            listener: Listener::default(),
+            cluster_url: "etcd".to_owned(),
+            skips_tls_verification: false,
+        }
     }
 
     fn into_store(self) -> EtcdStore {
@@ -108,7 +113,7 @@ impl Cells for Etcd {
     }
 
     fn location(&self) -> Option<String> {
-        Some(format!("{} (directory {})", self.cluster, self.records.codec.directory()))
+        Some(format!("{} (directory {})", self.cluster_url, self.records.codec.directory()))
     }
 
     fn ttl_range(&self) -> TtlRange {
@@ -142,12 +147,13 @@ impl Cells for Etcd {
             return None;
         }
         let (connection, codec) = (Arc::clone(&self.records.connection), self.records.codec.clone());
-        self.listener.watch(move |wakeups| watch::listen(Arc::clone(&connection), codec.clone(), wakeups))
+        self.listener
+            .watch(move |wakeups| watch::listen_until_error(Arc::clone(&connection), codec.clone(), wakeups))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let mut audit = audit::audit(&self.records.connection).await?;
-        audit.findings.extend(self.is_unverified.then(|| tls::unverified_finding(audit.level)));
+        audit.findings.extend(self.skips_tls_verification.then(|| tls::unverified_finding(audit.level)));
         Ok(audit)
     }
 }

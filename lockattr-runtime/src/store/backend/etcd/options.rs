@@ -3,7 +3,7 @@
 use etcd_client::Client;
 
 use super::connection::{Connection, Connector};
-use super::error::tls_connect_error;
+use super::error::add_tls_hint_if_connection_closed;
 use super::{Etcd, EtcdStore};
 use crate::error::{LockError, Step};
 use crate::store::support::tls::TlsUrlSettings;
@@ -77,15 +77,15 @@ impl EtcdOptions {
         let secure = if tls.is_some() { "s" } else { "" };
         let hosts = address.hosts.iter().map(|host| format!("http{secure}://{host}")).collect();
         let store = Etcd {
-            cluster: format!("etcd{secure}://{}", address.hosts.join(",")),
-            is_unverified: tls.as_ref().is_some_and(TlsUrlSettings::is_insecure),
+            cluster_url: format!("etcd{secure}://{}", address.hosts.join(",")),
+            skips_tls_verification: tls.as_ref().is_some_and(TlsUrlSettings::is_insecure),
             ..Etcd::new(Connection::new(hosts, connector), &self)
         }
         .into_store();
         match store.cells().records.check_permissions().await {
             Ok(()) => Ok(store),
             Err(source) => {
-                let source = if tls.is_some() { tls_connect_error(source) } else { source };
+                let source = if tls.is_some() { add_tls_hint_if_connection_closed(source) } else { source };
                 Err(LockError::store_error(&store.cells().describe(), Step::Connect, "etcd", source))
             }
         }

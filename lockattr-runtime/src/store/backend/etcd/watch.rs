@@ -13,17 +13,21 @@ use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
 /// Sends wakeups until the stream fails, and returns the reason.
-pub(super) async fn listen(connection: Arc<Connection>, codec: Codec, wakeups: Broadcast) -> StoreError {
+pub(super) async fn listen_until_error(
+    connection: Arc<Connection>,
+    codec: Codec,
+    wakeups: Broadcast,
+) -> StoreError {
     let member = connection.current_member();
-    let ended = receive(&connection, member, &codec, &wakeups).await;
-    connection.switch_from(member);
+    let ended = broadcast_releases_until_closed(&connection, member, &codec, &wakeups).await;
+    connection.switch_to_member_after(member);
     StoreError::refused(match ended {
         Ok(reason) => reason,
         Err(error) => error_message(&error),
     })
 }
 
-async fn receive(
+async fn broadcast_releases_until_closed(
     connection: &Connection,
     member: usize,
     codec: &Codec,
@@ -41,7 +45,8 @@ async fn receive(
         if message.canceled() {
             return Ok(format!("etcd cancelled the watch: {}", message.cancel_reason()));
         }
-        let removed = message.events().iter().filter_map(|event| codec.parse_marker_name(event.kv()?.key()));
+        let removed =
+            message.events().iter().filter_map(|event| codec.parse_marker_etcd_key(event.kv()?.key()));
         removed.for_each(|(key, _)| wakeups.notify_freed(&Arc::from(key)));
     }
     Ok("the watch stream closed".to_owned())

@@ -25,10 +25,10 @@ const KEY_ANNOTATION: &str = "lockattr/key";
 const RECORD_ANNOTATION: &str = "lockattr/record";
 /// The annotation that says when a record without a write time was first seen. Its value is `HASH SECONDS`: the
 /// record's hash, and the Unix time by the API server's clock.
-const SEEN_ANNOTATION: &str = "lockattr/seen";
+const FIRST_SEEN_ANNOTATION: &str = "lockattr/seen";
 /// Subtracted from the time since a Lease was written, so that it never expires early: one second because timestamps
 /// are truncated, and one for clock skew between API servers.
-const AGE_MARGIN: Duration = Duration::from_secs(2);
+const LEASE_AGE_SAFETY_MARGIN: Duration = Duration::from_secs(2);
 
 /// The `resourceVersion`, if the Lease exists.
 pub(super) type Version = Option<String>;
@@ -37,18 +37,18 @@ pub(super) type Version = Option<String>;
 pub(super) struct Codec {
     /// The path of the namespace's Leases.
     pub(super) leases_path: String,
-    set_name: String,
+    lock_set_name: String,
 }
 
 impl Codec {
     pub(super) fn new(url: Url) -> Self {
         let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases", url.namespace);
-        Self { leases_path: leases, set_name: url.set_name }
+        Self { leases_path: leases, lock_set_name: url.lock_set_name }
     }
 
     /// The path that selects this store's Leases.
     pub(super) fn list_path(&self) -> String {
-        format!("{}?labelSelector={SET_LABEL}%3D{}", self.leases_path, self.set_name)
+        format!("{}?labelSelector={SET_LABEL}%3D{}", self.leases_path, self.lock_set_name)
     }
 
     pub(super) fn lease_path(&self, key: &str) -> String {
@@ -57,14 +57,14 @@ impl Codec {
 
     fn lease_name(&self, key: &str) -> String {
         match to_dns_label(key) {
-            label if label == key => format!("{}.{key}", self.set_name),
-            label => format!("{}.{label}.{}", self.set_name, hash(key.as_bytes())),
+            label if label == key => format!("{}.{key}", self.lock_set_name),
+            label => format!("{}.{label}.{}", self.lock_set_name, short_sha256_hex(key.as_bytes())),
         }
     }
 
     /// The body of the request that applies `change`. For a deletion it is the version precondition. Otherwise it is a
     /// Lease, which serves both to create one and as a merge patch, in which `null` removes a field.
-    pub(super) fn write_body(&self, key: &str, seen: Option<&str>, change: Change<'_>) -> Value {
+    pub(super) fn write_request_body(&self, key: &str, seen: Option<&str>, change: Change<'_>) -> Value {
         if change.bytes().is_empty() {
             return json!({ "preconditions": { "resourceVersion": seen } });
         }
@@ -78,7 +78,7 @@ impl Codec {
             "metadata": {
                 "name": self.lease_name(key),
                 "resourceVersion": seen,
-                "labels": { SET_LABEL: self.set_name, FREED_LABEL: change.frees().to_string() },
+                "labels": { SET_LABEL: self.lock_set_name, FREED_LABEL: change.frees().to_string() },
                 "annotations": { KEY_ANNOTATION: key, RECORD_ANNOTATION: String::from_utf8_lossy(change.bytes()) },
             },
             "spec": { "holderIdentity": holder, "leaseDurationSeconds": seconds },
@@ -89,11 +89,11 @@ impl Codec {
 /// A patch that stores `now` as the time when `record` was first seen, along with the record's hash. Any later record
 /// has a different hash, whichever version of lockattr writes it, so the time is never applied to a later record.
 pub(super) fn first_seen_patch(version: Option<&str>, record: &[u8], now: Duration) -> Value {
-    let seen = format!("{} {}", hash(record), now.as_secs());
-    json!({ "metadata": { "resourceVersion": version, "annotations": { SEEN_ANNOTATION: seen } } })
+    let seen = format!("{} {}", short_sha256_hex(record), now.as_secs());
+    json!({ "metadata": { "resourceVersion": version, "annotations": { FIRST_SEEN_ANNOTATION: seen } } })
 }
 
-fn hash(bytes: &[u8]) -> String {
+fn short_sha256_hex(bytes: &[u8]) -> String {
     HEXLOWER.encode(&Sha256::digest(bytes)[..16])
 }
 
@@ -115,18 +115,18 @@ pub(super) fn decode_cell(lease: &Value, now: Option<Timestamp>) -> Result<Cell<
     let bytes = bytes.unwrap_or_default().as_bytes();
     let cell = Cell::new(bytes, Some(resource_version(lease)?));
     let Some(now) = now else { return Ok(cell) };
-    let written = last_write(meta, |entry| entry["manager"] == FIELD_MANAGER).or_else(|| {
+    let written = latest_managed_fields_time(meta, |entry| entry["manager"] == FIELD_MANAGER).or_else(|| {
         // There is no time for our own write, as after a restore from a backup. Use the fallback time only for a record
         // with a lease. It would restart a minimum hold, so that ends by the wall clock instead.
         format::lease_duration(bytes)?;
-        restored_at(meta, bytes)
+        record_unchanged_since(meta, bytes)
     });
     let Some(written) = written else { return Ok(cell.untimed()) };
     let age = Duration::try_from(now.duration_since(written)).unwrap_or_default();
-    Ok(cell.aged(age.saturating_sub(AGE_MARGIN)))
+    Ok(cell.aged(age.saturating_sub(LEASE_AGE_SAFETY_MARGIN)))
 }
 
-fn last_write(meta: &Value, is_relevant: impl Fn(&&Value) -> bool) -> Option<Timestamp> {
+fn latest_managed_fields_time(meta: &Value, is_relevant: impl Fn(&&Value) -> bool) -> Option<Timestamp> {
     let entries = meta["managedFields"].as_array()?.iter().filter(is_relevant);
     entries.filter_map(|entry| entry["time"].as_str()?.parse().ok()).max()
 }
@@ -136,12 +136,14 @@ fn last_write(meta: &Value, is_relevant: impl Fn(&&Value) -> bool) -> Option<Tim
 ///
 /// `creationTimestamp` is not a safe fallback: once `managedFields` is cleared, renewals record no time there, so a
 /// live holder would look expired.
-fn restored_at(meta: &Value, record: &[u8]) -> Option<Timestamp> {
+fn record_unchanged_since(meta: &Value, record: &[u8]) -> Option<Timestamp> {
     let field = format!("f:{RECORD_ANNOTATION}");
-    last_write(meta, |entry| entry["fieldsV1"]["f:metadata"]["f:annotations"].get(&field).is_some()).or_else(
-        || {
-            let seconds = meta["annotations"][SEEN_ANNOTATION].as_str()?.strip_prefix(&hash(record))?;
-            Timestamp::from_second(seconds.trim().parse().ok()?).ok()
-        },
-    )
+    latest_managed_fields_time(meta, |entry| {
+        entry["fieldsV1"]["f:metadata"]["f:annotations"].get(&field).is_some()
+    })
+    .or_else(|| {
+        let seconds =
+            meta["annotations"][FIRST_SEEN_ANNOTATION].as_str()?.strip_prefix(&short_sha256_hex(record))?;
+        Timestamp::from_second(seconds.trim().parse().ok()?).ok()
+    })
 }

@@ -49,11 +49,16 @@ impl KubernetesStore {
         let url = Url::parse(url).map_err(setup)?;
         let (config, entries) = url.load_config().map_err(setup)?;
         let connection = Arc::new(Connection::new(config, entries));
-        let location = format!("{}, namespace {}, set {}", connection.server(), url.namespace, url.set_name);
+        let location = format!(
+            "{}, namespace {}, set {}",
+            connection.server_address(),
+            url.namespace,
+            url.lock_set_name
+        );
         if let Some(warning) = audit::tls_warning(connection.config()) {
             tracing::warn!("{warning}");
         }
-        if let Err(error) = audit::check_version(&connection).await {
+        if let Err(error) = audit::verify_version_if_available(&connection).await {
             return Err(LockError::store_error(&location, Step::Connect, "kubernetes", error));
         }
         let (codec, clock) = (Codec::new(url), Clock::Server(Arc::clone(&connection.clock)));
@@ -119,7 +124,7 @@ impl Cells for Kubernetes {
         let body = if change.only_starts_timing() {
             codec::first_seen_patch(seen.as_deref(), change.bytes(), self.connection.clock.now())
         } else {
-            self.codec.write_body(key, seen.as_deref(), change)
+            self.codec.write_request_body(key, seen.as_deref(), change)
         };
         let path = format!("{path}?fieldManager={}", codec::FIELD_MANAGER);
         let response = self.connection.request(method, path, body.to_string()).await?;
@@ -157,7 +162,8 @@ impl Cells for Kubernetes {
             return None;
         }
         let (connection, codec) = (Arc::clone(&self.connection), self.codec.clone());
-        self.listener.watch(move |wakeups| watch::listen(Arc::clone(&connection), codec.clone(), wakeups))
+        self.listener
+            .watch(move |wakeups| watch::listen_until_closed(Arc::clone(&connection), codec.clone(), wakeups))
     }
 
     fn has_watch(&self) -> bool {

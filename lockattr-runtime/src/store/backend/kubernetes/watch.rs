@@ -15,21 +15,29 @@ use crate::store::support::broadcast::Broadcast;
 const REOPEN_INTERVAL: Duration = Duration::from_secs(120);
 
 /// Sends notifications until the watch ends, and returns the reason.
-pub(super) async fn listen(connection: Arc<Connection>, codec: Codec, wakeups: Broadcast) -> StoreError {
-    match tokio::time::timeout(REOPEN_INTERVAL, receive(&connection, &codec, &wakeups)).await {
+pub(super) async fn listen_until_closed(
+    connection: Arc<Connection>,
+    codec: Codec,
+    wakeups: Broadcast,
+) -> StoreError {
+    match tokio::time::timeout(REOPEN_INTERVAL, broadcast_releases(&connection, &codec, &wakeups)).await {
         Ok(Err(error)) => error,
         _ => StoreError::refused("the watch has ended"),
     }
 }
 
-async fn receive(connection: &Arc<Connection>, codec: &Codec, wakeups: &Broadcast) -> Result<(), StoreError> {
+async fn broadcast_releases(
+    connection: &Arc<Connection>,
+    codec: &Codec,
+    wakeups: &Broadcast,
+) -> Result<(), StoreError> {
     // Get the current `resourceVersion` to start the watch from. Without one, the server would first send every free
     // Lease.
     let version = codec::resource_version(
         connection.get(format!("{}?limit=1", codec.leases_path)).await?.success_body()?,
     )?;
     let path = format!("{},{FREED_LABEL}%3Dtrue&watch=1&resourceVersion={version}", codec.list_path());
-    let mut response = connection.stream(&path).await?;
+    let mut response = connection.get_streaming(&path).await?;
     if !response.status().is_success() {
         return Err(super::error::status_error(response.status().as_u16(), "cannot watch"));
     }

@@ -10,7 +10,7 @@ use crate::store::contract::{Audit, Finding, Level};
 /// The results of the audit's commands. `None` means that the command was denied or is unsupported.
 #[derive(Debug, Default)]
 pub(super) struct ServerSettings {
-    pub(super) hello: Document,
+    pub(super) hello_response: Document,
     pub(super) build_info: Option<Document>,
     /// The options of the collection; empty if it does not exist.
     pub(super) collection_options: Option<Document>,
@@ -37,29 +37,37 @@ pub(super) async fn query_settings(
 ) -> Result<ServerSettings, Error> {
     let admin = collection.client().database("admin");
     let database = collection.client().database(&collection.namespace().db);
-    let hello = match none_if_forbidden(admin.run_command(doc! {"hello": 1}).await)? {
+    let hello = match none_if_denied_or_unsupported(admin.run_command(doc! {"hello": 1}).await)? {
         Some(hello) => hello,
-        None => none_if_forbidden(admin.run_command(doc! {"isMaster": 1}).await)?.unwrap_or_default(),
+        None => {
+            none_if_denied_or_unsupported(admin.run_command(doc! {"isMaster": 1}).await)?.unwrap_or_default()
+        }
     };
-    let build = none_if_forbidden(admin.run_command(doc! {"buildInfo": 1}).await)?;
+    let build = none_if_denied_or_unsupported(admin.run_command(doc! {"buildInfo": 1}).await)?;
     let name = collection.name();
     let filter = doc! {"name": name};
-    let found = none_if_forbidden(database.run_command(doc! {"listCollections": 1, "filter": filter}).await)?;
-    let mut server =
-        ServerSettings { hello, build_info: build, hosts: hosts.to_vec(), ..ServerSettings::default() };
+    let found = none_if_denied_or_unsupported(
+        database.run_command(doc! {"listCollections": 1, "filter": filter}).await,
+    )?;
+    let mut server = ServerSettings {
+        hello_response: hello,
+        build_info: build,
+        hosts: hosts.to_vec(),
+        ..ServerSettings::default()
+    };
     server.collection_options = found.map(|found| {
         server.unwrap_or_record_unreadable("listCollections", decode_collection_options(&found))
     });
     server.ttl_index_fields = match database.run_command(doc! {"listIndexes": name}).await {
         Err(error) if error::is_collection_missing(&error) => Some(Vec::new()),
-        response => none_if_forbidden(response)?
+        response => none_if_denied_or_unsupported(response)?
             .map(|found| server.unwrap_or_record_unreadable("listIndexes", decode_ttl_index_fields(&found))),
     };
     Ok(server)
 }
 
 /// Returns `None` if the user may not run the command, or the server does not know it.
-fn none_if_forbidden(response: Result<Document, Error>) -> Result<Option<Document>, Error> {
+fn none_if_denied_or_unsupported(response: Result<Document, Error>) -> Result<Option<Document>, Error> {
     match response {
         Ok(response) => Ok(Some(response)),
         Err(error) if error::is_denied_or_unsupported(&error) => Ok(None),
@@ -69,20 +77,21 @@ fn none_if_forbidden(response: Result<Document, Error>) -> Result<Option<Documen
 
 /// The documents in the first batch of a cursor response. Later batches are never needed, because one batch holds more
 /// indexes than a collection can have.
-fn first_batch(response: &Document) -> Option<Vec<&Document>> {
+fn first_cursor_batch(response: &Document) -> Option<Vec<&Document>> {
     let batch = response.get_document("cursor").and_then(|cursor| cursor.get_array("firstBatch"));
     batch.ok()?.iter().map(Bson::as_document).collect()
 }
 
 fn decode_collection_options(response: &Document) -> Option<Document> {
-    match first_batch(response)?.first() {
+    match first_cursor_batch(response)?.first() {
         Some(collection) => collection.get_document("options").ok().cloned(),
         None => Some(Document::new()),
     }
 }
 
 fn decode_ttl_index_fields(response: &Document) -> Option<Vec<String>> {
-    let indexes = first_batch(response)?.into_iter().filter(|index| index.contains_key("expireAfterSeconds"));
+    let indexes =
+        first_cursor_batch(response)?.into_iter().filter(|index| index.contains_key("expireAfterSeconds"));
     indexes.map(|index| index.get_document("key").ok()?.keys().next().cloned()).collect()
 }
 
@@ -156,7 +165,7 @@ impl ServerSettings {
                     .to_owned(),
             );
         }
-        if self.hello.get_str("msg").is_ok_and(|message| message == "isdbgrid") {
+        if self.hello_response.get_str("msg").is_ok_and(|message| message == "isdbgrid") {
             add_finding(
                 Level::P1,
                 "the cluster is sharded, so each router's clock decides expiry; set `lock_delay` above \
@@ -164,16 +173,16 @@ impl ServerSettings {
                  shards can both grant a new key"
                     .to_owned(),
             );
-        } else if self.hello.is_empty() {
+        } else if self.hello_response.is_empty() {
             add_finding(Level::P1, "not checked whether the cluster is sharded; allow `hello`".to_owned());
-        } else if self.hello.get_array("arbiters").is_ok_and(|arbiters| !arbiters.is_empty()) {
+        } else if self.hello_response.get_array("arbiters").is_ok_and(|arbiters| !arbiters.is_empty()) {
             add_finding(
                 Level::P2,
                 "the replica set has an arbiter, which cannot acknowledge writes, so losing one data-bearing \
                  member can stop all locking; replace the arbiter with a secondary"
                     .to_owned(),
             );
-        } else if !self.hello.contains_key("setName") {
+        } else if !self.hello_response.contains_key("setName") {
             add_finding(
                 Level::P2,
                 "the server is standalone, so locking stops while it is down and all locks are lost with \
@@ -229,7 +238,7 @@ mod tests {
 
     fn replica_set_settings() -> ServerSettings {
         ServerSettings {
-            hello: doc! {"setName": "rs0", "isWritablePrimary": true},
+            hello_response: doc! {"setName": "rs0", "isWritablePrimary": true},
             build_info: Some(
                 doc! {"version": "8.0.4", "gitVersion": "bc35ab4305d9920d9d0491c1c9ef9b72383d31f9"},
             ),
@@ -249,12 +258,13 @@ mod tests {
             ..replica_set_settings()
         };
         assert_eq!(packaged.audit().level, Level::P2, "conda-forge builds it so");
-        let standalone = ServerSettings { hello: doc! {"isWritablePrimary": true}, ..replica_set_settings() };
+        let standalone =
+            ServerSettings { hello_response: doc! {"isWritablePrimary": true}, ..replica_set_settings() };
         assert_eq!((standalone.audit().level, standalone.audit().findings.len()), (Level::P2, 2));
     }
 
     #[test]
-    fn a_response_of_an_unknown_shape_is_not_safe() {
+    fn an_unreadable_response_lowers_the_audit_level_to_none() {
         for response in [doc! {"ok": 1}, doc! {"cursor": {"firstBatch": [{"expireAfterSeconds": 1}]}}] {
             let mut server = replica_set_settings();
             server.unwrap_or_record_unreadable("listCollections", decode_collection_options(&response));
@@ -270,7 +280,7 @@ mod tests {
     #[test]
     fn each_risky_setting_is_reported_with_its_level() {
         let built = |build| ServerSettings { build_info: Some(build), ..replica_set_settings() };
-        let sharded = ServerSettings { hello: doc! {"msg": "isdbgrid"}, ..replica_set_settings() };
+        let sharded = ServerSettings { hello_response: doc! {"msg": "isdbgrid"}, ..replica_set_settings() };
         let documentdb = ServerSettings {
             hosts: vec!["c.cluster-x.eu-west-1.docdb.amazonaws.com:27017".to_owned()],
             ..replica_set_settings()

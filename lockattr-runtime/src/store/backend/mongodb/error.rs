@@ -23,7 +23,7 @@ const NOT_SUPPORTED_ON_TIME_SERIES: i32 = 7_314_600;
 const DOCUMENT_VALIDATION_FAILURE: i32 = 121;
 const AUTHENTICATION_FAILED: i32 = 18;
 /// The error codes which mean that the server is not the primary, or stepped down while processing the request.
-const NOT_PRIMARY: [i32; 7] = [10107, 13435, 10058, 189, 11602, 11600, 91];
+const NOT_PRIMARY_CODES: [i32; 7] = [10107, 13435, 10058, 189, 11602, 11600, 91];
 /// Errors that the server raises before it writes: invalid values, unknown commands and options, failed conversions.
 const NO_EFFECT_CODES: [i32; 19] =
     [2, 9, 14, 17, 20, 26, 40, 59, 72, 73, 115, 168, 238, 241, 303, 323, 17276, 40324, 40415];
@@ -52,13 +52,13 @@ pub(super) fn auth_failure(error: &StoreError) -> Option<AuthFailure> {
     std::error::Error::source(error)?.downcast_ref().copied()
 }
 
-pub(super) fn is_election(error: &StoreError) -> bool {
+pub(super) fn is_caused_by_election(error: &StoreError) -> bool {
     std::error::Error::source(error).is_some_and(<dyn std::error::Error>::is::<NoPrimary>)
 }
 
 /// Whether a concurrent write won, so that this request had no effect.
 pub(super) fn is_conflict(error: &Error) -> bool {
-    matches!(code(error), Some((DUPLICATE_KEY | WRITE_CONFLICT, _)))
+    matches!(error_code_and_name(error), Some((DUPLICATE_KEY | WRITE_CONFLICT, _)))
 }
 
 /// Whether the DNS lookup for a `mongodb+srv:` URL failed.
@@ -72,12 +72,12 @@ pub(super) fn is_connection_broken(error: &Error) -> bool {
 }
 
 pub(super) fn is_collection_missing(error: &Error) -> bool {
-    matches!(code(error), Some((NAMESPACE_NOT_FOUND, _)))
+    matches!(error_code_and_name(error), Some((NAMESPACE_NOT_FOUND, _)))
 }
 
 /// Whether the user may not run the command, or the server does not know it.
 pub(super) fn is_denied_or_unsupported(error: &Error) -> bool {
-    code(error).is_some_and(|(code, _)| {
+    error_code_and_name(error).is_some_and(|(code, _)| {
         matches!(code, UNAUTHORIZED | ATLAS_ERROR) || NO_EFFECT_CODES.contains(&code)
     }) && !is_logged_out(error)
 }
@@ -93,7 +93,7 @@ pub(super) fn request_error(error: &Error) -> StoreError {
     if is_logged_out(error) {
         return StoreError::refused(AuthFailure::LoggedOut).not_retryable();
     }
-    if let Some((code, code_name)) = code(error) {
+    if let Some((code, code_name)) = error_code_and_name(error) {
         return server_error(code, code_name);
     }
     match &*error.kind {
@@ -137,12 +137,12 @@ fn write_concern_error(code: i32, code_name: &str) -> StoreError {
 
 /// Fails if the response to an `update` command leaves its outcome unknown. A document that the server definitely
 /// rejected is not an error, so that it does not fail the requests for the other documents.
-pub(super) fn check_update(response: &Document) -> Result<(), StoreError> {
+pub(super) fn check_update_outcome_is_known(response: &Document) -> Result<(), StoreError> {
     fn code(error: &Document) -> (i32, &str) {
         (error.get_i32("code").unwrap_or_default(), error.get_str("codeName").unwrap_or_default())
     }
     if let Ok((code, name)) = response.get_document("writeConcernError").map(code) {
-        return Err(if NOT_PRIMARY.contains(&code) {
+        return Err(if NOT_PRIMARY_CODES.contains(&code) {
             server_error(code, name)
         } else {
             write_concern_error(code, name)
@@ -164,7 +164,7 @@ pub(super) fn clone_election_error(error: &StoreError) -> Option<StoreError> {
 
 /// Marks the outcome as unknown, for a command that failed after an earlier command of the same request had written. An
 /// error caused by an election stays recognizable as such, so that the request is still retried.
-pub(super) fn unknown_after_write(error: StoreError) -> StoreError {
+pub(super) fn into_unknown_after_write(error: StoreError) -> StoreError {
     match std::error::Error::source(&error).and_then(|why| why.downcast_ref()) {
         Some(NoPrimary(why)) => StoreError::unknown(NoPrimary(why.clone())),
         None => into_unknown_outcome(error),
@@ -175,7 +175,7 @@ const BAD_PASSWORD_MESSAGE: &str = "MongoDB rejected the user name and password;
                         the user belongs to another database";
 
 fn server_error(code: i32, code_name: &str) -> StoreError {
-    if NOT_PRIMARY.contains(&code) {
+    if NOT_PRIMARY_CODES.contains(&code) {
         // The outcome is unknown: the driver may already have sent the request to the previous primary, and lost the
         // response.
         return StoreError::unknown(NoPrimary(
@@ -222,7 +222,7 @@ fn server_selection_error(message: &str) -> StoreError {
     let text = message.to_ascii_lowercase();
     if text.contains("authentication failed") || text.contains("authenticationfailed") {
         StoreError::refused(AuthFailure::Rejected).not_retryable()
-    } else if is_electing(message) {
+    } else if indicates_election(message) {
         StoreError::refused(NoPrimary("the MongoDB replica set has no primary at the moment".to_owned()))
     } else if server_descriptions(message)
         .any(|server| server.contains("Type: Unknown") && !server.contains("Error"))
@@ -231,7 +231,8 @@ fn server_selection_error(message: &str) -> StoreError {
         // selection timeout if the server is distant. `NoPrimary` makes the request retry.
         StoreError::refused(NoPrimary(unreachable_message(message)))
     } else {
-        StoreError::refused(unreachable_message(message)).not_retryable_if(is_misconfigured(message))
+        StoreError::refused(unreachable_message(message))
+            .not_retryable_if(indicates_misconfiguration(message))
     }
 }
 
@@ -242,7 +243,7 @@ fn server_descriptions(message: &str) -> impl Iterator<Item = &str> {
 
 /// Whether the driver's server selection message shows a problem that retrying cannot fix: an incompatible version, a
 /// wrong replica set name, or a wrong certificate or protocol on every server.
-fn is_misconfigured(message: &str) -> bool {
+fn indicates_misconfiguration(message: &str) -> bool {
     if message.contains(" wire version ") {
         return true;
     }
@@ -256,7 +257,7 @@ fn is_misconfigured(message: &str) -> bool {
 
 /// Whether the driver's server selection message lists a reachable secondary, which could become the primary. A listed
 /// primary does not rule out an election, since the driver may not have noticed yet that it is gone.
-fn is_electing(message: &str) -> bool {
+fn indicates_election(message: &str) -> bool {
     message.contains("Type: ReplicaSet") && message.contains("Type: RsSecondary")
 }
 
@@ -295,7 +296,7 @@ fn unreachable_message(message: &str) -> String {
     format!("no MongoDB server is available: {why}")
 }
 
-fn code(error: &Error) -> Option<(i32, &str)> {
+fn error_code_and_name(error: &Error) -> Option<(i32, &str)> {
     match &*error.kind {
         ErrorKind::Command(command) => Some((command.code, &command.code_name)),
         ErrorKind::Write(WriteFailure::WriteError(write)) => {
@@ -325,7 +326,7 @@ pub(super) fn into_unknown_outcome(error: StoreError) -> StoreError {
 }
 
 /// Converts the error of a read-only request, which cannot have had an effect.
-pub(super) fn read_error(error: &Error) -> StoreError {
+pub(super) fn read_request_error(error: &Error) -> StoreError {
     let failed = request_error(error);
     match std::error::Error::source(&failed) {
         Some(why) if failed.is_unknown() => match why.downcast_ref() {
@@ -354,6 +355,6 @@ mod tests {
         {
             assert_eq!(auth_failure(&error_for(refusal)), Some(AuthFailure::Rejected), "{refusal}");
         }
-        assert!(is_election(&error_for("I/O error: connection refused")));
+        assert!(is_caused_by_election(&error_for("I/O error: connection refused")));
     }
 }

@@ -38,7 +38,7 @@ use crate::store::support::tls;
 
 /// How long the server may work on a command, including the wait for a majority. Longer than the locker's own
 /// five-second timeout.
-const MAX_TIME: Duration = Duration::from_secs(6);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(6);
 /// Attempts per update if concurrent writes to the document conflict with it.
 const MAX_CONFLICT_ATTEMPTS: usize = 8;
 /// How many records one request of `collect` deletes.
@@ -95,7 +95,7 @@ impl MongoDbStore {
                     }
                     checked => checked,
                 };
-                checked.map_err(|error| error::read_error(&error))
+                checked.map_err(|error| error::read_request_error(&error))
             })
             .await
     }
@@ -118,7 +118,7 @@ impl MongoDbStore {
                         .find_one_and_update(doc! {"_id": &key}, pipeline())
                         .upsert(upsert)
                         .return_document(returned.clone())
-                        .max_time(MAX_TIME);
+                        .max_time(COMMAND_TIMEOUT);
                     match update.await {
                         Ok(document) => return Ok(document),
                         Err(error) if error::is_conflict(&error) && attempt < MAX_CONFLICT_ATTEMPTS => {
@@ -157,7 +157,7 @@ impl MongoDbStore {
         key: &str,
         concern: ReadConcern,
     ) -> Result<Option<LockDocument>, StoreError> {
-        let pipeline = vec![doc! {"$match": {"_id": key}}, queries::add_server_time()];
+        let pipeline = vec![doc! {"$match": {"_id": key}}, queries::server_time_stage()];
         let found = self.aggregate(pipeline, 1, concern).await?;
         found.first().map(|document| LockDocument::decode(key, document)).transpose()
     }
@@ -172,7 +172,7 @@ impl MongoDbStore {
             .send(move |collection| async move {
                 run_aggregation(&collection, pipeline, limit, concern)
                     .await
-                    .map_err(|error| error::read_error(&error))
+                    .map_err(|error| error::read_request_error(&error))
             })
             .await
     }
@@ -184,7 +184,7 @@ async fn run_aggregation(
     limit: usize,
     concern: ReadConcern,
 ) -> Result<Vec<Document>, Error> {
-    let mut cursor = collection.aggregate(pipeline).read_concern(concern).max_time(MAX_TIME).await?;
+    let mut cursor = collection.aggregate(pipeline).read_concern(concern).max_time(COMMAND_TIMEOUT).await?;
     let mut found = Vec::new();
     while found.len() < limit && cursor.advance().await? {
         found.push(cursor.deserialize_current()?);
@@ -199,7 +199,7 @@ impl MongoDbStore {
         request: WaitlistRequest,
     ) -> Result<WaitlistStatus, StoreError> {
         let keys = [&*lease.key, &waitlist::record_key(&lease.key)];
-        let pipeline = vec![doc! {"$match": {"_id": {"$in": keys.to_vec()}}}, queries::add_server_time()];
+        let pipeline = vec![doc! {"$match": {"_id": {"$in": keys.to_vec()}}}, queries::server_time_stage()];
         let documents = self.aggregate(pipeline, keys.len(), ReadConcern::local()).await?;
         let mut snapshots = Vec::new();
         for key in keys {
@@ -294,7 +294,7 @@ impl Store for MongoDbStore {
             Some(after) if after >= prefix => doc! {"$gt": after},
             _ => doc! {"$gte": prefix},
         };
-        if let Some(end) = prefix_end(prefix) {
+        if let Some(end) = prefix_upper_bound(prefix) {
             range.insert("$lt", end);
         }
         let pipeline = vec![
@@ -302,7 +302,7 @@ impl Store for MongoDbStore {
             doc! {"$sort": {"_id": 1}},
             doc! {"$match": queries::held_filter()},
             doc! {"$limit": i64::try_from(limit.max(1)).unwrap_or(i64::MAX)},
-            queries::add_server_time(),
+            queries::server_time_stage(),
         ];
         let found = self.aggregate(pipeline, limit, ReadConcern::local()).await?;
         let records = found.iter().filter_map(|document| {
@@ -325,7 +325,7 @@ impl Store for MongoDbStore {
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let by_age = IndexModel::builder().keys(doc! {"changed_at": 1}).build();
         let indexed = self.connection.send(|collection| async move {
-            collection.create_index(by_age).await.map_err(|error| error::read_error(&error))
+            collection.create_index(by_age).await.map_err(|error| error::read_request_error(&error))
         });
         // Ignore a failure: creating the index needs an extra privilege, and without it the server just scans.
         indexed.await.ok();
@@ -359,7 +359,7 @@ impl Store for MongoDbStore {
     fn watch(&self) -> Option<Watch> {
         let listener = self.listener.as_ref().filter(|_| !self.connection.is_forked())?;
         let connection = Arc::clone(&self.connection);
-        listener.watch(move |wakeups| watch::listen(Arc::clone(&connection), wakeups))
+        listener.watch(move |wakeups| watch::listen_until_error(Arc::clone(&connection), wakeups))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
@@ -372,7 +372,7 @@ impl Store for MongoDbStore {
                 }
                 result => result,
             };
-            result.map_err(|error| error::read_error(&error))
+            result.map_err(|error| error::read_request_error(&error))
         });
         let mut audit = server.await?.audit();
         audit
@@ -385,23 +385,25 @@ impl Store for MongoDbStore {
 async fn send_no_op_requests(collection: &Collection<Document>) -> Result<(), Error> {
     // A sharded collection needs a filter on one `_id`. An `ObjectId` matches no lock, because keys are strings.
     let no_match = doc! {"_id": ObjectId::new()};
-    collection.find_one(no_match.clone()).max_time(MAX_TIME).await?;
+    collection.find_one(no_match.clone()).max_time(COMMAND_TIMEOUT).await?;
     // Use a real acquisition pipeline, to detect MongoDB-compatible services that support only plain updates.
-    let update =
-        queries::pipeline_for_lease(&Lease::new("check", Owner::random(), MAX_TIME), queries::try_acquire);
+    let update = queries::pipeline_for_lease(
+        &Lease::new("check", Owner::random(), COMMAND_TIMEOUT),
+        queries::acquire_expr,
+    );
     // Do not wait for a majority: nothing is written, and connecting to list locks should work without one.
     let primary = || WriteConcern::nodes(1);
     collection
         .find_one_and_update(no_match.clone(), update)
         .write_concern(primary())
-        .max_time(MAX_TIME)
+        .max_time(COMMAND_TIMEOUT)
         .await?;
-    collection.find_one_and_delete(no_match).write_concern(primary()).max_time(MAX_TIME).await?;
+    collection.find_one_and_delete(no_match).write_concern(primary()).max_time(COMMAND_TIMEOUT).await?;
     Ok(())
 }
 
 /// The exclusive upper bound of the strings that begin with `prefix`, if there is one.
-fn prefix_end(prefix: &str) -> Option<String> {
+fn prefix_upper_bound(prefix: &str) -> Option<String> {
     let mut end = prefix.to_owned();
     while let Some(last) = end.pop() {
         let next = if last == '\u{D7FF}' { Some('\u{E000}') } else { char::from_u32(u32::from(last) + 1) };

@@ -22,7 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_POOL_SIZE: u32 = 10;
 /// How many times the driver retries a request, with backoff, if the server rejects the new connection that the request
 /// needed. By the time of a retry, one of the store's existing connections is free.
-const MAX_ADAPTIVE_RETRIES: u32 = 4;
+const MAX_RETRIES_ON_OVERLOAD: u32 = 4;
 
 /// Options for opening a [`MongoDbStore`].
 ///
@@ -125,7 +125,7 @@ impl MongoDbOptions {
     pub fn open(self, mut settings: ClientOptions) -> MongoDbStore {
         settings.server_selection_timeout.get_or_insert(SERVER_SELECTION_TIMEOUT);
         settings.connect_timeout.get_or_insert(CONNECT_TIMEOUT);
-        settings.max_adaptive_retries.get_or_insert(MAX_ADAPTIVE_RETRIES);
+        settings.max_adaptive_retries.get_or_insert(MAX_RETRIES_ON_OVERLOAD);
         // The change stream occupies one connection, so enlarge the pool by one, unless it is unlimited (size zero).
         if self.notify && settings.max_pool_size != Some(0) {
             settings.max_pool_size =

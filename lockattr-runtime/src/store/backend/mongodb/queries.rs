@@ -21,7 +21,7 @@ const MAX_TOKEN: i64 = (1 << 53) - 1;
 pub(super) const ROOT_DOCUMENT: &str = "$$ROOT";
 
 /// The fields of a [`Lease`] request, each as a MongoDB expression that a pipeline can use.
-pub(super) struct LeaseArgs {
+pub(super) struct LeaseExpressions {
     key: Bson,
     owner: Bson,
     ttl: Bson,
@@ -30,12 +30,12 @@ pub(super) struct LeaseArgs {
     holder: Bson,
 }
 
-impl LeaseArgs {
+impl LeaseExpressions {
     fn new(expression: impl Fn(fn(&Lease) -> Bson) -> Bson) -> Self {
         Self {
             key: expression(|lease| (*lease.key).into()),
             owner: expression(|lease| encode_owner(lease.owner)),
-            ttl: expression(|lease| millis(lease.ttl).into()),
+            ttl: expression(|lease| millis_rounded_down(lease.ttl).into()),
             extra_tokens: expression(|lease| (i64::from(lease.tokens.max(1)) - 1).into()),
             holder: expression(
                 |Lease { holder, .. }| bson!({"host": &holder.host, "pid": i64::from(holder.pid), "label": &holder.label}),
@@ -45,14 +45,14 @@ impl LeaseArgs {
 }
 
 /// Builds the update pipeline that replaces the document of `lease` with the result of the expression `body`.
-pub(super) fn pipeline_for_lease(lease: &Lease, body: fn(LeaseArgs) -> Bson) -> Vec<Document> {
-    update_pipeline(body(LeaseArgs::new(|value| bson!({"$literal": value(lease)}))))
+pub(super) fn pipeline_for_lease(lease: &Lease, body: fn(LeaseExpressions) -> Bson) -> Vec<Document> {
+    update_pipeline(body(LeaseExpressions::new(|value| bson!({"$literal": value(lease)}))))
 }
 
 /// Builds one update pipeline for the documents of all `leases`. For each document, the pipeline uses `_id` to look up
 /// the values of the matching lease.
-pub(super) fn pipeline_for_batch(leases: &[Lease], body: fn(LeaseArgs) -> Bson) -> Vec<Document> {
-    let args = LeaseArgs::new(|value| {
+pub(super) fn pipeline_for_batch(leases: &[Lease], body: fn(LeaseExpressions) -> Bson) -> Vec<Document> {
+    let args = LeaseExpressions::new(|value| {
         let values: Vec<_> = leases.iter().map(value).collect();
         match &values[..] {
             [first, rest @ ..] if rest.iter().all(|other| other == first) => bson!({"$literal": first}),
@@ -68,9 +68,11 @@ pub(super) fn pipeline_for_batch(leases: &[Lease], body: fn(LeaseArgs) -> Bson) 
 /// The expression for the document after an acquisition. It grants a key that was released or never used, unless the
 /// requesting owner was the last to hold the key. If that owner already holds the key, it sets `changed_at` to the
 /// current time, from which the caller computes the time remaining.
-pub(super) fn try_acquire(LeaseArgs { key, owner: me, ttl, extra_tokens: block, holder }: LeaseArgs) -> Bson {
+pub(super) fn acquire_expr(
+    LeaseExpressions { key, owner: me, ttl, extra_tokens: block, holder }: LeaseExpressions,
+) -> Bson {
     let token = bson!({"$add": [
-        {"$max": [{"$add": [integer_field("token"), 1_i64]}, {"$multiply": ["$$now", 1000_i64]}]}, block,
+        {"$max": [{"$add": [integer_field_or_zero("token"), 1_i64]}, {"$multiply": ["$$now", 1000_i64]}]}, block,
     ]});
     let granted = bson!({
         "_id": "$_id",
@@ -85,44 +87,44 @@ pub(super) fn try_acquire(LeaseArgs { key, owner: me, ttl, extra_tokens: block, 
         "holder": holder,
     });
     let can_grant = bson!({"$and": [
-        has_exact_key(&key),
-        {"$or": [{"$eq": [ROOT_DOCUMENT, {"_id": "$_id"}]}, is_lock_document()]},
+        has_exact_key_expr(&key),
+        {"$or": [{"$eq": [ROOT_DOCUMENT, {"_id": "$_id"}]}, is_lock_document_expr()]},
         {"$eq": ["$$stored", 0_i64]},
         {"$ne": ["$last_owner", me.clone()]},
         {"$lte": [token, MAX_TOKEN]},
     ]});
     bson!({"$switch": {"default": ROOT_DOCUMENT, "branches": [
         {"case": can_grant, "then": granted},
-        {"case": is_owned_by(me), "then": with_changed_fields(doc! {"expires_at": date_from_millis("$$end".into())})},
+        {"case": is_owned_by_expr(me), "then": set_fields_and_changed_at(doc! {"expires_at": date_from_millis("$$end".into())})},
     ]}})
 }
 
 /// The expression for the document after a renewal. It extends a live lease, and never shortens one. If the document
 /// belongs to `owner`, it also sets `changed_at` to the current time, from which the caller learns whether the lease
 /// has expired.
-pub(super) fn try_renew(LeaseArgs { owner, ttl, .. }: LeaseArgs) -> Bson {
+pub(super) fn renew_expr(LeaseExpressions { owner, ttl, .. }: LeaseExpressions) -> Bson {
     let moved = bson!({"$add": ["$$now", ttl.clone()]});
     let is_longer = bson!({"$and": [{"$gt": ["$$end", "$$now"]}, {"$gt": [moved.clone(), "$$end"]}]});
     bson!({"$switch": {"default": ROOT_DOCUMENT, "branches": [
-        {"case": {"$not": [is_owned_by(owner)]}, "then": ROOT_DOCUMENT},
-        {"case": is_longer, "then": with_changed_fields(doc! {"expires_at": date_from_millis(moved), "ttl": ttl})},
-        {"case": true, "then": with_changed_fields(doc! {"expires_at": date_from_millis("$$end".into())})},
+        {"case": {"$not": [is_owned_by_expr(owner)]}, "then": ROOT_DOCUMENT},
+        {"case": is_longer, "then": set_fields_and_changed_at(doc! {"expires_at": date_from_millis(moved), "ttl": ttl})},
+        {"case": true, "then": set_fields_and_changed_at(doc! {"expires_at": date_from_millis("$$end".into())})},
     ]}})
 }
 
-pub(super) fn try_release(LeaseArgs { owner, .. }: LeaseArgs) -> Bson {
-    let freed = with_changed_fields(doc! {"owner": null, "last_owner": "$owner", "expires_at": null});
-    bson!({"$cond": [is_owned_by(owner), freed, ROOT_DOCUMENT]})
+pub(super) fn release_expr(LeaseExpressions { owner, .. }: LeaseExpressions) -> Bson {
+    let freed = set_fields_and_changed_at(doc! {"owner": null, "last_owner": "$owner", "expires_at": null});
+    bson!({"$cond": [is_owned_by_expr(owner), freed, ROOT_DOCUMENT]})
 }
 
 /// A pipeline stage that adds the server's current time to each document, as the field `now`.
-pub(super) fn add_server_time() -> Document {
+pub(super) fn server_time_stage() -> Document {
     doc! {"$set": {"now": "$$NOW"}}
 }
 
 /// A filter that matches lock records whose expiry is still in the future.
 pub(super) fn held_filter() -> Document {
-    doc! {"$expr": {"$and": [is_lock_document(), {"$gt": ["$expires_at", "$$NOW"]}]}}
+    doc! {"$expr": {"$and": [is_lock_document_expr(), {"$gt": ["$expires_at", "$$NOW"]}]}}
 }
 
 /// Matches records that nobody holds at `now` and that were not used for `retention`.
@@ -132,7 +134,7 @@ pub(super) fn idle_filter(now: &Bson, retention: Duration) -> Document {
     doc! {"$expr": {"$and": [
         // Compare `changed_at` without converting it, or the server cannot use the index on that field.
         {"$lt": ["$changed_at", date_from_millis(since.clone())]},
-        is_lock_document(),
+        is_lock_document_expr(),
         {"$lt": [date_field_millis("expires_at"), since]},
         {"$lte": [date_field_millis("window_end"), now]},
     ]}}
@@ -147,7 +149,7 @@ pub(super) fn update_pipeline(body: Bson) -> Vec<Document> {
         "in": {"$cond": [changed, "$$changed", "$$read"]},
     }});
     let inner = bson!({"$let": {
-        "vars": {"end": {"$min": ["$$stored", {"$add": ["$$now", integer_field("ttl")]}]}},
+        "vars": {"end": {"$min": ["$$stored", {"$add": ["$$now", integer_field_or_zero("ttl")]}]}},
         "in": body,
     }});
     let outer =
@@ -156,14 +158,14 @@ pub(super) fn update_pipeline(body: Bson) -> Vec<Document> {
 }
 
 /// An expression for the current document with `fields` merged in, and `changed_at` set to the current time.
-fn with_changed_fields(mut fields: Document) -> Bson {
+fn set_fields_and_changed_at(mut fields: Document) -> Bson {
     fields.insert("changed_at", date_from_millis("$$now".into()));
     bson!({"$mergeObjects": [ROOT_DOCUMENT, fields]})
 }
 
 /// Whether `_id` equals `key` byte for byte. If the collection has a collation, filters and `$eq` treat some different
 /// keys as equal.
-fn has_exact_key(key: &Bson) -> Bson {
+fn has_exact_key_expr(key: &Bson) -> Bson {
     bson!({"$and": [
         {"$eq": [{"$strLenBytes": "$_id"}, {"$strLenBytes": key}]},
         {"$eq": [{"$indexOfBytes": ["$_id", key]}, 0]},
@@ -171,35 +173,35 @@ fn has_exact_key(key: &Bson) -> Bson {
 }
 
 /// An expression for whether the record belongs to `owner`, even if the lease has expired.
-fn is_owned_by(owner: Bson) -> Bson {
-    bson!({"$and": [is_lock_document(), {"$eq": ["$owner", owner]}]})
+fn is_owned_by_expr(owner: Bson) -> Bson {
+    bson!({"$and": [is_lock_document_expr(), {"$eq": ["$owner", owner]}]})
 }
 
-fn is_lock_document() -> Bson {
+fn is_lock_document_expr() -> Bson {
     let (integer_types, time): (&[&str], &[&str]) = (&["long", "int"], &["date", "null"]);
     bson!({"$and": [
-        is_type("token", integer_types),
-        is_type("ttl", integer_types),
-        is_type("granted_at", &["date"]),
-        is_type("changed_at", &["date"]),
-        is_type("expires_at", time),
-        is_type("window_end", time),
-        is_type("owner", &["binData", "null"]),
-        is_type("last_owner", &["binData", "null"]),
+        field_has_type_expr("token", integer_types),
+        field_has_type_expr("ttl", integer_types),
+        field_has_type_expr("granted_at", &["date"]),
+        field_has_type_expr("changed_at", &["date"]),
+        field_has_type_expr("expires_at", time),
+        field_has_type_expr("window_end", time),
+        field_has_type_expr("owner", &["binData", "null"]),
+        field_has_type_expr("last_owner", &["binData", "null"]),
     ]})
 }
 
-fn is_type(field: &str, types: &[&str]) -> Bson {
+fn field_has_type_expr(field: &str, types: &[&str]) -> Bson {
     bson!({"$in": [{"$type": format!("${field}")}, types.to_vec()]})
 }
 
 /// A date field as milliseconds since 1970, or zero if the field is not a date.
 fn date_field_millis(field: &str) -> Bson {
-    bson!({"$cond": [is_type(field, &["date"]), {"$toLong": format!("${field}")}, 0_i64]})
+    bson!({"$cond": [field_has_type_expr(field, &["date"]), {"$toLong": format!("${field}")}, 0_i64]})
 }
 
-fn integer_field(field: &str) -> Bson {
-    bson!({"$cond": [is_type(field, &["long", "int"]), format!("${field}"), 0_i64]})
+fn integer_field_or_zero(field: &str) -> Bson {
+    bson!({"$cond": [field_has_type_expr(field, &["long", "int"]), format!("${field}"), 0_i64]})
 }
 
 // Converts milliseconds since 1970 to a date. The pipelines calculate with numbers and convert at the end, because some
@@ -216,7 +218,7 @@ pub(super) fn encode_token(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX).min(MAX_TOKEN)
 }
 
-fn millis(span: Duration) -> i64 {
+fn millis_rounded_down(span: Duration) -> i64 {
     i64::try_from(span.as_millis()).unwrap_or(i64::MAX / 4).min(i64::MAX / 4)
 }
 

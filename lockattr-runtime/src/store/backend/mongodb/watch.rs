@@ -14,25 +14,29 @@ use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
 /// How long the server waits for a change before it sends an empty response on the change stream.
-const MAX_AWAIT_TIME: Duration = Duration::from_secs(10);
+const CHANGE_STREAM_MAX_AWAIT_TIME: Duration = Duration::from_secs(10);
 
 /// Sends wakeups until the stream fails, and returns the reason. After a transient failure the driver resumes the
 /// stream by itself, and misses nothing.
-pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> StoreError {
-    match receive(&connection, &wakeups).await {
+pub(super) async fn listen_until_error(connection: Arc<Connection>, wakeups: Broadcast) -> StoreError {
+    match broadcast_releases(&connection, &wakeups).await {
         Ok(()) => StoreError::refused("the change stream has ended"),
         Err(error) => error,
     }
 }
 
-async fn receive(connection: &Connection, wakeups: &Broadcast) -> Result<(), StoreError> {
+async fn broadcast_releases(connection: &Connection, wakeups: &Broadcast) -> Result<(), StoreError> {
     let collection = connection.collection().await?;
-    let stream = collection.watch().pipeline(release_events_pipeline()).max_await_time(MAX_AWAIT_TIME).await;
-    let mut stream = stream.map_err(|error| error::read_error(&error))?.with_type::<Document>();
+    let stream = collection
+        .watch()
+        .pipeline(release_events_pipeline())
+        .max_await_time(CHANGE_STREAM_MAX_AWAIT_TIME)
+        .await;
+    let mut stream = stream.map_err(|error| error::read_request_error(&error))?.with_type::<Document>();
     // The stream does not report earlier releases, so make every waiter poll once.
     wakeups.notify_missed_wakeups();
     while stream.is_alive() {
-        let change = stream.next_if_any().await.map_err(|error| error::read_error(&error))?;
+        let change = stream.next_if_any().await.map_err(|error| error::read_request_error(&error))?;
         let key =
             change.as_ref().and_then(|change| change.get_document("documentKey").ok()?.get_str("_id").ok());
         if let Some(key) = key {

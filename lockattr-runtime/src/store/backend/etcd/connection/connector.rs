@@ -20,7 +20,7 @@ pub(crate) struct Connector {
     settings: ConnectOptions,
     user: Option<(String, String)>,
     #[cfg(feature = "etcd-tls-no-provider")]
-    unverified: Option<super::unverified::Unverified>,
+    unverified_channel_builder: Option<super::unverified::UnverifiedTlsChannelBuilder>,
 }
 
 impl Connector {
@@ -37,7 +37,7 @@ impl Connector {
             settings,
             user,
             #[cfg(feature = "etcd-tls-no-provider")]
-            unverified: None,
+            unverified_channel_builder: None,
         };
         match tls {
             None => Ok(connector),
@@ -58,7 +58,8 @@ impl Connector {
         }
         if tls.is_insecure() {
             crate::store::support::tls::warn_unverified();
-            self.unverified = Some(super::unverified::Unverified(options.clone()));
+            self.unverified_channel_builder =
+                Some(super::unverified::UnverifiedTlsChannelBuilder(options.clone()));
         } else if let Some(ca) = pem.ca {
             options = options.ca_certificate(Certificate::from_pem(ca));
         } else {
@@ -68,7 +69,7 @@ impl Connector {
         Ok(self)
     }
 
-    pub(super) fn anonymous(&self) -> Self {
+    pub(super) fn without_credentials(&self) -> Self {
         Self { user: None, ..self.clone() }
     }
 
@@ -79,7 +80,7 @@ impl Connector {
             None => self.settings.clone(),
         });
         #[cfg(feature = "etcd-tls-no-provider")]
-        if let Some(channel) = self.unverified.clone() {
+        if let Some(channel) = self.unverified_channel_builder.clone() {
             return Box::pin(Client::connect_with_balanced_channel([address], settings, channel))
                 .await
                 .map(Arc::new);

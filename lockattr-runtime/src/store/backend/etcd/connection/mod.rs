@@ -33,31 +33,31 @@ const MIN_HEDGE_DELAY: Duration = Duration::from_millis(400);
 /// [`MIN_HEDGE_DELAY`] with the cluster's latency.
 const MAX_HEDGE_DELAY: Duration = Duration::from_secs(3);
 /// How many unused etcd leases may be revoked concurrently. Any beyond this limit are left to expire.
-const MAX_REVOCATIONS: usize = 1_024;
+const MAX_CONCURRENT_LEASE_REVOCATIONS: usize = 1_024;
 
 pub(super) struct Connection {
     members: Vec<Member>,
     connector: Connector,
     /// How long the last successful read took.
-    latency_ms: AtomicU64,
+    last_read_latency_ms: AtomicU64,
     /// The index of the member that requests go to.
-    current: AtomicUsize,
+    current_member_index: AtomicUsize,
     pub(super) dispatcher: Dispatcher,
-    revocations: Arc<Semaphore>,
+    revocation_permits: Arc<Semaphore>,
 }
 
 struct Member {
     address: String,
     client: OnceCell<Arc<Client>>,
     /// A client without credentials, which is used instead of `client` while the cluster has authentication disabled.
-    anonymous: OnceCell<Arc<Client>>,
+    anonymous_client: OnceCell<Arc<Client>>,
     /// When the last refresh of an outdated token began.
     last_token_refresh: Mutex<Option<Instant>>,
 }
 
 impl Member {
     fn new(address: String, client: OnceCell<Arc<Client>>) -> Self {
-        Self { address, client, anonymous: OnceCell::new(), last_token_refresh: Mutex::default() }
+        Self { address, client, anonymous_client: OnceCell::new(), last_token_refresh: Mutex::default() }
     }
 
     async fn log_in(&self, connector: &Connector) -> Result<Arc<Client>, Error> {
@@ -77,7 +77,7 @@ impl Member {
         let sent_at = Instant::now();
         match Box::pin(request(Arc::clone(&client))).await {
             Err(error) if is_token_outdated(&error) => {}
-            Err(error) if is_login_required(&error) && self.anonymous.initialized() => {
+            Err(error) if is_login_required(&error) && self.anonymous_client.initialized() => {
                 return Box::pin(request(self.log_in(connector).await?)).await;
             }
             response => return response,
@@ -106,10 +106,10 @@ impl Connection {
         Self {
             members,
             connector,
-            latency_ms: AtomicU64::new(0),
-            current: AtomicUsize::new(0),
+            last_read_latency_ms: AtomicU64::new(0),
+            current_member_index: AtomicUsize::new(0),
             dispatcher: Dispatcher::new(Limits::MULTIPLEXED),
-            revocations: Arc::new(Semaphore::new(MAX_REVOCATIONS)),
+            revocation_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_LEASE_REVOCATIONS)),
         }
     }
 
@@ -129,25 +129,25 @@ impl Connection {
     }
 
     pub(super) fn current_member(&self) -> usize {
-        self.current.load(Ordering::Relaxed) % self.members.len()
+        self.current_member_index.load(Ordering::Relaxed) % self.members.len()
     }
 
     /// Sends later requests to the next member, unless another request has already switched.
-    pub(super) fn switch_from(&self, member: usize) {
+    pub(super) fn switch_to_member_after(&self, member: usize) {
         let next = (member + 1) % self.members.len();
-        self.current.compare_exchange(member, next, Ordering::Relaxed, Ordering::Relaxed).ok();
+        self.current_member_index.compare_exchange(member, next, Ordering::Relaxed, Ordering::Relaxed).ok();
     }
 
     /// Returns the client for the member with this index, and connects on first use. Must run on the keeper.
     pub(super) async fn client(&self, member: usize) -> Result<Arc<Client>, Error> {
         let member = &self.members[member];
-        if let Some(client) = member.client.get().or(member.anonymous.get()) {
+        if let Some(client) = member.client.get().or(member.anonymous_client.get()) {
             return Ok(Arc::clone(client));
         }
         match member.log_in(&self.connector).await {
             Err(error) if is_auth_disabled(&error) => {
-                let connector = self.connector.anonymous();
-                member.anonymous.get_or_try_init(|| connector.connect(&member.address)).await.cloned()
+                let connector = self.connector.without_credentials();
+                member.anonymous_client.get_or_try_init(|| connector.connect(&member.address)).await.cloned()
             }
             client => client,
         }
@@ -155,12 +155,12 @@ impl Connection {
 
     /// How long a member may take before the next is tried: enough round trips for TCP, TLS, a login and a request.
     fn hedge_delay(&self) -> Duration {
-        (Duration::from_millis(self.latency_ms.load(Ordering::Relaxed)) * 6)
+        (Duration::from_millis(self.last_read_latency_ms.load(Ordering::Relaxed)) * 6)
             .clamp(MIN_HEDGE_DELAY, MAX_HEDGE_DELAY)
     }
 
     /// Sends an idempotent request to one member after another, until one responds.
-    pub(super) async fn read<T, W>(
+    pub(super) async fn send_idempotent<T, W>(
         self: &Arc<Self>,
         request: impl Fn(Arc<Client>) -> W + Send + Sync + 'static,
     ) -> Result<T, StoreError>
@@ -184,7 +184,7 @@ impl Connection {
                 match timeout(limit, response).await {
                     Ok(Ok(response)) => {
                         let latency = u64::try_from(sent_at.elapsed().as_millis()).unwrap_or(u64::MAX);
-                        this.latency_ms.store(latency.max(1), Ordering::Relaxed);
+                        this.last_read_latency_ms.store(latency.max(1), Ordering::Relaxed);
                         return Ok(response);
                     }
                     Ok(Err(error)) if classify(&error) == ErrorKind::Rejected => {
@@ -198,10 +198,10 @@ impl Connection {
                         why = format!("{}: no response within {limit:?}", this.members[member].address);
                     }
                 }
-                this.switch_from(member);
+                this.switch_to_member_after(member);
                 // In the second pass, give up after one member has failed slowly, but only if the cluster's latency is
                 // known. Otherwise the first pass may have been too short for every member.
-                let knows_latency = this.latency_ms.load(Ordering::Relaxed) > 0;
+                let knows_latency = this.last_read_latency_ms.load(Ordering::Relaxed) > 0;
                 if knows_latency && round >= members && sent_at.elapsed() >= MAX_HEDGE_DELAY / 2 {
                     break;
                 }
@@ -212,7 +212,7 @@ impl Connection {
     }
 
     /// Sends a request that must be applied at most once.
-    pub(super) async fn write<T, W>(
+    pub(super) async fn send_at_most_once<T, W>(
         self: &Arc<Self>,
         request: impl Fn(Arc<Client>) -> W + Send + Sync + 'static,
     ) -> Result<T, StoreError>
@@ -225,7 +225,7 @@ impl Connection {
             let (member, hedge_delay) = (this.current_member(), this.hedge_delay());
             let client = timeout(hedge_delay, this.client(member)).await;
             let Ok(Ok(client)) = client else {
-                this.switch_from(member);
+                this.switch_to_member_after(member);
                 let why = client.map(|failed| failed.err().as_ref().map(error_message).unwrap_or_default());
                 let why = why.unwrap_or_else(|_| format!("no response within {hedge_delay:?}"));
                 return Err(StoreError::refused(format!("{}: {why}", this.members[member].address)));
@@ -235,7 +235,7 @@ impl Connection {
             let response = if let Ok(response) = timeout(hedge_delay, &mut response).await {
                 response
             } else {
-                this.switch_from(member);
+                this.switch_to_member_after(member);
                 if this.members.len() > 1 {
                     dispatch::yield_slot();
                 }
@@ -245,7 +245,7 @@ impl Connection {
             };
             response.map_err(|error| {
                 if classify(&error) != ErrorKind::Rejected {
-                    this.switch_from(member);
+                    this.switch_to_member_after(member);
                 }
                 request_error(&error)
             })
@@ -256,8 +256,8 @@ impl Connection {
     /// Creates an etcd lease that lasts for at least `span`, with no key attached yet.
     pub(super) async fn grant_lease(self: &Arc<Self>, span: Duration) -> Result<i64, StoreError> {
         let seconds = i64::try_from(span.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
-        let granted =
-            self.read(move |client| async move { client.lease_client().grant(seconds, None).await });
+        let granted = self
+            .send_idempotent(move |client| async move { client.lease_client().grant(seconds, None).await });
         let granted = granted.await?;
         // Reject a missing or shorter etcd lease: the marker would disappear early, and the held key would look free.
         if granted.id() == 0 || granted.ttl() < seconds {
@@ -271,9 +271,9 @@ impl Connection {
 
     /// Revokes an etcd lease in the background; an ID of 0 is ignored. If the revocation fails, the lease expires by
     /// itself.
-    pub(super) fn revoke_lease(self: &Arc<Self>, lease: i64) {
+    pub(super) fn revoke_lease_in_background(self: &Arc<Self>, lease: i64) {
         let Some(keeper) = Keeper::get_or_start().ok().filter(|_| lease != 0) else { return };
-        let Ok(slot) = Arc::clone(&self.revocations).try_acquire_owned() else { return };
+        let Ok(slot) = Arc::clone(&self.revocation_permits).try_acquire_owned() else { return };
         let this = Arc::clone(self);
         keeper.spawn(async move {
             let _slot = slot;

@@ -15,9 +15,9 @@ use tonic::transport::{self, Endpoint, Uri, channel::Change};
 /// Builds a channel that skips certificate verification, by replacing the verifier of the one endpoint that the driver
 /// adds.
 #[derive(Clone)]
-pub(super) struct Unverified(pub(super) TlsOptions);
+pub(super) struct UnverifiedTlsChannelBuilder(pub(super) TlsOptions);
 
-impl BalancedChannelBuilder for Unverified {
+impl BalancedChannelBuilder for UnverifiedTlsChannelBuilder {
     type Error = transport::Error;
 
     fn balanced_channel(
@@ -26,7 +26,7 @@ impl BalancedChannelBuilder for Unverified {
     ) -> Result<(Channel, mpsc::Sender<Change<Uri, Endpoint>>), Self::Error> {
         let (channel, endpoints) = transport::Channel::balance_channel(capacity);
         let (sender, mut changes) = mpsc::channel::<Change<Uri, Endpoint>>(capacity);
-        let verifier = Arc::new(AnyCertificate(algorithms()));
+        let verifier = Arc::new(AcceptAnyCertificate(signature_verification_algorithms()));
         tokio::spawn(async move {
             while let Some(Change::Insert(uri, endpoint)) = changes.recv().await {
                 // This is not expected to fail, because the driver has already validated the same TLS options on this
@@ -39,7 +39,7 @@ impl BalancedChannelBuilder for Unverified {
     }
 }
 
-fn algorithms() -> WebPkiSupportedAlgorithms {
+fn signature_verification_algorithms() -> WebPkiSupportedAlgorithms {
     if let Some(provider) = CryptoProvider::get_default() {
         return provider.signature_verification_algorithms;
     }
@@ -52,9 +52,9 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
 }
 
 #[derive(Debug)]
-struct AnyCertificate(WebPkiSupportedAlgorithms);
+struct AcceptAnyCertificate(WebPkiSupportedAlgorithms);
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -15,24 +15,24 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::credentials::Credentials;
 use crate::error::StoreError;
-use crate::store::backend::kubernetes::error::{ConfigEntryNames, driver_error};
+use crate::store::backend::kubernetes::error::{ClusterAndUserNames, driver_error};
 use crate::store::dispatch::{self, Priority};
 use crate::store::support::stall::StallDetector;
 
-const PLUGIN_TIMEOUT: Duration = Duration::from_secs(24);
+const CREDENTIAL_PLUGIN_TIMEOUT: Duration = Duration::from_secs(24);
 /// How long a renewal waits for new credentials before it tries the current ones.
-const RENEWAL_RELOAD_TIMEOUT: Duration = Duration::from_secs(1);
+const RENEWAL_WAIT_FOR_CREDENTIALS: Duration = Duration::from_secs(1);
 /// The minimum time between background refreshes of the credentials. Without it, a plugin that fails or returns its
 /// cached token would be run for every request.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+const MIN_CREDENTIAL_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The time between the requests that test a new pool. Each starts without waiting for the previous one, so that
 /// neither a slow server nor a connection lost during a failover prevents replacing the pool.
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_PROBES: usize = 8;
+const RECONNECT_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_RECONNECT_PROBES: usize = 8;
 
 pub(super) struct ClientCache {
     pub(super) config: Config,
-    entry_names: Arc<ConfigEntryNames>,
+    entry_names: Arc<ClusterAndUserNames>,
     current: Mutex<Option<Client>>,
     /// The earliest time for the next background refresh of the credentials. The mutex is held while credentials are
     /// loaded, so that only one load runs at a time.
@@ -47,8 +47,8 @@ pub(super) struct Client {
 
 struct Pool {
     driver: kube_client::Client,
-    entry_names: Arc<ConfigEntryNames>,
-    stalls: StallDetector,
+    entry_names: Arc<ClusterAndUserNames>,
+    stall_detector: StallDetector,
     is_being_replaced: AtomicBool,
 }
 
@@ -62,7 +62,7 @@ enum ReloadReason {
 }
 
 impl ClientCache {
-    pub(super) fn new(config: Config, entries: ConfigEntryNames) -> Self {
+    pub(super) fn new(config: Config, entries: ClusterAndUserNames) -> Self {
         Self {
             config,
             entry_names: Arc::new(entries),
@@ -75,20 +75,22 @@ impl ClientCache {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) async fn get(self: &Arc<Self>) -> Result<Client, StoreError> {
+    pub(super) async fn get_with_valid_credentials(self: &Arc<Self>) -> Result<Client, StoreError> {
         let Some(client) = self.current().clone() else {
-            return self.reload(None, ReloadReason::Expiry).await;
+            return self.reload_unless_already_replaced(None, ReloadReason::Expiry).await;
         };
         if client.credentials.is_expired() {
             return self.replace_credentials(client, ReloadReason::Expiry).await;
         }
-        if client.credentials.is_expiring()
+        if client.credentials.expires_soon()
             && let Ok(next_refresh) = Arc::clone(&self.next_refresh).try_lock_owned()
             && next_refresh.is_none_or(|at| at <= Instant::now())
         {
             // Refresh in the background and ignore a failure. Once the credentials have expired, a request loads them
             // itself and reports the error.
-            tokio::spawn(Arc::clone(self).load(next_refresh, ReloadReason::Expiry));
+            tokio::spawn(
+                Arc::clone(self).load_credentials_and_cache_client(next_refresh, ReloadReason::Expiry),
+            );
         }
         Ok(client)
     }
@@ -103,19 +105,19 @@ impl ClientCache {
         old: Client,
         reason: ReloadReason,
     ) -> Result<Client, StoreError> {
-        let reload = self.reload(Some(&old), reason);
+        let reload = self.reload_unless_already_replaced(Some(&old), reason);
         if !matches!(Priority::current(), Priority::Renewal) {
             return reload.await;
         }
         // A renewal waits only briefly, and then uses the old credentials. They may still work, since the server also
         // returns 401 while its authenticator is down.
-        let reloaded = timeout(RENEWAL_RELOAD_TIMEOUT, reload).await;
+        let reloaded = timeout(RENEWAL_WAIT_FOR_CREDENTIALS, reload).await;
         Ok(reloaded.ok().and_then(Result::ok).unwrap_or(old))
     }
 
     /// Loads new credentials and returns the updated client. If another request has already replaced the credentials of
     /// `old`, returns the current client instead.
-    async fn reload(
+    async fn reload_unless_already_replaced(
         self: &Arc<Self>,
         old: Option<&Client>,
         reason: ReloadReason,
@@ -128,10 +130,12 @@ impl ClientCache {
         }
         dispatch::fail_if_caller_cancelled()?;
         // Load in a separate task, so that loading continues if a renewal stops waiting for it.
-        tokio::spawn(Arc::clone(self).load(next_refresh, reason)).await.map_err(StoreError::refused)?
+        tokio::spawn(Arc::clone(self).load_credentials_and_cache_client(next_refresh, reason))
+            .await
+            .map_err(StoreError::refused)?
     }
 
-    async fn load(
+    async fn load_credentials_and_cache_client(
         self: Arc<Self>,
         mut next_refresh: OwnedMutexGuard<Option<Instant>>,
         reason: ReloadReason,
@@ -140,13 +144,13 @@ impl ClientCache {
         let task = spawn_blocking(move || {
             let old = this.current().clone().map(|client| client.credentials);
             let new = Credentials::load(&this.config.auth_info, &this.entry_names.user, old.as_deref())?;
-            let keeps_pool =
-                reason == ReloadReason::Expiry && old.is_some_and(|old| old.identity == new.identity);
+            let keeps_pool = reason == ReloadReason::Expiry
+                && old.is_some_and(|old| old.client_cert_and_key == new.client_cert_and_key);
             let pool = if keeps_pool { None } else { Some(this.new_pool(&new)?) };
             Ok::<_, StoreError>((Arc::new(new), pool))
         });
-        let loaded = timeout(PLUGIN_TIMEOUT, task).await;
-        *next_refresh = Some(Instant::now() + REFRESH_INTERVAL);
+        let loaded = timeout(CREDENTIAL_PLUGIN_TIMEOUT, task).await;
+        *next_refresh = Some(Instant::now() + MIN_CREDENTIAL_REFRESH_INTERVAL);
         let loaded = loaded.map_err(|_| StoreError::refused("the credential plugin timed out"))?;
         let (credentials, pool) = loaded.map_err(|panic| StoreError::refused(panic).lasting())??;
         let mut current = self.current();
@@ -157,17 +161,17 @@ impl ClientCache {
 
     /// Creates a connection pool that uses `credentials`. Blocks the thread to read certificate files.
     fn new_pool(&self, credentials: &Credentials) -> Result<Arc<Pool>, StoreError> {
-        let driver = kube_client::Client::try_from(credentials.apply(self.config.clone()));
+        let driver = kube_client::Client::try_from(credentials.apply_to_config(self.config.clone()));
         Ok(Arc::new(Pool {
             driver: driver.map_err(|error| driver_error(&error, &self.entry_names))?,
             entry_names: Arc::clone(&self.entry_names),
-            stalls: StallDetector::default(),
+            stall_detector: StallDetector::default(),
             is_being_replaced: AtomicBool::new(false),
         }))
     }
 
     /// Replaces the pool of `stalled`, whose connections may be dead, as soon as a new connection works.
-    pub(super) fn reconnect(self: &Arc<Self>, stalled: &Client) {
+    pub(super) fn spawn_pool_replacement(self: &Arc<Self>, stalled: &Client) {
         if stalled.pool.is_being_replaced.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -188,9 +192,9 @@ impl ClientCache {
         let task =
             spawn_blocking(move || self.new_pool(&credentials).map(|pool| Client { credentials, pool }));
         let (client, mut probes) = (task.await.ok()?.ok()?, JoinSet::new());
-        for _ in 0..MAX_PROBES {
-            probes.spawn(client.clone().probe());
-            let next = Instant::now() + PROBE_INTERVAL;
+        for _ in 0..MAX_RECONNECT_PROBES {
+            probes.spawn(client.clone().server_responds());
+            let next = Instant::now() + RECONNECT_PROBE_INTERVAL;
             while let Ok(Some(outcome)) = timeout_at(next, probes.join_next()).await {
                 if matches!(outcome, Ok(true)) {
                     return Some(client.pool);
@@ -203,8 +207,8 @@ impl ClientCache {
 }
 
 impl Client {
-    pub(super) fn stalls(&self) -> &StallDetector {
-        &self.pool.stalls
+    pub(super) fn stall_detector(&self) -> &StallDetector {
+        &self.pool.stall_detector
     }
 
     pub(super) async fn send(
@@ -226,13 +230,16 @@ impl Client {
 
     /// Whether the API server responds to a request. A 5xx status does not count, since a load balancer without a
     /// backend returns one.
-    async fn probe(self) -> bool {
+    async fn server_responds(self) -> bool {
         let exchange = async {
             let (head, body) = self.send(&Method::GET, "/version", "").await?.into_parts();
             // Reading the body returns the connection to the pool.
             body.collect_bytes().await.map(|_| head.status).map_err(StoreError::unknown)
         };
         // Send the probe through the stall detector, which detects stalls only on a pool that has had a response.
-        self.stalls().run_detecting_stall(exchange, || ()).await.is_ok_and(|status| !status.is_server_error())
+        self.stall_detector()
+            .run_detecting_stall(exchange, || ())
+            .await
+            .is_ok_and(|status| !status.is_server_error())
     }
 }

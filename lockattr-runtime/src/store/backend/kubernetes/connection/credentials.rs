@@ -23,9 +23,9 @@ const TOKEN_FILE_TTL_SECS: i64 = 60 + REFRESH_MARGIN_SECS;
 pub(super) struct Credentials {
     pub(super) authorization: Option<HeaderValue>,
     /// A client certificate and its key, in PEM.
-    pub(super) identity: Option<(String, String)>,
+    pub(super) client_cert_and_key: Option<(String, String)>,
     /// When the credentials expire, in Unix seconds; `None` if they never do.
-    expires: Option<i64>,
+    expires_at_unix_secs: Option<i64>,
 }
 
 impl Credentials {
@@ -57,7 +57,11 @@ impl Credentials {
                 return Err(StoreError::refused(text).not_retryable());
             }
         };
-        Ok(Self { authorization, identity: None, expires: Some(unix_seconds_now() + TOKEN_FILE_TTL_SECS) })
+        Ok(Self {
+            authorization,
+            client_cert_and_key: None,
+            expires_at_unix_secs: Some(unix_seconds_now() + TOKEN_FILE_TTL_SECS),
+        })
     }
 
     /// Runs the `exec` credential plugin and parses its output. Errors never quote the plugin's arguments or output,
@@ -75,10 +79,11 @@ impl Credentials {
         if !output.status.success() {
             return Err(failure(format!("failed ({}); run `kubectl` to see why", output.status)));
         }
-        Self::parse(&output.stdout).ok_or_else(|| failure("did not print a valid ExecCredential".into()))
+        Self::parse_plugin_output(&output.stdout)
+            .ok_or_else(|| failure("did not print a valid ExecCredential".into()))
     }
 
-    fn parse(output: &[u8]) -> Option<Self> {
+    fn parse_plugin_output(output: &[u8]) -> Option<Self> {
         let output: Value = serde_saphyr::from_slice(output).ok()?;
         let status = output["status"].as_object()?;
         let field = |name: &str| status.get(name)?.as_str().filter(|text| !text.is_empty());
@@ -89,23 +94,27 @@ impl Credentials {
         // Reject output with neither a token nor a certificate. Requests would become anonymous permanently, since the
         // server does not send anonymous requests the 401 that triggers a reload.
         let is_usable = authorization.is_some() || identity.is_some();
-        is_usable.then(|| Self { authorization, identity, expires: expires.map(Timestamp::as_second) })
+        is_usable.then(|| Self {
+            authorization,
+            client_cert_and_key: identity,
+            expires_at_unix_secs: expires.map(Timestamp::as_second),
+        })
     }
 
-    pub(super) fn is_expiring(&self) -> bool {
-        self.expires.is_some_and(|expires| expires <= unix_seconds_now() + REFRESH_MARGIN_SECS)
+    pub(super) fn expires_soon(&self) -> bool {
+        self.expires_at_unix_secs.is_some_and(|expires| expires <= unix_seconds_now() + REFRESH_MARGIN_SECS)
     }
 
     pub(super) fn is_expired(&self) -> bool {
-        self.expires.is_some_and(|expires| expires <= unix_seconds_now())
+        self.expires_at_unix_secs.is_some_and(|expires| expires <= unix_seconds_now())
     }
 
     /// Returns `config` with our client certificate, if there is one, and without the token file and plugin, so that
     /// the driver does not load those itself.
-    pub(super) fn apply(&self, mut config: Config) -> Config {
+    pub(super) fn apply_to_config(&self, mut config: Config) -> Config {
         let user = &mut config.auth_info;
         (user.token_file, user.exec) = (None, None);
-        if let Some((certificate, key)) = &self.identity {
+        if let Some((certificate, key)) = &self.client_cert_and_key {
             user.client_certificate_data = Some(BASE64.encode(certificate.as_bytes()));
             user.client_key_data = Some(BASE64.encode(key.as_bytes()).into());
         }

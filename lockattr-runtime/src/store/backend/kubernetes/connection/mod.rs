@@ -14,7 +14,7 @@ use k8s_openapi::serde_json::{self, Value};
 use kube_client::{Config, client::Body};
 
 use self::client::{Client, ClientCache};
-use super::error::{ConfigEntryNames, server_not_ready_error, status_error};
+use super::error::{ClusterAndUserNames, server_not_ready_error, status_error};
 use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher, Limits};
 use crate::store::rules::server_clock::ServerClock;
@@ -23,7 +23,7 @@ use crate::store::rules::server_clock::ServerClock;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The limits on concurrent requests. They are low because each request in flight needs its own connection, and an API
 /// server gains nothing from more of them.
-const LIMITS: Limits = Limits { releases: 32, others: 32, ..Limits::MULTIPLEXED };
+const CONCURRENCY_LIMITS: Limits = Limits { releases: 32, others: 32, ..Limits::MULTIPLEXED };
 
 pub(super) struct Connection {
     pub(super) clock: Arc<ServerClock>,
@@ -42,14 +42,14 @@ impl Response {
     pub(super) fn success_body(&self) -> Result<&Value, StoreError> {
         match self.status {
             200..=202 if self.body.is_object() => Ok(&self.body),
-            status => Err(match (status_error(status, self.message()), self.retry_after) {
+            status => Err(match (status_error(status, self.error_message()), self.retry_after) {
                 (error, Some(delay)) => error.with_retry_after(delay),
                 (error, None) => error,
             }),
         }
     }
 
-    fn message(&self) -> &str {
+    fn error_message(&self) -> &str {
         self.body["message"].as_str().unwrap_or("unexpected response")
     }
 
@@ -60,21 +60,21 @@ impl Response {
 }
 
 impl Connection {
-    pub(super) fn new(mut config: Config, entries: ConfigEntryNames) -> Self {
+    pub(super) fn new(mut config: Config, entries: ClusterAndUserNames) -> Self {
         // Install a default rustls crypto provider: the driver panics if two are compiled in and neither is installed.
         #[cfg(feature = "kubernetes")]
         #[allow(deprecated, reason = "the provider that rustls prefers needs more tools to build")]
         rustls::crypto::ring::default_provider().install_default().ok();
         config.default_retry = false;
         let clients = Arc::new(ClientCache::new(config, entries));
-        Self { clock: Arc::default(), clients, dispatcher: Dispatcher::new(LIMITS) }
+        Self { clock: Arc::default(), clients, dispatcher: Dispatcher::new(CONCURRENCY_LIMITS) }
     }
 
     pub(super) fn config(&self) -> &Config {
         &self.clients.config
     }
 
-    pub(super) fn server(&self) -> &str {
+    pub(super) fn server_address(&self) -> &str {
         let authority = self.config().cluster_url.authority().map_or("", |authority| authority.as_str());
         authority.rsplit('@').next().unwrap_or_default()
     }
@@ -84,8 +84,8 @@ impl Connection {
     }
 
     /// Sends a GET request, and returns the response without reading its body. Must run on the keeper.
-    pub(super) async fn stream(&self, path: &str) -> Result<http::Response<Body>, StoreError> {
-        self.clients.get().await?.send(&Method::GET, path, "").await
+    pub(super) async fn get_streaming(&self, path: &str) -> Result<http::Response<Body>, StoreError> {
+        self.clients.get_with_valid_credentials().await?.send(&Method::GET, path, "").await
     }
 
     pub(super) async fn request(
@@ -96,20 +96,20 @@ impl Connection {
     ) -> Result<Response, StoreError> {
         let this = Arc::clone(self);
         let request = async move {
-            let client = this.clients.get().await?;
-            match this.attempt(&client, &method, &path, &body).await {
+            let client = this.clients.get_with_valid_credentials().await?;
+            match this.send_once(&client, &method, &path, &body).await {
                 Ok(response) if response.status == 401 => {
                     let client = this.clients.reauthenticate(client).await?;
-                    this.attempt(&client, &method, &path, &body).await
+                    this.send_once(&client, &method, &path, &body).await
                 }
                 Ok(response) if response.status == 403 && path != "/version" => {
                     // A server that is starting returns 403 for everything, even `/readyz`, until it has loaded the
                     // Roles. Check its readiness to distinguish that from a missing permission.
-                    let readiness = this.attempt(&client, &Method::GET, "/readyz", "").await;
+                    let readiness = this.send_once(&client, &Method::GET, "/readyz", "").await;
                     if readiness.ok().is_none_or(|readiness| matches!(readiness.status, 403 | 500..)) {
-                        return Err(server_not_ready_error(response.message()));
+                        return Err(server_not_ready_error(response.error_message()));
                     }
-                    this.attempt(&client, &method, &path, &body).await
+                    this.send_once(&client, &method, &path, &body).await
                 }
                 response => response,
             }
@@ -117,7 +117,7 @@ impl Connection {
         self.dispatcher.send(request).await
     }
 
-    async fn attempt(
+    async fn send_once(
         &self,
         client: &Client,
         method: &Method,
@@ -141,10 +141,12 @@ impl Connection {
             let body = serde_json::from_slice(&body.collect_bytes().await.map_err(StoreError::unknown)?);
             Ok(Response { status: head.status.as_u16(), body: body.unwrap_or_default(), date, retry_after })
         };
-        let reconnect = || self.clients.reconnect(client);
-        let response =
-            tokio::time::timeout(RESPONSE_TIMEOUT, client.stalls().run_detecting_stall(exchange, reconnect))
-                .await;
+        let reconnect = || self.clients.spawn_pool_replacement(client);
+        let response = tokio::time::timeout(
+            RESPONSE_TIMEOUT,
+            client.stall_detector().run_detecting_stall(exchange, reconnect),
+        )
+        .await;
         response.map_err(|_| {
             reconnect();
             StoreError::unknown(format!("no response within {RESPONSE_TIMEOUT:?}"))

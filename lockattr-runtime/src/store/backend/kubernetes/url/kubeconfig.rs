@@ -9,26 +9,29 @@ use kube_client::Config;
 use kube_client::config::Kubeconfig;
 use serde_saphyr::DuplicateKeyPolicy;
 
-use crate::store::backend::kubernetes::error::{ConfigEntryNames, kubeconfig_error_message};
+use crate::store::backend::kubernetes::error::{ClusterAndUserNames, kubeconfig_error_message};
 
 /// Loads the configuration from a kubeconfig or the pod's service account. Unlike `Config::infer`, this fails on a
 /// broken kubeconfig instead of falling back to the service account, which may belong to another cluster.
-pub(super) fn load(path: Option<&str>, context: Option<&str>) -> Result<(Config, ConfigEntryNames), String> {
+pub(super) fn load(
+    path: Option<&str>,
+    context: Option<&str>,
+) -> Result<(Config, ClusterAndUserNames), String> {
     let is_set = |name| var_os(name).is_some_and(|value| !value.is_empty());
     let mut file = match path {
-        Some(path) => merge(&[path.into()])?,
+        Some(path) => read_and_merge_files(&[path.into()])?,
         None if context.is_none() && !is_set("KUBECONFIG") && is_set("KUBERNETES_SERVICE_HOST") => {
             let config = Config::incluster();
             let config = config.map_err(|error| format!("{error}; enable `automountServiceAccountToken`"))?;
-            return Ok((config, ConfigEntryNames::in_cluster()));
+            return Ok((config, ClusterAndUserNames::in_cluster()));
         }
-        None => merge(&default_paths())?,
+        None => read_and_merge_files(&default_paths())?,
     };
     file.current_context = context.map(str::to_owned).or(file.current_context);
     if file.contexts.iter().any(|context| context.name.is_empty()) {
         file.current_context.get_or_insert_default();
     }
-    let entries = ConfigEntryNames::from_kubeconfig(&file);
+    let entries = ClusterAndUserNames::from_kubeconfig(&file);
     let clusters = file.clusters.iter().filter_map(|named| named.cluster.as_ref());
     let proxies: Vec<_> = clusters.filter_map(|each| each.proxy_url.as_ref()?.parse().ok()).collect();
     let mut config = Config::try_from(file).map_err(|error| kubeconfig_error_message(&error, &entries))?;
@@ -58,7 +61,7 @@ fn default_paths() -> Vec<PathBuf> {
 
 /// Reads and merges the kubeconfigs at `paths`. The first file to define an entry wins. Missing files are skipped,
 /// unless all of them are missing.
-fn merge(paths: &[PathBuf]) -> Result<Kubeconfig, String> {
+fn read_and_merge_files(paths: &[PathBuf]) -> Result<Kubeconfig, String> {
     let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
     let has_file = !paths.iter().all(|path| is_missing(path));
     let mut present = paths.iter().filter(|path| !(has_file && is_missing(path)));
@@ -72,7 +75,7 @@ fn read(path: &Path) -> Result<Kubeconfig, String> {
     let unreadable = |error| {
         format!("failed to read the kubeconfig `{name}`: {error}; check `KUBECONFIG` or `kubeconfig=`")
     };
-    let text = fs::read(path).and_then(decode).map_err(unreadable)?;
+    let text = fs::read(path).and_then(decode_utf8_or_utf16).map_err(unreadable)?;
     let path = absolute(path).map_err(unreadable)?;
     // Report only the line number, because the parser's messages quote the file, which contains secrets.
     let malformed = |error: Option<serde_saphyr::Error>| {
@@ -87,7 +90,7 @@ fn read(path: &Path) -> Result<Kubeconfig, String> {
         let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
         serde_saphyr::from_str_with_options(&text, options).map_err(|error| malformed(Some(error)))?
     };
-    normalize(&mut file, path.parent().unwrap_or(&path));
+    normalize_for_driver(&mut file, path.parent().unwrap_or(&path));
     // On failure, parse the text again to get a line number. The driver's own error cannot be used for that, since its
     // type may come from another version of the parser crate.
     serde_json::from_value(file).map_err(|_| malformed(serde_saphyr::from_str::<Kubeconfig>(&text).err()))
@@ -95,7 +98,7 @@ fn read(path: &Path) -> Result<Kubeconfig, String> {
 
 /// Decodes a file as UTF-16 if it has that byte order mark, and otherwise as UTF-8. The driver's own decoder panics on
 /// truncated UTF-16.
-fn decode(bytes: Vec<u8>) -> io::Result<String> {
+fn decode_utf8_or_utf16(bytes: Vec<u8>) -> io::Result<String> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|pair| pair.try_into().ok().map(unit));
         String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
@@ -109,7 +112,7 @@ fn decode(bytes: Vec<u8>) -> io::Result<String> {
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-fn normalize(file: &mut Value, directory: &Path) {
+fn normalize_for_driver(file: &mut Value, directory: &Path) {
     let Some(file) = file.as_object_mut() else { return };
     file.retain(|_, value| !is_unset(value));
     for (list, kind) in [("clusters", "cluster"), ("users", "user"), ("contexts", "context")] {
@@ -140,9 +143,9 @@ fn normalize_fields(fields: &mut Map<String, Value>, directory: &Path) {
             (
                 "certificate-authority" | "client-certificate" | "client-key" | "tokenFile",
                 Value::String(path),
-            ) => resolve(path, directory),
+            ) => make_path_absolute(path, directory),
             ("command", Value::String(command)) if is_relative_to_kubeconfig(command.as_ref(), directory) => {
-                resolve(command, directory);
+                make_path_absolute(command, directory);
             }
             _ => {}
         }
@@ -160,6 +163,6 @@ fn is_relative_to_kubeconfig(command: &Path, directory: &Path) -> bool {
     command.components().count() > 1 && (directory.join(command).exists() || !command.exists())
 }
 
-fn resolve(path: &mut String, directory: &Path) {
+fn make_path_absolute(path: &mut String, directory: &Path) {
     *path = directory.join(&*path).to_string_lossy().into_owned();
 }

@@ -4,7 +4,7 @@ mod kubeconfig;
 
 use kube_client::Config;
 
-use super::error::ConfigEntryNames;
+use super::error::ClusterAndUserNames;
 use crate::store::support::url::{percent_decode, split, unknown_parameter_error};
 
 const INVALID_URL_MESSAGE: &str = "use `kubernetes://NAMESPACE` or `kubernetes://NAMESPACE/SET`, with up to 63 lowercase letters, digits \
@@ -12,7 +12,7 @@ const INVALID_URL_MESSAGE: &str = "use `kubernetes://NAMESPACE` or `kubernetes:/
 
 pub(crate) struct Url {
     pub(super) namespace: String,
-    pub(super) set_name: String,
+    pub(super) lock_set_name: String,
     kubeconfig: Option<String>,
     context: Option<String>,
 }
@@ -37,10 +37,10 @@ impl Url {
                 _ => return Err(unknown_parameter_error(url, name, "`kubeconfig` and `context`, once each")),
             }
         }
-        Ok(Self { namespace: namespace.to_owned(), set_name: set.to_owned(), kubeconfig, context })
+        Ok(Self { namespace: namespace.to_owned(), lock_set_name: set.to_owned(), kubeconfig, context })
     }
 
-    pub(super) fn load_config(&self) -> Result<(Config, ConfigEntryNames), String> {
+    pub(super) fn load_config(&self) -> Result<(Config, ClusterAndUserNames), String> {
         kubeconfig::load(self.kubeconfig.as_deref(), self.context.as_deref())
     }
 }

@@ -11,7 +11,7 @@ use mongodb::Client;
 use mongodb::options::{ClientOptions, Credential, Tls};
 use tokio::sync::Notify;
 
-use super::seeds::Seeds;
+use super::seeds::SeedList;
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::backend::mongodb::error::{self, AuthFailure};
@@ -28,7 +28,7 @@ type CachedCredentials = (Moment, Result<Credentials, String>);
 
 pub(crate) struct ClientCache {
     settings: ClientOptions,
-    seeds: Seeds,
+    seeds: SeedList,
     provider: Option<CredentialsProvider>,
     current: Mutex<Option<Arc<CachedClient>>>,
     /// Whether the application supplied the client.
@@ -40,7 +40,7 @@ pub(crate) struct ClientCache {
 
 pub(crate) struct CachedClient {
     pub(crate) client: Client,
-    pub(crate) stalls: Arc<StallDetector>,
+    pub(crate) stall_detector: Arc<StallDetector>,
     /// Notified when `recovery` has replaced this client.
     pub(super) replaced: Notify,
     /// The credentials that the provider returned for this client.
@@ -59,7 +59,7 @@ impl ClientCache {
         let cached = client.map(|client| {
             Arc::new(CachedClient {
                 client,
-                stalls: Arc::default(),
+                stall_detector: Arc::default(),
                 replaced: Notify::new(),
                 credentials: None,
                 created_at: Moment::now(),
@@ -67,7 +67,7 @@ impl ClientCache {
         });
         Self {
             settings,
-            seeds: Seeds::default(),
+            seeds: SeedList::default(),
             provider,
             is_user_supplied: cached.is_some(),
             current: Mutex::new(cached),
@@ -92,7 +92,7 @@ impl ClientCache {
         self.current.lock().clone()
     }
 
-    pub(crate) async fn get(&self) -> Result<Arc<CachedClient>, StoreError> {
+    pub(crate) async fn get_or_create(&self) -> Result<Arc<CachedClient>, StoreError> {
         if let Some(cached) = self.current_client() {
             return Ok(cached);
         }
@@ -105,26 +105,32 @@ impl ClientCache {
     }
 
     /// Whether `client` is the current client, and was created by the store rather than supplied by the application.
-    pub(super) fn is_replaceable(&self, client: &Arc<CachedClient>) -> bool {
+    pub(super) fn is_current_and_store_owned(&self, client: &Arc<CachedClient>) -> bool {
         !self.is_user_supplied && self.current_client().is_some_and(|cached| Arc::ptr_eq(&cached, client))
     }
 
     /// Creates a new client with the credentials of `client`, so that reconnecting works even if the credentials
     /// provider is unavailable.
-    pub(super) fn duplicate(&self, client: &CachedClient) -> Result<Arc<CachedClient>, StoreError> {
-        self.build(client.credentials.clone())
+    pub(super) fn build_with_same_credentials(
+        &self,
+        client: &CachedClient,
+    ) -> Result<Arc<CachedClient>, StoreError> {
+        self.build_client(client.credentials.clone())
     }
 
     /// Creates a client with new credentials, if the provider returns any that differ from those of `rejected`.
-    pub(super) async fn with_new_credentials(&self, rejected: &CachedClient) -> Option<Arc<CachedClient>> {
+    pub(super) async fn build_if_credentials_changed(
+        &self,
+        rejected: &CachedClient,
+    ) -> Option<Arc<CachedClient>> {
         let sent = Moment::now();
         let credentials =
             self.fetch_credentials(&mut *self.last_credentials.lock().await, sent).await.ok()?;
-        if credentials == rejected.credentials { None } else { self.build(credentials).ok() }
+        if credentials == rejected.credentials { None } else { self.build_client(credentials).ok() }
     }
 
     /// Makes `new` the current client, unless `old` has been replaced already.
-    pub(super) fn swap(&self, old: &Arc<CachedClient>, new: Arc<CachedClient>) {
+    pub(super) fn replace_if_current(&self, old: &Arc<CachedClient>, new: Arc<CachedClient>) {
         if let Some(cached) = self.current.lock().as_mut().filter(|cached| Arc::ptr_eq(cached, old)) {
             *cached = new;
             old.replaced.notify_waiters();
@@ -176,14 +182,14 @@ impl ClientCache {
     }
 
     fn build_and_cache(&self, credentials: Option<Credentials>) -> Result<Arc<CachedClient>, StoreError> {
-        let cached = self.build(credentials)?;
+        let cached = self.build_client(credentials)?;
         *self.current.lock() = Some(Arc::clone(&cached));
         Ok(cached)
     }
 
-    fn build(&self, credentials: Option<Credentials>) -> Result<Arc<CachedClient>, StoreError> {
+    fn build_client(&self, credentials: Option<Credentials>) -> Result<Arc<CachedClient>, StoreError> {
         let mut settings = self.settings.clone();
-        self.seeds.apply(&mut settings);
+        self.seeds.add_hosts_and_track_topology(&mut settings);
         if let Some(credentials) = &credentials {
             let credential = settings.credential.get_or_insert_with(Credential::default);
             let (user, password) = credentials.user_and_password();
@@ -200,7 +206,7 @@ impl ClientCache {
         let client = Client::with_options(settings).map_err(|error| error::request_error(&error))?;
         Ok(Arc::new(CachedClient {
             client,
-            stalls: Arc::default(),
+            stall_detector: Arc::default(),
             replaced: Notify::new(),
             credentials,
             created_at: Moment::now(),
@@ -234,7 +240,7 @@ mod tests {
             }
         });
         let clients = ClientCache::new(ClientOptions::default(), Some(provider), None);
-        let get = async || clients.get().await.is_err();
+        let get = async || clients.get_or_create().await.is_err();
         assert_eq!(tokio::join!(get(), get(), get(), get()), (true, true, true, true));
         // Two calls: the first request made one before the others started, and the other three shared the second.
         assert_eq!(calls.load(Ordering::Relaxed), 2);

@@ -18,7 +18,7 @@ use mongodb::options::{Acknowledgment, CollectionOptions, ReadPreference, Select
 use mongodb::{Client, Collection};
 
 use self::client::ClientCache;
-use self::recovery::Silence;
+use self::recovery::SilentPeriod;
 use super::error;
 use crate::error::StoreError;
 use crate::rt::future::run_until_cancelled;
@@ -41,7 +41,7 @@ pub(super) struct Connection {
     clients: ClientCache,
     /// The period without responses that last caused the client to be replaced. The mutex is held during an attempt to
     /// replace the client, so that only one attempt runs at a time.
-    last_replacement: Arc<tokio::sync::Mutex<Option<Silence>>>,
+    last_replaced_silence: Arc<tokio::sync::Mutex<Option<SilentPeriod>>>,
     database: String,
     collection: String,
     pub(super) dispatcher: Dispatcher,
@@ -58,7 +58,7 @@ impl Connection {
         let renewals = clients.pool_size().saturating_mul(4).clamp(4 * MAX_CONCURRENT_REQUESTS, 4096);
         Self {
             clients,
-            last_replacement: Arc::default(),
+            last_replaced_silence: Arc::default(),
             database,
             collection,
             dispatcher: Dispatcher::new(Limits {
@@ -109,11 +109,12 @@ impl Connection {
         let may_repeat = |error: &StoreError| {
             !error.is_unknown() || matches!(Priority::current(), Priority::Renewal | Priority::Acquisition(_))
         };
-        let (response, _) = retry_during_election(move || self.send_once(work.clone()), may_repeat).await?;
+        let (response, _) =
+            retry_during_election(move || self.send_without_election_retry(work.clone()), may_repeat).await?;
         Ok(response)
     }
 
-    pub(super) async fn send_once<T, W>(
+    pub(super) async fn send_without_election_retry<T, W>(
         self: &Arc<Self>,
         work: impl FnOnce(Collection<Document>) -> W + Clone + Send + 'static,
     ) -> Result<T, StoreError>
@@ -122,10 +123,10 @@ impl Connection {
         W: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
         let this = Arc::clone(self);
-        self.dispatcher.send(async move { this.execute(work).await }).await
+        self.dispatcher.send(async move { this.execute_with_recovery(work).await }).await
     }
 
-    async fn execute<T, W>(
+    async fn execute_with_recovery<T, W>(
         self: &Arc<Self>,
         work: impl FnOnce(Collection<Document>) -> W + Clone,
     ) -> Result<T, StoreError>
@@ -138,10 +139,12 @@ impl Connection {
             })
         };
         let sent = Moment::now();
-        let cached = self.clients.get().await?;
+        let cached = self.clients.get_or_create().await?;
         let request = with_timeout(work.clone()(self.collection_of(&cached.client)));
         let response = {
-            let mut request = pin!(cached.stalls.run_detecting_stall(request, || self.recover(&cached)));
+            let mut request = pin!(
+                cached.stall_detector.run_detecting_stall(request, || self.spawn_client_replacement(&cached))
+            );
             match run_until_cancelled(pin!(cached.replaced.notified()), &mut request).await {
                 Some(response) => Some(response),
                 // The client was replaced while the request was waiting. Resend a renewal on the new client: waiting on
@@ -160,14 +163,14 @@ impl Connection {
     }
 
     pub(super) async fn collection(&self) -> Result<Collection<Document>, StoreError> {
-        Ok(self.collection_of(&self.clients.get().await?.client))
+        Ok(self.collection_of(&self.clients.get_or_create().await?.client))
     }
 
     fn collection_of(&self, client: &Client) -> Collection<Document> {
         let concern = WriteConcern::builder()
             .w(Acknowledgment::Majority)
             .journal(true)
-            .w_timeout(super::MAX_TIME)
+            .w_timeout(super::COMMAND_TIMEOUT)
             .build();
         let options = CollectionOptions::builder()
             .write_concern(concern)
@@ -191,7 +194,9 @@ where
         match send().await {
             Ok(response) => return Ok((response, unknown)),
             Err(error)
-                if attempts < MAX_ELECTION_ATTEMPTS && may_repeat(&error) && error::is_election(&error) =>
+                if attempts < MAX_ELECTION_ATTEMPTS
+                    && may_repeat(&error)
+                    && error::is_caused_by_election(&error) =>
             {
                 attempts += 1;
                 unknown |= error.is_unknown();

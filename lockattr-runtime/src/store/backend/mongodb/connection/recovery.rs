@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::client::CachedClient;
 use super::{Connection, RESPONSE_TIMEOUT};
-use crate::store::backend::mongodb::{MAX_TIME, error};
+use crate::store::backend::mongodb::{COMMAND_TIMEOUT, error};
 use crate::store::support::stall::StallDetector;
 use crate::time::Moment;
 
@@ -23,59 +23,59 @@ use crate::time::Moment;
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait after a new client works, before replacing the old one. A server that resumes after a stall may
 /// respond on a new connection slightly before it does on an old one.
-const SWAP_GRACE_PERIOD: Duration = Duration::from_millis(200);
+const DELAY_BEFORE_REPLACING_CLIENT: Duration = Duration::from_millis(200);
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// If a replaced client later receives a response, the server was only slow. For this long afterwards, a ping gets more
 /// time before a client is replaced again.
-const SLOW_SERVER_PERIOD: Duration = Duration::from_secs(60);
+const ASSUME_SERVER_SLOW_FOR: Duration = Duration::from_secs(60);
 
 /// A period in which a client has received no response. Holds only the client's stall detector, so that it does not
 /// keep the client's connections open.
-pub(super) struct Silence {
-    stalls: Arc<StallDetector>,
-    responses: u64,
+pub(super) struct SilentPeriod {
+    stall_detector: Arc<StallDetector>,
+    response_count_at_start: u64,
     noticed_at: Moment,
 }
 
-impl Silence {
+impl SilentPeriod {
     fn new(client: &CachedClient) -> Self {
         Self {
-            stalls: Arc::clone(&client.stalls),
-            responses: client.stalls.success_count(),
+            stall_detector: Arc::clone(&client.stall_detector),
+            response_count_at_start: client.stall_detector.success_count(),
             noticed_at: Moment::now(),
         }
     }
 
     fn has_ended(&self) -> bool {
-        self.stalls.success_count() != self.responses
+        self.stall_detector.success_count() != self.response_count_at_start
     }
 }
 
 impl Connection {
     /// Spawns a task that replaces the client `stalled` if it stays unresponsive while a new client works. Does nothing
     /// if such a task is already running. Must run on the keeper.
-    pub(super) fn recover(self: &Arc<Self>, stalled: &Arc<CachedClient>) {
-        if !self.clients.is_replaceable(stalled) {
+    pub(super) fn spawn_client_replacement(self: &Arc<Self>, stalled: &Arc<CachedClient>) {
+        if !self.clients.is_current_and_store_owned(stalled) {
             return;
         }
-        let Ok(mut last) = Arc::clone(&self.last_replacement).try_lock_owned() else { return };
-        let (this, stalled, silence) = (Arc::clone(self), Arc::clone(stalled), Silence::new(stalled));
+        let Ok(mut last) = Arc::clone(&self.last_replaced_silence).try_lock_owned() else { return };
+        let (this, stalled, silence) = (Arc::clone(self), Arc::clone(stalled), SilentPeriod::new(stalled));
         tokio::spawn(async move {
             tokio::spawn(ping(Arc::clone(&stalled)));
             // If the previously replaced client got a response after all, the server is slow. Give the ping more time
             // then, since it may be waiting for a connection from a full pool.
             let is_slow = last.as_ref().is_some_and(|last| {
-                last.has_ended() && silence.noticed_at.since(last.noticed_at) < SLOW_SERVER_PERIOD
+                last.has_ended() && silence.noticed_at.since(last.noticed_at) < ASSUME_SERVER_SLOW_FOR
             });
-            sleep(if is_slow { MAX_TIME } else { PING_TIMEOUT }).await;
+            sleep(if is_slow { COMMAND_TIMEOUT } else { PING_TIMEOUT }).await;
             let Ok(Some(replacement)) =
                 timeout(RESPONSE_TIMEOUT, this.find_working_client(&stalled, &silence)).await
             else {
                 return;
             };
-            sleep(SWAP_GRACE_PERIOD).await;
+            sleep(DELAY_BEFORE_REPLACING_CLIENT).await;
             if !silence.has_ended() {
-                this.clients.swap(&stalled, replacement);
+                this.clients.replace_if_current(&stalled, replacement);
                 *last = Some(silence);
             }
         });
@@ -86,18 +86,18 @@ impl Connection {
     async fn find_working_client(
         &self,
         stalled: &Arc<CachedClient>,
-        silence: &Silence,
+        silence: &SilentPeriod,
     ) -> Option<Arc<CachedClient>> {
         if silence.has_ended() {
             return None;
         }
-        let mut candidate = self.clients.duplicate(stalled).ok()?;
+        let mut candidate = self.clients.build_with_same_credentials(stalled).ok()?;
         let mut may_log_in_again = true;
         while !silence.has_ended() {
             // Probe with a deletion that matches no document, but waits for the journal and a majority like any write.
             // A ping could succeed while the server is too slow for writes.
             let records = self.collection_of(&candidate.client);
-            match records.find_one_and_delete(doc! {"_id": ObjectId::new()}).max_time(MAX_TIME).await {
+            match records.find_one_and_delete(doc! {"_id": ObjectId::new()}).max_time(COMMAND_TIMEOUT).await {
                 Ok(_) => return Some(candidate),
                 // A denial, as for a read-only user, also proves that the new client reaches the server.
                 Err(error) if error::is_denied_or_unsupported(&error) => return Some(candidate),
@@ -105,7 +105,7 @@ impl Connection {
                     sleep(PROBE_INTERVAL).await;
                 }
                 Err(_) if std::mem::take(&mut may_log_in_again) => {
-                    candidate = self.clients.with_new_credentials(stalled).await?;
+                    candidate = self.clients.build_if_credentials_changed(stalled).await?;
                 }
                 Err(_) => break,
             }
@@ -119,5 +119,5 @@ impl Connection {
 async fn ping(cached: Arc<CachedClient>) {
     let admin = cached.client.database("admin");
     let ping = admin.run_command(doc! {"ping": 1}).selection_criteria(ReadPreference::Primary.into());
-    cached.stalls.run_detecting_stall(timeout(RESPONSE_TIMEOUT, ping), || {}).await.ok();
+    cached.stall_detector.run_detecting_stall(timeout(RESPONSE_TIMEOUT, ping), || {}).await.ok();
 }

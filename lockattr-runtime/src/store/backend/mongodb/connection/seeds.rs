@@ -12,18 +12,18 @@ use mongodb::options::{ClientOptions, ServerAddress};
 use crate::rt::sync::Mutex;
 
 #[derive(Default)]
-pub(super) struct Seeds(Arc<Mutex<Discovered>>);
+pub(super) struct SeedList(Arc<Mutex<DiscoveredServers>>);
 
 #[derive(Default)]
-struct Discovered {
+struct DiscoveredServers {
     hosts: Vec<ServerAddress>,
     set_name: Option<String>,
 }
 
-impl Seeds {
+impl SeedList {
     /// Adds the servers that earlier clients discovered to `settings`, and installs an event handler that records the
     /// servers which the new client discovers.
-    pub(super) fn apply(&self, settings: &mut ClientOptions) {
+    pub(super) fn add_hosts_and_track_topology(&self, settings: &mut ClientOptions) {
         let known = self.0.lock();
         for host in &known.hosts {
             if !settings.hosts.contains(host) {
@@ -39,12 +39,12 @@ impl Seeds {
             if let SdamEvent::TopologyDescriptionChanged(change) = &event {
                 known.lock().update(&change.new_description);
             }
-            forward(application.as_ref(), event);
+            forward_event(application.as_ref(), event);
         }));
     }
 }
 
-impl Discovered {
+impl DiscoveredServers {
     fn update(&mut self, topology: &TopologyDescription) {
         // Record the servers only for a replica set with a primary, or a sharded cluster. In any other topology the
         // list is incomplete, or the driver may allow the client only one host.
@@ -57,7 +57,7 @@ impl Discovered {
 
 /// Passes `event` on to the application's own handler. The driver takes only one handler, and has no public method for
 /// calling an `EventHandler`.
-fn forward(handler: Option<&EventHandler<SdamEvent>>, event: SdamEvent) {
+fn forward_event(handler: Option<&EventHandler<SdamEvent>>, event: SdamEvent) {
     match handler {
         Some(EventHandler::Callback(callback)) => callback(event),
         Some(EventHandler::AsyncCallback(callback)) => drop(tokio::spawn(callback(event))),

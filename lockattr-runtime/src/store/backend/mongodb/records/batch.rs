@@ -13,8 +13,8 @@ use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::store::backend::mongodb::codec::LockDocument;
 use crate::store::backend::mongodb::connection::retry_during_election;
-use crate::store::backend::mongodb::queries::{self, LeaseArgs};
-use crate::store::backend::mongodb::{MAX_TIME, MongoDbStore, error, run_aggregation};
+use crate::store::backend::mongodb::queries::{self, LeaseExpressions};
+use crate::store::backend::mongodb::{COMMAND_TIMEOUT, MongoDbStore, error, run_aggregation};
 use crate::store::support::batch::{
     self, AppliedRequest, Batch, BatchAttempt, BatchBackend, BatchKind, BatchResult, Batcher,
 };
@@ -40,13 +40,13 @@ impl BatchBackend for MongoDbStore {
             BatchKind::Release => self.connection.send(work).await,
             // No retry here: after an election, each caller that is still waiting retries its own request in
             // `route_with_election_retry`.
-            BatchKind::Acquire | BatchKind::Renew => self.connection.send_once(work).await,
+            BatchKind::Acquire | BatchKind::Renew => self.connection.send_without_election_retry(work).await,
         }
     }
 
     async fn release_unbatched(&self, lease: &Lease) -> Result<bool, StoreError> {
         let owned = lease.clone();
-        let pipeline = move || queries::pipeline_for_lease(&owned, queries::try_release);
+        let pipeline = move || queries::pipeline_for_lease(&owned, queries::release_expr);
         let before = self.find_and_modify(&lease.key, pipeline, ReturnDocument::Before).await?;
         let Some(before) = before else { return Ok(false) };
         Ok(LockDocument::decode(&lease.key, &before)?.record.owner == Some(lease.owner))
@@ -68,10 +68,10 @@ pub(super) async fn route_with_election_retry<'a>(
 }
 
 async fn acquire(records: &LockCollection, leases: &[Lease]) -> BatchResult {
-    let acquire_statement = || update_statement(leases, queries::try_acquire);
-    if run_update(records, vec![acquire_statement()], "n").await? < leases.len() {
-        let statements = leases.iter().map(insert_if_absent).chain([acquire_statement()]).collect();
-        run_update(records, statements, "n").await.map_err(error::unknown_after_write)?;
+    let acquire_statement = || update_statement(leases, queries::acquire_expr);
+    if run_update_and_count(records, vec![acquire_statement()], "n").await? < leases.len() {
+        let statements = leases.iter().map(insert_if_absent_statement).chain([acquire_statement()]).collect();
+        run_update_and_count(records, statements, "n").await.map_err(error::into_unknown_after_write)?;
     }
     read_live_leases(records, leases).await
 }
@@ -79,7 +79,7 @@ async fn acquire(records: &LockCollection, leases: &[Lease]) -> BatchResult {
 async fn renew(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     // If the server rejects one document, it skips the rest of the statement. The skipped leases would look live
     // without having been renewed, so report none as renewed.
-    if run_update(records, vec![update_statement(leases, queries::try_renew)], "n").await? == 0 {
+    if run_update_and_count(records, vec![update_statement(leases, queries::renew_expr)], "n").await? == 0 {
         return Ok(Vec::new());
     }
     read_live_leases(records, leases).await
@@ -95,10 +95,16 @@ async fn release(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     others.retain(|(index, found)| found.record.last_owner != Some(leases[*index].owner));
     let releases: Vec<_> = held.iter().map(|(index, _)| leases[*index].clone()).collect();
     if !held.is_empty()
-        && run_update(records, vec![update_statement(&releases, queries::try_release)], "nModified").await?
+        && run_update_and_count(
+            records,
+            vec![update_statement(&releases, queries::release_expr)],
+            "nModified",
+        )
+        .await?
             < held.len()
     {
-        let still_held = read_owned_records(records, leases).await.map_err(error::unknown_after_write)?;
+        let still_held =
+            read_owned_records(records, leases).await.map_err(error::into_unknown_after_write)?;
         held.retain(|(index, _)| still_held.iter().all(|(other, _)| other != index));
     }
     let not_held = others.into_iter().map(|(index, _)| (index, AppliedRequest::NOT_HELD));
@@ -112,7 +118,7 @@ async fn read_live_leases(records: &LockCollection, leases: &[Lease]) -> BatchRe
     };
     Ok(read_owned_records(records, leases)
         .await
-        .map_err(error::unknown_after_write)?
+        .map_err(error::into_unknown_after_write)?
         .into_iter()
         .filter_map(applied)
         .collect())
@@ -134,26 +140,26 @@ async fn read_records(
     leases: &[Lease],
     concern: ReadConcern,
 ) -> Result<Vec<(usize, LockDocument)>, StoreError> {
-    let pipeline = vec![doc! {"$match": keys_filter(leases)}, queries::add_server_time()];
+    let pipeline = vec![doc! {"$match": keys_filter(leases)}, queries::server_time_stage()];
     let found = run_aggregation(records, pipeline, leases.len(), concern).await;
     let valid = |document: &Document| {
         let key = document.get_str("_id").ok()?;
         let index = leases.binary_search_by_key(&key, |lease| &lease.key).ok()?;
         Some((index, LockDocument::decode(key, document).ok()?))
     };
-    Ok(found.map_err(|error| error::read_error(&error))?.iter().filter_map(valid).collect())
+    Ok(found.map_err(|error| error::read_request_error(&error))?.iter().filter_map(valid).collect())
 }
 
 fn keys_filter(leases: &[Lease]) -> Document {
     doc! {"_id": {"$in": leases.iter().map(|lease| &*lease.key).collect::<Vec<_>>()}}
 }
 
-fn update_statement(leases: &[Lease], body: fn(LeaseArgs) -> Bson) -> Document {
+fn update_statement(leases: &[Lease], body: fn(LeaseExpressions) -> Bson) -> Document {
     doc! {"q": keys_filter(leases), "u": queries::pipeline_for_batch(leases, body), "multi": true}
 }
 
 /// An `update` statement that creates a free record for the key of `lease`, if the key has no document.
-fn insert_if_absent(lease: &Lease) -> Document {
+fn insert_if_absent_statement(lease: &Lease) -> Document {
     let never = DateTime::from_millis(0);
     doc! {"q": {"_id": &*lease.key}, "upsert": true, "u": {"$setOnInsert": {
         "owner": null, "last_owner": null, "token": 0_i64, "expires_at": null, "ttl": 0_i64, "granted_at": never,
@@ -166,12 +172,12 @@ fn insert_if_absent(lease: &Lease) -> Document {
 ///
 /// Uses a raw command because the driver's `update_many` cannot set the time limit that
 /// `queries::MAX_REQUEST_DELAY_MILLIS` relies on.
-async fn run_update(
+async fn run_update_and_count(
     records: &LockCollection,
     statements: Vec<Document>,
     count: &str,
 ) -> Result<usize, StoreError> {
-    let limit = queries::millis_rounded_up(MAX_TIME);
+    let limit = queries::millis_rounded_up(COMMAND_TIMEOUT);
     let command = doc! {
         "update": records.name(), "updates": statements, "ordered": false, "maxTimeMS": limit,
         "writeConcern": {"w": "majority", "j": true, "wtimeout": limit},
@@ -179,7 +185,7 @@ async fn run_update(
     let database = records.client().database(&records.namespace().db);
     let response = database.run_command(command).selection_criteria(ReadPreference::Primary.into()).await;
     let response = response.map_err(|error| error::request_error(&error))?;
-    error::check_update(&response)?;
+    error::check_update_outcome_is_known(&response)?;
     if response.contains_key("writeErrors") {
         return Ok(0);
     }

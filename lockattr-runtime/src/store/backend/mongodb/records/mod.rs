@@ -9,10 +9,10 @@ use mongodb::options::{ReadConcern, ReturnDocument};
 
 use super::codec::LockDocument;
 use super::queries::{
-    self, LeaseArgs, ROOT_DOCUMENT, date_from_millis, encode_owner, encode_token, millis_rounded_up,
+    self, LeaseExpressions, ROOT_DOCUMENT, date_from_millis, encode_owner, encode_token, millis_rounded_up,
     update_pipeline,
 };
-use super::{MAX_TIME, MongoDbStore, error};
+use super::{COMMAND_TIMEOUT, MongoDbStore, error};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner, Released};
 use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, StripedMutex};
@@ -44,7 +44,7 @@ impl CasBackend for MongoDbStore {
         if found.is_none() && matches!(Priority::current(), Priority::Acquisition(_)) {
             // An acquisition needs the server's time, which a read returns only as part of a document. So create a free
             // record, and read again.
-            self.find_and_modify(key, insert_if_absent, ReturnDocument::After).await?;
+            self.find_and_modify(key, insert_if_absent_pipeline, ReturnDocument::After).await?;
             found = self.read_document(key, ReadConcern::majority()).await?;
         }
         let (record, at) = found.map(|found| (found.record, found.server_time)).unwrap_or_default();
@@ -71,7 +71,7 @@ impl CasBackend for MongoDbStore {
         let update = doc! {"$set": update};
         self.connection
             .send(|collection| async move {
-                match collection.find_one_and_update(filter, update).max_time(MAX_TIME).await {
+                match collection.find_one_and_update(filter, update).max_time(COMMAND_TIMEOUT).await {
                     Ok(Some(_)) => Ok(CasResult::Written),
                     Ok(None) => Ok(CasResult::Conflict),
                     Err(error) if error::is_conflict(&error) => Ok(CasResult::Conflict),
@@ -82,7 +82,8 @@ impl CasBackend for MongoDbStore {
     }
 
     async fn acquire_fast_path(&self, lease: &Lease) -> Result<FastPathAcquireResult<()>, StoreError> {
-        let Some(applied) = update_as_owner(self, BatchKind::Acquire, lease, queries::try_acquire).await?
+        let Some(applied) =
+            acquire_or_renew_by_pipeline(self, BatchKind::Acquire, lease, queries::acquire_expr).await?
         else {
             // The key was not granted, so read who holds it. That information is only advisory, so it may come from
             // data that has not reached a majority.
@@ -98,7 +99,7 @@ impl CasBackend for MongoDbStore {
     }
 
     async fn renew_fast_path(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
-        Ok(update_as_owner(self, BatchKind::Renew, lease, queries::try_renew)
+        Ok(acquire_or_renew_by_pipeline(self, BatchKind::Renew, lease, queries::renew_expr)
             .await?
             .map(|applied| applied.remaining_ttl))
     }
@@ -110,11 +111,11 @@ impl CasBackend for MongoDbStore {
 
 /// Runs the acquisition or renewal expression `body` on the key's document, in a batch or alone. If the owner holds the
 /// key afterwards, returns the last fencing token and the time remaining on the lease; otherwise `None`.
-async fn update_as_owner(
+async fn acquire_or_renew_by_pipeline(
     store: &MongoDbStore,
     kind: BatchKind,
     lease: &Lease,
-    body: fn(LeaseArgs) -> Bson,
+    body: fn(LeaseExpressions) -> Bson,
 ) -> Result<Option<AppliedRequest>, StoreError> {
     let (_in_progress, is_unknown) = match batch::route_with_election_retry(store, kind, lease).await? {
         (BatchAttempt::Batched(applied), _) => return Ok(Some(applied)),
@@ -132,7 +133,7 @@ async fn update_as_owner(
 
 /// An update pipeline that creates a free record if the key has no document. `granted_at` is zero, because the first
 /// version of this store treats any grant time within a `once_per` window as having used that window.
-fn insert_if_absent() -> Vec<Document> {
+fn insert_if_absent_pipeline() -> Vec<Document> {
     let free = bson!({
         "_id": "$_id", "owner": null, "last_owner": null, "token": {"$literal": 0_i64}, "expires_at": null,
         "ttl": {"$literal": 0_i64}, "granted_at": date_from_millis(0_i64.into()), "window_end": null,

@@ -4,7 +4,7 @@ mod parameters;
 
 use mongodb::options::{ClientOptions, ConnectionString, Tls};
 
-use self::parameters::translate;
+use self::parameters::translate_url_for_driver;
 use super::error;
 use super::options::MongoDbOptions;
 use crate::error::{LockError, Step, StoreError};
@@ -43,7 +43,7 @@ impl MongoDbOptions {
                         `mongodb://host1:27017,host2:27017/database?replicaSet=name&tls=true`"
                 .to_owned());
         }
-        let url = translate(&url)?;
+        let url = translate_url_for_driver(&url)?;
         let names_user = split::at_query(&url).0.contains('@');
         if self.credentials_provider.is_none() || names_user {
             return ConnectionString::parse(url).map_err(|_| INVALID_URL_MESSAGE.to_owned());

@@ -7,17 +7,17 @@ use crate::store::support::url::{normalize_name, split, warn_about_ignored_param
 
 /// Parameters of other drivers that are ignored, because they affect neither where locks are stored nor how they are
 /// protected.
-const IGNORED: &[&str] = &[
+const IGNORED_PARAMETERS: &[&str] = &[
     "autoreconnect", "compressors", "connect", "family", "ipv6", "keepalive", "maxlifetimems", "poolsize",
     "safe", "serverselectiontryonce", "slaveok", "socketcheckintervalms", "streamtype", "timeoutms",
     "tzaware", "usecreateindex", "usefindandmodify", "usenewurlparser", "useunifiedtopology",
     "uuidrepresentation", "waitqueuemultiple", "wtimeout", "zlibcompressionlevel",
 ];
 /// Parameters that the driver parses but does not implement.
-const UNIMPLEMENTED: [&str; 2] = ["sockettimeoutms", "waitqueuetimeoutms"];
+const UNIMPLEMENTED_PARAMETERS: [&str; 2] = ["sockettimeoutms", "waitqueuetimeoutms"];
 
 /// Returns the URL with only parameters that the driver accepts. Values stay percent-encoded.
-pub(super) fn translate(url: &str) -> Result<String, String> {
+pub(super) fn translate_url_for_driver(url: &str) -> Result<String, String> {
     let (base, query) = split::at_query(url);
     let (mut kept, mut ignored, mut tls) = (Vec::new(), Vec::new(), TlsUrlSettings::default());
     for (name, value) in split::parameters(query) {
@@ -39,14 +39,17 @@ pub(super) fn translate(url: &str) -> Result<String, String> {
             | "readpreferencetags"
             | "srvmaxhosts"
             | "srvservicename" => kept.push(format!("{key}={value}")),
-            _ if !UNIMPLEMENTED.contains(&&*key) && driver_accepts(&key, value) => {
+            _ if !UNIMPLEMENTED_PARAMETERS.contains(&&*key) && driver_accepts(&key, value) => {
                 kept.push(format!("{key}={value}"));
             }
             // A value with `@` may really be the end of a password that contains an unencoded `?`. If the parameter
             // were dropped, the start of the password would be parsed as a port.
             _ if value.contains('@') => return Err(unsupported()),
             "connect" if lowercase == "direct" => kept.push("directconnection=true".to_owned()),
-            key if IGNORED.contains(&key) || UNIMPLEMENTED.contains(&key) || key.starts_with("3t.") => {
+            key if IGNORED_PARAMETERS.contains(&key)
+                || UNIMPLEMENTED_PARAMETERS.contains(&key)
+                || key.starts_with("3t.") =>
+            {
                 ignored.push(name);
             }
             // Try the value in lowercase, because URLs written for Python have `True` and `False`.
