@@ -96,7 +96,7 @@ fn axum_responds_with_the_status_and_hides_the_holder() {
 }
 
 #[test]
-fn editing_spans_requests_and_names_the_editor() {
+fn the_editing_example_holds_its_lock_across_requests_and_names_the_holder() {
     assert_eq!(
         run_example("editing"),
         [

@@ -22,7 +22,7 @@ const EXPIRES: Duration = Duration::from_secs(1);
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn a_killed_process_of_the_quickstart_loses_nothing() {
+async fn killing_the_holder_in_the_quickstart_example_loses_no_update() {
     let mut quickstart = example("quickstart").stdout(Stdio::piped()).spawn().expect("it starts");
     let mut stdout = BufReader::new(quickstart.stdout.take().expect("it is piped"));
     let mut first = String::new();

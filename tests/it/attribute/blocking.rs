@@ -98,7 +98,7 @@ fn after_a_loss_the_call_returns_the_result_of_the_body() {
 }
 
 #[test]
-fn busy_and_error_options_apply() {
+fn on_busy_and_on_error_apply_to_blocking_functions() {
     #[distributed_lock(key = "blocking-busy", on_busy = skip)]
     fn skips() -> Result<Option<u8>, LockError> {
         Ok(Some(1))

@@ -102,7 +102,7 @@ async fn a_failed_detach_releases_the_lock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reentered_lock_stays_with_its_other_guard() {
+async fn detaching_a_reentered_lock_fails_and_the_other_guard_keeps_it() {
     let (locker, other, _) = lockers();
     for index in 0..2 {
         let outer = locker.lock("k").acquire().await.unwrap();

@@ -40,7 +40,7 @@ async fn migrating_from_mysql_get_lock_keeps_exclusion() {
 }
 
 #[tokio::test]
-async fn the_script_recovers_from_an_empty_prefix() {
+async fn the_guides_recovery_script_unblocks_old_locks_after_using_an_empty_prefix() {
     let server = stores::redis::server::Server::start(&[]);
     let script = GUIDE.split("```").find_map(|block| block.strip_prefix("lua")).unwrap();
     let recover = || server.query::<bool>(&["EVAL", script, "1", "report"]);

@@ -76,7 +76,7 @@ async fn a_pin_succeeds_despite_an_old_snapshot() {
 
 /// MySQL has no `innodb_snapshot_isolation`.
 #[tokio::test]
-async fn an_old_snapshot_that_mariadb_keeps_is_explained() {
+async fn a_pin_that_fails_on_an_old_mariadb_snapshot_suggests_read_committed() {
     let error = pin_after_renewal("kept_snapshot", true).await.unwrap_err();
     assert!(matches!(error, LockError::Store { .. }) && error.is_retryable(), "{error}");
     assert!(error.to_string().contains("read committed"), "{error}");

@@ -8,7 +8,7 @@ use super::super::{MINUTE, assert_lost, assert_not_pinned, lock, overtake};
 use super::{LOST_SQLSTATE, Pool, commit_slowly, count_written, open, write};
 
 #[tokio::test]
-async fn the_statement_pins_like_the_method() {
+async fn executing_pin_statement_pins_like_the_pin_method() {
     let (pool, store) = open("statement").await;
     let (locker, other) = (Locker::new(store.clone()), Locker::new(store.clone()));
     let guard = locker.lock_many(["a", "b"]).acquire().await.unwrap();
@@ -104,7 +104,7 @@ async fn a_prepared_statement_sees_the_loss_of_one_key() {
 }
 
 #[tokio::test]
-async fn a_wrapped_store_provides_the_statement_itself() {
+async fn the_pin_statement_of_a_wrapped_store_must_come_from_the_inner_store() {
     let (pool, store) = open("wrapped_statement").await;
     let guard = lock(&Locker::new(FaultStore::new(store.clone())), "k").await;
     assert_not_pinned(guard.held().pin_statement().map(drop), "if it wraps one");

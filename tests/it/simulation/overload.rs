@@ -181,7 +181,7 @@ async fn a_burst_of_multi_key_calls_is_admitted_if_the_link_can_carry_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stall_is_not_overload() {
+async fn a_stalled_store_is_not_reported_as_overloaded() {
     for locks in [5, 100, 300] {
         let (locker, link) = locker(4);
         let (guards, _) = acquire_concurrently(&locker, 1, locks, 1).await;

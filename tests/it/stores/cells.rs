@@ -83,7 +83,7 @@ async fn an_unordered_store_is_listed_in_order_with_one_scan() {
 }
 
 #[tokio::test]
-async fn a_change_lists_the_current_holders() {
+async fn each_cell_write_lists_the_current_holders() {
     let store = CellStore::new(Unordered::default());
     let writer = lease("k", 1, Mode::Exclusive);
     store.acquire(&writer).await.unwrap();

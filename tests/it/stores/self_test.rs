@@ -64,14 +64,14 @@ async fn a_stall_longer_than_the_lease_is_no_violation() {
 }
 
 #[tokio::test]
-async fn lockers_with_different_prefixes_fail() {
+async fn the_self_test_fails_for_lockers_with_different_prefixes() {
     let store = MemoryStore::new();
     let other = Locker::new(store.clone()).prefix("app:").unwrap();
     assert_fails(&Locker::new(store).self_test(&other).await.unwrap(), "exclusion failed");
 }
 
 #[tokio::test]
-async fn a_clone_is_not_a_second_connection() {
+async fn the_self_test_rejects_a_clone_as_the_second_locker() {
     let locker = Locker::new(MemoryStore::new());
     assert!(matches!(locker.self_test(&locker.clone()).await, Err(LockError::Setup { .. })));
 }

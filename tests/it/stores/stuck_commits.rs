@@ -31,7 +31,7 @@ async fn no_further_session_is_left_waiting<S: Store + Clone>(
 }
 
 #[tokio::test]
-async fn postgres_sessions_are_bounded() {
+async fn stuck_commits_do_not_pile_up_sessions_on_postgres() {
     let server = super::postgres::server::Server::start(&[
         "fsync=off", "synchronous_standby_names=away", "synchronous_commit=local",
     ]);
@@ -54,7 +54,7 @@ async fn postgres_sessions_are_bounded() {
 }
 
 #[tokio::test]
-async fn mariadb_sessions_are_bounded() {
+async fn stuck_commits_do_not_pile_up_sessions_on_mariadb() {
     let server =
         super::mysql::server::Server::start(&["log-bin=binlog", "rpl-semi-sync-master-timeout=3600000"]);
     let stores = [server.store().await, MySqlStore::connect(&server.url()).await.unwrap()];

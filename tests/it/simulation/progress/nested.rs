@@ -260,7 +260,7 @@ async fn a_writer_of_two_keys_lets_the_reader_that_it_waits_for_read_the_other()
 
 /// After a lost response, the writer has to keep its owner.
 #[tokio::test(start_paused = true)]
-async fn a_lost_response_does_not_make_a_writer_block_that_reader_forever() {
+async fn a_lost_response_does_not_make_a_two_key_writer_block_a_nested_reader_forever() {
     let machine = SimMachine::new(1);
     let (clock, start) = (machine.clone(), Instant::now());
     let store = MemoryStore::with_clock(move || (clock.now(), SECOND * 1_700_000_000 + start.elapsed()));

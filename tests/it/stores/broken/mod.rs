@@ -302,7 +302,7 @@ finds!(
 );
 
 #[test]
-fn a_store_without_offset_support_passes_the_offset_case() {
+fn a_store_that_rejects_window_offsets_passes_their_conformance_case() {
     let open = |_| async { Broken(MemoryStore::new(), Fault::LacksOffsetSupport) };
     let case = cases::windows::an_offset_moves_the_windows_or_is_refused;
     run(open, "no_offsets", "it::broken::no_offsets", case);

@@ -226,7 +226,7 @@ async fn delaying_proxy(server: SocketAddr, by: Duration) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn a_program_starts_while_members_are_down_and_logins_are_slow() {
+async fn connecting_succeeds_while_members_are_down_and_logins_are_slow() {
     let server = Server::start(Etcd::standalone().unwrap()).unwrap();
     let (address, [one, other]) = (server.endpoint.address(), [(); 2].map(|()| free_port().unwrap()));
     store(&format!("etcd://127.0.0.1:{one},127.0.0.1:{other},{address}")).await;

@@ -53,7 +53,7 @@ async fn an_old_server_is_rejected() {
 }
 
 #[tokio::test]
-async fn a_forbidden_version_is_only_a_finding() {
+async fn a_forbidden_version_endpoint_is_only_an_audit_finding() {
     let audit = connect(StatusCode::FORBIDDEN, "").await.unwrap().audit().await.unwrap();
     assert_eq!(audit.level, Level::P2);
     assert!(audit.findings.iter().any(|finding| finding.text.contains("not checked")), "{audit:?}");

@@ -106,7 +106,7 @@ async fn with_response_lost_in_election<T: Send + 'static>(
 }
 
 #[tokio::test]
-async fn a_release_retried_after_an_election_is_not_attributed_to_others() {
+async fn a_release_whose_response_is_lost_in_an_election_still_reports_released() {
     let server = servers::Server::start(MongoDb::with_faults()).unwrap();
     let (dropping, is_dropping) = watch::channel(false);
     let address = response_dropping_proxy(server.endpoint.address(), is_dropping).await;

@@ -164,7 +164,7 @@ impl ObservedStore {
 }
 
 #[tokio::test]
-async fn a_slow_request_creates_no_client() {
+async fn a_slow_request_does_not_cause_the_client_to_be_replaced() {
     let (observed, job) = (ObservedStore::start(10).await, lease("job"));
     must_acquire(&observed.store, &job).await;
     observed.delay_command("aggregate").await;

@@ -217,7 +217,7 @@ async fn tidb_is_named_as_unsupported() {
 }
 
 #[tokio::test]
-async fn a_server_whose_time_nobody_may_set_works() {
+async fn the_store_works_when_the_server_forbids_setting_the_session_timestamp() {
     let server = Server::start(&["secure-timestamp=YES"]);
     call_every_method(&server.store().await).await.unwrap();
 }

@@ -52,7 +52,7 @@ async fn a_retry_does_not_accept_an_unacknowledged_grant() {
 }
 
 #[tokio::test]
-async fn a_short_timeout_grants_without_a_replica_and_lowers_the_level() {
+async fn a_short_semi_sync_timeout_grants_without_a_replica_and_lowers_the_audit_level() {
     let (_server, store, _) = primary(200).await;
     let audit = store.audit().await.unwrap();
     assert!(audit.level == Level::None && format!("{audit:?}").contains("_timeout"), "{audit:?}");

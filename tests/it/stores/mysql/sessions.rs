@@ -21,7 +21,7 @@ const HOSTILE_SETTINGS: [&str; 6] = [
 ];
 
 #[tokio::test]
-async fn hostile_settings_change_nothing() {
+async fn locks_work_under_hostile_server_settings() {
     let mut settings = HOSTILE_SETTINGS.map(str::to_owned);
     if !is_mysql() {
         settings[2] += ",SIMULTANEOUS_ASSIGNMENT";

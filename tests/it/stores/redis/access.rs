@@ -300,7 +300,7 @@ async fn equivalent_database_urls_share_locks_and_ambiguous_ones_are_rejected() 
 }
 
 #[tokio::test]
-async fn an_address_works_as_well_as_a_socket() {
+async fn a_tcp_address_and_a_unix_socket_reach_the_same_locks() {
     let server = Server::start_with_port(&[]);
     let port = server.port();
     let locker = Locker::connect(&format!("redis://127.0.0.1:{port}/0")).await.unwrap();

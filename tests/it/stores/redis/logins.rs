@@ -77,7 +77,7 @@ async fn renewals_and_waiters_outlast_a_rejected_password() {
 }
 
 #[tokio::test]
-async fn a_quorum_is_retryable_while_a_majority_can_recover() {
+async fn a_quorum_error_is_retryable_while_a_majority_can_recover() {
     let mut servers = [(); 3].map(|()| Server::start(&[]));
     let urls = [servers[0].url(), servers[1].url_as("ann", "hunter2"), servers[2].url_as("ann", "hunter2")];
     let acquire = async || {

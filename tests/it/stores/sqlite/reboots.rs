@@ -219,7 +219,7 @@ async fn a_wall_clock_that_goes_back_does_not_shrink_tokens() {
 }
 
 #[tokio::test]
-async fn a_wall_clock_that_jumps_ahead_ends_and_forgets_no_lease() {
+async fn a_forward_wall_clock_jump_neither_expires_nor_collects_a_lease() {
     let directory = TempDir::new().unwrap();
     let machine = Machine::new(10 * SECOND, NOON);
     let store = machine.open(&directory.path().join("locks.db"), "boot").await;

@@ -17,7 +17,7 @@ fn url(login: &str, root: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_user_makes_only_the_root_private() {
+async fn an_authenticated_client_makes_the_root_private_but_not_its_ancestors() {
     store(&url("ann:hunter2@", "/company/unit/locks")).await;
     let other = Client::connect(&address()).await.unwrap();
     for path in ["/company/other", "/company/unit/other"] {

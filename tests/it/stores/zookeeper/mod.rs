@@ -158,7 +158,7 @@ async fn replace_leader(members: &[Server]) {
 
 /// Copy tools turn ephemeral nodes into persistent ones.
 #[tokio::test]
-async fn a_copied_record_expires() {
+async fn a_record_whose_marker_was_restored_as_persistent_expires() {
     let client = Client::connect(shared_url().trim_start_matches("zookeeper://")).await.unwrap();
     let copy = async || {
         let mut changes = client.new_multi_writer();

@@ -1,9 +1,9 @@
 //! Audits a SQLite store: reports which guarantees its file, file system and SQLite version provide.
 
-use super::connection::file::{File, Handle, pragma};
-use super::connection::path::{is_mount_inspectable, is_mount_point, network_file_system};
+use super::connection::file::{File, Handle, query_i64};
+use super::connection::path::{is_mount_info_available, is_mount_point, network_file_system_name};
 use super::error;
-use super::records::{self, BootClock};
+use super::records::{self, BootClockReading};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 
@@ -22,14 +22,14 @@ impl File {
     pub(super) async fn audit(
         &self,
         handle: &mut Handle,
-        clock: &BootClock<'_>,
+        clock: &BootClockReading<'_>,
     ) -> Result<Audit, StoreError> {
         let sqlite = &mut handle.sqlite;
         let mode: String = sqlx::query_scalar("pragma journal_mode")
             .fetch_one(&mut *sqlite)
             .await
-            .map_err(error::no_effect)?;
-        let synchronous = pragma(sqlite, "pragma synchronous").await.map_err(error::no_effect)?;
+            .map_err(error::pre_commit_error)?;
+        let synchronous = query_i64(sqlite, "pragma synchronous").await.map_err(error::pre_commit_error)?;
         let mut findings = vec![Finding::new(
             Level::P2,
             format!(
@@ -37,7 +37,7 @@ impl File {
                 self.path.display()
             ),
         )];
-        if let Some(kind) = network_file_system(&self.path) {
+        if let Some(kind) = network_file_system_name(&self.path) {
             findings.push(Finding::new(
                 Level::None,
                 format!("its file system ({kind}) is shared between machines, and SQLite's locks do not hold there"),
@@ -59,7 +59,7 @@ impl File {
         let version: String = sqlx::query_scalar("select sqlite_version()")
             .fetch_one(&mut *sqlite)
             .await
-            .map_err(error::no_effect)?;
+            .map_err(error::pre_commit_error)?;
         if !has_wal_reset_fix(&version) {
             findings.push(Finding::new(
                 Level::None,
@@ -68,14 +68,14 @@ impl File {
                 ),
             ));
         }
-        if records::has_other_boots(sqlite, clock).await? {
+        if records::has_writes_from_other_kernel(sqlite, clock).await? {
             findings.push(Finding::new(
                 Level::P1,
                 "processes with another boot id use the file: containers with a separate one, whose leases end by \
                  the wall clock, or another machine, where SQLite's locks do not hold; use a store with a server",
             ));
         }
-        if !is_mount_inspectable(&self.path) {
+        if !is_mount_info_available(&self.path) {
             findings.push(Finding::new(
                 Level::P2,
                 "the file's mount was not checked, because this system does not report it; keep it on a local file system, and \

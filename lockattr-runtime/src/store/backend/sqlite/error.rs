@@ -2,7 +2,7 @@
 
 use crate::error::StoreError;
 
-pub(super) const ERROR: i64 = 1;
+pub(super) const SQLITE_ERROR: i64 = 1;
 const BUSY: i64 = 5;
 const LOCKED: i64 = 6;
 pub(super) const READONLY: i64 = 8;
@@ -18,22 +18,22 @@ pub(super) const NOTADB: i64 = 26;
 /// Classifies an error that occurred before the commit. The request had no effect, because closing the connection rolls
 /// back its transaction.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-pub(super) fn no_effect(error: sqlx::Error) -> StoreError {
+pub(super) fn pre_commit_error(error: sqlx::Error) -> StoreError {
     let rejected = StoreError::refused(error.to_string())
-        .not_retryable_if(matches!(code(&error), Some(READONLY | CORRUPT | NOTADB)));
+        .not_retryable_if(matches!(primary_code(&error), Some(READONLY | CORRUPT | NOTADB)));
     // SQLite's generic error code means here that the table is missing or has a different schema.
-    if code(&error) == Some(ERROR) { rejected.lasting() } else { rejected }
+    if primary_code(&error) == Some(SQLITE_ERROR) { rejected.lasting() } else { rejected }
 }
 
 /// Whether the error means that another connection kept the database locked beyond the busy timeout.
 pub(super) fn is_busy(error: &sqlx::Error) -> bool {
-    code(error) == Some(BUSY)
+    primary_code(error) == Some(BUSY)
 }
 
 /// Classifies an error during or after a commit, whose outcome may be unknown.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(super) fn commit_error(error: sqlx::Error) -> StoreError {
-    match code(&error) {
+    match primary_code(&error) {
         Some(READONLY) => StoreError::refused(error.to_string()).not_retryable(),
         Some(BUSY | LOCKED | FULL | CONSTRAINT) => StoreError::refused(error.to_string()),
         _ => StoreError::unknown(error.to_string()),
@@ -41,7 +41,7 @@ pub(super) fn commit_error(error: sqlx::Error) -> StoreError {
 }
 
 /// SQLite's primary result code (sqlite.org, "Result and Error Codes").
-pub(super) fn code(error: &sqlx::Error) -> Option<i64> {
+pub(super) fn primary_code(error: &sqlx::Error) -> Option<i64> {
     let code = error.as_database_error()?.code()?.parse::<i64>().ok()?;
     // The driver reports the extended result code, whose low byte is the primary code.
     Some(code & 0xFF)

@@ -25,7 +25,7 @@ use sqlx::sqlite::SqlitePool;
 
 use self::connection::Connection;
 pub use self::options::SqliteOptions;
-pub(crate) use self::url::read as read_url;
+pub(crate) use self::url::parse_url as read_url;
 use crate::error::{LockError, StoreError};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
@@ -40,7 +40,7 @@ use crate::store::rules::record_data::RecordData;
 
 /// How many operations of each kind may be in progress at once. They take turns on one connection, so the low limits on
 /// releases and other operations keep a renewal from waiting behind more than a few of them.
-const LIMITS: Limits = Limits { renewals: 32, releases: 2, others: 2 };
+const DISPATCH_LIMITS: Limits = Limits { renewals: 32, releases: 2, others: 2 };
 
 /// A store that shares locks between the processes of one machine through a SQLite file.
 ///
@@ -96,7 +96,7 @@ impl SqliteStore {
         SqliteOptions::new().beside(pool).await
     }
 
-    async fn on_keeper<T, W>(
+    async fn run_on_keeper<T, W>(
         &self,
         priority: Priority,
         work: impl FnOnce(Arc<Connection>) -> W + Send,
@@ -117,7 +117,7 @@ impl SqliteStore {
         durable: bool,
         rule: impl FnOnce(&mut [RecordData], ClockReading) -> Result<(T, N), StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        self.on_keeper(
+        self.run_on_keeper(
             priority,
             |connection| async move { connection.apply_rule(&keys, durable, rule).await },
         )
@@ -174,7 +174,7 @@ impl Store for SqliteStore {
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let lease = lease.clone();
-        self.on_keeper(waitlist::dispatch_priority(&lease, request), |connection| async move {
+        self.run_on_keeper(waitlist::dispatch_priority(&lease, request), |connection| async move {
             connection.watched_keys.insert(&lease);
             let keys = [Arc::clone(&lease.key), waitlist::record_key(&lease.key).into()];
             // Most polls leave the waitlist unchanged. So first apply the request to a copy, without the database's
@@ -196,7 +196,7 @@ impl Store for SqliteStore {
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let lease = lease.clone();
-        self.on_keeper(Priority::Renewal, |connection| async move {
+        self.run_on_keeper(Priority::Renewal, |connection| async move {
             let keys = [Arc::clone(&lease.key)];
             connection
                 .apply_rule(&keys, false, move |records, at| step(&mut records[0], Renew(&lease), at))
@@ -251,7 +251,7 @@ impl Store for SqliteStore {
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let key: Arc<str> = Arc::from(key);
-        self.on_keeper(Priority::Other, |connection| async move {
+        self.run_on_keeper(Priority::Other, |connection| async move {
             Ok(connection.read(&key).await?.map(|entry| entry.to_record(key, connection.clock.read())))
         })
         .await
@@ -259,14 +259,14 @@ impl Store for SqliteStore {
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
         let (prefix, mut after) = (prefix.to_owned(), after.map(str::to_owned));
-        self.on_keeper(Priority::Other, |connection| async move {
+        self.run_on_keeper(Priority::Other, |connection| async move {
             let (mut slot, mut handle) = connection.take_handle().await?;
             let mut records = Vec::new();
             while records.len() < limit {
                 let wanted = limit - records.len();
                 let rows = records::list_page(&mut handle.sqlite, &prefix, after.as_deref(), wanted).await?;
-                let clock = connection.boot_clock();
-                let entries = rows.into_entries(&clock)?;
+                let clock = connection.read_boot_clock();
+                let entries = rows.decode_records(&clock)?;
                 let was_last = entries.len() < wanted;
                 after = entries.last_key_value().map(|(key, _)| key.to_string());
                 records.extend(
@@ -301,10 +301,11 @@ impl Store for SqliteStore {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.on_keeper(Priority::Other, |connection| async move {
+        self.run_on_keeper(Priority::Other, |connection| async move {
             let (mut slot, mut handle) = connection.take_handle().await?;
             let removed =
-                records::collect(&mut handle.sqlite, &connection.boot_clock(), retention, limit).await?;
+                records::delete_idle(&mut handle.sqlite, &connection.read_boot_clock(), retention, limit)
+                    .await?;
             connection.return_handle(&mut slot, handle)?;
             Ok(removed)
         })
@@ -316,13 +317,15 @@ impl Store for SqliteStore {
             return None;
         }
         let connection = Arc::clone(&self.0);
-        self.0.listener.watch(move |wakeups| watch::listen(Arc::clone(&connection), wakeups))
+        self.0
+            .listener
+            .watch(move |wakeups| watch::send_wakeups_until_error(Arc::clone(&connection), wakeups))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        self.on_keeper(Priority::Other, |connection| async move {
+        self.run_on_keeper(Priority::Other, |connection| async move {
             let (mut slot, mut handle) = connection.take_handle().await?;
-            let audit = connection.file.audit(&mut handle, &connection.boot_clock()).await?;
+            let audit = connection.file.audit(&mut handle, &connection.read_boot_clock()).await?;
             connection.return_handle(&mut slot, handle)?;
             Ok(audit)
         })

@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use super::connection::file::{File, OpenError};
 use super::connection::path::warn_if_mount_point;
 use super::watch::WatchedKeys;
-use super::{Connection, LIMITS, SqliteStore};
+use super::{Connection, DISPATCH_LIMITS, SqliteStore};
 use crate::error::{LockError, Step};
 use crate::rt::keeper::Keeper;
 use crate::store::dispatch::Dispatcher;
@@ -22,7 +22,7 @@ use crate::time::Moment;
 
 /// The ID of the process that first opened a SQLite store, or zero if none has. A forked child inherits the value, and
 /// detects the fork because its own ID differs.
-static FIRST_USER_PID: AtomicU32 = AtomicU32::new(0);
+static FIRST_OPENER_PID: AtomicU32 = AtomicU32::new(0);
 
 /// Options for opening a [`SqliteStore`].
 ///
@@ -45,7 +45,7 @@ pub struct SqliteOptions {
     busy_timeout: Duration,
     allow_network_file_system: bool,
     clock: Clock,
-    boot: Option<Box<str>>,
+    boot_id_override: Option<Box<str>>,
 }
 
 impl Default for SqliteOptions {
@@ -54,7 +54,7 @@ impl Default for SqliteOptions {
             busy_timeout: Duration::from_secs(5),
             allow_network_file_system: false,
             clock: if cfg!(target_os = "linux") { Clock::BootTime } else { Clock::Wall },
-            boot: None,
+            boot_id_override: None,
         }
     }
 }
@@ -93,7 +93,7 @@ impl SqliteOptions {
     /// Overrides the machine's boot ID, to simulate a reboot.
     #[cfg(feature = "testing")]
     pub fn boot_id(mut self, boot_id: &str) -> Self {
-        self.boot = Some(boot_id.into());
+        self.boot_id_override = Some(boot_id.into());
         self
     }
 
@@ -113,7 +113,7 @@ impl SqliteOptions {
     /// [`busy_timeout`](Self::busy_timeout).
     pub async fn open(self, path: impl AsRef<Path>) -> Result<SqliteStore, LockError> {
         let path = path.as_ref();
-        self.open_checked(path).await.map_err(|error| match error {
+        self.validate_and_open(path).await.map_err(|error| match error {
             OpenError::Unusable(reason) | OpenError::NotLockDatabase(reason) => LockError::Setup { reason },
             OpenError::Locked(_) => {
                 LockError::store_error(&path.display().to_string(), Step::Connect, "sqlite", error.into())
@@ -143,10 +143,10 @@ impl SqliteOptions {
         self.open(path).await
     }
 
-    async fn open_checked(self, path: &Path) -> Result<SqliteStore, OpenError> {
-        check_not_forked(&FIRST_USER_PID, std::process::id())?;
+    async fn validate_and_open(self, path: &Path) -> Result<SqliteStore, OpenError> {
+        check_not_forked(&FIRST_OPENER_PID, std::process::id())?;
         let file = File::new(path, self.allow_network_file_system)?;
-        let boot = match self.boot {
+        let boot = match self.boot_id_override {
             Some(boot) => boot,
             None => boot_id()?,
         };
@@ -164,7 +164,7 @@ impl SqliteOptions {
             boot_id: boot,
             busy_timeout,
             handle: Mutex::new(Some(handle)),
-            dispatcher: Dispatcher::new(LIMITS),
+            dispatcher: Dispatcher::new(DISPATCH_LIMITS),
             watched_keys: WatchedKeys::default(),
             listener: Listener::default(),
         })))

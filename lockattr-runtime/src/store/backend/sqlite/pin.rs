@@ -11,7 +11,7 @@ use sqlx::sqlite::{SqliteConnection, SqliteRow};
 use sqlx::{Connection as _, Executor as _, Row as _};
 
 use super::connection::file::FileId;
-use super::connection::path::resolve;
+use super::connection::path::canonicalize;
 use super::{SqliteStore, error, records};
 use crate::error::StoreError;
 use crate::lease::Lease;
@@ -40,8 +40,8 @@ impl PinStore for SqliteStore {
                 records::lock_and_read(transaction, &schema, keys).await.map_err(pin_error)
             })
             .await?;
-        let clock = self.0.boot_clock();
-        let entries = rows.into_entries(&clock)?;
+        let clock = self.0.read_boot_clock();
+        let entries = rows.decode_records(&clock)?;
         let is_held = |lease: &Lease| {
             entries.get(&lease.key).is_some_and(|entry| entry.is_live_for(lease.owner, clock.time.now))
         };
@@ -65,7 +65,7 @@ impl PinStore for SqliteStore {
                 for lease in &leases {
                     let entries = records::read(&mut sqlite, &lease.key)
                         .await?
-                        .into_entries(&connection.boot_clock())?;
+                        .decode_records(&connection.read_boot_clock())?;
                     is_pinned &= entries.values().any(|entry| entry.owner == Some(lease.owner));
                 }
                 // Closing the connection also rolls back the transaction, if `begin immediate` succeeded.
@@ -83,20 +83,20 @@ fn pin_error(error: sqlx::Error) -> StoreError {
              connection",
         );
     }
-    match error::code(&error) {
+    match error::primary_code(&error) {
         // SQLite's error when a read-only connection attaches a file for writing.
-        Some(error::ERROR) if error.to_string().contains("access mode") => {
+        Some(error::SQLITE_ERROR) if error.to_string().contains("access mode") => {
             StoreError::refused("cannot pin on a read-only connection; use a connection with write access")
                 .not_retryable()
         }
-        _ => error::no_effect(error),
+        _ => error::pre_commit_error(error),
     }
 }
 
 /// Whether a path that SQLite reports names the same file as the canonical path `resolved`. On Windows, SQLite reports
 /// a path as the application spelled it, so it has to be canonicalized first.
 fn is_same_path(reported: &Path, resolved: &Path) -> bool {
-    reported == resolved || cfg!(windows) && resolve(reported).is_ok_and(|path| path == resolved)
+    reported == resolved || cfg!(windows) && canonicalize(reported).is_ok_and(|path| path == resolved)
 }
 
 /// Attaches the lock file to the application's connection unless it is already attached, and returns its schema name on

@@ -9,7 +9,7 @@ use sqlx::sqlite::{SqliteConnection, SqliteRow};
 use sqlx::{AssertSqlSafe, Executor as _, Row as _};
 use uuid::Uuid;
 
-use super::error::{commit_error, no_effect};
+use super::error::{commit_error, pre_commit_error};
 use crate::error::StoreError;
 use crate::lease::{Holder, Owner};
 use crate::store::rules::clock::ClockReading;
@@ -27,7 +27,7 @@ create table lockattr_lock (
 ) without rowid, strict";
 
 const SELECT: &str = "select * from lockattr_lock where lock_key = ?";
-const IS_RELEASED: &str = "select 1 from lockattr_lock where lock_key = ? and expires is null";
+const SELECT_IF_RELEASED: &str = "select 1 from lockattr_lock where lock_key = ? and expires is null";
 const BEGIN_AND_SELECT: &str = "begin immediate; select * from lockattr_lock where lock_key = ?";
 const SAVE: &str = "replace into lockattr_lock values (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
 const SAVE_AND_COMMIT: &str =
@@ -35,16 +35,17 @@ const SAVE_AND_COMMIT: &str =
 const LIST_PAGE: &str = "\
 select * from lockattr_lock where lock_key >= ? and lock_key < ? and expires is not null
 order by lock_key limit ?";
-const ANY_IDLE: &str = "\
+const SELECT_ANY_IDLE: &str = "\
 select 1 from lockattr_lock
 where idle_since <= ? and window_end <= ? and (expires is null or boot <> ? or expires <= ?) limit 1";
-const ANY_OTHER_BOOT: &str = "select 1 from lockattr_lock where boot <> ? and written > ? limit 1";
-const COLLECT: &str = "\
+const SELECT_ANY_FROM_OTHER_BOOT: &str =
+    "select 1 from lockattr_lock where boot <> ? and written > ? limit 1";
+const DELETE_IDLE: &str = "\
 delete from lockattr_lock where lock_key in (select lock_key from lockattr_lock
 where idle_since <= ? and window_end <= ? and (expires is null or boot <> ? or expires <= ?) limit ?)";
 
 /// The current time and boot ID, with which a row is read or written.
-pub(super) struct BootClock<'a> {
+pub(super) struct BootClockReading<'a> {
     pub(super) time: ClockReading,
     pub(super) boot_id: &'a str,
 }
@@ -54,9 +55,9 @@ pub(super) struct BootClock<'a> {
 pub(super) struct Rows(Vec<SqliteRow>);
 
 impl Rows {
-    pub(super) fn into_entries(
+    pub(super) fn decode_records(
         self,
-        clock: &BootClock<'_>,
+        clock: &BootClockReading<'_>,
     ) -> Result<BTreeMap<Arc<str>, RecordData>, StoreError> {
         self.0
             .iter()
@@ -67,7 +68,10 @@ impl Rows {
 }
 
 /// Begins a transaction that holds the database's write lock, and reads the rows of `keys`.
-pub(super) async fn begin(sqlite: &mut SqliteConnection, keys: &[Arc<str>]) -> Result<Rows, sqlx::Error> {
+pub(super) async fn begin_and_read(
+    sqlite: &mut SqliteConnection,
+    keys: &[Arc<str>],
+) -> Result<Rows, sqlx::Error> {
     if keys.is_empty() {
         sqlite.execute("begin immediate").await?;
     }
@@ -81,14 +85,14 @@ pub(super) async fn begin(sqlite: &mut SqliteConnection, keys: &[Arc<str>]) -> R
 }
 
 pub(super) async fn rollback(sqlite: &mut SqliteConnection) -> Result<(), StoreError> {
-    sqlite.execute("rollback").await.map_err(no_effect).map(drop)
+    sqlite.execute("rollback").await.map_err(pre_commit_error).map(drop)
 }
 
 /// Writes records and commits.
-pub(super) async fn save(
+pub(super) async fn save_and_commit(
     sqlite: &mut SqliteConnection,
     changes: &[(&Arc<str>, &RecordData)],
-    clock: &BootClock<'_>,
+    clock: &BootClockReading<'_>,
 ) -> Result<(), StoreError> {
     let mut remaining = changes.len();
     for (key, entry) in changes {
@@ -100,17 +104,17 @@ pub(super) async fn save(
             .bind(entry.last_owner.as_ref().map(|owner| &owner.as_uuid().as_bytes()[..]))
             .bind(saturating_i64(entry.token))
             .bind(entry.expires.map(|expires| saturating_i64(expires.as_nanos())))
-            .bind(nanos(entry.ttl))
+            .bind(saturating_nanos(entry.ttl))
             .bind(saturating_i64(entry.granted.as_nanos()))
             .bind(clock.boot_id)
-            .bind(nanos(entry.granted_wall))
-            .bind(nanos(entry.window_end))
-            .bind(nanos(entry.idle_since))
-            .bind(nanos(clock.time.wall))
+            .bind(saturating_nanos(entry.granted_wall))
+            .bind(saturating_nanos(entry.window_end))
+            .bind(saturating_nanos(entry.idle_since))
+            .bind(saturating_nanos(clock.time.wall))
             .bind(&entry.holder.host)
             .bind(i64::from(entry.holder.pid))
             .bind(&entry.holder.label);
-        let classify = if remaining == 0 { commit_error } else { no_effect };
+        let classify = if remaining == 0 { commit_error } else { pre_commit_error };
         sqlite.execute(row).await.map_err(classify)?;
     }
     Ok(())
@@ -118,13 +122,13 @@ pub(super) async fn save(
 
 /// Reads the row of `key` without the write lock.
 pub(super) async fn read(sqlite: &mut SqliteConnection, key: &str) -> Result<Rows, StoreError> {
-    sqlite.fetch_all(sqlx::query(SELECT).bind(key.as_bytes())).await.map(Rows).map_err(no_effect)
+    sqlite.fetch_all(sqlx::query(SELECT).bind(key.as_bytes())).await.map(Rows).map_err(pre_commit_error)
 }
 
 /// Whether `key` was released and has no new holder. Does not take the write lock.
 pub(super) async fn is_released(sqlite: &mut SqliteConnection, key: &str) -> Result<bool, StoreError> {
-    let row = sqlite.fetch_optional(sqlx::query(IS_RELEASED).bind(key.as_bytes())).await;
-    row.map(|row| row.is_some()).map_err(no_effect)
+    let row = sqlite.fetch_optional(sqlx::query(SELECT_IF_RELEASED).bind(key.as_bytes())).await;
+    row.map(|row| row.is_some()).map_err(pre_commit_error)
 }
 
 /// Within the open transaction, takes the write lock of the attached database `schema` and reads the rows of
@@ -148,12 +152,14 @@ pub(super) async fn lock_and_read(
 
 /// Whether a process with another boot ID has written a row since this machine booted, which means that another kernel
 /// uses the file too.
-pub(super) async fn has_other_boots(
+pub(super) async fn has_writes_from_other_kernel(
     sqlite: &mut SqliteConnection,
-    clock: &BootClock<'_>,
+    clock: &BootClockReading<'_>,
 ) -> Result<bool, StoreError> {
-    let row = sqlx::query(ANY_OTHER_BOOT).bind(clock.boot_id).bind(nanos(boot_wall_time(clock.time)));
-    sqlite.fetch_optional(row).await.map(|row| row.is_some()).map_err(no_effect)
+    let row = sqlx::query(SELECT_ANY_FROM_OTHER_BOOT)
+        .bind(clock.boot_id)
+        .bind(saturating_nanos(wall_time_at_boot(clock.time)));
+    sqlite.fetch_optional(row).await.map(|row| row.is_some()).map_err(pre_commit_error)
 }
 
 /// Reads at most `limit` rows that are not released, ordered by key.
@@ -171,34 +177,34 @@ pub(super) async fn list_page(
     // No UTF-8 string contains the byte 0xFF, so the keys from `prefix` up to `end` are exactly those with the prefix.
     let end = [prefix.as_bytes(), &[0xFF]].concat();
     let query = sqlx::query(LIST_PAGE).bind(start).bind(end).bind(i64::try_from(limit).unwrap_or(i64::MAX));
-    sqlite.fetch_all(query).await.map(Rows).map_err(no_effect)
+    sqlite.fetch_all(query).await.map(Rows).map_err(pre_commit_error)
 }
 
 /// Removes at most `limit` free rows that have been idle for `retention`.
-pub(super) async fn collect(
+pub(super) async fn delete_idle(
     sqlite: &mut SqliteConnection,
-    clock: &BootClock<'_>,
+    clock: &BootClockReading<'_>,
     retention: Duration,
     limit: usize,
 ) -> Result<usize, StoreError> {
     let Some(idle_since) = clock.time.wall.checked_sub(retention) else { return Ok(0) };
     let idle = |statement| {
         sqlx::query(statement)
-            .bind(nanos(idle_since))
-            .bind(nanos(clock.time.wall))
+            .bind(saturating_nanos(idle_since))
+            .bind(saturating_nanos(clock.time.wall))
             .bind(clock.boot_id)
             .bind(saturating_i64(clock.time.now.as_nanos()))
     };
     // There is usually nothing to remove, so check first without taking the write lock.
-    if sqlite.fetch_optional(idle(ANY_IDLE)).await.map_err(no_effect)?.is_none() {
+    if sqlite.fetch_optional(idle(SELECT_ANY_IDLE)).await.map_err(pre_commit_error)?.is_none() {
         return Ok(0);
     }
-    let removal = idle(COLLECT).bind(i64::try_from(limit).unwrap_or(i64::MAX));
+    let removal = idle(DELETE_IDLE).bind(i64::try_from(limit).unwrap_or(i64::MAX));
     let done = sqlite.execute(removal).await.map_err(commit_error)?;
     Ok(usize::try_from(done.rows_affected()).unwrap_or(usize::MAX))
 }
 
-fn decode_row(row: &SqliteRow, clock: &BootClock<'_>) -> Result<(Arc<str>, RecordData), sqlx::Error> {
+fn decode_row(row: &SqliteRow, clock: &BootClockReading<'_>) -> Result<(Arc<str>, RecordData), sqlx::Error> {
     let key: &[u8] = row.try_get("lock_key")?;
     let key = std::str::from_utf8(key).map_err(|error| sqlx::Error::Decode(error.into()))?;
     let mut entry = RecordData {
@@ -243,7 +249,9 @@ fn convert_from_other_boot(entry: &mut RecordData, written: Duration, at: ClockR
         // A key that had an active holder when the machine went down is expired now. A key that only had a minimum hold
         // takes the next arm, so that the minimum hold survives the reboot.
         Some(_)
-            if entry.owner.is_some() && !group::has_only_min_holds(entry) && written < boot_wall_time(at) =>
+            if entry.owner.is_some()
+                && !group::has_only_min_holds(entry)
+                && written < wall_time_at_boot(at) =>
         {
             Some(Moment::default())
         }
@@ -254,7 +262,7 @@ fn convert_from_other_boot(entry: &mut RecordData, written: Duration, at: ClockR
 }
 
 /// When this machine was booted, by the wall clock.
-fn boot_wall_time(at: ClockReading) -> Duration {
+fn wall_time_at_boot(at: ClockReading) -> Duration {
     at.wall.saturating_sub(at.now.since(Moment::default()))
 }
 
@@ -284,6 +292,6 @@ fn saturating_i64(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-fn nanos(span: Duration) -> i64 {
+fn saturating_nanos(span: Duration) -> i64 {
     i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
 }

@@ -4,14 +4,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::SqliteOptions;
-use super::connection::path::has_drive;
+use super::connection::path::has_windows_drive;
 use crate::store::support::url::{percent_decode, split, unknown_parameter_error};
 
 /// Parameters that other drivers accept, which suggest that the URL is that of an application's database.
 const APPLICATION_DB_PARAMETERS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
 
 /// Parses the options and the path from the part after the scheme. An error may quote the path and a parameter's name.
-pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
+pub(crate) fn parse_url(rest: &str) -> Result<(SqliteOptions, String), String> {
     let (path, query) = split::at_query(rest);
     if path.contains('#') {
         return Err("the `sqlite:` URL has a `#` in its path; encode it as `%23`".to_owned());
@@ -60,7 +60,7 @@ pub(crate) fn read(rest: &str) -> Result<(SqliteOptions, String), String> {
     let path = percent_decode(path)
         .ok_or("the `sqlite:` path is not correctly percent-encoded; write a literal `%` as `%25`")?;
     // In `sqlite:///C:/locks.db`, the third slash is not part of the path.
-    let path = path.strip_prefix('/').filter(|rest| has_drive(rest)).unwrap_or(&path);
+    let path = path.strip_prefix('/').filter(|rest| has_windows_drive(rest)).unwrap_or(&path);
     Ok((options, path.to_owned()))
 }
 

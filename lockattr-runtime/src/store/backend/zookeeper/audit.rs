@@ -28,7 +28,7 @@ async fn voting_member_count(connection: &Connection) -> Result<Option<usize>, S
             config => config.map(|(text, _)| Some(text)),
         }
     };
-    let config = connection.read(request).await?;
+    let config = connection.send_idempotent(request).await?;
     let votes = |line: &&str| line.starts_with("server.") && !line.contains(":observer");
     Ok(config.map(|text| String::from_utf8_lossy(&text).lines().filter(votes).count()))
 }

@@ -12,15 +12,16 @@ use crate::store::support::url::percent_decode;
 
 /// Builds the paths below the store's root.
 #[derive(Clone, Debug)]
-pub(super) struct Codec {
+pub(super) struct PathCodec {
     root: String,
 }
 
-impl Codec {
+impl PathCodec {
     /// Creates the codec for the paths below `root`, or returns a message that explains why `root` is invalid.
     pub(super) fn new(root: &str) -> Result<Self, &'static str> {
         let root = root.trim_matches('/');
-        let is_node = |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(is_forbidden);
+        let is_node =
+            |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(is_forbidden_in_path);
         if !root.split('/').all(is_node) {
             return Err(
                 "invalid root path; a segment must not be empty, `.` or `..`, or contain characters that \
@@ -51,12 +52,12 @@ impl Codec {
 
     /// The parent znode of a key's record, chosen by the key's hash. Records are spread over 256 such directories,
     /// because a znode with too many children cannot be listed.
-    pub(super) fn directory_path(&self, key: &str) -> String {
+    pub(super) fn record_directory_path(&self, key: &str) -> String {
         format!("{}/{:02x}", self.records_path(), Sha256::digest(key)[0])
     }
 
     pub(super) fn record_path(&self, key: &str) -> String {
-        format!("{}/{}", self.directory_path(key), encode_key(key))
+        format!("{}/{}", self.record_directory_path(key), encode_key(key))
     }
 }
 
@@ -81,7 +82,7 @@ fn encode_key(key: &str) -> String {
 
 /// Whether ZooKeeper forbids `c` in a path. It validates UTF-16 code units, so it also rejects all characters that need
 /// a surrogate pair.
-fn is_forbidden(c: char) -> bool {
+fn is_forbidden_in_path(c: char) -> bool {
     c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }
 
@@ -91,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_key_round_trips_as_one_path_segment() {
-        let codec = Codec::new("/app/locks/").unwrap();
+        let codec = PathCodec::new("/app/locks/").unwrap();
         for at in ["a", "a/b", ".", "..", "a..b", "50%", "%2F", "ü 🔒", "/"] {
             let (record, mark) = (codec.record_path(at), codec.marker_path(at));
             assert!(record.is_ascii() && !record.contains(' '), "{record}");
@@ -108,8 +109,8 @@ mod tests {
     fn invalid_roots_are_rejected() {
         for root in ["", "/", "a//b", "a/../b", ".", "a\n", "🔒", "\u{e000}", "zookeeper", "/zookeeper/locks"]
         {
-            assert!(Codec::new(root).is_err(), "{root}");
+            assert!(PathCodec::new(root).is_err(), "{root}");
         }
-        assert_eq!(Codec::new("zookeepers/ü").unwrap().root(), "/zookeepers/ü");
+        assert_eq!(PathCodec::new("zookeepers/ü").unwrap().root(), "/zookeepers/ü");
     }
 }

@@ -105,7 +105,7 @@ impl Cells for ZooKeeper {
         let write = Write {
             bytes: change.bytes().to_vec(),
             marker_ttl: change.mark(),
-            frees_capacity: change.frees(),
+            wakes_waiters: change.frees(),
         };
         self.dispatcher.send(async move { records.replace(&key, seen, &write).await }).await
     }
@@ -126,7 +126,7 @@ impl Cells for ZooKeeper {
             return None;
         }
         let records = Arc::clone(&self.records);
-        self.listener.watch(move |wakeups| watch::listen(Arc::clone(&records), wakeups))
+        self.listener.watch(move |wakeups| watch::send_wakeups_until_error(Arc::clone(&records), wakeups))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {

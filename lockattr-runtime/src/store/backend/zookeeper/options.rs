@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use zookeeper_client::Connector;
 
-use super::codec::Codec;
+use super::codec::PathCodec;
 use super::connection::{Connection, TLS_PREFIX, tls};
 use super::records::ZooKeeperCells;
 use super::{ZooKeeper, ZooKeeperStore};
@@ -18,7 +18,7 @@ use crate::store::dispatch::{Dispatcher, Limits};
 use crate::store::support::listener::Listener;
 
 /// The timeout of the plain TCP connection with which `diagnose_unreachable` finds out why a server is unreachable.
-const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
+const TCP_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Options for opening a [`ZooKeeperStore`].
 ///
@@ -88,7 +88,7 @@ impl ZooKeeperOptions {
         if let Some(tls) = tls {
             connector = tls::configure(connector, &tls).map_err(setup)?;
         }
-        let codec = Codec::new(&root).map_err(|reason| setup(reason.to_owned()))?;
+        let codec = PathCodec::new(&root).map_err(|reason| setup(reason.to_owned()))?;
         let location = format!("{}, {}", hosts.join(","), codec.root());
         let dispatcher = Dispatcher::new(Limits::MULTIPLEXED);
         match dispatcher.send(open(connector, hosts, codec)).await {
@@ -103,7 +103,11 @@ impl ZooKeeperOptions {
     }
 }
 
-async fn open(connector: Connector, hosts: Vec<String>, codec: Codec) -> Result<ZooKeeperCells, StoreError> {
+async fn open(
+    connector: Connector,
+    hosts: Vec<String>,
+    codec: PathCodec,
+) -> Result<ZooKeeperCells, StoreError> {
     // The driver cannot work in a forked child, which inherits the file descriptors of the driver's background thread
     // but not the thread itself.
     static FIRST_PROCESS: OnceLock<ForkGuard> = OnceLock::new();
@@ -131,7 +135,7 @@ async fn diagnose_unreachable(hosts: Vec<String>) -> Option<StoreError> {
             let reached = name
                 .to_socket_addrs()
                 .and_then(|mut addresses| addresses.next().ok_or_else(|| ErrorKind::NotFound.into()))
-                .and_then(|address| TcpStream::connect_timeout(&address, DIAGNOSIS_TIMEOUT));
+                .and_then(|address| TcpStream::connect_timeout(&address, TCP_PROBE_TIMEOUT));
             // A server at its connection limit accepts a connection and then resets it, so a reset counts as reachable.
             let was_accepted = |error: &io::Error| {
                 matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)

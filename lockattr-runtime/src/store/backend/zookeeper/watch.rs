@@ -11,7 +11,7 @@ use crate::store::support::broadcast::Broadcast;
 
 /// Sends a wakeup whenever a marker is deleted. Returns an error once the connection breaks, because the driver does
 /// not restore a persistent watch by itself.
-pub(super) async fn listen(records: Arc<ZooKeeperCells>, wakeups: Broadcast) -> StoreError {
+pub(super) async fn send_wakeups_until_error(records: Arc<ZooKeeperCells>, wakeups: Broadcast) -> StoreError {
     // Use a dedicated session. The watch keeps its session open, so on a pooled session it would keep that session's
     // markers from expiring.
     let client = match records.connection.temporary_session().await {

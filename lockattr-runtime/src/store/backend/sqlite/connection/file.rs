@@ -12,9 +12,9 @@ use std::time::Duration;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{ConnectOptions as _, Connection as _, Executor as _};
 
-use super::path::{is_writable, network_file_system, resolve};
+use super::path::{canonicalize, is_writable, network_file_system_name};
 use crate::error::StoreError;
-use crate::store::backend::sqlite::error::{self, CANTOPEN, ERROR, NOTADB, READONLY};
+use crate::store::backend::sqlite::error::{self, CANTOPEN, NOTADB, READONLY, SQLITE_ERROR};
 use crate::store::backend::sqlite::records::CREATE_TABLE;
 
 /// Identifies a lock database in the `application_id` field of the file's header. It spells "lkat" in ASCII.
@@ -22,7 +22,7 @@ const APPLICATION_ID: i64 = 0x6C6B_6174;
 const SCHEMA_VERSION: i64 = 1;
 /// The smallest page of a SQLite database.
 const MIN_PAGE_SIZE: u64 = 512;
-const MAX_ATTEMPTS: u32 = 5;
+const MAX_OPEN_ATTEMPTS: u32 = 5;
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// An open connection, and the file that it opened.
@@ -138,7 +138,7 @@ impl File {
     }
 
     /// Whether the database, `-wal` and `-shm` paths still lead to the files that `handle` opened.
-    pub(crate) fn is_current(&self, handle: &Handle) -> bool {
+    pub(crate) fn is_same_file_as(&self, handle: &Handle) -> bool {
         // Windows does not let anyone delete or replace the open files, and its metadata calls are slow.
         if cfg!(windows) {
             return true;
@@ -155,7 +155,7 @@ impl File {
         action: impl AsyncFnOnce(&Path, FileId) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let file_id = || std::fs::metadata(&self.path).map(|metadata| FileId::of(&metadata));
-        let path = resolve(&self.path).map_err(StoreError::refused)?;
+        let path = canonicalize(&self.path).map_err(StoreError::refused)?;
         let before = file_id().map_err(StoreError::refused)?;
         let value = action(&path, before.or_path_hash(&path)).await?;
         if file_id().map_err(StoreError::refused)? != before {
@@ -166,8 +166,8 @@ impl File {
 
     /// Checks the file, creates it if it is missing, and opens it.
     pub(crate) async fn open(&self, busy_timeout: Duration) -> Result<Handle, OpenError> {
-        for _ in 0..MAX_ATTEMPTS {
-            let before = self.stat()?;
+        for _ in 0..MAX_OPEN_ATTEMPTS {
+            let before = self.check_path()?;
             match before.as_ref().map(Metadata::len) {
                 None | Some(0) => {}
                 // A file shorter than one page is not a database, but SQLite would treat it as an empty one.
@@ -182,7 +182,7 @@ impl File {
                 sqlite.close().await.ok();
                 return Err(self.open_error("initialize", &error));
             }
-            let after = self.stat()?;
+            let after = self.check_path()?;
             // The ID of the file that SQLite opened is only certain if it was the same before and after opening.
             if let (Some(before), Some(after)) = (before, after)
                 && FileId::of(&before) == FileId::of(&after)
@@ -212,7 +212,7 @@ impl File {
 
     /// The paths and IDs of the `-wal` and `-shm` files, which SQLite never deletes while a connection is open.
     fn wal_files(&self) -> Option<[(PathBuf, FileId); 2]> {
-        let file = resolve(&self.path).ok()?.into_os_string();
+        let file = canonicalize(&self.path).ok()?.into_os_string();
         let at = |suffix: &str| {
             let mut path = file.clone();
             path.push(suffix);
@@ -223,7 +223,7 @@ impl File {
     }
 
     /// Returns the file's metadata, or `None` if it is missing. Fails if the path is unusable for a database.
-    fn stat(&self) -> Result<Option<Metadata>, String> {
+    fn check_path(&self) -> Result<Option<Metadata>, String> {
         let path = self.path.display();
         let found = match std::fs::metadata(&self.path) {
             Ok(metadata) if metadata.is_dir() => {
@@ -235,7 +235,7 @@ impl File {
             Err(error) => return Err(format!("failed to access {path}: {error}")),
         };
         // The `-wal` file is created next to the target of a symbolic link, not next to the link.
-        let real = resolve(&self.path).unwrap_or_else(|_| self.path.clone());
+        let real = canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let directory = real.parent().unwrap_or(&real);
         if !directory.is_dir() {
             return Err(format!("{} is not a directory; create it first", directory.display()));
@@ -253,7 +253,7 @@ impl File {
                 unwritable.display()
             ));
         }
-        match network_file_system(directory) {
+        match network_file_system_name(directory) {
             Some(kind) if !self.allow_network => Err(format!(
                 "{path} is on a network file system ({kind}), where two callers could hold the same lock; use a local \
                  file or a server-based store, or set `allow_network_file_system` to accept the risk"
@@ -265,14 +265,14 @@ impl File {
     /// Checks the application ID and schema version in the file's header, without locking, writing or creating any
     /// file.
     async fn check_header(&self) -> Result<(), OpenError> {
-        let mut result = self.read_header().await;
-        for _ in 1..MAX_ATTEMPTS {
+        let mut result = self.read_id_and_version().await;
+        for _ in 1..MAX_OPEN_ATTEMPTS {
             if result.as_ref().is_ok_and(|(application, _)| *application == APPLICATION_ID) {
                 break;
             }
             // Another process may be creating the database right now, and not have written the header yet.
             tokio::time::sleep(RETRY_BACKOFF).await;
-            result = self.read_header().await;
+            result = self.read_id_and_version().await;
         }
         let path = self.path.display();
         match result {
@@ -288,13 +288,13 @@ impl File {
         }
     }
 
-    async fn read_header(&self) -> Result<(i64, i64), sqlx::Error> {
+    async fn read_id_and_version(&self) -> Result<(i64, i64), sqlx::Error> {
         let mut sqlite = connect_options(&self.path).read_only(true).immutable(true).connect().await?;
         // If a checkpoint was interrupted, the header is newer than the rest of the file, whose pages are in the WAL
         // and are not read here. This pragma makes SQLite tolerate the mismatch; the connection stays read-only.
         sqlite.execute("pragma writable_schema = on").await?;
-        let application = pragma(&mut sqlite, "pragma application_id").await?;
-        let version = pragma(&mut sqlite, "pragma user_version").await?;
+        let application = query_i64(&mut sqlite, "pragma application_id").await?;
+        let version = query_i64(&mut sqlite, "pragma user_version").await?;
         Ok((application, version))
     }
 
@@ -309,7 +309,7 @@ impl File {
                 "timed out waiting for another process to unlock {path}; retry, or increase `busy_timeout`"
             ));
         }
-        OpenError::Unusable(match error::code(error) {
+        OpenError::Unusable(match error::primary_code(error) {
             Some(READONLY) => {
                 format!(
                     "{path} is read-only ({error}); make the file, its `-wal` and `-shm` files, its directory and its \
@@ -320,7 +320,7 @@ impl File {
                 format!("failed to open {path} ({error}); check the file and directory permissions")
             }
             Some(NOTADB) => return OpenError::NotLockDatabase(self.not_a_database_message()),
-            Some(ERROR) => {
+            Some(SQLITE_ERROR) => {
                 return OpenError::NotLockDatabase(format!(
                     "{path} has no valid lock table ({error}); use a new file"
                 ));
@@ -332,14 +332,14 @@ impl File {
 
 fn connect_options(path: &Path) -> SqliteConnectOptions {
     // SQLite resolves links only on Unix. On Windows, each link to the file would get a separate log.
-    let resolved = if cfg!(windows) { resolve(path).ok() } else { None };
+    let resolved = if cfg!(windows) { canonicalize(path).ok() } else { None };
     SqliteConnectOptions::new()
         .filename(resolved.as_deref().unwrap_or(path))
         .thread_name(|_| "lockattr-sqlite".to_owned())
         .disable_statement_logging()
 }
 
-pub(crate) async fn pragma(
+pub(crate) async fn query_i64(
     sqlite: &mut SqliteConnection,
     statement: &'static str,
 ) -> Result<i64, sqlx::Error> {
@@ -349,8 +349,8 @@ pub(crate) async fn pragma(
 /// Creates the table in an empty database, and sets up the connection.
 async fn initialize(sqlite: &mut SqliteConnection, busy_timeout: Duration) -> Result<(), sqlx::Error> {
     sqlite.execute("begin immediate").await?;
-    let application = pragma(sqlite, "pragma application_id").await?;
-    let tables = pragma(sqlite, "select count(*) from sqlite_schema").await?;
+    let application = query_i64(sqlite, "pragma application_id").await?;
+    let tables = query_i64(sqlite, "select count(*) from sqlite_schema").await?;
     if application != APPLICATION_ID && tables == 0 {
         sqlite.execute(CREATE_TABLE).await?;
         sqlite.execute("pragma application_id = 1818976628").await?;

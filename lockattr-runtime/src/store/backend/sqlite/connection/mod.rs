@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use self::file::{File, Handle};
 use super::error;
-use super::records::{self, BootClock};
+use super::records::{self, BootClockReading};
 use super::watch::{WatchedKeys, notifier};
 use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher};
@@ -68,18 +68,18 @@ impl Connection {
         rule: impl FnOnce(&mut [RecordData], ClockReading) -> Result<(T, N), StoreError> + Send,
     ) -> Result<T, StoreError> {
         let (mut slot, mut handle) = self.take_handle().await?;
-        handle.set_durable(durable).await.map_err(error::no_effect)?;
-        let rows = match records::begin(&mut handle.sqlite, keys).await {
+        handle.set_durable(durable).await.map_err(error::pre_commit_error)?;
+        let rows = match records::begin_and_read(&mut handle.sqlite, keys).await {
             Ok(rows) => rows,
             Err(error) => {
                 if error::is_busy(&error) {
                     *slot = Some(handle);
                 }
-                return Err(error::no_effect(error));
+                return Err(error::pre_commit_error(error));
             }
         };
-        let clock = self.boot_clock();
-        let known = rows.into_entries(&clock)?;
+        let clock = self.read_boot_clock();
+        let known = rows.decode_records(&clock)?;
         let before: Vec<_> = keys.iter().map(|key| known.get(key).cloned().unwrap_or_default()).collect();
         let mut after = before.clone();
         // If the clock went back, an expiry may be more than one TTL away. Cap it, and store the result even if the
@@ -95,7 +95,7 @@ impl Connection {
         if result.is_err() || changes.is_empty() {
             records::rollback(&mut handle.sqlite).await?;
         } else {
-            records::save(&mut handle.sqlite, &changes, &clock).await?;
+            records::save_and_commit(&mut handle.sqlite, &changes, &clock).await?;
             if let Ok((_, true)) = result {
                 notifier::notify_all(handle.shm_path());
             }
@@ -107,7 +107,8 @@ impl Connection {
     /// Reads a record without taking the write lock.
     pub(super) async fn read(&self, key: &str) -> Result<Option<RecordData>, StoreError> {
         let (mut slot, mut handle) = self.take_handle().await?;
-        let entries = records::read(&mut handle.sqlite, key).await?.into_entries(&self.boot_clock())?;
+        let entries =
+            records::read(&mut handle.sqlite, key).await?.decode_records(&self.read_boot_clock())?;
         self.return_handle(&mut slot, handle)?;
         Ok(entries.into_values().next())
     }
@@ -116,9 +117,12 @@ impl Connection {
     /// the ones that have a free permit.
     ///
     /// Never reopens the file: a store that only listens must not recreate a deleted database.
-    pub(super) async fn free_among(&self, keys: Vec<(Arc<str>, bool)>) -> Result<Vec<Arc<str>>, StoreError> {
+    pub(super) async fn filter_available_keys(
+        &self,
+        keys: Vec<(Arc<str>, bool)>,
+    ) -> Result<Vec<Arc<str>>, StoreError> {
         let mut slot = self.with_queue_timeout(self.handle.lock()).await?;
-        let Some(mut handle) = slot.take_if(|handle| self.file.is_current(handle)) else {
+        let Some(mut handle) = slot.take_if(|handle| self.file.is_same_file_as(handle)) else {
             return Err(StoreError::refused("the database connection is closed"));
         };
         let mut free = Vec::new();
@@ -126,8 +130,8 @@ impl Connection {
             let mut is_free = records::is_released(&mut handle.sqlite, &key).await?;
             if permit && !is_free {
                 let row = records::read(&mut handle.sqlite, &key).await?;
-                let clock = self.boot_clock();
-                let entries = row.into_entries(&clock)?;
+                let clock = self.read_boot_clock();
+                let entries = row.decode_records(&clock)?;
                 is_free = entries.values().any(|entry| group::has_free_permit(entry, clock.time.now));
             }
             if is_free {
@@ -143,7 +147,7 @@ impl Connection {
     pub(super) async fn take_handle(&self) -> Result<(MutexGuard<'_, Option<Handle>>, Handle), StoreError> {
         let mut slot = self.with_queue_timeout(self.handle.lock()).await?;
         let handle = match slot.take() {
-            Some(handle) if self.file.is_current(&handle) => handle,
+            Some(handle) if self.file.is_same_file_as(&handle) => handle,
             old => {
                 if let Some(old) = old {
                     // Wait until the old connection has closed. While it is open, SQLite would share its state of the
@@ -173,28 +177,28 @@ impl Connection {
     /// Puts back the connection that `take_handle` took. Fails if the file was replaced or deleted in the meantime,
     /// because other processes cannot see what was written to the old file.
     pub(super) fn return_handle(&self, slot: &mut Option<Handle>, handle: Handle) -> Result<(), StoreError> {
-        if !self.file.is_current(&handle) {
+        if !self.file.is_same_file_as(&handle) {
             return Err(StoreError::unknown("the database file was replaced or deleted during the request"));
         }
         *slot = Some(handle);
         Ok(())
     }
 
-    pub(super) fn boot_clock(&self) -> BootClock<'_> {
-        BootClock { time: self.clock.read(), boot_id: &self.boot_id }
+    pub(super) fn read_boot_clock(&self) -> BootClockReading<'_> {
+        BootClockReading { time: self.clock.read(), boot_id: &self.boot_id }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::SqliteStore;
-    use super::file::pragma;
+    use super::file::query_i64;
     use crate::lease::{Lease, Owner};
     use crate::store::Store as _;
     use std::time::Duration;
 
     #[tokio::test]
-    async fn windows_and_minimum_holds_are_synced_to_disk() {
+    async fn once_per_windows_and_minimum_holds_are_synced_to_disk() {
         let path = std::env::temp_dir().join(format!("lockattr-{}.db", Owner::random().as_uuid()));
         let store = SqliteStore::open(&path).await.expect("the directory may be written");
         let lease = Lease::new("k", Owner::random(), Duration::from_secs(60));
@@ -205,7 +209,7 @@ mod tests {
                 store.release(lease, keep).await.expect("it answers");
             }
             let (_slot, mut handle) = store.0.take_handle().await.expect("it is open");
-            assert_eq!(pragma(&mut handle.sqlite, "pragma synchronous").await.ok(), Some(expected));
+            assert_eq!(query_i64(&mut handle.sqlite, "pragma synchronous").await.ok(), Some(expected));
         }
         drop(store);
         for end in ["", "-wal", "-shm"] {

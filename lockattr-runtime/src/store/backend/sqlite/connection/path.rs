@@ -3,20 +3,20 @@
 use std::path::{Path, PathBuf};
 
 /// Resolves links, and returns the path in the form that SQLite expects.
-pub(crate) fn resolve(path: &Path) -> std::io::Result<PathBuf> {
+pub(crate) fn canonicalize(path: &Path) -> std::io::Result<PathBuf> {
     /// Windows' `MAX_PATH`, less room for SQLite's suffixes. Longer paths only work with the `\\?\` prefix.
     const MAX_UNPREFIXED_LEN: usize = 248;
     let path = std::fs::canonicalize(path)?;
     // On Windows, `canonicalize` returns `\\?\C:\…`. Strip the prefix, because SQLite would otherwise lock the file as
     // if it were on a network share.
     Ok(match path.to_str().and_then(|path| path.strip_prefix(r"\\?\")) {
-        Some(plain) if has_drive(plain) && plain.len() < MAX_UNPREFIXED_LEN => plain.into(),
+        Some(plain) if has_windows_drive(plain) && plain.len() < MAX_UNPREFIXED_LEN => plain.into(),
         _ => path,
     })
 }
 
 /// Whether `path` starts with a Windows drive, such as `C:\`. Always false on other systems.
-pub(crate) fn has_drive(path: &str) -> bool {
+pub(crate) fn has_windows_drive(path: &str) -> bool {
     cfg!(windows) && matches!(path.as_bytes(), [b'A'..=b'Z' | b'a'..=b'z', b':', b'/' | b'\\', ..])
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn is_mount_point(_: &Path) -> bool {
 
 /// Whether the system reports the information that [`network_file_system_name`] and [`is_mount_point`] need.
 #[cfg(target_os = "linux")]
-pub(crate) fn is_mount_inspectable(path: &Path) -> bool {
+pub(crate) fn is_mount_info_available(path: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statfs, statx};
     let found = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
     statfs(path).is_ok()
@@ -70,30 +70,30 @@ pub(crate) fn is_mount_inspectable(path: &Path) -> bool {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn is_mount_inspectable(_: &Path) -> bool {
+pub(crate) fn is_mount_info_available(_: &Path) -> bool {
     false
 }
 
 /// The name of the network file system that `path` is on, if any.
 #[cfg(target_os = "linux")]
-pub(crate) fn network_file_system(path: &Path) -> Option<&'static str> {
+pub(crate) fn network_file_system_name(path: &Path) -> Option<&'static str> {
     let statistics = rustix::fs::statfs(path).ok()?;
     #[allow(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "the field's width and sign differ between architectures; the numbers have 32 bits"
     )]
-    network_kind(statistics.f_type as u32)
+    network_name_for_magic(statistics.f_type as u32)
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn network_file_system(_: &Path) -> Option<&'static str> {
+pub(crate) fn network_file_system_name(_: &Path) -> Option<&'static str> {
     None
 }
 
 /// Names a network file system by its magic number, from statfs(2) and linux/magic.h.
 #[cfg(target_os = "linux")]
-const fn network_kind(magic: u32) -> Option<&'static str> {
+const fn network_name_for_magic(magic: u32) -> Option<&'static str> {
     Some(match magic {
         0x6969 => "NFS",
         0x517B | 0xFE53_4D42 => "SMB",
@@ -127,10 +127,10 @@ mod tests {
         for (magic, name) in
             [(0x6969, "NFS"), (0x0102_1997, "9p"), (0x6573_5546, "FUSE"), (0xFF53_4D42, "CIFS")]
         {
-            assert_eq!(network_kind(magic), Some(name));
+            assert_eq!(network_name_for_magic(magic), Some(name));
         }
         for local in [0xEF53, 0x5846_5342, 0x9123_683E, 0x0102_1994, 0x794C_7630] {
-            assert_eq!(network_kind(local), None);
+            assert_eq!(network_name_for_magic(local), None);
         }
     }
 
@@ -144,10 +144,10 @@ mod tests {
 
     #[test]
     fn proc_is_inspectable_and_not_a_network_file_system() {
-        assert_eq!(network_file_system(Path::new("/proc")), None);
+        assert_eq!(network_file_system_name(Path::new("/proc")), None);
         assert!(
-            is_mount_inspectable(Path::new("/proc"))
-                && !is_mount_inspectable(Path::new("/there/is/no/such/file"))
+            is_mount_info_available(Path::new("/proc"))
+                && !is_mount_info_available(Path::new("/there/is/no/such/file"))
         );
     }
 }

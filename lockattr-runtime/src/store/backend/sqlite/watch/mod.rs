@@ -20,7 +20,7 @@ use crate::time::Moment;
 /// time, which adds the key again.
 const WATCH_TTL: Duration = Duration::from_secs(3);
 /// The minimum pause after a check that found no free key, so that unrelated releases do not keep this process busy.
-const MIN_CHECK_BACKOFF: Duration = Duration::from_millis(2);
+const MIN_BACKOFF_AFTER_NO_FREE_KEY: Duration = Duration::from_millis(2);
 /// How often to check whether the file was replaced. The kernel reports a deletion just before the path disappears, and
 /// does not report a renamed directory.
 const PATH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,10 +29,10 @@ const MISSING_FILE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The keys that this process recently failed to acquire.
 #[derive(Debug, Default)]
-pub(super) struct WatchedKeys(Mutex<KeyGenerations>);
+pub(super) struct WatchedKeys(Mutex<RotatingKeySets>);
 
 #[derive(Debug, Default)]
-struct KeyGenerations {
+struct RotatingKeySets {
     /// The keys added since `rotated_at`. A key's value is `true` if one of its waiters needs only a free permit,
     /// rather than a release of the whole key.
     current: HashMap<Arc<str>, bool>,
@@ -43,7 +43,7 @@ struct KeyGenerations {
 impl WatchedKeys {
     pub(super) fn insert(&self, lease: &Lease) {
         let permit = matches!(lease.mode, Mode::Permits(_));
-        let mut generations = self.lock_and_rotate();
+        let mut generations = self.lock_and_evict_expired();
         match generations.current.get_mut(&lease.key) {
             Some(known) => *known |= permit,
             None => {
@@ -53,13 +53,13 @@ impl WatchedKeys {
     }
 
     fn remove(&self, key: &Arc<str>) {
-        let mut generations = self.lock_and_rotate();
+        let mut generations = self.lock_and_evict_expired();
         generations.current.remove(key);
         generations.previous.remove(key);
     }
 
-    fn all(&self) -> Vec<(Arc<str>, bool)> {
-        let generations = self.lock_and_rotate();
+    fn keys_with_permit_flags(&self) -> Vec<(Arc<str>, bool)> {
+        let generations = self.lock_and_evict_expired();
         let mut all = generations.previous.clone();
         for (key, permit) in &generations.current {
             *all.entry(Arc::clone(key)).or_default() |= permit;
@@ -67,7 +67,7 @@ impl WatchedKeys {
         all.into_iter().collect()
     }
 
-    fn lock_and_rotate(&self) -> MutexGuard<'_, KeyGenerations> {
+    fn lock_and_evict_expired(&self) -> MutexGuard<'_, RotatingKeySets> {
         let mut generations = self.0.lock();
         let now = Moment::now();
         let age = now.since(generations.rotated_at);
@@ -81,7 +81,7 @@ impl WatchedKeys {
 }
 
 /// Sends a wakeup whenever a watched key becomes available. Runs until an error occurs, and returns that error.
-pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> StoreError {
+pub(super) async fn send_wakeups_until_error(connection: Arc<Connection>, wakeups: Broadcast) -> StoreError {
     let mut notifier = loop {
         match connection.file.shm_file() {
             Some(index) => break Notifier::new(index),
@@ -92,20 +92,20 @@ pub(super) async fn listen(connection: Arc<Connection>, wakeups: Broadcast) -> S
     wakeups.notify_missed_wakeups();
     loop {
         let is_notified = timeout(PATH_CHECK_INTERVAL, notifier.notified()).await.is_ok();
-        if !notifier.is_current() {
+        if !notifier.watches_current_file() {
             return StoreError::refused("the database file was replaced or deleted");
         }
-        let watched = connection.watched_keys.all();
+        let watched = connection.watched_keys.keys_with_permit_flags();
         if !is_notified || watched.is_empty() {
             continue;
         }
         let began = Instant::now();
-        let free = match connection.free_among(watched).await {
+        let free = match connection.filter_available_keys(watched).await {
             Ok(free) => free,
             Err(error) => return error,
         };
         if free.is_empty() {
-            sleep(MIN_CHECK_BACKOFF.max(began.elapsed() * 4)).await;
+            sleep(MIN_BACKOFF_AFTER_NO_FREE_KEY.max(began.elapsed() * 4)).await;
         }
         for key in free {
             connection.watched_keys.remove(&key);
@@ -133,10 +133,10 @@ mod tests {
         age(WATCH_TTL);
         watched.insert(&Lease { mode: Mode::Permits(NonZeroU32::MIN), ..lease("other") });
         watched.insert(&lease("other"));
-        assert_eq!(watched.all().len(), 2);
+        assert_eq!(watched.keys_with_permit_flags().len(), 2);
         age(WATCH_TTL);
-        assert_eq!(watched.all(), [(Arc::from("other"), true)]);
+        assert_eq!(watched.keys_with_permit_flags(), [(Arc::from("other"), true)]);
         age(WATCH_TTL * 3);
-        assert!(watched.all().is_empty());
+        assert!(watched.keys_with_permit_flags().is_empty());
     }
 }

@@ -77,7 +77,7 @@ impl Notifier {
     }
 
     /// Whether the path still leads to the watched file.
-    pub(crate) fn is_current(&self) -> bool {
+    pub(crate) fn watches_current_file(&self) -> bool {
         #[cfg(target_os = "linux")]
         if let Some(kernel) = &self.inotify {
             return kernel.is_watching(&self.file);
@@ -150,10 +150,10 @@ mod tests {
         let again = tokio::time::timeout(POLL_INTERVAL * 5, async {
             tokio::join!(notifier.notified(), other.poll_until_modified())
         });
-        assert!(again.await.is_err() && notifier.is_current());
+        assert!(again.await.is_err() && notifier.watches_current_file());
         std::fs::remove_file(&path).unwrap();
         notifier.notified().await;
         other.poll_until_modified().await;
-        assert!(!notifier.is_current());
+        assert!(!notifier.watches_current_file());
     }
 }

@@ -20,7 +20,7 @@ use crate::time::Moment;
 pub(crate) struct HeartbeatSession<C = Client> {
     pub(crate) client: C,
     /// The [`Moment`], in nanoseconds, at which the session becomes stale unless another heartbeat succeeds.
-    deadline: AtomicU64,
+    stale_at_nanos: AtomicU64,
 }
 
 impl HeartbeatSession {
@@ -28,7 +28,7 @@ impl HeartbeatSession {
     /// counts as the first heartbeat.
     pub(crate) fn start(client: Client, max_gap: Duration) -> Arc<Self> {
         let monitored =
-            Arc::new(Self { client, deadline: AtomicU64::new((Moment::now() + max_gap).as_nanos()) });
+            Arc::new(Self { client, stale_at_nanos: AtomicU64::new((Moment::now() + max_gap).as_nanos()) });
         let sync = |client: Client| async move { client.sync("/").await.is_ok() };
         tokio::spawn(send_heartbeats(Arc::downgrade(&monitored), max_gap, sync));
         monitored
@@ -38,8 +38,8 @@ impl HeartbeatSession {
 impl<C> HeartbeatSession<C> {
     /// Whether the gap between successful heartbeats has been too long. If so, the leader might expire the session
     /// before a lease that starts `now` has ended.
-    pub(crate) fn is_stale(&self, now: Moment) -> bool {
-        now.as_nanos() > self.deadline.load(Ordering::Relaxed)
+    pub(crate) fn has_missed_heartbeats(&self, now: Moment) -> bool {
+        now.as_nanos() > self.stale_at_nanos.load(Ordering::Relaxed)
     }
 }
 
@@ -53,11 +53,13 @@ where
     loop {
         sleep(max_gap / 4).await;
         let sent = Moment::now();
-        let Some(session) = session.upgrade().filter(|session| !session.is_stale(sent)) else { return };
+        let Some(session) = session.upgrade().filter(|session| !session.has_missed_heartbeats(sent)) else {
+            return;
+        };
         let response = timeout(max_gap, sync(session.client.clone()));
         tokio::spawn(async move {
-            if response.await == Ok(true) && !session.is_stale(Moment::now()) {
-                session.deadline.fetch_max((sent + max_gap).as_nanos(), Ordering::Relaxed);
+            if response.await == Ok(true) && !session.has_missed_heartbeats(Moment::now()) {
+                session.stale_at_nanos.fetch_max((sent + max_gap).as_nanos(), Ordering::Relaxed);
             }
         });
     }
@@ -68,17 +70,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_session_survives_a_slow_link_but_no_gap() {
+    async fn a_session_survives_slow_heartbeats_unless_they_exceed_the_maximum_gap() {
         let max_gap = Duration::from_secs(6);
         let survives = async |round_trip: Duration| {
             let deadline = AtomicU64::new((Moment::now() + max_gap).as_nanos());
-            let session = Arc::new(HeartbeatSession { client: (), deadline });
+            let session = Arc::new(HeartbeatSession { client: (), stale_at_nanos: deadline });
             let sync = |()| async move {
                 sleep(round_trip).await;
                 true
             };
             timeout(max_gap * 3 / 2, send_heartbeats(Arc::downgrade(&session), max_gap, sync)).await.ok();
-            !session.is_stale(Moment::now())
+            !session.has_missed_heartbeats(Moment::now())
         };
         assert_eq!(tokio::join!(survives(max_gap * 11 / 20), survives(max_gap * 9 / 10)), (true, false));
     }

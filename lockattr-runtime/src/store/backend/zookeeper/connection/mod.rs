@@ -39,13 +39,13 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a request waits for a disconnected session while the driver switches to another server.
 const RECONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 /// How many times an idempotent request is attempted if its connection keeps breaking.
-const MAX_READ_ATTEMPTS: usize = 3;
+const MAX_IDEMPOTENT_ATTEMPTS: usize = 3;
 /// How many session IDs `SessionPool::recent_ids` keeps: several times as many as there are open sessions.
 const MAX_RECENT_SESSIONS: usize = 64;
 /// The limit on the total path length of the markers that one session creates. ZooKeeper closes a session in one
 /// transaction that lists all those paths. If that transaction exceeds `jute.maxbuffer`, 1 MB by default, the servers
 /// fail and cannot restart (ZOOKEEPER-4306).
-const MAX_PATH_BYTES: usize = 400_000;
+const MAX_SESSION_PATH_BYTES: usize = 400_000;
 
 pub(super) struct Connection {
     connector: Connector,
@@ -62,12 +62,12 @@ struct SessionPool {
     sessions: Vec<Session>,
     /// The IDs of the most recently used sessions, by which the store recognizes its own markers. Sessions that have
     /// left the pool are included, because a server restart resets their timeouts and so keeps their markers alive.
-    recent_ids: VecDeque<i64>,
+    recent_session_ids: VecDeque<i64>,
 }
 
 /// What a marker that is about to be written requires of its session.
 #[derive(Clone, Copy)]
-pub(super) struct Marker {
+pub(super) struct MarkerRequirements {
     pub(super) ttl: Duration,
     pub(super) path_bytes: usize,
     /// The ID of the session that owns the key's existing marker, if there is one.
@@ -97,11 +97,11 @@ impl Session {
 
     /// Whether the session must leave the pool because it is idle, full, terminated or has missed its heartbeats. Its
     /// existing markers move to another session when they are renewed.
-    fn is_retired(&self, now: Moment) -> bool {
+    fn should_leave_pool(&self, now: Moment) -> bool {
         now.since(self.last_used) > self.timeout * 2
-            || self.path_bytes >= MAX_PATH_BYTES
+            || self.path_bytes >= MAX_SESSION_PATH_BYTES
             || self.state().is_some_and(SessionState::is_terminated)
-            || self.client.get().is_some_and(|monitored| monitored.is_stale(now))
+            || self.client.get().is_some_and(|monitored| monitored.has_missed_heartbeats(now))
     }
 }
 
@@ -110,9 +110,9 @@ fn lock(pool: &Mutex<SessionPool>) -> MutexGuard<'_, SessionPool> {
 }
 
 /// Disconnects retired sessions, even while there are no requests.
-async fn prune(pool: Weak<Mutex<SessionPool>>, interval: Duration) {
+async fn prune_sessions_periodically(pool: Weak<Mutex<SessionPool>>, interval: Duration) {
     while let Some(pool) = pool.upgrade() {
-        lock(&pool).sessions.retain(|session| !session.is_retired(Moment::now()));
+        lock(&pool).sessions.retain(|session| !session.should_leave_pool(Moment::now()));
         drop(pool);
         sleep(interval).await;
     }
@@ -131,7 +131,7 @@ impl Connection {
         };
         let first = connection.connect(DEFAULT_MIN_SESSION_TIMEOUT, true).await?;
         connection.min_session_timeout = first.session_timeout();
-        connection.remember_session(&first);
+        connection.remember_session_id(&first);
         let first = HeartbeatSession::start(first, connection.max_heartbeat_gap());
         // Open a second session only to learn the server's maximum timeout. Dropping its client closes it at once.
         connection.max_session_timeout =
@@ -144,7 +144,10 @@ impl Connection {
             last_used: now,
             path_bytes: 0,
         });
-        tokio::spawn(prune(Arc::downgrade(&connection.pool), connection.max_heartbeat_gap()));
+        tokio::spawn(prune_sessions_periodically(
+            Arc::downgrade(&connection.pool),
+            connection.max_heartbeat_gap(),
+        ));
         Ok(connection)
     }
 
@@ -153,16 +156,19 @@ impl Connection {
     /// The leader expires sessions, but learns of a request to another server up to half a tick (ZooKeeper's
     /// `tickTime`) later. If that server dies first, the last activity that the leader knows of is up to another half
     /// tick older. Together that is one tick, which is half of the default minimum timeout.
-    fn session_margin(&self) -> Duration {
+    fn session_timeout_margin(&self) -> Duration {
         self.min_session_timeout / 2
     }
 
     fn max_heartbeat_gap(&self) -> Duration {
-        self.session_margin() / 2
+        self.session_timeout_margin() / 2
     }
 
     pub(super) fn ttl_range(&self) -> TtlRange {
-        TtlRange::new(self.session_margin(), self.max_session_timeout.saturating_sub(self.session_margin()))
+        TtlRange::new(
+            self.session_timeout_margin(),
+            self.max_session_timeout.saturating_sub(self.session_timeout_margin()),
+        )
     }
 
     /// The session timeout for a lease with a TTL of `span`, rounded up to one of a few values, each about a quarter
@@ -172,8 +178,8 @@ impl Connection {
     /// remaining time of a shared key's leases differs with each write.
     fn session_timeout_for(&self, span: Duration) -> Duration {
         let mut session_timeout = self.min_session_timeout;
-        while session_timeout < span + self.session_margin() {
-            session_timeout += self.session_margin().max(session_timeout / 4);
+        while session_timeout < span + self.session_timeout_margin() {
+            session_timeout += self.session_timeout_margin().max(session_timeout / 4);
         }
         // ZooKeeper's protocol sends the timeout in whole milliseconds, so round up.
         let millis = session_timeout.as_micros().div_ceil(1_000);
@@ -187,7 +193,7 @@ impl Connection {
             .with_session_timeout(session_timeout)
             // After this long without a response, the driver switches to the next server. It sends a ping at half this
             // interval.
-            .with_connection_timeout(self.session_margin().min(DEFAULT_MIN_SESSION_TIMEOUT / 2))
+            .with_connection_timeout(self.session_timeout_margin().min(DEFAULT_MIN_SESSION_TIMEOUT / 2))
             .with_readonly(false)
             .with_fail_eagerly();
         if is_detached {
@@ -215,14 +221,14 @@ impl Connection {
             )
             .not_retryable());
         }
-        self.remember_session(&client);
+        self.remember_session_id(&client);
         Ok(HeartbeatSession::start(client, self.max_heartbeat_gap()))
     }
 
-    fn remember_session(&self, client: &Client) {
+    fn remember_session_id(&self, client: &Client) {
         let mut pool = self.pool();
-        pool.recent_ids.push_front(client.session_id().0);
-        pool.recent_ids.truncate(MAX_RECENT_SESSIONS);
+        pool.recent_session_ids.push_front(client.session_id().0);
+        pool.recent_session_ids.truncate(MAX_RECENT_SESSIONS);
     }
 
     /// Opens a session outside the pool, which is closed when its client is dropped. It must not be used for markers.
@@ -253,20 +259,20 @@ impl Connection {
 
     /// Whether `session` is the ID of a session that this store opened and used recently.
     pub(super) fn owns_session(&self, session: i64) -> bool {
-        self.pool().recent_ids.contains(&session)
+        self.pool().recent_session_ids.contains(&session)
     }
 
     /// Returns the client of a connected session, opening one if necessary. If `marker` is given, the session's timeout
     /// exceeds the marker's TTL, and the session is still below `MAX_SESSION_PATH_BYTES` when it is chosen.
-    pub(super) async fn client(&self, marker: Option<Marker>) -> Result<Client, StoreError> {
+    pub(super) async fn client(&self, marker: Option<MarkerRequirements>) -> Result<Client, StoreError> {
         for _ in 0..2 {
-            let (client, session_timeout) = self.select_session(marker);
+            let (client, session_timeout) = self.select_or_add_session(marker);
             let client =
                 timeout(CONNECT_TIMEOUT, client.get_or_try_init(|| self.open_session(session_timeout))).await;
             let session = client.map_err(|_| self.no_response_error())??;
             if timeout(RECONNECT_TIMEOUT, wait_until_connected(&session.client)).await.is_ok() {
                 dispatch::fail_if_caller_cancelled()?;
-                if marker.is_some() && session.is_stale(Moment::now()) {
+                if marker.is_some() && session.has_missed_heartbeats(Moment::now()) {
                     continue;
                 }
                 return Ok(session.client.clone());
@@ -281,14 +287,14 @@ impl Connection {
     /// Returns a pooled session and its timeout: one with the timeout that `marker` needs or, without a marker, any
     /// connected one. If there is none, adds an unopened session to the pool. Counts the marker's path against the
     /// session's limit.
-    fn select_session(&self, marker: Option<Marker>) -> (LazySession, Duration) {
+    fn select_or_add_session(&self, marker: Option<MarkerRequirements>) -> (LazySession, Duration) {
         let wanted = marker.map_or(self.min_session_timeout, |marker| self.session_timeout_for(marker.ttl));
         // The transaction that closes the session stores a four-byte length before each marker's path.
         let path_bytes = marker.map_or(0, |marker| marker.path_bytes + 4);
         let mut pool = self.pool();
-        let SessionPool { sessions, recent_ids } = &mut *pool;
+        let SessionPool { sessions, recent_session_ids: recent_ids } = &mut *pool;
         let now = Moment::now();
-        sessions.retain(|session| !session.is_retired(now));
+        sessions.retain(|session| !session.should_leave_pool(now));
         let fits =
             |session: &&mut Session| session.timeout == wanted || marker.is_none() && session.is_connected();
         let order = |session: &&mut Session| (!session.is_connected(), session.timeout);
@@ -311,7 +317,7 @@ impl Connection {
     }
 
     /// Sends an idempotent request, and retries it if the connection breaks.
-    pub(super) async fn read<T, W>(
+    pub(super) async fn send_idempotent<T, W>(
         &self,
         request: impl Fn(Client) -> W + Send + Sync,
     ) -> Result<T, StoreError>
@@ -323,7 +329,7 @@ impl Connection {
             match timeout(RESPONSE_TIMEOUT, request(self.client(None).await?)).await {
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error)) if !is_outcome_unknown(&error) => return Err(request_error(&error)),
-                Ok(Err(_)) if round < MAX_READ_ATTEMPTS => round += 1,
+                Ok(Err(_)) if round < MAX_IDEMPOTENT_ATTEMPTS => round += 1,
                 Ok(Err(error)) => return Err(StoreError::refused(error)),
                 Err(_) => return Err(self.no_response_error()),
             }

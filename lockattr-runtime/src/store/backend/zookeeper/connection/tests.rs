@@ -81,8 +81,8 @@ fn send(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     stream.write_all(&[&length.to_be_bytes()[..], message].concat())
 }
 
-fn marker(span: Duration) -> Marker {
-    Marker { ttl: span, path_bytes: 40, session: None }
+fn marker(span: Duration) -> MarkerRequirements {
+    MarkerRequirements { ttl: span, path_bytes: 40, session: None }
 }
 
 async fn connection(member: &FakeMember) -> Connection {
@@ -123,8 +123,8 @@ async fn sessions_from_before_a_process_pause_get_no_more_markers() {
     let session = async || connection.client(Some(marker(MINUTE))).await.unwrap().session_id().0;
     let before = session().await;
     assert!(session().await == before && connection.owns_session(before));
-    let resumed = Moment::now() + connection.session_margin();
-    connection.pool().sessions.retain(|session| !session.is_retired(resumed));
+    let resumed = Moment::now() + connection.session_timeout_margin();
+    connection.pool().sessions.retain(|session| !session.should_leave_pool(resumed));
     assert_ne!(session().await, before);
     assert!(connection.owns_session(before), "nobody else removes the marks that it has");
 }
@@ -134,7 +134,7 @@ async fn only_new_markers_fill_a_session() {
     let member = FakeMember::start();
     let connection = connection(&member).await;
     let write = async |session| {
-        let marker = Marker { ttl: MINUTE, path_bytes: MAX_PATH_BYTES / 2, session };
+        let marker = MarkerRequirements { ttl: MINUTE, path_bytes: MAX_SESSION_PATH_BYTES / 2, session };
         connection.client(Some(marker)).await.unwrap().session_id().0
     };
     let first = write(None).await;
@@ -164,7 +164,10 @@ async fn leases_of_all_lengths_share_a_dozen_sessions() {
     for seconds in min.as_secs()..=max.as_secs() {
         let span = Duration::from_secs(seconds);
         let session_timeout = connection.session_timeout_for(span);
-        assert!(session_timeout >= span + connection.session_margin(), "{span:?}: {session_timeout:?}");
+        assert!(
+            session_timeout >= span + connection.session_timeout_margin(),
+            "{span:?}: {session_timeout:?}"
+        );
         lengths.insert(session_timeout);
     }
     assert!(lengths.len() <= 12, "{lengths:?}");

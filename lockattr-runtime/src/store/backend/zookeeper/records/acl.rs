@@ -2,14 +2,17 @@
 
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, Permission};
 
-use crate::store::backend::zookeeper::codec::Codec;
+use crate::store::backend::zookeeper::codec::PathCodec;
 
 /// Returns the ACL for new records and markers, and creates missing parent znodes.
 ///
 /// If the records' parent znode already has a usable ACL, that one is copied. All clients thus use the ACL of the
 /// first, so none locks another out, and an administrator can add a user or a password to it.
-pub(super) async fn choose(client: Client, codec: &Codec) -> Result<Vec<Acl>, Error> {
-    match inheritable(&client, &codec.records_path()).await {
+pub(super) async fn choose_acl_and_create_parents(
+    client: Client,
+    codec: &PathCodec,
+) -> Result<Vec<Acl>, Error> {
+    match read_acl_if_inheritable(&client, &codec.records_path()).await {
         Ok(Some(acl)) => return Ok(acl),
         Ok(None) => {}
         Err(Error::NoNode) => create_parents(&client, codec.root()).await?,
@@ -23,7 +26,7 @@ pub(super) async fn choose(client: Client, codec: &Codec) -> Result<Vec<Acl>, Er
 }
 
 /// The ACL of `path`, if it is readable and gives full access to everyone who may create a child.
-async fn inheritable(client: &Client, path: &str) -> Result<Option<Vec<Acl>>, Error> {
+async fn read_acl_if_inheritable(client: &Client, path: &str) -> Result<Option<Vec<Acl>>, Error> {
     let (acl, _) = match client.get_acl(path).await {
         Err(Error::NoAuth) => return Ok(None),
         response => response?,
@@ -38,7 +41,7 @@ async fn inheritable(client: &Client, path: &str) -> Result<Option<Vec<Acl>>, Er
 async fn create_parents(client: &Client, root: &str) -> Result<(), Error> {
     let ancestors: Vec<_> = root.rmatch_indices('/').map(|(end, _)| &root[..end.max(1)]).collect();
     for (missing, ancestor) in ancestors.iter().enumerate() {
-        match inheritable(client, ancestor).await {
+        match read_acl_if_inheritable(client, ancestor).await {
             Err(Error::NoNode) => {}
             Ok(Some(acl)) if missing > 0 => {
                 return client.mkdir(ancestors[0], &CreateMode::Persistent.with_acls(Acls::new(&acl))).await;

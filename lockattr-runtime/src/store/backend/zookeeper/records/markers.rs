@@ -21,7 +21,7 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_RETRIES: u32 = 120;
 
 #[derive(Default)]
-pub(crate) struct Markers {
+pub(crate) struct MarkerExpiryScheduler {
     expiries: Mutex<MarkerExpiries>,
     rescheduled: Notify,
 }
@@ -35,12 +35,12 @@ struct MarkerExpiries {
 
 #[derive(Clone, Copy)]
 struct MarkerExpiry {
-    at: Moment,
+    expires_at: Moment,
     last_write: NodeVersion,
-    tries: u32,
+    failed_deletions: u32,
 }
 
-impl Markers {
+impl MarkerExpiryScheduler {
     fn expiries(&self) -> MutexGuard<'_, MarkerExpiries> {
         self.expiries.lock()
     }
@@ -67,7 +67,11 @@ impl Markers {
                     expiries,
                     records,
                     key,
-                    MarkerExpiry { at: Moment::now() + span, last_write: written, tries: 0 },
+                    MarkerExpiry {
+                        expires_at: Moment::now() + span,
+                        last_write: written,
+                        failed_deletions: 0,
+                    },
                 );
             }
             None => drop(expiries.by_key.remove(key)),
@@ -84,9 +88,14 @@ impl Markers {
         span: Option<Duration>,
     ) {
         let expiries = self.expiries();
-        let before = expiries.by_key.get(key).map(|expiry| expiry.at);
+        let before = expiries.by_key.get(key).map(|expiry| expiry.expires_at);
         let Some(at) = span.map(|span| Moment::now() + span).max(before) else { return };
-        self.schedule(expiries, records, key, MarkerExpiry { at, last_write: written, tries: 0 });
+        self.schedule(
+            expiries,
+            records,
+            key,
+            MarkerExpiry { expires_at: at, last_write: written, failed_deletions: 0 },
+        );
     }
 
     fn schedule(
@@ -99,11 +108,11 @@ impl Markers {
         expiries.by_key.insert(key.to_owned(), expiry);
         match expiries.next_wakeup {
             None => {
-                expiries.next_wakeup = Some(expiry.at);
+                expiries.next_wakeup = Some(expiry.expires_at);
                 tokio::spawn(delete_expired_markers(Arc::clone(records)));
             }
-            Some(next) if expiry.at < next => {
-                expiries.next_wakeup = Some(expiry.at);
+            Some(next) if expiry.expires_at < next => {
+                expiries.next_wakeup = Some(expiry.expires_at);
                 self.rescheduled.notify_one();
             }
             Some(_) => {}
@@ -112,28 +121,32 @@ impl Markers {
 
     /// Removes the expired markers from the schedule, and returns them as `Some(Ok(_))`. If none has expired yet,
     /// returns the time until the next expiry as `Some(Err(_))`. Returns `None` if no markers are scheduled.
-    fn take_expired(&self, now: Moment) -> Option<Result<Vec<(String, MarkerExpiry)>, Duration>> {
+    fn take_expired_or_wait_time(
+        &self,
+        now: Moment,
+    ) -> Option<Result<Vec<(String, MarkerExpiry)>, Duration>> {
         let mut expiries = self.expiries();
-        expiries.next_wakeup = expiries.by_key.values().map(|expiry| expiry.at).min();
+        expiries.next_wakeup = expiries.by_key.values().map(|expiry| expiry.expires_at).min();
         let wait = now.until(expiries.next_wakeup?);
         if !wait.is_zero() {
             return Some(Err(wait));
         }
-        Some(Ok(expiries.by_key.extract_if(|_, expiry| expiry.at <= now).collect()))
+        Some(Ok(expiries.by_key.extract_if(|_, expiry| expiry.expires_at <= now).collect()))
     }
 }
 
 async fn delete_expired_markers(records: Arc<ZooKeeperCells>) {
-    while let Some(over) = records.markers.take_expired(Moment::now()) {
+    while let Some(over) = records.markers.take_expired_or_wait_time(Moment::now()) {
         match over {
             Err(wait) => drop(timeout(wait, records.markers.rescheduled.notified()).await),
             Ok(over) => {
                 for (key, expiry) in over {
-                    let is_settled = matches!(records.delete_marker(&key, expiry.last_write).await, Ok(true));
-                    if !is_settled && expiry.tries < MAX_RETRIES {
+                    let is_settled =
+                        matches!(records.ensure_own_marker_deleted(&key, expiry.last_write).await, Ok(true));
+                    if !is_settled && expiry.failed_deletions < MAX_RETRIES {
                         let retry = MarkerExpiry {
-                            at: Moment::now() + RETRY_BACKOFF,
-                            tries: expiry.tries + 1,
+                            expires_at: Moment::now() + RETRY_BACKOFF,
+                            failed_deletions: expiry.failed_deletions + 1,
                             ..expiry
                         };
                         records.markers.expiries().by_key.entry(key).or_insert(retry);

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, MultiWriteResult, MultiWriter, Stat};
 
-use self::markers::Markers;
+use self::markers::MarkerExpiryScheduler;
 use self::scan::ScanCursor;
-use super::codec::Codec;
-use super::connection::{Connection, Marker};
+use super::codec::PathCodec;
+use super::connection::{Connection, MarkerRequirements};
 use super::error::{Conflict, classify_conflict, request_error};
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
@@ -27,7 +27,7 @@ const MAX_RECORD_BYTES: usize = 1_000_000;
 /// znode was removed since the key was read.
 const MAX_WRITE_ATTEMPTS: usize = 16;
 /// The session ID of a persistent marker, which belongs to no session.
-const NO_SESSION: i64 = 0;
+const PERSISTENT_MARKER_SESSION: i64 = 0;
 /// ZooKeeper's wildcard, which matches any version.
 const ANY_VERSION: i32 = -1;
 
@@ -36,10 +36,10 @@ const ANY_VERSION: i32 = -1;
 pub struct Revision {
     /// How many records were ever removed from the key's directory znode, which counts them in its own version. A
     /// recreated record's version restarts at zero, so this count is needed to distinguish it from the removed record.
-    pub(super) removals: i32,
+    pub(super) directory_removals: i32,
     pub(super) record: Option<NodeVersion>,
     /// The ID of the session that owns the key's marker, or `None` if the key has no marker.
-    pub(super) mark: Option<i64>,
+    pub(super) marker_session: Option<i64>,
 }
 
 /// Identifies one version of a record's znode.
@@ -64,13 +64,13 @@ pub(super) struct Write {
     /// The record's new contents. If they are empty, the record is removed.
     pub(super) bytes: Vec<u8>,
     pub(super) marker_ttl: Option<Duration>,
-    pub(super) frees_capacity: bool,
+    pub(super) wakes_waiters: bool,
 }
 
 pub(super) struct ZooKeeperCells {
     pub(super) connection: Connection,
-    pub(super) codec: Codec,
-    pub(super) markers: Markers,
+    pub(super) codec: PathCodec,
+    pub(super) markers: MarkerExpiryScheduler,
     pub(super) cursors: Mutex<Vec<ScanCursor>>,
     /// The ACL of new znodes.
     acls: Vec<Acl>,
@@ -80,16 +80,26 @@ pub(super) struct ZooKeeperCells {
 pub(super) fn to_cell(bytes: Vec<u8>, revision: Revision) -> Cell<Revision> {
     let cell = Cell::new(bytes, revision);
     // A persistent marker never expires, so its presence does not show whether the lease is still valid.
-    if revision.mark == Some(NO_SESSION) { cell.untimed() } else { cell.marked(revision.mark.is_some()) }
+    if revision.marker_session == Some(PERSISTENT_MARKER_SESSION) {
+        cell.untimed()
+    } else {
+        cell.marked(revision.marker_session.is_some())
+    }
 }
 
 impl ZooKeeperCells {
     /// Creates the parent znodes of records and markers if they are missing, and checks that this user may write below
     /// them.
-    pub(super) async fn new(connection: Connection, codec: Codec) -> Result<Self, StoreError> {
-        let acls = connection.read(|client| acl::choose(client, &codec)).await?;
-        let records =
-            Self { connection, codec, acls, markers: Markers::default(), cursors: Mutex::default() };
+    pub(super) async fn new(connection: Connection, codec: PathCodec) -> Result<Self, StoreError> {
+        let acls =
+            connection.send_idempotent(|client| acl::choose_acl_and_create_parents(client, &codec)).await?;
+        let records = Self {
+            connection,
+            codec,
+            acls,
+            markers: MarkerExpiryScheduler::default(),
+            cursors: Mutex::default(),
+        };
         records.create_path(records.codec.markers_path()).await?;
         records.create_path(records.codec.records_path()).await?;
         let acls = Acls::new(&records.acls);
@@ -114,13 +124,13 @@ impl ZooKeeperCells {
                 }
             }
         };
-        records.connection.read(check_permissions).await?;
+        records.connection.send_idempotent(check_permissions).await?;
         Ok(records)
     }
 
     pub(super) async fn read(&self, key: &str) -> Result<(Vec<u8>, Revision), StoreError> {
         let paths =
-            [self.codec.directory_path(key), self.codec.record_path(key), self.codec.marker_path(key)];
+            [self.codec.record_directory_path(key), self.codec.record_path(key), self.codec.marker_path(key)];
         let request = |client: Client| {
             let [directory, record, mark] = paths.clone();
             async move {
@@ -131,12 +141,15 @@ impl ZooKeeperCells {
                     (client.check_stat(&directory), client.get_data(&record), client.check_stat(&mark));
                 synced.await?;
                 let removals = directory.await?.map_or(0, |stat| stat.version);
-                let (bytes, record) = optional_record(record.await)?.unzip();
+                let (bytes, record) = record_from_response(record.await)?.unzip();
                 let mark = mark.await?.map(|stat| stat.ephemeral_owner);
-                Ok((bytes.unwrap_or_default(), Revision { removals, record, mark }))
+                Ok((
+                    bytes.unwrap_or_default(),
+                    Revision { directory_removals: removals, record, marker_session: mark },
+                ))
             }
         };
-        self.connection.read(request).await
+        self.connection.send_idempotent(request).await
     }
 
     /// Writes the key's record and marker, and returns the new revision. Returns `None` on a conflict, such as when the
@@ -156,13 +169,15 @@ impl ZooKeeperCells {
         // guaranteed to last that long, so it gets a persistent marker.
         let is_persistent = write.marker_ttl.is_some_and(|span| span > self.connection.ttl_range().max);
         let span = write.marker_ttl.filter(|_| !is_persistent);
-        let marker = span.map(|span| Marker {
+        let marker = span.map(|span| MarkerRequirements {
             ttl: span,
             path_bytes: self.codec.marker_path(key).len(),
-            session: seen.mark,
+            session: seen.marker_session,
         });
         let client = self.connection.client(marker).await?;
-        let mark = write.marker_ttl.map(|_| if is_persistent { NO_SESSION } else { client.session_id().0 });
+        let mark = write
+            .marker_ttl
+            .map(|_| if is_persistent { PERSISTENT_MARKER_SESSION } else { client.session_id().0 });
         for _ in 0..MAX_WRITE_ATTEMPTS {
             let mut changes = self
                 .build_transaction(&client, key, &seen, write, mark)
@@ -172,8 +187,8 @@ impl ZooKeeperCells {
                     let is_removal = write.bytes.is_empty();
                     let record = done.iter().rev().find_map(written_version).filter(|_| !is_removal);
                     self.markers.record_write(self, key, record.unwrap_or_default(), span);
-                    let removals = seen.removals.wrapping_add(i32::from(is_removal));
-                    return Ok(Some(Revision { removals, record, mark }));
+                    let removals = seen.directory_removals.wrapping_add(i32::from(is_removal));
+                    return Ok(Some(Revision { directory_removals: removals, record, marker_session: mark }));
                 }
                 Ok(Err(error)) => classify_conflict(error),
                 Err(error) => Err(error),
@@ -187,7 +202,7 @@ impl ZooKeeperCells {
                     seen = now;
                 }
                 Ok(Conflict::NodeMissing) => {
-                    self.create_path(self.codec.directory_path(key)).await?;
+                    self.create_path(self.codec.record_directory_path(key)).await?;
                     self.create_path(self.codec.markers_path()).await?;
                     return Ok(None);
                 }
@@ -219,15 +234,15 @@ impl ZooKeeperCells {
         mark: Option<i64>,
     ) -> Result<MultiWriter<'a>, Error> {
         let (directory, record, path) =
-            (self.codec.directory_path(key), self.codec.record_path(key), self.codec.marker_path(key));
+            (self.codec.record_directory_path(key), self.codec.record_path(key), self.codec.marker_path(key));
         let mut changes = client.new_multi_writer();
         if write.bytes.is_empty() {
-            changes.add_set_data(&directory, b"", Some(seen.removals))?;
+            changes.add_set_data(&directory, b"", Some(seen.directory_removals))?;
             if let Some(NodeVersion { version, .. }) = seen.record {
                 changes.add_delete(&record, Some(version))?;
             }
         } else {
-            changes.add_check_version(&directory, seen.removals)?;
+            changes.add_check_version(&directory, seen.directory_removals)?;
             let mut version = seen.record.map(|node| node.version);
             if version.is_none() {
                 changes.add_create(&record, b"", &CreateMode::Persistent.with_acls(Acls::new(&self.acls)))?;
@@ -240,17 +255,21 @@ impl ZooKeeperCells {
             }
             changes.add_set_data(&record, &write.bytes, version)?;
         }
-        if mark.is_some() && mark == seen.mark && !write.frees_capacity {
+        if mark.is_some() && mark == seen.marker_session && !write.wakes_waiters {
             changes.add_check_version(&path, ANY_VERSION)?;
             return Ok(changes);
         }
         // Waiters are only notified when a marker is deleted. So if a write may let a waiter in but the key still needs
         // a marker, as when one of several permits is released, the marker is deleted and recreated.
-        if seen.mark.is_some() {
+        if seen.marker_session.is_some() {
             changes.add_delete(&path, None)?;
         }
         if let Some(session) = mark {
-            let mode = if session == NO_SESSION { CreateMode::Persistent } else { CreateMode::Ephemeral };
+            let mode = if session == PERSISTENT_MARKER_SESSION {
+                CreateMode::Persistent
+            } else {
+                CreateMode::Ephemeral
+            };
             changes.add_create(&path, b"", &mode.with_acls(Acls::new(&self.acls)))?;
         }
         Ok(changes)
@@ -263,21 +282,25 @@ impl ZooKeeperCells {
             let (path, options) = (path.clone(), options.clone());
             async move { client.mkdir(&path, &options).await }
         };
-        self.connection.read(make).await
+        self.connection.send_idempotent(make).await
     }
 
     /// Deletes a key's marker if a session of this store owns it, and the record was not written after `last`. Returns
     /// `true` if the marker was deleted or need not be, and `false` if the call has to be retried.
-    pub(super) async fn delete_marker(&self, key: &str, last: NodeVersion) -> Result<bool, StoreError> {
+    pub(super) async fn ensure_own_marker_deleted(
+        &self,
+        key: &str,
+        last: NodeVersion,
+    ) -> Result<bool, StoreError> {
         let (_, seen) = self.read(key).await?;
-        let is_ours = seen.mark.is_some_and(|session| self.connection.owns_session(session));
+        let is_ours = seen.marker_session.is_some_and(|session| self.connection.owns_session(session));
         let Some(record) = seen.record.filter(|record| is_ours && !record.is_after(last)) else {
             return Ok(true);
         };
         let client = self.connection.client(None).await?;
         let mut changes = client.new_multi_writer();
         changes
-            .add_check_version(&self.codec.directory_path(key), seen.removals)
+            .add_check_version(&self.codec.record_directory_path(key), seen.directory_removals)
             .and_then(|()| changes.add_check_version(&self.codec.record_path(key), record.version))
             .and_then(|()| changes.add_delete(&self.codec.marker_path(key), None))
             .map_err(|error| request_error(&error))?;
@@ -289,7 +312,7 @@ impl ZooKeeperCells {
 }
 
 /// Converts a `get_data` response into the record's bytes and version, or `None` if the znode does not exist.
-pub(super) fn optional_record(
+pub(super) fn record_from_response(
     response: Result<(Vec<u8>, Stat), Error>,
 ) -> Result<Option<(Vec<u8>, NodeVersion)>, Error> {
     match response {

@@ -7,7 +7,7 @@ use std::vec::IntoIter;
 use tokio::time::{Instant, sleep};
 use zookeeper_client::{Client, Error};
 
-use super::{Revision, ZooKeeperCells, optional_record, to_cell};
+use super::{Revision, ZooKeeperCells, record_from_response, to_cell};
 use crate::error::StoreError;
 use crate::store::adapter::cells::Cell;
 use crate::store::backend::zookeeper::codec;
@@ -60,7 +60,7 @@ impl ZooKeeperCells {
         let mut keys = if let Some(cursor) = after.and_then(|after| self.take_cursor(prefix, after)) {
             cursor
         } else {
-            let mut keys = self.list_keys().await?;
+            let mut keys = self.list_keys_with_removal_counts().await?;
             keys.retain(|(key, _)| key.starts_with(prefix) && after.is_none_or(|after| **key > *after));
             keys.sort_unstable();
             keys.into_iter()
@@ -73,7 +73,7 @@ impl ZooKeeperCells {
                 let (records, chunk) = (Arc::clone(self), Arc::clone(&chunk));
                 async move { records.read_cells(&client, &chunk).await }
             };
-            page.extend(self.connection.read(request).await?);
+            page.extend(self.connection.send_idempotent(request).await?);
         }
         if let Some((last, _)) = page.last() {
             self.save_cursor(ScanCursor {
@@ -87,7 +87,7 @@ impl ZooKeeperCells {
     }
 
     /// Lists all keys that have a record, each with the `Revision::directory_removals` count of its directory.
-    async fn list_keys(&self) -> Result<Vec<(String, i32)>, StoreError> {
+    async fn list_keys_with_removal_counts(&self) -> Result<Vec<(String, i32)>, StoreError> {
         let records = self.codec.records_path();
         let request = |client: Client| {
             let records = records.clone();
@@ -114,7 +114,7 @@ impl ZooKeeperCells {
                 Ok(keys)
             }
         };
-        self.connection.read(request).await
+        self.connection.send_idempotent(request).await
     }
 
     async fn read_cells(
@@ -127,10 +127,11 @@ impl ZooKeeperCells {
         });
         let mut cells = Vec::new();
         for ((key, removals), (record, mark)) in keys.iter().zip(requests.collect::<Vec<_>>()) {
-            let (record, mark) = (optional_record(record.await)?, mark.await?);
+            let (record, mark) = (record_from_response(record.await)?, mark.await?);
             if let Some((bytes, record)) = record {
                 let mark = mark.map(|stat| stat.ephemeral_owner);
-                let revision = Revision { removals: *removals, record: Some(record), mark };
+                let revision =
+                    Revision { directory_removals: *removals, record: Some(record), marker_session: mark };
                 cells.push((key.clone(), to_cell(bytes, revision)));
             }
         }
