@@ -48,7 +48,7 @@ impl Failure {
         Self { code: INTERNAL_ERROR, message: text.into() }
     }
 
-    pub(crate) fn report(&self) -> ExitCode {
+    pub(crate) fn print_to_exit_code(&self) -> ExitCode {
         print_error(&self.message);
         ExitCode::from(self.code)
     }
@@ -98,16 +98,16 @@ impl From<String> for CommandOutput {
 }
 
 impl CommandOutput {
-    pub(crate) fn report(&self) -> ExitCode {
-        match print(&self.text) {
+    pub(crate) fn print_to_exit_code(&self) -> ExitCode {
+        match print_stdout(&self.text) {
             Ok(()) => ExitCode::from(self.code),
-            Err(failure) => failure.report(),
+            Err(failure) => failure.print_to_exit_code(),
         }
     }
 }
 
 /// Writes to stdout, with colours only on a terminal that has them enabled.
-pub(crate) fn print(text: &str) -> Result<(), Failure> {
+pub(crate) fn print_stdout(text: &str) -> Result<(), Failure> {
     if text.is_empty() {
         return Ok(());
     }
@@ -129,7 +129,7 @@ pub(crate) fn print_error(text: &str) {
 pub(crate) fn report_clap_error(error: &clap::Error) -> ExitCode {
     let text = error.render().ansi().to_string();
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
-        return CommandOutput::from(text).report();
+        return CommandOutput::from(text).print_to_exit_code();
     }
     let text = match error.kind() {
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => text,

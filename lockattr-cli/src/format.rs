@@ -15,27 +15,27 @@ pub(crate) fn styled(style: Style, text: impl std::fmt::Display) -> String {
 }
 
 /// Formats the two largest units of a duration, with milliseconds only if it is below a second.
-pub(crate) fn rounded_duration(time: Duration) -> String {
+pub(crate) fn format_rounded_duration(time: Duration) -> String {
     let exact = match time.as_secs() {
         0 => Duration::from_millis(u64::try_from(time.as_millis()).unwrap_or_default()),
         seconds => Duration::from_secs(seconds),
     };
-    let text = exact_duration(exact);
+    let text = format_exact_duration(exact);
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
 /// Formats a duration without rounding, in the syntax that options accept.
-pub(crate) fn exact_duration(time: Duration) -> String {
+pub(crate) fn format_exact_duration(time: Duration) -> String {
     humantime::format_duration(time).to_string().replace("days", "d").replace("day", "d")
 }
 
 /// A duration as JSON milliseconds, with microsecond precision.
-pub(crate) fn millis_json(time: Duration) -> Value {
+pub(crate) fn duration_to_json_millis(time: Duration) -> Value {
     json!((time.as_secs_f64() * 1e6).round() / 1e3)
 }
 
 /// Escapes control characters in untrusted text, which a terminal would otherwise interpret.
-pub(crate) fn escape_control(text: &str) -> Cow<'_, str> {
+pub(crate) fn escape_control_chars(text: &str) -> Cow<'_, str> {
     if text.chars().any(char::is_control) { text.escape_debug().to_string().into() } else { text.into() }
 }
 
@@ -44,20 +44,20 @@ pub(crate) fn describe_holder(holder: &Holder, key: &str) -> String {
     let label = if holder.label == key || holder.label.is_empty() {
         String::new()
     } else {
-        format!(" ({})", escape_control(&holder.label))
+        format!(" ({})", escape_control_chars(&holder.label))
     };
-    format!("process {} on {}{label}", holder.pid, escape_control(&holder.host))
+    format!("process {} on {}{label}", holder.pid, escape_control_chars(&holder.host))
 }
 
 /// Describes a key's state as a phrase such as "held for 3s by process 7 on web1". `None` if the key is free.
 pub(crate) fn describe_state(record: &Record, key: &str) -> Option<String> {
     match &record.state {
         RecordState::Held { age, holder: by, .. } => {
-            Some(format!("held for {} by {}", rounded_duration(*age), describe_holder(by, key)))
+            Some(format!("held for {} by {}", format_rounded_duration(*age), describe_holder(by, key)))
         }
         RecordState::Shared { holders, .. } => {
             let first = holders.first().map(|first| describe_holder(first, key)).unwrap_or_default();
-            let usage = permits(&record.state)
+            let usage = total_permits(&record.state)
                 .map(|permits| format!(" ({} of {permits} permits)", holders.len()))
                 .unwrap_or_default();
             Some(match holders.len() {
@@ -66,7 +66,7 @@ pub(crate) fn describe_state(record: &Record, key: &str) -> Option<String> {
             })
         }
         RecordState::Kept { remaining } => {
-            Some(format!("reserved by a minimum hold for another {}", rounded_duration(*remaining)))
+            Some(format!("reserved by a minimum hold for another {}", format_rounded_duration(*remaining)))
         }
         _ => None,
     }
@@ -92,7 +92,7 @@ pub(crate) fn remaining_ttl(state: &RecordState) -> Option<Duration> {
 }
 
 /// How long ago the key was acquired, if known.
-pub(crate) fn age(state: &RecordState) -> Option<Duration> {
+pub(crate) fn time_since_acquired(state: &RecordState) -> Option<Duration> {
     match state {
         RecordState::Held { age, .. } => Some(*age),
         _ => None,
@@ -100,7 +100,7 @@ pub(crate) fn age(state: &RecordState) -> Option<Duration> {
 }
 
 /// The number of permits, if the key is a semaphore.
-pub(crate) fn permits(state: &RecordState) -> Option<u32> {
+pub(crate) fn total_permits(state: &RecordState) -> Option<u32> {
     match state {
         RecordState::Shared { mode: Mode::Permits(permits), .. } => Some(permits.get()),
         _ => None,
@@ -119,9 +119,9 @@ pub(crate) fn record_json(record: &Record) -> Value {
         "key": *record.key,
         "state": state,
         "holders": holders(&record.state).into_iter().map(holder_json).collect::<Vec<_>>(),
-        "permits": permits(&record.state),
-        "held_ms": age(&record.state).map(millis_json),
-        "expires_in_ms": remaining_ttl(&record.state).map(millis_json),
+        "permits": total_permits(&record.state),
+        "held_ms": time_since_acquired(&record.state).map(duration_to_json_millis),
+        "expires_in_ms": remaining_ttl(&record.state).map(duration_to_json_millis),
         "token": record.token.get(),
     })
 }
@@ -148,7 +148,7 @@ mod tests {
         for (millis, text) in
             [(7, "7ms"), (1_900, "1s"), (192_000, "3m 12s"), (90_061_000, "1d 1h"), (0, "0s")]
         {
-            assert_eq!(rounded_duration(Duration::from_millis(millis)), text);
+            assert_eq!(format_rounded_duration(Duration::from_millis(millis)), text);
         }
     }
 

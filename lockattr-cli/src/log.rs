@@ -9,9 +9,9 @@ use tracing::{Event, Metadata, Subscriber};
 
 use crate::exit::print_error;
 
-const TARGET: &str = "lockattr_runtime::store::operator";
+const OPERATOR_WARNING_TARGET: &str = "lockattr_runtime::store::operator";
 
-pub(crate) fn install() {
+pub(crate) fn install_stderr_subscriber() {
     // This fails only if there is a subscriber already.
     let _ = tracing::subscriber::set_global_default(StderrSubscriber);
 }
@@ -20,7 +20,7 @@ struct StderrSubscriber;
 
 impl Subscriber for StderrSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target() == TARGET
+        metadata.target() == OPERATOR_WARNING_TARGET
     }
 
     fn event(&self, event: &Event<'_>) {

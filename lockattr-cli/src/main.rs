@@ -32,17 +32,18 @@ fn main() -> ExitCode {
         Ok(HiddenCommand::Watchdog) => return run::watchdog::run(),
         Err(_) => {}
     }
-    let arguments = match Arguments::parse_and_resolve(&args) {
+    let arguments = match Arguments::parse_and_validate(&args) {
         Ok(arguments) => arguments,
         Err(error) => return exit::report_clap_error(&error),
     };
-    if let Err(failure) = store_url::hide_from_process_list(&args, &arguments) {
-        return failure.report();
+    if let Err(failure) = store_url::reexec_to_hide_url_argument(&args, &arguments) {
+        return failure.print_to_exit_code();
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            return Failure::internal(format!("failed to start the async runtime: {error}")).report();
+            return Failure::internal(format!("failed to start the async runtime: {error}"))
+                .print_to_exit_code();
         }
     };
     let code = runtime.block_on(run_subcommand(arguments));
@@ -53,7 +54,7 @@ fn main() -> ExitCode {
 
 async fn run_subcommand(arguments: Arguments) -> ExitCode {
     let Arguments { store, json, command, warnings } = arguments;
-    log::install();
+    log::install_stderr_subscriber();
     for warning in warnings {
         exit::print_error(&format!("warning: {warning}"));
     }
@@ -73,7 +74,7 @@ async fn run_subcommand(arguments: Arguments) -> ExitCode {
         Command::Man { command } => generate::man_page(command.as_deref()).map(Into::into),
     };
     match output {
-        Ok(output) => output.report(),
-        Err(failure) => failure.report(),
+        Ok(output) => output.print_to_exit_code(),
+        Err(failure) => failure.print_to_exit_code(),
     }
 }

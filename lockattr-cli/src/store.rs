@@ -10,7 +10,7 @@ use lockattr::{Locker, Wait};
 
 use crate::args::StoreArguments;
 use crate::exit::{Failure, print_error};
-use crate::store_url::{redacted_location, split_quorum, sqlite_path};
+use crate::store_url::{redacted_location, split_quorum_prefix_and_urls, sqlite_path};
 
 /// The time allowed for connecting, on top of `--wait`, in case a driver hangs on an unresponsive server. It is long
 /// enough for a quorum of distant servers.
@@ -20,7 +20,7 @@ pub(crate) const NO_WAIT: Wait = Wait::AtMost(Duration::ZERO);
 
 /// Opens the store, and prints its warnings to stderr.
 pub(crate) async fn open(store: &StoreArguments, wait: Wait) -> Result<Locker, Failure> {
-    open_quietly(store, wait).await.inspect(print_warnings)
+    open_without_warnings(store, wait).await.inspect(print_warnings)
 }
 
 pub(crate) fn print_warnings(locker: &Locker) {
@@ -29,12 +29,12 @@ pub(crate) fn print_warnings(locker: &Locker) {
     }
 }
 
-pub(crate) async fn open_quietly(store: &StoreArguments, wait: Wait) -> Result<Locker, Failure> {
+pub(crate) async fn open_without_warnings(store: &StoreArguments, wait: Wait) -> Result<Locker, Failure> {
     let locker = if let Some(url) = &store.url {
         connect(url, wait).await?
     } else {
         // The user did not choose this file, so a failure is not a usage error.
-        let store = SqliteStore::open(default_database_path()?).await;
+        let store = SqliteStore::open(prepare_default_database_path()?).await;
         Locker::new(store.map_err(|error| Failure::unavailable(error.to_string()))?)
     };
     match &store.prefix {
@@ -46,12 +46,12 @@ pub(crate) async fn open_quietly(store: &StoreArguments, wait: Wait) -> Result<L
 /// Opens the store for a subcommand that acquires no lock. Does not create a SQLite file that the URL names, because a
 /// mistyped path would look like a store without locks.
 pub(crate) async fn open_existing(store: &StoreArguments) -> Result<Locker, Failure> {
-    check_exists(store)?;
+    check_sqlite_files_exist(store)?;
     open(store, NO_WAIT).await
 }
 
-pub(crate) fn check_exists(store: &StoreArguments) -> Result<(), Failure> {
-    let urls = store.url.as_deref().map(|url| split_quorum(url).1).unwrap_or_default();
+pub(crate) fn check_sqlite_files_exist(store: &StoreArguments) -> Result<(), Failure> {
+    let urls = store.url.as_deref().map(|url| split_quorum_prefix_and_urls(url).1).unwrap_or_default();
     let is_missing = |url: &&str| sqlite_path(url).is_some_and(|file| matches!(file.try_exists(), Ok(false)));
     if let Some(missing) = urls.into_iter().find(is_missing) {
         return Err(Failure::usage(format!(
@@ -95,7 +95,8 @@ pub(crate) async fn connect(url: &str, wait: Wait) -> Result<Locker, Failure> {
 
 /// Returns the normalized URL of the store, or of each store in a quorum. Rejects `memory:` URLs.
 pub(crate) fn normalized_urls(url: &str) -> Result<Vec<String>, Failure> {
-    let urls = split_quorum(url).1.into_iter().map(normalize_url).collect::<Result<Vec<_>, _>>()?;
+    let urls =
+        split_quorum_prefix_and_urls(url).1.into_iter().map(normalize_url).collect::<Result<Vec<_>, _>>()?;
     if urls.iter().any(|url| url.starts_with("memory:")) {
         return Err(Failure::usage(
             "`memory:` cannot exclude other processes; use a shared store, or omit the URL to lock on this host",
@@ -106,7 +107,7 @@ pub(crate) fn normalized_urls(url: &str) -> Result<Vec<String>, Failure> {
 
 /// Returns the path of the SQLite file that is used without a URL. Creates its directory if necessary, accessible only
 /// to this user.
-pub(crate) fn default_database_path() -> Result<PathBuf, Failure> {
+pub(crate) fn prepare_default_database_path() -> Result<PathBuf, Failure> {
     // The XDG Base Directory Specification requires ignoring relative paths.
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let home = || std::env::home_dir().filter(|home| home.is_absolute());

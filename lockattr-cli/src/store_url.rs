@@ -13,24 +13,24 @@ use url::{Position, Url};
 
 use crate::args::{Arguments, Command};
 use crate::exit::Failure;
-use crate::format::escape_control;
+use crate::format::escape_control_chars;
 
 /// The environment variable for the store's URL. It is also set for commands that run under a lock.
 pub(crate) const URL_VARIABLE: &str = "LOCKATTR_URL";
 
 /// The characters to percent-encode in a SQLite path. Unencoded, they would end the URL's path, start an escape, or
 /// split a quorum's list of URLs.
-const PATH_ESCAPES: AsciiSet = CONTROLS.add(b' ').add(b'#').add(b'%').add(b'?');
+const PATH_PERCENT_ENCODE_SET: AsciiSet = CONTROLS.add(b' ').add(b'#').add(b'%').add(b'?');
 
 /// If the store's URL is on the command line, where every local user can read it, re-executes this program with the URL
 /// in its environment instead.
-pub(crate) fn hide_from_process_list(args: &[OsString], arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn reexec_to_hide_url_argument(args: &[OsString], arguments: &Arguments) -> Result<(), Failure> {
     let child_args = match &arguments.command {
         Command::Run(options) => options.command.len(),
         _ => 0,
     };
     let (own, child_args) = args.split_at(args.len() - child_args);
-    let Some((rest, url)) = extract_url_argument(own) else { return Ok(()) };
+    let Some((rest, url)) = split_off_url_argument(own) else { return Ok(()) };
     let mut reexec = process::Command::new(current_executable()?);
     if let Some(name) = args.first() {
         reexec.arg0(name);
@@ -42,7 +42,7 @@ pub(crate) fn hide_from_process_list(args: &[OsString], arguments: &Arguments) -
 }
 
 /// Returns the arguments without `--url`, and that option's value.
-fn extract_url_argument(args: &[OsString]) -> Option<(Vec<&OsString>, &OsStr)> {
+fn split_off_url_argument(args: &[OsString]) -> Option<(Vec<&OsString>, &OsStr)> {
     let at =
         args.iter().position(|argument| argument == "--url" || argument.as_bytes().starts_with(b"--url="))?;
     let (url, next) = match args[at].as_bytes().strip_prefix(b"--url=") {
@@ -89,18 +89,18 @@ pub(crate) fn redacted_location(url: &str) -> String {
 }
 
 /// Makes the URL's SQLite paths absolute, for a child process that may change its working directory.
-pub(crate) fn with_absolute_paths(url: &str) -> String {
-    let (quorum, stores) = split_quorum(url);
+pub(crate) fn with_absolute_sqlite_paths(url: &str) -> String {
+    let (quorum, stores) = split_quorum_prefix_and_urls(url);
     let stores = stores.into_iter().map(|url| {
         let Some(file) = sqlite_path(url) else { return url.to_owned() };
-        let path = percent_encode(file.as_os_str().as_bytes(), &PATH_ESCAPES);
+        let path = percent_encode(file.as_os_str().as_bytes(), &PATH_PERCENT_ENCODE_SET);
         format!("sqlite://{path}{}", url.find('?').map_or("", |options| &url[options..]))
     });
     format!("{quorum}{}", stores.collect::<Vec<_>>().join(" "))
 }
 
 /// Returns the `quorum:` prefix, or an empty string, and the URL of each store.
-pub(crate) fn split_quorum(url: &str) -> (&str, Vec<&str>) {
+pub(crate) fn split_quorum_prefix_and_urls(url: &str) -> (&str, Vec<&str>) {
     let url = url.trim();
     match url.split_once(':') {
         Some((scheme, stores)) if scheme.eq_ignore_ascii_case("quorum") => {
@@ -119,10 +119,10 @@ pub(crate) fn sqlite_path(url: &str) -> Option<PathBuf> {
 }
 
 /// Formats a key for display, redacting it if the user passed a URL with a password by mistake.
-pub(crate) fn redact_key(key: &str) -> Cow<'_, str> {
+pub(crate) fn redact_key_if_url(key: &str) -> Cow<'_, str> {
     let user = key.split_once("://").and_then(|(_, rest)| rest.split_once('@'));
     let is_url = user.is_some_and(|(user, _)| user.contains(':'));
-    if is_url { redact_urls(key).into() } else { escape_control(key) }
+    if is_url { redact_urls(key).into() } else { escape_control_chars(key) }
 }
 
 /// Removes everything after the scheme of each URL in `text`.
@@ -146,10 +146,10 @@ mod tests {
         let args = |words: &str| words.split(' ').map(OsString::from).collect::<Vec<_>>();
         for words in ["lockattr --url redis://:a@h list x", "lockattr list --url=redis://:a@h x"] {
             let args = args(words);
-            let (rest, url) = extract_url_argument(&args).unwrap();
+            let (rest, url) = split_off_url_argument(&args).unwrap();
             assert_eq!((rest.len(), url), (3, OsStr::new("redis://:a@h")), "{rest:?}");
         }
-        assert!(extract_url_argument(&args("lockattr list x")).is_none());
+        assert!(split_off_url_argument(&args("lockattr list x")).is_none());
     }
 
     #[test]
@@ -168,8 +168,8 @@ mod tests {
         ] {
             assert_eq!(redacted_location(url), expected);
         }
-        assert_eq!(redact_key("ssh://git@host/app"), "ssh://git@host/app");
-        assert_eq!(redact_key("redis://:hunter2@host"), "redis://…");
+        assert_eq!(redact_key_if_url("ssh://git@host/app"), "ssh://git@host/app");
+        assert_eq!(redact_key_if_url("redis://:hunter2@host"), "redis://…");
         assert_eq!(redact_urls("no 'redis://:hunter2@h' and x://y?z"), "no 'redis://… and x://…");
     }
 }

@@ -46,38 +46,38 @@ macro_rules! arguments {
     };
 }
 
-const EXPECTED_DURATION: &str = "seconds such as `60`, a string such as `\"500ms\"`, or an expression";
-const EXPECTED_NAME: &str = "a variable name such as `lock`";
-const EXPECTED_BOOL: &str = "`true` or `false`";
+const EXPECTED_DURATION_HINT: &str = "seconds such as `60`, a string such as `\"500ms\"`, or an expression";
+const EXPECTED_VARIABLE_NAME_HINT: &str = "a variable name such as `lock`";
+const EXPECTED_BOOL_HINT: &str = "`true` or `false`";
 const FLAG_ARGUMENTS: [&str; 3] = ["renew", "reentrant", "rerun_failed"];
 
 arguments! {
     key = "key": "a template such as `\"account:{id}\"`, or an expression",
     keys = "keys": "a list such as `[\"account:{from}\", \"account:{to}\"]`, or an iterable expression",
-    expires = "expires": EXPECTED_DURATION,
+    expires = "expires": EXPECTED_DURATION_HINT,
     wait = "wait": "seconds such as `5`, a string such as `\"500ms\"` or `\"forever\"`, or an expression",
-    renew = "renew": EXPECTED_BOOL,
+    renew = "renew": EXPECTED_BOOL_HINT,
     on_busy = "on_busy": "`error`, `skip` or `value(<expr>)`",
     on_lost = "on_lost": "`cancel` or `continue`",
     on_error = "on_error": "`return`, `panic`, `map(<function>)` or `handle(<function>)`",
     release = "release": "`awaited` or `detached`",
-    min_hold = "min_hold": EXPECTED_DURATION,
-    max_hold = "max_hold": EXPECTED_DURATION,
+    min_hold = "min_hold": EXPECTED_DURATION_HINT,
+    max_hold = "max_hold": EXPECTED_DURATION_HINT,
     once_per = "once_per": "a duration such as `\"1d\"`, a cron schedule such as `\"30 2 * * *\"`, or an expression",
     time_zone = "time_zone": "a name such as `\"Europe/Helsinki\"`, or an expression",
-    window_offset = "window_offset": EXPECTED_DURATION,
-    rerun_failed = "rerun_failed": EXPECTED_BOOL,
+    window_offset = "window_offset": EXPECTED_DURATION_HINT,
+    rerun_failed = "rerun_failed": EXPECTED_BOOL_HINT,
     mode = "mode": "`read` or `write`",
     permits = "permits": "an integer such as `5`, or an expression",
-    reentrant = "reentrant": EXPECTED_BOOL,
-    lease = "lease": EXPECTED_NAME,
-    held = "held": EXPECTED_NAME,
+    reentrant = "reentrant": EXPECTED_BOOL_HINT,
+    lease = "lease": EXPECTED_VARIABLE_NAME_HINT,
+    held = "held": EXPECTED_VARIABLE_NAME_HINT,
     locker = "locker": "a `Locker` expression such as `self.locks`",
     krate = "crate": "a path to lockattr, such as `my_facade::lockattr`",
 }
 
 /// Describes the values that the argument `name` accepts, for error messages.
-pub(crate) fn expected_values(name: &str) -> &'static str {
+pub(crate) fn describe_expected_values(name: &str) -> &'static str {
     ARGUMENTS.iter().find(|(known, _)| *known == name).map_or("a value", |(_, expected)| expected)
 }
 
@@ -96,7 +96,7 @@ impl Args {
             }
             Ok(())
         };
-        if let Err(error) = in_parentheses(tokens).parse_args_with(parser) {
+        if let Err(error) = wrap_in_meta_list(tokens).parse_args_with(parser) {
             errors.push(error);
         }
         args
@@ -110,7 +110,7 @@ impl Args {
         let text = name.unraw().to_string();
         match self.slot(&text) {
             None => {
-                errors.push_spanned(&name, suggest::unknown_option(&text));
+                errors.push_spanned(&name, suggest::unknown_option_message(&text));
                 // Parse the value only to skip it.
                 parse_value(&name, &text, input, &mut Errors::default());
             }
@@ -129,7 +129,7 @@ impl Args {
 
 /// Wraps the tokens in parentheses, so that an unexpected end of input is reported at the last token instead of on the
 /// whole attribute.
-fn in_parentheses(tokens: TokenStream) -> MetaList {
+fn wrap_in_meta_list(tokens: TokenStream) -> MetaList {
     let end = match tokens.clone().into_iter().last() {
         Some(TokenTree::Group(group)) => group.span_close(),
         Some(last) => last.span(),
@@ -143,7 +143,7 @@ fn parse_value(name: &Ident, text: &str, input: ParseStream<'_>, errors: &mut Er
     if at_argument_end(input) && FLAG_ARGUMENTS.contains(&text) {
         return Value::Flag;
     }
-    match parse_assigned_expr(name, text, input) {
+    match parse_equals_and_expr(name, text, input) {
         Ok(expr) if at_argument_end(input) => return Value::Expr(expr),
         Ok(_) => errors.push(input.error(format!("expected `,` after the value of `{text}`"))),
         Err(error) => errors.push(error),
@@ -153,11 +153,11 @@ fn parse_value(name: &Ident, text: &str, input: ParseStream<'_>, errors: &mut Er
     Value::Invalid
 }
 
-fn parse_assigned_expr(name: &Ident, text: &str, input: ParseStream<'_>) -> syn::Result<Expr> {
+fn parse_equals_and_expr(name: &Ident, text: &str, input: ParseStream<'_>) -> syn::Result<Expr> {
     if at_argument_end(input) || input.peek(token::Paren) {
         return Err(syn::Error::new_spanned(
             name,
-            format!("missing `= <value>` after `{text}`; expected {}", expected_values(text)),
+            format!("missing `= <value>` after `{text}`; expected {}", describe_expected_values(text)),
         ));
     }
     if !input.peek(Token![=]) || input.peek(Token![==]) {
@@ -166,10 +166,10 @@ fn parse_assigned_expr(name: &Ident, text: &str, input: ParseStream<'_>) -> syn:
     let equals: Token![=] = input.parse()?;
     // In `wait = key = "a"`, the user has not typed the value of `wait` or its comma yet. Report the missing value
     // instead of parsing the next argument as an assignment expression.
-    if at_argument_end(input) || starts_argument(input) {
+    if at_argument_end(input) || peek_name_and_equals(input) {
         return Err(syn::Error::new_spanned(
             equals,
-            format!("missing value for `{text}`; expected {}", expected_values(text)),
+            format!("missing value for `{text}`; expected {}", describe_expected_values(text)),
         ));
     }
     input.parse()
@@ -179,13 +179,13 @@ fn at_argument_end(input: ParseStream<'_>) -> bool {
     input.is_empty() || input.peek(Token![,])
 }
 
-fn starts_argument(input: ParseStream<'_>) -> bool {
+fn peek_name_and_equals(input: ParseStream<'_>) -> bool {
     input.peek(Ident::peek_any) && input.peek2(Token![=]) && !input.peek2(Token![==])
 }
 
 /// Skips to the end of the input, the next comma, or the next argument.
 fn skip_to_next_argument(input: ParseStream<'_>) -> syn::Result<()> {
-    while !at_argument_end(input) && !starts_argument(input) {
+    while !at_argument_end(input) && !peek_name_and_equals(input) {
         input.parse::<TokenTree>()?;
     }
     Ok(())

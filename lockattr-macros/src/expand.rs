@@ -14,34 +14,36 @@ use syn::ext::IdentExt as _;
 use syn::spanned::Spanned as _;
 use syn::{FnArg, ReturnType, Signature};
 
-use crate::item::{FnKind, Item, braced};
+use crate::item::{AnnotatedFn, FnKind, braces_with_body_span};
 use crate::output;
-use crate::params::{self, lints_of_argument};
-use crate::plan::{Key, OnBusy, OnError, Plan, ResolvedTemplate, Setting};
+use crate::params::{self, attribute_to_keep_in_signature};
+use crate::plan::{Key, OnBusy, OnError, OptionSetterCall, Plan, ResolvedTemplate};
 use crate::value::OptionValue;
 
 /// Generates the locked function.
 pub(crate) fn expand(plan: &Plan) -> TokenStream {
-    let Item { attrs, vis, sig, body, .. } = &plan.item;
-    let output = declared_output(plan);
+    let AnnotatedFn { attrs, vis, sig, body, .. } = &plan.item;
+    let output = return_type_tokens(plan);
     let block = match &plan.item.kind {
-        FnKind::Async | FnKind::Blocking => locked_block(plan, &output, &owning_body(plan, &output)),
-        FnKind::Boxed { pin, future, .. } => {
+        FnKind::Async | FnKind::Blocking => {
+            acquire_run_release_statements(plan, &output, &body_capturing_arguments(plan, &output))
+        }
+        FnKind::BoxedFuture { pin, future, .. } => {
             let future = params::mark_arguments_used(future.clone(), &plan.used_arguments);
             let span = Span::mixed_site();
-            let block = braced(locked_block(plan, &output, &future), body);
+            let block = braces_with_body_span(acquire_run_release_statements(plan, &output, &future), body);
             quote_spanned!(span=> #pin(async move #block))
         }
     };
-    let block = braced(block, body);
-    let sig = outer_signature(sig, &plan.item.kind);
+    let block = braces_with_body_span(block, body);
+    let sig = signature_without_mut_bindings(sig, &plan.item.kind);
     quote!(#(#attrs)* #vis #sig #block)
 }
 
 /// The return type, with `_` for parts that cannot be written in an expression.
-fn declared_output(plan: &Plan) -> TokenStream {
+fn return_type_tokens(plan: &Plan) -> TokenStream {
     match (&plan.item.kind, &plan.item.sig.output) {
-        (FnKind::Boxed { output, .. }, _) => output.clone(),
+        (FnKind::BoxedFuture { output, .. }, _) => output.clone(),
         (_, ReturnType::Type(_, ty)) => output::replace_impl_with_infer(ty.to_token_stream()),
         (_, ReturnType::Default) => {
             let span = plan.item.sig.ident.span();
@@ -52,7 +54,7 @@ fn declared_output(plan: &Plan) -> TokenStream {
 
 /// The signature of the generated function. An argument's `mut`, and any `#[expect]` of an unused lint, are removed,
 /// because they move to the `let` that rebinds the argument in the body.
-fn outer_signature(sig: &Signature, form: &FnKind) -> Signature {
+fn signature_without_mut_bindings(sig: &Signature, form: &FnKind) -> Signature {
     let mut sig = sig.clone();
     if matches!(form, FnKind::Async | FnKind::Blocking) {
         for argument in &mut sig.inputs {
@@ -62,7 +64,7 @@ fn outer_signature(sig: &Signature, form: &FnKind) -> Signature {
                 {
                     ident.mutability = None;
                 }
-                argument.attrs = argument.attrs.iter().filter_map(lints_of_argument).collect();
+                argument.attrs = argument.attrs.iter().filter_map(attribute_to_keep_in_signature).collect();
             }
         }
     }
@@ -71,14 +73,14 @@ fn outer_signature(sig: &Signature, form: &FnKind) -> Signature {
 
 /// Generates the function's statements: build the keys, acquire the lock, run `body`, release the lock and return.
 /// `body` is the future or closure to run under the lock.
-fn locked_block(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream {
+fn acquire_run_release_statements(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
-    let private = private_path(plan);
+    let private = private_module_path(plan);
     let never = plan.never_returns();
-    let failed = (!never).then(|| error_handler(plan, output));
-    let keys = plan.keys.iter().map(|key| key_statement(plan, key));
+    let failed = (!never).then(|| error_handler_let_statement(plan, output));
+    let keys = plan.keys.iter().map(|key| add_key_statement(plan, key));
     let locker = locker_expr(plan);
-    let settings = plan.settings.iter().map(|setting| setting_statement(plan, setting));
+    let settings = plan.settings.iter().map(|setting| set_option_statement(plan, setting));
     let name = plan.item.sig.ident.to_string();
     let busy = busy_match_arm(plan, output);
     let fail = if never {
@@ -94,10 +96,14 @@ fn locked_block(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenS
         __lockattr_options,
     };
     let (enter, run) = match plan.item.kind {
-        FnKind::Blocking => {
-            (quote_spanned!(span=> #private::enter_blocking(#request)), run_blocking(plan, body))
-        }
-        _ => (quote_spanned!(span=> #private::enter(#request).await), run_async(plan, body, &fail)),
+        FnKind::Blocking => (
+            quote_spanned!(span=> #private::enter_blocking(#request)),
+            blocking_run_and_release_statements(plan, body),
+        ),
+        _ => (
+            quote_spanned!(span=> #private::enter(#request).await),
+            async_run_and_release_statements(plan, body, &fail),
+        ),
     };
     let mutable = (!matches!(plan.item.kind, FnKind::Blocking)).then(|| quote_spanned!(span=> mut));
     quote_spanned! {span=>
@@ -116,30 +122,31 @@ fn locked_block(plan: &Plan, output: &TokenStream, body: &TokenStream) -> TokenS
     }
 }
 
-fn reruns_failed(plan: &Plan) -> bool {
+fn has_rerun_failed_option(plan: &Plan) -> bool {
     plan.settings.iter().any(|setting| setting.name == "rerun_failed")
 }
 
 /// The statement that binds `held = name`.
-fn held_binding(plan: &Plan) -> Option<TokenStream> {
-    let (private, held_name) = (private_path(plan), plan.held_name.as_ref()?);
+fn held_let_statement(plan: &Plan) -> Option<TokenStream> {
+    let (private, held_name) = (private_module_path(plan), plan.held_name.as_ref()?);
     Some(quote_spanned!(Span::mixed_site()=> let #held_name = #private::held(&__lockattr_guard);))
 }
 
 /// The statements that poll the body, release the lock and return.
-fn run_async(plan: &Plan, body: &TokenStream, fail: &TokenStream) -> TokenStream {
+fn async_run_and_release_statements(plan: &Plan, body: &TokenStream, fail: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
-    let (private, bind_held) = (private_path(plan), held_binding(plan));
-    let release = if plan.detached {
+    let (private, bind_held) = (private_module_path(plan), held_let_statement(plan));
+    let release = if plan.is_release_detached {
         quote_spanned!(span=> #private::detach(__lockattr_guard);)
     } else {
         quote_spanned!(span=> #private::release(__lockattr_guard).await;)
     };
-    let report = reruns_failed(plan).then(
-        || quote_spanned!(span_at(&plan.item.sig.output)=> #private::report(&__lockattr_guard, &__lockattr_out);),
+    let report = has_rerun_failed_option(plan).then(
+        || quote_spanned!(hygienic_span_at(&plan.item.sig.output)=> #private::report(&__lockattr_guard, &__lockattr_out);),
     );
     // A locked function may return a future, which clippy would report as a forgotten await.
-    let allow = (!plan.needs_result()).then(|| quote_spanned!(span=> #[allow(clippy::async_yields_async)]));
+    let allow =
+        (!plan.must_return_result()).then(|| quote_spanned!(span=> #[allow(clippy::async_yields_async)]));
     let end = if plan.never_returns() {
         quote_spanned!(span=> #private::finished(__lockattr_out))
     } else {
@@ -165,14 +172,16 @@ fn run_async(plan: &Plan, body: &TokenStream, fail: &TokenStream) -> TokenStream
 }
 
 /// The statements that call the body, release the lock and return.
-fn run_blocking(plan: &Plan, body: &TokenStream) -> TokenStream {
+fn blocking_run_and_release_statements(plan: &Plan, body: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
-    let (private, bind_held, detached) = (private_path(plan), held_binding(plan), plan.detached);
-    let function = if reruns_failed(plan) { quote!(run_blocking_job) } else { quote!(run_blocking) };
+    let (private, bind_held, detached) =
+        (private_module_path(plan), held_let_statement(plan), plan.is_release_detached);
+    let function =
+        if has_rerun_failed_option(plan) { quote!(run_blocking_job) } else { quote!(run_blocking) };
     let run = quote_spanned!(span=> #private::#function(__lockattr_guard, #detached, #body));
     let check = match &plan.item.sig.output {
         ReturnType::Type(_, ty) if !plan.never_returns() => {
-            quote_spanned!(span_at(ty)=> #private::reject_future(#private::probe(&__lockattr_out).__lockattr_kind());)
+            quote_spanned!(hygienic_span_at(ty)=> #private::reject_future(#private::probe(&__lockattr_out).__lockattr_kind());)
         }
         _ => return quote!(#bind_held #run),
     };
@@ -185,18 +194,18 @@ fn run_blocking(plan: &Plan, body: &TokenStream) -> TokenStream {
 }
 
 /// The statement that defines the handler for lock errors.
-fn error_handler(plan: &Plan, output: &TokenStream) -> TokenStream {
+fn error_handler_let_statement(plan: &Plan, output: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
-    let private = private_path(plan);
+    let private = private_module_path(plan);
     match &plan.on_error {
         OnError::Panic => quote_spanned!(span=> let __lockattr_failed = #private::panicked::<_>;),
         OnError::Return => quote_spanned!(span=> let __lockattr_failed = #private::failed::<#output>;),
         OnError::Handle(function) => {
-            let handler = quote_spanned!(span_at(function)=> #private::handler);
+            let handler = quote_spanned!(hygienic_span_at(function)=> #private::handler);
             quote_spanned!(span=> let __lockattr_failed = #handler::<#output>(#function);)
         }
         OnError::Map(function) => {
-            let mapped = quote_spanned!(span_at(function)=> #private::mapped);
+            let mapped = quote_spanned!(hygienic_span_at(function)=> #private::mapped);
             quote_spanned! {span=>
                 let (__lockattr_map, __lockattr_hold) = #mapped::<#output, _>(#function);
                 let __lockattr_failed = move |__lockattr_error| __lockattr_hold(__lockattr_map(__lockattr_error));
@@ -207,7 +216,7 @@ fn error_handler(plan: &Plan, output: &TokenStream) -> TokenStream {
 
 fn busy_match_arm(plan: &Plan, output: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
-    let private = private_path(plan);
+    let private = private_module_path(plan);
     let value = match &plan.on_busy {
         OnBusy::Error => return TokenStream::new(),
         OnBusy::Skip => quote_spanned!(span=> #private::skipped::<#output>()),
@@ -219,11 +228,14 @@ fn busy_match_arm(plan: &Plan, output: &TokenStream) -> TokenStream {
 }
 
 /// The user's body as a future or closure that owns the arguments: they are dropped with it, in the usual order.
-fn owning_body(plan: &Plan, output: &TokenStream) -> TokenStream {
+fn body_capturing_arguments(plan: &Plan, output: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
     let own = plan.item.receiver.as_ref().map(|own| quote_spanned!(span=> let _ = &#own;));
-    let rebound =
-        plan.item.bindings.iter().map(|binding| params::rebind_statement(binding, &plan.used_arguments));
+    let rebound = plan
+        .item
+        .bindings
+        .iter()
+        .map(|binding| params::move_argument_into_body_statement(binding, &plan.used_arguments));
     // Start the block with a `return` of the declared type that never runs. The compiler infers the block's type from
     // it, so coercions, inference and error locations are the same as without the attribute.
     let declared = (!plan.never_returns()).then(|| {
@@ -251,8 +263,8 @@ fn owning_body(plan: &Plan, output: &TokenStream) -> TokenStream {
 
 /// The item to emit after an error. It is unchanged, except that the `held` variable is declared, since the body may
 /// use it.
-pub(crate) fn fallback_item(plan: &Plan) -> TokenStream {
-    let Plan { item: Item { attrs, vis, sig, body, .. }, krate, held_name, .. } = plan;
+pub(crate) fn unlocked_fn_for_error_recovery(plan: &Plan) -> TokenStream {
+    let Plan { item: AnnotatedFn { attrs, vis, sig, body, .. }, krate, held_name, .. } = plan;
     let held = held_name.iter().map(|held_name| {
         quote_spanned! {Span::mixed_site()=>
             let #held_name = ::core::option::Option::unwrap(::core::option::Option::None::<#krate::Held>);
@@ -260,37 +272,37 @@ pub(crate) fn fallback_item(plan: &Plan) -> TokenStream {
         }
     });
     let code = body.stream();
-    let body = braced(quote!(#(#held)* #code), body);
+    let body = braces_with_body_span(quote!(#(#held)* #code), body);
     quote!(#(#attrs)* #vis #sig #body)
 }
 
-fn key_statement(plan: &Plan, key: &Key) -> TokenStream {
-    let private = private_path(plan);
+fn add_key_statement(plan: &Plan, key: &Key) -> TokenStream {
+    let private = private_module_path(plan);
     let receiver = plan.item.receiver.iter().map(|_| "self".to_owned());
     let names = plan.item.bindings.iter().map(|binding| binding.ident.unraw().to_string());
     // The runtime gets the argument names to detect a key expression with a forgotten `{name}` placeholder. Pass none
     // if `format!` or `key!` built the key: braces in the result are then data, such as a web framework's route.
-    let names = receiver.chain(names).filter(|_| !is_interpolated(key));
+    let names = receiver.chain(names).filter(|_| !is_template_or_format_macro(key));
     match key {
         Key::Template { literal, rendered, .. } => {
             let template = literal.value();
             let ResolvedTemplate { separators, texts, values } = rendered;
-            let values = values.iter().map(|given| format_placeholder(&private, given));
+            let values = values.iter().map(|given| placeholder_format_args(&private, given));
             quote_spanned! {Span::mixed_site()=>
                 #private::template(&mut __lockattr_keys, #template, #separators, &[#(#texts),*], &[#(#values),*]);
             }
         }
         Key::Expr { expr, source } => {
-            let borrowed = borrowed(expr);
+            let borrowed = borrow_expr_tokens(expr);
             let span = Span::mixed_site();
-            let function = quote_spanned!(span_at(expr)=> #private::expression);
+            let function = quote_spanned!(hygienic_span_at(expr)=> #private::expression);
             quote_spanned!(span=> #function(&mut __lockattr_keys, #source, #borrowed, &[#(#names),*]);)
         }
-        Key::Each { expr, source, is_place } => {
+        Key::Iterable { expr, source, is_place } => {
             let (function, list) = if *is_place {
-                (quote_spanned!(span_at(expr)=> #private::each_of), borrowed(expr))
+                (quote_spanned!(hygienic_span_at(expr)=> #private::each_of), borrow_expr_tokens(expr))
             } else {
-                (quote_spanned!(span_at(expr)=> #private::each), expr.to_token_stream())
+                (quote_spanned!(hygienic_span_at(expr)=> #private::each), expr.to_token_stream())
             };
             quote_spanned! {Span::mixed_site()=>
                 #function(&mut __lockattr_keys, #source, #list, &[#(#names),*]);
@@ -300,38 +312,44 @@ fn key_statement(plan: &Plan, key: &Key) -> TokenStream {
 }
 
 /// Whether a macro has already interpolated the key's placeholders.
-fn is_interpolated(key: &Key) -> bool {
-    let (Key::Expr { expr, .. } | Key::Each { expr, .. }) = key else { return true };
+fn is_template_or_format_macro(key: &Key) -> bool {
+    let (Key::Expr { expr, .. } | Key::Iterable { expr, .. }) = key else { return true };
     let text = expr.to_token_stream().to_string().replace(' ', "");
     ["format!", "key!"].iter().any(|filled| text.contains(filled))
 }
 
 /// Generates the `format_args!` call that formats a placeholder's value with its format spec.
-pub(crate) fn format_placeholder(private: &TokenStream, (spec, expr): &(String, TokenStream)) -> TokenStream {
+pub(crate) fn placeholder_format_args(
+    private: &TokenStream,
+    (spec, expr): &(String, TokenStream),
+) -> TokenStream {
     let span = Span::mixed_site();
     let format = if spec.is_empty() { "{}".to_owned() } else { format!("{{:{spec}}}") };
     if spec.ends_with(['x', 'X', 'o', 'b', 'e', 'E']) {
         return quote_spanned!(span=> ::core::format_args!(#format, #expr));
     }
     // Wrap the value in a function whose trait bound gives a helpful error if it cannot be displayed.
-    let shown = quote_spanned!(span_at(expr)=> #private::shown(&#expr));
+    let shown = quote_spanned!(hygienic_span_at(expr)=> #private::shown(&#expr));
     quote_spanned!(span=> ::core::format_args!(#format, #shown))
 }
 
 fn locker_expr(plan: &Plan) -> TokenStream {
-    let private = private_path(plan);
+    let private = private_module_path(plan);
     match &plan.locker {
         None => quote_spanned!(Span::mixed_site()=> #private::installed()),
         Some(expr) => {
-            let borrowed = borrowed(expr);
-            quote_spanned!(span_at(expr)=> #private::locker(#borrowed))
+            let borrowed = borrow_expr_tokens(expr);
+            quote_spanned!(hygienic_span_at(expr)=> #private::locker(#borrowed))
         }
     }
 }
 
-fn setting_statement(plan: &Plan, Setting { name, value: amount }: &Setting) -> TokenStream {
+fn set_option_statement(
+    plan: &Plan,
+    OptionSetterCall { name, value: amount }: &OptionSetterCall,
+) -> TokenStream {
     let span = Span::mixed_site();
-    let private = private_path(plan);
+    let private = private_module_path(plan);
     let function = syn::Ident::new(name, span);
     match amount {
         None => quote_spanned!(span=> #private::#function(&mut __lockattr_options);),
@@ -345,15 +363,15 @@ fn setting_statement(plan: &Plan, Setting { name, value: amount }: &Setting) -> 
             quote_spanned!(span=> #private::#function(&mut __lockattr_options, &#number);)
         }
         Some(OptionValue::Expr(expr)) => {
-            let borrowed = borrowed(expr);
+            let borrowed = borrow_expr_tokens(expr);
             quote_spanned!(span=> #private::#function(&mut __lockattr_options, #borrowed);)
         }
     }
 }
 
 /// `&expr`, with spans that make type errors point at the expression.
-fn borrowed(expr: &syn::Expr) -> TokenStream {
-    let and = quote_spanned!(span_at(expr)=> &);
+fn borrow_expr_tokens(expr: &syn::Expr) -> TokenStream {
+    let and = quote_spanned!(hygienic_span_at(expr)=> &);
     if matches!(
         crate::value::unwrap_groups(expr),
         syn::Expr::Range(_)
@@ -362,18 +380,18 @@ fn borrowed(expr: &syn::Expr) -> TokenStream {
             | syn::Expr::Assign(_)
             | syn::Expr::Closure(_)
     ) {
-        let inner = quote_spanned!(span_at(expr)=> (#expr));
+        let inner = quote_spanned!(hygienic_span_at(expr)=> (#expr));
         return quote!(#and #inner);
     }
     quote!(#and #expr)
 }
 
 /// A span with macro hygiene, whose errors point at `tokens`.
-fn span_at(tokens: &impl ToTokens) -> Span {
+fn hygienic_span_at(tokens: &impl ToTokens) -> Span {
     Span::mixed_site().located_at(tokens.span())
 }
 
-fn private_path(plan: &Plan) -> TokenStream {
+fn private_module_path(plan: &Plan) -> TokenStream {
     let krate = &plan.krate;
     quote_spanned!(Span::mixed_site()=> #krate::__private)
 }

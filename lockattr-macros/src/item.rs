@@ -11,7 +11,7 @@ use syn::{Attribute, FnArg, Pat, PatIdent, ReturnType, Signature, Token, Visibil
 use crate::diag::Errors;
 
 /// A function with a body.
-pub(crate) struct Item {
+pub(crate) struct AnnotatedFn {
     pub(crate) attrs: Vec<Attribute>,
     pub(crate) vis: Visibility,
     pub(crate) sig: Signature,
@@ -19,7 +19,7 @@ pub(crate) struct Item {
     pub(crate) kind: FnKind,
     /// The `self` of a method.
     pub(crate) receiver: Option<Ident>,
-    pub(crate) bindings: Vec<Binding>,
+    pub(crate) bindings: Vec<ArgumentBinding>,
 }
 
 /// How the function runs its body.
@@ -30,7 +30,7 @@ pub(crate) enum FnKind {
     Async,
     /// `fn .. -> Pin<Box<dyn Future<Output = T> + ..>>` whose body is `Box::pin(future)`, as `#[async_trait]`
     /// and `#[async_recursion]` generate it.
-    Boxed {
+    BoxedFuture {
         /// The path `Box::pin`, as the body spells it.
         pin: TokenStream,
         /// The argument of `Box::pin(..)`.
@@ -41,7 +41,7 @@ pub(crate) enum FnKind {
 }
 
 /// A variable that one of the function's arguments binds. A pattern such as `(a, b)` binds several.
-pub(crate) struct Binding {
+pub(crate) struct ArgumentBinding {
     pub(crate) ident: Ident,
     /// The `mut` in front of the variable's name, if any.
     pub(crate) mutability: Option<Token![mut]>,
@@ -51,10 +51,10 @@ pub(crate) struct Binding {
     pub(crate) attrs: Vec<Attribute>,
 }
 
-impl Item {
+impl AnnotatedFn {
     /// Parses the item. Reports an error and returns `None` if it cannot be locked.
     pub(crate) fn parse(tokens: TokenStream, errors: &mut Errors) -> Option<Self> {
-        match Self::parser.parse2(unwrap_invisible_group(tokens)) {
+        match Self::parse_from_stream.parse2(unwrap_invisible_group(tokens)) {
             Ok(item) => Some(item),
             Err(error) => {
                 errors.push(error);
@@ -63,10 +63,10 @@ impl Item {
         }
     }
 
-    fn parser(input: ParseStream<'_>) -> syn::Result<Self> {
+    fn parse_from_stream(input: ParseStream<'_>) -> syn::Result<Self> {
         let mut attrs = input.call(Attribute::parse_outer)?;
         let vis: Visibility = input.parse()?;
-        if !starts_function(input) {
+        if !peek_fn_signature(input) {
             return Err(input.error("`#[distributed_lock]` can only be applied to a function"));
         }
         let sig: Signature = input.parse()?;
@@ -76,17 +76,17 @@ impl Item {
                 "`#[distributed_lock]` requires a function body; move it to the method in the `impl` block",
             ));
         }
-        let body = body_group(input.parse()?)?;
+        let body = expect_braced_body(input.parse()?)?;
         let (inner, body) = hoist_inner_attributes(body)?;
         attrs.extend(inner);
         let kind = fn_kind(&sig, &body)?;
         let receiver = sig.receiver().map(|receiver| Ident::new("self", receiver.self_token.span));
-        let bindings = bindings(&sig);
+        let bindings = collect_argument_bindings(&sig);
         Ok(Self { attrs, vis, sig, body, kind, receiver, bindings })
     }
 
     /// The binding that `name` refers to in a placeholder or an expression.
-    pub(crate) fn binding(&self, name: &str) -> Option<&Binding> {
+    pub(crate) fn binding(&self, name: &str) -> Option<&ArgumentBinding> {
         self.bindings.iter().find(|binding| binding.ident.unraw() == name)
     }
 }
@@ -102,7 +102,7 @@ fn unwrap_invisible_group(tokens: TokenStream) -> TokenStream {
     }
 }
 
-fn starts_function(input: ParseStream<'_>) -> bool {
+fn peek_fn_signature(input: ParseStream<'_>) -> bool {
     let ahead = input.fork();
     loop {
         if ahead.peek(Token![fn]) {
@@ -118,13 +118,13 @@ fn starts_function(input: ParseStream<'_>) -> bool {
     }
 }
 
-fn body_group(tree: TokenTree) -> syn::Result<Group> {
+fn expect_braced_body(tree: TokenTree) -> syn::Result<Group> {
     match tree {
         TokenTree::Group(group) if group.delimiter() == Delimiter::Brace => Ok(group),
         TokenTree::Group(group) if group.delimiter() == Delimiter::None => {
             let mut trees = group.stream().into_iter();
             match (trees.next(), trees.next()) {
-                (Some(tree), None) => body_group(tree),
+                (Some(tree), None) => expect_braced_body(tree),
                 _ => Err(syn::Error::new_spanned(group, "expected a function body")),
             }
         }
@@ -148,13 +148,13 @@ fn hoist_inner_attributes(body: Group) -> syn::Result<(Vec<Attribute>, Group)> {
     if attrs.is_empty() {
         return Ok((attrs, body));
     }
-    let without = braced(rest, &body);
+    let without = braces_with_body_span(rest, &body);
     Ok((attrs, without))
 }
 
 /// Wraps `stream` in braces with the span of `body`, so that lints and other macros treat them as the user's own
 /// braces.
-pub(crate) fn braced(stream: TokenStream, body: &Group) -> Group {
+pub(crate) fn braces_with_body_span(stream: TokenStream, body: &Group) -> Group {
     let mut braces = Group::new(Delimiter::Brace, stream);
     braces.set_span(body.span());
     braces
@@ -164,18 +164,20 @@ fn fn_kind(sig: &Signature, body: &Group) -> syn::Result<FnKind> {
     if sig.asyncness.is_some() {
         return Ok(FnKind::Async);
     }
-    let Some(output) = boxed_output(&sig.output) else { return check_blocking_fn(sig, body) };
-    let Some((pin, future)) = boxed_body(body) else {
+    let Some(output) = boxed_future_output_type(&sig.output) else {
+        return validate_as_blocking_fn(sig, body);
+    };
+    let Some((pin, future)) = split_box_pin_call(body) else {
         return Err(syn::Error::new_spanned(
             sig.fn_token,
             "`#[distributed_lock]` does not support code outside the boxed future; make the body a single \
              `Box::pin(..)`, or use an `async fn`",
         ));
     };
-    Ok(FnKind::Boxed { pin, future, output })
+    Ok(FnKind::BoxedFuture { pin, future, output })
 }
 
-fn check_blocking_fn(sig: &Signature, body: &Group) -> syn::Result<FnKind> {
+fn validate_as_blocking_fn(sig: &Signature, body: &Group) -> syn::Result<FnKind> {
     // Detect `#[tokio::main]` or `#[tokio::test]` above this attribute. They have already turned the `async fn` into a
     // plain `fn`, so the only evidence is the code that they generated.
     if without_whitespace(body).contains(r#".expect("FailedbuildingtheRuntime").block_on(body)"#) {
@@ -210,9 +212,9 @@ fn without_whitespace(tokens: &impl ToTokens) -> String {
 }
 
 /// If the return type is `Pin<Box<dyn Future<Output = T> + ..>>`, returns `T`.
-fn boxed_output(output: &ReturnType) -> Option<TokenStream> {
+fn boxed_future_output_type(output: &ReturnType) -> Option<TokenStream> {
     let ReturnType::Type(_, pin) = output else { return None };
-    let syn::Type::TraitObject(object) = type_argument(type_argument(pin, "Pin")?, "Box")? else {
+    let syn::Type::TraitObject(object) = type_argument_of(type_argument_of(pin, "Pin")?, "Box")? else {
         return None;
     };
     object.bounds.iter().find_map(|bound| {
@@ -229,10 +231,10 @@ fn boxed_output(output: &ReturnType) -> Option<TokenStream> {
 }
 
 /// If `ty` is the generic type `name<T>`, such as `Box<T>`, returns `T`.
-fn type_argument<'a>(ty: &'a syn::Type, name: &str) -> Option<&'a syn::Type> {
+fn type_argument_of<'a>(ty: &'a syn::Type, name: &str) -> Option<&'a syn::Type> {
     match ty {
-        syn::Type::Group(group) => type_argument(&group.elem, name),
-        syn::Type::Paren(paren) => type_argument(&paren.elem, name),
+        syn::Type::Group(group) => type_argument_of(&group.elem, name),
+        syn::Type::Paren(paren) => type_argument_of(&paren.elem, name),
         syn::Type::Path(path) => {
             let last = path.path.segments.last().filter(|last| last.ident == name)?;
             let syn::PathArguments::AngleBracketed(arguments) = &last.arguments else { return None };
@@ -246,7 +248,7 @@ fn type_argument<'a>(ty: &'a syn::Type, name: &str) -> Option<&'a syn::Type> {
 }
 
 /// If the whole body is `Box::pin(future)`, returns the tokens of `Box::pin` and of `future`.
-fn boxed_body(body: &Group) -> Option<(TokenStream, TokenStream)> {
+fn split_box_pin_call(body: &Group) -> Option<(TokenStream, TokenStream)> {
     let mut trees: Vec<_> = body.stream().into_iter().collect();
     let TokenTree::Group(future) = trees.pop()? else { return None };
     if future.delimiter() != Delimiter::Parenthesis {
@@ -259,12 +261,12 @@ fn boxed_body(body: &Group) -> Option<(TokenStream, TokenStream)> {
     is_pin.then(|| (quote!(#pin), future.stream()))
 }
 
-fn bindings(sig: &Signature) -> Vec<Binding> {
+fn collect_argument_bindings(sig: &Signature) -> Vec<ArgumentBinding> {
     let mut bindings = Vec::new();
     for argument in &sig.inputs {
         if let FnArg::Typed(argument) = argument {
             let mut bind = |ident: &PatIdent, whole| {
-                bindings.push(Binding {
+                bindings.push(ArgumentBinding {
                     ident: ident.ident.clone(),
                     // In `ref mut`, the `mut` belongs to the reference.
                     mutability: ident.mutability.filter(|_| ident.by_ref.is_none()),

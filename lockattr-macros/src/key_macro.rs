@@ -6,8 +6,8 @@ use syn::parse::{ParseStream, Parser as _};
 use syn::{Expr, LitStr, Path, Token};
 
 use crate::diag::Errors;
-use crate::expand::format_placeholder;
-use crate::plan::{ResolvedTemplate, resolve_in_scope};
+use crate::expand::placeholder_format_args;
+use crate::plan::{ResolvedTemplate, resolve_template_from_local_variables};
 use crate::value::string_literal;
 
 /// Expands `key!` to the key's text.
@@ -42,8 +42,10 @@ struct ExpandedTemplate {
 /// failure, returns the compile errors.
 fn expand_template(name: &str, input: TokenStream) -> Result<ExpandedTemplate, TokenStream> {
     let mut errors = Errors::default();
-    let found = match (|input: ParseStream<'_>| parse_input(name, input)).parse2(input) {
-        Ok((private, expr)) => resolve_literal(name, &expr, &mut errors).map(|found| (private, found)),
+    let found = match (|input: ParseStream<'_>| parse_private_path_and_template(name, input)).parse2(input) {
+        Ok((private, expr)) => {
+            resolve_template_literal(name, &expr, &mut errors).map(|found| (private, found))
+        }
         Err(error) => {
             errors.push(error);
             None
@@ -52,7 +54,7 @@ fn expand_template(name: &str, input: TokenStream) -> Result<ExpandedTemplate, T
     match (errors.into_tokens(), found) {
         (None, Some((private, (literal, ResolvedTemplate { separators, texts, values })))) => {
             let path = private.to_token_stream();
-            let values = values.iter().map(|placeholder| format_placeholder(&path, placeholder));
+            let values = values.iter().map(|placeholder| placeholder_format_args(&path, placeholder));
             let rendered = quote_spanned! {Span::mixed_site()=>
                 #path::rendered(#separators, &[#(#texts),*], &[#(#values),*])
             };
@@ -62,7 +64,7 @@ fn expand_template(name: &str, input: TokenStream) -> Result<ExpandedTemplate, T
     }
 }
 
-fn parse_input(name: &str, input: ParseStream<'_>) -> syn::Result<(Path, Expr)> {
+fn parse_private_path_and_template(name: &str, input: ParseStream<'_>) -> syn::Result<(Path, Expr)> {
     let private = input.parse()?;
     input.parse::<Token![;]>()?;
     let message = format!("`{name}!` expects a single string literal: `{name}!(\"account:{{id}}\")`");
@@ -77,7 +79,11 @@ fn parse_input(name: &str, input: ParseStream<'_>) -> syn::Result<(Path, Expr)> 
     Ok((private, template))
 }
 
-fn resolve_literal(name: &str, expr: &Expr, errors: &mut Errors) -> Option<(LitStr, ResolvedTemplate)> {
+fn resolve_template_literal(
+    name: &str,
+    expr: &Expr,
+    errors: &mut Errors,
+) -> Option<(LitStr, ResolvedTemplate)> {
     let literal = string_literal(expr);
     if literal.is_none() {
         errors.push_spanned(
@@ -86,5 +92,5 @@ fn resolve_literal(name: &str, expr: &Expr, errors: &mut Errors) -> Option<(LitS
         );
     }
     let literal = literal?;
-    Some((literal.clone(), resolve_in_scope(literal, errors)?))
+    Some((literal.clone(), resolve_template_from_local_variables(literal, errors)?))
 }

@@ -18,13 +18,13 @@ use proc_macro2::TokenStream as TokenStream2;
 
 use crate::attr::Args;
 use crate::diag::Errors;
-use crate::item::Item;
+use crate::item::AnnotatedFn;
 use crate::plan::Plan;
 
 /// Use this attribute through the `lockattr` crate, which its expansion depends on.
 #[proc_macro_attribute]
 pub fn distributed_lock(arguments: TokenStream, item: TokenStream) -> TokenStream {
-    attribute(arguments.into(), item.into()).into()
+    expand_attribute(arguments.into(), item.into()).into()
 }
 
 /// See `lockattr::key!`, which passes its own path in front.
@@ -43,14 +43,14 @@ pub fn assert_locked(input: TokenStream) -> TokenStream {
 
 /// Expands `#[distributed_lock]`: parses, validates and generates. After an error the function is still emitted, so
 /// that the compiler reports no follow-up errors.
-fn attribute(arguments: TokenStream2, item: TokenStream2) -> TokenStream2 {
+fn expand_attribute(arguments: TokenStream2, item: TokenStream2) -> TokenStream2 {
     let mut errors = Errors::default();
     let args = Args::parse(arguments, &mut errors);
-    let plan = Item::parse(item.clone(), &mut errors).map(|item| Plan::new(&args, item, &mut errors));
+    let plan = AnnotatedFn::parse(item.clone(), &mut errors).map(|item| Plan::new(&args, item, &mut errors));
     match (errors.into_tokens(), plan) {
         (None, Some(plan)) => expand::expand(&plan),
         (errors, plan) => {
-            let item = plan.map_or(item, |plan| expand::fallback_item(&plan));
+            let item = plan.map_or(item, |plan| expand::unlocked_fn_for_error_recovery(&plan));
             errors.into_iter().chain([item]).collect()
         }
     }

@@ -8,18 +8,18 @@ use syn::ext::IdentExt as _;
 use syn::{FnArg, LitStr, Pat};
 
 use crate::diag::{Errors, closest_match};
-use crate::item::{FnKind, Item};
-use crate::key::Root;
-use crate::plan::{Key, Setting};
+use crate::item::{AnnotatedFn, FnKind};
+use crate::key::PlaceholderRoot;
+use crate::plan::{Key, OptionSetterCall};
 use crate::value::OptionValue;
 
 /// The names that placeholders can use.
 pub(crate) struct ArgumentScope<'a> {
-    item: &'a Item,
+    item: &'a AnnotatedFn,
 }
 
 impl<'a> ArgumentScope<'a> {
-    pub(crate) fn new(item: &'a Item) -> Self {
+    pub(crate) fn new(item: &'a AnnotatedFn) -> Self {
         Self { item }
     }
 
@@ -28,7 +28,7 @@ impl<'a> ArgumentScope<'a> {
         self.item.binding(name.trim_start_matches("r#")).map(|binding| &binding.ident)
     }
 
-    fn all(&self) -> impl Iterator<Item = String> {
+    fn argument_names(&self) -> impl Iterator<Item = String> {
         self.item.bindings.iter().map(|binding| binding.ident.unraw().to_string())
     }
 
@@ -36,19 +36,19 @@ impl<'a> ArgumentScope<'a> {
     ///
     /// The identifier has the argument's hygiene, so it resolves even if the template or the function comes from a
     /// `macro_rules` macro. Compiler errors about it point at the template literal.
-    pub(crate) fn resolve(
+    pub(crate) fn resolve_placeholder_root(
         &self,
-        root: &Root,
+        root: &PlaceholderRoot,
         literal: &LitStr,
         errors: &mut Errors,
     ) -> Option<(String, Ident)> {
         let found = match root {
-            Root::SelfValue => self.receiver().ok_or_else(|| {
+            PlaceholderRoot::SelfValue => self.receiver().ok_or_else(|| {
                 "the key uses `self`, but this function has no `self` parameter; use one of its arguments"
                     .to_owned()
             }),
-            Root::Name(name) => self.get(name).ok_or_else(|| self.unknown_name_error(name)),
-            Root::Position(position) => self.at_position(*position),
+            PlaceholderRoot::Name(name) => self.get(name).ok_or_else(|| self.unknown_name_error(name)),
+            PlaceholderRoot::Position(position) => self.argument_at_position(*position),
         };
         match found {
             Ok(ident) => {
@@ -68,7 +68,7 @@ impl<'a> ArgumentScope<'a> {
     }
 
     fn unknown_name_error(&self, name: &str) -> String {
-        let all: Vec<_> = self.all().collect();
+        let all: Vec<_> = self.argument_names().collect();
         let advice = if let Some(near) = closest_match(name, all.iter().map(String::as_str)) {
             format!("did you mean `{near}`?")
         } else if name == "this" && self.receiver().is_some() {
@@ -80,12 +80,12 @@ impl<'a> ArgumentScope<'a> {
         };
         let boxed = match self.item.kind {
             FnKind::Async | FnKind::Blocking => "",
-            FnKind::Boxed { .. } => " (`#[async_trait]` hides names bound by argument patterns)",
+            FnKind::BoxedFuture { .. } => " (`#[async_trait]` hides names bound by argument patterns)",
         };
         format!("unknown argument `{name}` in key template; {advice}{boxed}")
     }
 
-    fn at_position(&self, position: usize) -> Result<&'a Ident, String> {
+    fn argument_at_position(&self, position: usize) -> Result<&'a Ident, String> {
         let mut arguments = self.item.sig.inputs.iter().filter_map(|argument| match argument {
             FnArg::Typed(typed) => Some(typed),
             FnArg::Receiver(_) => None,
@@ -106,16 +106,18 @@ impl<'a> ArgumentScope<'a> {
 }
 
 /// The arguments that the keys and the settings read.
-pub(crate) fn used_arguments(
+pub(crate) fn arguments_used_by_options(
     names: &ArgumentScope<'_>,
     keys: &[Key],
-    settings: &[Setting],
+    settings: &[OptionSetterCall],
 ) -> BTreeSet<String> {
     let mut used = BTreeSet::new();
     for key in keys {
         match key {
             Key::Template { names, .. } => used.extend(names.iter().cloned()),
-            Key::Expr { expr, .. } | Key::Each { expr, .. } => collect_used_arguments(names, expr, &mut used),
+            Key::Expr { expr, .. } | Key::Iterable { expr, .. } => {
+                collect_used_arguments(names, expr, &mut used)
+            }
         }
     }
     for setting in settings {
@@ -132,19 +134,23 @@ pub(crate) fn collect_used_arguments(
     tokens: &impl ToTokens,
     used: &mut BTreeSet<String>,
 ) {
-    collect_idents(names, tokens.to_token_stream(), used);
+    collect_argument_names_in_stream(names, tokens.to_token_stream(), used);
 }
 
-fn collect_idents(names: &ArgumentScope<'_>, tokens: TokenStream, used: &mut BTreeSet<String>) {
+fn collect_argument_names_in_stream(
+    names: &ArgumentScope<'_>,
+    tokens: TokenStream,
+    used: &mut BTreeSet<String>,
+) {
     for tree in tokens {
         match tree {
-            TokenTree::Group(group) => collect_idents(names, group.stream(), used),
+            TokenTree::Group(group) => collect_argument_names_in_stream(names, group.stream(), used),
             TokenTree::Ident(ident) => {
                 used.extend(names.get(&ident.to_string()).map(|found| found.unraw().to_string()));
             }
             TokenTree::Literal(literal) => {
                 let text = literal.to_string();
-                used.extend(names.all().filter(|name| text.contains(&format!("{{{name}"))));
+                used.extend(names.argument_names().filter(|name| text.contains(&format!("{{{name}"))));
             }
             TokenTree::Punct(_) => {}
         }
@@ -159,7 +165,7 @@ fn join_with_or(names: &[String]) -> String {
 }
 
 /// An identifier for `name`, in raw form if the plain word would be a keyword.
-pub(crate) fn ident(name: &str, span: Span) -> Ident {
+pub(crate) fn ident_or_raw_ident(name: &str, span: Span) -> Ident {
     // `gen` is a keyword in some editions only, and the raw form means the same in all.
     if name != "gen" && syn::parse_str::<Ident>(name).is_ok() {
         Ident::new(name, span)

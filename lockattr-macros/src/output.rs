@@ -3,7 +3,7 @@
 use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 use quote::quote_spanned;
 
-use crate::item::braced;
+use crate::item::braces_with_body_span;
 
 /// A type with `_` in place of each `impl Trait`, which cannot be written in an expression.
 pub(crate) fn replace_impl_with_infer(ty: TokenStream) -> TokenStream {
@@ -19,7 +19,7 @@ pub(crate) fn replace_impl_with_infer(ty: TokenStream) -> TokenStream {
             TokenTree::Ident(word) if word == "impl" => {
                 let span = Span::mixed_site().located_at(word.span());
                 out.extend(quote_spanned!(span=> _));
-                skip_bounds(&mut trees);
+                skip_impl_trait_bounds(&mut trees);
             }
             other => out.extend([other]),
         }
@@ -28,7 +28,7 @@ pub(crate) fn replace_impl_with_infer(ty: TokenStream) -> TokenStream {
 }
 
 /// Skips to the end of the bounds of an `impl`: a comma or a `>` that does not belong to them.
-fn skip_bounds(trees: &mut std::iter::Peekable<proc_macro2::token_stream::IntoIter>) {
+fn skip_impl_trait_bounds(trees: &mut std::iter::Peekable<proc_macro2::token_stream::IntoIter>) {
     let mut depth = 0_usize;
     let mut arrow = false;
     while let Some(tree) = trees.peek() {
@@ -61,7 +61,7 @@ pub(crate) fn suppress_unused_braces(body: &Group) -> Group {
     }
     let mut stream = quote_spanned!(Span::mixed_site()=> const _: () = (););
     stream.extend(body.stream());
-    braced(stream, body)
+    braces_with_body_span(stream, body)
 }
 
 #[cfg(test)]

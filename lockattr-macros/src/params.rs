@@ -8,21 +8,24 @@ use syn::ext::IdentExt as _;
 use syn::punctuated::Punctuated;
 use syn::{Attribute, Meta, Token};
 
-use crate::item::Binding;
+use crate::item::ArgumentBinding;
 
 /// Generates `let name = name;`, which moves an argument into the body, as the compiler does in an `async fn`.
 ///
 /// Both identifiers keep the user's span, so that warnings about the variable point at the argument.
-pub(crate) fn rebind_statement(binding: &Binding, used: &BTreeSet<String>) -> TokenStream {
+pub(crate) fn move_argument_into_body_statement(
+    binding: &ArgumentBinding,
+    used: &BTreeSet<String>,
+) -> TokenStream {
     let span = Span::mixed_site();
-    let Binding { ident, mutability, is_whole_pattern: whole, attrs } = binding;
-    let config = attrs.iter().filter(|attr| is_one_of(attr, &["cfg", "cfg_attr"]));
+    let ArgumentBinding { ident, mutability, is_whole_pattern: whole, attrs } = binding;
+    let config = attrs.iter().filter(|attr| attribute_name_is_one_of(attr, &["cfg", "cfg_attr"]));
     // For a binding such as `a` in `(mut a, b)`, moving the `mut` to a new `let` would change the pattern's binding
     // mode. So the variable is not rebound, only referenced so that the body captures it.
     if mutability.is_some() && !whole {
         return quote_spanned!(span=> #(#config)* let _ = &#ident;);
     }
-    let lints = attrs.iter().filter_map(lints_of_binding);
+    let lints = attrs.iter().filter_map(attribute_to_copy_to_rebinding);
     // Allow the lints that the generated `let x = x;` triggers, which clippy would report to the user.
     let allow = if ident.to_string().starts_with('_') {
         quote_spanned! {span=>
@@ -43,19 +46,20 @@ pub(crate) fn rebind_statement(binding: &Binding, used: &BTreeSet<String>) -> To
 
 /// Returns the part of an argument's attribute that stays in the signature. Unused lints are removed from an
 /// `#[expect(..)]`, because they now fire on the `let` that rebinds the argument in the body.
-pub(crate) fn lints_of_argument(attr: &Attribute) -> Option<Attribute> {
-    if is_one_of(attr, &["expect"]) {
-        filter_lints(attr, |lint| !is_unused_lint(lint))
+pub(crate) fn attribute_to_keep_in_signature(attr: &Attribute) -> Option<Attribute> {
+    if attribute_name_is_one_of(attr, &["expect"]) {
+        retain_lints_in_attribute(attr, |lint| !is_unused_lint(lint))
     } else {
         Some(attr.clone())
     }
 }
 
-fn lints_of_binding(attr: &Attribute) -> Option<Attribute> {
-    if is_one_of(attr, &["expect"]) {
-        filter_lints(attr, |lint| is_unused_lint(lint) || lint == "non_snake_case")
+fn attribute_to_copy_to_rebinding(attr: &Attribute) -> Option<Attribute> {
+    if attribute_name_is_one_of(attr, &["expect"]) {
+        retain_lints_in_attribute(attr, |lint| is_unused_lint(lint) || lint == "non_snake_case")
     } else {
-        is_one_of(attr, &["cfg", "cfg_attr", "allow", "warn", "deny", "forbid"]).then(|| attr.clone())
+        attribute_name_is_one_of(attr, &["cfg", "cfg_attr", "allow", "warn", "deny", "forbid"])
+            .then(|| attr.clone())
     }
 }
 
@@ -64,7 +68,7 @@ fn is_unused_lint(lint: &str) -> bool {
 }
 
 /// Filters `#[expect(..)]` to the lints that `keep` accepts. `None` if none remain.
-fn filter_lints(attr: &Attribute, keep: impl Fn(&str) -> bool) -> Option<Attribute> {
+fn retain_lints_in_attribute(attr: &Attribute, keep: impl Fn(&str) -> bool) -> Option<Attribute> {
     let Meta::List(list) = &attr.meta else { return Some(attr.clone()) };
     let parsed = list.parse_args_with(Punctuated::<Meta, Token![,]>::parse_terminated);
     let Ok(lints) = parsed else { return Some(attr.clone()) };
@@ -84,7 +88,7 @@ fn filter_lints(attr: &Attribute, keep: impl Fn(&str) -> bool) -> Option<Attribu
     })
 }
 
-fn is_one_of(attr: &Attribute, names: &[&str]) -> bool {
+fn attribute_name_is_one_of(attr: &Attribute, names: &[&str]) -> bool {
     attr.path().get_ident().is_some_and(|ident| names.iter().any(|name| ident == name))
 }
 
@@ -93,14 +97,15 @@ fn is_one_of(attr: &Attribute, names: &[&str]) -> bool {
 pub(crate) fn mark_arguments_used(future: TokenStream, used: &BTreeSet<String>) -> TokenStream {
     let mut trees: Vec<_> = future.into_iter().collect();
     if let Some(TokenTree::Group(block)) = trees.last_mut() {
-        let mut marked = Group::new(block.delimiter(), insert_uses(block.stream(), used));
+        let mut marked =
+            Group::new(block.delimiter(), insert_dummy_uses_after_rebindings(block.stream(), used));
         marked.set_span(block.span());
         *block = marked;
     }
     trees.into_iter().collect()
 }
 
-fn insert_uses(stream: TokenStream, used: &BTreeSet<String>) -> TokenStream {
+fn insert_dummy_uses_after_rebindings(stream: TokenStream, used: &BTreeSet<String>) -> TokenStream {
     let span = Span::mixed_site();
     let mut out = TokenStream::new();
     let mut statement: Vec<TokenTree> = Vec::new();
@@ -111,7 +116,7 @@ fn insert_uses(stream: TokenStream, used: &BTreeSet<String>) -> TokenStream {
         if !ends && !braces {
             continue;
         }
-        let is_used = rebound_name(&statement).is_some_and(|name| used.contains(&name));
+        let is_used = name_in_let_rebinding(&statement).is_some_and(|name| used.contains(&name));
         let ident = if is_used { statement.get(statement.len() - 2).cloned() } else { None };
         out.append_all(statement.drain(..));
         if let Some(ident) = ident {
@@ -123,7 +128,7 @@ fn insert_uses(stream: TokenStream, used: &BTreeSet<String>) -> TokenStream {
 }
 
 /// If `statement` is `let name = name;` or `let mut name = name;`, returns the name.
-fn rebound_name(statement: &[TokenTree]) -> Option<String> {
+fn name_in_let_rebinding(statement: &[TokenTree]) -> Option<String> {
     let words: Vec<_> = statement.iter().map(ToString::to_string).collect();
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["let", left, "=", right, ";"] | ["let", "mut", left, "=", right, ";"] if left == right => {

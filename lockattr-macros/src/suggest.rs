@@ -6,7 +6,7 @@ use crate::attr::ARGUMENTS;
 use crate::diag::closest_match;
 
 /// Option names from other libraries, and advice on our equivalent. Matching ignores case and `_`.
-const FOREIGN_NAMES: &[(&[&str], &str)] = &[
+const ADVICE_FOR_OTHER_LIBRARIES_OPTIONS: &[(&[&str], &str)] = &[
     (
         &["timeout", "time", "seconds", "lock_timeout"],
         "use `wait = 5` for the acquisition timeout, or `expires = 60` for the lease duration",
@@ -101,10 +101,10 @@ const FOREIGN_NAMES: &[(&[&str], &str)] = &[
 const UNIT_SUFFIXES: [&str; 6] = ["milliseconds", "millis", "ms", "seconds", "secs", "minutes"];
 
 /// The error message for the unknown argument `name`.
-pub(crate) fn unknown_option(name: &str) -> String {
+pub(crate) fn unknown_option_message(name: &str) -> String {
     let names = || ARGUMENTS.iter().map(|(name, _)| *name);
-    let normalized = normalize(name);
-    let advice = if let Some(advice) = advice_for_foreign_name(&normalized) {
+    let normalized = lowercase_without_underscores(name);
+    let advice = if let Some(advice) = advice_for_other_library_option(&normalized) {
         advice
     } else if let Some(advice) =
         UNIT_SUFFIXES.iter().find_map(|unit| advice_for_unit_suffix(normalized.strip_suffix(unit)?))
@@ -118,24 +118,27 @@ pub(crate) fn unknown_option(name: &str) -> String {
     format!("unknown option `{name}`; {advice}")
 }
 
-fn advice_for_foreign_name(normalized: &str) -> Option<String> {
-    let known = |theirs: &&str| normalize(theirs) == normalized;
-    FOREIGN_NAMES.iter().find(|(theirs, _)| theirs.iter().any(known)).map(|(_, advice)| (*advice).to_owned())
+fn advice_for_other_library_option(normalized: &str) -> Option<String> {
+    let known = |theirs: &&str| lowercase_without_underscores(theirs) == normalized;
+    ADVICE_FOR_OTHER_LIBRARIES_OPTIONS
+        .iter()
+        .find(|(theirs, _)| theirs.iter().any(known))
+        .map(|(_, advice)| (*advice).to_owned())
 }
 
 /// The advice for an unknown option that ends in a unit, such as `wait_ms`. `normalized` is its normalized name without
 /// the unit.
 fn advice_for_unit_suffix(normalized: &str) -> Option<String> {
-    match ARGUMENTS.iter().find(|(name, _)| normalize(name) == normalized) {
+    match ARGUMENTS.iter().find(|(name, _)| lowercase_without_underscores(name) == normalized) {
         Some((ours, _)) => Some(format!("put the unit in the value: `{ours} = \"500ms\"`")),
         None => Some(format!(
             "{}, and put the unit in the value: `\"500ms\"`",
-            advice_for_foreign_name(normalized)?
+            advice_for_other_library_option(normalized)?
         )),
     }
 }
 
-fn normalize(name: &str) -> String {
+fn lowercase_without_underscores(name: &str) -> String {
     name.replace('_', "").to_lowercase()
 }
 
@@ -163,16 +166,17 @@ mod tests {
             ("expries", &["did you mean `expires`?"]),
             ("colour", &["expected one of: key, keys, expires"]),
         ] {
-            let message = unknown_option(theirs);
+            let message = unknown_option_message(theirs);
             assert!(ours.iter().all(|ours| message.contains(ours)), "{message}");
         }
     }
 
     #[test]
     fn foreign_names_are_unique_and_differ_from_ours() {
-        let mut seen: BTreeSet<_> = ARGUMENTS.iter().map(|(name, _)| normalize(name)).collect();
-        for name in FOREIGN_NAMES.iter().flat_map(|(theirs, _)| *theirs) {
-            assert!(seen.insert(normalize(name)), "{name}");
+        let mut seen: BTreeSet<_> =
+            ARGUMENTS.iter().map(|(name, _)| lowercase_without_underscores(name)).collect();
+        for name in ADVICE_FOR_OTHER_LIBRARIES_OPTIONS.iter().flat_map(|(theirs, _)| *theirs) {
+            assert!(seen.insert(lowercase_without_underscores(name)), "{name}");
         }
     }
 }

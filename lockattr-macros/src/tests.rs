@@ -117,12 +117,12 @@ proptest! {
 
     #[test]
     fn the_attribute_never_panics(arguments in mutated_tokens(ARGUMENTS), item in mutated_tokens(ITEMS)) {
-        super::attribute(arguments, item);
+        super::expand_attribute(arguments, item);
     }
 
     #[test]
     fn the_function_is_emitted_despite_invalid_arguments(arguments in mutated_tokens(ARGUMENTS), item in select(ITEMS)) {
-        let output = super::attribute(arguments, tokens(item));
+        let output = super::expand_attribute(arguments, tokens(item));
         let file = syn::parse2::<syn::File>(output.clone());
         let file = file.unwrap_or_else(|error| panic!("{error} in {output}"));
         let kept = file.items.iter().any(|item| matches!(item, syn::Item::Fn(_) | syn::Item::Impl(_)))
@@ -147,8 +147,8 @@ proptest! {
 fn the_same_input_gives_the_same_output() {
     for arguments in ARGUMENTS {
         for item in ITEMS {
-            let once = super::attribute(tokens(arguments), tokens(item)).to_string();
-            assert_eq!(once, super::attribute(tokens(arguments), tokens(item)).to_string());
+            let once = super::expand_attribute(tokens(arguments), tokens(item)).to_string();
+            assert_eq!(once, super::expand_attribute(tokens(arguments), tokens(item)).to_string());
         }
     }
 }

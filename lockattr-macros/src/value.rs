@@ -30,12 +30,12 @@ pub(crate) fn string_literal(expr: &Expr) -> Option<&syn::LitStr> {
 
 /// Returns ", without quotes" if the user wrote a string literal where a keyword is expected, for appending to the
 /// error message. Otherwise returns an empty string.
-pub(crate) fn quotes_advice(expr: &Expr) -> &'static str {
+pub(crate) fn remove_quotes_hint(expr: &Expr) -> &'static str {
     if string_literal(expr).is_some() { ", without quotes" } else { "" }
 }
 
 /// An unquoted keyword, such as `skip` or `return`.
-pub(crate) fn keyword(expr: &Expr) -> Option<String> {
+pub(crate) fn as_bare_keyword(expr: &Expr) -> Option<String> {
     match unwrap_groups(expr) {
         Expr::Path(path) => path.path.get_ident().map(ToString::to_string),
         Expr::Return(word) if word.expr.is_none() => Some("return".to_owned()),
@@ -92,10 +92,10 @@ fn literal_duration(name: &str, literal: &Lit) -> Result<Duration, String> {
             }
             parse_seconds(integer.base10_digits()).ok_or_else(|| format!("`{name} = {integer}` is too large"))
         }
-        Lit::Str(text) => parse_with_units(name, &text.value()),
+        Lit::Str(text) => parse_duration_with_units(name, &text.value()),
         Lit::Float(float) => Err(format!(
             "`{name}` does not accept fractional seconds; use a unit: `{name} = \"{}\"`",
-            seconds_as_millis_text(float.base10_digits()).unwrap_or_else(|| "500ms".to_owned())
+            fractional_seconds_to_millis_string(float.base10_digits()).unwrap_or_else(|| "500ms".to_owned())
         )),
         _ => Err(format!(
             "invalid value for `{name}`; expected seconds such as `60`, a string such as `\"500ms\"`, or an \
@@ -110,7 +110,7 @@ fn parse_seconds(digits: &str) -> Option<Duration> {
     seconds.checked_mul(1000).map(Duration::from_millis)
 }
 
-fn seconds_as_millis_text(seconds: &str) -> Option<String> {
+fn fractional_seconds_to_millis_string(seconds: &str) -> Option<String> {
     let seconds: f64 = seconds.parse().ok()?;
     let text = format!("{:.0}ms", seconds * 1000.0);
     (0.001..1e6).contains(&seconds).then_some(text)
@@ -118,7 +118,7 @@ fn seconds_as_millis_text(seconds: &str) -> Option<String> {
 
 /// Parses a duration such as `1h 30m`, which the CLI accepts too. `humantime` is not used, because it reads `5M` as
 /// months.
-fn parse_with_units(name: &str, text: &str) -> Result<Duration, String> {
+fn parse_duration_with_units(name: &str, text: &str) -> Result<Duration, String> {
     let (mut sum, mut rest) = (Some(0_u64), text.trim_start());
     loop {
         let (number, after) = split_while(rest, |c| c.is_ascii_digit());

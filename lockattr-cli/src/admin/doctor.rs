@@ -7,21 +7,21 @@ use lockattr::store::{Audit, Check, CheckOutcome, Finding, Level, SelfTest, norm
 use lockattr::{Locker, Moment};
 use serde_json::{Value, json};
 
-use super::table::two_columns;
+use super::table::format_two_columns;
 use crate::args::StoreArguments;
 use crate::exit::{BUSY, CommandOutput, Failure, UNAVAILABLE};
-use crate::format::millis_json;
-use crate::store::{NO_WAIT, default_database_path, describe_store, open_quietly};
+use crate::format::duration_to_json_millis;
+use crate::store::{NO_WAIT, describe_store, open_without_warnings, prepare_default_database_path};
 use crate::store_url::redacted_location;
 
 /// The number of latency samples.
-const MAX_SAMPLES: usize = 15;
+const MAX_LATENCY_SAMPLES: usize = 15;
 /// Sampling stops after this long, once there are at least three samples.
 const SAMPLING_TIME_LIMIT: Duration = Duration::from_secs(2);
 /// A dedicated key for the latency measurements.
 const PROBE_KEY: &str = "lockattr doctor";
 
-const GUARANTEES: [(Level, &str); 2] = [
+const GUARANTEE_DESCRIPTIONS: [(Level, &str); 2] = [
     (Level::P1, "P1 exclusive grant: one holder at a time, by the store's clock"),
     (Level::P2, "P2 mutual exclusion: no two processes consider the lock valid at once"),
 ];
@@ -35,10 +35,10 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
         ..failure
     };
     let started = Moment::now();
-    let locker = open_quietly(store, NO_WAIT).await.map_err(not_run)?;
+    let locker = open_without_warnings(store, NO_WAIT).await.map_err(not_run)?;
     let connected = Moment::now().since(started);
     let round_trips = sample_latencies(async || inspect_probe_key(&locker).await).await.map_err(not_run)?;
-    let report = locker.self_test(&open_quietly(store, NO_WAIT).await.map_err(not_run)?).await?;
+    let report = locker.self_test(&open_without_warnings(store, NO_WAIT).await.map_err(not_run)?).await?;
     let mut audit = locker.audit().await.unwrap_or_else(|error| {
         // Without an audit, report only level P1: the self-test shows that grants are exclusive, but not whether they
         // survive a server crash.
@@ -55,7 +55,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
         Some(url) => {
             (normalize_url(url)?.split(':').next().unwrap_or_default().to_owned(), redacted_location(url))
         }
-        None => ("sqlite".to_owned(), default_database_path()?.display().to_string()),
+        None => ("sqlite".to_owned(), prepare_default_database_path()?.display().to_string()),
     };
     // Scripts rely on the JSON `place` field that earlier releases printed, which is the redacted URL. The locker's own
     // location is used instead only if the redacted URL lacks the hosts or the database.
@@ -64,7 +64,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
     let location = locker.location().filter(|_| is_partial).unwrap_or(location);
     let code = if audit.level >= Level::P1 {
         0
-    } else if is_incomplete(&report) {
+    } else if is_self_test_inconclusive(&report) {
         UNAVAILABLE
     } else {
         BUSY
@@ -79,10 +79,10 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
             "place": location,
             "location": locker.location(),
             "prefix": locker.key_prefix(),
-            "connect_ms": millis_json(connected),
-            "round_trip_ms": millis_json(median(&round_trips)),
-            "lock_ms": report.passed().then(|| millis_json(median(&cycles))),
-            "checks": report.checks.iter().map(check_json).collect::<Value>(),
+            "connect_ms": duration_to_json_millis(connected),
+            "round_trip_ms": duration_to_json_millis(median(&round_trips)),
+            "lock_ms": report.passed().then(|| duration_to_json_millis(median(&cycles))),
+            "checks": report.checks.iter().map(check_to_json).collect::<Value>(),
             "level": format!("{:?}", audit.level),
             "findings": findings.collect::<Vec<_>>(),
         })
@@ -97,11 +97,11 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
 }
 
 /// Whether the self-test could not finish: it did not pass, but none of its checks failed either.
-fn is_incomplete(report: &SelfTest) -> bool {
+fn is_self_test_inconclusive(report: &SelfTest) -> bool {
     !report.passed() && report.failures().next().is_none()
 }
 
-fn check_json(check: &Check) -> Value {
+fn check_to_json(check: &Check) -> Value {
     let (outcome, reason) = match &check.outcome {
         CheckOutcome::Passed => ("passed", None),
         CheckOutcome::Failed(reason) => ("failed", Some(reason)),
@@ -115,13 +115,13 @@ fn format_checks(report: &SelfTest) -> String {
     if let [Check { outcome: CheckOutcome::NotRun(reason), .. }, rest @ ..] = &report.checks[..]
         && rest.iter().all(|check| matches!(check.outcome, CheckOutcome::NotRun(_)))
     {
-        return two_columns([row(
+        return format_two_columns([row(
             "?",
             Color::Yellow,
             format!("the self-test did not run because a write failed: {reason}"),
         )]);
     }
-    two_columns(report.checks.iter().map(|check| match check.outcome {
+    format_two_columns(report.checks.iter().map(|check| match check.outcome {
         CheckOutcome::Passed => row("✓", Color::Green, check.to_string()),
         CheckOutcome::Failed(_) => row("✗", Color::Red, check.to_string()),
         CheckOutcome::NotRun(_) => row("?", Color::Yellow, check.to_string()),
@@ -130,8 +130,9 @@ fn format_checks(report: &SelfTest) -> String {
 
 /// Runs `step` repeatedly and returns its latencies, sorted.
 async fn sample_latencies(step: impl AsyncFn() -> Result<(), Failure>) -> Result<Vec<Duration>, Failure> {
-    let mut times = Vec::with_capacity(MAX_SAMPLES);
-    while times.len() < 3 || times.len() < MAX_SAMPLES && times.iter().sum::<Duration>() < SAMPLING_TIME_LIMIT
+    let mut times = Vec::with_capacity(MAX_LATENCY_SAMPLES);
+    while times.len() < 3
+        || times.len() < MAX_LATENCY_SAMPLES && times.iter().sum::<Duration>() < SAMPLING_TIME_LIMIT
     {
         let started = Moment::now();
         step().await?;
@@ -181,10 +182,10 @@ fn format_report(
         ("lock, unlock", if cycles.is_empty() { "not measured".to_owned() } else { summarize(cycles) }),
     ];
     let facts = facts.map(|(name, fact)| [Cell::new(name).add_attribute(Attribute::Dim), Cell::new(fact)]);
-    let guarantees = GUARANTEES.map(|(level, guarantee)| {
+    let guarantees = GUARANTEE_DESCRIPTIONS.map(|(level, guarantee)| {
         let (symbol, colour) = if audit.level >= level {
             ("✓", Color::Green)
-        } else if is_incomplete(report) {
+        } else if is_self_test_inconclusive(report) {
             ("?", Color::Yellow)
         } else {
             ("✗", Color::Red)
@@ -201,10 +202,10 @@ fn format_report(
         [symbol, Cell::new(&finding.text)]
     });
     [
-        two_columns(facts),
+        format_two_columns(facts),
         format_checks(report),
-        two_columns(guarantees.into_iter().chain([fencing])),
-        two_columns(findings),
+        format_two_columns(guarantees.into_iter().chain([fencing])),
+        format_two_columns(findings),
     ]
     .join("\n\n")
 }

@@ -43,12 +43,12 @@ fn create_table_statement(url: &str) -> Result<Option<String>, Failure> {
         #[cfg(feature = "postgres")]
         "postgres" | "postgresql" => {
             let options = lockattr::store::PostgresOptions::new();
-            Some(table_name(url).map_or(Ok(options.clone()), |name| options.table(name))?.ddl())
+            Some(table_name_from_url(url).map_or(Ok(options.clone()), |name| options.table(name))?.ddl())
         }
         #[cfg(feature = "mysql")]
         "mysql" | "mariadb" => {
             let options = lockattr::store::MySqlOptions::new();
-            Some(table_name(url).map_or(Ok(options.clone()), |name| options.table(name))?.ddl())
+            Some(table_name_from_url(url).map_or(Ok(options.clone()), |name| options.table(name))?.ddl())
         }
         _ => None,
     })
@@ -56,7 +56,7 @@ fn create_table_statement(url: &str) -> Result<Option<String>, Failure> {
 
 /// The URL's `lockattr_table` parameter, parsed the same way as by the store.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
-fn table_name(url: &str) -> Option<&str> {
+fn table_name_from_url(url: &str) -> Option<&str> {
     let (_, parameters) = url.split_once('?')?;
     parameters.split('&').filter_map(|parameter| parameter.strip_prefix("lockattr_table=")).next_back()
 }

@@ -19,22 +19,22 @@ pub(crate) use self::watch::watch;
 use crate::args::StoreArguments;
 use crate::exit::{BUSY, CommandOutput, Failure, print_error};
 use crate::format::{
-    BOLD, DIM, describe_holder, escape_control, holder_json, holders, millis_json, record_json,
-    remaining_ttl, rounded_duration, shell_quote, styled,
+    BOLD, DIM, describe_holder, duration_to_json_millis, escape_control_chars, format_rounded_duration,
+    holder_json, holders, record_json, remaining_ttl, shell_quote, styled,
 };
 use crate::store::{describe_store, open_existing};
-use crate::store_url::redact_key;
+use crate::store_url::redact_key_if_url;
 
 /// The number of records to read per request.
 const PAGE_SIZE: usize = 1000;
 
 pub(crate) async fn list(store: &StoreArguments, prefix: &str, json: bool) -> Result<CommandOutput, Failure> {
     let locker = open_existing(store).await?;
-    let records = list_all(&locker, prefix).await?;
+    let records = list_all_records(&locker, prefix).await?;
     if records.is_empty() {
         warn_if_default_store(store, &locker, json);
     }
-    Ok(format_list(&locker, prefix, &records, json).into())
+    Ok(format_lock_list(&locker, prefix, &records, json).into())
 }
 
 /// Warns that no URL is set, so the default SQLite file is in use. `LOCKATTR_URL` is easily lost under sudo or cron,
@@ -47,7 +47,7 @@ fn warn_if_default_store(store: &StoreArguments, locker: &Locker, json: bool) {
     }
 }
 
-fn format_list(locker: &Locker, prefix: &str, records: &[Record], json: bool) -> String {
+fn format_lock_list(locker: &Locker, prefix: &str, records: &[Record], json: bool) -> String {
     if json {
         records.iter().map(record_json).collect::<Value>().to_string()
     } else if records.is_empty() {
@@ -60,7 +60,7 @@ fn format_list(locker: &Locker, prefix: &str, records: &[Record], json: bool) ->
 }
 
 /// Lists every record that is not free and whose key starts with `prefix`.
-async fn list_all(locker: &Locker, prefix: &str) -> Result<Vec<Record>, Failure> {
+async fn list_all_records(locker: &Locker, prefix: &str) -> Result<Vec<Record>, Failure> {
     let mut records: Vec<Record> = Vec::new();
     loop {
         let after = records.last().map(|last| last.key.to_string());
@@ -82,24 +82,24 @@ pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Resul
     }
     if json {
         let free = json!({
-            "key": redact_key(key), "state": "free", "holders": [], "permits": null, "held_ms": null, "expires_in_ms": null, "token": null,
+            "key": redact_key_if_url(key), "state": "free", "holders": [], "permits": null, "held_ms": null, "expires_in_ms": null, "token": null,
         });
         return Ok(found.as_ref().map_or(free, record_json).to_string().into());
     }
     if let Some(left) = found.as_ref().and_then(|found| found.window_remaining) {
-        let key = redact_key(key);
+        let key = redact_key_if_url(key);
         return Ok(format!(
             "{} is not held, but was already acquired in the current --once-per window, which ends in {}.\n\
              To allow another run, use `lockattr reopen {}`. A failed run that used --rerun-failed \
              needs no reopening.",
             styled(BOLD, &key),
-            rounded_duration(left),
+            format_rounded_duration(left),
             shell_quote(&key)
         )
         .into());
     }
     let Some(found) = found.filter(|found| found.state != RecordState::Free) else {
-        let name = styled(BOLD, redact_key(key));
+        let name = styled(BOLD, redact_key_if_url(key));
         return Ok(match locker.taken_without_prefix(key).await? {
             Some(other) => {
                 format!("{name} is free, but {} is held; omit the locker's prefix.", styled(BOLD, other.key))
@@ -108,10 +108,10 @@ pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Resul
         }
         .into());
     };
-    Ok(format_details(&found).into())
+    Ok(format_record_details(&found).into())
 }
 
-fn format_details(found: &Record) -> String {
+fn format_record_details(found: &Record) -> String {
     let name = styled(BOLD, &found.key);
     let mut text = match &found.state {
         RecordState::Kept { .. } => format!("{name} was released, but is reserved by a minimum hold.\n"),
@@ -124,18 +124,20 @@ fn format_details(found: &Record) -> String {
     for by in holders(&found.state) {
         line("holder", &describe_holder(by, &by.label));
         if !by.label.is_empty() && *by.label != *found.key {
-            line("label", &escape_control(&by.label));
+            line("label", &escape_control_chars(&by.label));
         }
     }
-    if let Some(age) = crate::format::age(&found.state) {
-        line("acquired", &format!("{} ago", rounded_duration(age)));
+    if let Some(age) = crate::format::time_since_acquired(&found.state) {
+        line("acquired", &format!("{} ago", format_rounded_duration(age)));
     }
-    if let Some(permits) = crate::format::permits(&found.state) {
+    if let Some(permits) = crate::format::total_permits(&found.state) {
         line("permits", &permits.to_string());
     }
     match (&found.state, remaining_ttl(&found.state)) {
-        (RecordState::Kept { .. }, Some(left)) => line("free", &format!("in {}", rounded_duration(left))),
-        (_, Some(left)) => line("expires", &format!("in {} unless renewed", rounded_duration(left))),
+        (RecordState::Kept { .. }, Some(left)) => {
+            line("free", &format!("in {}", format_rounded_duration(left)))
+        }
+        (_, Some(left)) => line("expires", &format!("in {} unless renewed", format_rounded_duration(left))),
         _ => {}
     }
     line("token", &found.token.to_string());
@@ -163,15 +165,15 @@ pub(crate) async fn force_release(
     let text = if json {
         let (holder_list, may_run) = if is_released { (by, left) } else { (Vec::new(), Duration::ZERO) };
         let holder_list: Vec<_> = holder_list.into_iter().map(holder_json).collect();
-        json!({ "ended": is_released, "holders": holder_list, "may_run_ms": millis_json(may_run) })
+        json!({ "ended": is_released, "holders": holder_list, "may_run_ms": duration_to_json_millis(may_run) })
             .to_string()
     } else if !is_released {
         format!(
             "Nothing was released: {} is not held in {} with token {token}.\nRun `lockattr show {}` for the current \
              token.",
-            styled(BOLD, redact_key(key)),
+            styled(BOLD, redact_key_if_url(key)),
             describe_store(&locker),
-            shell_quote(&redact_key(key))
+            shell_quote(&redact_key_if_url(key))
         )
     } else if by.is_empty() {
         format!("{} is free.", styled(BOLD, key))
@@ -182,7 +184,7 @@ pub(crate) async fn force_release(
              that process first if the work must not overlap.",
             styled(BOLD, key),
             holder_list.join(" and "),
-            rounded_duration(left)
+            format_rounded_duration(left)
         )
     };
     Ok(CommandOutput { text, code })
@@ -195,7 +197,7 @@ pub(crate) async fn reopen(store: &StoreArguments, key: &str, json: bool) -> Res
     if outcome == Reopened::NotUsed {
         warn_if_default_store(store, &locker, json);
     }
-    let key = redact_key(key);
+    let key = redact_key_if_url(key);
     let name = styled(BOLD, &key);
     let (reason, text) = match outcome {
         Reopened::Reopened => (None, format!("Reopened the window of {name}; its job can run once more.")),

@@ -4,7 +4,9 @@ use comfy_table::presets::NOTHING;
 use comfy_table::{Attribute, Cell, CellAlignment, ContentArrangement, Table};
 use lockattr::lease::{Record, RecordState};
 
-use crate::format::{age, escape_control, holders, remaining_ttl, rounded_duration};
+use crate::format::{
+    escape_control_chars, format_rounded_duration, holders, remaining_ttl, time_since_acquired,
+};
 
 const COLUMNS: [&str; 6] = ["KEY", "HOST", "PID", "HELD", "EXPIRES", "TOKEN"];
 
@@ -21,7 +23,7 @@ pub(super) fn format_records(records: &[Record]) -> String {
 }
 
 /// Formats two columns: a short name or symbol, and wrapped text.
-pub(super) fn two_columns(rows: impl IntoIterator<Item = [Cell; 2]>) -> String {
+pub(super) fn format_two_columns(rows: impl IntoIterator<Item = [Cell; 2]>) -> String {
     let mut table = new_table();
     table.add_rows(rows);
     render(table)
@@ -51,15 +53,15 @@ fn record_row(record: &Record) -> [Cell; 6] {
     let current_holders = holders(state);
     let hosts: Vec<_> = match state {
         RecordState::Kept { .. } => vec!["(kept)".into()],
-        _ => current_holders.iter().map(|holder| escape_control(&holder.host)).collect(),
+        _ => current_holders.iter().map(|holder| escape_control_chars(&holder.host)).collect(),
     };
     let pids: Vec<_> = current_holders.iter().map(|holder| holder.pid.to_string()).collect();
     [
         Cell::new(&record.key).add_attribute(Attribute::Bold),
         Cell::new(hosts.join("\n")),
         Cell::new(pids.join("\n")),
-        Cell::new(age(state).map(rounded_duration).unwrap_or_default()),
-        Cell::new(remaining_ttl(state).map(rounded_duration).unwrap_or_default()),
+        Cell::new(time_since_acquired(state).map(format_rounded_duration).unwrap_or_default()),
+        Cell::new(remaining_ttl(state).map(format_rounded_duration).unwrap_or_default()),
         Cell::new(record.token),
     ]
 }

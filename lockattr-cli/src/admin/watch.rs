@@ -17,11 +17,11 @@ use nix::sys::signal::{SigSet, Signal, raise};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::task::spawn_blocking;
 
-use super::{format_list, list_all, warn_if_default_store};
+use super::{format_lock_list, list_all_records, warn_if_default_store};
 use crate::args::StoreArguments;
-use crate::exit::{CommandOutput, Failure, print, print_error};
+use crate::exit::{CommandOutput, Failure, print_error, print_stdout};
 use crate::format::{DIM, holders, styled};
-use crate::run::signals::Signals;
+use crate::run::signals::SignalListener;
 use crate::run::terminal::Terminal;
 use crate::store::open_existing;
 
@@ -46,15 +46,15 @@ pub(crate) async fn watch(
     if json {
         warn_if_default_store(store, &locker, json);
     }
-    let mut signals = Signals::listen()?;
+    let mut signals = SignalListener::listen()?;
     let display = async {
         if !has_screen {
-            return print_changes(&locker, prefix, json).await;
+            return print_locks_on_change(&locker, prefix, json).await;
         }
         loop {
             let screen = AlternateScreen::enter()?;
             tokio::select! {
-                result = screen.show(&locker, prefix) => return result,
+                result = screen.redraw_locks_forever(&locker, prefix) => return result,
                 _ = spawn_blocking(move || suspend.wait()) => {}
             }
             drop(screen);
@@ -62,7 +62,7 @@ pub(crate) async fn watch(
             let suspended = raise(Signal::SIGTSTP).and_then(|()| suspend.thread_unblock());
             suspended.and_then(|()| suspend.thread_block()).map_err(terminal_error)?;
             // If the user resumed this process with `bg`, the shell owns the terminal, so wait for `fg` to draw.
-            while Terminal::open().is_some_and(|terminal| !terminal.is_foreground()) {
+            while Terminal::open().is_some_and(|terminal| !terminal.is_own_group_in_foreground()) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
@@ -76,11 +76,11 @@ pub(crate) async fn watch(
 }
 
 /// Prints all locks whenever one is acquired or released, until the reader closes stdout.
-async fn print_changes(locker: &Locker, prefix: &str, json: bool) -> Result<(), Failure> {
+async fn print_locks_on_change(locker: &Locker, prefix: &str, json: bool) -> Result<(), Failure> {
     let mut before = None;
     let mut is_unreachable = false;
-    while has_reader() {
-        let records = match list_all(locker, prefix).await {
+    while stdout_has_reader() {
+        let records = match list_all_records(locker, prefix).await {
             Ok(records) => records,
             // An earlier poll succeeded, so the outage may be temporary: report it once and keep polling.
             Err(failure) if before.is_some() => {
@@ -96,7 +96,7 @@ async fn print_changes(locker: &Locker, prefix: &str, json: bool) -> Result<(), 
         is_unreachable = false;
         let locks: Vec<_> = records.iter().map(change_fingerprint).collect();
         if before.as_ref() != Some(&locks) {
-            print(&format_list(locker, prefix, &records, json))?;
+            print_stdout(&format_lock_list(locker, prefix, &records, json))?;
             before = Some(locks);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -105,7 +105,7 @@ async fn print_changes(locker: &Locker, prefix: &str, json: bool) -> Result<(), 
 }
 
 /// Whether stdout still has a reader. `false` once the other end of its pipe or socket is closed.
-fn has_reader() -> bool {
+fn stdout_has_reader() -> bool {
     let stdout = stdout();
     let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
     poll(&mut polled, Some(&Timespec::default())).is_err()
@@ -129,14 +129,14 @@ impl AlternateScreen {
         entered.map(|()| Self).map_err(terminal_error)
     }
 
-    async fn show(&self, locker: &Locker, prefix: &str) -> Result<(), Failure> {
+    async fn redraw_locks_forever(&self, locker: &Locker, prefix: &str) -> Result<(), Failure> {
         loop {
-            let text = match list_all(locker, prefix).await {
-                Ok(records) => format_list(locker, prefix, &records, false),
+            let text = match list_all_records(locker, prefix).await {
+                Ok(records) => format_lock_list(locker, prefix, &records, false),
                 // Show the error and keep polling, because the outage may be temporary.
                 Err(failure) => failure.message,
             };
-            draw(&text).map_err(terminal_error)?;
+            redraw_screen(&text).map_err(terminal_error)?;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -149,7 +149,7 @@ impl Drop for AlternateScreen {
 }
 
 /// Replaces the screen's contents with as much of `text` as fits.
-fn draw(text: &str) -> std::io::Result<()> {
+fn redraw_screen(text: &str) -> std::io::Result<()> {
     // A serial console reports a height of zero.
     let height = if let (_, rows @ 1..) = size()? { rows } else { 24 };
     let max_lines = usize::from(height).saturating_sub(2);

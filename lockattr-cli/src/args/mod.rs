@@ -68,7 +68,7 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     /// Parses the command line, falling back to environment variables.
-    pub(crate) fn parse_and_resolve(args: &[OsString]) -> Result<Self, clap::Error> {
+    pub(crate) fn parse_and_validate(args: &[OsString]) -> Result<Self, clap::Error> {
         let matches = Self::command().try_get_matches_from(args)?;
         let parsed = Self::from_arg_matches(&matches);
         let mut arguments = parsed.map_err(|error| error.format(&mut Self::command()))?;
@@ -81,9 +81,9 @@ impl Arguments {
         arguments.warnings =
             matches.subcommand().map(|(_, options)| month_unit_warnings(options)).unwrap_or_default();
         if let Command::Run(run) = &mut arguments.command {
-            once_per::resolve_schedule(run)
+            once_per::parse_schedule_and_cap_wait(run)
                 .map_err(|reason| clap::Error::raw(ErrorKind::ValueValidation, reason + "\n"))?;
-            arguments.warnings.extend(run.once_per.as_ref().and_then(OncePer::warning));
+            arguments.warnings.extend(run.once_per.as_ref().and_then(OncePer::month_window_warning));
         }
         Ok(arguments)
     }
@@ -342,7 +342,7 @@ mod tests {
     fn a_capital_m_warns_in_every_duration_option() {
         let warnings = |option: &str| {
             let words = ["lockattr", "run", "-k", "5M", "--label=5M", option, "--", "true"];
-            Arguments::parse_and_resolve(&words.map(OsString::from)).unwrap().warnings
+            Arguments::parse_and_validate(&words.map(OsString::from)).unwrap().warnings
         };
         for option in ["wait", "expires", "lock-delay", "min-hold", "once-per", "kill-after"] {
             assert_eq!(warnings(&format!("--{option}=5m")), [""; 0]);

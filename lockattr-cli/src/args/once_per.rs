@@ -13,12 +13,12 @@ const AVERAGE_MONTH_SECONDS: u64 = 2_630_016;
 pub(crate) enum OncePer {
     Window(Duration),
     /// An unparsed schedule, until [`parse_schedule_and_cap_wait`] combines it with `--time-zone`.
-    Expression(String),
+    UnparsedSchedule(String),
     Schedule(Schedule),
 }
 
 impl OncePer {
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(super) fn month_window_warning(&self) -> Option<String> {
         let Self::Window(length) = self else { return None };
         (length.as_secs() > 0 && length.as_secs().is_multiple_of(AVERAGE_MONTH_SECONDS)).then(|| {
             "a month in --once-per is 30.44 days, so some monthly runs are skipped; pass the job's schedule instead, \
@@ -32,7 +32,7 @@ pub(super) fn parse(text: &str) -> Result<OncePer, String> {
     match parse_duration(text) {
         Ok(length) => Ok(OncePer::Window(length)),
         Err(_) if text.contains(['@', '*']) || text.split_whitespace().count() >= 4 => {
-            Ok(OncePer::Expression(text.to_owned()))
+            Ok(OncePer::UnparsedSchedule(text.to_owned()))
         }
         Err(expected) => Err(expected + ", or a quoted cron schedule such as '30 2 * * *'"),
     }
@@ -40,13 +40,13 @@ pub(super) fn parse(text: &str) -> Result<OncePer, String> {
 
 /// Parses a cron expression in `--once-per` with its `--time-zone`, and caps `--wait` at the schedule's maximum wait.
 /// It runs with argument parsing, so that a mistake is reported before the store is contacted.
-pub(super) fn resolve_schedule(run: &mut Run) -> Result<(), String> {
+pub(super) fn parse_schedule_and_cap_wait(run: &mut Run) -> Result<(), String> {
     let schedule = match (&run.once_per, &run.time_zone) {
-        (Some(OncePer::Expression(_)), _) if run.window_offset.is_some() => {
+        (Some(OncePer::UnparsedSchedule(_)), _) if run.window_offset.is_some() => {
             return Err("a schedule sets its own windows; remove --window-offset".to_owned());
         }
-        (Some(OncePer::Expression(text)), Some(zone)) => Schedule::with_time_zone(text, zone),
-        (Some(OncePer::Expression(text)), None) => Schedule::new(text),
+        (Some(OncePer::UnparsedSchedule(text)), Some(zone)) => Schedule::with_time_zone(text, zone),
+        (Some(OncePer::UnparsedSchedule(text)), None) => Schedule::new(text),
         (_, Some(_)) => {
             return Err("--time-zone requires a schedule, such as --once-per '30 2 * * *'".to_owned());
         }

@@ -19,7 +19,7 @@ pub(crate) struct ProcessGroup(pub(crate) Pid);
 
 impl ProcessGroup {
     /// Signals the whole group. Fails if the group has members but none could be signalled.
-    pub(crate) fn send(self, signal: Signal) -> io::Result<()> {
+    pub(crate) fn send_signal(self, signal: Signal) -> io::Result<()> {
         match kill_process_group(self.0, signal) {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
             Err(error) => Err(error.into()),
@@ -27,7 +27,7 @@ impl ProcessGroup {
     }
 
     /// Whether the group's leader is currently stopped. `true` on systems without `/proc`.
-    pub(crate) fn is_stopped(self) -> bool {
+    pub(crate) fn is_leader_stopped(self) -> bool {
         match fs::read_to_string(format!("/proc/{}/stat", self.0.as_raw_pid())) {
             Ok(status) => status.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['T', 't'])),
             Err(_) => !cfg!(target_os = "linux"),
@@ -35,7 +35,7 @@ impl ProcessGroup {
     }
 
     /// Whether all members have exited and been reaped.
-    pub(crate) fn is_reaped(self) -> bool {
+    pub(crate) fn reap_and_check_empty(self) -> bool {
         // PID 1 of a container inherits orphans and must reap them.
         while let Ok(Some(_)) = waitpgid(self.0, WaitOptions::NOHANG) {}
         test_kill_process_group(self.0) == Err(Errno::SRCH)
@@ -44,7 +44,7 @@ impl ProcessGroup {
 
 /// A state change of the child process.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Event {
+pub(crate) enum ChildEvent {
     /// Stopped by this signal, for example after Ctrl-Z. It may be resumed.
     Stopped(i32),
     Exited(WaitStatus),
@@ -54,7 +54,7 @@ pub(crate) enum Event {
 #[derive(Debug)]
 pub(crate) struct Child {
     pub(crate) group: ProcessGroup,
-    events: mpsc::UnboundedReceiver<Event>,
+    events: mpsc::UnboundedReceiver<ChildEvent>,
 }
 
 impl Child {
@@ -84,10 +84,10 @@ impl Child {
                     Err(Errno::CHILD) => return,
                     _ => continue,
                 };
-                let event = status.stopping_signal().map_or(Event::Exited(status), Event::Stopped);
+                let event = status.stopping_signal().map_or(ChildEvent::Exited(status), ChildEvent::Stopped);
                 // Ignore a dropped receiver: if this thread exited, the parent-death signal would kill the child.
                 let _ = event_sender.send(event);
-                if matches!(event, Event::Exited(_)) {
+                if matches!(event, ChildEvent::Exited(_)) {
                     return;
                 }
             }
@@ -97,7 +97,7 @@ impl Child {
     }
 
     /// Waits for the next state change. Never completes once the process has exited.
-    pub(crate) async fn next_event(&mut self) -> Event {
+    pub(crate) async fn next_event(&mut self) -> ChildEvent {
         match self.events.recv().await {
             Some(event) => event,
             None => std::future::pending().await,

@@ -13,75 +13,77 @@ use super::child::ProcessGroup;
 
 /// Returns a unique name for the environment variable that marks a job's processes. Descendants inherit the variable,
 /// so they can be identified even after their parent, or `lockattr run` itself, has died.
-pub(super) fn new_tag() -> String {
+pub(super) fn unique_marker_env_var() -> String {
     format!("LOCKATTR_JOB_{}_{}", std::process::id(), Moment::now().as_nanos())
 }
 
 pub(super) struct Job {
     /// The command's own group.
-    pub(super) group: ProcessGroup,
-    pub(super) tag: String,
+    pub(super) main_group: ProcessGroup,
+    pub(super) marker_env_var: String,
     /// The job's processes, as found by the last scan of `/proc`. Remembering them lets the next scan recognize a
     /// process that has since lost its parent and cleared its environment.
-    members: Vec<Process>,
+    members: Vec<ProcessStat>,
 }
 
 impl Job {
     pub(super) fn new(group: ProcessGroup, tag: String) -> Self {
-        Self { group, tag, members: Vec::new() }
+        Self { main_group: group, marker_env_var: tag, members: Vec::new() }
     }
 
     /// Signals every group of the job.
-    pub(super) fn send(&mut self, signal: Signal) -> io::Result<()> {
+    pub(super) fn signal_all_groups(&mut self, signal: Signal) -> io::Result<()> {
         // Send SIGKILL to the command's own group right away: scanning `/proc` for the other groups takes time, and the
         // lease may be about to expire.
         if signal == Signal::KILL {
-            let _ = self.group.send(signal);
+            let _ = self.main_group.send_signal(signal);
         }
-        self.scan();
-        let results = self.other_groups().map(|group| group.send(signal));
-        results.fold(self.group.send(signal), Result::and)
+        self.refresh_members_from_proc();
+        let results = self.groups_except_main().map(|group| group.send_signal(signal));
+        results.fold(self.main_group.send_signal(signal), Result::and)
     }
 
     /// Signals the job's orphaned process groups: those with no parent left in the job that could forward the signal to
     /// them. The command's own group is not signalled.
-    pub(super) fn send_to_orphans(&mut self, signal: Signal) -> io::Result<()> {
-        self.scan();
+    pub(super) fn signal_orphaned_groups(&mut self, signal: Signal) -> io::Result<()> {
+        self.refresh_members_from_proc();
         let is_orphaned = |group: &ProcessGroup| {
-            let (inside, outside): (Vec<&Process>, _) =
+            let (inside, outside): (Vec<&ProcessStat>, _) =
                 self.members.iter().partition(|member| member.group == group.0.as_raw_pid());
             !inside.iter().any(|child| outside.iter().any(|parent| parent.pid == child.parent))
         };
-        let results = self.other_groups().filter(is_orphaned).map(|group| group.send(signal));
+        let results = self.groups_except_main().filter(is_orphaned).map(|group| group.send_signal(signal));
         results.reduce(Result::and).unwrap_or(Ok(()))
     }
 
     /// Whether all process groups found by the last scan of `/proc` are gone. This misses newer groups, but is much
     /// cheaper than [`has_exited`](Self::has_exited).
-    pub(super) fn may_have_exited(&self) -> bool {
-        self.group.is_reaped() && self.other_groups().all(ProcessGroup::is_reaped)
+    pub(super) fn known_groups_have_exited(&self) -> bool {
+        self.main_group.reap_and_check_empty()
+            && self.groups_except_main().all(ProcessGroup::reap_and_check_empty)
     }
 
     pub(super) fn has_exited(&mut self) -> bool {
         // Scan twice: if a process forks and exits during one scan, that scan may miss its child.
-        (0..2).all(|_| match self.scan() {
+        (0..2).all(|_| match self.refresh_members_from_proc() {
             Some(()) => self.members.is_empty(),
-            None => self.group.is_reaped(),
+            None => self.main_group.reap_and_check_empty(),
         })
     }
 
     /// Updates the members by reading a file for every process on the machine. `None` if `/proc` is unusable.
-    fn scan(&mut self) -> Option<()> {
-        let (mut members, mut others): (Vec<_>, Vec<_>) = session_processes()?.partition(|process| {
-            process.group == self.group.0.as_raw_pid()
-                || self
-                    .members
-                    .iter()
-                    .any(|known| (known.pid, known.started) == (process.pid, process.started))
-                || process.has_env_variable(&self.tag)
-        });
+    fn refresh_members_from_proc(&mut self) -> Option<()> {
+        let (mut members, mut others): (Vec<_>, Vec<_>) =
+            other_processes_in_session()?.partition(|process| {
+                process.group == self.main_group.0.as_raw_pid()
+                    || self
+                        .members
+                        .iter()
+                        .any(|known| (known.pid, known.start_time) == (process.pid, process.start_time))
+                    || process.has_env_variable(&self.marker_env_var)
+            });
         let mut next = 0;
-        while let Some(&Process { pid, group, .. }) = members.get(next) {
+        while let Some(&ProcessStat { pid, group, .. }) = members.get(next) {
             members.extend(others.extract_if(.., |other| other.parent == pid || other.group == group));
             next += 1;
         }
@@ -89,31 +91,37 @@ impl Job {
         Some(())
     }
 
-    fn other_groups(&self) -> impl Iterator<Item = ProcessGroup> {
+    fn groups_except_main(&self) -> impl Iterator<Item = ProcessGroup> {
         let groups: BTreeSet<i32> = self.members.iter().map(|member| member.group).collect();
-        groups.into_iter().filter_map(Pid::from_raw).filter(|group| *group != self.group.0).map(ProcessGroup)
+        groups
+            .into_iter()
+            .filter_map(Pid::from_raw)
+            .filter(|group| *group != self.main_group.0)
+            .map(ProcessGroup)
     }
 }
 
 /// The live processes of this session, other than those of this process's group.
-fn session_processes() -> Option<impl Iterator<Item = Process>> {
+fn other_processes_in_session() -> Option<impl Iterator<Item = ProcessStat>> {
     // Give up if `/proc` belongs to another PID namespace, because its process IDs are meaningless in this one.
-    let this = Process::read("self").filter(|this| u32::try_from(this.pid) == Ok(std::process::id()))?;
-    let all =
-        fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| Process::read(entry.file_name().to_str()?));
+    let this = ProcessStat::read("self").filter(|this| u32::try_from(this.pid) == Ok(std::process::id()))?;
+    let all = fs::read_dir("/proc")
+        .ok()?
+        .flatten()
+        .filter_map(|entry| ProcessStat::read(entry.file_name().to_str()?));
     Some(all.filter(move |process| process.session == this.session && process.group != this.group))
 }
 
-struct Process {
+struct ProcessStat {
     pid: i32,
     parent: i32,
     group: i32,
     session: i32,
     /// The process's start time, which distinguishes it from a later process that reuses its ID.
-    started: u64,
+    start_time: u64,
 }
 
-impl Process {
+impl ProcessStat {
     /// Reads `/proc/{name}/stat`. Returns `None` if that fails, or if the process is a zombie: in a container, PID 1
     /// may never reap a zombie, so it must count as exited.
     fn read(name: &str) -> Option<Self> {
@@ -131,7 +139,7 @@ impl Process {
             parent: parent.parse().ok()?,
             group: group.parse().ok()?,
             session: session.parse().ok()?,
-            started: fields.get(19)?.parse().ok()?,
+            start_time: fields.get(19)?.parse().ok()?,
         })
     }
 

@@ -24,36 +24,36 @@ use lockattr::{Guard, LockError, Locker, Moment};
 use rustix::process::Signal;
 
 use self::exec::check_executable;
-use self::report::{Outcome, Output, RunReport, RunStats, report_json};
-use self::signals::Signals;
+use self::report::{MessagePrinter, RunOutcome, RunReport, RunStats, report_json};
+use self::signals::SignalListener;
 use self::supervise::{ChildExit, run_job};
 use self::terminal::Terminal;
-use self::wait::{AcquireError, CLEANUP_TIMEOUT, acquire, connect, flush_releases};
+use self::wait::{AcquireError, RELEASE_FLUSH_TIMEOUT, acquire, connect, try_flush_releases};
 use crate::args::{OncePer, Run, StoreArguments};
 use crate::exit::{Failure, LOST, NOT_EXECUTABLE};
-use crate::format::{rounded_duration, shell_quote};
+use crate::format::{format_rounded_duration, shell_quote};
 use crate::store::describe_store;
 
 /// How long a failed release is retried. This outlasts a typical leader election.
 const RELEASE_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
-    let output = Output { json, verbose: options.verbose };
+    let output = MessagePrinter { json, verbose: options.verbose };
     let mut stats = RunStats::default();
-    let report = match run_locked(options, store, output, &mut stats).await {
+    let report = match run_command_under_lock(options, store, output, &mut stats).await {
         Ok(report) | Err(report) => report,
     };
     if json {
         let _ = writeln!(std::io::stderr(), "{}", report_json(&report, &stats, &options.keys));
     }
-    report_and_exit(&report, output)
+    print_report_to_exit_code(&report, output)
 }
 
-fn report_and_exit(report: &RunReport, output: Output) -> ExitCode {
+fn print_report_to_exit_code(report: &RunReport, output: MessagePrinter) -> ExitCode {
     if let Some(message) = &report.message
-        && !report.is_printed
+        && !report.is_message_printed
         // With `-E 0`, a busy lock skips the run silently.
-        && (report.outcome != Outcome::Busy || report.code != 0 || output.verbose)
+        && (report.outcome != RunOutcome::Busy || report.code != 0 || output.verbose)
     {
         output.print(message);
     }
@@ -68,10 +68,10 @@ fn report_and_exit(report: &RunReport, output: Output) -> ExitCode {
 }
 
 /// Acquires the lock, runs the command and releases the lock. An error means that the command was not started.
-async fn run_locked(
+async fn run_command_under_lock(
     options: &Run,
     store: &StoreArguments,
-    output: Output,
+    output: MessagePrinter,
     stats: &mut RunStats,
 ) -> Result<RunReport, RunReport> {
     // With `--min-hold` or `--once-per`, the key stays reserved even if the command fails to start, so check the
@@ -81,14 +81,14 @@ async fn run_locked(
         check_executable(program)?;
     }
     nested::check_keys_fit_environment(&options.keys)?;
-    let mut signals = Signals::listen()?;
+    let mut signals = SignalListener::listen()?;
     let (locker, guard) = connect_and_acquire(options, store, &mut signals, output, stats).await?;
     let (held, acquired_at) = (guard.held(), Moment::now());
     let exit = run_job(&held, options, store, &mut signals, output).await;
     if exit.as_ref().is_ok_and(ChildExit::is_success) {
         guard.mark_success();
     }
-    let lost = release_lock(&locker, guard, options, &mut signals, output).await;
+    let lost = release_and_get_loss_reason(&locker, guard, options, &mut signals, output).await;
     stats.held = Some(Moment::now().since(acquired_at));
     let ChildExit { status, loss_reason: earlier_loss, was_terminated_on_loss: is_stopped, .. } = exit
         .map_err(|error| {
@@ -98,9 +98,9 @@ async fn run_locked(
             })
         })?;
     let mut report = RunReport::from_exit_status(status);
-    report.is_printed = earlier_loss.is_some();
+    report.is_message_printed = earlier_loss.is_some();
     if let Some(why) = earlier_loss.or(lost) {
-        report.outcome = Outcome::Lost;
+        report.outcome = RunOutcome::Lost;
         report.message = Some(format!(
             "lost the lock on {}: {why}; another holder may have run concurrently",
             quoted_keys(options)
@@ -116,16 +116,16 @@ async fn run_locked(
 async fn connect_and_acquire(
     options: &Run,
     store: &StoreArguments,
-    signals: &mut Signals,
-    output: Output,
+    signals: &mut SignalListener,
+    output: MessagePrinter,
     stats: &mut RunStats,
 ) -> Result<(Locker, Guard), RunReport> {
     let started = Moment::now();
-    let connected = signals.interruptible(connect(store, options, output)).await;
+    let connected = signals.run_until_signal(connect(store, options, output)).await;
     stats.waited = Moment::now().since(started);
     let locker = connected.map_err(RunReport::interrupted)??.lock_delay(options.lock_delay);
     signals
-        .interruptible(nested::check_deadlock(&locker, &options.keys))
+        .run_until_signal(nested::check_not_held_by_enclosing_run(&locker, &options.keys))
         .await
         .map_err(RunReport::interrupted)??;
 
@@ -141,19 +141,19 @@ async fn connect_and_acquire(
     output.print_verbose(&format!(
         "acquired {} in {location} after {}, token {}",
         quoted_keys(options),
-        rounded_duration(stats.waited),
+        format_rounded_duration(stats.waited),
         held.token()
     ));
     Ok((locker, guard))
 }
 
 /// Releases the lock. If the release reveals that the lock was lost, returns the reason.
-async fn release_lock(
+async fn release_and_get_loss_reason(
     locker: &Locker,
     guard: Guard,
     options: &Run,
-    signals: &mut Signals,
-    output: Output,
+    signals: &mut SignalListener,
+    output: MessagePrinter,
 ) -> Option<String> {
     let (held, expiry) = (guard.held(), Moment::now() + guard.remaining());
     match guard.release().await {
@@ -162,22 +162,22 @@ async fn release_lock(
             if options.rerun_failed {
                 // The library still sends a release in the background, which records whether this run succeeded unless
                 // another host has acquired the key. Wait for it before exiting.
-                signals.interruptible(flush_releases(locker, CLEANUP_TIMEOUT)).await.ok();
+                signals.run_until_signal(try_flush_releases(locker, RELEASE_FLUSH_TIMEOUT)).await.ok();
             }
-            return Some(supervise::describe_loss(cause.to_string(), &held));
+            return Some(supervise::append_renewal_error(cause.to_string(), &held));
         }
         Err(error) => {
             let limit = Moment::now().until(expiry).min(if error.is_retryable() {
                 RELEASE_RETRY_TIMEOUT
             } else {
-                CLEANUP_TIMEOUT
+                RELEASE_FLUSH_TIMEOUT
             });
-            output.print_verbose(&format!("{error}; retrying for up to {}", rounded_duration(limit)));
+            output.print_verbose(&format!("{error}; retrying for up to {}", format_rounded_duration(limit)));
             // The library retries the release in the background, but only while this process lives, so wait for it.
-            if signals.interruptible(flush_releases(locker, limit)).await != Ok(true) {
+            if signals.run_until_signal(try_flush_releases(locker, limit)).await != Ok(true) {
                 output.print(&format!(
                     "{error}\nIf the release did not reach the store, the lock expires within {}.",
-                    rounded_duration(Moment::now().until(expiry) + options.expires / 10)
+                    format_rounded_duration(Moment::now().until(expiry) + options.expires / 10)
                 ));
             }
         }
@@ -190,7 +190,7 @@ async fn acquire_failure_report(
     locker: &Locker,
     options: &Run,
     stats: &RunStats,
-    output: Output,
+    output: MessagePrinter,
 ) -> RunReport {
     match failure {
         AcquireError::Signal(signal) => RunReport::interrupted(signal),
@@ -198,15 +198,18 @@ async fn acquire_failure_report(
             let key = locked.key();
             let text = if let Some(used) = used_window {
                 let is_scheduled = matches!(options.once_per, Some(OncePer::Schedule(_)));
-                if !is_scheduled && busy::is_near_boundary(&used) {
+                if !is_scheduled && busy::is_near_window_boundary(&used) {
                     output.print(busy::NEAR_BOUNDARY_WARNING);
                 }
                 busy::used_window_message(key, &used, is_scheduled)
             } else {
-                let reason = busy::reason(locker, key, by.as_deref(), options.lock_delay).await;
-                format!("{} is {reason}; waited {}", shell_quote(key), rounded_duration(stats.waited))
+                let reason = busy::describe_busy_reason(locker, key, by.as_deref(), options.lock_delay).await;
+                format!("{} is {reason}; waited {}", shell_quote(key), format_rounded_duration(stats.waited))
             };
-            RunReport { holder: by, ..RunReport::new(Outcome::Busy, options.conflict_exit_code, Some(text)) }
+            RunReport {
+                holder: by,
+                ..RunReport::new(RunOutcome::Busy, options.conflict_exit_code, Some(text))
+            }
         }
         AcquireError::Error(error) => Failure::from(error).into(),
     }

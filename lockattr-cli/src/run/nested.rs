@@ -7,7 +7,7 @@ use lockattr::{Held, Locker};
 use crate::args::{PREFIX_VARIABLE, StoreArguments};
 use crate::exit::Failure;
 use crate::format::{holders, shell_quote};
-use crate::store_url::{URL_VARIABLE, with_absolute_paths};
+use crate::store_url::{URL_VARIABLE, with_absolute_sqlite_paths};
 
 const KEY_VARIABLE: &str = "LOCKATTR_KEY";
 const TOKEN_VARIABLE: &str = "LOCKATTR_TOKEN";
@@ -20,7 +20,7 @@ const MAX_VARIABLE_BYTES: usize = 128 * 1024;
 /// Passes the keys and their tokens to the command, one per line.
 ///
 /// Also passes the store's URL, in a form that works from any directory.
-pub(super) fn set_environment(command: &mut Command, keys: &[String], store: &StoreArguments, held: &Held) {
+pub(super) fn set_lock_env_vars(command: &mut Command, keys: &[String], store: &StoreArguments, held: &Held) {
     let tokens: Vec<_> =
         keys.iter().filter_map(|key| held.token_of(key)).map(|token| token.to_string()).collect();
     let pid = std::process::id();
@@ -32,7 +32,7 @@ pub(super) fn set_environment(command: &mut Command, keys: &[String], store: &St
         .env(TOKEN_VARIABLE, tokens.join("\n"))
         .env(HELD_VARIABLE, all.join("\n"));
     if let Some(url) = &store.url {
-        command.env(URL_VARIABLE, with_absolute_paths(url));
+        command.env(URL_VARIABLE, with_absolute_sqlite_paths(url));
     }
     if let Some(prefix) = &store.prefix {
         command.env(PREFIX_VARIABLE, prefix);
@@ -57,7 +57,7 @@ pub(super) fn check_keys_fit_environment(keys: &[String]) -> Result<(), Failure>
 ///
 /// The key's record in the store must confirm the holder, since the enclosing run may use another store or may have
 /// lost its lock.
-pub(super) async fn check_deadlock(locker: &Locker, keys: &[String]) -> Result<(), Failure> {
+pub(super) async fn check_not_held_by_enclosing_run(locker: &Locker, keys: &[String]) -> Result<(), Failure> {
     let outer = std::env::var(HELD_VARIABLE).unwrap_or_default();
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     for (pid, key) in outer.lines().filter_map(|line| line.split_once(' ')) {

@@ -9,19 +9,19 @@ use rustix::process::{Signal, WaitStatus};
 use serde_json::json;
 
 use crate::exit::{Failure, SIGNAL_EXIT_BASE, print_error};
-use crate::format::{holder_json, millis_json};
+use crate::format::{duration_to_json_millis, holder_json};
 
 /// How long to wait for a write to the terminal.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints messages according to `--json` and `--verbose`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Output {
+pub(super) struct MessagePrinter {
     pub(super) json: bool,
     pub(super) verbose: bool,
 }
 
-impl Output {
+impl MessagePrinter {
     /// Whether human-readable messages are printed.
     pub(super) fn is_human_readable(self) -> bool {
         !self.json
@@ -63,18 +63,18 @@ pub(super) fn write_with_timeout(write: impl Fn() + Clone + Send + 'static) {
 /// The result of a run.
 #[derive(Debug)]
 pub(super) struct RunReport {
-    pub(super) outcome: Outcome,
+    pub(super) outcome: RunOutcome,
     pub(super) code: u8,
     pub(super) signal: Option<i32>,
     /// The holder that blocked this run.
     pub(super) holder: Option<Arc<Holder>>,
     pub(super) message: Option<String>,
     /// Whether the message has already been printed.
-    pub(super) is_printed: bool,
+    pub(super) is_message_printed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum RunOutcome {
     /// The command exited, and the lock was held throughout.
     Exited,
     /// Another holder has the lock; the command was not started.
@@ -87,7 +87,7 @@ pub(super) enum Outcome {
     Failed,
 }
 
-impl Outcome {
+impl RunOutcome {
     const fn name(self) -> &'static str {
         match self {
             Self::Exited => "ended",
@@ -100,8 +100,8 @@ impl Outcome {
 }
 
 impl RunReport {
-    pub(super) fn new(outcome: Outcome, code: u8, message: Option<String>) -> Self {
-        Self { outcome, code, signal: None, holder: None, message, is_printed: false }
+    pub(super) fn new(outcome: RunOutcome, code: u8, message: Option<String>) -> Self {
+        Self { outcome, code, signal: None, holder: None, message, is_message_printed: false }
     }
 
     pub(super) fn from_exit_status(status: WaitStatus) -> Self {
@@ -110,18 +110,18 @@ impl RunReport {
             || status.exit_status().unwrap_or_default(),
             |signal| i32::from(SIGNAL_EXIT_BASE) + signal,
         );
-        Self { signal, ..Self::new(Outcome::Exited, u8::try_from(code).unwrap_or(u8::MAX), None) }
+        Self { signal, ..Self::new(RunOutcome::Exited, u8::try_from(code).unwrap_or(u8::MAX), None) }
     }
 
     pub(super) fn interrupted(by: Signal) -> Self {
         let code = u8::try_from(by.as_raw()).map_or(u8::MAX, |signal| SIGNAL_EXIT_BASE + signal);
-        Self { signal: Some(by.as_raw()), ..Self::new(Outcome::Interrupted, code, None) }
+        Self { signal: Some(by.as_raw()), ..Self::new(RunOutcome::Interrupted, code, None) }
     }
 }
 
 impl From<Failure> for RunReport {
     fn from(failure: Failure) -> Self {
-        Self::new(Outcome::Failed, failure.code, Some(failure.message))
+        Self::new(RunOutcome::Failed, failure.code, Some(failure.message))
     }
 }
 
@@ -141,8 +141,8 @@ pub(super) fn report_json(report: &RunReport, stats: &RunStats, keys: &[String])
         "signal": report.signal,
         "keys": keys,
         "tokens": stats.tokens,
-        "waited_ms": millis_json(stats.waited),
-        "held_ms": stats.held.map(millis_json),
+        "waited_ms": duration_to_json_millis(stats.waited),
+        "held_ms": stats.held.map(duration_to_json_millis),
         "holder": report.holder.as_deref().map(holder_json),
         "message": report.message,
     })

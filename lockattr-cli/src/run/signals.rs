@@ -17,14 +17,14 @@ const HANDLED_SIGNALS: [Signal; 6] =
 
 /// Receives the handled signals, which then no longer terminate this process.
 #[derive(Debug)]
-pub(crate) struct Signals {
+pub(crate) struct SignalListener {
     streams: Vec<(Signal, unix::Signal)>,
     /// Never read; it only keeps a SIGCHLD handler installed. If this process inherited SIGCHLD as ignored, the kernel
     /// would otherwise discard the command's exit status.
     _sigchld: unix::Signal,
 }
 
-impl Signals {
+impl SignalListener {
     pub(crate) fn listen() -> Result<Self, Failure> {
         Self::install_handlers()
             .map_err(|error| Failure::internal(format!("failed to install signal handlers: {error}")))
@@ -50,7 +50,7 @@ impl Signals {
     }
 
     /// Waits for `work`, unless a signal arrives first.
-    pub(crate) async fn interruptible<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Signal> {
+    pub(crate) async fn run_until_signal<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Signal> {
         tokio::select! {
             biased;
             signal = self.next() => Err(signal),

@@ -10,15 +10,15 @@ use std::{io, mem};
 use lockattr::{Held, LockError, LossCause, Moment};
 use rustix::process::{Signal, WaitStatus, getpgrp, getsid, kill_current_process_group};
 
-use super::child::{Child, Event, time_until};
-use super::job::{Job, new_tag};
-use super::report::Output;
-use super::signals::Signals;
-use super::terminal::{Terminal, suspend};
+use super::child::{Child, ChildEvent, time_until};
+use super::job::{Job, unique_marker_env_var};
+use super::report::MessagePrinter;
+use super::signals::SignalListener;
+use super::terminal::{Terminal, try_suspend_own_group};
 use super::watchdog::Watchdog;
 use super::{nested, quoted_keys};
 use crate::args::{OnLost, Run, StoreArguments};
-use crate::format::rounded_duration;
+use crate::format::format_rounded_duration;
 use crate::store_url::current_executable;
 
 /// How often to check whether the process groups that the command left behind have exited.
@@ -27,7 +27,7 @@ const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// groups.
 const PROC_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for killed processes to disappear.
-const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+const EXIT_AFTER_SIGKILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The signals that ask a process to exit.
 const TERMINATION_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
@@ -38,14 +38,14 @@ pub(super) struct ChildExit {
     pub(super) loss_reason: Option<String>,
     /// Whether the command was terminated because of the loss.
     pub(super) was_terminated_on_loss: bool,
-    was_cancelled: bool,
+    was_cancelled_by_signal: bool,
 }
 
 impl ChildExit {
     /// Whether the command exited with 0 without being asked to stop. A command that was asked to stop may exit with 0
     /// although its work is unfinished.
     pub(super) fn is_success(&self) -> bool {
-        self.status.exit_status() == Some(0) && !self.was_terminated_on_loss && !self.was_cancelled
+        self.status.exit_status() == Some(0) && !self.was_terminated_on_loss && !self.was_cancelled_by_signal
     }
 }
 
@@ -54,8 +54,8 @@ pub(super) async fn run_job(
     held: &Held,
     options: &Run,
     store: &StoreArguments,
-    signals: &mut Signals,
-    output: Output,
+    signals: &mut SignalListener,
+    output: MessagePrinter,
 ) -> io::Result<ChildExit> {
     let terminal = Terminal::open();
     let watchdog = Watchdog::start()?;
@@ -63,8 +63,9 @@ pub(super) async fn run_job(
     // another process such as `less` may need to read keys, and so may a script that runs `lockattr` in the background
     // with stdin redirected. The command still gets the terminal later if it tries to read from it.
     let is_interactive = stdin().is_terminal() && stdout().is_terminal();
-    let takes_terminal = is_interactive && terminal.as_ref().is_some_and(Terminal::is_foreground);
-    let (mut command, tag) = (child_command(held, options, store, takes_terminal)?, new_tag());
+    let takes_terminal =
+        is_interactive && terminal.as_ref().is_some_and(Terminal::is_own_group_in_foreground);
+    let (mut command, tag) = (child_command(held, options, store, takes_terminal)?, unique_marker_env_var());
     command.env(&tag, "1");
     let child = Child::start(command).await?;
     let mut supervisor = Supervisor {
@@ -76,7 +77,7 @@ pub(super) async fn run_job(
         watchdog,
         effective_ttl: Duration::ZERO,
         loss_reason: None,
-        was_cancelled: false,
+        was_cancelled_by_signal: false,
         stage: TerminationStage::Running,
         next_proc_scan: Moment::now(),
     };
@@ -85,7 +86,7 @@ pub(super) async fn run_job(
         status,
         loss_reason: supervisor.loss_reason,
         was_terminated_on_loss: is_stopped,
-        was_cancelled: supervisor.was_cancelled,
+        was_cancelled_by_signal: supervisor.was_cancelled_by_signal,
     })
 }
 
@@ -107,7 +108,7 @@ fn child_command(
         Some(text) => command.args(["sh", "-c"]).arg(text),
         None => command.args(&options.command),
     };
-    nested::set_environment(&mut command, &options.keys, store, held);
+    nested::set_lock_env_vars(&mut command, &options.keys, store, held);
     Ok(command)
 }
 
@@ -116,7 +117,7 @@ fn child_command(
 enum TerminationStage {
     Running,
     /// The command has exited, and the processes it left behind may run until this time.
-    Lingering(Moment),
+    AwaitingBackgroundProcesses(Moment),
     /// The job was asked to exit, and is killed at this time.
     Terminating(Moment),
     Killed(Moment),
@@ -125,7 +126,7 @@ enum TerminationStage {
 struct Supervisor<'a> {
     held: &'a Held,
     options: &'a Run,
-    output: Output,
+    output: MessagePrinter,
     job: Job,
     terminal: Option<Terminal>,
     watchdog: Watchdog,
@@ -133,20 +134,20 @@ struct Supervisor<'a> {
     /// `--expires`, because ZooKeeper caps the TTL.
     effective_ttl: Duration,
     loss_reason: Option<String>,
-    was_cancelled: bool,
+    was_cancelled_by_signal: bool,
     stage: TerminationStage,
     next_proc_scan: Moment,
 }
 
 impl Supervisor<'_> {
     /// Supervises the job until it exits. Returns the command's status, and whether it was terminated for a lost lock.
-    async fn supervise(&mut self, mut child: Child, signals: &mut Signals) -> (WaitStatus, bool) {
+    async fn supervise(&mut self, mut child: Child, signals: &mut SignalListener) -> (WaitStatus, bool) {
         let mut exit = None;
         let held = self.held;
         loop {
-            self.check_lock();
+            self.handle_loss_or_extend_watchdog();
             if let Some(exit) = exit
-                && (self.job_has_exited() || self.kill_timed_out())
+                && (self.job_has_exited() || self.has_outlived_sigkill())
             {
                 return exit;
             }
@@ -156,17 +157,17 @@ impl Supervisor<'_> {
                 // Poll signals first, so that they reach a command that keeps stopping to request the terminal.
                 biased;
                 signal = signals.next() => {
-                    self.was_cancelled |= exit.is_none() && [Signal::INT, Signal::TERM].contains(&signal);
+                    self.was_cancelled_by_signal |= exit.is_none() && [Signal::INT, Signal::TERM].contains(&signal);
                     self.forward_signal(signal);
                 }
                 event = child.next_event() => match event {
                     // Check that the command is still stopped: a forwarded signal may have resumed it since this event.
-                    Event::Stopped(signal) if self.job.group.is_stopped() => self.on_child_stopped(signal).await,
-                    Event::Stopped(_) => {}
-                    Event::Exited(status) => {
+                    ChildEvent::Stopped(signal) if self.job.main_group.is_leader_stopped() => self.on_child_stopped(signal).await,
+                    ChildEvent::Stopped(_) => {}
+                    ChildEvent::Exited(status) => {
                         // Check for a loss first: while this process was suspended, the lease may have run out and the
                         // watchdog may have killed the command.
-                        self.check_lock();
+                        self.handle_loss_or_extend_watchdog();
                         exit = Some((status, self.loss_reason.is_some() && self.options.on_lost == OnLost::Kill));
                         self.reclaim_terminal(status);
                         if self.stage == TerminationStage::Running {
@@ -174,9 +175,9 @@ impl Supervisor<'_> {
                             // so send it to them here.
                             let signal = status.terminating_signal().and_then(Signal::from_named_raw);
                             if let Some(signal) = signal.filter(|signal| TERMINATION_SIGNALS.contains(signal)) {
-                                self.deliver(signal, Job::send_to_orphans);
+                                self.deliver_signal(signal, Job::signal_orphaned_groups);
                             }
-                            self.stage = TerminationStage::Lingering(Moment::now() + self.grace_period());
+                            self.stage = TerminationStage::AwaitingBackgroundProcesses(Moment::now() + self.sigterm_grace_period());
                         }
                     }
                 },
@@ -188,18 +189,21 @@ impl Supervisor<'_> {
 
     /// Checks whether the lock is lost. If so, reports the loss and, with `--on-lost kill`, starts terminating the job;
     /// that mode also counts a lease that is about to expire as lost. Otherwise updates the watchdog's deadline.
-    fn check_lock(&mut self) {
+    fn handle_loss_or_extend_watchdog(&mut self) {
         if self.loss_reason.is_some() {
             return;
         }
         let remaining = self.held.remaining();
         // Estimate the granted TTL: right after a grant or renewal, `remaining` is nine tenths of it.
         self.effective_ttl = self.effective_ttl.max(remaining * 10 / 9).min(self.options.expires);
-        let grace = self.grace_period();
+        let grace = self.sigterm_grace_period();
         let kills = self.options.on_lost == OnLost::Kill;
         let (why, time_left) = match self.held.check() {
             Ok(()) if kills && remaining <= grace => (
-                format!("the lease could not be renewed and expires in {}", rounded_duration(remaining)),
+                format!(
+                    "the lease could not be renewed and expires in {}",
+                    format_rounded_duration(remaining)
+                ),
                 remaining,
             ),
             Ok(()) => {
@@ -208,7 +212,7 @@ impl Supervisor<'_> {
                 // expiry.
                 let deadline =
                     if kills { Moment::now() + remaining + self.effective_ttl / 20 } else { Moment::NEVER };
-                return self.watchdog.set_deadline(&self.job, deadline);
+                return self.watchdog.set_kill_deadline(&self.job, deadline);
             }
             // The lease was removed, for example by `lockattr break`, so another holder may have the lock already. The
             // command still gets its grace period; `break` warns that the holder may keep running.
@@ -216,7 +220,7 @@ impl Supervisor<'_> {
             Err(LockError::Lost { cause, .. }) => (cause.to_string(), Duration::ZERO),
             Err(error) => (error.to_string(), Duration::ZERO),
         };
-        let why = describe_loss(why, self.held);
+        let why = append_renewal_error(why, self.held);
         // Signal before printing, which blocks if nobody reads stderr.
         if kills {
             self.start_termination(time_left);
@@ -227,16 +231,16 @@ impl Supervisor<'_> {
     }
 
     /// How long the command gets to exit between SIGTERM and SIGKILL.
-    fn grace_period(&self) -> Duration {
+    fn sigterm_grace_period(&self) -> Duration {
         self.options.kill_after.min(self.effective_ttl / 3)
     }
 
     fn start_termination(&mut self, time_left: Duration) {
         let at = Moment::now() + time_left;
         self.stage = TerminationStage::Terminating(at);
-        self.watchdog.set_deadline(&self.job, at + self.effective_ttl / 20);
+        self.watchdog.set_kill_deadline(&self.job, at + self.effective_ttl / 20);
         if !time_left.is_zero() {
-            self.deliver(Signal::TERM, Job::send);
+            self.deliver_signal(Signal::TERM, Job::signal_all_groups);
         }
     }
 
@@ -244,8 +248,8 @@ impl Supervisor<'_> {
     fn advance_termination(&mut self) {
         let now = Moment::now();
         match self.stage {
-            TerminationStage::Lingering(at) if at <= now => {
-                self.start_termination(self.grace_period());
+            TerminationStage::AwaitingBackgroundProcesses(at) if at <= now => {
+                self.start_termination(self.sigterm_grace_period());
                 self.output.print(
                     "terminating background processes left by the command; start them with `setsid` if they should \
                      outlive the lock",
@@ -253,10 +257,10 @@ impl Supervisor<'_> {
             }
             TerminationStage::Terminating(at) if at <= now => {
                 self.stage = TerminationStage::Killed(now);
-                self.deliver(Signal::KILL, Job::send);
+                self.deliver_signal(Signal::KILL, Job::signal_all_groups);
             }
             // Repeat SIGKILL, which misses a process that changes its group while `/proc` is being scanned.
-            TerminationStage::Killed(_) => drop(self.job.send(Signal::KILL)),
+            TerminationStage::Killed(_) => drop(self.job.signal_all_groups(Signal::KILL)),
             _ => {}
         }
     }
@@ -264,8 +268,8 @@ impl Supervisor<'_> {
     /// Whether all of the job's processes have exited.
     fn job_has_exited(&mut self) -> bool {
         let now = Moment::now();
-        let is_due = matches!(self.stage, TerminationStage::Lingering(at) if at <= now);
-        if now < self.next_proc_scan && !is_due && !self.job.may_have_exited() {
+        let is_due = matches!(self.stage, TerminationStage::AwaitingBackgroundProcesses(at) if at <= now);
+        if now < self.next_proc_scan && !is_due && !self.job.known_groups_have_exited() {
             return false;
         }
         self.next_proc_scan = now + PROC_SCAN_INTERVAL;
@@ -274,24 +278,24 @@ impl Supervisor<'_> {
 
     /// Whether the wait for the job to exit after SIGKILL has timed out. Processes of another user cannot be killed, so
     /// the supervisor then stops waiting for them.
-    fn kill_timed_out(&self) -> bool {
-        matches!(self.stage, TerminationStage::Killed(at) if Moment::now().since(at) >= KILL_TIMEOUT)
+    fn has_outlived_sigkill(&self) -> bool {
+        matches!(self.stage, TerminationStage::Killed(at) if Moment::now().since(at) >= EXIT_AFTER_SIGKILL_TIMEOUT)
     }
 
     /// How long to sleep until the next check, unless an event arrives first.
     fn time_to_next_check(&self) -> Duration {
         match self.stage {
             TerminationStage::Terminating(at) => time_until(at),
-            TerminationStage::Killed(_) => KILL_TIMEOUT,
-            TerminationStage::Running | TerminationStage::Lingering(_)
+            TerminationStage::Killed(_) => EXIT_AFTER_SIGKILL_TIMEOUT,
+            TerminationStage::Running | TerminationStage::AwaitingBackgroundProcesses(_)
                 if self.loss_reason.is_some() || self.options.on_lost == OnLost::Warn =>
             {
                 Duration::MAX
             }
             // Wake when only the grace period is left, and at least every quarter of the TTL, so that the watchdog's
             // deadline is extended in time after each renewal.
-            TerminationStage::Running | TerminationStage::Lingering(_) => {
-                self.held.remaining().saturating_sub(self.grace_period()).min(self.effective_ttl / 4)
+            TerminationStage::Running | TerminationStage::AwaitingBackgroundProcesses(_) => {
+                self.held.remaining().saturating_sub(self.sigterm_grace_period()).min(self.effective_ttl / 4)
             }
         }
     }
@@ -299,15 +303,17 @@ impl Supervisor<'_> {
     /// Forwards a signal to the command's process group and to the job's orphaned groups. Any other group has a running
     /// parent, which may want to stop its children in a particular order.
     fn forward_signal(&mut self, signal: Signal) {
-        self.deliver(signal, |job, signal| job.send_to_orphans(signal).and(job.group.send(signal)));
+        self.deliver_signal(signal, |job, signal| {
+            job.signal_orphaned_groups(signal).and(job.main_group.send_signal(signal))
+        });
     }
 
     /// Signals the command's own process group.
     fn signal_main_group(&mut self, signal: Signal) {
-        self.deliver(signal, |job, signal| job.group.send(signal));
+        self.deliver_signal(signal, |job, signal| job.main_group.send_signal(signal));
     }
 
-    fn deliver(&mut self, signal: Signal, send: fn(&mut Job, Signal) -> io::Result<()>) {
+    fn deliver_signal(&mut self, signal: Signal, send: fn(&mut Job, Signal) -> io::Result<()>) {
         if let Err(error) = send(&mut self.job, signal) {
             self.output.print(&format!("failed to send signal {} to the command: {error}", signal.as_raw()));
         }
@@ -326,8 +332,10 @@ impl Supervisor<'_> {
         let tty_signal =
             [Signal::TTIN, Signal::TTOU].into_iter().find(|tty_signal| tty_signal.as_raw() == signal);
         let wants_terminal = tty_signal.is_some();
-        if terminal.is_foreground_group(self.job.group.0) || (wants_terminal && !terminal.is_foreground()) {
-            if terminal.is_foreground_group(self.job.group.0) {
+        if terminal.is_foreground_group(self.job.main_group.0)
+            || (wants_terminal && !terminal.is_own_group_in_foreground())
+        {
+            if terminal.is_foreground_group(self.job.main_group.0) {
                 terminal.set_foreground(getpgrp());
             }
             // If this group leads the session, no shell can resume it, but it may still get the terminal once another
@@ -336,14 +344,18 @@ impl Supervisor<'_> {
             // Stop this process's group with the signal that stopped the command, rather than always SIGTSTP. An
             // enclosing `timeout` ignores SIGTTIN and SIGTTOU, so its timer keeps running.
             let signal = tty_signal.unwrap_or(Signal::TSTP);
-            if !suspend(signal).await && wants_terminal && !terminal.is_foreground() && !is_session_leader {
-                return self.hang_up();
+            if !try_suspend_own_group(signal).await
+                && wants_terminal
+                && !terminal.is_own_group_in_foreground()
+                && !is_session_leader
+            {
+                return self.terminate_with_sighup();
             }
         } else if !wants_terminal {
             return;
         }
-        if terminal.is_foreground() {
-            terminal.set_foreground(self.job.group.0);
+        if terminal.is_own_group_in_foreground() {
+            terminal.set_foreground(self.job.main_group.0);
         }
         // If the lock expired in the meantime, the command must not be resumed.
         if self.held.is_held() || self.options.on_lost == OnLost::Warn {
@@ -352,13 +364,13 @@ impl Supervisor<'_> {
     }
 
     /// Terminates a command that would wait for the terminal forever, as the kernel does for an orphaned, stopped job.
-    fn hang_up(&mut self) {
+    fn terminate_with_sighup(&mut self) {
         if self.stage == TerminationStage::Running {
             self.output.print(
                 "the command needs the terminal, but no shell can bring it to the foreground; stopping it",
             );
             self.signal_main_group(Signal::HUP);
-            self.start_termination(self.grace_period());
+            self.start_termination(self.sigterm_grace_period());
         } else {
             self.signal_main_group(Signal::CONT);
         }
@@ -366,7 +378,7 @@ impl Supervisor<'_> {
 
     fn reclaim_terminal(&mut self, status: WaitStatus) {
         let Some(terminal) = mem::take(&mut self.terminal) else { return };
-        if terminal.is_foreground_group(self.job.group.0) {
+        if terminal.is_foreground_group(self.job.main_group.0) {
             terminal.set_foreground(getpgrp());
             // Ctrl-C reached only the command's group, but was meant for the enclosing script too.
             if status.terminating_signal() == Some(Signal::INT.as_raw()) {
@@ -377,7 +389,7 @@ impl Supervisor<'_> {
 }
 
 /// Adds the last renewal error to the `cause` of a loss.
-pub(super) fn describe_loss(cause: String, held: &Held) -> String {
+pub(super) fn append_renewal_error(cause: String, held: &Held) -> String {
     match held.renewal_error() {
         Some(error) => format!("{cause} ({error})"),
         None => cause,

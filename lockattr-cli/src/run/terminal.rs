@@ -10,7 +10,7 @@ use rustix::process::{self, Pid, getpgrp, kill_current_process_group};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
 /// How long a signal may take to stop all threads of this process.
-const STOP_TIMEOUT: Duration = Duration::from_millis(20);
+const STOP_SIGNAL_DELIVERY_DELAY: Duration = Duration::from_millis(20);
 
 /// The controlling terminal of this session.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl Terminal {
 
     /// Whether this process has a terminal and is in its foreground.
     pub(crate) fn process_is_in_foreground() -> bool {
-        Self::open().is_some_and(|terminal| terminal.is_foreground())
+        Self::open().is_some_and(|terminal| terminal.is_own_group_in_foreground())
     }
 
     pub(crate) fn is_foreground_group(&self, group: Pid) -> bool {
@@ -32,7 +32,7 @@ impl Terminal {
     }
 
     /// Whether this process's group is in the foreground.
-    pub(crate) fn is_foreground(&self) -> bool {
+    pub(crate) fn is_own_group_in_foreground(&self) -> bool {
         self.is_foreground_group(getpgrp())
     }
 
@@ -52,11 +52,11 @@ impl Terminal {
 
 /// Stops this process's group with `signal`, until a shell resumes it. Returns `false` if it was not stopped: the
 /// kernel does not stop an orphaned group, which no shell could resume.
-pub(super) async fn suspend(signal: process::Signal) -> bool {
+pub(super) async fn try_suspend_own_group(signal: process::Signal) -> bool {
     let resumed = Arc::new(AtomicBool::new(false));
     let handler = signal_hook::flag::register(process::Signal::CONT.as_raw(), Arc::clone(&resumed));
     let _ = kill_current_process_group(signal);
     // The signal may take a moment to stop this thread as well.
-    tokio::time::sleep(STOP_TIMEOUT).await;
+    tokio::time::sleep(STOP_SIGNAL_DELIVERY_DELAY).await;
     !handler.is_ok_and(signal_hook::low_level::unregister) || resumed.load(Ordering::Relaxed)
 }

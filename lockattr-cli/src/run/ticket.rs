@@ -9,39 +9,39 @@ use std::time::Duration;
 use lockattr::{LockError, Locker, Moment, Ticket, Wait};
 use serde_json::json;
 
-use super::report::{Output, RunReport, RunStats};
-use super::signals::Signals;
-use super::wait::{CLEANUP_TIMEOUT, flush_releases};
-use super::{RELEASE_RETRY_TIMEOUT, connect_and_acquire, report_and_exit};
+use super::report::{MessagePrinter, RunReport, RunStats};
+use super::signals::SignalListener;
+use super::wait::{RELEASE_FLUSH_TIMEOUT, try_flush_releases};
+use super::{RELEASE_RETRY_TIMEOUT, connect_and_acquire, print_report_to_exit_code};
 use crate::args::{Run, StoreArguments, TicketArguments};
 use crate::exit::{CommandOutput, Failure, LOST, UNAVAILABLE};
-use crate::format::{millis_json, shell_quote};
-use crate::store::{check_exists, describe_store, open};
+use crate::format::{duration_to_json_millis, shell_quote};
+use crate::store::{check_sqlite_files_exist, describe_store, open};
 
 const TICKET_VARIABLE: &str = "LOCKATTR_TICKET";
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 pub(crate) async fn acquire(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
     // `--json` only changes the ticket on stdout. Messages on stderr stay plain text.
-    let output = Output { json: false, verbose: options.verbose };
-    match issue_ticket(options, store, output, json).await {
+    let output = MessagePrinter { json: false, verbose: options.verbose };
+    match acquire_and_print_ticket(options, store, output, json).await {
         Ok(()) => ExitCode::SUCCESS,
-        Err(report) => report_and_exit(&report, output),
+        Err(report) => print_report_to_exit_code(&report, output),
     }
 }
 
-async fn issue_ticket(
+async fn acquire_and_print_ticket(
     options: &Run,
     store: &StoreArguments,
-    output: Output,
+    output: MessagePrinter,
     json: bool,
 ) -> Result<(), RunReport> {
-    let mut signals = Signals::listen()?;
+    let mut signals = SignalListener::listen()?;
     let (locker, guard) =
         connect_and_acquire(options, store, &mut signals, output, &mut RunStats::default()).await?;
-    let detached = signals.interruptible(guard.detach()).await;
+    let detached = signals.run_until_signal(guard.detach()).await;
     // Leave the waitlist, or finish the release if detaching failed.
-    flush_releases(&locker, CLEANUP_TIMEOUT).await;
+    try_flush_releases(&locker, RELEASE_FLUSH_TIMEOUT).await;
     let ticket = detached.map_err(RunReport::interrupted)?.map_err(Failure::from)?;
     let mut text = ticket.expose_secret();
     if json {
@@ -49,7 +49,7 @@ async fn issue_ticket(
     }
     // Even a broken pipe is an error here: without the ticket nobody could release the lock, so release it now.
     if let Err(error) = writeln!(stdout(), "{text}") {
-        release_held(&locker, &ticket, Moment::now() + RELEASE_RETRY_TIMEOUT).await?;
+        release_ignoring_loss(&locker, &ticket, Moment::now() + RELEASE_RETRY_TIMEOUT).await?;
         return Err(
             Failure::internal(format!("failed to print the ticket: {error}; the lock was released")).into()
         );
@@ -63,10 +63,11 @@ pub(crate) async fn renew(
     json: bool,
 ) -> Result<CommandOutput, Failure> {
     let ticket = ticket_from_env(arguments)?;
-    let renewed = connect_and_renew(&ticket, store, deadline(arguments.wait)).await;
+    let renewed = connect_and_renew(&ticket, store, deadline_from_wait(arguments.wait)).await;
     let (_, remaining) = renewed.map_err(|failure| add_still_held_advice(failure, &ticket, "renew"))?;
     let token = ticket.token().get();
-    let object = json!({ "key": ticket.key(), "token": token, "expires_in_ms": millis_json(remaining) });
+    let object =
+        json!({ "key": ticket.key(), "token": token, "expires_in_ms": duration_to_json_millis(remaining) });
     Ok(if json { object.to_string() } else { token.to_string() }.into())
 }
 
@@ -75,17 +76,17 @@ pub(crate) async fn release(
     store: &StoreArguments,
     json: bool,
 ) -> Result<CommandOutput, Failure> {
-    let (ticket, deadline) = (ticket_from_env(arguments)?, deadline(arguments.wait));
+    let (ticket, deadline) = (ticket_from_env(arguments)?, deadline_from_wait(arguments.wait));
     let released = async {
         let (locker, _) = connect_and_renew(&ticket, store, deadline).await?;
-        release_held(&locker, &ticket, deadline).await
+        release_ignoring_loss(&locker, &ticket, deadline).await
     };
     released.await.map_err(|failure| add_still_held_advice(failure, &ticket, "release"))?;
     let object = json!({ "key": ticket.key(), "token": ticket.token().get() });
     Ok(if json { object.to_string() } else { String::new() }.into())
 }
 
-fn deadline(wait: Wait) -> Moment {
+fn deadline_from_wait(wait: Wait) -> Moment {
     match wait {
         Wait::AtMost(limit) => Moment::now() + limit,
         _ => Moment::NEVER,
@@ -97,23 +98,26 @@ async fn connect_and_renew(
     store: &StoreArguments,
     deadline: Moment,
 ) -> Result<(Locker, Duration), Failure> {
-    check_exists(store)?;
+    check_sqlite_files_exist(store)?;
     let locker = open(store, Moment::now().until(deadline).into()).await?;
-    let remaining = retry(deadline, async || locker.renew(ticket).await).await;
+    let remaining = retry_until_deadline(deadline, async || locker.renew(ticket).await).await;
     let remaining = remaining.map_err(|error| explain_renewal_error(error, ticket, &locker, store))?;
     Ok((locker, remaining))
 }
 
 /// Releases a ticket that has just been renewed, and ignores a "lock lost" error. The renewal proved that the lock was
 /// held throughout the caller's work, and the error may only mean that an earlier release attempt succeeded.
-async fn release_held(locker: &Locker, ticket: &Ticket, deadline: Moment) -> Result<(), Failure> {
-    match retry(deadline, async || locker.release(ticket).await).await {
+async fn release_ignoring_loss(locker: &Locker, ticket: &Ticket, deadline: Moment) -> Result<(), Failure> {
+    match retry_until_deadline(deadline, async || locker.release(ticket).await).await {
         Err(error) if !error.is_lost() => Err(error.into()),
         _ => Ok(()),
     }
 }
 
-async fn retry<T>(deadline: Moment, request: impl AsyncFn() -> Result<T, LockError>) -> Result<T, LockError> {
+async fn retry_until_deadline<T>(
+    deadline: Moment,
+    request: impl AsyncFn() -> Result<T, LockError>,
+) -> Result<T, LockError> {
     loop {
         match request().await {
             Err(error) if error.is_retryable() && Moment::now() < deadline => {

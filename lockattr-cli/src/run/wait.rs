@@ -16,12 +16,14 @@ use lockattr::lease::Holder;
 use lockattr::{Guard, LockError, Locker, Moment, Wait};
 use rustix::process::Signal;
 
-use super::report::{Output, write_with_timeout};
-use super::signals::Signals;
+use super::report::{MessagePrinter, write_with_timeout};
+use super::signals::SignalListener;
 use super::terminal::Terminal;
 use crate::args::{OncePer, Run, StoreArguments};
 use crate::exit::Failure;
-use crate::format::{DIM, describe_state, exact_duration, holders, rounded_duration, shell_quote, styled};
+use crate::format::{
+    DIM, describe_state, format_exact_duration, format_rounded_duration, holders, shell_quote, styled,
+};
 use crate::store::{NO_WAIT, open};
 
 /// The delay before the first progress message, and between updates.
@@ -30,7 +32,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// so a cron job normally has no output for cron to mail.
 const SLOW_CONNECT_THRESHOLD: Duration = Duration::from_secs(15);
 /// How long to wait for the store to clean up after an abandoned acquisition.
-pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const RELEASE_FLUSH_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Why a wait ended without the lock.
 pub(super) enum AcquireError {
@@ -38,27 +40,27 @@ pub(super) enum AcquireError {
     Error(LockError),
 }
 
-fn total_wait(options: &Run) -> Wait {
+fn effective_wait_limit(options: &Run) -> Wait {
     if options.nonblock { NO_WAIT } else { options.wait }
 }
 
-fn shows_progress(options: &Run, output: Output) -> bool {
+fn should_show_progress(options: &Run, output: MessagePrinter) -> bool {
     // `-E 0` asks to skip a busy lock silently, so show progress then only on a terminal or with `--verbose`.
     let has_reader = options.conflict_exit_code != 0 || options.verbose || stderr().is_terminal();
-    output.is_human_readable() && has_reader && total_wait(options) != NO_WAIT
+    output.is_human_readable() && has_reader && effective_wait_limit(options) != NO_WAIT
 }
 
 /// Opens the store, retrying for up to `--wait`.
 pub(super) async fn connect(
     store: &StoreArguments,
     options: &Run,
-    output: Output,
+    output: MessagePrinter,
 ) -> Result<Locker, Failure> {
-    let mut connecting = pin!(open(store, total_wait(options)));
+    let mut connecting = pin!(open(store, effective_wait_limit(options)));
     if let Ok(result) = tokio::time::timeout(SLOW_CONNECT_THRESHOLD, &mut connecting).await {
         return result;
     }
-    if shows_progress(options, output) {
+    if should_show_progress(options, output) {
         output.print("still connecting to the store; run `lockattr doctor` to see why");
     }
     connecting.await
@@ -69,10 +71,10 @@ pub(super) async fn acquire(
     locker: &Locker,
     options: &Run,
     started: Moment,
-    signals: &mut Signals,
-    output: Output,
+    signals: &mut SignalListener,
+    output: MessagePrinter,
 ) -> Result<Guard, AcquireError> {
-    let wait = match total_wait(options) {
+    let wait = match effective_wait_limit(options) {
         Wait::AtMost(total) => Wait::AtMost(total.saturating_sub(Moment::now().since(started))),
         forever => forever,
     };
@@ -82,10 +84,10 @@ pub(super) async fn acquire(
             tokio::select! {
                 biased;
                 taken = request.acquire() => taken,
-                never = show_progress(locker, options, started, output), if shows_progress(options, output) => match never {},
+                never = show_progress(locker, options, started, output), if should_show_progress(options, output) => match never {},
             }
         };
-        signals.interruptible(Box::pin(work)).await
+        signals.run_until_signal(Box::pin(work)).await
     };
     let failure = match acquired {
         Ok(Ok(guard)) => return Ok(guard),
@@ -94,7 +96,7 @@ pub(super) async fn acquire(
     };
     // The store may still have granted the abandoned request. The library releases such a grant in the background, so
     // wait for that before exiting.
-    if !flush_releases(locker, CLEANUP_TIMEOUT).await
+    if !try_flush_releases(locker, RELEASE_FLUSH_TIMEOUT).await
         && options.once_per.is_some()
         && !options.rerun_failed
         && matches!(failure, AcquireError::Signal(_))
@@ -109,11 +111,11 @@ pub(super) async fn acquire(
 }
 
 /// Shuts the locker down and waits for its pending releases. Returns whether they all reached the store within `limit`.
-pub(super) async fn flush_releases(locker: &Locker, limit: Duration) -> bool {
+pub(super) async fn try_flush_releases(locker: &Locker, limit: Duration) -> bool {
     // `shutdown` gives up after five seconds, and its result does not count leases that were requested but never
     // confirmed. So restart it with a shorter timeout, until one call finishes in time.
     let flushed = async {
-        while tokio::time::timeout(CLEANUP_TIMEOUT, locker.shutdown(Duration::ZERO)).await.is_err() {}
+        while tokio::time::timeout(RELEASE_FLUSH_TIMEOUT, locker.shutdown(Duration::ZERO)).await.is_err() {}
     };
     tokio::time::timeout(limit, flushed).await.is_ok()
 }
@@ -127,7 +129,7 @@ fn lock_request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
     request = match &options.once_per {
         Some(OncePer::Window(length)) => request.once_per(*length),
         Some(OncePer::Schedule(schedule)) => request.once_per_schedule(schedule.clone()),
-        Some(OncePer::Expression(_)) | None => request,
+        Some(OncePer::UnparsedSchedule(_)) | None => request,
     };
     if let Some(offset) = options.window_offset {
         request = request.window_offset(offset);
@@ -143,23 +145,28 @@ fn lock_request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
 
 /// Reports who holds the lock while this run waits. In the terminal's foreground it keeps a status line up to date;
 /// otherwise it prints one line, which suits a log.
-async fn show_progress(locker: &Locker, options: &Run, started: Moment, output: Output) -> Infallible {
+async fn show_progress(
+    locker: &Locker,
+    options: &Run,
+    started: Moment,
+    output: MessagePrinter,
+) -> Infallible {
     tokio::time::sleep(PROGRESS_INTERVAL).await;
     let max_wait = match options.wait {
-        Wait::AtMost(max_wait) => Some(exact_duration(max_wait)),
+        Wait::AtMost(max_wait) => Some(format_exact_duration(max_wait)),
         _ => None,
     };
     let line = StatusLine::default();
     let mut is_logged = false;
     loop {
         if StatusLine::can_draw() {
-            let (key, why) = find_blocker(locker, options).await;
-            let waited = rounded_duration(Moment::now().since(started));
+            let (key, why) = find_busy_key_and_reason(locker, options).await;
+            let waited = format_rounded_duration(Moment::now().since(started));
             let max_wait = max_wait.as_ref().map(|max_wait| format!(" of {max_wait}")).unwrap_or_default();
             let prefix = styled(DIM, format!("waiting {waited}{max_wait} for"));
             line.show(format!("{prefix} {}, {why}", shell_quote(key)));
         } else if !is_logged {
-            let (key, why) = find_blocker(locker, options).await;
+            let (key, why) = find_busy_key_and_reason(locker, options).await;
             let max_wait = max_wait
                 .as_ref()
                 .map_or_else(|| "indefinitely".to_owned(), |max_wait| format!("up to {max_wait}"));
@@ -171,7 +178,7 @@ async fn show_progress(locker: &Locker, options: &Run, started: Moment, output: 
 }
 
 /// Returns the first key that is unavailable, and the reason.
-async fn find_blocker<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String) {
+async fn find_busy_key_and_reason<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String) {
     let mut guess = (&*options.keys[0], "but the store is slow to respond".to_owned());
     for key in &options.keys {
         let record = match locker.inspect(key).await {
@@ -186,14 +193,17 @@ async fn find_blocker<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String
             return (key, taken);
         }
         if let (Some(OncePer::Window(window)), Some(_)) = (&options.once_per, record.window_remaining) {
-            return (key, format!("which was already acquired in this {} window", exact_duration(*window)));
+            return (
+                key,
+                format!("which was already acquired in this {} window", format_exact_duration(*window)),
+            );
         }
         let why = if options.lock_delay.is_zero() {
             "which is not held: the store is slow, or another waiter is ahead".to_owned()
         } else {
             format!(
                 "which is not held, but may be blocked by --lock-delay {}",
-                exact_duration(options.lock_delay)
+                format_exact_duration(options.lock_delay)
             )
         };
         guess = (key, why);

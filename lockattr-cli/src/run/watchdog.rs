@@ -38,11 +38,12 @@ impl Watchdog {
     }
 
     /// Instructs the watchdog to kill `job` at `at`, unless a later call moves the deadline.
-    pub(super) fn set_deadline(&mut self, job: &Job, at: Moment) {
+    pub(super) fn set_kill_deadline(&mut self, job: &Job, at: Moment) {
         if let Some(orders) = &mut self.0.stdin {
             // Ignore a write error, which means that the watchdog was killed. This process still supervises the job.
             let _ = orders.write_all(
-                format!("{} {} {}\n", job.group.0.as_raw_pid(), job.tag, at.as_nanos()).as_bytes(),
+                format!("{} {} {}\n", job.main_group.0.as_raw_pid(), job.marker_env_var, at.as_nanos())
+                    .as_bytes(),
             );
         }
     }
@@ -71,7 +72,7 @@ pub(crate) fn run() -> ExitCode {
         let is_orphaned = match orders.recv_timeout(wait) {
             Ok(text) => {
                 // The last line may be incomplete, if `lockattr run` was killed while writing it.
-                order = parse_kill_order(&text).or(order);
+                order = parse_job_and_kill_deadline(&text).or(order);
                 continue;
             }
             Err(RecvTimeoutError::Timeout) => false,
@@ -86,14 +87,14 @@ pub(crate) fn run() -> ExitCode {
         if is_orphaned || time_until(*at).is_zero() {
             // Kill twice, because one pass misses a process that changes its group while `/proc` is being scanned.
             for _ in 0..2 {
-                let _ = job.send(Signal::KILL);
+                let _ = job.signal_all_groups(Signal::KILL);
             }
             return ExitCode::SUCCESS;
         }
     }
 }
 
-fn parse_kill_order(order: &str) -> Option<(Job, Moment)> {
+fn parse_job_and_kill_deadline(order: &str) -> Option<(Job, Moment)> {
     let mut words = order.split(' ');
     let job = Job::new(ProcessGroup(Pid::from_raw(words.next()?.parse().ok()?)?), words.next()?.to_owned());
     Some((job, Moment::from_nanos(words.next()?.parse().ok()?)))

@@ -15,21 +15,21 @@ pub(crate) struct Template {
 
 /// A placeholder such as `{order.items.0:x}`: a root (`order`), a path of fields, and a format spec (`x`).
 pub(crate) struct Placeholder {
-    pub(crate) root: Root,
-    pub(crate) fields: Vec<Field>,
+    pub(crate) root: PlaceholderRoot,
+    pub(crate) fields: Vec<PlaceholderField>,
     /// The format spec after the colon.
     pub(crate) spec: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Root {
+pub(crate) enum PlaceholderRoot {
     SelfValue,
     Name(String),
     Position(usize),
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Field {
+pub(crate) enum PlaceholderField {
     Name(String),
     Index(u32),
 }
@@ -44,7 +44,7 @@ impl Template {
         if let Some(control) = text.chars().find(|c| c.is_control()) {
             errors.push(format!("the key contains the control character {control:?}; remove it"));
         }
-        let (texts, inside) = split(text, &mut errors);
+        let (texts, inside) = split_literals_and_placeholders(text, &mut errors);
         let placeholders: Vec<_> = inside
             .iter()
             .filter_map(|inside| Placeholder::parse(inside).map_err(|message| errors.push(message)).ok())
@@ -68,7 +68,7 @@ impl Template {
 
     /// The first character of each literal text that lies between two placeholders. These characters are
     /// percent-encoded in placeholder values, so that different values cannot render the same key.
-    pub(crate) fn separators(&self) -> String {
+    pub(crate) fn separator_chars(&self) -> String {
         let between = self.texts.iter().skip(1).take(self.placeholders.len().saturating_sub(1));
         let mut separators: Vec<char> = between.filter_map(|text| text.chars().next()).collect();
         separators.sort_unstable();
@@ -78,7 +78,7 @@ impl Template {
 }
 
 /// Splits a template into its literal texts and the unparsed contents of its placeholders, in that order.
-fn split(text: &str, errors: &mut Vec<String>) -> (Vec<String>, Vec<String>) {
+fn split_literals_and_placeholders(text: &str, errors: &mut Vec<String>) -> (Vec<String>, Vec<String>) {
     let (mut texts, mut inside) = (vec![String::new()], Vec::new());
     let mut rest = text;
     while let Some(at) = rest.find(['{', '}']) {
@@ -140,41 +140,41 @@ impl Placeholder {
             ));
         }
         let mut parts = bare.split('.');
-        let root = parts.next().and_then(Root::parse);
-        let fields: Option<Vec<_>> = parts.map(Field::parse).collect();
+        let root = parts.next().and_then(PlaceholderRoot::parse);
+        let fields: Option<Vec<_>> = parts.map(PlaceholderField::parse).collect();
         let (Some(root), Some(fields)) = (root, fields) else {
             return Err(format!(
                 "expected a name or field path in placeholder, found `{bare}`; use an expression instead: `key = \
                  format!(\"..\", ..)`"
             ));
         };
-        check_spec(inside, spec)?;
+        check_format_spec(inside, spec)?;
         Ok(Self { root, fields, spec: spec.to_owned() })
     }
 }
 
-impl Root {
+impl PlaceholderRoot {
     fn parse(text: &str) -> Option<Self> {
         if text == "self" {
             return Some(Self::SelfValue);
         }
-        if let Some(position) = parse_index(text) {
+        if let Some(position) = parse_tuple_index(text) {
             return usize::try_from(position).ok().map(Self::Position);
         }
         is_identifier(text).then(|| Self::Name(text.to_owned()))
     }
 }
 
-impl Field {
+impl PlaceholderField {
     fn parse(text: &str) -> Option<Self> {
-        parse_index(text)
+        parse_tuple_index(text)
             .map(Self::Index)
             .or_else(|| is_identifier(text).then(|| Self::Name(text.to_owned())))
     }
 }
 
 /// Parses a tuple index: decimal, without a sign or a leading zero.
-fn parse_index(text: &str) -> Option<u32> {
+fn parse_tuple_index(text: &str) -> Option<u32> {
     let number: u32 = text.parse().ok()?;
     (number.to_string() == text).then_some(number)
 }
@@ -188,7 +188,7 @@ fn is_identifier(text: &str) -> bool {
 
 /// Checks a format spec by the rules of `std::fmt`, without those forms that would make the key depend on
 /// another argument or on the build.
-fn check_spec(inside: &str, spec: &str) -> Result<(), String> {
+fn check_format_spec(inside: &str, spec: &str) -> Result<(), String> {
     if spec.contains('$') || spec.contains(".*") {
         return Err(format!(
             "dynamic width or precision in `{{{inside}}}` is not supported in a key; use a literal number, or an \

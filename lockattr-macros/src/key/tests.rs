@@ -19,10 +19,16 @@ fn parses_texts_and_placeholders() {
     let template = parse_valid("{{u:{id}}}:{self.a.0:03}-{1}");
     assert_eq!(template.texts, ["{u:", "}:", "-", ""]);
     let roots: Vec<_> = template.placeholders.iter().map(|placeholder| placeholder.root.clone()).collect();
-    assert_eq!(roots, [Root::Name("id".to_owned()), Root::SelfValue, Root::Position(1)]);
-    assert_eq!(template.placeholders[1].fields, [Field::Name("a".to_owned()), Field::Index(0)]);
+    assert_eq!(
+        roots,
+        [PlaceholderRoot::Name("id".to_owned()), PlaceholderRoot::SelfValue, PlaceholderRoot::Position(1)]
+    );
+    assert_eq!(
+        template.placeholders[1].fields,
+        [PlaceholderField::Name("a".to_owned()), PlaceholderField::Index(0)]
+    );
     assert_eq!(template.placeholders[1].spec, "03");
-    assert_eq!(template.separators(), "-}");
+    assert_eq!(template.separator_chars(), "-}");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use syn::{Expr, ExprMacro, Index, LitStr};
 
 use crate::attr::{Arg, Args, Value};
 use crate::diag::Errors;
-use crate::key::{Field, Root, Template};
+use crate::key::{PlaceholderField, PlaceholderRoot, Template};
 use crate::names::ArgumentScope;
 use crate::value;
 
@@ -23,7 +23,7 @@ pub(crate) enum Key {
         expr: Expr,
         source: String,
     },
-    Each {
+    Iterable {
         expr: Expr,
         source: String,
         /// Whether `expr` is a place expression such as `self.ids`, which must be borrowed rather than moved.
@@ -39,7 +39,7 @@ pub(crate) struct ResolvedTemplate {
     pub(crate) values: Vec<(String, TokenStream)>,
 }
 
-pub(crate) fn keys(args: &Args, names: &ArgumentScope<'_>, errors: &mut Errors) -> Vec<Key> {
+pub(crate) fn parse_keys(args: &Args, names: &ArgumentScope<'_>, errors: &mut Errors) -> Vec<Key> {
     match (&args.key, &args.keys) {
         (Some(_), Some(keys)) => {
             errors.push_spanned(&keys.name, "`key` and `keys` are mutually exclusive; remove one");
@@ -73,7 +73,7 @@ fn parse_key_list(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -
         }
         place => {
             let is_place = is_place(place);
-            vec![Key::Each { expr: expr.clone(), source: source_text(expr), is_place }]
+            vec![Key::Iterable { expr: expr.clone(), source: source_text(expr), is_place }]
         }
     }
 }
@@ -89,7 +89,9 @@ fn is_place(expr: &Expr) -> bool {
 
 fn parse_key(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<Key> {
     match value::unwrap_groups(expr) {
-        Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(literal), .. }) => template_key(literal, names, errors),
+        Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(literal), .. }) => {
+            parse_template_key(literal, names, errors)
+        }
         Expr::Lit(literal) => {
             errors.push_spanned(
                 literal,
@@ -123,10 +125,10 @@ fn source_text(expr: &Expr) -> String {
     expr.to_token_stream().to_string()
 }
 
-fn template_key(literal: &LitStr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<Key> {
+fn parse_template_key(literal: &LitStr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<Key> {
     let mut used = Vec::new();
     let rendered = resolve_template(literal, errors, |root, errors| {
-        let (name, ident) = names.resolve(root, literal, errors)?;
+        let (name, ident) = names.resolve_placeholder_root(root, literal, errors)?;
         used.push(name);
         Some(ident)
     })?;
@@ -138,7 +140,7 @@ fn template_key(literal: &LitStr, names: &ArgumentScope<'_>, errors: &mut Errors
 fn resolve_template(
     literal: &LitStr,
     errors: &mut Errors,
-    mut resolve: impl FnMut(&Root, &mut Errors) -> Option<Ident>,
+    mut resolve: impl FnMut(&PlaceholderRoot, &mut Errors) -> Option<Ident>,
 ) -> Option<ResolvedTemplate> {
     let (template, messages) = Template::parse(&literal.value());
     for message in &messages {
@@ -146,31 +148,34 @@ fn resolve_template(
     }
     let mut values = Vec::new();
     for placeholder in &template.placeholders {
-        let fields = placeholder.fields.iter().map(|field| field_access(field, literal.span()));
+        let fields = placeholder.fields.iter().map(|field| field_name_tokens(field, literal.span()));
         let root = resolve(&placeholder.root, errors);
         values.push(root.map(|root| (placeholder.spec.clone(), quote!(#root #(.#fields)*))));
     }
     let values = values.into_iter().collect::<Option<_>>()?;
     messages.is_empty().then(|| ResolvedTemplate {
-        separators: template.separators(),
+        separators: template.separator_chars(),
         texts: template.texts,
         values,
     })
 }
 
-fn field_access(field: &Field, span: Span) -> TokenStream {
+fn field_name_tokens(field: &PlaceholderField, span: Span) -> TokenStream {
     match field {
-        Field::Index(index) => Index { index: *index, span }.to_token_stream(),
-        Field::Name(name) => crate::names::ident(name, span).to_token_stream(),
+        PlaceholderField::Index(index) => Index { index: *index, span }.to_token_stream(),
+        PlaceholderField::Name(name) => crate::names::ident_or_raw_ident(name, span).to_token_stream(),
     }
 }
 
 /// Resolves a template of `key!`, whose placeholders refer to variables in scope.
-pub(crate) fn resolve_in_scope(literal: &LitStr, errors: &mut Errors) -> Option<ResolvedTemplate> {
+pub(crate) fn resolve_template_from_local_variables(
+    literal: &LitStr,
+    errors: &mut Errors,
+) -> Option<ResolvedTemplate> {
     resolve_template(literal, errors, |root, errors| match root {
-        Root::SelfValue => Some(Ident::new("self", literal.span())),
-        Root::Name(name) => Some(crate::names::ident(name, literal.span())),
-        Root::Position(position) => {
+        PlaceholderRoot::SelfValue => Some(Ident::new("self", literal.span())),
+        PlaceholderRoot::Name(name) => Some(crate::names::ident_or_raw_ident(name, literal.span())),
+        PlaceholderRoot::Position(position) => {
             errors.push_spanned(
                 literal,
                 format!("positional placeholder `{{{position}}}` is not supported here; use a variable name"),

@@ -8,27 +8,27 @@ use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, quote};
 use syn::Expr;
 
-use crate::attr::{Arg, Args, Value, expected_values};
+use crate::attr::{Arg, Args, Value, describe_expected_values};
 use crate::diag::Errors;
-use crate::item::{FnKind, Item};
+use crate::item::{AnnotatedFn, FnKind};
 use crate::names::{self, ArgumentScope};
 use crate::value::{self, OptionValue};
 
 mod keys;
 mod settings;
-pub(crate) use keys::{Key, ResolvedTemplate, resolve_in_scope};
+pub(crate) use keys::{Key, ResolvedTemplate, resolve_template_from_local_variables};
 
 /// Everything that is needed to generate the code.
 pub(crate) struct Plan {
-    pub(crate) item: Item,
+    pub(crate) item: AnnotatedFn,
     /// The path of the `lockattr` crate.
     pub(crate) krate: TokenStream,
     pub(crate) keys: Vec<Key>,
     /// The calls that set the options, in a fixed order that does not depend on the order of the arguments.
-    pub(crate) settings: Vec<Setting>,
+    pub(crate) settings: Vec<OptionSetterCall>,
     pub(crate) on_busy: OnBusy,
     pub(crate) on_error: OnError,
-    pub(crate) detached: bool,
+    pub(crate) is_release_detached: bool,
     pub(crate) held_name: Option<Ident>,
     pub(crate) locker: Option<Expr>,
     /// The arguments of the function that the options read.
@@ -36,7 +36,7 @@ pub(crate) struct Plan {
 }
 
 /// A generated call that sets one lock option: `__private::<name>(&mut options, value)`.
-pub(crate) struct Setting {
+pub(crate) struct OptionSetterCall {
     pub(crate) name: &'static str,
     pub(crate) value: Option<OptionValue>,
 }
@@ -58,31 +58,31 @@ pub(crate) enum OnError {
 }
 
 impl OnBusy {
-    fn value(&self) -> Option<&Expr> {
+    fn fallback_value_expr(&self) -> Option<&Expr> {
         if let Self::Value(value) = self { Some(value) } else { None }
     }
 }
 
 impl OnError {
-    fn function(&self) -> Option<&Expr> {
+    fn handler_expr(&self) -> Option<&Expr> {
         if let Self::Map(function) | Self::Handle(function) = self { Some(function) } else { None }
     }
 }
 
 impl Plan {
     /// Validates everything. If this adds to `errors`, the plan must not be expanded.
-    pub(crate) fn new(args: &Args, item: Item, errors: &mut Errors) -> Self {
+    pub(crate) fn new(args: &Args, item: AnnotatedFn, errors: &mut Errors) -> Self {
         let names = ArgumentScope::new(&item);
-        let keys = keys::keys(args, &names, errors);
-        let settings = settings::settings(args, &keys, errors);
+        let keys = keys::parse_keys(args, &names, errors);
+        let settings = settings::parse_setter_calls(args, &keys, errors);
         let on_busy = parse_on_busy(args.on_busy.as_ref(), errors);
         let on_error = parse_on_error(args.on_error.as_ref(), errors);
         let release = parse_keyword(args.release.as_ref(), ["awaited", "detached"], errors);
-        let held_name = parse_held_name(args, &names, errors);
+        let held_name = parse_held_variable_name(args, &names, errors);
         let locker = arg_expr(args.locker.as_ref()).cloned();
         let krate = parse_crate_path(args.krate.as_ref(), errors);
-        let mut used = names::used_arguments(&names, &keys, &settings);
-        let values = [on_busy.value(), on_error.function(), locker.as_ref()];
+        let mut used = names::arguments_used_by_options(&names, &keys, &settings);
+        let values = [on_busy.fallback_value_expr(), on_error.handler_expr(), locker.as_ref()];
         values.into_iter().flatten().for_each(|expr| names::collect_used_arguments(&names, expr, &mut used));
         let detached = release == Some("detached");
         let plan = Self {
@@ -92,19 +92,19 @@ impl Plan {
             settings,
             on_busy,
             on_error,
-            detached,
+            is_release_detached: detached,
             held_name,
             locker,
             used_arguments: used,
         };
-        plan.check_output(errors);
-        plan.check_on_lost(args, errors);
+        plan.check_return_type(errors);
+        plan.reject_cancel_in_blocking_fn(args, errors);
         plan
     }
 
-    fn check_on_lost(&self, args: &Args, errors: &mut Errors) {
+    fn reject_cancel_in_blocking_fn(&self, args: &Args, errors: &mut Errors) {
         if let (FnKind::Blocking, Some(on_lost)) = (&self.item.kind, arg_expr(args.on_lost.as_ref()))
-            && value::keyword(on_lost).as_deref() == Some("cancel")
+            && value::as_bare_keyword(on_lost).as_deref() == Some("cancel")
         {
             errors.push_spanned(
                 on_lost,
@@ -116,28 +116,30 @@ impl Plan {
 
     /// Reports an error if the function returns `!` or `impl Trait` but has to return a lock error. Other return types
     /// may be aliases of `Result`, so they are left to the compiler.
-    fn check_output(&self, errors: &mut Errors) {
+    fn check_return_type(&self, errors: &mut Errors) {
         let syn::ReturnType::Type(_, ty) = &self.item.sig.output else { return };
-        if matches!(self.item.kind, FnKind::Boxed { .. }) {
+        if matches!(self.item.kind, FnKind::BoxedFuture { .. }) {
             return;
         }
-        if matches!(**ty, syn::Type::Never(_)) && (!self.panics() || !matches!(self.on_busy, OnBusy::Error)) {
+        if matches!(**ty, syn::Type::Never(_))
+            && (!self.panics_on_lock_error() || !matches!(self.on_busy, OnBusy::Error))
+        {
             errors.push_spanned(
                 ty,
                 "a function that returns `!` cannot return a lock error; set `on_error = panic` and omit `on_busy`",
             );
         }
-        if matches!(**ty, syn::Type::ImplTrait(_)) && self.needs_result() {
+        if matches!(**ty, syn::Type::ImplTrait(_)) && self.must_return_result() {
             errors.push_spanned(ty, "a locked function must return a `Result`; return `Result<impl .., E>` where `E: From<LockError>`, or set `on_error` to `handle(<function>)` or `panic`");
         }
     }
 
     /// Whether a lock error is returned as an `Err`. Otherwise the function may return anything.
-    pub(crate) fn needs_result(&self) -> bool {
+    pub(crate) fn must_return_result(&self) -> bool {
         matches!(self.on_error, OnError::Return | OnError::Map(_))
     }
 
-    fn panics(&self) -> bool {
+    fn panics_on_lock_error(&self) -> bool {
         matches!(self.on_error, OnError::Panic)
     }
 
@@ -157,7 +159,7 @@ fn arg_expr(arg: Option<&Arg>) -> Option<&Expr> {
 
 fn parse_keyword(arg: Option<&Arg>, words: [&'static str; 2], errors: &mut Errors) -> Option<&'static str> {
     let expr = arg_expr(arg)?;
-    let word = value::keyword(expr);
+    let word = value::as_bare_keyword(expr);
     let found = words.into_iter().find(|known| word.as_deref() == Some(known));
     if found.is_none() {
         report_invalid_keyword(&arg?.name.to_string(), expr, errors);
@@ -170,16 +172,18 @@ fn report_invalid_keyword(name: &str, expr: &Expr, errors: &mut Errors) {
         expr,
         format!(
             "invalid value for `{name}`; expected {}{}",
-            expected_values(name),
-            value::quotes_advice(expr)
+            describe_expected_values(name),
+            value::remove_quotes_hint(expr)
         ),
     );
 }
 
 /// If `expr` is a call of `word` with one argument, such as `map(f)`, returns that argument.
-fn call_argument<'a>(expr: &'a Expr, word: &str) -> Option<&'a Expr> {
+fn argument_of_call_to<'a>(expr: &'a Expr, word: &str) -> Option<&'a Expr> {
     match value::unwrap_groups(expr) {
-        Expr::Call(call) if value::keyword(&call.func).as_deref() == Some(word) && call.args.len() == 1 => {
+        Expr::Call(call)
+            if value::as_bare_keyword(&call.func).as_deref() == Some(word) && call.args.len() == 1 =>
+        {
             call.args.first()
         }
         _ => None,
@@ -188,7 +192,7 @@ fn call_argument<'a>(expr: &'a Expr, word: &str) -> Option<&'a Expr> {
 
 fn parse_on_busy(arg: Option<&Arg>, errors: &mut Errors) -> OnBusy {
     let Some(expr) = arg_expr(arg) else { return OnBusy::Error };
-    match (value::keyword(expr).as_deref(), call_argument(expr, "value")) {
+    match (value::as_bare_keyword(expr).as_deref(), argument_of_call_to(expr, "value")) {
         (_, Some(value)) => return OnBusy::Value(value.clone()),
         (Some("skip"), _) => return OnBusy::Skip,
         (Some("error"), _) => {}
@@ -199,10 +203,10 @@ fn parse_on_busy(arg: Option<&Arg>, errors: &mut Errors) -> OnBusy {
 
 fn parse_on_error(arg: Option<&Arg>, errors: &mut Errors) -> OnError {
     let Some(expr) = arg_expr(arg) else { return OnError::Return };
-    if let Some(function) = call_argument(expr, "handle") {
+    if let Some(function) = argument_of_call_to(expr, "handle") {
         return OnError::Handle(function.clone());
     }
-    match (value::keyword(expr).as_deref(), call_argument(expr, "map")) {
+    match (value::as_bare_keyword(expr).as_deref(), argument_of_call_to(expr, "map")) {
         (_, Some(function)) => return OnError::Map(function.clone()),
         (Some("panic"), _) => return OnError::Panic,
         (Some("return"), _) => {}
@@ -212,7 +216,7 @@ fn parse_on_error(arg: Option<&Arg>, errors: &mut Errors) -> OnError {
 }
 
 /// The variable through which the body accesses the lock. `lease` is an alias of `held`.
-fn parse_held_name(args: &Args, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<Ident> {
+fn parse_held_variable_name(args: &Args, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<Ident> {
     if let (Some(_), Some(held)) = (&args.lease, &args.held) {
         errors.push_spanned(&held.name, "`lease` is an alias of `held`; remove one");
     }
@@ -237,8 +241,8 @@ fn parse_held_name(args: &Args, names: &ArgumentScope<'_>, errors: &mut Errors) 
                 expr,
                 format!(
                     "invalid value for `{name}`; expected {}{}",
-                    expected_values(&name.to_string()),
-                    value::quotes_advice(expr)
+                    describe_expected_values(&name.to_string()),
+                    value::remove_quotes_hint(expr)
                 ),
             );
             None
@@ -253,6 +257,9 @@ fn parse_crate_path(arg: Option<&Arg>, errors: &mut Errors) -> TokenStream {
     {
         return path.to_token_stream();
     }
-    errors.push_spanned(expr, format!("invalid value for `crate`; expected {}", expected_values("crate")));
+    errors.push_spanned(
+        expr,
+        format!("invalid value for `crate`; expected {}", describe_expected_values("crate")),
+    );
     quote!(::lockattr)
 }

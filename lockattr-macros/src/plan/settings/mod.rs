@@ -7,27 +7,27 @@ use std::time::Duration;
 
 use syn::{Expr, ExprLit, Lit, LitBool};
 
-use super::{Key, Setting, arg_expr, parse_keyword};
-use crate::attr::{Arg, Args, Value, expected_values};
+use super::{Key, OptionSetterCall, arg_expr, parse_keyword};
+use crate::attr::{Arg, Args, Value, describe_expected_values};
 use crate::diag::Errors;
 use crate::value::{self, OptionValue};
 
 const MIN_TTL: Duration = Duration::from_millis(100);
-const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
-const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
+const MAX_TTL_OR_MIN_HOLD: Duration = Duration::from_secs(24 * 3600);
+const MAX_ONCE_PER_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 
-pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Setting> {
-    let mut settings = schedule::settings(args, errors);
+pub(super) fn parse_setter_calls(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<OptionSetterCall> {
+    let mut settings = schedule::parse_schedule_options(args, errors);
     let bounds = |name: &str, known: Duration| match name {
         "expires" if known.is_zero() => Some("`expires` must be greater than zero"),
         "expires" if known < MIN_TTL => Some("`expires` must be at least 100 ms, to leave time for renewal"),
-        "expires" if known > MAX_DURATION => {
+        "expires" if known > MAX_TTL_OR_MIN_HOLD => {
             Some("`expires` must be at most 24 h; renewal keeps the lock for longer-running calls")
         }
-        "min_hold" if known > MAX_DURATION => Some("`min_hold` must be at most 24 h"),
+        "min_hold" if known > MAX_TTL_OR_MIN_HOLD => Some("`min_hold` must be at most 24 h"),
         "max_hold" if known.is_zero() => Some("`max_hold` must be greater than zero; omit it for no limit"),
         "once_per" if known.is_zero() => Some("`once_per` must be greater than zero; omit it for no limit"),
-        "once_per" if known > MAX_WINDOW => Some("`once_per` must be at most 366 days"),
+        "once_per" if known > MAX_ONCE_PER_WINDOW => Some("`once_per` must be at most 366 days"),
         _ => None,
     };
     let durations = [
@@ -42,10 +42,10 @@ pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Se
     for (name, arg) in durations {
         let Some(expr) = arg_expr(arg.as_ref()) else { continue };
         if name == "wait" && value::string_literal(expr).is_some_and(|text| text.value() == "forever") {
-            settings.push(Setting { name: "wait_forever", value: None });
+            settings.push(OptionSetterCall { name: "wait_forever", value: None });
             continue;
         }
-        if name == "once_per" && schedule::is_schedule(expr) {
+        if name == "once_per" && schedule::is_cron_literal(expr) {
             continue;
         }
         match value::parse_duration(name, expr) {
@@ -56,7 +56,7 @@ pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Se
                         errors.push_spanned(expr, message);
                     }
                 }
-                settings.push(Setting { name, value: Some(time) });
+                settings.push(OptionSetterCall { name, value: Some(time) });
             }
             Err(message) => errors.push_spanned(expr, message),
         }
@@ -69,21 +69,21 @@ pub(super) fn settings(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<Se
         );
     }
     if parse_flag(args.renew.as_ref(), errors) == Some(false) {
-        settings.push(Setting { name: "no_renewal", value: None });
+        settings.push(OptionSetterCall { name: "no_renewal", value: None });
     }
     if parse_flag(args.reentrant.as_ref(), errors) == Some(true) {
-        settings.push(Setting { name: "reentrant", value: None });
+        settings.push(OptionSetterCall { name: "reentrant", value: None });
     }
     if let (Some(true), Some(arg)) = (parse_flag(args.rerun_failed.as_ref(), errors), &args.rerun_failed) {
         if args.once_per.is_none() && args.min_hold.is_none() {
             errors.push_spanned(&arg.name, "`rerun_failed` requires `once_per` or `min_hold`");
         }
-        settings.push(Setting { name: "rerun_failed", value: None });
+        settings.push(OptionSetterCall { name: "rerun_failed", value: None });
     }
     if parse_keyword(args.on_lost.as_ref(), ["cancel", "continue"], errors) == Some("continue") {
-        settings.push(Setting { name: "continue_on_loss", value: None });
+        settings.push(OptionSetterCall { name: "continue_on_loss", value: None });
     }
-    settings.extend(sharing::settings(args, errors));
+    settings.extend(sharing::parse_mode_and_permits(args, errors));
     settings
 }
 
@@ -121,7 +121,10 @@ fn parse_flag(arg: Option<&Arg>, errors: &mut Errors) -> Option<bool> {
             }
             errors.push_spanned(
                 expr,
-                format!("invalid value for `{name}`; expected {}", expected_values(&name.to_string())),
+                format!(
+                    "invalid value for `{name}`; expected {}",
+                    describe_expected_values(&name.to_string())
+                ),
             );
             None
         }

@@ -2,7 +2,7 @@
 
 use syn::Expr;
 
-use super::super::{Setting, arg_expr};
+use super::super::{OptionSetterCall, arg_expr};
 use crate::attr::Args;
 use crate::diag::Errors;
 use crate::value::{self, OptionValue};
@@ -12,7 +12,7 @@ const SCHEDULE_ALIASES: [&str; 7] =
 
 /// Whether `expr` is a string literal meant as a cron schedule: it contains `@` or `*`, or has at least five fields and
 /// is not a valid duration.
-pub(super) fn is_schedule(expr: &Expr) -> bool {
+pub(super) fn is_cron_literal(expr: &Expr) -> bool {
     value::string_literal(expr).map(syn::LitStr::value).is_some_and(|text| {
         text.contains(['@', '*'])
             || (text.split_whitespace().count() >= 5 && value::parse_duration("once_per", expr).is_err())
@@ -23,8 +23,8 @@ pub(super) fn is_schedule(expr: &Expr) -> bool {
 ///
 /// This only checks that the schedule is an alias or has five or six fields. The fields are parsed at run time, so that
 /// users do not compile the cron parser for both the macro and the runtime.
-pub(super) fn settings(args: &Args, errors: &mut Errors) -> Vec<Setting> {
-    let Some(schedule) = arg_expr(args.once_per.as_ref()).filter(|expr| is_schedule(expr)) else {
+pub(super) fn parse_schedule_options(args: &Args, errors: &mut Errors) -> Vec<OptionSetterCall> {
+    let Some(schedule) = arg_expr(args.once_per.as_ref()).filter(|expr| is_cron_literal(expr)) else {
         if let Some(arg) = &args.time_zone {
             errors.push_spanned(
                 &arg.name,
@@ -44,7 +44,7 @@ pub(super) fn settings(args: &Args, errors: &mut Errors) -> Vec<Setting> {
     }
     let exprs = [("time_zone", arg_expr(args.time_zone.as_ref())), ("schedule", Some(schedule))];
     let setting = |(name, expr): (_, Option<&Expr>)| {
-        Some(Setting { name, value: Some(OptionValue::Expr(Box::new(expr?.clone()))) })
+        Some(OptionSetterCall { name, value: Some(OptionValue::Expr(Box::new(expr?.clone()))) })
     };
     exprs.into_iter().filter_map(setting).collect()
 }
