@@ -42,7 +42,7 @@ use crate::lease::Holder;
 pub enum LockError {
     /// The lock was busy until the wait timed out, or its `once_per` window is already used. Nothing was
     /// acquired.
-    #[error("{}", display::busy(locked, *waited, holder.as_deref(), used_window.as_deref()))]
+    #[error("{}", display::busy_message(locked, *waited, holder.as_deref(), used_window.as_deref()))]
     #[non_exhaustive]
     Busy {
         /// The requested lock.
@@ -73,7 +73,7 @@ pub enum LockError {
         renewal_error: Option<Arc<StoreError>>,
     },
     /// A store operation failed. The lock may or may not be held by someone else.
-    #[error("{}", display::store_failed(locked, *step, store, source))]
+    #[error("{}", display::store_failure_message(locked, *step, store, source))]
     #[non_exhaustive]
     Store {
         /// The requested lock, or the address, table or prefix for an operation without a key.
@@ -129,7 +129,7 @@ pub enum LockError {
         reason: String,
     },
     /// The store does not support a requested feature. There is no fallback to a weaker lock.
-    #[error("{}", display::unsupported(locked, feature, store))]
+    #[error("{}", display::unsupported_message(locked, feature, store))]
     #[non_exhaustive]
     Unsupported {
         /// The requested lock.

@@ -231,7 +231,7 @@ impl Guard {
             Status::Lost(cause) if self.on_lost == OnLost::Cancel && self.hold.pinned_until().is_none() => {
                 Err(self.hold.lost_error(cause))
             }
-            _ => self.reentered_guards.iter().try_for_each(|guard| guard.poll_check(cx)),
+            _ => self.reentered_guards.iter().try_for_each(|guard| guard.check_loss_and_register_waker(cx)),
         }
     }
 

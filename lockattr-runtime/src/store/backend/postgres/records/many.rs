@@ -30,7 +30,7 @@ impl SqlStore<Postgres> {
             let mut records: Vec<_> = snapshots.iter().map(|snapshot| snapshot.record.clone()).collect();
             let (response, events) = rule(&mut records, at)?;
             // Write a repeated grant again although its records are unchanged, because the first write may not have
-            // reached the synchronous replicas. See `must_write`.
+            // reached the synchronous replicas. See `must_write_unchanged_record`.
             let writes_all = is_grant(&response);
             let changes = leases
                 .iter()

@@ -14,7 +14,9 @@ use crate::store::backend::redis::connection::StoreConnection;
 use crate::store::backend::redis::connection::transport::batch_queue::BatchOp;
 use crate::store::backend::redis::connection::transport::node::Node;
 use crate::store::backend::redis::connection::transport::request::ScriptReply;
-use crate::store::backend::redis::queries::{ACQUIRE, FORCE, JOIN, LOOK, OPEN, RELEASE, RENEW};
+use crate::store::backend::redis::queries::{
+    ACQUIRE, FORCE_RELEASE, JOIN, READ_RECORDS, RELEASE, RENEW, SUSPEND_QUEUE,
+};
 use crate::store::contract::Store;
 use crate::store::contract::store::release_one_by_one;
 use crate::store::rules::group;
@@ -35,7 +37,11 @@ pub(crate) async fn acquire(
         // Checks the replicas with a read first. A grant that they fail to acknowledge would use up the `once_per`
         // window and have to be undone. From Redis 7.2, this check detects only disconnected replicas.
         let read_args = |command: &mut Cmd, _: &Node| append_key_count_and_keys(command, [&*lease.key]);
-        connection.run_script(&lease.key, &LOOK, read_args).await?.wait_for_replicas(lease.ttl).await?;
+        connection
+            .run_script(&lease.key, &READ_RECORDS, read_args)
+            .await?
+            .wait_for_replicas(lease.ttl)
+            .await?;
     }
     codec::into_single_key_result(run_acquire_script(connection, std::slice::from_ref(lease)).await?, false)
 }
@@ -148,7 +154,7 @@ pub(crate) async fn force_release(
         node.append_retention_and_release_channel(command);
         command.arg(token.get());
     };
-    Ok(match codec::decode_count(&connection.run_script(key, &FORCE, fill).await?.value)? {
+    Ok(match codec::decode_count(&connection.run_script(key, &FORCE_RELEASE, fill).await?.value)? {
         0 => Forced::Changed,
         1 => Forced::Released,
         _ => return Err(codec::unexpected_response_error()),
@@ -269,5 +275,5 @@ async fn suspend_queue_grants(connection: &Arc<StoreConnection>, key: &str) {
         command.arg(codec::saturating_micros(QUEUE_SUSPENSION_DURATION));
     };
     // If this fails, the waiter's next attempt repeats it.
-    let _ = connection.run_script(key, &OPEN, fill).await;
+    let _ = connection.run_script(key, &SUSPEND_QUEUE, fill).await;
 }

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::codec::{self, append_key_count_and_keys, as_array, unexpected_response_error};
 use super::connection::StoreConnection;
 use super::connection::transport::node::Node;
-use super::queries::{LOOK, REPLACE, REPLACE_TO_GRANT};
+use super::queries::{READ_RECORDS, REPLACE, REPLACE_TO_GRANT};
 use crate::error::StoreError;
 use crate::lease::{Owner, Record};
 use crate::store::adapter::cas::{CasBackend, CasResult, Snapshot, StripedMutex};
@@ -33,7 +33,7 @@ pub(super) async fn read_records(
         let fill =
             |command: &mut Cmd, _: &Node| append_key_count_and_keys(command, keys.iter().map(|key| &**key));
         let (entries, at) =
-            decode_records(&connection.run_script(&keys[0], &LOOK, fill).await?.value, keys.len())?;
+            decode_records(&connection.run_script(&keys[0], &READ_RECORDS, fill).await?.value, keys.len())?;
         let entries = keys.iter().zip(entries);
         records.extend(entries.filter_map(|(key, entry)| Some(entry?.to_record(Arc::clone(key), at))));
     }
@@ -160,8 +160,10 @@ impl CasBackend for Arc<StoreConnection> {
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {
-        let response =
-            self.run_script(key, &LOOK, |command, _| append_key_count_and_keys(command, [key])).await?.value;
+        let response = self
+            .run_script(key, &READ_RECORDS, |command, _| append_key_count_and_keys(command, [key]))
+            .await?
+            .value;
         let (mut records, at) = decode_records(&response, 1)?;
         let fields =
             as_array(&response)?.first().and_then(|record| as_array(record).ok()).unwrap_or_default();

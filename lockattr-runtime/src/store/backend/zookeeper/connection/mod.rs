@@ -40,7 +40,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 const RECONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 /// How many times an idempotent request is attempted if its connection keeps breaking.
 const MAX_IDEMPOTENT_ATTEMPTS: usize = 3;
-/// How many session IDs `SessionPool::recent_ids` keeps: several times as many as there are open sessions.
+/// How many session IDs `SessionPool::recent_session_ids` keeps: several times as many as there are open sessions.
 const MAX_RECENT_SESSIONS: usize = 64;
 /// The limit on the total path length of the markers that one session creates. ZooKeeper closes a session in one
 /// transaction that lists all those paths. If that transaction exceeds `jute.maxbuffer`, 1 MB by default, the servers
@@ -292,7 +292,7 @@ impl Connection {
         // The transaction that closes the session stores a four-byte length before each marker's path.
         let path_bytes = marker.map_or(0, |marker| marker.path_bytes + 4);
         let mut pool = self.pool();
-        let SessionPool { sessions, recent_session_ids: recent_ids } = &mut *pool;
+        let SessionPool { sessions, recent_session_ids } = &mut *pool;
         let now = Moment::now();
         sessions.retain(|session| !session.should_leave_pool(now));
         let fits =
@@ -306,8 +306,8 @@ impl Connection {
             }
             if let Some(id) = id {
                 // Move the session's ID to the front of the list, so that only the IDs of unused sessions are evicted.
-                recent_ids.retain(|other| *other != id);
-                recent_ids.push_front(id);
+                recent_session_ids.retain(|other| *other != id);
+                recent_session_ids.push_front(id);
             }
             return (Arc::clone(&session.client), session.timeout);
         }

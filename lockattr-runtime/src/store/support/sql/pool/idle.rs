@@ -172,13 +172,13 @@ impl<C> Deref for PoolConnection<C> {
     type Target = C;
 
     fn deref(&self) -> &C {
-        self.connection.as_ref().expect("only `give_back` and `drop` take it out")
+        self.connection.as_ref().expect("only `return_to_pool` and `drop` take it out")
     }
 }
 
 impl<C> DerefMut for PoolConnection<C> {
     fn deref_mut(&mut self) -> &mut C {
-        self.connection.as_mut().expect("only `give_back` and `drop` take it out")
+        self.connection.as_mut().expect("only `return_to_pool` and `drop` take it out")
     }
 }
 

@@ -1,7 +1,7 @@
 //! The connection to one server: reconnection, batching and replica acknowledgements.
 //!
-//! It reaches the layers above only through two traits, neither of which a request calls: `Discovery` finds the server,
-//! and `GrantReleaser` releases what was granted to a waiter that has gone.
+//! It reaches the layers above only through two traits, neither of which a request calls: `ServerDiscovery` finds the server,
+//! and `UnclaimedGrantReleaser` releases what was granted to a waiter that has gone.
 
 mod batch;
 pub(crate) mod batch_queue;
