@@ -150,6 +150,9 @@ pub struct Lease {
     /// Set on the release of a `once_per` lease whose acquisition failed, so that no work ever started under it. See
     /// [`Store::release`](crate::store::Store::release).
     pub is_unused: bool,
+    /// Set on the release of a `rerun_failed` run that has succeeded. See
+    /// [`Store::keeps_late_success`](crate::store::Store::keeps_late_success).
+    pub is_success: bool,
     /// How long the caller will keep retrying, or zero for a single attempt. If the key is shared, the store
     /// admits no new holders for this long, capped at a few seconds, so that this request is not starved.
     pub waits: Duration,
@@ -176,6 +179,7 @@ impl Lease {
             once_per: None,
             window_offset: Duration::ZERO,
             is_unused: false,
+            is_success: false,
             waits: Duration::ZERO,
             holder: Arc::new(Holder::default()),
             rank: 0,

@@ -1,5 +1,6 @@
 //! The boundary to the operating system: the keeper thread, the clock and fork detection.
 
+pub(crate) mod abandoned;
 pub(crate) mod env;
 pub(crate) mod executor;
 pub(crate) mod fork;

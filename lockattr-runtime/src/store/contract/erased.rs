@@ -27,6 +27,8 @@ pub(crate) trait ErasedStore: Send + Sync {
     fn supports(&self, feature: Feature) -> bool;
     fn offsets_windows(&self) -> bool;
     fn supports_rerun_failed(&self) -> bool;
+    fn keeps_late_success(&self) -> bool;
+    fn finishes_cancelled_requests(&self) -> bool;
     fn retention(&self) -> Duration;
     fn acquire<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Acquired, StoreError>>;
     fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> BoxFuture<'a, Result<Acquired, StoreError>>;
@@ -81,7 +83,7 @@ struct Erased<S> {
 
 impl<S: Store> ErasedStore for Erased<S> {
     crate::__forward_store!(store: name location default_prefix ttl_range supports offsets_windows
-            supports_rerun_failed retention has_waitlist watch);
+            supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch);
 
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any {

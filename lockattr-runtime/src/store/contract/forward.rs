@@ -6,7 +6,7 @@
 macro_rules! __forward_store {
     ($field:tt: *) => {
         $crate::__forward_store!($field: name location default_prefix ttl_range supports offsets_windows
-            supports_rerun_failed retention has_waitlist watch
+            supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch
             acquire join waitlist renew release acquire_many release_many inspect list force_release reopen collect audit);
     };
     ($field:tt: $($method:ident)+) => { $($crate::__forward_store!(@ $field $method);)+ };
@@ -40,6 +40,12 @@ macro_rules! __forward_store {
     };
     (@ $field:tt supports_rerun_failed) => {
         $crate::__forward_store!(@sync $field supports_rerun_failed() -> bool);
+    };
+    (@ $field:tt keeps_late_success) => {
+        $crate::__forward_store!(@sync $field keeps_late_success() -> bool);
+    };
+    (@ $field:tt finishes_cancelled_requests) => {
+        $crate::__forward_store!(@sync $field finishes_cancelled_requests() -> bool);
     };
     (@ $field:tt retention) => {
         $crate::__forward_store!(@sync $field retention() -> ::std::time::Duration);

@@ -15,6 +15,7 @@ use tracing::warn;
 
 use crate::error::{Capability, StoreError};
 use crate::lease::{Acquired, AcquiredMany, Released, Renewed};
+use crate::rt::abandoned::is_abandoned;
 use crate::rt::sync::Mutex;
 
 /// A request that is dropped after waiting this long counts as a timeout. If it is dropped sooner, its caller may
@@ -114,6 +115,8 @@ impl Health {
                 self.record_success(response.proven_capability());
             }
             Ok(_) => {}
+            // The store has only declined to send a request that nobody awaits.
+            Err(error) if !error.is_unknown() && is_abandoned() => {}
             Err(error) => self.record_failure(error.failed_capability(), &ErrorChain(error)),
         }
         response

@@ -28,7 +28,7 @@ use crate::lease::{
 ///
 /// The locker drops an operation's future if the caller is cancelled, or after a timeout of one sixth of the
 /// TTL, capped at five seconds unless the store is distant. A request that was already sent may still take
-/// effect.
+/// effect. [`finishes_cancelled_requests`](Self::finishes_cancelled_requests) opts out of the first case.
 #[doc(alias = "backend", alias = "provider")]
 pub trait Store: Send + Sync + 'static {
     /// Returns the store's name for errors, spans and metrics, as one lowercase word.
@@ -80,6 +80,22 @@ pub trait Store: Send + Sync + 'static {
     /// [provisional](crate::lease::Owner::is_provisional) owner requests a key whose lease has expired, unreleased, under
     /// another provisional owner.
     fn supports_rerun_failed(&self) -> bool {
+        false
+    }
+
+    /// Returns `true` if [`release`](Self::release) applies `keep` to an expired lease that
+    /// [is a success](Lease::is_success), as long as the key has not been granted again. Defaults to `false`, so a
+    /// `rerun_failed` run gets no minimum hold if its release arrives after its lease has expired.
+    fn keeps_late_success(&self) -> bool {
+        false
+    }
+
+    /// Returns `true` if the locker should finish an acquisition whose caller was cancelled, instead of dropping its
+    /// future. The response then shows whether a release is needed. Defaults to `false`, so the locker releases the key
+    /// about ten times over the lease's duration, in case the request arrives late.
+    ///
+    /// The future moves to the locker's background thread, so it must not depend on the caller's runtime.
+    fn finishes_cancelled_requests(&self) -> bool {
         false
     }
 
@@ -160,7 +176,8 @@ pub trait Store: Send + Sync + 'static {
     /// A reserved key has no owner, so it cannot be renewed or released, and no lock delay applies.
     ///
     /// An expired lease can be released until the key is granted again: return [`Released::Released`], clear
-    /// the lock delay and ignore `keep`. After another grant, return [`Released::NotHeld`].
+    /// the lock delay and ignore `keep`, unless the store [keeps a late success](Self::keeps_late_success). After
+    /// another grant, return [`Released::NotHeld`].
     ///
     /// If this ends a lease that [is unused](Lease::is_unused), a store that implements
     /// [`reopen`](Self::reopen) also backdates the grant to just before its `once_per` window. That reopens

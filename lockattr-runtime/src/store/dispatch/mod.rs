@@ -29,6 +29,7 @@ use self::priority::InFlightAcquisitions;
 pub(crate) use self::priority::Priority;
 use crate::error::StoreError;
 use crate::lease::AcquiredMany;
+use crate::rt::abandoned::is_abandoned;
 use crate::rt::fork::ForkGuard;
 use crate::rt::future::BoxFuture;
 use crate::rt::keeper::Keeper;
@@ -39,10 +40,6 @@ const MAX_PENDING_OPERATIONS: usize = 32_768;
 /// How long an operation may wait in the queue if its caller sets no [`queue_timeout`].
 const DEFAULT_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_FULL_BACKOFF: Duration = Duration::from_secs(1);
-
-tokio::task_local! {
-    static ABANDONED: ();
-}
 
 /// How many operations of each kind a store runs at once.
 #[derive(Clone, Copy, Debug)]
@@ -193,18 +190,12 @@ impl Dispatcher {
             work.await
         }));
         Ok(poll_fn(move |cx| {
-            if ABANDONED.try_with(|()| ()).is_ok() {
+            if is_abandoned() {
                 drop(cancel_on_drop.take());
             }
             Pin::new(&mut task).poll(cx).map(|ended| ended.map_err(StoreError::unknown)?)
         }))
     }
-}
-
-/// Awaits a store call as if its caller had been cancelled: requests that are still queued are dropped, and those
-/// already sent report their outcome.
-pub(crate) fn with_unsent_requests_cancelled<F: Future>(call: F) -> impl Future<Output = F::Output> {
-    ABANDONED.scope((), call)
 }
 
 /// Rejects a request in a forked child, which has neither its parent's threads nor its connections.

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use crate::error::StoreError;
 use crate::lease::Lease;
+use crate::rt::abandoned;
 use crate::rt::env::Env;
 use crate::rt::future::{BoxFuture, wait_for_either};
 use crate::store::contract::erased::ErasedStore;
-use crate::store::dispatch;
 use crate::time::Moment;
 
 pub(super) type DynStore = Arc<dyn ErasedStore>;
@@ -140,11 +140,7 @@ async fn finish_abandoned_request<T>(
     flight: PendingNodeRequest<T>,
     undo: Option<(Lease, ResponsePredicate<T>)>,
 ) {
-    let response = if undo.is_some() {
-        dispatch::with_unsent_requests_cancelled(flight.request).await
-    } else {
-        flight.request.await
-    };
+    let response = if undo.is_some() { abandoned::scope(flight.request).await } else { flight.request.await };
     if let Some((lease, predicate)) = undo
         && predicate(&response)
         && let Err(error) = flight.node.release(&lease, None).await
