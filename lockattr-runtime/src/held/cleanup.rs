@@ -21,9 +21,9 @@ pub(crate) struct Outstanding {
     in_flight_until: Moment,
     /// How many earlier requests got no response. Each may still reach the store and be granted, even after a later one
     /// was granted and released.
-    unanswered: u8,
+    unknown_outcomes: u8,
     /// The latest expiry of a lease that one of those may be granted.
-    unanswered_until: Moment,
+    unknown_until: Moment,
 }
 
 impl Outstanding {
@@ -36,8 +36,8 @@ impl Outstanding {
     /// The caller has stopped waiting for the response to the in-flight request.
     pub(crate) fn on_timeout(&mut self) {
         if self.in_flight_until > NO_LEASE {
-            self.unanswered = self.unanswered.saturating_add(1);
-            self.unanswered_until = self.unanswered_until.max(self.in_flight_until);
+            self.unknown_outcomes = self.unknown_outcomes.saturating_add(1);
+            self.unknown_until = self.unknown_until.max(self.in_flight_until);
             self.in_flight_until = NO_LEASE;
         }
     }
@@ -59,11 +59,19 @@ impl Outstanding {
     /// If `age` exceeds `latency`, the lease predates this request, so an unanswered request has arrived, unless the
     /// store's queue may have granted it. When in doubt, assume that none has: that only costs extra releases.
     pub(crate) fn on_granted(&mut self, until: Moment, age: Duration, latency: Duration) {
-        let has_arrived =
-            age > latency + ROUNDING_TOLERANCE && self.confirmed_until == NO_LEASE && self.unanswered > 0;
-        self.unanswered -= u8::from(has_arrived);
+        let has_arrived = age > latency + ROUNDING_TOLERANCE
+            && self.confirmed_until == NO_LEASE
+            && self.unknown_outcomes > 0;
+        self.unknown_outcomes -= u8::from(has_arrived);
         self.in_flight_until = NO_LEASE;
         self.confirmed_until = until;
+    }
+
+    /// The store responded to the in-flight request after its caller was cancelled. `until` is the expiry of the lease that
+    /// it granted or that its queue may grant. What earlier responses have confirmed stays.
+    pub(crate) fn on_response_after_cancel(&mut self, until: Option<Moment>) {
+        self.in_flight_until = NO_LEASE;
+        self.confirmed_until = self.confirmed_until.max(until.unwrap_or(NO_LEASE));
     }
 
     /// The store's queue granted the key, in response to the request whose lease would expire at `requested_until`. If
@@ -84,8 +92,8 @@ impl Outstanding {
     /// The store responded to a release. `found` is whether there was something to release.
     pub(crate) fn on_released(&mut self, found: bool) {
         // An unconfirmed lease must have been granted to an unanswered request, which has therefore arrived.
-        let is_late = found && self.confirmed_until == NO_LEASE && self.unanswered > 0;
-        self.unanswered -= u8::from(is_late);
+        let is_late = found && self.confirmed_until == NO_LEASE && self.unknown_outcomes > 0;
+        self.unknown_outcomes -= u8::from(is_late);
         self.confirmed_until = NO_LEASE;
     }
 
@@ -96,18 +104,18 @@ impl Outstanding {
 
     /// Whether the store has nothing for this owner, and no request can still arrive.
     pub(crate) fn is_clear(&self) -> bool {
-        (self.confirmed_until, self.in_flight_until, self.unanswered) == (NO_LEASE, NO_LEASE, 0)
+        (self.confirmed_until, self.in_flight_until, self.unknown_outcomes) == (NO_LEASE, NO_LEASE, 0)
     }
 
     /// Whether an earlier request may have arrived unnoticed since the last renewal. At least one renewal is sent per
     /// `ttl`.
     pub(crate) fn may_have_late_request(&self, now: Moment, ttl: Duration) -> bool {
-        self.unanswered > 0 && now < self.unanswered_until + ttl
+        self.unknown_outcomes > 0 && now < self.unknown_until + ttl
     }
 
     /// Until when a release is still needed, or `None` if nothing is left at `now`.
     pub(crate) fn pending_until(&self, now: Moment) -> Option<Moment> {
-        let late = if self.unanswered > 0 { self.unanswered_until } else { NO_LEASE };
+        let late = if self.unknown_outcomes > 0 { self.unknown_until } else { NO_LEASE };
         Some(self.confirmed_until.max(self.in_flight_until).max(late)).filter(|until| now < *until)
     }
 }
@@ -181,6 +189,21 @@ mod tests {
             state.on_send(at(32));
             respond(&mut state);
             assert_eq!(state.pending_until(at(5)), Some(at(31)));
+        }
+    }
+
+    #[test]
+    fn a_response_after_a_cancellation_leaves_only_what_the_store_has_confirmed() {
+        for (queued, granted, pending) in
+            [(None, None, None), (None, Some(31), Some(31)), (Some(33), None, Some(33))]
+        {
+            let mut state = Outstanding::default();
+            state.on_held(queued.map(at));
+            state.on_send(at(30));
+            state.on_response_after_cancel(granted.map(at));
+            assert_eq!(state.pending_until(at(5)), pending.map(at));
+            state.on_released(true);
+            assert!(state.is_clear());
         }
     }
 

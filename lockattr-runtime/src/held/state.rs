@@ -29,8 +29,8 @@ pub(crate) struct HeldState {
     pub(crate) call_site: &'static Location<'static>,
     /// How long the key stays reserved, even if the lock is released sooner.
     min_hold: Option<Duration>,
-    /// Set while a run with `rerun_failed` has yet to report that it succeeded.
-    pub(crate) awaits_success: AtomicBool,
+    /// Whether the run has reported that it succeeded. `None` without `rerun_failed`, where the outcome does not matter.
+    has_succeeded: Option<AtomicBool>,
     pub(crate) names: Vec<Locked>,
     pub(crate) leases: Arc<[Lease]>,
     /// What the store may have for the owner besides this lease, because earlier requests may still reach it.
@@ -61,6 +61,7 @@ pub(crate) struct HoldParams {
     pub(crate) call_site: &'static Location<'static>,
     pub(crate) names: Vec<Locked>,
     pub(crate) min_hold: Option<Duration>,
+    pub(crate) rerun_failed: bool,
 }
 
 /// The lease that starts a hold, granted by the store or handed off by the previous task.
@@ -92,14 +93,14 @@ impl HeldState {
         outstanding: Outstanding,
         grant: Grant,
     ) -> Self {
-        let HoldParams { store, env, call_site, names, min_hold } = params;
+        let HoldParams { store, env, call_site, names, min_hold, rerun_failed } = params;
         let Grant { tokens, validity, handoff_budget } = grant;
         observe::report_hold_started(&names[0], store.name(), validity.acquired_at());
         Self {
             store,
             call_site,
             min_hold,
-            awaits_success: AtomicBool::new(false),
+            has_succeeded: rerun_failed.then(AtomicBool::default),
             names,
             leases,
             outstanding,
@@ -118,7 +119,16 @@ impl HeldState {
 
     /// Whether this is a `rerun_failed` run that has not reported success, and so counts as failed if it ends now.
     pub(crate) fn is_success_unreported(&self) -> bool {
-        self.awaits_success.load(Ordering::Acquire)
+        self.has_succeeded.as_ref().is_some_and(|succeeded| !succeeded.load(Ordering::Acquire))
+    }
+
+    /// Whether this is a `rerun_failed` run that has reported success, which its release must record.
+    pub(crate) fn has_reported_success(&self) -> bool {
+        self.has_succeeded.as_ref().is_some_and(|succeeded| succeeded.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn mark_success(&self) {
+        self.has_succeeded.iter().for_each(|succeeded| succeeded.store(true, Ordering::Release));
     }
 
     /// The minimum hold that applies if the lock is released now. A failed `rerun_failed` run has none.

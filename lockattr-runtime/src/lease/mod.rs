@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
+use crate::time::Moment;
+
 mod records;
 mod remark;
 mod responses;
@@ -191,5 +193,10 @@ impl Lease {
     /// grant does not use up a `once_per` window.
     pub(crate) fn clone_with_window_unused(&self) -> Self {
         Self { is_unused: self.once_per.is_some(), ..self.clone() }
+    }
+
+    /// When this lease becomes available to others, including the lock delay, if it is granted or last renewed at `since`.
+    pub(crate) fn available_again_at(&self, since: Moment) -> Moment {
+        since + self.ttl + self.lock_delay
     }
 }

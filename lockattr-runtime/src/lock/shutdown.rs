@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::engine::inner::{LockerInner, RELEASE_TIMEOUT};
+use super::engine::inner::LockerInner;
+use super::engine::release::{RELEASE_TIMEOUT, warn_of_unrecorded_successes};
 use super::locker::Locker;
 use super::state::table::LeaseTable;
 use crate::error::LossCause;
@@ -100,6 +101,7 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
         shared.with_timeout(limit, pin!(shared.wait_client.wait_until_entries_removed())).await;
     }
     for shared in lockers {
+        warn_of_unrecorded_successes(shared);
         for (locked, hold) in shared.leases.unconfirmed_releases() {
             tracing::warn!(
                 template = locked.template(),

@@ -281,6 +281,25 @@ pub(crate) fn report_release_failed(locked: &Locked, store: &'static str, error:
     counters::record_release_error(locked.metric_label(), store);
 }
 
+/// The release of a successful `rerun_failed` run has ended without recording the success. The CLI matches this target.
+pub(crate) fn log_success_not_recorded(locked: &Locked, store: &'static str) {
+    warn!(
+        target: "lockattr_runtime::unrecorded_success",
+        template = locked.template(),
+        store,
+        "the run succeeded, but the store did not record that in time; the job may run again"
+    );
+}
+
+/// A shutdown or an exit has stopped waiting for the release of a successful `rerun_failed` run.
+pub(crate) fn log_success_not_recorded_before_exit(locked: &Locked, store: &'static str) {
+    warn!(
+        template = locked.template(),
+        store,
+        "the run succeeded, but the store has not recorded that yet; if this process exits, the job may run again"
+    );
+}
+
 /// A locker's number of waiting tasks, as last reported. Several lockers may share the gauge of one kind of store, so
 /// each reports only the change in its own number.
 #[derive(Debug, Default)]

@@ -141,18 +141,18 @@ impl<'a> Acquisition<'a> {
             is_front,
         });
         let claim = self.claim.insert(claim);
-        claim.on_send(sent);
         let (notify, entries) = self
             .queue_handle
             .as_mut()
             .map(|queued| (&queued.waiter.notify, &mut queued.store_entries))
             .unzip();
         let result = {
-            let limit =
-                shared.extend_timeout_for_slow_store(self.retry.attempt_timeout(sent), claim.leases());
+            let (leases, in_flight) = claim.begin_attempt(sent);
+            let limit = shared.extend_timeout_for_slow_store(self.retry.attempt_timeout(sent), leases);
             let request = pin!(send_acquire_request(
                 shared,
-                claim.leases(),
+                leases,
+                in_flight,
                 entries.zip(join),
                 limit,
                 self.retry.queue_timeout(sent)
@@ -161,7 +161,7 @@ impl<'a> Acquisition<'a> {
                 let Some(notify) = notify.filter(|_| self.accepts_queue_grants) else {
                     return pending().await;
                 };
-                while !claim.has_offer() {
+                while !shared.leases.has_left_requested_stage(leases[0].owner) {
                     notify.notified().await;
                 }
             });
@@ -169,9 +169,11 @@ impl<'a> Acquisition<'a> {
         };
         let has_timed_out = result.is_none();
         let (outcome, tokens) = self.history.record_result(shared, claim.leases(), sent, result);
-        claim.on_response(outcome, self.history.failed_without_effect(outcome), sent, entry_ttl);
         if has_timed_out {
+            claim.drop_unanswered_attempt();
             self.attribute_timeout_to_overload(shared.env.now());
+        } else {
+            claim.on_response(outcome, self.history.failed_without_effect(outcome), sent, entry_ttl);
         }
         Some((outcome, tokens))
     }

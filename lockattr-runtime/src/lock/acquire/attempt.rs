@@ -16,7 +16,7 @@ use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout}
 use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
-use crate::store::waiting::{JoinResponse, NextPoll, WaitParams, WaitlistEntries};
+use crate::store::waiting::{InFlightAttempt, JoinResponse, NextPoll, WaitParams, WaitlistEntries};
 use crate::time::Moment;
 
 /// The store's response to one attempt; `None` if it timed out.
@@ -25,14 +25,15 @@ type AttemptResult = Option<Result<JoinResponse, StoreError>>;
 /// Sends one attempt with a timeout of `limit`, of which it may spend `max_queued` in the dispatcher's queue.
 pub(super) fn send_acquire_request<'a>(
     shared: &'a LockerInner,
-    leases: &'a [Lease],
+    leases: &'a Arc<[Lease]>,
+    in_flight: &'a mut InFlightAttempt,
     join: Option<(&'a mut WaitlistEntries, WaitParams)>,
     limit: Duration,
     max_queued: Duration,
 ) -> impl Future<Output = AttemptResult> {
     let request: BoxFuture<'a, _> = match join {
-        Some((entries, join)) => Box::pin(shared.wait_client.join(entries, leases, join)),
-        None => Box::pin(shared.wait_client.attempt(leases, None)),
+        Some((entries, join)) => Box::pin(shared.wait_client.join(entries, leases, join, in_flight)),
+        None => Box::pin(shared.wait_client.attempt(leases, in_flight)),
     };
     let request = shared.throttle.limit_request(&shared.env, limit, request);
     await_with_extendable_timeout(shared, leases, limit, queue_timeout::scope(max_queued, request))

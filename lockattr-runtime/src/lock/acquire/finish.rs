@@ -11,12 +11,12 @@ use crate::error::{LockError, Step, StoreError, add_window_may_be_used_warning};
 use crate::held::Grant;
 use crate::lease::Mode;
 use crate::lock::engine::claim::Claim;
+use crate::lock::engine::release::{PendingRelease, release_in_background};
 use crate::lock::guard::Guard;
 use crate::lock::state::retry::GiveUpReason;
 use crate::observe;
 use crate::options::Wait;
 use crate::time::Moment;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl Acquisition<'_> {
@@ -35,12 +35,13 @@ impl Acquisition<'_> {
             );
         }
         let (options, locked) = (request.options, request.key_names[0].clone());
-        let hold = claim.into_hold(grant, request.key_names, request.call_site, options.min_hold);
-        hold.awaits_success.store(options.rerun_failed, Ordering::Release);
+        let hold = claim.into_hold(grant, request.key_names, request.call_site, options);
         // The lock is in the lease table by this point. So a concurrent shutdown either finds the lock there, or is
         // noticed by this check.
         if shared.is_closing() {
-            Claim::cancel_hold(shared, &hold);
+            hold.mark_closed();
+            shared.leases.start_release(hold.owner());
+            release_in_background(shared, PendingRelease::for_untaken_lease(&hold));
             return Err(LockError::ShuttingDown { locked });
         }
         let guard = Guard::new(shared, hold, options);
@@ -69,11 +70,12 @@ impl Acquisition<'_> {
     pub(super) async fn discard_claim(&mut self) {
         // If the store may hold an unused grant for this owner, wait for its release. Otherwise the next attempt could
         // find the `once_per` window used by that grant.
-        if let Some(claim) = self.claim.as_mut().filter(|claim| claim.may_waste_window()) {
+        if let Some(release) =
+            self.claim.take().filter(Claim::may_waste_window).and_then(|mut claim| claim.abandon())
+        {
             // A failure is logged, and retried in the background.
-            self.may_have_wasted_window |= Box::pin(claim.release()).await.is_err();
+            self.may_have_wasted_window |= Box::pin(release.send()).await.is_err();
         }
-        self.claim = None;
     }
 
     /// Fails a call with a cron schedule if a stall has delayed it far past its `wait` deadline. An attempt at that

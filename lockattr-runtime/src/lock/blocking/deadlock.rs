@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use crate::error::LockError;
 use crate::held::validity::Status;
 use crate::lock::builder::LockBuilder;
-use crate::lock::engine::claim::Claim;
+use crate::lock::engine::release::{PendingRelease, release_in_background};
 use crate::lock::scope;
 use crate::options::Wait;
 use crate::rt::executor;
@@ -56,10 +56,10 @@ pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Han
         }
         if let Some(thread) = blocked {
             for (leases, locked) in shared.leases.withdraw_pending_requests(thread, &keys) {
-                Claim::withdraw(shared, leases, locked);
+                release_in_background(shared, PendingRelease::for_stray_grant(leases, locked, env.now()));
             }
             for hold in shared.leases.take_over_stalled_releases(thread, &keys) {
-                env.spawn(Box::pin(Claim::repeat_release(Arc::clone(shared), hold)));
+                release_in_background(shared, PendingRelease::for_ended_hold(&hold));
             }
         }
         let woken = env.now();

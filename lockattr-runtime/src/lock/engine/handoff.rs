@@ -5,17 +5,20 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::claim::Claim;
 use super::inner::LockerInner;
+use super::release::{PendingRelease, ReleaseOnDrop};
 use crate::held::validity::Status;
 use crate::held::{Grant, HeldState};
 use crate::lock::state::queue::HandoffRequirements;
 use crate::observe;
 use crate::store::contract::Feature;
 
-/// Ends `hold` after its last guard has ended. Returns the claim with which the caller releases the lease, or `None` if
-/// the lease was handed off or is already being released.
-pub(crate) fn hand_off_or_begin_release(shared: &Arc<LockerInner>, hold: &Arc<HeldState>) -> Option<Claim> {
+/// Ends `hold` after its last guard has ended. Returns the release that the caller may send, or `None` if the lease
+/// was handed off or is already being released.
+pub(crate) fn hand_off_or_begin_release(
+    shared: &Arc<LockerInner>,
+    hold: &Arc<HeldState>,
+) -> Option<ReleaseOnDrop> {
     let (now, lease) = (shared.env.now(), &hold.leases[0]);
     if let Some(grant) = close_hold_for_handoff(shared, hold) {
         shared.leases.offer_to_next_task(hold, grant, now);
@@ -40,7 +43,7 @@ pub(crate) fn hand_off_or_begin_release(shared: &Arc<LockerInner>, hold: &Arc<He
         // The offer made above has already expired, so the keeper is releasing the lease.
         return None;
     }
-    Some(Claim::from_ended_hold(shared, hold))
+    Some(ReleaseOnDrop::new(shared, PendingRelease::for_ended_hold(hold)))
 }
 
 /// If the lease of `hold` may be handed off, closes the hold and returns the grant for the next task. Returns `None` if

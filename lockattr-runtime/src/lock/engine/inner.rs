@@ -1,17 +1,17 @@
 //! What the clones of a locker share: its store, its waiters, and its leases.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 
 use super::throttle::Throttle;
-use crate::lease::{Holder, Lease, Owner};
+use crate::lease::{Holder, Lease};
 use crate::lock::state::contention::RemoteContention;
 use crate::lock::state::limiter::RenewalLimiters;
 use crate::lock::state::queue::WaitQueues;
+use crate::lock::state::release_limiter::ReleaseLimiter;
 use crate::lock::state::table::LeaseTable;
 use crate::observe::WaiterGauge;
 use crate::rt::env::Env;
@@ -20,10 +20,6 @@ use crate::rt::future::run_until_cancelled;
 use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
 use crate::store::waiting::WaitClient;
-
-const MAX_CONCURRENT_REPEAT_RELEASES: usize = 8;
-/// How long one release attempt may take before it is retried.
-pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// All lockers of the process, so that a shutdown can reach them.
 static LOCKERS: ProcessLocal<Mutex<Vec<Weak<LockerInner>>>> = ProcessLocal::new();
@@ -36,15 +32,13 @@ pub(crate) struct LockerInner {
     pub(crate) wait_client: Arc<WaitClient>,
     pub(crate) leases: LeaseTable,
     pub(crate) renewal_limiters: RenewalLimiters,
+    pub(crate) release_limiter: ReleaseLimiter,
     pub(crate) throttle: Throttle,
     pub(crate) contention: RemoteContention,
     pub(crate) closing: AtomicBool,
     pub(crate) closed: Notify,
     /// Set when a shutdown's grace period ends. Each elected leader stays subscribed until it has released its lease.
     pub(crate) grace_ended: watch::Sender<bool>,
-    /// The owners of leases that were recently detached into tickets. The store's queue may still announce a grant for
-    /// one of them, which must not be released as unclaimed.
-    pub(crate) detached_owners: Mutex<BTreeSet<Owner>>,
     pub(crate) last_collected_at: AtomicU64,
     /// How many attempts have received a successful response.
     pub(crate) successful_responses: AtomicU64,
@@ -55,11 +49,6 @@ pub(crate) struct LockerInner {
     waiter_gauge: WaiterGauge,
     /// The minimum timeout of a request, for each of its keys. Only set if connecting to the store was slow.
     min_timeout_per_key: OnceLock<Duration>,
-    /// Each background release loop holds a clone of this, so the reference count shows how many are running.
-    pub(crate) release_loops: Arc<()>,
-    /// Limits how many releases run at once that are only repeated in case a delayed request was granted after all.
-    /// Without a limit, they would queue ahead of the releases of held locks.
-    pub(crate) repeat_release_permits: Semaphore,
 }
 
 impl LockerInner {
@@ -72,12 +61,12 @@ impl LockerInner {
             wait_queues: WaitQueues::default(),
             leases: LeaseTable::default(),
             renewal_limiters: RenewalLimiters::default(),
+            release_limiter: ReleaseLimiter::default(),
             throttle: Throttle::default(),
             contention: RemoteContention::default(),
             closing: AtomicBool::new(false),
             closed: Notify::new(),
             grace_ended: watch::Sender::new(false),
-            detached_owners: Mutex::default(),
             last_collected_at: AtomicU64::new(0),
             successful_responses: AtomicU64::new(0),
             is_renewal_running: AtomicBool::new(false),
@@ -85,8 +74,6 @@ impl LockerInner {
             dropped: Arc::default(),
             waiter_gauge: WaiterGauge::default(),
             min_timeout_per_key: OnceLock::new(),
-            release_loops: Arc::default(),
-            repeat_release_permits: Semaphore::new(MAX_CONCURRENT_REPEAT_RELEASES),
         });
         let mut lockers = LOCKERS.get().lock();
         lockers.retain(|locker| locker.strong_count() > 0);

@@ -3,6 +3,7 @@
 pub(crate) mod claim;
 pub(crate) mod handoff;
 pub(crate) mod inner;
+pub(crate) mod release;
 pub(crate) mod renewal;
 pub(crate) mod throttle;
 pub(crate) mod wakeups;

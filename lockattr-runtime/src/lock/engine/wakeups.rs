@@ -8,9 +8,10 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use super::claim::Claim;
 use super::inner::LockerInner;
+use super::release::{PendingRelease, release_in_background};
 use crate::error::Locked;
+use crate::lease::Lease;
 use crate::rt::future::{run_until_cancelled, wait_for_either};
 use crate::store::contract::{Feature, Wake, Watch};
 
@@ -70,9 +71,7 @@ async fn run_listener(mut watch: Watch, weak: Weak<LockerInner>) {
                 shared.contention.set_watch_id(0, shared.env.now());
                 // Keep listening while this locker has leases. The store's queue may still announce a grant for one of
                 // them, and it ends the lease if nobody is listening.
-                let may_be_granted = shared.store.supports(Feature::Queue)
-                    && (shared.leases.count_held_and_not_held() != (0, 0)
-                        || !shared.detached_owners.lock().is_empty());
+                let may_be_granted = shared.store.supports(Feature::Queue) && !shared.leases.is_empty();
                 if shared.wait_queues.waiter_count() > 0 || may_be_granted {
                     enable_queue_grants(&shared, &watch);
                     idle_check = shared.env.sleep_until(shared.env.now() + LISTENER_IDLE_CHECK_INTERVAL);
@@ -105,15 +104,15 @@ fn handle_wakeup(shared: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
             enable_queue_grants(shared, watch);
             shared.wait_queues.wake_all();
         }
-        // The store's queue has granted a key. If the task that requested it is gone, dropping a claim releases the
-        // key.
+        // The store's queue has granted a key. If the task that requested it is gone, the key is released.
         Wake::Granted(turn) => {
-            if let Err(turn) = shared.leases.deliver_queue_grant(turn, shared.env.now())
-                && !shared.detached_owners.lock().contains(&turn.owner)
-            {
+            let now = shared.env.now();
+            if let Err(turn) = shared.leases.deliver_queue_grant(turn, now) {
                 let locked = Locked::new("a key that nobody waits for", &*turn.key);
-                shared.leases.add([turn.clone().into_lease()].into(), locked.clone(), None);
-                drop(Claim::from_unclaimed_grant(shared, turn, locked));
+                let leases: Arc<[Lease]> = [turn.into_lease()].into();
+                shared.leases.add(Arc::clone(&leases), locked.clone(), None);
+                shared.leases.start_release(leases[0].owner);
+                release_in_background(shared, PendingRelease::for_stray_grant(leases, locked, now));
             }
         }
         Wake::Wanted(key) => shared.contention.record_remote_waiter(key, shared.env.now()),

@@ -73,8 +73,7 @@ impl Guard {
             drop(handoff::hand_off_or_begin_release(shared, hold));
             return Err(hold.lost_error(cause));
         }
-        self.ignore_late_queue_grants();
-        shared.leases.finish_release(hold.owner());
+        self.remove_from_lease_table();
         // Any process may release the ticket, so local waiters must now contact the store instead of awaiting a
         // handoff.
         shared.wait_queues.wake(&hold.leases[0].key);
@@ -103,20 +102,21 @@ impl Guard {
         })
     }
 
-    /// Makes the locker ignore queue grant notifications for this owner for `IGNORE_LATE_QUEUE_GRANTS_FOR`, and keeps the locker
-    /// alive for that long.
+    /// Removes the lease from the locker's table. If the store's queue may have granted it, the lease first stays in the
+    /// `Detached` stage for `IGNORE_LATE_QUEUE_GRANTS_FOR`, and the locker is kept alive for that long.
     ///
     /// A waiter can learn of its grant by polling, and detach the lease, before the notification arrives. The
     /// notification would then find no lease in the table, or no locker, and release the key.
-    fn ignore_late_queue_grants(&self) {
-        if self.hold.leases[0].waits.is_zero() || !self.shared.store.supports(Feature::Queue) {
+    fn remove_from_lease_table(&self) {
+        let (shared, owner) = (Arc::clone(&self.shared), self.hold.owner());
+        if self.hold.leases[0].waits.is_zero() || !shared.store.supports(Feature::Queue) {
+            shared.leases.finish_release(owner);
             return;
         }
-        let (shared, owner) = (Arc::clone(&self.shared), self.hold.owner());
-        shared.detached_owners.lock().insert(owner);
+        shared.leases.mark_detached(owner);
         self.shared.env.spawn(Box::pin(async move {
             shared.env.sleep_until(shared.env.now() + IGNORE_LATE_QUEUE_GRANTS_FOR).await;
-            shared.detached_owners.lock().remove(&owner);
+            shared.leases.finish_release(owner);
         }));
     }
 }

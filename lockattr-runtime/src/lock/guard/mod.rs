@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use tracing::{Instrument as _, Span};
 
-use super::engine::claim::Claim;
 use super::engine::handoff;
 use super::engine::inner::LockerInner;
+use super::engine::release::ReleaseOnDrop;
 use super::scope::Frame;
 use crate::error::{LockError, Locked, LossCause, Step};
 use crate::held::validity::Status;
@@ -23,7 +23,6 @@ use crate::held::{Held, HeldState, name_with_smallest_key};
 use crate::lease::{FencingToken, Released};
 use crate::observe;
 use crate::options::{LockOptions, OnLost};
-use std::sync::atomic::Ordering;
 
 /// An RAII guard that holds a lock on one or more keys until it is released or dropped.
 ///
@@ -195,7 +194,7 @@ impl Guard {
     /// This has no effect without [`rerun_failed`](crate::LockBuilder::rerun_failed), or on a reentered lock.
     pub fn mark_success(&self) {
         if self.id == 0 {
-            self.hold.awaits_success.store(false, Ordering::Release);
+            self.hold.mark_success();
         }
     }
 
@@ -247,7 +246,7 @@ impl Guard {
     ///
     /// - [`LockError::Lost`] if the lock was already lost. Another holder may have run in the meantime.
     /// - [`LockError::Store`] if the store did not confirm the release. It is retried in the background until
-    ///   the lease expires.
+    ///   the lease expires, or for up to an hour after [`mark_success`](Self::mark_success).
     /// - [`LockError::Forked`] in a forked child, because the lock belongs to the parent.
     ///
     /// # Cancel safety
@@ -276,23 +275,23 @@ impl Guard {
     }
 
     async fn release_own_hold(&self) -> Result<(), LockError> {
-        let claim = self.leave_hold_and_take_claim_if_last();
-        let mut claim = match (self.hold.status(), claim) {
-            (Status::Lost(cause), claim) => {
+        let release = self.leave_hold();
+        let release = match (self.hold.status(), release) {
+            (Status::Lost(cause), release) => {
                 // A lock that has reached `max_hold` counts as lost, but the store still holds its lease. The process
                 // may be about to exit, so wait for the release here.
-                if let Some(mut claim) = claim.filter(|_| cause == LossCause::MaxHold) {
+                if let Some(release) = release.filter(|_| cause == LossCause::MaxHold) {
                     // A failure is retried in the background.
-                    let _ = claim.release().await;
+                    let _ = release.send().await;
                 }
                 return Err(self.hold.lost_error(cause));
             }
-            (Status::Closed, Some(claim)) => claim,
+            (Status::Closed, Some(release)) => release,
             // There is nothing to release now: other guards share the lock, it was handed off to the next task, or the
             // keeper holds it for the rest of its minimum hold.
             _ => return Ok(()),
         };
-        match claim.release().await {
+        match release.send().await {
             // A lease that expired while its release was in flight was not lost, even if others now have the key.
             Ok(response) if response == Released::Released || !self.hold.is_unexpired() => Ok(()),
             Ok(_) => {
@@ -310,9 +309,9 @@ impl Guard {
         }
     }
 
-    /// Removes this guard from its hold. If it was the last guard and the lease is to be released now, returns the
-    /// lease's claim. Dropping that claim starts the release.
-    fn leave_hold_and_take_claim_if_last(&self) -> Option<Claim> {
+    /// Removes this guard from its hold. If it was the last guard and the lease is to be released, returns that
+    /// release.
+    fn leave_hold(&self) -> Option<ReleaseOnDrop> {
         self.hold
             .guards
             .remove(self.id)
@@ -324,7 +323,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if !self.is_released_or_detached && !self.shared.env.is_forked() {
-            drop(self.leave_hold_and_take_claim_if_last());
+            drop(self.leave_hold());
         }
     }
 }

@@ -4,5 +4,6 @@ pub(crate) mod contention;
 pub(crate) mod handoff_budget;
 pub(crate) mod limiter;
 pub(crate) mod queue;
+pub(crate) mod release_limiter;
 pub(crate) mod retry;
 pub(crate) mod table;

@@ -8,7 +8,8 @@ use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
-use super::engine::inner::{LockerInner, RELEASE_TIMEOUT};
+use super::engine::inner::LockerInner;
+use super::engine::release::RELEASE_TIMEOUT;
 use super::engine::renewal;
 use super::locker::Locker;
 use super::state::retry::Backoff;

@@ -7,6 +7,7 @@
 //! Invariant: a waitlist only delays attempts, and never those of a caller that will not stay queued. Its errors never
 //! fail a call.
 
+mod in_flight;
 mod pacing;
 mod place;
 
@@ -15,11 +16,12 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
+pub(crate) use self::in_flight::InFlightAttempt;
 use self::pacing::Pacing;
 use self::place::{RESERVATION_REFRESH_INTERVAL, WaitlistHandle};
 use super::contract::erased::ErasedStore;
 use crate::error::StoreError;
-use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Waiting};
+use crate::lease::{AcquiredMany, Lease, Mode, Waiting};
 use crate::rt::env::Env;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
@@ -103,35 +105,28 @@ impl WaitClient {
     /// Makes one attempt, regardless of other waiters.
     pub(crate) async fn attempt(
         &self,
-        leases: &[Lease],
-        waiting: Option<Waiting>,
+        leases: &Arc<[Lease]>,
+        in_flight: &mut InFlightAttempt,
     ) -> Result<JoinResponse, StoreError> {
-        let acquired = match (leases, waiting) {
-            ([lease], Some(waiting)) => self.store.join(lease, waiting).await?,
-            ([lease], None) => self.store.acquire(lease).await?,
-            _ => {
-                let acquired = self.store.acquire_many(leases).await?;
-                return Ok(JoinResponse { acquired, is_queued: false, next_poll: None });
-            }
-        };
-        let is_queued = matches!(acquired, Acquired::Taken { queued: true, .. });
-        Ok(JoinResponse { acquired: acquired.into(), is_queued, next_poll: None })
+        in_flight.send(&self.store, leases, None).await
     }
 
     /// Acquires all of `leases`, or queues at the key that blocks them.
     pub(crate) async fn join(
         self: &Arc<Self>,
         entries: &mut WaitlistEntries,
-        leases: &[Lease],
+        leases: &Arc<[Lease]>,
         params: WaitParams,
+        in_flight: &mut InFlightAttempt,
     ) -> Result<JoinResponse, StoreError> {
         let is_last = params.waiting.stays.is_zero();
         if is_last || !self.store.has_waitlist() {
-            return self.attempt(leases, Some(params.waiting).filter(|_| is_last || params.is_front)).await;
+            let waiting = Some(params.waiting).filter(|_| is_last || params.is_front);
+            return in_flight.send(&self.store, leases, waiting).await;
         }
         // Box the large waitlist future, so that it does not enlarge this function's future on stores without a
         // waitlist.
-        let mut response = Box::pin(self.join_waitlist(entries, leases, params)).await?;
+        let mut response = Box::pin(self.join_waitlist(entries, leases, params, in_flight)).await?;
         if let Some(poll) = &mut response.next_poll
             && entries.0.as_ref().is_some_and(|state| state.handles.len() > 1)
         {
@@ -158,8 +153,9 @@ impl WaitClient {
     async fn join_waitlist(
         self: &Arc<Self>,
         entries: &mut WaitlistEntries,
-        leases: &[Lease],
+        leases: &Arc<[Lease]>,
         params: WaitParams,
+        in_flight: &mut InFlightAttempt,
     ) -> Result<JoinResponse, StoreError> {
         let (sent, mut probe) = (params.waiting.asked, None);
         // A caller with no entry yet reads the waitlist first if a key is known to be contended, or is due for a check.
@@ -187,7 +183,7 @@ impl WaitClient {
                 return Ok(response);
             }
         }
-        let mut response = self.attempt(leases, Some(params.waiting)).await?;
+        let mut response = in_flight.send(&self.store, leases, Some(params.waiting)).await?;
         match response.acquired {
             AcquiredMany::Taken { index, remaining, .. }
                 if params.is_front && !leases[index].is_window_used() =>

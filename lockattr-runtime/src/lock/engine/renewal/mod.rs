@@ -12,8 +12,8 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use super::claim::Claim;
-use super::inner::{LockerInner, RELEASE_TIMEOUT};
+use super::inner::LockerInner;
+use super::release::{PendingRelease, RELEASE_TIMEOUT, release_in_background};
 use crate::error::{LockError, Locked, LossCause, StoreError};
 use crate::held::HeldState;
 use crate::held::validity::{self, Status};
@@ -64,10 +64,13 @@ async fn run_renewal_task(weak: Weak<LockerInner>) {
 }
 
 fn release_expired_offer(shared: &Arc<LockerInner>, locked: &Locked, offer: Offer) {
-    let _claim = match offer {
-        Offer::QueueGrant(turn) => Claim::from_unclaimed_grant(shared, turn, locked.clone()),
-        Offer::Handoff(hold, _) => Claim::from_handoff(shared, &hold),
+    let pending = match offer {
+        Offer::QueueGrant(turn) => {
+            PendingRelease::for_stray_grant([turn.into_lease()].into(), locked.clone(), shared.env.now())
+        }
+        Offer::Handoff(hold, _) => PendingRelease::for_untaken_lease(&hold),
     };
+    release_in_background(shared, pending);
     observe::log_offer_expired(locked, shared.store.name());
 }
 

@@ -4,12 +4,14 @@
 //! last delay ends at the deadline and is followed by one final attempt, except after two consecutive failures.
 
 mod backoff;
+mod release;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
 pub(crate) use self::backoff::Backoff;
+pub(crate) use self::release::{delay_after_failed_release, delay_before_late_grant_check};
 use super::handoff_budget::MAX_HANDOFF_CHAIN_DURATION;
 use crate::error::StoreError;
 use crate::held::validity::{LeasePolicy, Validity};

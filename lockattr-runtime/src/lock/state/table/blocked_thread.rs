@@ -3,19 +3,10 @@
 use std::sync::Arc;
 use std::thread::ThreadId;
 
-use super::{LeaseEntry, LeaseStage, LeaseTable, Offer};
+use super::{LeaseEntry, LeaseStage, LeaseTable};
 use crate::error::Locked;
 use crate::held::HeldState;
 use crate::lease::{Lease, Owner};
-
-/// Who is releasing a lease. If a blocked thread stalls the task that is releasing it, the keeper sends the release
-/// again.
-pub(super) enum ReleaseState {
-    /// The task that held this lock is releasing it.
-    ByHolder(Arc<HeldState>),
-    Repeated(Arc<HeldState>),
-    Other,
-}
 
 impl LeaseTable {
     /// The holds of this locker that include any of `keys`.
@@ -48,7 +39,7 @@ impl LeaseTable {
             .map(|entry| ((Arc::clone(&entry.leases), entry.locked.clone()), entry.wake.clone()))
             .unzip();
         for (leases, _) in &withdrawn {
-            table.set_stage(leases[0].owner, LeaseStage::Releasing);
+            table.start_release(leases[0].owner);
         }
         drop(table);
         wakes.into_iter().flatten().for_each(|wake| wake.notify_one());
@@ -64,11 +55,12 @@ impl LeaseTable {
     ) -> Vec<Arc<HeldState>> {
         let mut ended = Vec::new();
         for entry in self.table().entries.values_mut().filter(|entry| entry.has_any_key(keys)) {
-            if let ReleaseState::ByHolder(hold) = &entry.release
+            if let LeaseStage::Releasing { hold: Some(hold), is_repeated: is_repeated @ false } =
+                &mut entry.stage
                 && hold.guards.last_polling_thread() == thread
             {
                 ended.push(Arc::clone(hold));
-                entry.release = ReleaseState::Repeated(Arc::clone(hold));
+                *is_repeated = true;
             }
         }
         ended
@@ -77,43 +69,23 @@ impl LeaseTable {
     /// The leases whose release the store has not confirmed: the name of each, and its hold if a task held it.
     pub(crate) fn unconfirmed_releases(&self) -> Vec<(Locked, Option<Arc<HeldState>>)> {
         let table = self.table();
-        let releasing = table.entries.values().filter(|entry| matches!(entry.stage, LeaseStage::Releasing));
-        let hold = |entry: &LeaseEntry| match &entry.release {
-            ReleaseState::ByHolder(hold) | ReleaseState::Repeated(hold) => Some(Arc::clone(hold)),
-            ReleaseState::Other => None,
+        let unconfirmed = |entry: &LeaseEntry| match &entry.stage {
+            LeaseStage::Releasing { hold, .. } => Some((entry.locked.clone(), hold.clone())),
+            _ => None,
         };
-        releasing.map(|entry| (entry.locked.clone(), hold(entry))).collect()
+        table.entries.values().filter_map(unconfirmed).collect()
     }
 
+    /// Whether the lease of a hold has been released twice, by its task and by the keeper. If the lease has left the table,
+    /// the other release has already got its response.
     pub(crate) fn is_release_repeated(&self, owner: Owner) -> bool {
-        matches!(
-            self.table().entries.get(&owner),
-            Some(LeaseEntry { release: ReleaseState::Repeated(_), .. })
-        )
-    }
-
-    /// Records that the keeper's repeat of a release had no effect, so the response to the original release is
-    /// accurate.
-    pub(crate) fn forget_repeated_release(&self, owner: Owner) {
-        if let Some(entry) = self.table().entries.get_mut(&owner) {
-            entry.release = ReleaseState::Other;
-        }
+        let is_repeated =
+            |entry: &LeaseEntry| matches!(entry.stage, LeaseStage::Releasing { is_repeated: true, .. });
+        self.table().entries.get(&owner).is_none_or(is_repeated)
     }
 }
 
 impl LeaseEntry {
-    pub(super) fn set_stage(&mut self, stage: LeaseStage) {
-        match (std::mem::replace(&mut self.stage, stage), &self.stage) {
-            (LeaseStage::Held(hold), LeaseStage::Releasing) => self.release = ReleaseState::ByHolder(hold),
-            (LeaseStage::Offered(offer, _), LeaseStage::Releasing) => {
-                if let Offer::Handoff(hold, _) = *offer {
-                    self.release = ReleaseState::ByHolder(hold);
-                }
-            }
-            _ => {}
-        }
-    }
-
     fn has_any_key(&self, keys: &[Arc<str>]) -> bool {
         self.leases.iter().any(|lease| keys.contains(&lease.key))
     }

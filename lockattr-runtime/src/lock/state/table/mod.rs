@@ -5,6 +5,7 @@
 //! taken in time is released. Nothing here sends a request: `engine::renewal` does the due work.
 
 mod blocked_thread;
+mod entry;
 #[cfg(test)]
 mod tests;
 mod totals;
@@ -12,14 +13,14 @@ mod totals;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
-use std::thread::ThreadId;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-use self::blocked_thread::ReleaseState;
-use self::totals::HeldLeaseTotals;
+pub(crate) use self::entry::Offer;
+use self::entry::{LeaseEntry, LeaseStage};
+use self::totals::LeaseTotals;
 use super::limiter::RatePerHour;
 use crate::error::Locked;
 use crate::held::validity::Status;
@@ -50,48 +51,13 @@ struct Table {
     entries: BTreeMap<Owner, LeaseEntry>,
     /// How many releases have finished.
     finished_releases: u64,
-    held: HeldLeaseTotals,
+    totals: LeaseTotals,
     /// The keys being released, each with its owner.
     releasing: BTreeSet<(Arc<str>, Owner)>,
     /// When each lease must next be checked.
     scheduled_checks: BTreeSet<(Moment, Owner)>,
     /// When the renewal task's timer next fires. Only work that is due earlier needs to wake the task.
     next_timer_at: Moment,
-}
-
-struct LeaseEntry {
-    leases: Arc<[Lease]>,
-    locked: Locked,
-    /// Wakes the requesting task on a queue grant. `None` if the task does not wait.
-    wake: Option<Arc<Notify>>,
-    /// The thread on which the lease was requested.
-    thread: ThreadId,
-    stage: LeaseStage,
-    release: ReleaseState,
-    /// The time of this lease's next check, as listed in `Table::scheduled_checks`, or `NEVER` if none is scheduled.
-    next_check_at: Moment,
-}
-
-/// The stage of a lease's life, which determines who is responsible for it.
-enum LeaseStage {
-    /// A task is requesting the lease. The store's queue may grant it at any time.
-    Requested,
-    /// The requesting task has accepted the grant, and is about to start its hold.
-    Granted,
-    /// The lease is waiting, until the given deadline, for a task to take it.
-    Offered(Box<Offer>, Moment),
-    /// The lease is held by guards, or by the keeper for the rest of its minimum hold.
-    Held(Arc<HeldState>),
-    /// The lease is being released, by its last guard or by a background task.
-    Releasing,
-}
-
-/// A lease that a task can take without sending a request.
-pub(crate) enum Offer {
-    /// A grant from the store's queue, in response to an earlier request.
-    QueueGrant(Turn),
-    /// A handoff from the local task that held it.
-    Handoff(Arc<HeldState>, Grant),
 }
 
 /// Work that the renewal task must do for a lease.
@@ -109,11 +75,10 @@ impl LeaseTable {
     /// Registers `leases`, which a task is about to request.
     pub(crate) fn add(&self, leases: Arc<[Lease]>, locked: Locked, wake: Option<Arc<Notify>>) {
         let (owner, thread) = (leases[0].owner, executor::mark_thread_as_executor());
-        let (stage, release) = (LeaseStage::Requested, ReleaseState::Other);
-        self.table().entries.insert(
-            owner,
-            LeaseEntry { leases, locked, wake, thread, stage, release, next_check_at: Moment::NEVER },
-        );
+        let stage = LeaseStage::Requested;
+        self.table()
+            .entries
+            .insert(owner, LeaseEntry { leases, locked, wake, thread, stage, next_check_at: Moment::NEVER });
     }
 
     /// Offers a queue grant to the task that requested it, or returns it in `Err` if the owner is unknown. That happens
@@ -167,7 +132,7 @@ impl LeaseTable {
     pub(crate) fn start_hold(&self, hold: &Arc<HeldState>, at: Moment) {
         let mut table = self.table();
         table.set_stage(hold.owner(), LeaseStage::Held(Arc::clone(hold)));
-        self.holds_many_keys.store(table.held.keys > MANY_KEYS_THRESHOLD, Ordering::Relaxed);
+        self.holds_many_keys.store(table.totals.held_keys > MANY_KEYS_THRESHOLD, Ordering::Relaxed);
         self.schedule_check_locked(&mut table, hold.owner(), at);
     }
 
@@ -180,12 +145,17 @@ impl LeaseTable {
     /// was already being released, or is not in the table.
     pub(crate) fn start_release(&self, owner: Owner) -> bool {
         let mut table = self.table();
-        let is_first =
-            table.entries.get(&owner).is_some_and(|entry| !matches!(entry.stage, LeaseStage::Releasing));
-        table.set_stage(owner, LeaseStage::Releasing);
+        let is_first = table.entries.get(&owner).is_some_and(|entry| !entry.is_releasing());
+        table.start_release(owner);
         drop(table);
         self.changed.notify_waiters();
         is_first
+    }
+
+    /// Marks the lease of `owner` as belonging to a ticket.
+    pub(crate) fn mark_detached(&self, owner: Owner) {
+        self.table().set_stage(owner, LeaseStage::Detached);
+        self.changed.notify_waiters();
     }
 
     /// How many releases have finished.
@@ -208,18 +178,24 @@ impl LeaseTable {
     }
 
     /// Records that the task requesting the lease of `owner` is gone. Returns whether the lease must be released, which
-    /// is the case if the store may have granted it (`may_hold`) or if it was offered to the task meanwhile.
+    /// is the case if the store may have granted it (`may_hold`) or if it was offered to the task meanwhile, unless
+    /// a hold has started under it.
     pub(crate) fn abandon_request(&self, owner: Owner, may_hold: bool) -> bool {
         let mut table = self.table();
-        let was_offered =
-            matches!(table.entries.get(&owner), Some(LeaseEntry { stage: LeaseStage::Offered(..), .. }));
-        if may_hold || was_offered {
-            table.set_stage(owner, LeaseStage::Releasing);
+        let must_release = match table.entries.get(&owner).map(|entry| &entry.stage) {
+            Some(LeaseStage::Held(_) | LeaseStage::Detached) => return false,
+            // Another release has been started, but only the task knew which of its requests may still arrive.
+            Some(LeaseStage::Releasing { .. }) | None => return may_hold,
+            Some(LeaseStage::Requested | LeaseStage::Granted) => may_hold,
+            Some(LeaseStage::Offered(..)) => true,
+        };
+        if must_release {
+            table.start_release(owner);
         } else {
             table.remove(owner);
         }
         self.changed.notify_waiters();
-        may_hold || was_offered
+        must_release
     }
 
     /// Removes the lease of `owner` after its release. Returns whether it was still in the table.
@@ -247,16 +223,20 @@ impl LeaseTable {
         !self.table().releasing.is_empty()
     }
 
-    /// Returns the number of held leases, and the number of leases in any other stage.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.table().entries.is_empty()
+    }
+
+    /// Returns the number of held leases, and the number of leases that are being acquired or released.
     pub(crate) fn count_held_and_not_held(&self) -> (usize, usize) {
         let table = self.table();
-        (table.held.locks, table.entries.len() - table.held.locks)
+        (table.totals.held_locks, table.entries.len() - table.totals.held_locks - table.totals.detached)
     }
 
     /// How many keys are held, and the rate at which they need renewals.
     pub(crate) fn held_keys_and_renewal_rate(&self) -> (usize, RatePerHour) {
         let table = self.table();
-        (table.held.keys, table.held.renewal_rate)
+        (table.totals.held_keys, table.totals.renewal_rate)
     }
 
     /// Whether more than `MANY_KEYS_THRESHOLD` keys were held after the latest acquisition.
@@ -275,7 +255,10 @@ impl LeaseTable {
             due.pop_first();
             let Some(entry) = entries.get_mut(&owner) else { continue };
             entry.next_check_at = Moment::NEVER;
-            match std::mem::replace(&mut entry.stage, LeaseStage::Releasing) {
+            match std::mem::replace(
+                &mut entry.stage,
+                LeaseStage::Releasing { hold: None, is_repeated: false },
+            ) {
                 LeaseStage::Offered(offer, until) if until <= now => {
                     releasing.extend(entry.releasing_keys());
                     todo.push(DueWork::ReleaseOffer(entry.locked.clone(), offer));
@@ -326,19 +309,33 @@ impl LeaseTable {
 impl Table {
     fn set_stage(&mut self, owner: Owner, stage: LeaseStage) {
         if let Some(entry) = self.entries.get_mut(&owner) {
-            self.held.remove(entry);
+            self.totals.remove(entry);
             for key in entry.releasing_keys() {
                 self.releasing.remove(&key);
             }
-            entry.set_stage(stage);
-            self.held.add(entry);
+            entry.stage = stage;
+            self.totals.add(entry);
             self.releasing.extend(entry.releasing_keys());
         }
     }
 
+    /// Moves the lease of `owner` to the `Releasing` stage, unless it is already there.
+    fn start_release(&mut self, owner: Owner) {
+        let hold = match self.entries.get(&owner).map(|entry| &entry.stage) {
+            Some(LeaseStage::Releasing { .. }) | None => return,
+            Some(LeaseStage::Held(hold)) => Some(Arc::clone(hold)),
+            Some(LeaseStage::Offered(offer, _)) => match &**offer {
+                Offer::Handoff(hold, _) => Some(Arc::clone(hold)),
+                Offer::QueueGrant(_) => None,
+            },
+            Some(LeaseStage::Requested | LeaseStage::Granted | LeaseStage::Detached) => None,
+        };
+        self.set_stage(owner, LeaseStage::Releasing { hold, is_repeated: false });
+    }
+
     fn remove(&mut self, owner: Owner) -> bool {
         let Some(removed) = self.entries.remove(&owner) else { return false };
-        self.held.remove(&removed);
+        self.totals.remove(&removed);
         for key in removed.releasing_keys() {
             self.releasing.remove(&key);
         }
@@ -347,27 +344,12 @@ impl Table {
     }
 }
 
-impl LeaseEntry {
-    /// The entry's keys, each with the owner, if the entry is being released. Empty otherwise.
-    fn releasing_keys(&self) -> impl Iterator<Item = (Arc<str>, Owner)> {
-        let leases = if matches!(self.stage, LeaseStage::Releasing) { &*self.leases } else { &[] };
-        leases.iter().map(|lease| (Arc::clone(&lease.key), lease.owner))
-    }
-
-    fn hold(&self) -> Option<&Arc<HeldState>> {
-        match &self.stage {
-            LeaseStage::Held(hold) => Some(hold),
-            _ => None,
-        }
-    }
-}
-
 impl Default for Table {
     fn default() -> Self {
         Self {
             entries: BTreeMap::new(),
             finished_releases: 0,
-            held: HeldLeaseTotals::default(),
+            totals: LeaseTotals::default(),
             releasing: BTreeSet::new(),
             scheduled_checks: BTreeSet::new(),
             next_timer_at: Moment::NEVER,

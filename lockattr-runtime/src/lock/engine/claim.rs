@@ -1,8 +1,7 @@
-//! A claim is a lease that a call may hold. It is created before the first request, and dropping it releases whatever
-//! the store has granted, so cancellation at any await point leaves nothing held. Dropping never blocks.
+//! A claim is a lease that a call may hold. It is created before the first request, and dropping it hands whatever the
+//! store may have granted to the releaser, so cancellation at any await point leaves nothing held. Dropping never blocks.
 
-mod release;
-
+use std::mem::take;
 use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +9,15 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::inner::LockerInner;
+use super::release::{PendingRelease, ReleaseOnDrop};
 use crate::error::Locked;
 use crate::held::validity::Outstanding;
 use crate::held::{Grant, HandoffBudget, HeldState, HoldParams};
-use crate::lease::{Lease, Turn};
+use crate::lease::Lease;
 use crate::lock::state::retry::{AttemptOutcome, Retry, WakeupKind};
 use crate::lock::state::table::{Offer, OfferExpired};
+use crate::options::LockOptions;
+use crate::store::waiting::InFlightAttempt;
 use crate::time::Moment;
 
 pub(crate) struct Claim {
@@ -23,17 +25,9 @@ pub(crate) struct Claim {
     leases: Arc<[Lease]>,
     locked: Locked,
     outstanding: Outstanding,
+    in_flight: InFlightAttempt,
     /// The send time of the last attempt that found the key held.
     last_held_at: Moment,
-    /// The hold that used this lease, kept until the store responds to the release.
-    ended_hold: Option<Arc<HeldState>>,
-    /// A `once_per` lease whose release reopens its window: no body has started, or a provisional run has failed. Otherwise
-    /// this stays false even after the release, because a failover may bring the lease back.
-    is_unused: bool,
-    /// A release has been sent, so later ones may find the lease gone because of it.
-    release_sent: bool,
-    /// Dropping has nothing to release, because the lease is gone or something else is responsible for it.
-    is_done: bool,
 }
 
 impl Claim {
@@ -45,46 +39,14 @@ impl Claim {
         wake: Option<Arc<Notify>>,
     ) -> Self {
         shared.leases.add(Arc::clone(&leases), locked.clone(), wake);
-        let mut claim = Self::from_parts(shared, leases, locked.clone(), Outstanding::default());
-        claim.is_unused = claim.leases[0].once_per.is_some();
-        claim
+        Self::from_parts(shared, leases, locked.clone(), Outstanding::default())
     }
 
     /// Claims the lease that `hold` has offered to the next local task.
     pub(crate) fn from_handoff(shared: &Arc<LockerInner>, hold: &HeldState) -> Self {
-        let mut claim =
-            Self::from_parts(shared, Arc::clone(&hold.leases), hold.name().clone(), hold.outstanding);
-        claim.abandon();
-        claim.is_unused = hold.is_success_unreported() && hold.owner().is_provisional();
-        claim
-    }
-
-    /// Claims the lease of `hold`, which has ended, in order to release it.
-    pub(crate) fn from_ended_hold(shared: &Arc<LockerInner>, hold: &Arc<HeldState>) -> Self {
-        let mut claim = Self::from_handoff(shared, hold);
-        claim.ended_hold = Some(Arc::clone(hold));
-        claim
-    }
-
-    /// Closes `hold`, which never had a guard, and releases its lease in the background.
-    pub(crate) fn cancel_hold(shared: &Arc<LockerInner>, hold: &HeldState) {
-        hold.mark_closed();
-        let mut claim = Self::from_handoff(shared, hold);
-        claim.is_unused = claim.leases[0].once_per.is_some();
-    }
-
-    /// Claims a queue grant that no task has accepted, in order to release it.
-    pub(crate) fn from_unclaimed_grant(shared: &Arc<LockerInner>, turn: Turn, locked: Locked) -> Self {
-        let mut claim = Self::from_parts(shared, [turn.into_lease()].into(), locked, Outstanding::default());
-        claim.abandon();
-        claim
-    }
-
-    /// Releases, in the background, whatever the store has granted to a withdrawn request.
-    pub(crate) fn withdraw(shared: &Arc<LockerInner>, leases: Arc<[Lease]>, locked: Locked) {
-        let mut claim = Self::from_parts(shared, leases, locked, Outstanding::default());
-        claim.abandon();
-        claim.is_unused = claim.leases[0].once_per.is_some();
+        let mut outstanding = hold.outstanding;
+        outstanding.on_abandoned(hold.leases[0].available_again_at(shared.env.now()));
+        Self::from_parts(shared, Arc::clone(&hold.leases), hold.name().clone(), outstanding)
     }
 
     fn from_parts(
@@ -93,18 +55,8 @@ impl Claim {
         locked: Locked,
         outstanding: Outstanding,
     ) -> Self {
-        let (shared, held_at) = (Arc::clone(shared), Moment::default());
-        Self {
-            shared,
-            leases,
-            locked,
-            outstanding,
-            last_held_at: held_at,
-            ended_hold: None,
-            is_unused: false,
-            release_sent: false,
-            is_done: false,
-        }
+        let (shared, in_flight) = (Arc::clone(shared), InFlightAttempt::default());
+        Self { shared, leases, locked, outstanding, in_flight, last_held_at: Moment::default() }
     }
 
     pub(crate) fn leases(&self) -> &[Lease] {
@@ -123,7 +75,7 @@ impl Claim {
 
     /// Whether a grant that no body has used may occupy a `once_per` window.
     pub(crate) fn may_waste_window(&self) -> bool {
-        self.is_unused && !self.is_idle()
+        self.leases[0].once_per.is_some() && !self.is_idle()
     }
 
     /// Whether the lease request reserves at least `tokens` fencing tokens.
@@ -133,14 +85,27 @@ impl Claim {
 
     /// Sets the [rank](Lease::rank) of each key, by its index, for the next attempts.
     pub(crate) fn set_ranks(&mut self, rank: impl Fn(usize) -> u8) {
-        for (index, lease) in Arc::make_mut(&mut self.leases).iter_mut().enumerate() {
-            lease.rank = rank(index);
+        for index in 0..self.leases.len() {
+            let rank = rank(index);
+            // Changing a lease copies them all, because the lease table shares them.
+            if self.leases[index].rank != rank {
+                Arc::make_mut(&mut self.leases)[index].rank = rank;
+            }
         }
     }
 
-    /// Records that an attempt is about to be sent.
-    pub(crate) fn on_send(&mut self, sent: Moment) {
-        self.outstanding.on_send(expires_at(sent, &self.leases[0]));
+    /// Records that an attempt is about to be sent. Returns the leases to request, and where to keep the store's future.
+    pub(crate) fn begin_attempt(&mut self, sent: Moment) -> (&Arc<[Lease]>, &mut InFlightAttempt) {
+        self.outstanding.on_send(self.leases[0].available_again_at(sent));
+        (&self.leases, &mut self.in_flight)
+    }
+
+    /// Drops the attempt that the caller has stopped waiting for. Its outcome is unknown, unless it never reached the store.
+    pub(crate) fn drop_unanswered_attempt(&mut self) {
+        match self.in_flight.take() {
+            Some(_) => self.outstanding.on_timeout(),
+            None => self.outstanding.on_rejected(),
+        }
     }
 
     /// Records the outcome of the attempt that was sent at `sent`. `was_rejected` means that it certainly had no
@@ -157,13 +122,13 @@ impl Claim {
             AttemptOutcome::Granted { remaining } => {
                 let now = self.shared.env.now();
                 self.outstanding.on_granted(
-                    expires_at(now, lease),
+                    lease.available_again_at(now),
                     lease.ttl.saturating_sub(remaining),
                     now.since(sent),
                 );
             }
             AttemptOutcome::Held { wakeup: WakeupKind::QueueGrant, .. } => {
-                self.outstanding.on_held(Some(expires_at(sent + entry_ttl, lease)));
+                self.outstanding.on_held(Some(lease.available_again_at(sent + entry_ttl)));
                 self.last_held_at = sent;
             }
             AttemptOutcome::Held { .. } if entry_ttl.is_zero() => {
@@ -201,12 +166,14 @@ impl Claim {
         // response.
         let is_stale = turn.asked < self.last_held_at;
         if !is_stale {
-            self.outstanding.on_queue_grant(expires_at(now, lease), expires_at(turn.asked, lease));
+            self.outstanding
+                .on_queue_grant(lease.available_again_at(now), lease.available_again_at(turn.asked));
         }
         let validity =
             retry.validity_of_queue_grant(turn.asked, now, shared.env.random()).filter(|_| !is_stale);
         let Some(validity) = validity else {
             shared.leases.decline_offer(lease.owner);
+            self.drop_unanswered_attempt();
             return Ok(None);
         };
         if turn.others_wait {
@@ -223,52 +190,57 @@ impl Claim {
 
     /// Starts a hold under this lease.
     pub(crate) fn into_hold(
-        mut self,
+        self,
         grant: Grant,
         names: Vec<Locked>,
         call_site: &'static Location<'static>,
-        min_hold: Option<Duration>,
+        options: &LockOptions,
     ) -> Arc<HeldState> {
-        self.is_done = true;
+        let LockOptions { min_hold, rerun_failed, .. } = *options;
         let LockerInner { store, env, leases, .. } = &*self.shared;
-        let params =
-            HoldParams { store: Arc::clone(store), env: Arc::clone(env), call_site, names, min_hold };
+        let params = HoldParams {
+            store: Arc::clone(store),
+            env: Arc::clone(env),
+            call_site,
+            names,
+            min_hold,
+            rerun_failed,
+        };
         let hold = Arc::new(HeldState::new(params, Arc::clone(&self.leases), self.outstanding, grant));
         let now = env.now();
         leases.start_hold(&hold, hold.next_check_at(now).unwrap_or(now));
         hold
     }
 
-    /// Records that the lease is no longer used or renewed.
-    fn abandon(&mut self) {
-        self.outstanding.on_abandoned(expires_at(self.shared.env.now(), &self.leases[0]));
+    /// Gives up the claim. Returns the release to send, or `None` if the store cannot have anything for this owner, or if
+    /// a hold has started under the lease.
+    pub(crate) fn abandon(&mut self) -> Option<ReleaseOnDrop> {
+        // A future that has panicked must not be polled again.
+        let can_finish = self.in_flight.is_some()
+            && self.shared.store.finishes_cancelled_requests()
+            && !std::thread::panicking();
+        if !can_finish {
+            self.drop_unanswered_attempt();
+        }
+        let (mut outstanding, in_flight) = (take(&mut self.outstanding), take(&mut self.in_flight));
+        let lease = &self.leases[0];
+        if !self.shared.leases.abandon_request(lease.owner, !outstanding.is_clear()) {
+            return None;
+        }
+        if outstanding.is_clear() {
+            // The store's queue has granted the lease meanwhile.
+            outstanding.on_abandoned(lease.available_again_at(self.shared.env.now()));
+        }
+        let (leases, locked) = (Arc::clone(&self.leases), self.locked.clone());
+        let pending = PendingRelease::for_abandoned_request(leases, locked, outstanding, in_flight);
+        Some(ReleaseOnDrop::new(&self.shared, pending))
     }
-}
-
-/// When a lease granted at `sent` and never renewed becomes available to others, including the lock delay.
-fn expires_at(sent: Moment, lease: &Lease) -> Moment {
-    sent + lease.ttl + lease.lock_delay
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        if self.is_done || self.shared.env.is_forked() {
-            return;
+        if !self.shared.env.is_forked() {
+            drop(self.abandon());
         }
-        self.outstanding.on_timeout();
-        let may_hold = !self.outstanding.is_clear();
-        if self.ended_hold.is_none() && !self.shared.leases.abandon_request(self.leases[0].owner, may_hold) {
-            return;
-        }
-        if !may_hold {
-            // The store's queue has granted it meanwhile.
-            self.abandon();
-        }
-        let (shared, leases, locked) = (&self.shared, Arc::clone(&self.leases), self.locked.clone());
-        let mut claim = Self::from_parts(shared, leases, locked, self.outstanding);
-        (claim.ended_hold, claim.release_sent, claim.is_done) =
-            (self.ended_hold.take(), self.release_sent, true);
-        claim.is_unused = self.is_unused;
-        shared.env.spawn(Box::pin(claim.release_until_clear()));
     }
 }

@@ -1,0 +1,125 @@
+//! The keeper's task for one pending release.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::SemaphorePermit;
+
+use super::pending::PendingRelease;
+use super::request::send_release;
+use crate::held::validity::Status;
+use crate::lease::{AcquiredMany, Owner, Released};
+use crate::lock::engine::inner::LockerInner;
+use crate::lock::state::retry::{
+    delay_after_failed_release, delay_before_late_grant_check, max_attempt_timeout,
+};
+use crate::observe;
+use crate::rt::abandoned;
+use crate::time::Moment;
+
+/// How long to keep trying to record a success or to reopen a window. Both still matter after the lease has expired.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// With more tasks than this, they stop trying to reopen windows, so that a long outage cannot exhaust the memory.
+const MAX_TASKS_REOPENING_WINDOWS: u32 = 10_000;
+
+/// Repeats the release until the store can no longer have anything for its owner.
+pub(super) async fn release_until_clear(shared: Arc<LockerInner>, mut pending: PendingRelease) {
+    let _task = ReleaseTask::start(&shared, pending.owner());
+    finish_cancelled_attempt(&shared, &mut pending).await;
+    wait_for_min_hold(&shared, &mut pending).await;
+    if pending.outstanding.is_clear() {
+        return;
+    }
+    let (env, lease) = (&shared.env, &pending.leases[0]);
+    let (started, lease_duration) = (env.now(), lease.ttl + lease.lock_delay);
+    let mut reopen_until = pending.window_to_reopen().map(|window| started + window.min(RESULT_TIMEOUT));
+    let (mut first_response_at, mut check_permit) = (None, None);
+    loop {
+        let response = send_release(&shared, &mut pending).await;
+        drop(check_permit.take());
+        let (now, task_count) = (env.now(), shared.release_limiter.task_count());
+        let is_reopened = pending.outstanding.is_clear()
+            || response.as_ref().is_ok_and(|released| *released != Released::NotHeld);
+        reopen_until = reopen_until.filter(|_| !is_reopened && task_count < MAX_TASKS_REOPENING_WINDOWS);
+        let record_until = pending.success_matters_until().map(|until| until.min(started + RESULT_TIMEOUT));
+        let lease_until = pending.outstanding.pending_until(now);
+        let Some(until) = lease_until.max(reopen_until).max(record_until).filter(|until| now < *until) else {
+            break;
+        };
+        if let Err(error) = response {
+            // A lock that a task held blocks others until it expires. Anything else is less urgent.
+            let competing = if pending.hold.is_some() && lease_until.is_some() { 0 } else { task_count };
+            let failing_for = if pending.hold.is_some() { Duration::ZERO } else { now.since(started) };
+            let delay = delay_after_failed_release(pending.sent_count, competing, failing_for, env.random());
+            env.sleep_until(until.min(now + delay.max(error.retry_after().unwrap_or_default()))).await;
+            continue;
+        }
+        let elapsed = now.since(*first_response_at.get_or_insert(now));
+        env.sleep_until(until.min(now + delay_before_late_grant_check(elapsed, lease_duration))).await;
+        check_permit = wait_for_check_permit(&shared, until).await;
+        // A late grant expires by itself, but its window would stay used.
+        if check_permit.is_none() && reopen_until.is_none() {
+            break;
+        }
+    }
+    if pending.success_matters_until().is_some_and(|until| env.now() < until) {
+        observe::log_success_not_recorded(&pending.locked, shared.store.name());
+    }
+}
+
+/// Awaits the response to the attempt whose caller was cancelled, which shows whether there is anything to release.
+async fn finish_cancelled_attempt(shared: &LockerInner, pending: &mut PendingRelease) {
+    let Some(attempt) = pending.cancelled_attempt.take() else { return };
+    let (leases, outstanding) = (&pending.leases, &mut pending.outstanding);
+    let limit = shared.extend_timeout_for_slow_store(max_attempt_timeout(leases[0].ttl), leases);
+    let may_hold = match shared.with_timeout(limit, pin!(abandoned::scope(attempt))).await {
+        Some(Ok(response)) => response.is_queued || matches!(response.acquired, AcquiredMany::Granted { .. }),
+        // Keys that are acquired one by one may have been granted before the request that was rejected.
+        Some(Err(error)) if !error.is_unknown() => leases.len() > 1 && !error.granted_no_key(),
+        Some(Err(_)) | None => return outstanding.on_timeout(),
+    };
+    outstanding.on_response_after_cancel(may_hold.then(|| leases[0].available_again_at(shared.env.now())));
+    if !may_hold && leases.len() > 1 {
+        // The attempt may have held its first keys briefly, and so made local waiters sleep.
+        leases.iter().for_each(|lease| shared.wait_queues.wake(&lease.key));
+    }
+}
+
+/// If the store does not support minimum holds, the keeper renews the lease instead. This waits until that has ended.
+async fn wait_for_min_hold(shared: &LockerInner, pending: &mut PendingRelease) {
+    let Some(hold) = pending.hold.as_ref().filter(|hold| hold.cached_status() == Status::Held) else {
+        return;
+    };
+    shared.env.sleep_until(hold.acquired_at() + hold.min_hold().unwrap_or_default()).await;
+    hold.mark_closed();
+    shared.leases.start_release(hold.owner());
+    *pending = PendingRelease::for_ended_hold(hold);
+}
+
+/// Waits until a check for a late grant may be sent. `None` if `deadline` passes first.
+async fn wait_for_check_permit(shared: &LockerInner, deadline: Moment) -> Option<SemaphorePermit<'_>> {
+    let permit = pin!(shared.release_limiter.acquire_check_permit(shared.leases.has_pending_releases()));
+    shared.with_timeout(shared.env.now().until(deadline), permit).await?
+}
+
+/// Counts a running task. Dropping it removes the lease from the table even if the store has never responded, or has
+/// panicked. Otherwise a shutdown would wait for the lease.
+struct ReleaseTask<'a> {
+    shared: &'a LockerInner,
+    owner: Owner,
+}
+
+impl<'a> ReleaseTask<'a> {
+    fn start(shared: &'a LockerInner, owner: Owner) -> Self {
+        shared.release_limiter.on_task_started();
+        Self { shared, owner }
+    }
+}
+
+impl Drop for ReleaseTask<'_> {
+    fn drop(&mut self) {
+        self.shared.release_limiter.on_task_ended();
+        self.shared.leases.finish_release(self.owner);
+    }
+}

@@ -1,0 +1,65 @@
+//! The releaser, which owns every lease in the `Releasing` stage. It sends releases until the store can no longer have
+//! anything for the lease's owner.
+//!
+//! `pending` is what it receives, `request` sends one release, and `background` decides whether to send another.
+//!
+//! Invariants: a release does not depend on the caller's future, runtime or deadline. It is sent after renewal has
+//! stopped and the body has been dropped.
+
+mod background;
+mod pending;
+mod request;
+
+use std::sync::Arc;
+
+pub(crate) use self::pending::PendingRelease;
+pub(crate) use self::request::RELEASE_TIMEOUT;
+use super::inner::LockerInner;
+use crate::error::StoreError;
+use crate::lease::Released;
+use crate::observe;
+
+/// Hands `pending` to the keeper. Never blocks.
+pub(crate) fn release_in_background(shared: &Arc<LockerInner>, pending: PendingRelease) {
+    shared.env.spawn(Box::pin(background::release_until_clear(Arc::clone(shared), pending)));
+}
+
+/// Lets the task that ended a lease send its first release, and see the response. Whatever remains to be done when this
+/// is dropped continues in the background.
+pub(crate) struct ReleaseOnDrop {
+    shared: Arc<LockerInner>,
+    /// Only `drop` takes it out.
+    pending: Option<PendingRelease>,
+}
+
+impl ReleaseOnDrop {
+    pub(crate) fn new(shared: &Arc<LockerInner>, pending: PendingRelease) -> Self {
+        Self { shared: Arc::clone(shared), pending: Some(pending) }
+    }
+
+    /// Sends one release from the current task.
+    pub(crate) async fn send(mut self) -> Result<Released, StoreError> {
+        let Some(pending) = &mut self.pending else { return Ok(Released::NotHeld) };
+        request::send_release(&self.shared, pending).await
+    }
+}
+
+impl Drop for ReleaseOnDrop {
+    fn drop(&mut self) {
+        let is_finished = |pending: &PendingRelease| pending.sent_count > 0 && pending.outstanding.is_clear();
+        if let Some(pending) = self.pending.take().filter(|pending| !is_finished(pending))
+            && !self.shared.env.is_forked()
+        {
+            release_in_background(&self.shared, pending);
+        }
+    }
+}
+
+/// Logs the successes that the locker is still trying to record, because the process is about to end.
+pub(crate) fn warn_of_unrecorded_successes(shared: &LockerInner) {
+    for (locked, hold) in shared.leases.unconfirmed_releases() {
+        if hold.is_some_and(|hold| hold.has_reported_success()) {
+            observe::log_success_not_recorded_before_exit(&locked, shared.store.name());
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Sends one release, and reports what its response reveals.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use super::pending::PendingRelease;
+use crate::error::{LossCause, StoreError, WINDOW_MAY_BE_USED_WARNING};
+use crate::held::validity::Status;
+use crate::lease::{Lease, Released};
+use crate::lock::engine::inner::LockerInner;
+use crate::observe;
+use crate::rt::queue_timeout;
+
+/// How long one release may take before it is retried.
+pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Sends one release for `pending`, and logs a failure.
+pub(super) async fn send_release(
+    shared: &LockerInner,
+    pending: &mut PendingRelease,
+) -> Result<Released, StoreError> {
+    if let Some(hold) = &pending.hold {
+        drop(hold.renewing.lock().await);
+    }
+    pending.sent_count = pending.sent_count.saturating_add(1);
+    let held_for = pending.hold.as_ref().map(|hold| hold.held_for()).unwrap_or_default();
+    let limit = shared.extend_timeout_for_slow_store(RELEASE_TIMEOUT, &pending.leases);
+    let response = {
+        let request = pin!(release_all_keys(shared, &pending.leases, pending.min_hold_for_store()));
+        let request = queue_timeout::scope(queue_timeout::for_call_timeout(limit), request);
+        shared.with_timeout(limit, request).await
+    };
+    match response.unwrap_or_else(|| Err(StoreError::unknown(format!("no response within {limit:.0?}")))) {
+        Ok(response) => Ok(handle_response(shared, pending, response, held_for)),
+        Err(error) => {
+            let (locked, store) = (&pending.locked, shared.store.name());
+            observe::report_release_failed(locked, store, &error);
+            if pending.sent_count == 1 && pending.window_to_reopen().is_some() {
+                // A caller that was dropped or shut down gets no error that could carry this warning.
+                tracing::warn!(
+                    target: "lockattr_runtime::lock::engine::claim::release",
+                    template = locked.template(),
+                    store,
+                    "{WINDOW_MAY_BE_USED_WARNING}"
+                );
+            }
+            Err(error)
+        }
+    }
+}
+
+/// Releases all of `leases`, and returns the worst of the store's responses.
+async fn release_all_keys(
+    shared: &LockerInner,
+    leases: &[Lease],
+    keep: Option<Duration>,
+) -> Result<Released, StoreError> {
+    let LockerInner { store, env, throttle, .. } = shared;
+    let [lease] = leases else {
+        let responses =
+            throttle.limit_request(env, RELEASE_TIMEOUT, store.release_many(leases, keep)).await?;
+        let worst = [Released::NotHeld, Released::AlreadyReleased];
+        return Ok(worst.into_iter().find(|bad| responses.contains(bad)).unwrap_or(Released::Released));
+    };
+    throttle.limit_request(env, RELEASE_TIMEOUT, store.release(lease, keep)).await
+}
+
+/// Updates `pending` and the lease table, wakes local waiters, and logs the outcome. Returns the response that the caller
+/// should see: `Released` if the keeper's repeat of this release may have arrived first.
+fn handle_response(
+    shared: &LockerInner,
+    pending: &mut PendingRelease,
+    response: Released,
+    held_for: Duration,
+) -> Released {
+    let (owner, store) = (pending.owner(), shared.store.name());
+    let (keep, success_matters_until) = (pending.min_hold_for_store(), pending.success_matters_until());
+    // A lease that a delayed request acquires after this response was never used, so it gets no minimum hold.
+    let hold = pending.hold.take();
+    let was_found = response == Released::Released;
+    let is_overtaken = !was_found && hold.is_some() && shared.leases.is_release_repeated(owner);
+    let response = if is_overtaken { Released::Released } else { response };
+    let was_ended_by_others = pending.sent_count == 1 && response != Released::Released;
+    let is_unexpired = || hold.as_ref().is_some_and(|hold| hold.is_unexpired());
+
+    // Warn before the lease leaves the table, because the process may exit as soon as it has.
+    if success_matters_until.is_some_and(|until| shared.env.now() < until) {
+        let lacks_min_hold = keep.is_some() && !shared.store.keeps_late_success() && !is_unexpired();
+        if was_ended_by_others || response == Released::NotHeld || lacks_min_hold {
+            observe::log_success_not_recorded(&pending.locked, store);
+        }
+    }
+    pending.outstanding.on_released(was_found);
+    let is_first_response = shared.leases.finish_release(owner);
+    // A failed attempt at several keys may have held some of them, although the worst response is `NotHeld`.
+    let may_have_blocked = hold.is_some() || response != Released::NotHeld || pending.leases.len() > 1;
+    if was_found || is_first_response && may_have_blocked {
+        pending.leases.iter().for_each(|lease| shared.wait_queues.wake(&lease.key));
+    }
+
+    // Log the rest last, because the application's subscriber may panic.
+    match &hold {
+        Some(hold) if was_ended_by_others && hold.cached_status() == Status::Closed && is_unexpired() => {
+            hold.report_lost(LossCause::NotOurs);
+        }
+        Some(_) if is_first_response && response != Released::NotHeld => {
+            let kept = keep.and_then(|keep| keep.checked_sub(held_for)).filter(|left| !left.is_zero());
+            observe::report_released(&pending.locked, store, held_for, kept);
+        }
+        _ => {}
+    }
+    response
+}

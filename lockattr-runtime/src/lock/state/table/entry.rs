@@ -1,0 +1,71 @@
+//! One lease in the table, and the stages of its life. ARCHITECTURE.md draws the transitions between them.
+
+use std::sync::Arc;
+use std::thread::ThreadId;
+
+use tokio::sync::Notify;
+
+use crate::error::Locked;
+use crate::held::{Grant, HeldState};
+use crate::lease::{Lease, Owner, Turn};
+use crate::time::Moment;
+
+pub(super) struct LeaseEntry {
+    pub(super) leases: Arc<[Lease]>,
+    pub(super) locked: Locked,
+    /// Wakes the requesting task on a queue grant. `None` if the task does not wait.
+    pub(super) wake: Option<Arc<Notify>>,
+    /// The thread on which the lease was requested.
+    pub(super) thread: ThreadId,
+    pub(super) stage: LeaseStage,
+    /// The time of this lease's next check, as listed in `Table::scheduled_checks`, or `NEVER` if none is scheduled.
+    pub(super) next_check_at: Moment,
+}
+
+/// The stage of a lease's life, which determines who is responsible for it.
+pub(super) enum LeaseStage {
+    /// A task is requesting the lease. The store's queue may grant it at any time.
+    Requested,
+    /// The requesting task has accepted the grant, and is about to start its hold.
+    Granted,
+    /// The lease is waiting, until the given deadline, for a task to take it.
+    Offered(Box<Offer>, Moment),
+    /// The lease is held by guards, or by the keeper for the rest of its minimum hold.
+    Held(Arc<HeldState>),
+    /// The releaser owns the lease, until the store responds.
+    Releasing {
+        /// The last hold under the lease, if any.
+        hold: Option<Arc<HeldState>>,
+        /// Whether the keeper has sent the release too, because a blocked thread had stalled the task that was sending it.
+        is_repeated: bool,
+    },
+    /// The lease has become a ticket. It stays in the table so that a late notification of its queue grant is ignored.
+    Detached,
+}
+
+/// A lease that a task can take without sending a request.
+pub(crate) enum Offer {
+    /// A grant from the store's queue, in response to an earlier request.
+    QueueGrant(Turn),
+    /// A handoff from the local task that held it.
+    Handoff(Arc<HeldState>, Grant),
+}
+
+impl LeaseEntry {
+    /// The entry's keys, each with the owner, if the entry is being released. Empty otherwise.
+    pub(super) fn releasing_keys(&self) -> impl Iterator<Item = (Arc<str>, Owner)> {
+        let leases = if self.is_releasing() { &*self.leases } else { &[] };
+        leases.iter().map(|lease| (Arc::clone(&lease.key), lease.owner))
+    }
+
+    pub(super) fn is_releasing(&self) -> bool {
+        matches!(self.stage, LeaseStage::Releasing { .. })
+    }
+
+    pub(super) fn hold(&self) -> Option<&Arc<HeldState>> {
+        match &self.stage {
+            LeaseStage::Held(hold) => Some(hold),
+            _ => None,
+        }
+    }
+}
