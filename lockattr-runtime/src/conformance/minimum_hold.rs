@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::bench::{Bench, assert_busy, eventually, must_acquire, rival, state, take_over, wait_until_free};
-use crate::lease::{Acquired, Forced, Lease, RecordState, Released, Renewed};
+use crate::lease::{Acquired, Forced, Lease, Mode, RecordState, Released, Renewed};
 use crate::store::Store;
 use crate::time::Moment;
 
@@ -93,6 +93,70 @@ pub(super) async fn a_lost_lease_is_not_kept<S: Store>(bench: &Bench<S>) {
     assert_eq!(response, Released::Released);
     assert!(matches!(state(store, &lease.key).await, None | Some(RecordState::Free)));
     must_acquire(store, &rival(&lease)).await;
+}
+
+pub(super) async fn a_late_success_is_kept<S: Store>(bench: &Bench<S>) {
+    check_late_success(bench, Mode::Exclusive).await;
+}
+
+pub(super) async fn a_late_success_of_a_reader_is_kept<S: Store>(bench: &Bench<S>) {
+    check_late_success(bench, Mode::Shared).await;
+}
+
+async fn check_late_success<S: Store>(bench: &Bench<S>, mode: Mode) {
+    let (store, next) = (&*bench.store, bench.lease("late"));
+    let lease = Lease { mode, ..bench.short_lease("late") };
+    must_acquire(store, &lease).await;
+    wait_until_expired(store, &lease).await;
+    let success = Lease { is_success: true, ..lease };
+    assert_eq!(store.release(&success, Some(next.ttl)).await.unwrap(), Released::Released);
+    if store.keeps_late_success() {
+        assert_kept(&bench.new_handle().await, &next).await;
+    }
+}
+
+pub(super) async fn a_late_success_keeps_all_its_keys<S: Store>(bench: &Bench<S>) {
+    let (store, keep) = (&*bench.store, bench.lease("").ttl);
+    let first = bench.short_lease("a");
+    let leases = [first.clone(), Lease { key: bench.key("b"), ..first }];
+    for lease in &leases {
+        must_acquire(store, lease).await;
+    }
+    for lease in &leases {
+        wait_until_expired(store, lease).await;
+    }
+    let successes = leases.map(|lease| Lease { is_success: true, ..lease });
+    assert_eq!(store.release_many(&successes, Some(keep)).await.unwrap(), [Released::Released; 2]);
+    if store.keeps_late_success() {
+        assert_kept(store, &bench.lease("a")).await;
+        assert_kept(store, &bench.lease("b")).await;
+    }
+}
+
+pub(super) async fn a_late_success_does_not_disturb_its_successor<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let (lease, next) = (bench.short_lease("late"), bench.lease("late"));
+    must_acquire(store, &lease).await;
+    take_over(store, &next).await;
+    let success = Lease { is_success: true, ..lease };
+    assert_eq!(store.release(&success, Some(next.ttl)).await.unwrap(), Released::NotHeld);
+    assert_eq!(store.release(&next, None).await.unwrap(), Released::Released);
+    must_acquire(store, &rival(&next)).await;
+}
+
+/// Waits until the key of `lease` has no holder in any mode.
+async fn wait_until_expired<S: Store>(store: &S, lease: &Lease) {
+    eventually("the lease to expire", async || {
+        matches!(state(store, &lease.key).await, None | Some(RecordState::Free)).then_some(())
+    })
+    .await;
+}
+
+/// Asserts that a minimum hold keeps `next` out.
+async fn assert_kept<S: Store>(store: &S, next: &Lease) {
+    let found = state(store, &next.key).await;
+    assert!(matches!(found, Some(RecordState::Kept { .. })), "expected a minimum hold, got {found:?}");
+    assert_busy(store, next).await;
 }
 
 /// Dropping the handle simulates the end of its process, including any session that the store keeps for it.

@@ -169,12 +169,17 @@ suite! {
         a_second_release_changes_no_keep needs keep;
         a_kept_key_can_be_forced needs keep;
         a_lost_lease_is_not_kept needs keep;
+        a_late_success_is_kept needs keep;
+        a_late_success_of_a_reader_is_kept needs shared keep;
+        a_late_success_keeps_all_its_keys needs keep;
+        a_late_success_does_not_disturb_its_successor needs keep;
         a_minimum_hold_outlasts_its_process needs keep;
     }
     windows {
         a_window_has_one_grant_even_after_release needs once_per;
         a_crash_uses_up_its_window needs once_per;
         only_an_expired_provisional_lease_reopens_its_window needs once_per;
+        a_late_success_uses_up_its_window needs once_per;
         the_next_window_has_another_grant needs once_per;
         an_offset_moves_the_windows_or_is_refused needs once_per;
         a_request_without_a_window_does_not_care needs once_per;

@@ -125,6 +125,7 @@ fn describe_options(lease: &Lease) -> String {
     add(lease.token_floor.is_some(), format!("token floor {}", lease.token_floor.unwrap_or_default()));
     add(lease.once_per.is_some(), format!("once per {:?}", lease.once_per.unwrap_or_default()));
     add(lease.is_unused, "unused".to_owned());
+    add(lease.is_success, "success".to_owned());
     add(!lease.window_offset.is_zero(), format!("window offset {:?}", lease.window_offset));
     text
 }

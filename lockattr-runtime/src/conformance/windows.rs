@@ -62,6 +62,21 @@ pub(super) async fn only_an_expired_provisional_lease_reopens_its_window<S: Stor
     assert_busy(store, &provisional(&job)).await;
 }
 
+pub(super) async fn a_late_success_uses_up_its_window<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let is_provisional = store.supports_rerun_failed() && store.keeps_late_success();
+    let run = || Lease {
+        owner: if is_provisional { Owner::random().into_provisional() } else { Owner::random() },
+        once_per: Some(long_window()),
+        ..bench.short_lease("nightly")
+    };
+    let lease = run();
+    must_acquire(store, &lease).await;
+    wait_until_free(store, &lease.key).await;
+    assert_eq!(store.release(&Lease { is_success: true, ..lease }, None).await.unwrap(), Released::Released);
+    assert_busy(&bench.new_handle().await, &run()).await;
+}
+
 pub(super) async fn the_next_window_has_another_grant<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = Lease { once_per: Some(Duration::from_secs(2)), ..bench.lease("often") };

@@ -162,6 +162,10 @@ impl Store for MemoryStore {
         true
     }
 
+    fn keeps_late_success(&self) -> bool {
+        true
+    }
+
     /// One hour. The retention can be this short because no in-process request is delayed for that long, and a short
     /// one keeps memory use proportional to the keys in use.
     fn retention(&self) -> Duration {

@@ -31,6 +31,10 @@ enum Fault {
     LacksOffsetSupport,
     /// A failed acquisition uses up its window.
     WastesWindows,
+    /// Gives an expired success no minimum hold.
+    ForgetsLateSuccess,
+    /// Gives an expired success no minimum hold, and reports that. This is not a violation.
+    LacksLateSuccessSupport,
     /// Rounds TTLs down to whole seconds.
     WholeSeconds,
     /// Responds to a repeated request with the full TTL instead of the remaining time.
@@ -96,6 +100,10 @@ impl Store for Broken {
         self.0.supports_rerun_failed()
     }
 
+    fn keeps_late_success(&self) -> bool {
+        self.1 != Fault::LacksLateSuccessSupport && self.0.keeps_late_success()
+    }
+
     fn retention(&self) -> Duration {
         self.0.retention()
     }
@@ -149,6 +157,7 @@ impl Store for Broken {
         }
         let mut lease = lease.clone();
         lease.is_unused &= self.1 != Fault::WastesWindows;
+        lease.is_success &= !matches!(self.1, Fault::ForgetsLateSuccess | Fault::LacksLateSuccessSupport);
         let response = self.0.release(&lease, keep).await?;
         let is_wrong = self.1 == Fault::ReportsOvertakenAsReleased && response == Released::NotHeld;
         Ok(if is_wrong { Released::AlreadyReleased } else { response })
@@ -258,6 +267,10 @@ finds!(a_window_consumed_by_an_unused_grant_is_found: WastesWindows, windows::an
     "violates a rule: an unused grant leaves its window open",
     "unused → Released",
 ]);
+finds!(a_forgotten_late_success_is_found: ForgetsLateSuccess, minimum_hold::a_late_success_is_kept, [
+    "expected a minimum hold",
+    "success and keep it for 600s → Released",
+]);
 finds!(an_offset_that_is_ignored_is_found: IgnoresOffsets, windows::an_offset_moves_the_windows_or_is_refused, [
     "violates a rule: an offset moves the windows or is refused",
     "expected half a day to remain in the window",
@@ -306,6 +319,12 @@ fn a_store_that_rejects_window_offsets_passes_their_conformance_case() {
     let open = |_| async { Broken(MemoryStore::new(), Fault::LacksOffsetSupport) };
     let case = cases::windows::an_offset_moves_the_windows_or_is_refused;
     run(open, "no_offsets", "it::broken::no_offsets", case);
+}
+
+#[test]
+fn a_store_that_keeps_no_late_success_passes_its_conformance_case() {
+    let open = open_with_fault(Fault::LacksLateSuccessSupport);
+    run(open, "no_late_success", "it::broken::no_late_success", cases::minimum_hold::a_late_success_is_kept);
 }
 
 #[tokio::test]

@@ -48,20 +48,25 @@ async fn a_reader_can_release_while_a_replica_is_missing() {
 
 /// After each failure the store retries on a new connection, which has no earlier write for the replica to acknowledge.
 #[tokio::test]
-async fn a_retried_release_with_a_minimum_hold_still_needs_the_replica() {
+async fn a_retried_minimum_hold_or_success_still_needs_the_replica() {
     let (_primary, replica, store) = servers().await;
-    for (key, mode) in [("alone", Mode::Exclusive), ("shared", Mode::Shared)] {
-        let job = lease(key, mode);
+    for (key, mode, keep) in [
+        ("alone", Mode::Exclusive, Some(TTL)),
+        ("shared", Mode::Shared, Some(TTL)),
+        ("success", Mode::Exclusive, None),
+    ] {
+        let mut job = lease(key, mode);
         acquire_eventually(&store, &job).await;
+        job.is_success = keep.is_none();
         replica.pause().unwrap();
         for attempt in 1..=3 {
-            let response = store.release(&job, Some(TTL)).await;
+            let response = store.release(&job, keep).await;
             let is_missing =
                 response.as_ref().is_err_and(|error| error_cause(error).contains(MISSING_REPLICA_MESSAGE));
             assert!(is_missing, "{key}, attempt {attempt}: {response:?}");
         }
         replica.resume().unwrap();
-        let response = eventually(async || store.release(&job, Some(TTL)).await).await;
+        let response = eventually(async || store.release(&job, keep).await).await;
         assert_eq!(response, Released::AlreadyReleased);
     }
 }

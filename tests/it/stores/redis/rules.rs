@@ -194,6 +194,8 @@ impl Sequence<'_> {
             }
             12..=14 => {
                 let keep = self.rng.pick(&[None, None, Some(Duration::from_millis(700)), Some(TTL)]);
+                let mut lease = lease;
+                lease.is_success = self.rng.percent(50);
                 let responses =
                     (one.release(&lease, keep).await.unwrap(), other.release(&lease, keep).await.unwrap());
                 self.assert_same(&format!("release {lease:?}, {keep:?}"), &responses.0, &responses.1);

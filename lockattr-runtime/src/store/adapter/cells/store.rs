@@ -157,6 +157,10 @@ impl<C: Cells> Store for CellStore<C> {
         true
     }
 
+    fn keeps_late_success(&self) -> bool {
+        true
+    }
+
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         dispatched::acquire(self, lease).await
     }

@@ -247,6 +247,10 @@ impl Store for MongoDbStore {
         true
     }
 
+    fn keeps_late_success(&self) -> bool {
+        true
+    }
+
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         dispatched::acquire(self, lease).await
     }

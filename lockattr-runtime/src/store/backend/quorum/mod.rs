@@ -154,6 +154,10 @@ impl Store for Quorum {
         }
     }
 
+    fn keeps_late_success(&self) -> bool {
+        self.nodes.iter().all(|node| node.keeps_late_success())
+    }
+
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         self.acquire_on_majority(lease).await
     }

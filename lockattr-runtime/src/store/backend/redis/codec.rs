@@ -73,6 +73,11 @@ pub(super) fn micros_ceil(span: Duration) -> u64 {
     u64::try_from(span.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
+/// Appends the minimum hold of a release, in microseconds. A plus sign marks a success, and Lua still reads a number.
+pub(super) fn append_min_hold(command: &mut Cmd, micros: u64, is_success: bool) {
+    command.write_arg_fmt(format_args!("{}{micros}", if is_success { "+" } else { "" }));
+}
+
 /// Appends the holder as one argument: host, process ID and label, one per line. Only the label, which comes last, may
 /// contain line breaks.
 pub(super) fn append_holder(command: &mut Cmd, holder: &Holder) {

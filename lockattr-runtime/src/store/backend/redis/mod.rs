@@ -131,6 +131,10 @@ impl Store for RedisStore {
         true
     }
 
+    fn keeps_late_success(&self) -> bool {
+        true
+    }
+
     fn acquire(&self, lease: &Lease) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
         locks::acquire(&self.0, lease)
     }

@@ -150,6 +150,10 @@ impl Store for SqliteStore {
         true
     }
 
+    fn keeps_late_success(&self) -> bool {
+        true
+    }
+
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let (lease, connection) = (lease.clone(), Arc::clone(&self.0));
         let durable = lease.once_per.is_some();
@@ -210,7 +214,7 @@ impl Store for SqliteStore {
         self.apply_rule(
             Priority::Release(lease.owner),
             vec![Arc::clone(&lease.key)],
-            keep.is_some() || lease.is_unused,
+            is_durable_release(&lease, keep),
             move |records, at| step(&mut records[0], Release(&lease, keep), at),
         )
         .await
@@ -243,7 +247,7 @@ impl Store for SqliteStore {
         self.apply_rule(
             Priority::Release(common_owner(&leases)),
             keys(&leases),
-            keep.is_some(),
+            leases.iter().any(|lease| is_durable_release(lease, keep)),
             move |records, at| ops::release_many(records, &leases, keep, at),
         )
         .await
@@ -331,6 +335,12 @@ impl Store for SqliteStore {
         })
         .await
     }
+}
+
+/// Whether a release must be synced to disk, because it decides whether a job runs again. If a power failure undoes any
+/// other release, the lease merely expires.
+fn is_durable_release(lease: &Lease, keep: Option<Duration>) -> bool {
+    keep.is_some() || lease.is_unused || lease.is_success
 }
 
 fn keys(leases: &[Lease]) -> Vec<Arc<str>> {

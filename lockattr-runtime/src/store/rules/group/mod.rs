@@ -221,7 +221,7 @@ pub(crate) fn release(
     };
     let mut member = group.members.remove(index);
     group.add_former_member(lease.owner);
-    if let Some(keep) = keep.filter(|_| member.expires > at.now) {
+    if let Some(keep) = keep.filter(|_| lease.is_success || member.expires > at.now) {
         let min_hold_left = at.now.until(member.granted + keep).min(keep);
         if !min_hold_left.is_zero() {
             (member.owner, member.expires, member.ttl) = (None, at.now + min_hold_left, min_hold_left);

@@ -299,7 +299,7 @@ impl Rule for Renew<'_> {
 }
 
 /// Ends a lease, or removes its owner from the queue. With a minimum hold, the key stays reserved until that long after
-/// the grant.
+/// the grant. An expired lease gets its minimum hold only if it is a success.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Release<'a>(pub(crate) &'a Lease, pub(crate) Option<Duration>);
 
@@ -355,12 +355,8 @@ fn release_exclusive(
         let was_last_owner = record.owner.is_none() && record.last_owner == Some(lease.owner);
         return if was_last_owner { Released::AlreadyReleased } else { Released::NotHeld };
     }
-    let min_hold_left = match keep {
-        Some(keep) if record.is_live_for(lease.owner, at.now) => {
-            at.now.until(record.granted + keep).min(keep)
-        }
-        _ => Duration::ZERO,
-    };
+    let keep = keep.filter(|_| lease.is_success || record.is_live_for(lease.owner, at.now));
+    let min_hold_left = keep.map_or(Duration::ZERO, |keep| at.now.until(record.granted + keep).min(keep));
     record.free(at);
     if lease.is_unused {
         reopen::reopen_window(record, lease);

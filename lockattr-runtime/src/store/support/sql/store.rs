@@ -253,6 +253,10 @@ impl<D: Dialect> Store for SqlStore<D> {
         true
     }
 
+    fn keeps_late_success(&self) -> bool {
+        true
+    }
+
     fn has_waitlist(&self) -> bool {
         true
     }

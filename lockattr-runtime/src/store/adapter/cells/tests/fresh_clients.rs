@@ -37,6 +37,20 @@ async fn a_new_process_does_not_restart_the_lock_delay() {
 }
 
 #[tokio::test]
+async fn a_late_success_is_kept_until_its_time_after_the_grant() {
+    for (time, cells) in servers() {
+        let (holder, success) = (time.process(&cells, 5, 0), Lease { is_success: true, ..lease() });
+        expect_grant(&holder, &success).await;
+        time.advance(30);
+        assert_eq!(holder.release(&success, Some(SECOND * 60)).await.unwrap(), Released::Released);
+        time.advance(29);
+        expect_held(&time.process(&cells, 5, 0), &lease()).await;
+        time.advance(3);
+        expect_grant(&time.process(&cells, 5, 0), &lease()).await;
+    }
+}
+
+#[tokio::test]
 async fn a_fast_wall_clock_shortens_neither_a_lease_nor_an_observed_lock_delay() {
     for (time, cells) in servers() {
         let (waiter, next) = (time.process(&cells, 5, DAY), Lease { lock_delay: SECOND * 15, ..lease() });

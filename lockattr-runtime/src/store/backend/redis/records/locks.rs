@@ -137,7 +137,9 @@ pub(crate) async fn release_many(
     leases: &[Lease],
     keep: Option<Duration>,
 ) -> Result<Vec<Released>, StoreError> {
-    let has_script = |lease: &Lease| lease.mode == Mode::Exclusive && !lease.is_unused;
+    let has_script = |lease: &Lease| {
+        lease.mode == Mode::Exclusive && !lease.is_unused && lease.is_success == leases[0].is_success
+    };
     if connection.connect_and_detect_sharding().await? || leases.len() < 2 || !leases.iter().all(has_script) {
         return release_one_by_one(store, leases, keep).await;
     }
@@ -221,7 +223,7 @@ async fn run_release_script(
     let fill = |command: &mut Cmd, node: &Node| {
         append_key_count_and_keys(command, leases.iter().map(|lease| &*lease.key));
         node.append_retention_and_release_channel(command);
-        command.arg(codec::micros_ceil(keep.unwrap_or_default()));
+        codec::append_min_hold(command, codec::micros_ceil(keep.unwrap_or_default()), leases[0].is_success);
         for lease in leases {
             codec::append_owner(command, lease.owner);
         }
@@ -230,7 +232,8 @@ async fn run_release_script(
         }
     };
     let response = connection.run_script_or_batch(leases, BatchOp::Release(keep), &RELEASE, fill).await?;
-    if keep.is_some() {
+    // If a failover loses a minimum hold or a success, the job runs again.
+    if keep.is_some() || leases[0].is_success {
         response.wait_for_replicas(leases[0].ttl).await?;
     }
     Ok(response.value)

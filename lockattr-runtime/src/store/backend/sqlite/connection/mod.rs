@@ -197,6 +197,13 @@ mod tests {
     use crate::store::Store as _;
     use std::time::Duration;
 
+    async fn synchronous(store: &SqliteStore) -> Option<i64> {
+        let (mut slot, mut handle) = store.0.take_handle().await.expect("it is open");
+        let level = query_i64(&mut handle.sqlite, "pragma synchronous").await.ok();
+        *slot = Some(handle);
+        level
+    }
+
     #[tokio::test]
     async fn once_per_windows_and_minimum_holds_are_synced_to_disk() {
         let path = std::env::temp_dir().join(format!("lockattr-{}.db", Owner::random().as_uuid()));
@@ -208,8 +215,14 @@ mod tests {
             if keep.is_some() {
                 store.release(lease, keep).await.expect("it answers");
             }
-            let (_slot, mut handle) = store.0.take_handle().await.expect("it is open");
-            assert_eq!(query_i64(&mut handle.sqlite, "pragma synchronous").await.ok(), Some(expected));
+            assert_eq!(synchronous(&store).await, Some(expected));
+        }
+        let success = Lease { is_success: true, ..lease.clone() };
+        for (lease, expected) in [(lease, 1), (yearly.clone_with_window_unused(), 2), (success, 2)] {
+            store.release(&lease, None).await.expect("it answers");
+            assert_eq!(synchronous(&store).await, Some(expected));
+            store.release_many(&[lease], None).await.expect("it answers");
+            assert_eq!(synchronous(&store).await, Some(expected));
         }
         drop(store);
         for end in ["", "-wal", "-shm"] {

@@ -143,3 +143,41 @@ fn a_damaged_token_does_not_wrap_around() {
     assert_eq!(apply(&mut record, Reopen(token), at(1)), Reopened::Reopened);
     assert_eq!(record.token, u64::MAX);
 }
+
+#[test]
+fn an_expired_lease_gets_the_rest_of_its_minimum_hold_only_if_it_is_a_success() {
+    let kept = RecordState::Kept { remaining: SECOND * 45 };
+    for mode in [Mode::Exclusive, Mode::Shared, Mode::Permits(std::num::NonZeroU32::MIN)] {
+        for (is_success, seconds, expected) in
+            [(true, 15, &kept), (false, 15, &RecordState::Free), (true, 60, &RecordState::Free)]
+        {
+            let (mut record, lease) = (RecordData::default(), Lease { mode, is_success, ..lease() });
+            expect_grant(&mut record, &lease, at(0));
+            let response = apply(&mut record, Release(&lease, Some(SECOND * 60)), at(seconds));
+            assert_eq!(response, Released::Released);
+            assert_eq!(&record.state(at(seconds).now), expected, "{mode:?}, {is_success}, {seconds}");
+        }
+    }
+}
+
+#[test]
+fn a_late_success_changes_nothing_after_another_grant() {
+    for mode in [Mode::Exclusive, Mode::Shared] {
+        let (mut record, late) = (RecordData::default(), Lease { mode, is_success: true, ..lease() });
+        expect_grant(&mut record, &late, at(0));
+        expect_grant(&mut record, &Lease { mode, ..lease() }, at(15));
+        let before = record.clone();
+        assert_ne!(apply(&mut record, Release(&late, Some(SECOND * 60)), at(16)), Released::Released);
+        assert_eq!(record, before, "{mode:?}");
+    }
+}
+
+#[test]
+fn a_late_success_uses_up_the_window_of_a_provisional_lease() {
+    let run = || Lease { owner: Owner::random().into_provisional(), ..once_per(60) };
+    let (mut record, late) = (RecordData::default(), Lease { is_success: true, ..run() });
+    expect_grant(&mut record, &late, at(0));
+    expect_grant(&mut record.clone(), &run(), at(15));
+    assert_eq!(apply(&mut record, Release(&late, None), at(15)), Released::Released);
+    assert_eq!(expect_held(&mut record, &run(), at(15)), SECOND * 25);
+}

@@ -99,8 +99,9 @@ fn encode_batch_command(node: &Node, name: &str, script: &str, requests: &[Queue
             BatchGroupKey::Acquire { ttl, args: rules } => {
                 codec::append_lease_options(command.arg("acquire").arg(group.len()).arg(ttl), rules);
             }
-            BatchGroupKey::Release { min_hold: keep } => {
-                _ = command.arg("release").arg(group.len()).arg(keep).arg("");
+            BatchGroupKey::Release { min_hold, is_success } => {
+                codec::append_min_hold(command.arg("release").arg(group.len()), min_hold, is_success);
+                command.arg("");
             }
         }
         for request in group {

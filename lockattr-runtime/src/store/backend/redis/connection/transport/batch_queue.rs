@@ -49,7 +49,7 @@ pub(crate) enum BatchOp {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BatchGroupKey {
     Acquire { ttl: u64, args: LeaseOptionArgs },
-    Release { min_hold: u64 },
+    Release { min_hold: u64, is_success: bool },
 }
 
 pub(super) struct QueuedRequest {
@@ -75,7 +75,8 @@ impl QueuedRequest {
                 waiting,
             ),
             BatchOp::Release(keep) => {
-                (BatchGroupKey::Release { min_hold: keep.map_or(0, codec::micros_ceil) }, None)
+                let min_hold = keep.map_or(0, codec::micros_ceil);
+                (BatchGroupKey::Release { min_hold, is_success: lease.is_success }, None)
             }
         };
         let (key, holder) = (Arc::clone(&lease.key), Arc::clone(&lease.holder));

@@ -1,5 +1,6 @@
 -- Ends an owner's lease of each key, or its place in the queue. ARGV: retention, channel, minimum hold, then the
 -- owners, and '1' if waiters leave no trace in the record, as on a node of a cluster: then each release is told.
+-- A plus before the minimum hold, even before 0, marks a success: it gets the hold although its lease has expired.
 -- Answers for each key: 1 released, 2 released before, 0 not held. One key: the number alone.
 local answers = {}
 for i = 1, #KEYS do
@@ -13,7 +14,7 @@ for i = 1, #KEYS do
       expires = math.min(expires, now + more[1])
       kept = math.min(more[2] + ARGV[3] - now, tonumber(ARGV[3]))
     end
-    if expires > now and kept > 0 then
+    if kept > 0 and (expires > now or ARGV[3]:byte() == 43) then
       -- A record without a holder is kept: nobody holds the key, and it is not free.
       call('HDEL', key, 'holder')
       keep(key, kept, r[4])
@@ -30,7 +31,7 @@ for i = 1, #KEYS do
   else
     answers[i] = ours and 2 or 0
     if ours and ARGV[3] ~= '0' then
-      -- Written once more, as a grant in acquire.lua: perhaps no replica has the minimum hold.
+      -- Written once more, as a grant in acquire.lua: perhaps no replica has the minimum hold or the success.
       put(key, 'owner', owner)
     end
     local before, after = cut(r[5] or '', owner)
