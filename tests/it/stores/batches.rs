@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Holder, Lease, Released, Renewed};
+use lockattr::lease::{Acquired, Holder, Lease, RecordState, Released, Renewed};
 use lockattr::store::{MongoDbStore, MySqlStore, PostgresStore, Store, StoreError, Wake};
 use mongodb::bson::doc;
 use sqlx::Executor as _;
@@ -120,6 +120,40 @@ async fn assert_requests_are_batched(store: &impl Store, proxy_state: &ProxyStat
     }
     while !store.list(&format!("{KEY_TAG}expired"), None, 1).await.unwrap().is_empty() {}
     assert_eq!(count_renewed(store, &expired).await, 0);
+    assert_minimum_holds_are_batched(store, proxy_state).await;
+}
+
+/// One batch has live and expired leases, successes and others, and minimum holds that are over, short or long.
+async fn assert_minimum_holds_are_batched(store: &impl Store, proxy_state: &ProxyState) {
+    let mut all = leases("kept", KEYS);
+    let is_live = |n: usize| n.is_multiple_of(2);
+    let keep = |n: usize| [Duration::from_millis(1), 10 * TTL, 100 * TTL][n % 3];
+    for (n, lease) in all.iter_mut().enumerate() {
+        lease.ttl = if is_live(n) { 2 * TTL } else { Duration::from_millis(50) };
+    }
+    // A lease this short may expire before its grant is reported.
+    count_granted(store, &all).await;
+    while store.list(&format!("{KEY_TAG}kept"), None, KEYS).await.unwrap().len() > KEYS / 2 {}
+    for (n, lease) in all.iter_mut().enumerate() {
+        lease.is_success = n % 4 < 2;
+    }
+    let count_with = async |leases: &[Lease], expected: Released| {
+        let calls = leases.iter().enumerate().map(|(n, lease)| store.release(lease, Some(keep(n))));
+        let responses = run_concurrently(calls).await;
+        responses.into_iter().map(Result::unwrap).filter(|response| *response == expected).count()
+    };
+    assert_eq!(proxy_state.assert_batched(count_with(&leases("kept", KEYS), Released::NotHeld)).await, KEYS);
+    assert_eq!(proxy_state.assert_batched(count_with(&all, Released::Released)).await, KEYS);
+    assert_eq!(count_with(&all[..20], Released::AlreadyReleased).await, 20);
+    for (n, lease) in all.iter().enumerate() {
+        let is_kept = keep(n) > TTL && (is_live(n) || lease.is_success);
+        match store.inspect(&lease.key).await.unwrap().unwrap().state {
+            RecordState::Kept { remaining } if is_kept => {
+                assert!(remaining > keep(n) / 2 && remaining < keep(n), "key {n}: {remaining:?}");
+            }
+            state => assert!(!is_kept && state == RecordState::Free, "key {n}: {state:?}"),
+        }
+    }
 }
 
 async fn a_lost_response_is_unknown(store: &impl Store, proxy_state: &ProxyState) {

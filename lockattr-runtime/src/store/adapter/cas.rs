@@ -149,10 +149,12 @@ pub(crate) trait CasBackend: Sync {
         async { Ok(None) }
     }
 
-    /// Fast path: ends a lease. Returns `None` if the outcome has to be read from the record.
+    /// Fast path: ends a lease, with the minimum hold `keep`. Returns `None` if the outcome has to be read from the
+    /// record.
     fn release_fast_path(
         &self,
         _lease: &Lease,
+        _keep: Option<Duration>,
     ) -> impl Future<Output = Result<Option<Released>, StoreError>> + Send {
         async { Ok(None) }
     }
@@ -251,9 +253,8 @@ pub(crate) async fn release<S: CasBackend>(
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
     if lease.mode == Mode::Exclusive
-        && keep.is_none()
         && !lease.is_unused
-        && let Some(released) = backend.release_fast_path(lease).await?
+        && let Some(released) = backend.release_fast_path(lease, keep).await?
     {
         return Ok(released);
     }

@@ -335,8 +335,12 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
         }
     }
 
-    async fn release_fast_path(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
-        let response = self.apply_from_cache(&lease.key, Release(lease, None)).await?;
+    async fn release_fast_path(
+        &self,
+        lease: &Lease,
+        keep: Option<Duration>,
+    ) -> Result<Option<Released>, StoreError> {
+        let response = self.apply_from_cache(&lease.key, Release(lease, keep)).await?;
         Ok(response.filter(|response| *response == Released::Released))
     }
 }

@@ -1,7 +1,7 @@
 //! The update pipelines that the server runs. Each changes a document atomically, using the server's clock.
 //!
 //! A document always has all its fields, with `null` for those without a value; only
-//! [`LEFT_AT_FIELD`](super::records::LEFT_AT_FIELD) may be missing. Its times are dates from the server's clock.
+//! [`LEFT_AT_FIELD`] may be missing. Its times are dates from the server's clock.
 //!
 //! Invariant: a pipeline never changes a document that this store did not write, or that the request only inspects.
 //! External values are wrapped in `$literal`, so that the server never evaluates them as expressions.
@@ -19,12 +19,18 @@ use crate::lease::{Lease, Owner};
 pub(super) const MAX_REQUEST_DELAY_MILLIS: i64 = 8_000;
 const MAX_TOKEN: i64 = (1 << 53) - 1;
 pub(super) const ROOT_DOCUMENT: &str = "$$ROOT";
+/// The field with the time of the last release that left the key to other sharers or in a minimum hold. Such a release
+/// does not clear `expires_at`, so the change stream watches this field to detect it.
+pub(super) const LEFT_AT_FIELD: &str = "left_at";
 
 /// The fields of a [`Lease`] request, each as a MongoDB expression that a pipeline can use.
 pub(super) struct LeaseExpressions {
     key: Bson,
     owner: Bson,
     ttl: Bson,
+    /// The TTL rounded up, for a release that passes its minimum hold as the TTL.
+    min_hold: Bson,
+    is_success: Bson,
     /// How many fencing tokens the request reserves after the first.
     extra_tokens: Bson,
     holder: Bson,
@@ -36,6 +42,8 @@ impl LeaseExpressions {
             key: expression(|lease| (*lease.key).into()),
             owner: expression(|lease| encode_owner(lease.owner)),
             ttl: expression(|lease| millis_rounded_down(lease.ttl).into()),
+            min_hold: expression(|lease| millis_rounded_up(lease.ttl).into()),
+            is_success: expression(|lease| lease.is_success.into()),
             extra_tokens: expression(|lease| (i64::from(lease.tokens.max(1)) - 1).into()),
             holder: expression(
                 |Lease { holder, .. }| bson!({"host": &holder.host, "pid": i64::from(holder.pid), "label": &holder.label}),
@@ -69,7 +77,7 @@ pub(super) fn pipeline_for_batch(leases: &[Lease], body: fn(LeaseExpressions) ->
 /// requesting owner was the last to hold the key. If that owner already holds the key, it sets `changed_at` to the
 /// current time, from which the caller computes the time remaining.
 pub(super) fn acquire_expr(
-    LeaseExpressions { key, owner: me, ttl, extra_tokens: block, holder }: LeaseExpressions,
+    LeaseExpressions { key, owner: me, ttl, extra_tokens: block, holder, .. }: LeaseExpressions,
 ) -> Bson {
     let token = bson!({"$add": [
         {"$max": [{"$add": [integer_field_or_zero("token"), 1_i64]}, {"$multiply": ["$$now", 1000_i64]}]}, block,
@@ -115,6 +123,22 @@ pub(super) fn renew_expr(LeaseExpressions { owner, ttl, .. }: LeaseExpressions) 
 pub(super) fn release_expr(LeaseExpressions { owner, .. }: LeaseExpressions) -> Bson {
     let freed = set_fields_and_changed_at(doc! {"owner": null, "last_owner": "$owner", "expires_at": null});
     bson!({"$cond": [is_owned_by_expr(owner), freed, ROOT_DOCUMENT]})
+}
+
+/// The expression for the document after a release with a minimum hold.
+pub(super) fn release_with_min_hold_expr(lease: LeaseExpressions) -> Bson {
+    let start = bson!({"$min": [date_field_millis("granted_at"), "$$now"]});
+    let end = bson!({"$add": [start, lease.min_hold.clone()]});
+    let is_kept = bson!({"$and": [
+        is_owned_by_expr(lease.owner.clone()),
+        {"$or": [lease.is_success.clone(), {"$gt": ["$$end", "$$now"]}]},
+        {"$gt": [end.clone(), "$$now"]},
+    ]});
+    let kept = set_fields_and_changed_at(doc! {
+        "owner": null, "last_owner": "$owner", "expires_at": date_from_millis(end.clone()),
+        "ttl": {"$subtract": [end, "$$now"]}, LEFT_AT_FIELD: date_from_millis("$$now".into()),
+    });
+    bson!({"$cond": [is_kept, kept, release_expr(lease)]})
 }
 
 /// A pipeline stage that adds the server's current time to each document, as the field `now`.

@@ -9,7 +9,7 @@ use mongodb::bson::{Document, doc};
 
 use super::connection::Connection;
 use super::error;
-use super::records::LEFT_AT_FIELD;
+use super::queries::LEFT_AT_FIELD;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
 
@@ -52,7 +52,7 @@ fn release_events_pipeline() -> [Document; 2] {
     let freed = [
         doc! {"operationType": "update", format!("updateDescription.updatedFields.{LEFT_AT_FIELD}"): {"$type": "date"}},
         doc! {"operationType": "update", "updateDescription.updatedFields.expires_at": {"$type": "null"}},
-        doc! {"operationType": "replace", "fullDocument.expires_at": {"$type": "null"}},
+        doc! {"operationType": "replace", "fullDocument.owner": {"$type": "null"}},
     ];
     [doc! {"$match": {"$or": freed.to_vec()}}, doc! {"$project": {"documentKey": 1}}]
 }

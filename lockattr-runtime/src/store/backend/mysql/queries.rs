@@ -1,8 +1,8 @@
 //! Builds the SQL statements. The server executes the statements of a message in order, each in its own transaction.
 //!
 //! An `update` makes its assignments from left to right, and later ones see the values that earlier ones have set
-//! (MySQL's manual, "UPDATE Statement"). So `owner` and `expires_at` come last. All times are `utc_timestamp(6)`, the
-//! start of the statement, which does not depend on the session's time zone.
+//! (MySQL's manual, "UPDATE Statement"). So a column is assigned after the last use of its old value. All times are
+//! `utc_timestamp(6)`, the start of the statement, which does not depend on the session's time zone.
 
 use std::time::Duration;
 
@@ -155,6 +155,29 @@ pub(super) fn release_sql(table: &TableName, lease: &Lease) -> String {
         "update {table} set last_owner = owner, idle_since = {CLOCK}, expires_at = null, owner = null \
          where lock_key = {key} and owner = {owner}; {SELECT_ROW_COUNT}",
         table = table.quoted(),
+        key = bytes_literal(&lease.key),
+        owner = uuid_literal(lease.owner),
+    )
+}
+
+/// The assignments that release a row with a minimum hold, except for `idle_since`, which must follow them. The
+/// arguments are SQL expressions; `min_hold` is in microseconds.
+pub(super) fn min_hold_assignments_sql(min_hold: &str, is_success: &str) -> String {
+    // The new `expires_at` is null if the lease gets no minimum hold, or none of it is left. `ttl_us` is computed from it.
+    format!(
+        "expires_at = if({is_success} or expires_at > {CLOCK}, \
+           nullif(greatest(least(granted_at, {CLOCK}) + interval {min_hold} microsecond, {CLOCK}), {CLOCK}), null), \
+         ttl_us = coalesce(timestampdiff(microsecond, {CLOCK}, expires_at), ttl_us), last_owner = owner, owner = null"
+    )
+}
+
+/// Like [`release_sql`], with the lease's `ttl` as the minimum hold.
+pub(super) fn release_with_min_hold_sql(table: &TableName, lease: &Lease) -> String {
+    format!(
+        "update {table} set {changes}, idle_since = coalesce(expires_at, {CLOCK}) \
+         where lock_key = {key} and owner = {owner}; {SELECT_ROW_COUNT}",
+        table = table.quoted(),
+        changes = min_hold_assignments_sql(&micros(lease.ttl).to_string(), &lease.is_success.to_string()),
         key = bytes_literal(&lease.key),
         owner = uuid_literal(lease.owner),
     )

@@ -206,6 +206,34 @@ pub(super) fn release_sql(table: &TableName, lease: &Lease, notifies: bool) -> S
     )
 }
 
+/// The assignments that release the row `l` with a minimum hold. The row `a` has the hold as `ttl`, in microseconds,
+/// `is_success`, and the time as `now`.
+pub(super) fn min_hold_assignments_sql() -> String {
+    // Null if the lease gets no minimum hold, or none of it is left.
+    let end = "case when a.is_success or l.expires_at > a.now then \
+               nullif(greatest(least(l.granted_at, a.now) + a.ttl * interval '1 microsecond', a.now), a.now) end";
+    format!(
+        "owner = null, last_owner = l.owner, expires_at = {end}, idle_since = coalesce({end}, a.now), \
+         ttl_us = coalesce((extract(epoch from {end} - a.now) * 1000000)::bigint, l.ttl_us)"
+    )
+}
+
+/// Like [`release_sql`], with the lease's `ttl` as the minimum hold.
+pub(super) fn release_with_min_hold_sql(table: &TableName, lease: &Lease, notifies: bool) -> String {
+    format!(
+        "{BEGIN}update {table} l set {changes} \
+         from (select {min_hold} as ttl, {is_success} as is_success, {CLOCK} as now) a \
+         where l.lock_key = {key} and l.owner = {owner} returning 1 as done{notify}",
+        table = table.quoted(),
+        changes = min_hold_assignments_sql(),
+        min_hold = micros(lease.ttl),
+        is_success = lease.is_success,
+        key = text_literal(&lease.key),
+        owner = uuid_literal(lease.owner),
+        notify = notify_clause(notifies),
+    )
+}
+
 /// Builds a query that locks the rows that match the condition `held` until the transaction ends. It returns, as
 /// `is_held`, whether `count` of them have unexpired leases.
 ///

@@ -25,6 +25,14 @@ pub(crate) enum BatchKind {
     Acquire,
     Renew,
     Release,
+    /// A release whose lease has the minimum hold as its `ttl`.
+    ReleaseWithMinHold,
+}
+
+impl BatchKind {
+    pub(crate) fn is_release(self) -> bool {
+        matches!(self, Self::Release | Self::ReleaseWithMinHold)
+    }
 }
 
 /// The result of a request that a batch has applied.
@@ -67,7 +75,11 @@ pub(crate) trait BatchBackend: Clone + Send + Sync + 'static {
     fn send(&self, batch: Arc<Batch>) -> impl Future<Output = BatchResult> + Send;
 
     /// Releases one lease without batching. Returns whether the lease's owner held the key.
-    fn release_unbatched(&self, lease: &Lease) -> impl Future<Output = Result<bool, StoreError>> + Send;
+    fn release_unbatched(
+        &self,
+        kind: BatchKind,
+        lease: &Lease,
+    ) -> impl Future<Output = Result<bool, StoreError>> + Send;
 
     /// Copies a batch's error for one of its requests.
     fn copy_error(error: &StoreError) -> StoreError {
@@ -83,7 +95,7 @@ pub(crate) fn copy_error(error: &StoreError) -> StoreError {
 
 /// The batching state of one store.
 pub(crate) struct Batcher {
-    queues: [Arc<BatchQueue>; 3],
+    queues: [Arc<BatchQueue>; 4],
     requests_in_progress: AtomicUsize,
     batching_threshold: AtomicUsize,
     /// Limits how many releases that a batch has skipped are sent individually at once. They may wait for pinned rows,
@@ -155,17 +167,23 @@ pub(crate) async fn send_in_batch_if_busy<'a>(
 pub(crate) async fn release_batched_or_alone(
     store: &impl BatchBackend,
     lease: &Lease,
+    keep: Option<Duration>,
 ) -> Result<Option<Released>, StoreError> {
+    let with_min_hold = keep.map(|ttl| Lease { ttl, ..lease.clone() });
+    let (kind, lease) = match &with_min_hold {
+        Some(lease) => (BatchKind::ReleaseWithMinHold, lease),
+        None => (BatchKind::Release, lease),
+    };
     let (_in_progress, is_batched) = store.batcher().begin_request(lease);
     let _permit = if is_batched {
-        if let Some(applied) = send_in_batch(store, BatchKind::Release, lease).await? {
+        if let Some(applied) = send_in_batch(store, kind, lease).await? {
             return Ok(Some(if applied.is_not_held { Released::NotHeld } else { Released::Released }));
         }
         dispatch::wait_in_queue(store.batcher().skipped_release_permits.acquire()).await?.ok()
     } else {
         None
     };
-    Ok(store.release_unbatched(lease).await?.then_some(Released::Released))
+    Ok(store.release_unbatched(kind, lease).await?.then_some(Released::Released))
 }
 
 async fn send_in_batch(store: &impl BatchBackend, kind: BatchKind, lease: &Lease) -> queue::RequestOutcome {

@@ -111,7 +111,7 @@ impl Batch {
         match self.kind {
             BatchKind::Acquire => Priority::Acquisition(Owner::random()),
             BatchKind::Renew => Priority::Renewal,
-            BatchKind::Release => Priority::Release(Owner::random()),
+            BatchKind::Release | BatchKind::ReleaseWithMinHold => Priority::Release(Owner::random()),
         }
     }
 

@@ -47,16 +47,15 @@ impl SimulatedBackend {
         let priority = match kind {
             BatchKind::Acquire => Priority::Acquisition(lease.owner),
             BatchKind::Renew => Priority::Renewal,
-            BatchKind::Release => Priority::Release(lease.owner),
+            BatchKind::Release | BatchKind::ReleaseWithMinHold => Priority::Release(lease.owner),
         };
         let (store, lease) = (self.clone(), lease.clone());
         let work = async move {
-            match kind {
-                BatchKind::Release => {
-                    Ok(release_batched_or_alone(&store, &lease).await?.map(|_| AppliedRequest::default()))
-                }
-                _ => send_in_batch(&store, kind, &lease).await,
+            if !kind.is_release() {
+                return send_in_batch(&store, kind, &lease).await;
             }
+            let keep = (kind == BatchKind::ReleaseWithMinHold).then_some(lease.ttl);
+            Ok(release_batched_or_alone(&store, &lease, keep).await?.map(|_| AppliedRequest::default()))
         };
         self.2.run(priority, work).await
     }
@@ -82,7 +81,9 @@ impl SimulatedBackend {
     }
 
     async fn run_lifecycle(self, lease: Lease) {
-        for kind in [BatchKind::Acquire, BatchKind::Renew, BatchKind::Release] {
+        let has_min_hold = lease.ttl.as_secs().is_multiple_of(2);
+        let release = if has_min_hold { BatchKind::ReleaseWithMinHold } else { BatchKind::Release };
+        for kind in [BatchKind::Acquire, BatchKind::Renew, release] {
             if kind == BatchKind::Renew && self.1.lock().cancelled.contains(&lease.owner) {
                 continue;
             }
@@ -91,10 +92,7 @@ impl SimulatedBackend {
             let outcome = timeout(limit, self.submit(kind, &lease)).await;
             match (outcome, self.request_state(&lease, kind)) {
                 (Ok(Ok(Some(applied))), Some(RequestState::Applied)) => {
-                    assert!(
-                        kind == BatchKind::Release || applied.remaining_ttl == lease.ttl,
-                        "another's response"
-                    );
+                    assert!(kind.is_release() || applied.remaining_ttl == lease.ttl, "another's response");
                 }
                 (Ok(Ok(None)), None | Some(RequestState::Skipped)) => {}
                 (Ok(Err(error)), fate @ (None | Some(RequestState::Unknown))) => {
@@ -107,7 +105,7 @@ impl SimulatedBackend {
         sleep(3 * STALL).await;
         assert!(
             matches!(
-                self.request_state(&lease, BatchKind::Release),
+                self.request_state(&lease, release),
                 Some(RequestState::Applied | RequestState::Unknown)
             ),
             "not released"
@@ -123,7 +121,7 @@ impl BatchBackend for SimulatedBackend {
     async fn send(&self, batch: Arc<Batch>) -> BatchResult {
         let kind = batch.kind;
         sleep(if self.random_below(20) == 0 { STALL } else { self.random_delay(10) }).await;
-        if kind != BatchKind::Release && self.random_below(10) == 0 {
+        if !kind.is_release() && self.random_below(10) == 0 {
             return Err(StoreError::refused("no connection"));
         }
         let leases = batch.get_or_take_leases();
@@ -132,7 +130,7 @@ impl BatchBackend for SimulatedBackend {
         self.1.lock().largest_batch = largest;
         for lease in leases {
             let is_cancelled = self.1.lock().cancelled.contains(&lease.owner);
-            self.record_violation_if(kind != BatchKind::Release && is_cancelled, "sent without a caller");
+            self.record_violation_if(!kind.is_release() && is_cancelled, "sent without a caller");
             self.record_violation_if(
                 self.request_state(lease, BatchKind::Acquire) == Some(RequestState::InFlight),
                 "overtook its acquisition",
@@ -154,9 +152,9 @@ impl BatchBackend for SimulatedBackend {
         if is_lost { Err(StoreError::unknown("no response")) } else { Ok(applied) }
     }
 
-    async fn release_unbatched(&self, lease: &Lease) -> Result<bool, StoreError> {
+    async fn release_unbatched(&self, kind: BatchKind, lease: &Lease) -> Result<bool, StoreError> {
         sleep(self.random_delay(10)).await;
-        let before = self.record(lease, BatchKind::Release, RequestState::Applied);
+        let before = self.record(lease, kind, RequestState::Applied);
         self.record_violation_if(!matches!(before, None | Some(RequestState::Skipped)), "released twice");
         Ok(true)
     }

@@ -11,7 +11,7 @@ use crate::store::adapter::dispatched;
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{Batch, BatchResult};
+use crate::store::support::batch::{Batch, BatchKind, BatchResult};
 
 /// A row's version, which a conditional write compares in addition to the row's fields. `None` if the key has no row.
 pub(crate) type Version = Option<String>;
@@ -69,6 +69,7 @@ pub(crate) trait Dialect: SqlDriver {
     ) -> impl Future<Output = StoreResult<bool>> + Send;
     fn release_unbatched(
         store: &SqlStore<Self>,
+        kind: BatchKind,
         lease: &Lease,
     ) -> impl Future<Output = StoreResult<bool>> + Send;
     fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> impl Future<Output = BatchResult> + Send;

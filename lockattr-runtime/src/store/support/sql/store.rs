@@ -201,8 +201,12 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
         }
     }
 
-    async fn release_fast_path(&self, lease: &Lease) -> StoreResult<Option<Released>> {
-        batch::release_batched_or_alone(self, lease).await
+    async fn release_fast_path(
+        &self,
+        lease: &Lease,
+        keep: Option<Duration>,
+    ) -> StoreResult<Option<Released>> {
+        batch::release_batched_or_alone(self, lease, keep).await
     }
 }
 
@@ -217,8 +221,8 @@ impl<D: Dialect> BatchBackend for SqlStore<D> {
         D::send_batch(self, batch).await
     }
 
-    async fn release_unbatched(&self, lease: &Lease) -> StoreResult<bool> {
-        D::release_unbatched(self, lease).await
+    async fn release_unbatched(&self, kind: BatchKind, lease: &Lease) -> StoreResult<bool> {
+        D::release_unbatched(self, kind, lease).await
     }
 }
 

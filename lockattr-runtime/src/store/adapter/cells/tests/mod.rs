@@ -199,6 +199,17 @@ async fn markers_or_ages_let_a_new_process_see_that_a_lease_expired() {
     }
 }
 
+#[tokio::test]
+async fn a_release_with_a_minimum_hold_takes_one_request() {
+    let (time, cells) = (SimulatedTime::default(), MockCells::default());
+    let (store, held) = (time.process(&cells, 5, 0), lease());
+    expect_grant(&store, &held).await;
+    let before = cells.requests();
+    assert_eq!(store.release(&held, Some(SECOND * 60)).await.unwrap(), Released::Released);
+    assert_eq!(cells.requests() - before, 1);
+    assert_eq!(expect_held(&store, &lease()).await, SECOND * 60);
+}
+
 /// A process that has never seen the key can rely only on the wall clock.
 #[tokio::test]
 async fn a_minimum_hold_ends_by_the_wall_clock_for_new_processes() {

@@ -33,20 +33,22 @@ impl BatchBackend for MongoDbStore {
                 (_, []) => Ok(Vec::new()),
                 (BatchKind::Acquire, leases) => acquire(&records, leases).await,
                 (BatchKind::Renew, leases) => renew(&records, leases).await,
-                (BatchKind::Release, leases) => release(&records, leases).await,
+                (BatchKind::Release | BatchKind::ReleaseWithMinHold, leases) => {
+                    release(&records, kind, leases).await
+                }
             }
         };
         match kind {
-            BatchKind::Release => self.connection.send(work).await,
+            BatchKind::Release | BatchKind::ReleaseWithMinHold => self.connection.send(work).await,
             // No retry here: after an election, each caller that is still waiting retries its own request in
             // `route_with_election_retry`.
             BatchKind::Acquire | BatchKind::Renew => self.connection.send_without_election_retry(work).await,
         }
     }
 
-    async fn release_unbatched(&self, lease: &Lease) -> Result<bool, StoreError> {
+    async fn release_unbatched(&self, kind: BatchKind, lease: &Lease) -> Result<bool, StoreError> {
         let owned = lease.clone();
-        let pipeline = move || queries::pipeline_for_lease(&owned, queries::release_expr);
+        let pipeline = move || queries::pipeline_for_lease(&owned, release_expr_for(kind));
         let before = self.find_and_modify(&lease.key, pipeline, ReturnDocument::Before).await?;
         let Some(before) = before else { return Ok(false) };
         Ok(LockDocument::decode(&lease.key, &before)?.record.owner == Some(lease.owner))
@@ -85,9 +87,17 @@ async fn renew(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     read_live_leases(records, leases).await
 }
 
+fn release_expr_for(kind: BatchKind) -> fn(LeaseExpressions) -> Bson {
+    if kind == BatchKind::ReleaseWithMinHold {
+        queries::release_with_min_hold_expr
+    } else {
+        queries::release_expr
+    }
+}
+
 /// Releases `leases`. Reads the records before writing, to learn which leases were held: after the write, the next
 /// holder may already have overwritten that information.
-async fn release(records: &LockCollection, leases: &[Lease]) -> BatchResult {
+async fn release(records: &LockCollection, kind: BatchKind, leases: &[Lease]) -> BatchResult {
     // Use the `local` read concern, because a grant that has not yet reached a majority must be released too.
     let found = read_records(records, leases, ReadConcern::local()).await?;
     let (mut held, mut others): (Vec<_>, Vec<_>) =
@@ -97,7 +107,7 @@ async fn release(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     if !held.is_empty()
         && run_update_and_count(
             records,
-            vec![update_statement(&releases, queries::release_expr)],
+            vec![update_statement(&releases, release_expr_for(kind))],
             "nModified",
         )
         .await?

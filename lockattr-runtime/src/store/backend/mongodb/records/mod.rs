@@ -9,8 +9,8 @@ use mongodb::options::{ReadConcern, ReturnDocument};
 
 use super::codec::LockDocument;
 use super::queries::{
-    self, LeaseExpressions, ROOT_DOCUMENT, date_from_millis, encode_owner, encode_token, millis_rounded_up,
-    update_pipeline,
+    self, LEFT_AT_FIELD, LeaseExpressions, ROOT_DOCUMENT, date_from_millis, encode_owner, encode_token,
+    millis_rounded_up, update_pipeline,
 };
 use super::{COMMAND_TIMEOUT, MongoDbStore, error};
 use crate::error::StoreError;
@@ -22,10 +22,6 @@ use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{AppliedRequest, BatchAttempt, BatchKind, release_batched_or_alone};
 use crate::time::Moment;
-
-/// The field with the time at which one sharer last released the key while other sharers still held it. Such a release
-/// does not clear `expires_at`, so the change stream watches this field to detect it.
-pub(super) const LEFT_AT_FIELD: &str = "left_at";
 
 impl CasBackend for MongoDbStore {
     /// Documents have no version number: a conditional write compares the record's own fields instead.
@@ -104,8 +100,12 @@ impl CasBackend for MongoDbStore {
             .map(|applied| applied.remaining_ttl))
     }
 
-    async fn release_fast_path(&self, lease: &Lease) -> Result<Option<Released>, StoreError> {
-        release_batched_or_alone(self, lease).await
+    async fn release_fast_path(
+        &self,
+        lease: &Lease,
+        keep: Option<Duration>,
+    ) -> Result<Option<Released>, StoreError> {
+        release_batched_or_alone(self, lease, keep).await
     }
 }
 

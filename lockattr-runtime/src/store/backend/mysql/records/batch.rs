@@ -11,7 +11,9 @@ use sqlx::mysql::MySql;
 
 use crate::error::StoreError;
 use crate::lease::Lease;
-use crate::store::backend::mysql::queries::{CLOCK, EPOCH, bytes_literal, unix_micros_sql, uuid_literal};
+use crate::store::backend::mysql::queries::{
+    CLOCK, EPOCH, bytes_literal, min_hold_assignments_sql, unix_micros_sql, uuid_literal,
+};
 use crate::store::backend::mysql::{error, last_row_i64};
 use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
@@ -59,7 +61,7 @@ fn decode_applied(entry: &str, leases: &[Lease]) -> Option<(usize, AppliedReques
     Some((index, AppliedRequest::new(last_token, leases.get(index)?.ttl)))
 }
 
-/// Builds the batched form of `acquire_sql`, `renew_sql` or `release_sql` in `queries`. The SQL returns
+/// Builds the batched form of an acquisition, a renewal or a release in `queries`. The SQL returns
 /// `position:token,` for each changed row, and the positions of the releases whose owner is not in the record.
 fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
     let keys: Vec<_> = leases.iter().map(|lease| bytes_literal(&lease.key)).collect();
@@ -119,10 +121,15 @@ fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
         BatchKind::Release => {
             (format!("owner = {owner}"), "last_owner = owner, expires_at = null, owner = null".to_owned())
         }
+        BatchKind::ReleaseWithMinHold => {
+            let is_success = number(|lease| u8::from(lease.is_success).to_string());
+            (format!("owner = {owner}"), min_hold_assignments_sql(&ttl, &is_success))
+        }
     };
-    let not_held = match kind {
-        BatchKind::Release => format!("group_concat(if({owner} in (owner, last_owner), null, {position}))"),
-        BatchKind::Acquire | BatchKind::Renew => "null".to_owned(),
+    let not_held = if kind.is_release() {
+        format!("group_concat(if({owner} in (owner, last_owner), null, {position}))")
+    } else {
+        "null".to_owned()
     };
     // `max(token)` is selected only to read a column outside the primary key. Otherwise MySQL scans a small table's
     // whole index and locks every row.

@@ -19,7 +19,7 @@ use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
 use crate::store::contract::Audit;
 use crate::store::rules::ops::Event;
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{AppliedRequest, Batch, BatchResult};
+use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{
     Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, micros,
     to_unix_micros,
@@ -136,11 +136,13 @@ impl Dialect for MySql {
             > 0)
     }
 
-    async fn release_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
-        Ok(last_row_i64(
-            &store.query_or_store_error(queries::release_sql(&store.table, lease)).await?,
-            "done",
-        )? > 0)
+    async fn release_unbatched(store: &SqlStore<Self>, kind: BatchKind, lease: &Lease) -> StoreResult<bool> {
+        let statements = if kind == BatchKind::ReleaseWithMinHold {
+            queries::release_with_min_hold_sql(&store.table, lease)
+        } else {
+            queries::release_sql(&store.table, lease)
+        };
+        Ok(last_row_i64(&store.query_or_store_error(statements).await?, "done")? > 0)
     }
 
     async fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> BatchResult {

@@ -52,7 +52,7 @@ fn unnest_text_column_sql(leases: &[Lease], text: impl Fn(&Lease) -> &str) -> St
     format!("convert_from(decode({digits}, 'hex'), 'UTF8')")
 }
 
-/// Builds the batched form of `acquire_sql`, `renew_sql` or `release_sql` in `queries`. The statement returns the key
+/// Builds the batched form of an acquisition, a renewal or a release in `queries`. The statement returns the key
 /// and token of each changed row, and the key with a null token for a release whose owner is not in the record.
 fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease], notifies: bool) -> String {
     let table = table.quoted();
@@ -95,18 +95,25 @@ fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease], notifies: boo
             format!("l.owner = a.owner and l.expires_at > {CLOCK} and l.expires_at <= {end}"),
             format!("expires_at = {end}, idle_since = {end}, ttl_us = a.ttl"),
         ),
-        BatchKind::Release => {
-            others = format!(
-                " select a.lock_key, null::bigint{notify} from \"the batch\" a where not exists (select from {table} l \
-                 where l.lock_key = a.lock_key and a.owner in (l.owner, l.last_owner) offset 0) union all",
-                notify = if notifies { ", ''" } else { "" },
-            );
-            (
-                "l.owner = a.owner".to_owned(),
-                format!("owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK}"),
-            )
+        BatchKind::Release => (
+            "l.owner = a.owner".to_owned(),
+            format!("owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK}"),
+        ),
+        BatchKind::ReleaseWithMinHold => {
+            columns.extend([
+                unnest_column_sql(leases, "boolean", |lease| lease.is_success) + " as is_success",
+                format!("{CLOCK} as now"),
+            ]);
+            ("l.owner = a.owner".to_owned(), queries::min_hold_assignments_sql())
         }
     };
+    if kind.is_release() {
+        others = format!(
+            " select a.lock_key, null::bigint{notify} from \"the batch\" a where not exists (select from {table} l \
+             where l.lock_key = a.lock_key and a.owner in (l.owner, l.last_owner) offset 0) union all",
+            notify = if notifies { ", ''" } else { "" },
+        );
+    }
     // The names of the `with` queries contain a space, so they cannot shadow the lock table, whose name cannot have
     // one.
     format!(
@@ -117,6 +124,6 @@ fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease], notifies: boo
            returning l.lock_key, l.token{notify}){others} select * from \"updated rows\"",
         begin = queries::begin_with_lock_timeout(RENEW_LOCK_TIMEOUT),
         columns = columns.join(", "),
-        notify = queries::notify_clause(notifies && kind == BatchKind::Release),
+        notify = queries::notify_clause(notifies && kind.is_release()),
     )
 }

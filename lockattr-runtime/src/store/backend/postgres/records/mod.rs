@@ -25,7 +25,7 @@ use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Wa
 use crate::store::dispatch::Priority;
 use crate::store::rules::ops::{self, Event};
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{AppliedRequest, Batch, BatchResult};
+use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{
     Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, micros,
     to_unix_micros,
@@ -140,11 +140,13 @@ impl Dialect for Postgres {
         Ok(!store.query_or_store_error(queries::renew_sql(&store.table, lease)).await?.is_empty())
     }
 
-    async fn release_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
-        Ok(!store
-            .query_or_store_error(queries::release_sql(&store.table, lease, store.state.notifies_on_release))
-            .await?
-            .is_empty())
+    async fn release_unbatched(store: &SqlStore<Self>, kind: BatchKind, lease: &Lease) -> StoreResult<bool> {
+        let statements = if kind == BatchKind::ReleaseWithMinHold {
+            queries::release_with_min_hold_sql(&store.table, lease, store.state.notifies_on_release)
+        } else {
+            queries::release_sql(&store.table, lease, store.state.notifies_on_release)
+        };
+        Ok(!store.query_or_store_error(statements).await?.is_empty())
     }
 
     async fn waitlist(
