@@ -58,6 +58,8 @@ impl Store for AnyStore {
         response
     }
 
+    crate::__forward_store!(0: finishes_cancelled_requests);
+
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let response = self.0.renew(lease).await;
         self.1.record("renew", std::slice::from_ref(lease), &(), &response);

@@ -145,6 +145,10 @@ impl Store for MemoryStore {
         "memory"
     }
 
+    fn finishes_cancelled_requests(&self) -> bool {
+        true
+    }
+
     fn location(&self) -> Option<String> {
         Some("memory:".to_owned())
     }

@@ -115,8 +115,8 @@ impl Health {
                 self.record_success(response.proven_capability());
             }
             Ok(_) => {}
-            // The store has only declined to send a request that nobody awaits.
-            Err(error) if !error.is_unknown() && is_abandoned() => {}
+            // The error may be due to the cancellation, and so says nothing about the store.
+            Err(_) if is_abandoned() => {}
             Err(error) => self.record_failure(error.failed_capability(), &ErrorChain(error)),
         }
         response

@@ -274,7 +274,9 @@ pub(crate) async fn acquire_one_by_one<S: Store + ?Sized>(
     let mut tokens = Vec::with_capacity(leases.len());
     let mut shortest = Duration::MAX;
     for (index, lease) in leases.iter().enumerate() {
-        let rejection = match store.acquire(lease).await? {
+        let response = store.acquire(lease).await;
+        let response = if index == 0 { response.map_err(StoreError::affecting_all_keys) } else { response };
+        let rejection = match response? {
             Acquired::Granted { token, remaining } => {
                 tokens.push(token);
                 shortest = shortest.min(remaining);

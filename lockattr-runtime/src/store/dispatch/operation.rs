@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{DispatcherInner, Priority, overloaded_error};
 use crate::error::StoreError;
+use crate::rt::abandoned::cancelled_error;
 use crate::rt::future::race;
 
 /// The retry delay for an operation that timed out in the queue. It is short because the operation has already waited.
@@ -119,10 +120,9 @@ pub(crate) fn current_sequence_number() -> u64 {
 
 /// Awaits `ready`. Fails if the caller is cancelled or the operation's deadline passes first.
 ///
-/// If `ready` completes immediately, the operation proceeds even if its caller was cancelled, because that is cheaper
-/// to clean up. A granted lease needs one release. A locker cannot know that an acquisition was never sent, so it would
-/// retry the release until the lease would have expired.
+/// A cancelled operation fails even if it would not have to wait, because an unsent acquisition needs no release.
 pub(crate) async fn wait_in_queue<T>(ready: impl Future<Output = T>) -> Result<T, StoreError> {
+    fail_if_caller_cancelled()?;
     let mut ready = pin!(ready);
     if let Poll::Ready(output) = poll_fn(|cx| Poll::Ready(ready.as_mut().poll(cx))).await {
         return Ok(output);
@@ -150,10 +150,6 @@ pub(crate) async fn wait_in_queue<T>(ready: impl Future<Output = T>) -> Result<T
 /// Fails if the caller was cancelled. Call it before sending, after any wait for a connection.
 pub(crate) fn fail_if_caller_cancelled() -> Result<(), StoreError> {
     CallerCancellation::current().fail_if_cancelled()
-}
-
-fn cancelled_error() -> StoreError {
-    StoreError::refused("the request was cancelled before it was sent")
 }
 
 /// A handle that detects whether an operation's caller was cancelled, for another task that sends a request on the

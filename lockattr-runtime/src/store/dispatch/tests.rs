@@ -2,11 +2,12 @@ use std::future::pending;
 use std::task::{Context, Waker};
 
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::error::format_causes;
 use crate::lease::Owner;
+use crate::rt::abandoned;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -50,7 +51,7 @@ async fn only_a_release_sends_further_requests_after_cancellation() {
             request(&inner, priority, SECOND).await?;
             inner.send(async { Ok::<_, StoreError>(server.send(())) }).await
         };
-        drop(poll_once(dispatcher.run(priority, read_and_write)));
+        timeout(SECOND / 2, dispatcher.run(priority, read_and_write)).await.unwrap_err();
         assert_eq!(received.await.is_ok(), priority == Priority::Release(owner));
     }
 }
@@ -58,7 +59,7 @@ async fn only_a_release_sends_further_requests_after_cancellation() {
 #[tokio::test(start_paused = true)]
 async fn a_release_waits_indefinitely_for_its_owners_acquisition() {
     let (dispatcher, owner, started) = (dispatcher(2), Owner::random(), tokio::time::Instant::now());
-    drop(poll_once(request(&dispatcher, Priority::Acquisition(owner), SECOND * 60)));
+    timeout(SECOND, request(&dispatcher, Priority::Acquisition(owner), SECOND * 60)).await.unwrap_err();
     request(&dispatcher, Priority::Release(owner), Duration::ZERO).await.unwrap();
     assert!(started.elapsed() >= SECOND * 60);
 }
@@ -71,4 +72,16 @@ async fn a_queue_timeout_reports_overload_only_if_other_requests_succeeded() {
         let error = request(&dispatcher, Priority::Other, latency).await.unwrap_err();
         assert_eq!((error.is_unknown(), error.retry_after().is_some()), (false, is_overloaded));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_acquisition_reports_its_response_only_if_it_was_sent() {
+    let (dispatcher, priority) = (dispatcher(2), Priority::Acquisition(Owner::random()));
+    let unstarted = poll_once(request(&dispatcher, priority, SECOND));
+    assert!(!abandoned::scope(unstarted).await.unwrap_err().is_unknown());
+
+    let [sent, queued] = [(); 2].map(|()| poll_once(request(&dispatcher, priority, SECOND)));
+    sleep(SECOND / 2).await;
+    assert!(!abandoned::scope(queued).await.unwrap_err().is_unknown());
+    abandoned::scope(sent).await.unwrap();
 }

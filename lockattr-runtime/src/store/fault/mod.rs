@@ -162,6 +162,11 @@ impl<S: Store> Store for FaultStore<S> {
         .await
     }
 
+    /// Returns `false`, so that a cancelled acquisition has an unknown outcome, as on most custom stores.
+    fn finishes_cancelled_requests(&self) -> bool {
+        false
+    }
+
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let lease = lease.clone();
         self.send_with_fault(Verb::Renew, move |inner| {

@@ -80,6 +80,10 @@ impl Store for Broken {
         "broken"
     }
 
+    fn finishes_cancelled_requests(&self) -> bool {
+        false
+    }
+
     fn default_prefix(&self) -> &'static str {
         self.0.default_prefix()
     }

@@ -228,6 +228,10 @@ impl Store for MongoDbStore {
         "mongodb"
     }
 
+    fn finishes_cancelled_requests(&self) -> bool {
+        true
+    }
+
     fn location(&self) -> Option<String> {
         Some(self.connection.location())
     }

@@ -130,6 +130,10 @@ impl Store for SqliteStore {
         "sqlite"
     }
 
+    fn finishes_cancelled_requests(&self) -> bool {
+        true
+    }
+
     fn location(&self) -> Option<String> {
         Some(format!("sqlite:{}", self.0.file.path.display()))
     }

@@ -241,6 +241,10 @@ impl<D: Dialect> Store for SqlStore<D> {
         D::STORE_NAME
     }
 
+    fn finishes_cancelled_requests(&self) -> bool {
+        true
+    }
+
     fn location(&self) -> Option<String> {
         D::location(self)
     }

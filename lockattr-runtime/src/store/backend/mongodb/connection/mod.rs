@@ -23,7 +23,7 @@ use super::error;
 use crate::error::StoreError;
 use crate::rt::future::run_until_cancelled;
 use crate::store::adapter::cas::StripedMutex;
-use crate::store::dispatch::{Dispatcher, Limits, Priority};
+use crate::store::dispatch::{self, Dispatcher, Limits, Priority};
 use crate::store::support::batch::Batcher;
 use crate::time::Moment;
 
@@ -140,6 +140,7 @@ impl Connection {
         };
         let sent = Moment::now();
         let cached = self.clients.get_or_create().await?;
+        dispatch::fail_if_caller_cancelled()?;
         let request = with_timeout(work.clone()(self.collection_of(&cached.client)));
         let response = {
             let mut request = pin!(
