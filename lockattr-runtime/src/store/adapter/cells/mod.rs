@@ -5,6 +5,7 @@
 
 mod background;
 mod cache;
+mod cancellation;
 pub(crate) mod format;
 mod records;
 mod restored;

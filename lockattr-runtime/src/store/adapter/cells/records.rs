@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::cache::{PendingWrite, RecordCache, RecordClock};
 use super::format::{self, StoredRecord};
-use super::{Cell, Cells, Change, OPERATOR_LOG_TARGET, timer};
+use super::{Cell, Cells, Change, OPERATOR_LOG_TARGET, cancellation, timer};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Released, Renewed};
 use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, StripedMutex};
@@ -279,7 +279,10 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
         let mark = after.expires.map(|end| snapshot.at.now.until(end)).filter(|left| !left.is_zero());
         let change = Change::new(&bytes, mark, matches!(event, Some(Event::Freed(_))));
         self.cache.begin_write(key, write);
-        match self.cells.replace(key, &snapshot.version.cell_version, change).await {
+        cancellation::record_write_start();
+        let result = self.cells.replace(key, &snapshot.version.cell_version, change).await;
+        cancellation::record_write_result(&result);
+        match result {
             Ok(Some(version)) => {
                 self.cache.record_write_success(key, write, stored.record, version);
                 Ok(CasResult::Written)

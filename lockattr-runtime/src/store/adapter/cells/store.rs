@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::cancellation::drop_if_abandoned;
 use super::records::CellStoreInner;
 use super::{Cells, ScanPage};
 use crate::error::StoreError;
@@ -130,6 +131,10 @@ impl<C: Cells> Store for CellStore<C> {
         self.cells().name()
     }
 
+    fn finishes_cancelled_requests(&self) -> bool {
+        true
+    }
+
     fn location(&self) -> Option<String> {
         self.cells().location()
     }
@@ -162,11 +167,13 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        dispatched::acquire(self, lease).await
+        let acquisition = dispatched::acquire(self, lease);
+        if self.dispatcher.is_some() { acquisition.await } else { drop_if_abandoned(acquisition).await }
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        dispatched::acquire_many(self, leases).await
+        let acquisition = dispatched::acquire_many(self, leases);
+        if self.dispatcher.is_some() { acquisition.await } else { drop_if_abandoned(acquisition).await }
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {

@@ -29,6 +29,8 @@ struct State {
     /// The last version issued.
     version: u64,
     requests: usize,
+    /// After this many requests, further ones never complete.
+    stalls_after: Option<usize>,
     delays_next_write: bool,
     delayed_write: Option<(String, u64, Vec<u8>)>,
     last_marker_ttl: Option<Duration>,
@@ -80,6 +82,19 @@ impl MockCells {
         self.state().requests
     }
 
+    pub(super) fn stall_after(&self, requests: usize) {
+        self.state().stalls_after = Some(requests);
+    }
+
+    /// Never returns if the cells have stalled, and panics if it is then polled again.
+    async fn hang_if_stalled(&self) {
+        let stalls_after = self.state().stalls_after;
+        if stalls_after.is_some_and(|limit| self.requests() >= limit) {
+            tokio::task::yield_now().await;
+            panic!("a stalled request was polled again");
+        }
+    }
+
     /// The next write loses its response, and is applied only when [delivered](Self::deliver).
     pub(super) fn delay_next(&self) {
         self.state().delays_next_write = true;
@@ -122,12 +137,14 @@ impl Cells for MockCells {
     }
 
     async fn read(&self, key: &str) -> Result<Cell<u64>, StoreError> {
+        self.hang_if_stalled().await;
         let mut state = self.state();
         state.requests += 1;
         Ok(state.cell(key))
     }
 
     async fn replace(&self, key: &str, seen: &u64, change: Change<'_>) -> Result<Option<u64>, StoreError> {
+        self.hang_if_stalled().await;
         let mut state = self.state();
         state.requests += 1;
         if std::mem::take(&mut state.delays_next_write) {

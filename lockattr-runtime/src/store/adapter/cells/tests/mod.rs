@@ -1,6 +1,7 @@
 //! Tests of `CellStore` with processes whose clocks are unrelated.
 
 mod bytes;
+mod cancellation;
 mod fresh_clients;
 mod mock_cells;
 

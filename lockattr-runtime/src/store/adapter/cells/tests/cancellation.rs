@@ -1,0 +1,53 @@
+//! What an abandoned acquisition reports, depending on the request that it was waiting for.
+
+use std::pin::pin;
+use std::task::{Context, Waker};
+
+use super::*;
+use crate::error::StoreError;
+use crate::rt::abandoned;
+
+async fn start_and_abandon<T: std::fmt::Debug>(
+    acquisition: impl Future<Output = Result<T, StoreError>>,
+) -> StoreError {
+    let mut acquisition = pin!(acquisition);
+    assert!(acquisition.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    abandoned::scope(acquisition).await.unwrap_err()
+}
+
+fn store_stalling_after(requests: usize) -> CellStore<MockCells> {
+    let cells = MockCells::default();
+    cells.stall_after(requests);
+    CellStore::new(cells)
+}
+
+#[tokio::test]
+async fn only_a_write_in_flight_has_an_unknown_outcome() {
+    for (answered, is_unknown) in [(0, false), (1, true)] {
+        let error = start_and_abandon(store_stalling_after(answered).acquire(&lease())).await;
+        assert_eq!(error.is_unknown(), is_unknown, "after {answered} responses");
+    }
+}
+
+#[tokio::test]
+async fn several_keys_need_a_release_once_a_write_has_started() {
+    let owner = Owner::random();
+    let leases = ["a", "b"].map(|key| Lease::new(key, owner, TTL));
+    // Each key takes a read and a write.
+    for (answered, expected) in [(false, true), (true, false), (false, false), (true, false)].iter().enumerate() {
+        let error = start_and_abandon(store_stalling_after(answered).acquire_many(&leases)).await;
+        assert_eq!((error.is_unknown(), error.granted_no_key()), *expected, "after {answered} responses");
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_hit_a_conflict_needs_no_release() {
+    let cells = MockCells::default();
+    let (store, rival, first) = (CellStore::new(cells.clone()), CellStore::new(cells.clone()), lease());
+    expect_grant(&store, &first).await;
+    store.release(&first, None).await.unwrap();
+    expect_grant(&rival, &lease()).await;
+    // The store writes from its stale cache, and then stalls in the read.
+    cells.stall_after(cells.requests() + 1);
+    assert!(start_and_abandon(store.acquire(&lease())).await.granted_no_key());
+}
