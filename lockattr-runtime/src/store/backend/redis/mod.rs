@@ -40,6 +40,7 @@ use crate::error::{LockError, StoreError};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
 };
+use crate::rt::abandoned;
 use crate::store::adapter::cas;
 use crate::store::contract::{Audit, Feature, Store, Watch};
 use crate::store::rules::ops::Reopen;
@@ -106,6 +107,10 @@ impl Store for RedisStore {
         "redis"
     }
 
+    fn finishes_cancelled_requests(&self) -> bool {
+        true
+    }
+
     fn location(&self) -> Option<String> {
         Some(self.0.endpoint.url_without_credentials())
     }
@@ -156,7 +161,8 @@ impl Store for RedisStore {
         lease: &Lease,
         keep: Option<Duration>,
     ) -> impl Future<Output = Result<Released, StoreError>> + Send {
-        locks::release(&self.0, lease, keep)
+        // An abandoned acquisition of several keys must still roll back.
+        abandoned::shield(locks::release(&self.0, lease, keep))
     }
 
     fn acquire_many(
@@ -171,7 +177,7 @@ impl Store for RedisStore {
         leases: &[Lease],
         keep: Option<Duration>,
     ) -> impl Future<Output = Result<Vec<Released>, StoreError>> + Send {
-        self.0.retry_if_sharding_detected(move || locks::release_many(self, &self.0, leases, keep))
+        abandoned::shield(self.0.retry_if_sharding_detected(move || locks::release_many(self, &self.0, leases, keep)))
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {

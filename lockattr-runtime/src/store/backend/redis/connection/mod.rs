@@ -61,7 +61,7 @@ impl StoreConnection {
     }
 
     /// Like [`run_script`](Self::run_script), but under load a request for a single lease is sent as part of a batch.
-    /// In that case it is encoded from `operation`, and `fill` is not called.
+    /// In that case it is encoded from `operation`, and `fill` is called only to resend it after a failure.
     pub(super) async fn run_script_or_batch(
         &self,
         leases: &[Lease],
@@ -71,7 +71,7 @@ impl StoreConnection {
     ) -> Result<ScriptReply, StoreError> {
         if let ([lease], None) = (leases, &self.cluster)
             && let Some(response) =
-                request::send_in_batch_if_busy(&self.node, script, lease, operation).await?
+                request::send_in_batch_if_busy(&self.node, script, lease, operation, &fill).await?
         {
             return Ok(response);
         }

@@ -20,6 +20,7 @@ use super::address::{tls_hostnames, with_host_and_port};
 use super::endpoint::Endpoint;
 use super::slots::{self, Address, PrimaryInfo, SlotMap, hash_slot};
 use crate::error::StoreError;
+use crate::rt::abandoned::{cancelled_error, fail_if_abandoned, run_until_abandoned};
 use crate::rt::future::BoxFuture;
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::connection::transport::config::Config;
@@ -184,13 +185,15 @@ impl Cluster {
     /// Refreshes the slot map. Concurrent callers share one refresh.
     async fn refresh_slot_map(self: &Arc<Self>, failed: Option<SlotAndFailedNode>) -> Result<(), StoreError> {
         self.seed.check_not_forked()?;
+        fail_if_abandoned()?;
         let before = self.state.lock().generation;
         let (caller, response) = oneshot::channel();
         // The refresh runs on the keeper. Other callers wait for it, and would be blocked if it ran in a caller's
         // future that is no longer polled.
         let keeper = self.seed.keeper().map_err(StoreError::refused)?;
         keeper.spawn(Arc::clone(self).refresh_unless_newer_generation(before, failed, caller));
-        response.await.unwrap_or_else(|error| Err(StoreError::refused(error)))
+        let response = run_until_abandoned(response).await.ok_or_else(cancelled_error)?;
+        response.unwrap_or_else(|error| Err(StoreError::refused(error)))
     }
 
     /// Fetches the slot map from `node`; `None` if that node has left the cluster. If `node` is the seed connection, it

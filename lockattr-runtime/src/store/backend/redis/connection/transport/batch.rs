@@ -16,6 +16,7 @@ use super::link::{NodeConnection, no_response_error};
 use super::node::Node;
 use crate::error::StoreError;
 use crate::lease::{Lease, Waiting};
+use crate::rt::abandoned::{cancelled_error, run_until_abandoned};
 use crate::store::backend::redis::codec;
 use crate::store::backend::redis::queries::BATCH_SCRIPT;
 
@@ -45,20 +46,25 @@ pub(super) async fn send_in_batch(
 ) -> Result<Option<Result<Value, RedisError>>, StoreError> {
     let keeper = node.keeper().map_err(StoreError::refused)?;
     let (responder, receiver) = oneshot::channel();
-    let is_sender_due = {
+    let (sequence, is_sender_due) = {
         let mut queue = connection.batch_queue.lock();
-        queue.push(QueuedRequest::new(lease, operation, responder))?;
+        let sequence = queue.push(QueuedRequest::new(lease, operation, responder))?;
         let is_due = queue.sender_task_count < MAX_PARTIAL_BATCHES_IN_FLIGHT
             || queue.sender_task_count < MAX_BATCHES_IN_FLIGHT
                 && queue.queued_requests.len().is_multiple_of(MAX_BATCH_SIZE);
         queue.sender_task_count += usize::from(is_due);
-        is_due
+        (sequence, is_due)
     };
     if is_sender_due {
         keeper.spawn(send_queued_batches(Arc::clone(node), Arc::clone(connection)));
     }
     let response = pin!(async { receiver.await.unwrap_or_else(|_| Err(no_response_error())) });
-    Ok(connection.await_response_unless_closed(response).await.transpose())
+    let mut response = pin!(connection.await_response_unless_closed(response));
+    if let Some(response) = run_until_abandoned(response.as_mut()).await {
+        return Ok(response.transpose());
+    }
+    let is_cancelled = connection.batch_queue.lock().try_cancel(sequence);
+    if is_cancelled { Err(cancelled_error()) } else { Ok(response.await.transpose()) }
 }
 
 /// Sends batches until the queue is empty.

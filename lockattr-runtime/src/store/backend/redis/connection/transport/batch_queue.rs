@@ -31,6 +31,7 @@ pub(super) struct BatchQueueState {
     pub(super) queued_requests: VecDeque<QueuedRequest>,
     /// How many tasks are sending batches from this queue. Each has one batch in flight at a time.
     pub(super) sender_task_count: usize,
+    last_sequence: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -60,6 +61,9 @@ pub(super) struct QueuedRequest {
     pub(super) waiting: Option<Waiting>,
     /// Receives `None` if the request has to be sent alone.
     pub(super) responder: ResponseSender,
+    /// The position in arrival order, which the queue assigns.
+    sequence: u64,
+    is_cancelled: bool,
 }
 
 type ResponseSender = oneshot::Sender<Result<Option<Value>, RedisError>>;
@@ -80,7 +84,7 @@ impl QueuedRequest {
             }
         };
         let (key, holder) = (Arc::clone(&lease.key), Arc::clone(&lease.holder));
-        Self { group_key: group, key, owner: lease.owner, holder, waiting, responder }
+        Self { group_key: group, key, owner: lease.owner, holder, waiting, responder, sequence: 0, is_cancelled: false }
     }
 
     pub(super) fn is_release(&self) -> bool {
@@ -88,14 +92,14 @@ impl QueuedRequest {
     }
 
     fn should_still_be_sent(&self) -> bool {
-        self.is_release() || !self.responder.is_closed()
+        self.is_release() || !(self.is_cancelled || self.responder.is_closed())
     }
 }
 
 impl BatchQueueState {
-    /// Queues a request, or rejects it if the queue is full. Before the buffer grows, cancelled requests are removed,
-    /// so that retries do not pile up while the server stalls.
-    pub(super) fn push(&mut self, request: QueuedRequest) -> Result<(), StoreError> {
+    /// Queues a request and returns its sequence number, or rejects it if the queue is full. Before the buffer grows,
+    /// cancelled requests are removed, so that retries do not pile up while the server stalls.
+    pub(super) fn push(&mut self, request: QueuedRequest) -> Result<u64, StoreError> {
         if self.queued_requests.len() == self.queued_requests.capacity() {
             self.queued_requests.retain(QueuedRequest::should_still_be_sent);
             if self.queued_requests.len() >= QUEUE_LEN_TO_DROP_ABANDONED_RELEASES {
@@ -106,8 +110,18 @@ impl BatchQueueState {
         if self.queued_requests.len() >= MAX_QUEUED_REQUESTS {
             return Err(dispatch::overloaded_error());
         }
-        self.queued_requests.push_back(request);
-        Ok(())
+        self.last_sequence += 1;
+        self.queued_requests.push_back(QueuedRequest { sequence: self.last_sequence, ..request });
+        Ok(self.last_sequence)
+    }
+
+    /// Keeps the acquisition with this sequence number from being sent. Returns `false` if a batch has taken it.
+    pub(super) fn try_cancel(&mut self, sequence: u64) -> bool {
+        let Ok(index) = self.queued_requests.binary_search_by_key(&sequence, |request| request.sequence) else {
+            return false;
+        };
+        self.queued_requests[index].is_cancelled = true;
+        true
     }
 
     pub(super) fn take_next_batch(&mut self) -> Vec<QueuedRequest> {
@@ -137,7 +151,7 @@ mod tests {
         queue
             .push(QueuedRequest::new(&Lease::new("k", Owner::random(), Duration::ZERO), operation, responder))
             .ok()
-            .map(|()| caller)
+            .map(|_| caller)
     }
 
     #[test]
@@ -148,6 +162,16 @@ mod tests {
                 .all(|_| push(&mut queue, BatchOp::Release(None)).is_some())
         );
         assert!(queue.queued_requests.len() <= 2 * QUEUE_LEN_TO_DROP_ABANDONED_RELEASES);
+    }
+
+    #[test]
+    fn an_acquisition_can_be_cancelled_until_a_batch_takes_it() {
+        let mut queue = BatchQueueState::default();
+        let _callers = [(); 3].map(|()| push(&mut queue, BatchOp::Acquire(None)));
+        assert!(queue.try_cancel(2));
+        let sent: Vec<_> = queue.take_next_batch().iter().map(|request| request.sequence).collect();
+        assert_eq!(sent, [1, 3]);
+        assert!(!queue.try_cancel(3));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 
 use super::batch_queue::BatchQueue;
 use super::replicas::ReplicaAckTracker;
+use crate::rt::abandoned::is_abandoned;
 use crate::rt::future::run_until_cancelled;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
@@ -118,7 +119,7 @@ impl NodeConnection {
         command: &(impl Fn(&str, &str) -> Cmd + Sync),
     ) -> Result<Value, RedisError> {
         let mut response = self.send_with_asking(&command("EVALSHA", &script.hash), is_asking).await;
-        if response.as_ref().is_err_and(error::is_script_not_cached) {
+        if response.as_ref().is_err_and(error::is_script_not_cached) && !is_abandoned() {
             response = self.send_with_asking(&command("EVAL", &script.text), is_asking).await;
         }
         if response.as_ref().is_err_and(|error| error.code() == Some("CROSSSLOT")) {

@@ -8,6 +8,7 @@
 //! that wrote, and it may reconnect on the caller's runtime, which can be blocked.
 
 use std::io;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
@@ -25,6 +26,7 @@ use super::link::NodeConnection;
 use super::watchdog::run_watchdog;
 use crate::error::StoreError;
 use crate::lease::Turn;
+use crate::rt::abandoned::{fail_if_abandoned, run_until_abandoned};
 use crate::rt::fork::ForkGuard;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
@@ -135,15 +137,16 @@ impl Node {
         fail_if_forked(self.is_forked())
     }
 
-    /// Returns the open connection, connecting first if there is none.
+    /// Returns the open connection, connecting first if there is none. Fails for an abandoned acquisition.
     pub(crate) async fn get_or_connect(self: &Arc<Self>) -> Result<Arc<NodeConnection>, StoreError> {
         self.check_not_forked()?;
         loop {
-            let changed = self.state_changed.notified();
+            fail_if_abandoned()?;
+            let changed = pin!(self.state_changed.notified());
             if let Some(connection) = self.get_or_start_connecting()? {
                 return Ok(connection);
             }
-            changed.await;
+            run_until_abandoned(changed).await;
         }
     }
 

@@ -13,6 +13,7 @@ use super::link::NodeConnection;
 use super::node::Node;
 use crate::error::{Capability, StoreError};
 use crate::lease::Lease;
+use crate::rt::abandoned;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
 use crate::time::Moment;
@@ -50,8 +51,10 @@ pub(crate) async fn send_in_batch_if_busy(
     script: &Script,
     lease: &Lease,
     operation: BatchOp,
+    fill: &(impl Fn(&mut Cmd, &Node) + Sync),
 ) -> Result<Option<ScriptReply>, StoreError> {
     node.check_not_forked()?;
+    abandoned::fail_if_abandoned()?;
     // Requests to a cluster node are never batched, because the keys of one script must share a hash slot.
     let Some(connection) = node
         .get_or_start_connecting()?
@@ -61,12 +64,13 @@ pub(crate) async fn send_in_batch_if_busy(
     };
     node.eviction.reject_acquisition_if_evictable(script)?;
     let sent = (node.required_replica_acks() > 0).then(Moment::now);
-    let Some(response) = batch::send_in_batch(node, &connection, lease, operation).await? else {
-        return Ok(None);
+    let response = batch::send_in_batch(node, &connection, lease, operation).await?;
+    let reply = match response {
+        Some(response) => ScriptReply::new(response, node, connection, sent),
+        // The batch may have applied the request before it failed, so even an abandoned one needs its own response.
+        None => Box::pin(abandoned::shield(send_script(node, script, false, fill))).await?,
     };
-    ScriptReply::new(response, node, connection, sent)
-        .map(Some)
-        .map_err(|error| error::to_store_error(&error, Some(script)))
+    reply.map(Some).map_err(|error| error::to_store_error(&error, Some(script)))
 }
 
 /// Sends one command.
