@@ -1,6 +1,7 @@
 //! Acquires a lease on a majority of the nodes. The first round of requests asks every node for the lease. If needed, a
 //! second round writes the largest fencing token to the granting nodes, or releases the grants of a failed attempt.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use super::Quorum;
@@ -9,6 +10,7 @@ use super::round::{AbandonedRequestPolicy, RequestRound};
 use super::votes::{self, AcquireVerdict, NodeResponses};
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Lease, Mode, RemarkSlot, Renewed};
+use crate::rt::abandoned::{cancelled_error, fail_if_abandoned, is_abandoned, run_until_abandoned};
 
 impl Quorum {
     pub(super) async fn acquire_on_majority(&self, lease: &Lease) -> Result<Acquired, StoreError> {
@@ -16,6 +18,7 @@ impl Quorum {
             return Err(StoreError::refused("a quorum supports only exclusive locks without `once_per`")
                 .not_retryable());
         }
+        fail_if_abandoned()?;
         // Gives the nodes a separate remark slot, so that their remarks never reach the caller. A node that missed the
         // previous holder's release would wrongly report a takeover of an expired lease.
         let lease = &Lease { remarks: RemarkSlot::default(), ..lease.clone() };
@@ -37,9 +40,11 @@ impl Quorum {
                 return Ok(Acquired::Granted { token, remaining });
             }
             AcquireVerdict::NeedsTokenWriteBack { token } => {
-                match self.write_token_to_granting_nodes(lease, token, &responses).await {
-                    Ok(remaining) => return Ok(Acquired::Granted { token, remaining }),
-                    Err(failure) => Err(failure),
+                let write_back = pin!(self.write_token_to_granting_nodes(lease, token, &responses));
+                match run_until_abandoned(write_back).await {
+                    Some(Ok(remaining)) => return Ok(Acquired::Granted { token, remaining }),
+                    Some(Err(failure)) => Err(failure),
+                    None => Err(StoreError::unknown("the request was cancelled after stores had granted the lock")),
                 }
             }
             AcquireVerdict::Held { remaining, holder } => {
@@ -57,8 +62,9 @@ impl Quorum {
                 })
             }
         };
-        self.release_partial_grants(lease, &responses).await;
-        outcome
+        let is_rolled_back = self.release_partial_grants(lease, &responses).await;
+        // The rollback has spent the owner, which matters only to a caller that could retry.
+        outcome.map_err(|error| if is_rolled_back && is_abandoned() { cancelled_error() } else { error })
     }
 
     /// Writes `token` to the nodes that granted the lease, if they still hold it. Returns how long a majority of
@@ -100,8 +106,9 @@ impl Quorum {
         })
     }
 
-    /// Releases whatever the nodes may hold for a failed acquisition.
-    async fn release_partial_grants(&self, lease: &Lease, responses: &NodeResponses<Acquired>) {
+    /// Releases whatever the nodes may hold for a failed acquisition. Returns `true` if no node holds the lease now,
+    /// and none can grant it late.
+    async fn release_partial_grants(&self, lease: &Lease, responses: &NodeResponses<Acquired>) -> bool {
         let mut round = RequestRound::new(
             &self.env,
             AbandonedRequestPolicy::Finish { until: self.env.now() + lease.ttl },
@@ -121,5 +128,7 @@ impl Quorum {
                 "failed to undo a grant on a quorum store; it remains until it expires"
             );
         }
+        released.iter().all(Result::is_ok)
+            && !responses.iter().any(|response| response.as_ref().is_err_and(StoreError::is_unknown))
     }
 }

@@ -129,6 +129,10 @@ impl Store for Quorum {
         "quorum"
     }
 
+    fn finishes_cancelled_requests(&self) -> bool {
+        self.nodes.iter().all(|node| node.finishes_cancelled_requests())
+    }
+
     fn location(&self) -> Option<String> {
         let nodes = self.nodes.iter().map(|node| node.location().unwrap_or_else(|| node.name().to_owned()));
         Some(format!("quorum of {}", nodes.collect::<Vec<_>>().join(", ")))

@@ -1,6 +1,9 @@
 //! Votes, tokens, and what happens to a grant by too few nodes.
 
+use std::pin::pin;
+
 use super::*;
+use crate::rt::abandoned;
 
 #[tokio::test(start_paused = true)]
 async fn all_nodes_hold_the_lease_with_one_token_until_it_is_released() {
@@ -124,4 +127,27 @@ async fn list_returns_only_keys_held_on_a_majority() {
         assert_eq!(keys, wanted);
         after = keys.last().map(ToString::to_string);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_acquisition_is_rolled_back_without_writing_its_token() {
+    let fixture = FiveNodes::with_clocks([0, 3, 1, 0, 2]);
+    let (quorum, lease) = (fixture.quorum(), lease("k"));
+    let error = abandoned::scope(quorum.acquire_many(std::slice::from_ref(&lease))).await.unwrap_err();
+    assert!(error.granted_no_key());
+    assert_eq!(fixture.nodes[0].faults().calls(Verb::Acquire), 0);
+
+    fixture.inject_fault(&[0, 1, 2, 3, 4], Fault::LateAnswer(STRAGGLER_TIMEOUT / 5));
+    let mut acquisition = pin!(quorum.acquire(&lease));
+    tokio::time::timeout(STRAGGLER_TIMEOUT / 10, &mut acquisition).await.unwrap_err();
+    assert!(!abandoned::scope(acquisition).await.unwrap_err().is_unknown());
+    assert_eq!([Verb::Renew, Verb::Release].map(|verb| fixture.nodes[0].faults().calls(verb)), [0, 1]);
+    assert_eq!(fixture.nodes_holding("k").await, [0; 0]);
+}
+
+#[tokio::test]
+async fn a_quorum_finishes_cancelled_requests_only_if_all_its_nodes_do() {
+    let two_nodes = || QuorumOptions::new().store(MemoryStore::new()).store(MemoryStore::new());
+    assert!(two_nodes().store(MemoryStore::new()).open().unwrap().finishes_cancelled_requests());
+    assert!(!two_nodes().store(FaultStore::new(MemoryStore::new())).open().unwrap().finishes_cancelled_requests());
 }
