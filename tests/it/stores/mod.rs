@@ -5,6 +5,16 @@ mod balancer;
 #[cfg(all(unix, feature = "mongodb", feature = "mysql", feature = "postgres"))]
 mod batches;
 mod broken;
+#[cfg(all(
+    unix,
+    feature = "etcd",
+    feature = "mongodb",
+    feature = "mysql",
+    feature = "postgres",
+    feature = "redis",
+    feature = "sqlite"
+))]
+mod cancellation;
 mod cells;
 #[cfg(unix)]
 mod certificate;
