@@ -9,6 +9,7 @@
 
 mod operation;
 mod priority;
+mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +28,7 @@ pub(crate) use self::operation::{
 };
 use self::priority::InFlightAcquisitions;
 pub(crate) use self::priority::Priority;
+use self::slots::SlotQueue;
 use crate::error::StoreError;
 use crate::lease::AcquiredMany;
 use crate::rt::abandoned::is_abandoned;
@@ -82,12 +84,12 @@ impl DispatcherInner {
 
 struct PriorityLimits {
     pending: Arc<Semaphore>,
-    slots: Arc<Semaphore>,
+    slots: Arc<SlotQueue>,
 }
 
 impl PriorityLimits {
     fn new(pending: usize, slots: usize) -> Self {
-        Self { pending: Arc::new(Semaphore::new(pending)), slots: Arc::new(Semaphore::new(slots)) }
+        Self { pending: Arc::new(Semaphore::new(pending)), slots: Arc::new(SlotQueue::new(slots)) }
     }
 }
 

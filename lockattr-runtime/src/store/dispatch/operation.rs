@@ -8,9 +8,10 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use super::slots::{Slot, SlotQueue};
 use super::{DispatcherInner, Priority, overloaded_error};
 use crate::error::StoreError;
 use crate::rt::abandoned::cancelled_error;
@@ -28,7 +29,7 @@ pub(super) struct Operation {
     sequence: u64,
     /// How many of the dispatcher's requests had succeeded when this operation was created.
     succeeded_before: u64,
-    slot: Cell<Option<OwnedSemaphorePermit>>,
+    slot: Cell<Option<Slot>>,
     is_admitted: Cell<bool>,
     has_started: Cell<bool>,
     /// A channel that closes when the caller is cancelled. `None` for a release, which runs regardless.
@@ -81,13 +82,23 @@ pub(super) fn current_belongs_to(dispatcher: &Arc<DispatcherInner>) -> bool {
 
 /// Call this before each request. For an operation's first request it waits for a slot. For later requests it only
 /// fails if the caller was cancelled.
-pub(super) async fn acquire_slot_or_check_cancelled(slots: &Arc<Semaphore>) -> Result<(), StoreError> {
+pub(super) async fn acquire_slot_or_check_cancelled(slots: &Arc<SlotQueue>) -> Result<(), StoreError> {
+    fail_if_caller_cancelled()?;
     if has_slot() {
-        return fail_if_caller_cancelled();
+        return Ok(());
     }
-    let slot = wait_in_queue(Arc::clone(slots).acquire_owned()).await?;
+    let (slot, granted) = slots.take_or_enqueue();
+    if let Some(granted) = granted
+        && let Err(error) = wait_in_queue(granted).await
+    {
+        // Renewals keep their order, because the oldest is closest to its lease's expiry.
+        if Priority::current() != Priority::Renewal && fail_if_caller_cancelled().is_err() {
+            slot.record_cancellation();
+        }
+        return Err(error);
+    }
     with_current(|operation| {
-        operation.slot.set(slot.ok());
+        operation.slot.set(Some(slot));
         operation.is_admitted.set(true);
     });
     mark_started();

@@ -2,6 +2,7 @@ use std::future::pending;
 use std::task::{Context, Waker};
 
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::*;
@@ -84,4 +85,45 @@ async fn an_abandoned_acquisition_reports_its_response_only_if_it_was_sent() {
     sleep(SECOND / 2).await;
     assert!(!abandoned::scope(queued).await.unwrap_err().is_unknown());
     abandoned::scope(sent).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peak_of_callers_with_a_timeout_is_served_near_capacity_and_starves_no_other() {
+    // The capacity is 500 operations in the peak's five seconds.
+    let dispatcher = Dispatcher::simulated(Limits { renewals: 1, releases: 1, others: 2 });
+    let mut calls = JoinSet::new();
+    for call in 0..5_000 {
+        let dispatcher = dispatcher.clone();
+        calls.spawn(async move {
+            let acquisition = request(&dispatcher, Priority::Acquisition(Owner::random()), SECOND / 50);
+            if call % 100 == 0 {
+                timeout(2 * SECOND, acquisition).await.expect("a patient caller has starved").unwrap();
+                return true;
+            }
+            matches!(timeout(SECOND / 2, acquisition).await, Ok(Ok(())))
+        });
+        sleep(SECOND / 1_000).await;
+    }
+    let served = calls.join_all().await.into_iter().filter(|is_served| *is_served).count();
+    assert!(served >= 400, "{served} calls were served");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_recent_cancellation_puts_the_newest_acquisition_first() {
+    let owner = Owner::random();
+    for (priority, cancelled_after, expected) in [
+        (Priority::Acquisition(owner), SECOND * 3, [2, 1, 0]),
+        (Priority::Acquisition(owner), SECOND, [0, 1, 2]),
+        (Priority::Renewal, SECOND * 3, [0, 1, 2]),
+        (Priority::Release(owner), SECOND * 3, [0, 1, 2]),
+    ] {
+        let (dispatcher, mut calls) = (dispatcher(8), JoinSet::new());
+        let _running = poll_once(request(&dispatcher, priority, SECOND * 4));
+        timeout(cancelled_after, request(&dispatcher, priority, Duration::ZERO)).await.unwrap_err();
+        for call in 0..3 {
+            let dispatcher = dispatcher.clone();
+            calls.spawn(async move { request(&dispatcher, priority, SECOND / 10).await.map(|()| call).unwrap() });
+        }
+        assert_eq!(calls.join_all().await, expected, "{priority:?}, cancelled after {cancelled_after:?}");
+    }
 }

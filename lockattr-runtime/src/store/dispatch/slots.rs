@@ -1,0 +1,101 @@
+//! The slots for one kind of operation, and the order in which waiting operations get them.
+//!
+//! That is normally their arrival order. But under overload it would serve callers that have a timeout just before they
+//! give up, so that almost none completes. While callers give up in the queue, the newest operation therefore goes first.
+//!
+//! Invariant: an operation that has waited twice as long as the last cancelled one is never overtaken.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::rt::sync::Mutex;
+
+pub(super) struct SlotQueue(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    free_slots: usize,
+    last_id: u64,
+    waiters: BTreeMap<u64, Waiter>,
+    last_cancellation: Option<Cancellation>,
+}
+
+struct Waiter {
+    queued_at: Instant,
+    on_granted: oneshot::Sender<()>,
+}
+
+#[derive(Clone, Copy)]
+struct Cancellation {
+    queued_at: Instant,
+    cancelled_at: Instant,
+}
+
+impl SlotQueue {
+    pub(super) fn new(slots: usize) -> Self {
+        Self(Mutex::new(State { free_slots: slots, ..State::default() }))
+    }
+
+    /// Takes a free slot. If there is none, queues for one, and also returns a channel that reports its grant.
+    pub(super) fn take_or_enqueue(self: &Arc<Self>) -> (Slot, Option<oneshot::Receiver<()>>) {
+        let mut state = self.0.lock();
+        state.last_id += 1;
+        let id = state.last_id;
+        let granted = if state.free_slots > 0 {
+            state.free_slots -= 1;
+            None
+        } else {
+            let (on_granted, granted) = oneshot::channel();
+            state.waiters.insert(id, Waiter { queued_at: Instant::now(), on_granted });
+            Some(granted)
+        };
+        (Slot { queue: Arc::clone(self), id }, granted)
+    }
+}
+
+impl State {
+    fn pop_next_waiter(&mut self) -> Option<Waiter> {
+        let oldest = self.waiters.first_key_value()?.1.queued_at;
+        let is_newest_first = self.last_cancellation.is_some_and(|Cancellation { queued_at, cancelled_at }| {
+            let caller_timeout = cancelled_at.duration_since(queued_at);
+            cancelled_at.elapsed() < caller_timeout && oldest.elapsed() < caller_timeout * 2
+        });
+        let next = if is_newest_first { self.waiters.pop_last() } else { self.waiters.pop_first() };
+        next.map(|(_, waiter)| waiter)
+    }
+}
+
+/// A slot, or a position in the queue until the slot is granted. Dropping it gives up either.
+pub(super) struct Slot {
+    queue: Arc<SlotQueue>,
+    id: u64,
+}
+
+impl Slot {
+    /// Records that the operation's caller gave up while it was queued.
+    pub(super) fn record_cancellation(&self) {
+        let mut state = self.queue.0.lock();
+        if let Some(queued_at) = state.waiters.get(&self.id).map(|waiter| waiter.queued_at) {
+            state.last_cancellation = Some(Cancellation { queued_at, cancelled_at: Instant::now() });
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut state = self.queue.0.lock();
+        if state.waiters.remove(&self.id).is_some() {
+            return;
+        }
+        if let Some(next) = state.pop_next_waiter() {
+            drop(state);
+            // If the waiter has just given up, its own `Slot` passes the slot on.
+            next.on_granted.send(()).ok();
+        } else {
+            state.free_slots += 1;
+        }
+    }
+}
