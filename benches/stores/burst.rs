@@ -1,5 +1,6 @@
 //! A burst of ten times what a steady load completes, for each kind of call, on a store behind a delayed link.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use lockattr::{LockBuilder, LockError, Locker};
@@ -10,6 +11,7 @@ use crate::servers::kubernetes::Kubernetes;
 use crate::servers::mariadb::MariaDb;
 use crate::servers::mongodb::MongoDb;
 use crate::servers::postgres::Postgres;
+use crate::servers::redis::Redis;
 use crate::servers::zookeeper::ZooKeeper;
 use crate::servers::{Failure, Server, proxy};
 
@@ -21,7 +23,7 @@ const STEADY_DURATION: Duration = Duration::from_secs(2);
 /// How long an overloaded call keeps trying, whatever shorter `wait` it has.
 const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-type CallKind = (&'static str, fn(&Locker, String) -> LockBuilder);
+pub(crate) type CallKind = (&'static str, fn(&Locker, String) -> LockBuilder);
 
 const CALL_KINDS: [CallKind; 8] = [
     ("one key", |locker, key| locker.lock(key).wait(OVERLOAD_TIMEOUT)),
@@ -34,21 +36,22 @@ const CALL_KINDS: [CallKind; 8] = [
     ("`min_hold`", |locker, key| locker.lock(key).min_hold(Duration::from_secs(30)).wait(OVERLOAD_TIMEOUT)),
 ];
 
-fn lock_two_keys(locker: &Locker, key: &str) -> LockBuilder {
+pub(crate) fn lock_two_keys(locker: &Locker, key: &str) -> LockBuilder {
     locker.lock_many([format!("{key}:from"), format!("{key}:to")])
 }
 
-pub(crate) async fn measure(store: &str) -> Result<(), Failure> {
-    let directory = tempfile::tempdir()?;
+/// Starts a store behind a delayed link, and returns its server and URL. SQLite keeps its file in `directory`.
+pub(crate) async fn start_store(store: &str, directory: &Path) -> Result<(Option<Server>, String), Failure> {
     let server = match store {
         "sqlite" => None,
+        "redis" => Some(Server::start(Redis::default())?),
         "postgres" => Some(Server::start(Postgres::default().migrating())?),
         "mysql" => Some(Server::start(MariaDb::default().migrating())?),
         "mongodb" => Some(Server::start(MongoDb::default())?),
         "etcd" => Some(Server::start(Etcd::standalone()?)?),
         "zookeeper" => Some(Server::start(ZooKeeper::standalone())?),
         "kubernetes" => Some(Server::start(Kubernetes::default())?),
-        _ => return Err(format!("`{store}` is unknown; there are {}", STORES.join(", ")).into()),
+        _ => return Err(format!("`{store}` is unknown; there are redis, {}", STORES.join(", ")).into()),
     };
     let url = match &server {
         Some(server) => {
@@ -57,8 +60,14 @@ pub(crate) async fn measure(store: &str) -> Result<(), Failure> {
                 .spawn(proxy::with_latency(server.endpoint.address(), ROUND_TRIP));
             server.url_at(link.await??)
         }
-        None => format!("sqlite:{}", directory.path().join("locks.db").display()),
+        None => format!("sqlite:{}", directory.join("locks.db").display()),
     };
+    Ok((server, url))
+}
+
+pub(crate) async fn measure(store: &str) -> Result<(), Failure> {
+    let directory = tempfile::tempdir()?;
+    let (_server, url) = start_store(store, directory.path()).await?;
     println!(
         "\n| {store} | calls | completed | against a steady load | errors without overload | held locks lost |"
     );

@@ -4,13 +4,14 @@
 //!
 //! `cargo bench --all-features --bench stores` measures everything, `-- redis sqlite` only these stores, and `-- growth` the cost of
 //! many keys and many waiting tasks. The program starts the servers on loopback with their default durability, and
-//! ends them. `-- burst` or `-- burst etcd` measures overload instead.
+//! ends them. `-- burst` or `-- burst etcd` measures overload instead, and `-- peak` the recovery from it.
 //! `-- redis 1000` only runs that many cycles of the API, for a profiler; see `benches/instructions.sh`.
 
 #![allow(clippy::print_stdout, reason = "the program prints a report")]
 
 mod burst;
 mod growth;
+mod peak;
 #[path = "../../tests/servers/mod.rs"]
 mod servers;
 mod store;
@@ -249,6 +250,12 @@ async fn main() -> Result<(), Failure> {
     if let ["burst", stores @ ..] = &words[..] {
         for store in if stores.is_empty() { &burst::STORES[..] } else { stores } {
             burst::measure(store).await?;
+        }
+        return Ok(());
+    }
+    if let ["peak", stores @ ..] = &words[..] {
+        for store in if stores.is_empty() { &peak::STORES[..] } else { stores } {
+            peak::measure(store).await?;
         }
         return Ok(());
     }
