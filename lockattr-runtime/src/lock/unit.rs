@@ -202,12 +202,14 @@ impl LockBuilder {
     /// # Errors
     ///
     /// Same as [`acquire`](Self::acquire). Also returns [`LockError::InvalidOptions`] if there is neither a
-    /// unit nor a body that holds the keys.
+    /// unit nor a body that holds the keys, or if [`rerun_failed`](Self::rerun_failed) is set, because a unit
+    /// does not know whether its work has succeeded.
     ///
     /// # Cancel safety
     ///
     /// Same as [`acquire`](Self::acquire).
     pub async fn in_unit(self) -> Result<Held, LockError> {
+        self.reject_rerun_failed()?;
         let locked = self.first_key_name();
         let outside = || LockError::InvalidOptions {
             locked: locked.clone(),

@@ -102,6 +102,18 @@ async fn the_builder_rejects_a_run_without_an_outcome() {
     assert!(yearly().try_acquire().await.unwrap().is_none());
 }
 
+#[tokio::test]
+async fn a_unit_rejects_rerun_failed_before_it_acquires_the_key() {
+    let locker = Locker::new(MemoryStore::new());
+    let (job, day) = (locker.lock("job").rerun_failed(true), Duration::from_secs(86_400));
+    for request in [job.clone().once_per(day), job.min_hold(day)] {
+        let error = lockattr::unit(request.in_unit()).await.unwrap().unwrap_err();
+        assert!(matches!(error, LockError::InvalidOptions { .. }), "{error}");
+        assert!(error.to_string().contains("run_fallible"), "{error}");
+        assert!(locker.inspect("job").await.unwrap().is_none());
+    }
+}
+
 #[cfg(feature = "cron")]
 #[tokio::test]
 async fn a_schedule_is_a_literal_or_a_value() {

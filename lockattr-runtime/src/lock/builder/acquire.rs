@@ -118,7 +118,7 @@ impl LockBuilder {
         self.run_and_mark_success_if(body, Result::is_ok).await
     }
 
-    /// Fails if `rerun_failed` is set. The `run` methods cannot tell whether their body's output means success, and
+    /// Fails if `rerun_failed` is set. The `run` methods and units cannot tell whether their work has succeeded, and
     /// guessing would silently skip or repeat jobs.
     pub(crate) fn reject_rerun_failed(&self) -> Result<(), LockError> {
         if !self.options.rerun_failed {
