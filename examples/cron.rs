@@ -33,7 +33,6 @@ async fn host(name: &str, start: Duration, directory: &Path) -> Outcome<()> {
         let done = if report().await?.is_some() { "ran" } else { "skipped" };
         println!("tick {tick}: the {name} host {done}");
     }
-    lockattr::shutdown(Duration::from_secs(1)).await;
     Ok(())
 }
 

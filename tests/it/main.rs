@@ -9,6 +9,8 @@ mod docs;
 #[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
 mod errors;
 mod examples;
+#[cfg(all(unix, feature = "sqlite", feature = "testing"))]
+mod exit_hook;
 mod features;
 #[cfg(unix)]
 mod forked;

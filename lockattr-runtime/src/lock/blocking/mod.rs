@@ -91,8 +91,6 @@ impl Locker {
 
 /// Like [`shutdown`], but blocks the current thread and needs no async runtime.
 ///
-/// Call it before `main` returns, so that background releases reach the store.
-///
 /// # Errors
 ///
 /// Returns [`LockError::Setup`] on the keeper, the background thread that runs store callbacks.
@@ -217,8 +215,8 @@ impl LockBuilder {
     /// Acquires the lock, blocking the current thread. In an async runtime, call this from
     /// `spawn_blocking`.
     ///
-    /// Release the guard with [`Blocking::release`]. Dropping it only starts the release in the background,
-    /// so if the process exits first, the key stays locked until its lease expires.
+    /// Release the guard with [`Blocking::release`], which reports a failure. Dropping it releases the lock in the
+    /// background.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;

@@ -15,8 +15,8 @@ use crate::rt::future::run_until_cancelled;
 
 /// A handle to a background leader election, created by [`LockBuilder::campaign`].
 ///
-/// Dropping the last clone ends the campaign and releases the lock in the background. Before the process exits, call
-/// [`Locker::shutdown`](crate::Locker::shutdown) to wait for that.
+/// Dropping the last clone ends the campaign and releases the lock in the background. If a clone lives until the process
+/// exits, call [`Locker::shutdown`](crate::Locker::shutdown) first, or the successor must wait for the lease to expire.
 #[derive(Debug)]
 #[must_use = "dropping the handle ends the campaign"]
 pub struct Leadership {

@@ -31,6 +31,7 @@ pub(crate) fn start_renewal_task(shared: &Arc<LockerInner>) -> Result<(), LockEr
         reason: format!("failed to start the keeper thread: {error}; check the process's resource limits"),
     })?;
     if !shared.is_renewal_running.swap(true, Ordering::AcqRel) {
+        super::exit::enable_exit_hook();
         shared.env.spawn(Box::pin(run_renewal_task(Arc::downgrade(shared))));
     }
     Ok(())

@@ -1,0 +1,172 @@
+//! A process that exits waits briefly for its pending releases, and for nothing else.
+//!
+//! Each test runs itself again as a child process, which finds its directory in an environment variable.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use lockattr::lease::RecordState;
+use lockattr::store::custom::{Lease, Released, Store};
+use lockattr::store::{Fault, FaultStore, MemoryStore, SqliteStore, StoreError, Verb};
+use lockattr::{Locker, SimMachine};
+
+use crate::children::{ChildProcess, wait_for_file, write_file};
+use crate::forked::run_in_fork;
+
+const DIRECTORY_ENV: &str = "LOCKATTR_TEST_DIRECTORY";
+/// Without the hook, the process is gone before such a release reaches the store.
+const SLOW_RELEASE: Fault = Fault::LateRequest(Duration::from_millis(100));
+/// An exit that waits for a release in vain takes at least this long.
+const FULL_WAIT: Duration = Duration::from_millis(900);
+/// Far longer than the hook's limit, and shorter than a release is retried.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
+
+struct Exit {
+    /// The time since the child wrote the file `exiting`.
+    delay: Duration,
+    is_key_held: bool,
+}
+
+fn child_directory() -> Option<PathBuf> {
+    std::env::var_os(DIRECTORY_ENV).map(PathBuf::from)
+}
+
+async fn open_store(directory: &Path) -> SqliteStore {
+    SqliteStore::open(directory.join("locks.db")).await.unwrap()
+}
+
+fn locker_with_release_fault(store: impl Store, fault: Fault) -> Locker {
+    let store = FaultStore::new(store);
+    store.faults().always(Verb::Release, fault);
+    Locker::new(store)
+}
+
+/// Runs `test` in a child process, which must exit with 0.
+async fn run_child(test: &str) -> Exit {
+    let directory = tempfile::tempdir().unwrap();
+    let mut child = ChildProcess::start(&format!("exit_hook::{test}"), DIRECTORY_ENV, directory.path());
+    wait_for_file(directory.path(), "exiting").await;
+    let started = Instant::now();
+    while child.0.try_wait().unwrap().is_none() {
+        assert!(started.elapsed() < EXIT_TIMEOUT, "the child does not exit");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let delay = started.elapsed();
+    assert!(child.0.wait().unwrap().success());
+    let record = Locker::new(open_store(directory.path()).await).inspect("k").await.unwrap();
+    Exit { delay, is_key_held: record.is_some_and(|record| matches!(record.state, RecordState::Held { .. })) }
+}
+
+/// Like `run_child`, but requires a prompt exit. A busy machine can delay any single one.
+async fn run_child_without_delay(test: &str) -> Exit {
+    for _ in 0..3 {
+        let exit = run_child(test).await;
+        if exit.delay < FULL_WAIT / 2 {
+            return exit;
+        }
+    }
+    panic!("every exit was delayed");
+}
+
+#[tokio::test]
+async fn a_guard_dropped_before_main_returns_is_released() {
+    let Some(directory) = child_directory() else {
+        assert!(!run_child("a_guard_dropped_before_main_returns_is_released").await.is_key_held);
+        return;
+    };
+    // The locker is dropped too, so only the release keeps it alive.
+    let locker = locker_with_release_fault(open_store(&directory).await, SLOW_RELEASE);
+    let _guard = locker.lock("k").acquire().await.unwrap();
+    write_file(&directory, "exiting", "");
+}
+
+#[tokio::test]
+async fn a_leadership_dropped_before_an_exit_is_released() {
+    let Some(directory) = child_directory() else {
+        assert!(!run_child("a_leadership_dropped_before_an_exit_is_released").await.is_key_held);
+        return;
+    };
+    let locker = locker_with_release_fault(open_store(&directory).await, SLOW_RELEASE);
+    let mut leadership = locker.lock("k").campaign().unwrap();
+    assert!(leadership.changed().await.unwrap().is_some());
+    write_file(&directory, "exiting", "");
+    drop(leadership);
+    std::process::exit(0);
+}
+
+#[tokio::test]
+async fn a_held_lock_stays_held_and_does_not_delay_the_exit() {
+    let Some(directory) = child_directory() else {
+        let exit = run_child_without_delay("a_held_lock_stays_held_and_does_not_delay_the_exit").await;
+        assert!(exit.is_key_held);
+        return;
+    };
+    let _guard = Locker::new(open_store(&directory).await).lock("k").acquire().await.unwrap();
+    write_file(&directory, "exiting", "");
+    std::process::exit(0);
+}
+
+#[tokio::test]
+async fn an_unreachable_store_delays_the_exit_only_briefly() {
+    let Some(directory) = child_directory() else {
+        assert!(run_child("an_unreachable_store_delays_the_exit_only_briefly").await.is_key_held);
+        return;
+    };
+    let locker = locker_with_release_fault(open_store(&directory).await, Fault::Hang);
+    let _guard = locker.lock("k").acquire().await.unwrap();
+    write_file(&directory, "exiting", "");
+}
+
+#[tokio::test]
+async fn a_simulated_locker_does_not_delay_the_exit() {
+    let Some(directory) = child_directory() else {
+        run_child_without_delay("a_simulated_locker_does_not_delay_the_exit").await;
+        return;
+    };
+    let locker = Locker::simulated(MemoryStore::new(), &SimMachine::new(1));
+    drop(locker.lock("k").acquire().await.unwrap());
+    write_file(&directory, "exiting", "");
+    std::process::exit(0);
+}
+
+/// Exits the process instead of releasing.
+struct ExitingStore(SqliteStore);
+
+impl Store for ExitingStore {
+    lockattr::__forward_store!(0: name supports acquire renew inspect list force_release collect audit);
+
+    async fn release(&self, _: &Lease, _: Option<Duration>) -> Result<Released, StoreError> {
+        tokio::task::yield_now().await;
+        std::process::exit(0)
+    }
+}
+
+#[tokio::test]
+async fn an_exit_on_the_keeper_thread_does_not_hang() {
+    let Some(directory) = child_directory() else {
+        assert!(run_child("an_exit_on_the_keeper_thread_does_not_hang").await.is_key_held);
+        return;
+    };
+    let guard = Locker::new(ExitingStore(open_store(&directory).await)).lock("k").acquire().await.unwrap();
+    write_file(&directory, "exiting", "");
+    drop(guard);
+    std::future::pending::<()>().await;
+}
+
+#[test]
+fn a_fork_does_not_wait_for_the_releases_of_its_parent() {
+    if child_directory().is_none() {
+        // The release never ends, so it would delay the exit of a process that other tests share.
+        let test = "exit_hook::a_fork_does_not_wait_for_the_releases_of_its_parent";
+        assert!(ChildProcess::start(test, DIRECTORY_ENV, "unused").0.wait().unwrap().success());
+        return;
+    }
+    let locker = locker_with_release_fault(MemoryStore::new(), Fault::Hang);
+    drop(locker.lock("k").acquire_blocking().unwrap());
+    let exits_promptly = |_| {
+        let started = Instant::now();
+        assert_eq!(run_in_fork(|| std::process::exit(7)), Some(7));
+        started.elapsed() < FULL_WAIT
+    };
+    assert!((0..3).any(exits_promptly));
+}
