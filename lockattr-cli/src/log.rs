@@ -1,7 +1,8 @@
 //! Prints the library's warnings about a skipped or repeated job. The library's other tracing events are dropped,
-//! because they would repeat the CLI's own messages.
+//! because they would repeat the CLI's own messages. An unrecorded success is only noted, for `run` to report.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
@@ -10,6 +11,15 @@ use tracing::{Event, Metadata, Subscriber};
 use crate::exit::print_error;
 
 const OPERATOR_WARNING_TARGET: &str = "lockattr_runtime::store::operator";
+const UNRECORDED_SUCCESS_TARGET: &str = "lockattr_runtime::unrecorded_success";
+
+static IS_SUCCESS_UNRECORDED: AtomicBool = AtomicBool::new(false);
+
+/// Whether the library has warned that the success of a `rerun_failed` run was not recorded. The result of a release
+/// does not show that.
+pub(crate) fn is_success_unrecorded() -> bool {
+    IS_SUCCESS_UNRECORDED.load(Ordering::Acquire)
+}
 
 pub(crate) fn install_stderr_subscriber() {
     // This fails only if there is a subscriber already.
@@ -20,10 +30,14 @@ struct StderrSubscriber;
 
 impl Subscriber for StderrSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target() == OPERATOR_WARNING_TARGET
+        matches!(metadata.target(), OPERATOR_WARNING_TARGET | UNRECORDED_SUCCESS_TARGET)
     }
 
     fn event(&self, event: &Event<'_>) {
+        if event.metadata().target() == UNRECORDED_SUCCESS_TARGET {
+            IS_SUCCESS_UNRECORDED.store(true, Ordering::Release);
+            return;
+        }
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
             if field.name() == "message" {
                 print_error(&format!("warning: {value:?}"));

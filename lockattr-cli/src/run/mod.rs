@@ -7,6 +7,7 @@ mod child;
 pub(crate) mod exec;
 mod job;
 mod nested;
+mod release;
 mod report;
 pub(crate) mod signals;
 mod supervise;
@@ -17,25 +18,22 @@ pub(crate) mod watchdog;
 
 use std::io::Write as _;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use lockattr::lease::FencingToken;
 use lockattr::{Guard, LockError, Locker, Moment};
 use rustix::process::Signal;
 
 use self::exec::check_executable;
+use self::release::release_and_get_loss_reason;
 use self::report::{MessagePrinter, RunOutcome, RunReport, RunStats, report_json};
 use self::signals::SignalListener;
 use self::supervise::{ChildExit, run_job};
 use self::terminal::Terminal;
-use self::wait::{AcquireError, RELEASE_FLUSH_TIMEOUT, acquire, connect, try_flush_releases};
+use self::wait::{AcquireError, acquire, connect};
 use crate::args::{OncePer, Run, StoreArguments};
 use crate::exit::{Failure, LOST, NOT_EXECUTABLE};
 use crate::format::{format_rounded_duration, shell_quote};
 use crate::store::describe_store;
-
-/// How long a failed release is retried. This outlasts a typical leader election.
-const RELEASE_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
     let output = MessagePrinter { json, verbose: options.verbose };
@@ -85,10 +83,8 @@ async fn run_command_under_lock(
     let (locker, guard) = connect_and_acquire(options, store, &mut signals, output, stats).await?;
     let (held, acquired_at) = (guard.held(), Moment::now());
     let exit = run_job(&held, options, store, &mut signals, output).await;
-    if exit.as_ref().is_ok_and(ChildExit::is_success) {
-        guard.mark_success();
-    }
-    let lost = release_and_get_loss_reason(&locker, guard, options, &mut signals, output).await;
+    let is_success = exit.as_ref().is_ok_and(ChildExit::is_success);
+    let lost = release_and_get_loss_reason(&locker, guard, is_success, options, &mut signals, output).await;
     stats.held = Some(Moment::now().since(acquired_at));
     let ChildExit { status, loss_reason: earlier_loss, was_terminated_on_loss: is_stopped, .. } = exit
         .map_err(|error| {
@@ -145,44 +141,6 @@ async fn connect_and_acquire(
         held.token()
     ));
     Ok((locker, guard))
-}
-
-/// Releases the lock. If the release reveals that the lock was lost, returns the reason.
-async fn release_and_get_loss_reason(
-    locker: &Locker,
-    guard: Guard,
-    options: &Run,
-    signals: &mut SignalListener,
-    output: MessagePrinter,
-) -> Option<String> {
-    let (held, expiry) = (guard.held(), Moment::now() + guard.remaining());
-    match guard.release().await {
-        Ok(()) => output.print_verbose(&format!("released {}", quoted_keys(options))),
-        Err(LockError::Lost { cause, .. }) => {
-            if options.rerun_failed {
-                // The library still sends a release in the background, which records whether this run succeeded unless
-                // another host has acquired the key. Wait for it before exiting.
-                signals.run_until_signal(try_flush_releases(locker, RELEASE_FLUSH_TIMEOUT)).await.ok();
-            }
-            return Some(supervise::append_renewal_error(cause.to_string(), &held));
-        }
-        Err(error) => {
-            let limit = Moment::now().until(expiry).min(if error.is_retryable() {
-                RELEASE_RETRY_TIMEOUT
-            } else {
-                RELEASE_FLUSH_TIMEOUT
-            });
-            output.print_verbose(&format!("{error}; retrying for up to {}", format_rounded_duration(limit)));
-            // The library retries the release in the background, but only while this process lives, so wait for it.
-            if signals.run_until_signal(try_flush_releases(locker, limit)).await != Ok(true) {
-                output.print(&format!(
-                    "{error}\nIf the release did not reach the store, the lock expires within {}.",
-                    format_rounded_duration(Moment::now().until(expiry) + options.expires / 10)
-                ));
-            }
-        }
-    }
-    None
 }
 
 async fn acquire_failure_report(

@@ -21,6 +21,7 @@ mod releases;
 mod schedules;
 mod secrets;
 mod signals;
+mod successes;
 mod support;
 mod terminal;
 mod tickets;

@@ -1,0 +1,82 @@
+//! Releases the lock after the command has exited. With `--rerun-failed`, the release also records a success.
+//!
+//! The library retries a release in the background, but only while this process lives, so the run waits for it.
+
+use std::time::Duration;
+
+use lockattr::{Guard, LockError, Locker, Moment};
+
+use super::quoted_keys;
+use super::report::{MessagePrinter, write_with_timeout};
+use super::signals::SignalListener;
+use super::supervise::append_renewal_error;
+use super::wait::{RELEASE_FLUSH_TIMEOUT, try_flush_releases};
+use crate::args::Run;
+use crate::exit::print_error;
+use crate::format::format_rounded_duration;
+use crate::log::is_success_unrecorded;
+
+/// How long a failed release is retried. This outlasts a typical leader election.
+const RELEASE_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the release that records a success is retried, even after the lease has expired. The library stops sooner
+/// if the window and the minimum hold end.
+const SUCCESS_RETRY_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Releases the lock. If the release reveals that the lock was lost, returns the reason.
+pub(super) async fn release_and_get_loss_reason(
+    locker: &Locker,
+    guard: Guard,
+    is_success: bool,
+    options: &Run,
+    signals: &mut SignalListener,
+    output: MessagePrinter,
+) -> Option<String> {
+    let records_success = is_success && options.rerun_failed;
+    if records_success {
+        guard.mark_success();
+    }
+    let (held, expiry) = (guard.held(), Moment::now() + guard.remaining());
+    let mut flush =
+        async |limit| signals.run_until_signal(try_flush_releases(locker, limit)).await == Ok(true);
+    let (is_finished, loss_reason) = match guard.release().await {
+        Ok(()) => {
+            output.print_verbose(&format!("released {}", quoted_keys(options)));
+            (true, None)
+        }
+        Err(LockError::Lost { cause, .. }) => {
+            // The library still sends a release, which records the outcome unless another host has acquired the key.
+            let limit = if records_success { SUCCESS_RETRY_TIMEOUT } else { RELEASE_FLUSH_TIMEOUT };
+            let is_finished = options.rerun_failed && flush(limit).await;
+            (is_finished, Some(append_renewal_error(cause.to_string(), &held)))
+        }
+        Err(error) => {
+            let limit = retry_limit(error.is_retryable(), records_success, Moment::now().until(expiry));
+            output.print_verbose(&format!("{error}; retrying for up to {}", format_rounded_duration(limit)));
+            let is_finished = flush(limit).await;
+            if !is_finished {
+                output.print(&format!(
+                    "{error}\nIf the release did not reach the store, the lock expires within {}.",
+                    format_rounded_duration(Moment::now().until(expiry) + options.expires / 10)
+                ));
+            }
+            (is_finished, None)
+        }
+    };
+    if records_success && (!is_finished || is_success_unrecorded()) {
+        let keys = quoted_keys(options);
+        let warning = format!("warning: failed to record the success of {keys}; the job may run again");
+        // Like other warnings, this is printed with `--json` too.
+        write_with_timeout(move || print_error(&warning));
+    }
+    loss_reason
+}
+
+/// How long to wait for the retries of a failed release, whose lease lasts for another `remaining`.
+fn retry_limit(is_retryable: bool, records_success: bool, remaining: Duration) -> Duration {
+    match (is_retryable, records_success) {
+        (true, true) => SUCCESS_RETRY_TIMEOUT,
+        (true, false) => RELEASE_RETRY_TIMEOUT.min(remaining),
+        (false, true) => RELEASE_FLUSH_TIMEOUT,
+        (false, false) => RELEASE_FLUSH_TIMEOUT.min(remaining),
+    }
+}
