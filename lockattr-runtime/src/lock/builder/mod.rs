@@ -209,10 +209,12 @@ impl LockBuilder {
     /// Report success by returning `Ok` from [`run_fallible`](Self::run_fallible), or with
     /// [`Guard::mark_success`](crate::Guard::mark_success). Everything else is a failure: an error, a panic, cancellation,
     /// a loss that stops the body, and a crash. A caller that [waits](Self::wait) takes over after a failure.
+    /// [`run`](Self::run) and [`in_unit`](Self::in_unit) cannot see the outcome, so they reject this option.
     ///
-    /// Within a `once_per` window, a successful run is repeated only if its success could not be recorded before another
-    /// caller took over the expired lease. A [forced release](crate::Locker::force_release) leaves the window used, and
-    /// after a crash, so does a caller without this option.
+    /// The release records a success. It is retried while the window or minimum hold lasts, for up to an hour, even after
+    /// the lease has expired. If another caller takes over first, or the retries end, the locker warns that the job may
+    /// run again. A [forced release](crate::Locker::force_release) leaves the window used, and after a crash, so does a
+    /// caller without this option.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
