@@ -9,6 +9,7 @@ use lockattr::{Guard, Held, LockBuilder, LockError, Locker, distributed_lock};
 
 use crate::cancel::InjectedPanic;
 use crate::fork;
+use crate::jobs::{self, Job};
 use crate::mode::LockMode;
 use crate::register::RegisterClient;
 use crate::validity::{HoldRecording, Recorder};
@@ -47,6 +48,8 @@ pub(crate) struct Call {
     /// Whether the body blocks its thread while it sleeps, so that it cannot be cancelled there.
     pub(crate) blocking: bool,
     pub(crate) panics: bool,
+    /// Set in job rows, whose calls have their own options and body.
+    pub(crate) job: Option<Job>,
 }
 
 impl CallContext {
@@ -65,6 +68,9 @@ impl CallContext {
 }
 
 pub(crate) async fn perform(context: &CallContext, call: &Call) -> Result<(), LockError> {
+    if let Some(job) = call.job {
+        return Box::pin(jobs::perform(context, call, job)).await;
+    }
     match (call.api, call.keys.as_slice()) {
         (Api::Attribute, keys) => match (call.mode, keys) {
             (LockMode::Reads, _) => lock_for_reading(context, keys, call).await,

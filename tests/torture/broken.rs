@@ -32,10 +32,16 @@ pub(crate) enum Fault {
     LetsAnybodyIn,
     /// One holder too many gets a permit.
     CountsWrong,
+    /// A key is granted although its `once_per` window is used.
+    IgnoresWindows,
+    /// The release of an unused lease leaves its window used.
+    NeverReopens,
+    /// A release starts no minimum hold.
+    IgnoresMinHold,
 }
 
 impl Fault {
-    pub(crate) const ALL: [(Self, &str); 11] = [
+    pub(crate) const ALL: [(Self, &str); 14] = [
         (Self::GrantsTwice, "grants-twice"),
         (Self::TokensGoBack, "tokens-go-back"),
         (Self::ForgetsReleases, "forgets-releases"),
@@ -47,6 +53,9 @@ impl Fault {
         (Self::Panics, "panics"),
         (Self::LetsAnybodyIn, "lets-anybody-in"),
         (Self::CountsWrong, "counts-wrong"),
+        (Self::IgnoresWindows, "ignores-windows"),
+        (Self::NeverReopens, "never-reopens"),
+        (Self::IgnoresMinHold, "ignores-min-hold"),
     ];
 
     pub(crate) fn from_name(name: &str) -> Self {
@@ -77,6 +86,7 @@ impl<S: Store> BrokenStore<S> {
         match (self.fault, lease.mode) {
             (Fault::EndsEarly, _) => lease.ttl /= 2,
             (Fault::EndsLate, _) => lease.lock_delay += Duration::from_secs(3),
+            (Fault::IgnoresWindows, _) => (lease.once_per, lease.window_offset) = (None, Duration::ZERO),
             (Fault::CountsWrong, Mode::Permits(permits)) => {
                 lease.mode = Mode::Permits(permits.saturating_add(1));
             }
@@ -100,7 +110,8 @@ impl<S: Store> BrokenStore<S> {
 }
 
 impl<S: Store> Store for BrokenStore<S> {
-    lockattr::__forward_store!(inner: default_prefix ttl_range inspect force_release collect watch audit);
+    lockattr::__forward_store!(inner: default_prefix ttl_range offsets_windows supports_rerun_failed
+        keeps_late_success finishes_cancelled_requests inspect force_release collect watch audit);
 
     fn name(&self) -> &'static str {
         "broken"
@@ -153,7 +164,9 @@ impl<S: Store> Store for BrokenStore<S> {
             self.inner.renew(&longer).await?;
             return Ok(Released::Released);
         }
-        self.inner.release(lease, keep).await
+        let mut lease = lease.clone();
+        lease.is_unused &= self.fault != Fault::NeverReopens;
+        self.inner.release(&lease, keep.filter(|_| self.fault != Fault::IgnoresMinHold)).await
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {

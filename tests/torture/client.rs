@@ -16,7 +16,9 @@ use tokio::task::LocalSet;
 use crate::Failure;
 use crate::api::{Api, Call, CallContext, perform};
 use crate::cancel::{CancelPoint, InjectedPanic, cancel_at, catch_panic, silence_injected_panics};
+use crate::final_pass;
 use crate::history::{Event, Outcome, now};
+use crate::jobs;
 use crate::mode::LockMode;
 use crate::monitor;
 use crate::nemesis::Nemesis;
@@ -36,6 +38,8 @@ pub(crate) struct ClientConfig {
     pub(crate) nemesis: Nemesis,
     /// Whether some of the calls share their keys.
     pub(crate) shares: bool,
+    /// The offset of the jobs' `once_per` windows. Set if the client runs jobs.
+    pub(crate) job_window_offset: Option<Duration>,
     pub(crate) seed: u64,
     pub(crate) ttl: Duration,
     pub(crate) lock_delay: Duration,
@@ -108,7 +112,14 @@ fn run_locker(
     }
     runtime.block_on(async {
         tasks.await;
-        let held = locker.shutdown(Duration::from_secs(2)).await.len();
+        let grace = if config.job_window_offset.is_some() {
+            final_pass::wait_until_healed(&config.directory).await;
+            // After an outage, the client has to reconnect before it can record its successes.
+            Duration::from_secs(10)
+        } else {
+            Duration::from_secs(2)
+        };
+        let held = locker.shutdown(grace).await.len();
         recorder.write(&Event::Closed { at: now(), held });
     });
     Ok(())
@@ -138,12 +149,22 @@ impl Worker {
             Some(Ok(Ok(()))) => Outcome::Done,
             Some(Ok(Err(error))) => outcome_of_error(&error),
         };
+        // Jobs are paced, because most of their calls add a key to the final pass.
+        let pause_micros = match (call.job, &outcome) {
+            (None, _) => 0..4_000,
+            (Some(_), Outcome::Store { .. }) => 200_000..400_000,
+            (Some(_), _) => 0..40_000,
+        };
         recorder.write(&Event::End { op, at: now(), outcome });
-        tokio::time::sleep(self.random.micros(0..4_000)).await;
+        tokio::time::sleep(self.random.micros(pause_micros)).await;
     }
 
     fn random_call(&mut self) -> Call {
         let random = &mut self.random;
+        let op = self.context.recorder.next_op();
+        if let Some(window_offset) = self.config.job_window_offset {
+            return jobs::random_call(random, &self.config, op, window_offset);
+        }
         let first = random.below(self.config.keys);
         let mut keys = vec![first];
         if random.percent(20) {
@@ -190,7 +211,7 @@ impl Worker {
             _ => random.micros(0..8_000),
         };
         let panics = self.config.nemesis == Nemesis::Panic && random.percent(40);
-        Call { op: self.context.recorder.next_op(), keys, api, mode, wait, work_time, blocking, panics }
+        Call { op, keys, api, mode, wait, work_time, blocking, panics, job: None }
     }
 
     fn random_cancel_point(&mut self) -> Option<CancelPoint> {

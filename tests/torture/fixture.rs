@@ -79,7 +79,9 @@ impl Fixture {
         let store = match row.kind {
             _ if !programs.is_empty() => return Self::from_programs(programs, row.nemesis, directory),
             StoreKind::Memory => "memory:".to_owned(),
-            StoreKind::Broken(_) if row.nemesis.needs_processes() => format!("{}:{file}", row.store_name()),
+            StoreKind::Broken(_) if row.nemesis.needs_processes() || row.runs_jobs => {
+                format!("{}:{file}", row.store_name())
+            }
             StoreKind::Broken(_) => format!("{}:memory:", row.store_name()),
             _ => file,
         };
@@ -131,6 +133,8 @@ impl Fixture {
         let pause = match nemesis {
             // Two steps of the clock before the holder has renewed its lease would act like one step of their sum.
             Nemesis::ClockForwardDelay => random.fraction_of(ttl, 220..260),
+            // Clients need time to reconnect, and to start bodies that end during the next outage.
+            Nemesis::Outage => random.fraction_of(ttl, 100..120),
             _ => random.fraction_of(ttl, 20..60),
         };
         std::thread::sleep(pause);
@@ -221,7 +225,8 @@ impl ProxiedServer {
             Nemesis::ClockForwardDelay => self.clock()?.forward(ttl.mul_f64(0.8)),
             _ => {
                 self.proxy.set_state(network_fault(nemesis, random, ttl));
-                std::thread::sleep(random.fraction_of(ttl, 10..50));
+                let ttl_percent = if nemesis == Nemesis::Outage { 200..220 } else { 10..50 };
+                std::thread::sleep(random.fraction_of(ttl, ttl_percent));
                 self.proxy.set_state(NetworkState::Healthy);
                 Ok(())
             }
@@ -240,7 +245,7 @@ fn network_fault(nemesis: Nemesis, random: &mut Random, ttl: Duration) -> Networ
         (Nemesis::Delay, true) => NetworkState::DelayRequests(slow),
         (Nemesis::Delay, false) => NetworkState::DelayResponses(slow),
         (Nemesis::Reset, true) => NetworkState::ResetAfterRequest,
-        (Nemesis::Reset, false) => NetworkState::ResetBeforeRequest,
+        (Nemesis::Reset, false) | (Nemesis::Outage, _) => NetworkState::ResetBeforeRequest,
         (Nemesis::HalfOpen, _) => NetworkState::CloseServerSide,
         (Nemesis::Late, _) => NetworkState::DeliverLate(random.fraction_of(ttl, 5..150)),
         _ => NetworkState::BlackHole,

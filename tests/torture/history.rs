@@ -114,6 +114,11 @@ pub(crate) enum Event {
         key: String,
         pids: Vec<u32>,
     },
+    /// The final pass of a job row called this key. If it was not granted, the store considers the job done.
+    FinalCall {
+        key: String,
+        was_granted: bool,
+    },
 }
 
 /// How a call ended.

@@ -4,6 +4,7 @@
 //! ```text
 //! cargo test --all-features --test torture                 # each store and each kind of fault at least once
 //! cargo test --all-features --test torture -- --all yes    # the full matrix
+//! cargo test --all-features --test torture -- --job-rows yes
 //! cargo test --all-features --test torture -- --store sqlite --nemesis pause --seconds 25 --seed 7
 //! ```
 //!
@@ -25,9 +26,11 @@ mod cancel;
 mod checker;
 mod client;
 mod coordinator;
+mod final_pass;
 mod fixture;
 mod fork;
 mod history;
+mod jobs;
 mod mode;
 mod monitor;
 mod nemesis;

@@ -48,10 +48,12 @@ pub(crate) enum Nemesis {
     HalfOpen,
     /// Connections are reset, and the requests that were sent there arrive later.
     Late,
+    /// No request gets through for two leases.
+    Outage,
 }
 
 impl Nemesis {
-    pub(crate) const ALL: [(Self, &str); 23] = [
+    pub(crate) const ALL: [(Self, &str); 24] = [
         (Self::Calm, "calm"),
         (Self::Kill, "kill"),
         (Self::Pause, "pause"),
@@ -75,6 +77,7 @@ impl Nemesis {
         (Self::Reset, "reset"),
         (Self::HalfOpen, "half-open"),
         (Self::Late, "late"),
+        (Self::Outage, "outage"),
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -107,6 +110,7 @@ impl Nemesis {
             Self::Reset => "connections are reset",
             Self::HalfOpen => "the server's side of connections is gone",
             Self::Late => "requests arrive late, after a reset",
+            Self::Outage => "the server is unreachable for two leases",
         }
     }
 
@@ -130,7 +134,13 @@ impl Nemesis {
     pub(crate) fn needs_proxy(self) -> bool {
         matches!(
             self,
-            Self::ReplyLost | Self::Delay | Self::BlackHole | Self::Reset | Self::HalfOpen | Self::Late
+            Self::ReplyLost
+                | Self::Delay
+                | Self::BlackHole
+                | Self::Reset
+                | Self::HalfOpen
+                | Self::Late
+                | Self::Outage
         )
     }
 

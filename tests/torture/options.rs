@@ -14,7 +14,7 @@ use crate::rows::{self, Row};
 use crate::run::run;
 use crate::{stall, table};
 
-const USAGE: &str = "--all yes  --store NAME  --nemesis NAME  --shared yes|no  --batched yes|no  --seconds N  --seed N  --jobs N  --keep yes  --write FILE  (each may be left out)";
+const USAGE: &str = "--all yes  --store NAME  --nemesis NAME  --shared yes|no  --batched yes|no  --job-rows yes|no  --seconds N  --seed N  --jobs N  --keep yes  --write FILE  (each may be left out)";
 /// How many seeds are tried before a row that must violate a rule fails for not doing so.
 const MAX_SEEDS: u64 = 8;
 /// The shortest stall that can explain a timing failure: a quarter of the shortest lease.
@@ -30,6 +30,8 @@ pub(crate) struct Options {
     shared: Option<bool>,
     /// The same for rows whose load fills batches.
     batched: Option<bool>,
+    /// The same for rows whose clients run jobs.
+    job_rows: Option<bool>,
     seconds: Option<u64>,
     seed: u64,
     /// The number of rows that run at the same time. Clients mostly sleep.
@@ -57,6 +59,7 @@ impl Options {
                 }
                 "--shared" => options.shared = Some(value == "yes"),
                 "--batched" => options.batched = Some(value == "yes"),
+                "--job-rows" => options.job_rows = Some(value == "yes"),
                 "--seconds" => options.seconds = Some(value.parse()?),
                 "--seed" => options.seed = value.parse()?,
                 "--keep" => options.keep_histories = value == "yes",
@@ -78,7 +81,10 @@ impl Options {
 
     /// Whether to run only the sample of the matrix, because no option selects other rows.
     fn is_sample(&self) -> bool {
-        let selects = self.store.is_some() || self.nemesis.is_some() || self.batched.is_some();
+        let selects = self.store.is_some()
+            || self.nemesis.is_some()
+            || self.batched.is_some()
+            || self.job_rows.is_some();
         !self.all && self.seconds.is_none() && self.output_file.is_none() && !selects
     }
 
@@ -87,6 +93,7 @@ impl Options {
             && self.nemesis.is_none_or(|nemesis| nemesis == row.nemesis)
             && self.shared.is_none_or(|shared| shared == row.is_shared)
             && self.batched.is_none_or(|batched| batched == row.is_batched)
+            && self.job_rows.is_none_or(|job_rows| job_rows == row.runs_jobs)
     }
 
     /// Runs the selected rows, prints the tables, and returns whether every row passed.

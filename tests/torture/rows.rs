@@ -29,12 +29,21 @@ pub(crate) enum Rule {
     Failure,
     /// Every call ends in a documented way, and clients see nothing that must not happen.
     Undeclared,
+    /// A job has at most one counted run per window.
+    RepeatedRun,
+    /// A window that no run has used is open again.
+    WastedWindow,
+    /// A success that could be recorded is never repeated.
+    LostSuccess,
 }
 
 impl Rule {
     /// Whether the rule also depends on how busy the machine is. Rules about safety never do.
     pub(crate) fn is_timing_sensitive(self) -> bool {
-        matches!(self, Self::LateTakeover | Self::Orphan | Self::FalseLoss | Self::Failure)
+        matches!(
+            self,
+            Self::LateTakeover | Self::Orphan | Self::FalseLoss | Self::Failure | Self::WastedWindow
+        )
     }
 }
 
@@ -67,6 +76,8 @@ pub(crate) struct Row {
     pub(crate) is_shared: bool,
     /// Whether each client has so many tasks that its requests are batched.
     pub(crate) is_batched: bool,
+    /// Whether clients run jobs, with `once_per` or `min_hold`, instead of contending for a few locks.
+    pub(crate) runs_jobs: bool,
     /// The length of a short run.
     pub(crate) seconds: u64,
 }
@@ -81,7 +92,8 @@ impl Row {
     /// The name of the fault in the tables.
     pub(crate) fn fault_name(self) -> String {
         let batched = if self.is_batched { ", batched" } else { "" };
-        format!("{}{}{batched}", self.nemesis.name(), if self.is_shared { ", shared" } else { "" })
+        let jobs = if self.runs_jobs { ", jobs" } else { "" };
+        format!("{}{}{batched}{jobs}", self.nemesis.name(), if self.is_shared { ", shared" } else { "" })
     }
 
     pub(crate) fn store_name(self) -> String {
@@ -169,6 +181,8 @@ impl Row {
                 Fault::SaysLost => &[Rule::FalseLoss],
                 Fault::Refuses => &[Rule::Failure],
                 Fault::Panics => &[Rule::Undeclared],
+                Fault::NeverReopens => &[Rule::WastedWindow],
+                Fault::IgnoresWindows | Fault::IgnoresMinHold => &[Rule::RepeatedRun, Rule::LostSuccess],
             },
             (_, Nemesis::Pause) => &[Rule::LostUpdate],
             // The keys only go to others if the faulty server's vote counted.
@@ -236,13 +250,30 @@ const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 7] = [
 const BATCH_FAULTS: [Nemesis; 4] =
     [Nemesis::Cancel, Nemesis::ReplyLost, Nemesis::Late, Nemesis::ServerRestart];
 
+/// Runs in which clients run jobs. Each implementation of the release gets an outage that outlasts the lease.
+const JOB_ROWS: [(StoreKind, Nemesis, u64); 12] = [
+    (StoreKind::Sqlite, Nemesis::Cancel, 2),
+    (StoreKind::Sqlite, Nemesis::Kill, 4),
+    (StoreKind::Redis, Nemesis::Cancel, 2),
+    (StoreKind::Redis, Nemesis::ReplyLost, 4),
+    (StoreKind::Redis, Nemesis::Outage, 6),
+    (StoreKind::Postgres, Nemesis::Cancel, 2),
+    (StoreKind::Postgres, Nemesis::Outage, 6),
+    (StoreKind::Mysql, Nemesis::ReplyLost, 4),
+    (StoreKind::Mysql, Nemesis::Outage, 6),
+    (StoreKind::Mongodb, Nemesis::Outage, 6),
+    (StoreKind::Etcd, Nemesis::Cancel, 3),
+    (StoreKind::Etcd, Nemesis::Outage, 6),
+];
+
 /// The rows of the default run, by their names.
-const SAMPLE: [&str; 24] = [
+const SAMPLE: [&str; 26] = [
     "memory panic", "memory no-runtime", "memory busy", "sqlite fork", "sqlite file-delete",
     "sqlite kill, shared", "redis cancel", "redis pause", "redis server-forgets", "redis server-evicts",
     "redis calm", "postgres reply-lost, batched", "postgres clock-forward", "postgres force", "mysql late",
     "mysql clock-back", "mongodb half-open", "mongodb clock-forward-delay", "etcd kill", "etcd delay",
     "zookeeper reset", "sentinel server-pause", "cluster server-restart", "quorum black-hole",
+    "sqlite cancel, jobs", "redis outage, jobs",
 ];
 
 /// Each store and each kind of fault at least once, and the broken stores that test the checker.
@@ -262,7 +293,14 @@ pub(crate) fn sample() -> Result<Vec<Row>, String> {
 
 /// All rows.
 pub(crate) fn all() -> Vec<Row> {
-    let row = |kind, nemesis, seconds| Row { kind, nemesis, is_shared: false, is_batched: false, seconds };
+    let row = |kind, nemesis, seconds| Row {
+        kind,
+        nemesis,
+        is_shared: false,
+        is_batched: false,
+        runs_jobs: false,
+        seconds,
+    };
     let mut rows = Vec::new();
     for (nemesis, seconds) in [
         (Nemesis::Calm, 2),
@@ -316,15 +354,20 @@ pub(crate) fn all() -> Vec<Row> {
     for kind in [StoreKind::Postgres, StoreKind::Mysql, StoreKind::Mongodb] {
         rows.extend(BATCH_FAULTS.map(|nemesis| Row { is_batched: true, ..row(kind, nemesis, 4) }));
     }
+    rows.extend(
+        JOB_ROWS.map(|(kind, nemesis, seconds)| Row { runs_jobs: true, ..row(kind, nemesis, seconds) }),
+    );
     for (fault, _) in Fault::ALL {
+        let runs_jobs = matches!(fault, Fault::IgnoresWindows | Fault::NeverReopens | Fault::IgnoresMinHold);
         let (nemesis, seconds) = match fault {
             Fault::EndsEarly | Fault::EndsLate => (Nemesis::Kill, 8),
             // The fault needs one client more at a time than there are permits.
             Fault::CountsWrong => (Nemesis::Calm, 5),
+            _ if runs_jobs => (Nemesis::Calm, 2),
             _ => (Nemesis::Calm, 3),
         };
         let shares = matches!(fault, Fault::LetsAnybodyIn | Fault::CountsWrong);
-        rows.push(Row { is_shared: shares, ..row(StoreKind::Broken(fault), nemesis, seconds) });
+        rows.push(Row { is_shared: shares, runs_jobs, ..row(StoreKind::Broken(fault), nemesis, seconds) });
     }
     rows
 }

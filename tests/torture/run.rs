@@ -8,8 +8,10 @@ use crate::Failure;
 use crate::checker::{self, Report};
 use crate::client::ClientConfig;
 use crate::coordinator::Coordinator;
+use crate::final_pass;
 use crate::fixture::Fixture;
 use crate::history::{Event, History};
+use crate::jobs;
 use crate::monitor;
 use crate::nemesis::Nemesis;
 use crate::random::Random;
@@ -65,6 +67,7 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         Nemesis::ClockForwardDelay => (CLIENTS, 1, KEYS),
         _ => (CLIENTS, TASKS, KEYS),
     };
+    let job_window_offset = row.runs_jobs.then(jobs::centered_window_offset).transpose()?;
     let config = ClientConfig {
         directory: directory.path().to_owned(),
         name: String::new(),
@@ -72,6 +75,7 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         register: register.address(),
         nemesis: row.nemesis,
         shares: row.is_shared,
+        job_window_offset,
         seed: 0,
         ttl: row.ttl(),
         lock_delay: row.lock_delay(),
@@ -88,12 +92,18 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         coordinator.start_client()?;
     }
     coordinator.inject_faults()?;
+    std::fs::write(final_pass::healed_path(directory.path()), "")?;
     for text in coordinator.join_clients()? {
         history.write(&Event::Wrong { text });
     }
     drop(coordinator);
     if let Some(monitored) = monitored {
         monitored.finish()?;
+    }
+    if let Some(window_offset) = job_window_offset
+        && let Err(error) = final_pass::run(directory.path(), &fixture.direct_url, window_offset, &history)
+    {
+        history.write(&Event::Wrong { text: error.to_string() });
     }
     let report = checker::check_run(row, directory.path(), register.write_stats(), row.ttl())?;
     if keep || !report.failures().is_empty() {

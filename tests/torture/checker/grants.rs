@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::Failure;
+use crate::api::Api;
 use crate::history::{self, Event, Outcome};
 use crate::mode::LockMode;
 use crate::monitor;
@@ -70,7 +71,11 @@ pub(super) struct Timeline {
     pub(super) held_listings: BTreeMap<(String, u64), HeldListing>,
     pub(super) shared_listings: Vec<SharedListing>,
     pub(super) violations: Vec<String>,
+    /// Whether the final pass was granted each key.
+    pub(super) final_calls: BTreeMap<String, bool>,
     stalls: Vec<(usize, u64, u64)>,
+    /// When each fault of the store or the network began and ended.
+    disturbances: Vec<(u64, u64)>,
 }
 
 impl Timeline {
@@ -189,6 +194,10 @@ impl Timeline {
                     let pids = pids.into_iter().collect();
                     self.shared_listings.push(SharedListing { from, to, key, pids });
                 }
+                Event::Disturbed { from, to, .. } => self.disturbances.push((from, to)),
+                Event::FinalCall { key, was_granted } => {
+                    self.final_calls.insert(key, was_granted);
+                }
                 Event::Wrong { text } => self.violations.push(text),
                 _ => {}
             }
@@ -234,6 +243,21 @@ impl Timeline {
     pub(super) fn hold_end(&self, grant: &Grant) -> u64 {
         let killed = self.killed.get(&grant.pid).map_or(u64::MAX, |(from, _)| *from);
         grant.valid_until.min(grant.left_at.unwrap_or(u64::MAX)).min(killed)
+    }
+
+    /// Whether the store confirmed a grant's release before its lease could expire. Only a guard reports that.
+    pub(super) fn was_released_while_valid(&self, grant: &Grant) -> bool {
+        let call = &self.calls[&grant.call];
+        call.api == format!("{:?}", Api::Guard)
+            && call.outcome == Some(Outcome::Done)
+            && call.ended_at.is_some_and(|ended_at| ended_at < grant.valid_until)
+    }
+
+    /// Whether one fault of the store or the network covered all of `duration` from `start`.
+    pub(super) fn is_disturbed_throughout(&self, start: u64, duration: Duration) -> bool {
+        self.disturbances
+            .iter()
+            .any(|(from, to)| *from < start && Duration::from_nanos(to.saturating_sub(start)) > duration)
     }
 
     /// Whether the client stalled for longer than `threshold` during the call.

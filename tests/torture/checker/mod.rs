@@ -1,10 +1,11 @@
 //! Checks a run, using only its histories.
 
 mod grants;
+mod jobs;
 mod orphans;
 mod takeover;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ pub(crate) struct Report {
     pub(crate) takeovers: Vec<Duration>,
     /// The times from SIGCONT until a body that had lost its lock was dropped.
     pub(crate) abort_delays: Vec<Duration>,
+    /// How many successes could only be recorded after their lease had expired.
+    pub(crate) late_successes: usize,
     /// How often each rule was violated, with the first few examples.
     pub(crate) violations: BTreeMap<Rule, (usize, Vec<String>)>,
     /// Why the run could not be completed, such as a server that did not start.
@@ -57,6 +60,7 @@ impl Report {
             longest_orphan: Duration::ZERO,
             takeovers: Vec::new(),
             abort_delays: Vec::new(),
+            late_successes: 0,
             violations: BTreeMap::new(),
             error: None,
             stall: Duration::ZERO,
@@ -86,6 +90,7 @@ impl Report {
         self.longest_orphan = self.longest_orphan.max(other.longest_orphan);
         self.takeovers.extend(other.takeovers);
         self.abort_delays.extend(other.abort_delays);
+        self.late_successes += other.late_successes;
         for (rule, (count, texts)) in other.violations {
             let (all, examples) = self.violations.entry(rule).or_default();
             *all += count;
@@ -93,8 +98,8 @@ impl Report {
         }
     }
 
-    /// What the run had to show, but did not: the required violations, a takeover after a kill, and enough grants, for
-    /// which a store that is unreachable most of the time needs longer.
+    /// What the run had to show, but did not: the required violations, a takeover after a kill, a success during an
+    /// outage, and enough grants, for which a store that is unreachable most of the time needs longer.
     pub(crate) fn missing_evidence(&self) -> Vec<String> {
         let rules = self
             .row
@@ -102,10 +107,14 @@ impl Report {
             .iter()
             .filter(|rule| self.count(**rule) == 0)
             .map(|rule| format!("{rule:?}"));
-        let lacks_takeover =
-            self.row.nemesis == Nemesis::Kill && !self.row.is_broken() && self.takeovers.is_empty();
+        let lacks_takeover = self.row.nemesis == Nemesis::Kill
+            && !self.row.is_broken()
+            && !self.row.runs_jobs
+            && self.takeovers.is_empty();
+        let lacks_late_success = self.row.nemesis == Nemesis::Outage && self.late_successes == 0;
         rules
             .chain(lacks_takeover.then(|| "a takeover".to_owned()))
+            .chain(lacks_late_success.then(|| "a success during an outage".to_owned()))
             .chain((self.grants < MIN_GRANTS).then(|| format!("{MIN_GRANTS} grants")))
             .collect()
     }
@@ -149,12 +158,23 @@ pub(crate) fn check_run(
     timeline.check_overlaps(&mut report);
     timeline.check_tokens(&mut report);
     timeline.check_outcomes(&mut report, ttl);
-    takeover::check(&timeline, &mut report, ttl);
-    orphans::check(&timeline, &mut report, ttl);
+    if row.runs_jobs {
+        jobs::check(&timeline, &mut report, ttl);
+    } else {
+        takeover::check(&timeline, &mut report, ttl);
+        orphans::check(&timeline, &mut report, ttl);
+    }
     for text in &timeline.violations {
         report.add_violation(Rule::Undeclared, || text.clone());
     }
     Ok(report)
+}
+
+/// The keys that the clients of a run have called.
+pub(crate) fn called_keys(directory: &Path) -> Result<Vec<String>, Failure> {
+    let calls = Timeline::read(directory)?.calls;
+    let keys: BTreeSet<String> = calls.into_values().flat_map(|call| call.keys).collect();
+    Ok(keys.into_iter().collect())
 }
 
 fn check_registers(report: &mut Report) {
