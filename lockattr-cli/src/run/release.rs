@@ -17,7 +17,7 @@ use crate::format::format_rounded_duration;
 use crate::log::is_success_unrecorded;
 
 /// How long a failed release is retried. This outlasts a typical leader election.
-const RELEASE_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RELEASE_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the release that records a success is retried, even after the lease has expired. The library stops sooner
 /// if the window and the minimum hold end.
 const SUCCESS_RETRY_TIMEOUT: Duration = Duration::from_secs(300);

@@ -9,10 +9,11 @@ use std::time::Duration;
 use lockattr::{LockError, Locker, Moment, Ticket, Wait};
 use serde_json::json;
 
+use super::release::RELEASE_RETRY_TIMEOUT;
 use super::report::{MessagePrinter, RunReport, RunStats};
 use super::signals::SignalListener;
 use super::wait::{RELEASE_FLUSH_TIMEOUT, try_flush_releases};
-use super::{RELEASE_RETRY_TIMEOUT, connect_and_acquire, print_report_to_exit_code};
+use super::{connect_and_acquire, print_report_to_exit_code};
 use crate::args::{Run, StoreArguments, TicketArguments};
 use crate::exit::{CommandOutput, Failure, LOST, UNAVAILABLE};
 use crate::format::{duration_to_json_millis, shell_quote};

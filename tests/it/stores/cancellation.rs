@@ -63,7 +63,11 @@ impl<S: Store> Store for ObservedStore<S> {
         self.0.release(lease, keep).await
     }
 
-    async fn release_many(&self, leases: &[Lease], keep: Option<Duration>) -> Result<Vec<Released>, StoreError> {
+    async fn release_many(
+        &self,
+        leases: &[Lease],
+        keep: Option<Duration>,
+    ) -> Result<Vec<Released>, StoreError> {
         self.1.releases.lock().unwrap().push(Arc::clone(&leases[0].key));
         self.0.release_many(leases, keep).await
     }
@@ -113,7 +117,8 @@ async fn a_cancellation_costs_at_most_one_release_on_mongodb() {
 #[tokio::test]
 async fn a_cancellation_costs_at_most_one_release_on_etcd() {
     let server = Server::start(Etcd::standalone().unwrap()).unwrap();
-    assert_cancellation_costs_at_most_one_release(async || EtcdStore::connect(&server.url()).await.unwrap()).await;
+    assert_cancellation_costs_at_most_one_release(async || EtcdStore::connect(&server.url()).await.unwrap())
+        .await;
 }
 
 #[tokio::test]

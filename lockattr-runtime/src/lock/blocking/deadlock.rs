@@ -6,7 +6,6 @@
 //! key, an unlimited wait fails, and a finite one times out as usual.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::thread::ThreadId;
 use std::time::Duration;
 

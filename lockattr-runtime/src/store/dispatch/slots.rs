@@ -59,10 +59,11 @@ impl SlotQueue {
 impl State {
     fn pop_next_waiter(&mut self) -> Option<Waiter> {
         let oldest = self.waiters.first_key_value()?.1.queued_at;
-        let is_newest_first = self.last_cancellation.is_some_and(|Cancellation { queued_at, cancelled_at }| {
-            let caller_timeout = cancelled_at.duration_since(queued_at);
-            cancelled_at.elapsed() < caller_timeout && oldest.elapsed() < caller_timeout * 2
-        });
+        let is_newest_first =
+            self.last_cancellation.is_some_and(|Cancellation { queued_at, cancelled_at }| {
+                let caller_timeout = cancelled_at.duration_since(queued_at);
+                cancelled_at.elapsed() < caller_timeout && oldest.elapsed() < caller_timeout * 2
+            });
         let next = if is_newest_first { self.waiters.pop_last() } else { self.waiters.pop_first() };
         next.map(|(_, waiter)| waiter)
     }

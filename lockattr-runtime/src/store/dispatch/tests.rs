@@ -122,7 +122,9 @@ async fn only_a_recent_cancellation_puts_the_newest_acquisition_first() {
         timeout(cancelled_after, request(&dispatcher, priority, Duration::ZERO)).await.unwrap_err();
         for call in 0..3 {
             let dispatcher = dispatcher.clone();
-            calls.spawn(async move { request(&dispatcher, priority, SECOND / 10).await.map(|()| call).unwrap() });
+            calls.spawn(
+                async move { request(&dispatcher, priority, SECOND / 10).await.map(|()| call).unwrap() },
+            );
         }
         assert_eq!(calls.join_all().await, expected, "{priority:?}, cancelled after {cancelled_after:?}");
     }

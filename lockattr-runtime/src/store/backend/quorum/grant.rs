@@ -44,7 +44,9 @@ impl Quorum {
                 match run_until_abandoned(write_back).await {
                     Some(Ok(remaining)) => return Ok(Acquired::Granted { token, remaining }),
                     Some(Err(failure)) => Err(failure),
-                    None => Err(StoreError::unknown("the request was cancelled after stores had granted the lock")),
+                    None => Err(StoreError::unknown(
+                        "the request was cancelled after stores had granted the lock",
+                    )),
                 }
             }
             AcquireVerdict::Held { remaining, holder } => {

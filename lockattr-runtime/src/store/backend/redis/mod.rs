@@ -177,7 +177,9 @@ impl Store for RedisStore {
         leases: &[Lease],
         keep: Option<Duration>,
     ) -> impl Future<Output = Result<Vec<Released>, StoreError>> + Send {
-        abandoned::shield(self.0.retry_if_sharding_detected(move || locks::release_many(self, &self.0, leases, keep)))
+        abandoned::shield(
+            self.0.retry_if_sharding_detected(move || locks::release_many(self, &self.0, leases, keep)),
+        )
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {

@@ -34,7 +34,9 @@ async fn several_keys_need_a_release_once_a_write_has_started() {
     let owner = Owner::random();
     let leases = ["a", "b"].map(|key| Lease::new(key, owner, TTL));
     // Each key takes a read and a write.
-    for (answered, expected) in [(false, true), (true, false), (false, false), (true, false)].iter().enumerate() {
+    for (answered, expected) in
+        [(false, true), (true, false), (false, false), (true, false)].iter().enumerate()
+    {
         let error = start_and_abandon(store_stalling_after(answered).acquire_many(&leases)).await;
         assert_eq!((error.is_unknown(), error.granted_no_key()), *expected, "after {answered} responses");
     }

@@ -149,5 +149,7 @@ async fn an_abandoned_acquisition_is_rolled_back_without_writing_its_token() {
 async fn a_quorum_finishes_cancelled_requests_only_if_all_its_nodes_do() {
     let two_nodes = || QuorumOptions::new().store(MemoryStore::new()).store(MemoryStore::new());
     assert!(two_nodes().store(MemoryStore::new()).open().unwrap().finishes_cancelled_requests());
-    assert!(!two_nodes().store(FaultStore::new(MemoryStore::new())).open().unwrap().finishes_cancelled_requests());
+    assert!(
+        !two_nodes().store(FaultStore::new(MemoryStore::new())).open().unwrap().finishes_cancelled_requests()
+    );
 }

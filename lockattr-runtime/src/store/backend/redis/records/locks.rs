@@ -112,7 +112,8 @@ pub(crate) async fn acquire_many(
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
     check_lock_delay_within_retention(connection, leases)?;
-    let is_sharded = connection.connect_and_detect_sharding().await.map_err(StoreError::affecting_all_keys)?;
+    let is_sharded =
+        connection.connect_and_detect_sharding().await.map_err(StoreError::affecting_all_keys)?;
     let is_atomic = !is_sharded && leases.len() > 1 && leases[0].mode == Mode::Exclusive;
     let response = if is_atomic {
         run_acquire_script(connection, leases).await?

@@ -84,7 +84,16 @@ impl QueuedRequest {
             }
         };
         let (key, holder) = (Arc::clone(&lease.key), Arc::clone(&lease.holder));
-        Self { group_key: group, key, owner: lease.owner, holder, waiting, responder, sequence: 0, is_cancelled: false }
+        Self {
+            group_key: group,
+            key,
+            owner: lease.owner,
+            holder,
+            waiting,
+            responder,
+            sequence: 0,
+            is_cancelled: false,
+        }
     }
 
     pub(super) fn is_release(&self) -> bool {
@@ -117,7 +126,8 @@ impl BatchQueueState {
 
     /// Keeps the acquisition with this sequence number from being sent. Returns `false` if a batch has taken it.
     pub(super) fn try_cancel(&mut self, sequence: u64) -> bool {
-        let Ok(index) = self.queued_requests.binary_search_by_key(&sequence, |request| request.sequence) else {
+        let Ok(index) = self.queued_requests.binary_search_by_key(&sequence, |request| request.sequence)
+        else {
             return false;
         };
         self.queued_requests[index].is_cancelled = true;
