@@ -167,6 +167,18 @@ impl Store for Network {
         }
     }
 
+    fn supports_rerun_failed(&self) -> bool {
+        self.0.oracle.store().supports_rerun_failed()
+    }
+
+    fn keeps_late_success(&self) -> bool {
+        self.0.oracle.store().keeps_late_success()
+    }
+
+    fn finishes_cancelled_requests(&self) -> bool {
+        self.0.scenario.finishes_cancelled_requests
+    }
+
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let lease = lease.clone();
         self.send(move |oracle| oracle.acquire(&lease)).await

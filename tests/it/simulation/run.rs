@@ -14,6 +14,11 @@ use super::rng::Rng;
 use super::scenario::{InjectedBug, Scenario};
 use super::world::World;
 
+/// After a request with an unknown outcome, the locker checks this many times whether it was granted late.
+const LATE_GRANT_CHECKS: u32 = 10;
+/// The time from the first release to the first of those checks. The last one is at the lease's expiry.
+const FIRST_LATE_GRANT_CHECK: Duration = Duration::from_millis(100);
+
 /// Runs the scenario that `seed` generates, as modified by `adjust`.
 pub(super) fn run(seed: u64, is_traced: bool, adjust: impl FnOnce(&mut Scenario)) -> Report {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
@@ -87,12 +92,20 @@ async fn check_no_leaks(world: &World) {
         // A process whose clock jumped may consider a lease expired while the store still has it.
         wait += scenario.longest_ttl();
     }
+    if scenario.cancelled_percent > 0 && !scenario.finishes_cancelled_requests {
+        // A cancelled call's release may overtake its request, whose lease then lasts until the first check.
+        wait += FIRST_LATE_GRANT_CHECK;
+    }
     if scenario.has_late_requests() {
         wait += scenario.max_lateness;
-        let shortest = scenario.ttls.iter().copied().min().unwrap_or_default();
-        if scenario.duplicated_percent > 0 || scenario.max_lateness >= shortest {
+        if scenario.duplicated_percent > 0 || scenario.max_lateness >= scenario.shortest_ttl() {
             // No client expects such a request any more, so a lease that it acquires lasts until it expires.
             wait += scenario.longest_ttl();
+        } else {
+            // The times of the checks grow by this factor, so a request that just misses one waits for the next.
+            let span = scenario.longest_ttl().div_duration_f64(FIRST_LATE_GRANT_CHECK);
+            let growth = span.powf(1.0 / f64::from(LATE_GRANT_CHECKS - 1));
+            wait += scenario.max_lateness.mul_f64(growth - 1.0);
         }
     }
     sleep(wait).await;

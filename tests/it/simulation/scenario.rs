@@ -84,6 +84,7 @@ pub(super) struct Scenario {
     pub(super) lock_delay: Duration,
     pub(super) atomic_many: bool,
     pub(super) supports_min_hold: bool,
+    pub(super) finishes_cancelled_requests: bool,
     pub(super) wakeups: bool,
     /// Whether the store queues waiters. This needs `wakeups`.
     pub(super) queue: bool,
@@ -129,6 +130,7 @@ impl Scenario {
             lock_delay: rng.pick(&[ms(0), ms(0), ms(250)]),
             atomic_many: rng.percent(50),
             supports_min_hold: rng.percent(70),
+            finishes_cancelled_requests: rng.clone().split().percent(50),
             wakeups: rng.percent(70),
             queue: rng.percent(70),
             waitlist: rng.percent(70),
@@ -147,8 +149,7 @@ impl Scenario {
 
     /// A delay that leaves room for a few round trips within the shortest TTL, so that no lease is lost.
     pub(super) fn small_delay(&self) -> Duration {
-        let shortest = self.ttls.iter().copied().min().unwrap_or_default();
-        self.max_delay.min(shortest / 40)
+        self.max_delay.min(self.shortest_ttl() / 40)
     }
 
     /// Whether the run has no network, machine or clock faults. Then no lease may be lost, and no free key may stay
@@ -165,6 +166,10 @@ impl Scenario {
     /// Whether requests may arrive long after their caller has gone.
     pub(super) fn has_late_requests(&self) -> bool {
         self.duplicated_percent + self.late_percent > 0
+    }
+
+    pub(super) fn shortest_ttl(&self) -> Duration {
+        self.ttls.iter().copied().min().unwrap_or_default()
     }
 
     pub(super) fn longest_ttl(&self) -> Duration {
