@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::call_spec::{CallSpec, CallStyle, Cancel};
 use super::history::Violation;
+use super::nemesis::partition;
 use super::rng::Rng;
 use super::scenario::Sharing;
 use super::world::World;
@@ -21,16 +22,33 @@ pub(super) async fn run_actor(world: Arc<World>, machine: usize, mut rng: Rng) {
     for _ in 0..world.scenario.rounds {
         sleep(rng.duration_up_to(world.scenario.longest_ttl() / 4)).await;
         let spec = CallSpec::random(&world.scenario, &mut rng);
-        let op = world.history.begin_call(machine, &spec);
-        let generation = world.generation(machine);
-        let call = CatchPanic(Box::pin(run_call(Arc::clone(&world), op, spec.clone(), rng.split())));
-        let outcome: CallOutcome = match spec.cancel {
-            None => call.await,
-            Some(Cancel::AfterPolls(polls)) => CancelAfterPolls { polls_left: polls, work: call }.await,
-            Some(Cancel::After(time)) => timeout(time, call).await.ok().flatten(),
-        };
-        world.on_call_ended(op, generation, &outcome);
+        run_checked_call(&world, machine, &spec, rng.split()).await;
+        if let Some(outage) = spec.outage_after_body
+            && !world.with_host(machine, |host| host.network.is_healed())
+        {
+            // The network heals when the last task ends, which would cut the outage short.
+            sleep(outage).await;
+        }
     }
+}
+
+/// Makes one call from `machine`, records it in the history, and checks how it ends.
+pub(super) async fn run_checked_call(
+    world: &Arc<World>,
+    machine: usize,
+    spec: &CallSpec,
+    rng: Rng,
+) -> CallOutcome {
+    let op = world.history.begin_call(machine, spec);
+    let generation = world.generation(machine);
+    let call = CatchPanic(Box::pin(run_call(Arc::clone(world), op, spec.clone(), rng)));
+    let outcome: CallOutcome = match spec.cancel {
+        None => call.await,
+        Some(Cancel::AfterPolls(polls)) => CancelAfterPolls { polls_left: polls, work: call }.await,
+        Some(Cancel::After(time)) => timeout(time, call).await.ok().flatten(),
+    };
+    world.on_call_ended(op, generation, &outcome);
+    outcome
 }
 
 async fn run_call(world: Arc<World>, op: u64, spec: CallSpec, mut rng: Rng) -> Result<(), LockError> {
@@ -41,6 +59,9 @@ async fn run_call(world: Arc<World>, op: u64, spec: CallSpec, mut rng: Rng) -> R
             let guard = builder.acquire().await?;
             world.on_acquired(op, &guard.held());
             CheckedBody::new(&world, op, false, work(&world, op, &spec, guard.held(), rng)).await;
+            if end_body(&world, op, &spec).is_ok() {
+                guard.mark_success();
+            }
             if spec.style == CallStyle::ReleaseGuard { guard.release().await } else { Ok(()) }
         }
         CallStyle::Run | CallStyle::ContinueOnLoss | CallStyle::SelfDeadlock | CallStyle::Reentrant => {
@@ -75,10 +96,26 @@ async fn run_call(world: Arc<World>, op: u64, spec: CallSpec, mut rng: Rng) -> R
                     }
                 }
                 CheckedBody::new(&world, op, stops_on_loss, work(&world, op, &spec, held, rng)).await;
+                end_body(&world, op, &spec)
             };
-            builder.run(body).await
+            builder.run_fallible(body).await.map(|_| ())
         }
     }
+}
+
+struct BodyFails;
+
+/// Records and returns the result of a body that has finished its work, and starts the outage that follows it.
+fn end_body(world: &Arc<World>, op: u64, spec: &CallSpec) -> Result<(), BodyFails> {
+    let now = world.clock.oracle_time();
+    let machine = world.history.with_call(op, |op| {
+        op.succeeded_at = (!spec.fails).then_some(now);
+        op.machine
+    });
+    if let Some((machine, outage)) = machine.zip(spec.outage_after_body) {
+        partition(world, machine, outage);
+    }
+    if spec.fails { Err(BodyFails) } else { Ok(()) }
 }
 
 /// The work under the lock: some writes happen at once, others arrive later.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockattr::{LockBuilder, Locker, OnLost, Wait};
 
 use super::rng::Rng;
-use super::scenario::{Scenario, Sharing};
+use super::scenario::{Job, Scenario, Sharing};
 
 #[derive(Clone, Debug)]
 pub(super) struct CallSpec {
@@ -15,12 +15,18 @@ pub(super) struct CallSpec {
     pub(super) renew: bool,
     pub(super) min_hold: Option<Duration>,
     pub(super) max_hold: Option<Duration>,
+    pub(super) once_per: Option<Duration>,
+    pub(super) rerun_failed: bool,
     pub(super) sharing: Sharing,
     pub(super) style: CallStyle,
     pub(super) steps: usize,
     /// The body panics after that many steps.
     pub(super) panic_at_step: Option<usize>,
     pub(super) cancel: Option<Cancel>,
+    /// Whether the body reports a failure.
+    pub(super) fails: bool,
+    /// The machine is partitioned for this long when the body ends.
+    pub(super) outage_after_body: Option<Duration>,
 }
 
 /// How the lock is acquired and released.
@@ -64,7 +70,7 @@ impl CallSpec {
         let steps = if scenario.short_sections { 0 } else { rng.below(4) };
         let is_exclusive = scenario.sharing == Sharing::Exclusive || rng.percent(25);
         let min_hold = rng.percent(12).then(|| rng.duration_up_to(expires));
-        Self {
+        let spec = Self {
             keys,
             expires,
             wait,
@@ -73,6 +79,8 @@ impl CallSpec {
             max_hold: rng
                 .percent(10)
                 .then(|| min_hold.unwrap_or_default() + rng.duration_up_to(expires) + MAX_HOLD_MARGIN),
+            once_per: None,
+            rerun_failed: false,
             sharing: if is_exclusive { Sharing::Exclusive } else { scenario.sharing },
             style: rng.pick(&[
                 CallStyle::ReleaseGuard,
@@ -93,7 +101,36 @@ impl CallSpec {
                     Cancel::After(rng.duration_up_to(expires * 2))
                 }
             }),
+            fails: false,
+            outage_after_body: None,
+        };
+        match scenario.job {
+            Some(job) => spec.into_job(job, scenario, rng),
+            None => spec,
         }
+    }
+
+    fn into_job(mut self, job: Job, scenario: &Scenario, rng: &mut Rng) -> Self {
+        (self.once_per, self.min_hold, self.rerun_failed) = (job.once_per, job.min_hold, job.rerun_failed);
+        self.max_hold = None;
+        if job.once_per.is_some() {
+            self.keys.truncate(1);
+        }
+        if self.wait == Wait::Forever {
+            // A window or minimum hold may outlast the run.
+            self.wait = Wait::AtMost(rng.duration_up_to(self.expires / 10));
+        }
+        if matches!(self.style, CallStyle::SelfDeadlock | CallStyle::Reentrant) {
+            self.style = CallStyle::Run;
+        }
+        if rng.percent(scenario.cancelled_percent) {
+            // Cancelling the first request in flight leaves a grant that no body uses.
+            self.cancel = Some(Cancel::After(rng.duration_up_to(scenario.max_delay * 2)));
+        }
+        self.fails = rng.percent(30);
+        self.outage_after_body = (scenario.partitions && rng.percent(job.outage_percent))
+            .then(|| self.expires + rng.duration_up_to(self.expires));
+        self
     }
 
     /// A request for `keys` in the same sharing mode as this call.
@@ -117,9 +154,13 @@ impl CallSpec {
             .expires(self.expires)
             .wait(self.wait)
             .renew(self.renew)
+            .rerun_failed(self.rerun_failed)
             .on_lost(if self.style == CallStyle::ContinueOnLoss { OnLost::Continue } else { OnLost::Cancel });
         if let Some(min) = self.min_hold {
             builder = builder.min_hold(min);
+        }
+        if let Some(window) = self.once_per {
+            builder = builder.once_per(window);
         }
         if let Some(max) = self.max_hold {
             builder = builder.max_hold(max);

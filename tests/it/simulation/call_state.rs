@@ -17,6 +17,8 @@ pub(super) struct CallState {
     pub(super) started_at: Duration,
     /// When it acquired the lock or failed; `None` while it waits.
     pub(super) wait_ended_at: Option<Duration>,
+    /// When its body reported success.
+    pub(super) succeeded_at: Option<Duration>,
     /// When its lease was force-released.
     pub(super) force_released_at: Option<Duration>,
     /// Whether its machine was paused, its clock jumped, or its locker was shut down.
@@ -30,6 +32,16 @@ pub(super) struct CallState {
 }
 
 impl CallState {
+    /// Whether its body started under the grant of `key` that has this token.
+    pub(super) fn has_run_under(&self, key: &str, token: u64) -> bool {
+        self.view.as_ref().is_some_and(|view| view.has_token(key, token))
+    }
+
+    /// Whether it is entitled to use its window and to start its minimum hold.
+    pub(super) fn counts_as_run(&self) -> bool {
+        if self.spec.rerun_failed { self.succeeded_at.is_some() } else { self.view.is_some() }
+    }
+
     /// After a forced release, the holder may consider its lease valid until its next renewal, but no longer than the
     /// lease would have lasted.
     pub(super) fn may_be_unaware_of_forced_release(&self, now: Duration) -> bool {

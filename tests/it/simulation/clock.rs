@@ -49,6 +49,12 @@ impl StoreClock {
         self.elapsed() + self.steps().forward
     }
 
+    /// The number of the current `once_per` window. `None` once the clock was set back, which may repeat windows.
+    pub(super) fn window(&self, length: Duration) -> Option<u128> {
+        let wall = WALL_CLOCK_START + START + self.oracle_time();
+        (!self.was_set_back()).then(|| wall.as_nanos() / length.as_nanos())
+    }
+
     pub(super) fn was_set_back(&self) -> bool {
         !self.steps().backward.is_zero()
     }

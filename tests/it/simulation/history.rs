@@ -45,6 +45,27 @@ pub(super) enum Violation {
     /// A key was free although a call waited for it.
     IdleKey,
     MinHold,
+    /// A job ran again in a window that an earlier run had used.
+    TwoRunsInWindow,
+    /// A job ran again within the minimum hold of a run that had released its lease in time.
+    RunWithinMinHold,
+    /// A job ran again after a success that was recorded, or could have been.
+    RepeatedSuccess,
+    /// A job was skipped because of a grant that was never used, or a failed `rerun_failed` run.
+    SkippedWithoutRun,
+}
+
+/// A situation that a search must reach, or else its checks prove nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Situation {
+    SkippedInUsedWindow,
+    SkippedInMinHold,
+    /// A window was granted again after a grant that no body used, without `rerun_failed`.
+    ReopenedWindow,
+    /// A job ran again in the window or minimum hold of a failed run.
+    RerunAfterFailure,
+    /// A run succeeded under a live lease, which had expired when its release arrived.
+    SuccessRecordedAfterExpiry,
 }
 
 pub(super) struct History {
@@ -62,6 +83,7 @@ struct HistoryState {
     acquired: u64,
     handoffs: u64,
     shared_grants: u64,
+    situations: Vec<Situation>,
 }
 
 impl History {
@@ -82,6 +104,10 @@ impl History {
         self.state().violations.push((violation, text));
     }
 
+    pub(super) fn record_situation(&self, situation: Situation) {
+        self.state().situations.push(situation);
+    }
+
     pub(super) fn begin_call(&self, machine: usize, spec: &CallSpec) -> u64 {
         let started = self.clock.elapsed();
         let mut state = self.state();
@@ -91,6 +117,7 @@ impl History {
             spec: spec.clone(),
             started_at: started,
             wait_ended_at: None,
+            succeeded_at: None,
             force_released_at: None,
             machine_disrupted: false,
             unconfirmed_renewals: BTreeSet::new(),
@@ -164,8 +191,10 @@ impl History {
                     since.max(op.started_at) + since.saturating_sub(op.started_at) + INITIAL_RESERVATION;
                 since.max(end.min(op.wait_ended_at.unwrap_or(now)))
             });
-            let waiting =
-                state.ops.iter().filter(|(_, op)| op.wait_ended_at.is_none() && op.spec.waits_only_for(key));
+            // A `once_per` call waits for its window, even if the key is free.
+            let waiting = state.ops.iter().filter(|(_, op)| {
+                op.wait_ended_at.is_none() && op.spec.waits_only_for(key) && op.spec.once_per.is_none()
+            });
             waiting.map(|(op, entry)| (*op, now.saturating_sub(entry.started_at.max(since)))).collect()
         };
         for (op, idle) in idle {
@@ -218,9 +247,7 @@ impl History {
 
     /// Checks that the body of `op` is gone when the store is about to release its lease.
     pub(super) fn check_release(&self, op: u64, key: &str, token: u64) {
-        let under_body = self.with_call(op, |op| {
-            op.body_alive && op.view.as_ref().is_some_and(|view| view.has_token(key, token))
-        });
+        let under_body = self.with_call(op, |op| op.body_alive && op.has_run_under(key, token));
         if under_body == Some(true) {
             self.record_violation(Violation::ReleasedWhileBodyAlive, || {
                 format!("{key} of {op} was released while its body was there")
@@ -234,10 +261,10 @@ impl History {
             return;
         }
         let min_hold = self.with_call(op, |op| {
-            let entered = op.view.as_ref().is_some_and(|view| view.has_token(key, token));
+            let counts = op.has_run_under(key, token) && op.counts_as_run();
             op.spec
                 .min_hold
-                .filter(|_| entered && !op.lost && op.force_released_at.is_none() && !op.machine_disrupted)
+                .filter(|_| counts && !op.lost && op.force_released_at.is_none() && !op.machine_disrupted)
         });
         // If the keeper enforces the minimum hold, it counts from when the request was sent, by its own clock.
         let slack = self.scenario.max_delay * 2 + Duration::from_millis(5);
@@ -272,6 +299,7 @@ impl History {
             acquired: state.acquired,
             handoffs: state.handoffs,
             shared_grants: state.shared_grants,
+            situations: std::mem::take(&mut state.situations),
             stale_writes: 0,
         }
     }
@@ -292,6 +320,7 @@ pub(super) struct Report {
     pub(super) handoffs: u64,
     /// How many locks were acquired while others held the key as well.
     pub(super) shared_grants: u64,
+    pub(super) situations: Vec<Situation>,
     /// How many stale writes a register accepted because it does not check tokens.
     pub(super) stale_writes: u64,
 }

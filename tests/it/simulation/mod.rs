@@ -9,6 +9,7 @@ mod call_state;
 mod clock;
 mod fairness;
 mod history;
+mod jobs;
 mod nemesis;
 mod network;
 mod one_by_one;
@@ -21,11 +22,11 @@ mod scenario;
 mod shared_leases;
 mod world;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use history::Violation;
+use history::{Situation, Violation};
 use run::run;
 use scenario::{InjectedBug, MAX_ONE_BY_ONE_DELAY, Scenario, Sharing};
 
@@ -49,6 +50,7 @@ struct Totals {
     acquired: u64,
     handoffs: u64,
     shared_grants: u64,
+    situations: BTreeMap<Situation, u64>,
 }
 
 /// Runs every seed, then fails with all violations found. If `LOCKATTR_SIM_SEED` is set, shows that seed's trace
@@ -65,6 +67,9 @@ fn check_seeds(seeds: Range<u64>, adjust: impl Fn(u64, &mut Scenario)) -> Totals
         totals.acquired += report.acquired;
         totals.handoffs += report.handoffs;
         totals.shared_grants += report.shared_grants;
+        for situation in report.situations {
+            *totals.situations.entry(situation).or_default() += 1;
+        }
         failed.extend(report.violations.into_iter().map(|(violation, text)| (seed, violation, text)));
     }
     let count = failed.len();

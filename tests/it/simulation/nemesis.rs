@@ -56,13 +56,7 @@ pub(super) async fn run_nemesis(world: Arc<World>, mut rng: Rng) {
 fn inject(world: &Arc<World>, fault: Fault, machine: usize, time: Duration, rng: &mut Rng) {
     let note = |what: &str| world.history.trace(|| format!("## machine {machine} {what} {time:?}"));
     match fault {
-        Fault::Partition => {
-            note("is cut off for");
-            world.with_host(machine, |host| host.network.set_partitioned(true));
-            run_after(world, time, move |world| {
-                world.with_host(machine, |host| host.network.set_partitioned(false));
-            });
-        }
+        Fault::Partition => partition(world, machine, time),
         Fault::Pause => {
             note("stands still for");
             world.history.record_disruption(machine);
@@ -112,6 +106,18 @@ fn inject(world: &Arc<World>, fault: Fault, machine: usize, time: Duration, rng:
             world.clock.step_forward(time);
         }
     }
+}
+
+/// Cuts `machine` off from the store for `time`, unless the network has been healed.
+pub(super) fn partition(world: &Arc<World>, machine: usize, time: Duration) {
+    if world.with_host(machine, |host| host.network.is_healed()) {
+        return;
+    }
+    world.history.trace(|| format!("## machine {machine} is cut off for {time:?}"));
+    world.with_host(machine, |host| host.network.set_partitioned(true));
+    run_after(world, time, move |world| {
+        world.with_host(machine, |host| host.network.set_partitioned(false));
+    });
 }
 
 fn shut_down(world: &Arc<World>, machine: usize, grace: Duration) {

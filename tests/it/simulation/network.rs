@@ -69,6 +69,10 @@ impl Network {
         self.with_state(|state| (state.healed, state.partitioned) = (true, false));
     }
 
+    pub(super) fn is_healed(&self) -> bool {
+        self.with_state(|state| state.healed)
+    }
+
     fn with_state<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         f(&mut self.0.state.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::actor::run_actor;
 use super::history::{Report, Violation};
+use super::jobs::check_job;
 use super::nemesis::{heal_all, run_nemesis};
 use super::rng::Rng;
 use super::scenario::{InjectedBug, Scenario};
@@ -56,6 +57,7 @@ async fn run_workload(world: &Arc<World>, rng: &mut Rng) {
     .await;
     nemesis.abort();
     heal_all(world);
+    let healed_at = world.clock.oracle_time();
     let rounds = u32::try_from(actors.len() * scenario.rounds).unwrap_or(u32::MAX);
     let end = Instant::now() + (scenario.longest_ttl() * 4 + Duration::from_secs(20)) * rounds;
     for ((machine, actor), ended) in actors.into_iter().zip(ends) {
@@ -74,11 +76,15 @@ async fn run_workload(world: &Arc<World>, rng: &mut Rng) {
             }
         }
     }
+    check_no_orphans(world).await;
+    if let Some(job) = scenario.job {
+        check_job(world, job, healed_at, rng).await;
+    }
     check_no_leaks(world).await;
 }
 
-/// Checks that no lease remains after the run, and that no more requests are sent.
-async fn check_no_leaks(world: &World) {
+/// Checks that no lease remains after the run.
+async fn check_no_orphans(world: &World) {
     let scenario = &world.scenario;
     let mut wait = scenario.max_delay * 8 + Duration::from_millis(100);
     if !scenario.is_fault_free() {
@@ -117,6 +123,11 @@ async fn check_no_leaks(world: &World) {
             });
         }
     }
+}
+
+/// Checks that no more requests are sent, and that neither the lockers nor the store list a lock.
+async fn check_no_leaks(world: &World) {
+    let scenario = &world.scenario;
     sleep(scenario.longest_ttl() * 4).await;
     let calls = world.oracle.request_count();
     sleep(Duration::from_secs(3_000)).await;

@@ -39,6 +39,24 @@ pub(super) enum InjectedBug {
     IgnoresMinHold,
     /// The clocks of machines run slow by a third.
     SlowClientClocks,
+    /// The store grants a key although its `once_per` window is used.
+    IgnoresWindows,
+    /// The release of an unused lease does not reopen its window.
+    KeepsUnusedWindows,
+    /// A success gets no minimum hold if its lease has expired.
+    IgnoresLateSuccess,
+    /// The release of an expired lease has no effect, as if the locker had stopped sending it.
+    LosesLateReleases,
+}
+
+/// The options of a scheduled job or webhook, which all of its callers share.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Job {
+    pub(super) once_per: Option<Duration>,
+    pub(super) min_hold: Option<Duration>,
+    pub(super) rerun_failed: bool,
+    /// The percentage of runs whose machine is partitioned for longer than their lease, just as they end.
+    pub(super) outage_percent: u64,
 }
 
 /// How the non-exclusive calls share a key.
@@ -93,6 +111,8 @@ pub(super) struct Scenario {
     /// Every call is for one key, waits, and has a critical section that takes no time.
     pub(super) short_sections: bool,
     pub(super) sharing: Sharing,
+    /// If set, every call runs this job.
+    pub(super) job: Option<Job>,
     pub(super) bug: Option<InjectedBug>,
 }
 
@@ -136,15 +156,21 @@ impl Scenario {
             waitlist: rng.percent(70),
             short_sections: false,
             sharing: Sharing::Exclusive,
+            job: None,
             bug: None,
         };
-        if scenario.is_fault_free() {
-            scenario.max_delay = scenario.small_delay();
-            if !scenario.atomic_many {
-                scenario.max_delay = scenario.max_delay.min(MAX_ONE_BY_ONE_DELAY);
+        scenario.limit_delay_if_fault_free();
+        scenario
+    }
+
+    /// A long delay is a fault too: it loses leases.
+    pub(super) fn limit_delay_if_fault_free(&mut self) {
+        if self.is_fault_free() {
+            self.max_delay = self.small_delay();
+            if !self.atomic_many {
+                self.max_delay = self.max_delay.min(MAX_ONE_BY_ONE_DELAY);
             }
         }
-        scenario
     }
 
     /// A delay that leaves room for a few round trips within the shortest TTL, so that no lease is lost.

@@ -35,7 +35,10 @@ pub(super) struct Oracle {
 
 #[derive(Default)]
 struct Model {
+    /// The latest exclusive lease of each key.
     exclusive: BTreeMap<Arc<str>, ExclusiveLease>,
+    /// The earlier ones, oldest first.
+    replaced: BTreeMap<Arc<str>, Vec<ExclusiveLease>>,
     /// The queued lease requests, each with the ID of the watch to notify of its grant.
     queued: BTreeMap<Owner, (Lease, u64)>,
     grant_senders: Vec<UnboundedSender<Wake>>,
@@ -156,6 +159,9 @@ impl Oracle {
         if self.bug == Some(InjectedBug::AcquireIgnoresOwner) {
             request.owner = Owner::random();
         }
+        if self.bug == Some(InjectedBug::IgnoresWindows) {
+            request.once_per = None;
+        }
         let mut response = if self.should_falsify_response() {
             Ok(Acquired::Taken {
                 remaining: lease.ttl,
@@ -188,7 +194,7 @@ impl Oracle {
             // The store has released what an earlier attempt of the same owner held.
             Ok(AcquiredMany::Taken { .. } | AcquiredMany::Spent { .. }) => {
                 for lease in leases {
-                    self.record_release(lease, None);
+                    self.record_release(lease, None, LeaseEnd::RolledBack);
                 }
                 self.forward_queue_grants();
             }
@@ -234,10 +240,18 @@ impl Oracle {
             self.free_ignoring_owner(&lease.key);
         }
         let kept = keep.filter(|_| self.bug != Some(InjectedBug::IgnoresMinHold));
-        let response = expect_ready(self.store.release(lease, kept));
+        let mut request = lease.clone();
+        request.is_unused &= self.bug != Some(InjectedBug::KeepsUnusedWindows);
+        request.is_success &= self.bug != Some(InjectedBug::IgnoresLateSuccess);
+        let is_lost = self.bug == Some(InjectedBug::LosesLateReleases)
+            && self
+                .exclusive_lease(&lease.key)
+                .is_some_and(|last| last.expires_at <= self.clock.oracle_time());
+        let response =
+            if is_lost { Ok(Released::NotHeld) } else { expect_ready(self.store.release(&request, kept)) };
         match response {
             Ok(Released::Released) => {
-                self.record_release(lease, keep);
+                self.record_release(lease, keep, LeaseEnd::Released);
                 self.forward_queue_grants();
             }
             Ok(_) => self.history.record_lost_response(self.op_of(lease)),

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockattr::lease::{FencingToken, Lease, Mode, Owner};
+use lockattr::store::Store as _;
 
 use super::{Oracle, op_of};
 use crate::simulation::history::Violation;
 
-/// The latest exclusive lease of one key.
+/// An exclusive lease of one key.
 #[derive(Clone, Debug)]
 pub(in crate::simulation) struct ExclusiveLease {
     /// The call that holds the lease.
@@ -19,6 +20,8 @@ pub(in crate::simulation) struct ExclusiveLease {
     /// The first and the last of the tokens that were reserved with the lease.
     pub(super) token_range: (u64, u64),
     pub(in crate::simulation) granted_at: Duration,
+    /// The number of the `once_per` window in which it was granted.
+    pub(in crate::simulation) window: Option<u128>,
     /// Until this time, by the oracle's clock, the store may not grant the key to another call.
     pub(in crate::simulation) expires_at: Duration,
     pub(in crate::simulation) end: Option<LeaseEnd>,
@@ -31,6 +34,9 @@ pub(in crate::simulation) struct ExclusiveLease {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::simulation) enum LeaseEnd {
     Released,
+    ReleasedAfterExpiry,
+    /// The store ended it because it rejected another request of its owner for several keys.
+    RolledBack,
     Forced,
     /// The lease expired, and the key was granted to others.
     Superseded,
@@ -44,6 +50,12 @@ impl Oracle {
 
     pub(in crate::simulation) fn exclusive_lease(&self, key: &str) -> Option<ExclusiveLease> {
         self.model().exclusive.get(key).cloned()
+    }
+
+    /// All exclusive leases of `key`, in the order of their grants.
+    pub(in crate::simulation) fn exclusive_leases(&self, key: &str) -> Vec<ExclusiveLease> {
+        let model = self.model();
+        model.replaced.get(key).into_iter().flatten().chain(model.exclusive.get(key)).cloned().collect()
     }
 
     /// The keys that are held now, each with its op ID.
@@ -119,11 +131,12 @@ impl Oracle {
                 return;
             }
             if now < exclusive.free_at {
-                let violation = if exclusive.end == Some(LeaseEnd::Released) {
-                    Violation::MinHold
-                } else {
-                    Violation::TwoGrants
-                };
+                let violation =
+                    if matches!(exclusive.end, Some(LeaseEnd::Released | LeaseEnd::ReleasedAfterExpiry)) {
+                        Violation::MinHold
+                    } else {
+                        Violation::TwoGrants
+                    };
                 let (key, left) = (&lease.key, exclusive.free_at.saturating_sub(now));
                 self.history.record_violation(violation, || {
                     format!("{key} went to {op}, {} had it for {left:?} more", exclusive.op)
@@ -152,12 +165,14 @@ impl Oracle {
             token: token.get(),
             token_range: (token.get(), token.get() + u64::from(lease.tokens) - 1),
             granted_at: now,
+            window: lease.once_per.and_then(|length| self.clock.window(length)),
             expires_at: now + remaining,
             end: None,
             free_at: now + remaining + lease.lock_delay,
             others_free_at,
         };
         self.model().exclusive.insert(Arc::clone(&lease.key), exclusive);
+        self.model().replaced.entry(Arc::clone(&lease.key)).or_default().extend(before);
         self.history.check_idle_time(&lease.key, free_since, now);
     }
 
@@ -206,17 +221,21 @@ impl Oracle {
         }
     }
 
-    pub(super) fn record_release(&self, lease: &Lease, keep: Option<Duration>) {
+    /// `end` is [`LeaseEnd::Released`] or [`LeaseEnd::RolledBack`].
+    pub(super) fn record_release(&self, lease: &Lease, keep: Option<Duration>, end: LeaseEnd) {
         let now = self.clock.oracle_time();
         self.model().shares.record_release(lease, keep, now);
         if let Some(exclusive) = self.model().exclusive.get_mut(&lease.key)
             && exclusive.owner == lease.owner
             && exclusive.end.is_none()
         {
-            exclusive.end = Some(LeaseEnd::Released);
+            let is_live = now < exclusive.expires_at;
+            exclusive.end =
+                Some(if end == LeaseEnd::Released && !is_live { LeaseEnd::ReleasedAfterExpiry } else { end });
             let kept = keep.map_or(now, |keep| exclusive.granted_at + keep);
+            let keeps_success = lease.is_success && self.store.keeps_late_success() && now < kept;
             exclusive.free_at =
-                if now < exclusive.expires_at { kept.max(now) } else { exclusive.free_at.min(now) };
+                if is_live || keeps_success { kept.max(now) } else { exclusive.free_at.min(now) };
             exclusive.expires_at = exclusive.expires_at.min(now);
         }
     }
