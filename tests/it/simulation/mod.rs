@@ -20,6 +20,7 @@ pub(crate) mod rng;
 mod run;
 mod scenario;
 mod shared_leases;
+mod timeouts;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
