@@ -157,10 +157,9 @@ impl<'a> Acquisition<'a> {
                 limit,
                 self.retry.queue_timeout(sent)
             ));
-            let granted = pin!(async {
-                let Some(notify) = notify.filter(|_| self.accepts_queue_grants) else {
-                    return pending().await;
-                };
+            let notify = notify.filter(|_| self.accepts_queue_grants);
+            let granted = pin!(async move {
+                let Some(notify) = notify else { return pending().await };
                 while !shared.leases.has_left_requested_stage(leases[0].owner) {
                     notify.notified().await;
                 }

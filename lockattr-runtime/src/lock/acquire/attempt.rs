@@ -96,8 +96,7 @@ impl AttemptHistory {
         let is_queued = response.is_some_and(|response| response.is_queued);
         self.next_poll = response.and_then(|response| response.next_poll);
         let supports = |feature| shared.store.supports(feature);
-        let one_by_one =
-            leases.len() > 1 && !(supports(Feature::AtomicMany) && leases[0].mode == Mode::Exclusive);
+        let one_by_one = shared.acquires_keys_one_by_one(leases);
         // A store that acquires a lease in several steps, such as a quorum, may have completed some steps and then
         // rolled them back. The releases of that rollback may still be in flight.
         let is_multi_step = !supports(Feature::OneStep);

@@ -16,7 +16,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 const PENDING_RELEASE_TIMEOUT: Duration = Duration::from_millis(900);
 /// How long to wait for the keeper to run the tasks that are ready. It cannot if it is the thread that exits.
 const READY_TASKS_TIMEOUT: Duration = Duration::from_millis(100);
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 /// The process that has used a locker, or 0. A forked child has another ID, and has no keeper to wait for until it uses
 /// a locker of its own.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 use super::throttle::Throttle;
-use crate::lease::{Holder, Lease};
+use crate::lease::{Holder, Lease, Mode};
 use crate::lock::state::contention::RemoteContention;
 use crate::lock::state::limiter::RenewalLimiters;
 use crate::lock::state::queue::WaitQueues;
@@ -18,6 +18,7 @@ use crate::rt::env::Env;
 use crate::rt::fork::ProcessLocal;
 use crate::rt::future::run_until_cancelled;
 use crate::rt::sync::Mutex;
+use crate::store::contract::Feature;
 use crate::store::contract::erased::ErasedStore;
 use crate::store::waiting::WaitClient;
 
@@ -115,6 +116,11 @@ impl LockerInner {
         let Some(per_key) = self.min_timeout_per_key.get() else { return usual };
         let keys = u32::try_from(leases.len()).unwrap_or(u32::MAX);
         usual.max(per_key.saturating_mul(keys).min(leases[0].ttl / 2))
+    }
+
+    /// Whether the store needs several requests to acquire `leases`, so that a failed attempt may hold some of them.
+    pub(crate) fn acquires_keys_one_by_one(&self, leases: &[Lease]) -> bool {
+        leases.len() > 1 && !(self.store.supports(Feature::AtomicMany) && leases[0].mode == Mode::Exclusive)
     }
 
     /// Runs `work` for at most `limit`. `None` if it took longer.

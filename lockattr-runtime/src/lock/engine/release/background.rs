@@ -75,8 +75,9 @@ async fn finish_cancelled_attempt(shared: &LockerInner, pending: &mut PendingRel
     let limit = shared.extend_timeout_for_slow_store(max_attempt_timeout(leases[0].ttl), leases);
     let may_hold = match shared.with_timeout(limit, pin!(abandoned::scope(attempt))).await {
         Some(Ok(response)) => response.is_queued || matches!(response.acquired, AcquiredMany::Granted { .. }),
-        // Keys that are acquired one by one may have been granted before the request that was rejected.
-        Some(Err(error)) if !error.is_unknown() => leases.len() > 1 && !error.granted_no_key(),
+        Some(Err(error)) if !error.is_unknown() => {
+            shared.acquires_keys_one_by_one(leases) && !error.granted_no_key()
+        }
         Some(Err(_)) | None => return outstanding.on_timeout(),
     };
     outstanding.on_response_after_cancel(may_hold.then(|| leases[0].available_again_at(shared.env.now())));
