@@ -49,7 +49,7 @@ impl Outstanding {
 
     /// The store responded with `Taken` or `Spent`. `queued` is set if the owner joined its queue. The response settles
     /// only its own request, not an earlier one.
-    pub(crate) fn on_held(&mut self, queued: Option<Moment>) {
+    pub(crate) fn on_taken_or_spent(&mut self, queued: Option<Moment>) {
         self.in_flight_until = NO_LEASE;
         self.confirmed_until = queued.unwrap_or(NO_LEASE);
     }
@@ -85,7 +85,7 @@ impl Outstanding {
     }
 
     /// The lease is no longer used or renewed, and expires at `until`.
-    pub(crate) fn on_abandoned(&mut self, until: Moment) {
+    pub(crate) fn on_renewal_stopped(&mut self, until: Moment) {
         self.confirmed_until = until;
     }
 
@@ -98,7 +98,7 @@ impl Outstanding {
     }
 
     /// Whether the store has confirmed a lease or a queue entry for this owner.
-    pub(crate) fn is_confirmed(&self) -> bool {
+    pub(crate) fn has_confirmed_lease_or_queue_entry(&self) -> bool {
         self.confirmed_until > NO_LEASE
     }
 
@@ -114,7 +114,7 @@ impl Outstanding {
     }
 
     /// Until when a release is still needed, or `None` if nothing is left at `now`.
-    pub(crate) fn pending_until(&self, now: Moment) -> Option<Moment> {
+    pub(crate) fn release_needed_until(&self, now: Moment) -> Option<Moment> {
         let late = if self.unknown_outcomes > 0 { self.unknown_until } else { NO_LEASE };
         Some(self.confirmed_until.max(self.in_flight_until).max(late)).filter(|until| now < *until)
     }
@@ -136,18 +136,21 @@ mod tests {
         state.on_send(at(30));
         state.on_send(at(35));
         state.on_granted(at(35), Duration::from_millis(1), Duration::ZERO);
-        state.on_abandoned(at(40));
+        state.on_renewal_stopped(at(40));
         state
     }
 
     #[test]
     fn an_unanswered_request_stays_pending_after_a_later_one_is_released() {
         let mut state = granted_after_a_timeout();
-        assert_eq!(state.pending_until(at(10)), Some(at(40)));
+        assert_eq!(state.release_needed_until(at(10)), Some(at(40)));
         state.on_released(true);
-        assert_eq!(state.pending_until(at(10)), Some(at(30)));
+        assert_eq!(state.release_needed_until(at(10)), Some(at(30)));
         state.on_released(false);
-        assert_eq!((state.pending_until(at(29)), state.pending_until(at(30))), (Some(at(30)), None));
+        assert_eq!(
+            (state.release_needed_until(at(29)), state.release_needed_until(at(30))),
+            (Some(at(30)), None)
+        );
         // The next release finds the late request's lease, after which nothing else can arrive.
         state.on_released(true);
         assert!(state.is_clear());
@@ -170,16 +173,16 @@ mod tests {
         let mut state = Outstanding::default();
         state.on_send(at(30));
         state.on_send(at(31));
-        state.on_held(Some(at(34)));
+        state.on_taken_or_spent(Some(at(34)));
         state.on_send(at(32));
         state.on_granted(at(32), SECOND * 2, Duration::ZERO);
         state.on_released(true);
-        assert_eq!(state.pending_until(at(5)), Some(at(30)));
+        assert_eq!(state.release_needed_until(at(5)), Some(at(30)));
     }
 
     #[test]
     fn a_response_settles_only_its_own_request() {
-        for respond in [Outstanding::on_rejected, |state: &mut Outstanding| state.on_held(None)] {
+        for respond in [Outstanding::on_rejected, |state: &mut Outstanding| state.on_taken_or_spent(None)] {
             let mut state = Outstanding::default();
             state.on_send(at(30));
             respond(&mut state);
@@ -188,7 +191,7 @@ mod tests {
             state.on_timeout();
             state.on_send(at(32));
             respond(&mut state);
-            assert_eq!(state.pending_until(at(5)), Some(at(31)));
+            assert_eq!(state.release_needed_until(at(5)), Some(at(31)));
         }
     }
 
@@ -198,10 +201,10 @@ mod tests {
             [(None, None, None), (None, Some(31), Some(31)), (Some(33), None, Some(33))]
         {
             let mut state = Outstanding::default();
-            state.on_held(queued.map(at));
+            state.on_taken_or_spent(queued.map(at));
             state.on_send(at(30));
             state.on_response_after_cancel(granted.map(at));
-            assert_eq!(state.pending_until(at(5)), pending.map(at));
+            assert_eq!(state.release_needed_until(at(5)), pending.map(at));
             state.on_released(true);
             assert!(state.is_clear());
         }
@@ -214,7 +217,7 @@ mod tests {
             state.on_send(at(30));
             state.on_queue_grant(at(35), at(requested_until));
             state.on_released(true);
-            assert_eq!(state.pending_until(at(5)), later);
+            assert_eq!(state.release_needed_until(at(5)), later);
         }
     }
 
@@ -235,10 +238,10 @@ mod tests {
         let mut state = Outstanding::default();
         state.on_send(at(30));
         state.on_granted(at(25), SECOND * 5, SECOND);
-        assert!(state.is_confirmed());
+        assert!(state.has_confirmed_lease_or_queue_entry());
         state.on_released(true);
         state.on_released(true);
-        assert!(state.is_clear() && !state.is_confirmed());
+        assert!(state.is_clear() && !state.has_confirmed_lease_or_queue_entry());
     }
 
     #[test]
@@ -248,6 +251,6 @@ mod tests {
         state.on_released(true);
         state.on_released(true);
         assert!(!state.may_have_late_request(at(10), ttl));
-        assert_eq!(state.pending_until(at(10)), None);
+        assert_eq!(state.release_needed_until(at(10)), None);
     }
 }

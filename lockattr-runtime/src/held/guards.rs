@@ -50,7 +50,7 @@ impl Guards {
     }
 
     /// Removes a guard. Returns whether it was the last.
-    pub(crate) fn remove(&self, guard: u32) -> bool {
+    pub(crate) fn remove_and_check_if_last(&self, guard: u32) -> bool {
         let mut inner = self.lock();
         let removed = inner.bodies.extract_if(.., |body| body.guard_id == guard).next();
         let is_last = inner.bodies.is_empty();

@@ -88,7 +88,7 @@ impl Held {
     /// Returns the name of the lock. For multiple keys, this is the first in byte order.
     #[must_use]
     pub fn locked(&self) -> &Locked {
-        name_with_smallest_key(self.holds()).unwrap_or_else(|| self.hold.name())
+        name_with_smallest_key(self.holds()).unwrap_or_else(|| self.hold.first_key_name())
     }
 
     /// Returns the key, without the locker's prefix. For multiple keys, this is the first in byte order.
@@ -154,7 +154,7 @@ impl Held {
     pub fn renewal_error(&self) -> Option<LockError> {
         self.holds().find_map(|hold| {
             let source = hold.last_renewal_error()?;
-            let (locked, store) = (hold.name().clone(), hold.store.name());
+            let (locked, store) = (hold.first_key_name().clone(), hold.store.name());
             Some(LockError::Store {
                 locked,
                 step: Step::Renew,
@@ -190,7 +190,7 @@ impl Held {
 pub(crate) fn name_with_smallest_key<'a>(
     holds: impl Iterator<Item = &'a Arc<HeldState>>,
 ) -> Option<&'a Locked> {
-    holds.map(|hold| hold.name()).min_by_key(|locked| locked.key())
+    holds.map(|hold| hold.first_key_name()).min_by_key(|locked| locked.key())
 }
 
 impl fmt::Debug for Held {

@@ -118,7 +118,7 @@ impl HeldState {
     }
 
     /// Whether this is a `rerun_failed` run that has not reported success, and so counts as failed if it ends now.
-    pub(crate) fn is_success_unreported(&self) -> bool {
+    pub(crate) fn would_count_as_failed_run(&self) -> bool {
         self.has_succeeded.as_ref().is_some_and(|succeeded| !succeeded.load(Ordering::Acquire))
     }
 
@@ -133,7 +133,7 @@ impl HeldState {
 
     /// The minimum hold that applies if the lock is released now. A failed `rerun_failed` run has none.
     pub(crate) fn min_hold(&self) -> Option<Duration> {
-        self.min_hold.filter(|_| !self.is_success_unreported())
+        self.min_hold.filter(|_| !self.would_count_as_failed_run())
     }
 
     /// The owner, which all leases of this hold share.
@@ -149,8 +149,8 @@ impl HeldState {
             (change(&mut validity), before, validity.status())
         };
         if after != before {
-            let _notify = NotifyOnDrop(self);
-            observe::report_hold_ended(self.name(), self.store.name(), || {
+            let _notify = NotifyHoldEndedOnDrop(self);
+            observe::report_hold_ended(self.first_key_name(), self.store.name(), || {
                 (self.acquired_at(), self.env.now())
             });
             if let Status::Lost(cause) = after {
@@ -169,7 +169,7 @@ impl HeldState {
     /// Logs and counts the loss. If the store no longer has the lease, also diagnoses why.
     pub(crate) fn report_lost(&self, cause: LossCause) {
         observe::report_lock_lost(
-            self.name(),
+            self.first_key_name(),
             &*self.store,
             cause,
             self.detected_process_pause(),
@@ -177,7 +177,8 @@ impl HeldState {
         );
         if cause == LossCause::NotOurs {
             let leases = self.leases_with_last_token().map(|(lease, last)| (lease.clone(), last)).collect();
-            let why = observe::why::log_loss_reason(Arc::clone(&self.store), self.name().clone(), leases);
+            let why =
+                observe::why::log_loss_reason(Arc::clone(&self.store), self.first_key_name().clone(), leases);
             self.env.spawn(Box::pin(why));
         }
     }
@@ -206,7 +207,7 @@ impl HeldState {
     }
 
     /// The lock's name: its first key.
-    pub(crate) fn name(&self) -> &Locked {
+    pub(crate) fn first_key_name(&self) -> &Locked {
         &self.names[0]
     }
 
@@ -251,9 +252,9 @@ impl HeldState {
     }
 
     /// Marks the lock as being released, after which no renewal starts. Returns the previous status.
-    pub(crate) fn mark_closed(&self) -> Status {
+    pub(crate) fn close_and_return_previous_status(&self) -> Status {
         let now = self.env.now();
-        self.update_validity(|validity| validity.mark_closed(now))
+        self.update_validity(|validity| validity.close_and_return_previous_status(now))
     }
 
     /// Wakes the tasks that wait for the lock to end, because its last guard has ended. The hold stays open: the keeper
@@ -274,7 +275,7 @@ impl HeldState {
     /// Records that a transaction of the application has pinned the lease. If `is_certain` is false, the application
     /// only has the statement that pins it, and may execute that at any time.
     #[cfg(any(test, feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
-    pub(crate) fn record_pin(&self, pin_check: PinCheck, is_certain: bool) {
+    pub(crate) fn record_pin_or_possible_pin(&self, pin_check: PinCheck, is_certain: bool) {
         *self.pin_check.lock() = Some(pin_check);
         let now = self.env.now();
         self.update_validity(|validity| {
@@ -290,9 +291,9 @@ impl HeldState {
 
     /// Until when the body of a lost lock may continue because a pin still excludes other holders. `None` once that
     /// time has passed.
-    pub(crate) fn pinned_until(&self) -> Option<Moment> {
+    pub(crate) fn pin_defers_cancellation_until(&self) -> Option<Moment> {
         let now = self.env.now();
-        self.validity().pinned_until().filter(|until| now < *until)
+        self.validity().pin_defers_cancellation_until().filter(|until| now < *until)
     }
 
     /// Each lease with the last fencing token that it has reserved, which is the token that the store has recorded.
@@ -310,7 +311,7 @@ impl HeldState {
 
     pub(crate) fn lost_error(&self, cause: LossCause) -> LockError {
         LockError::Lost {
-            locked: self.name().clone(),
+            locked: self.first_key_name().clone(),
             cause,
             held_for: self.held_for(),
             renewal_error: self.last_renewal_error(),
@@ -324,9 +325,9 @@ impl HeldState {
 }
 
 /// Notifies the tasks that wait for the lock to end, even if the application's log subscriber panics.
-struct NotifyOnDrop<'a>(&'a HeldState);
+struct NotifyHoldEndedOnDrop<'a>(&'a HeldState);
 
-impl Drop for NotifyOnDrop<'_> {
+impl Drop for NotifyHoldEndedOnDrop<'_> {
     fn drop(&mut self) {
         self.0.ended.notify_waiters();
         self.0.guards.wake_bodies();
@@ -335,6 +336,6 @@ impl Drop for NotifyOnDrop<'_> {
 
 impl fmt::Debug for HeldState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Hold").field("locked", self.name()).finish_non_exhaustive()
+        f.debug_struct("Hold").field("locked", self.first_key_name()).finish_non_exhaustive()
     }
 }

@@ -20,7 +20,7 @@ pub(crate) fn is_busy_and_warn_on_self_deadlock(error: &LockError) -> bool {
     if let LockError::WouldDeadlock { place: call_site, .. } = error
         && WARNED_CALL_SITES.get().lock().insert(call_site)
     {
-        observe::log_skipped_self_deadlock(error);
+        observe::log_call_skipped_for_self_deadlock(error);
     }
     error.is_busy()
 }

@@ -17,7 +17,7 @@ thread_local! {
 }
 
 /// A unit of work, as its frame sees it. Unlike a body, a unit gains locks while it runs.
-pub(crate) trait HoldsLocks: fmt::Debug + Send + Sync {
+pub(crate) trait UnitLocks: fmt::Debug + Send + Sync {
     /// The locks that the unit holds now, most recent first.
     fn held(&self) -> Vec<Held>;
 }
@@ -32,7 +32,7 @@ pub(crate) struct Frame {
 #[derive(Debug)]
 enum FrameKind {
     Body(Held),
-    Unit(Arc<dyn HoldsLocks>),
+    Unit(Arc<dyn UnitLocks>),
 }
 
 impl Frame {
@@ -42,7 +42,7 @@ impl Frame {
     }
 
     /// Like [`new`](Self::new), for a unit of work.
-    pub(crate) fn for_unit(unit: Arc<dyn HoldsLocks>) -> Arc<Self> {
+    pub(crate) fn for_unit(unit: Arc<dyn UnitLocks>) -> Arc<Self> {
         Arc::new(Self { kind: FrameKind::Unit(unit), outer: current_frame() })
     }
 

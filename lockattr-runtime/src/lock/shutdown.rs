@@ -76,7 +76,7 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
     let after =
         |limit| -> Vec<_> { lockers.iter().map(|shared| (shared, shared.env.now() + limit)).collect() };
     let latest = after(grace.saturating_add(RELEASE_TIMEOUT));
-    wait_for_leases(&after(grace), |leases| leases.count_held_and_not_held().0 == 0).await;
+    wait_for_lease_tables_until(&after(grace), |leases| leases.count_held_and_in_transition().0 == 0).await;
     let releases = after(RELEASE_TIMEOUT);
     for shared in lockers {
         shared.grace_ended.send_replace(true);
@@ -93,8 +93,8 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
     }
     // Wait briefly for the leases that are being acquired or released, and then longer for the releases alone. An
     // acquisition that is not being polled never notices the shutdown, so waiting longer for it would not help.
-    wait_for_leases(&releases, |leases| leases.count_held_and_not_held().1 == 0).await;
-    wait_for_leases(&latest, |leases| !leases.has_pending_releases()).await;
+    wait_for_lease_tables_until(&releases, |leases| leases.count_held_and_in_transition().1 == 0).await;
+    wait_for_lease_tables_until(&latest, |leases| !leases.has_pending_releases()).await;
     // Give this process's waitlist entries time to be removed. A leftover entry would delay the next waiter.
     for (shared, end) in latest {
         let limit = shared.env.now().until(end).min(Duration::from_secs(1));
@@ -119,7 +119,10 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
 }
 
 /// Waits until `done` is true for each locker's lease table, or that locker's deadline passes.
-async fn wait_for_leases(lockers: &[(&Arc<LockerInner>, Moment)], done: impl Fn(&LeaseTable) -> bool) {
+async fn wait_for_lease_tables_until(
+    lockers: &[(&Arc<LockerInner>, Moment)],
+    done: impl Fn(&LeaseTable) -> bool,
+) {
     for (shared, end) in lockers {
         loop {
             let changed = shared.leases.changed.notified();

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use super::acquire::request;
 use super::builder::LockBuilder;
 use super::guard::Guard;
-use super::scope::{self, Frame, HoldsLocks};
+use super::scope::{self, Frame, UnitLocks};
 use crate::error::LockError;
 use crate::held::Held;
 use crate::options::Wait;
@@ -77,7 +77,7 @@ impl Unit {
     }
 }
 
-impl HoldsLocks for Unit {
+impl UnitLocks for Unit {
     fn held(&self) -> Vec<Held> {
         self.state.lock().kept_guards.iter().rev().map(Guard::held).collect()
     }
@@ -218,7 +218,7 @@ impl LockBuilder {
                 .to_owned(),
         };
         let Some(unit) = CURRENT.with_borrow(Clone::clone) else {
-            let held = self.enclosing_lock().ok_or_else(outside)?;
+            let held = self.enclosing_lock_covering_all_keys().ok_or_else(outside)?;
             return held.check().map(|()| held);
         };
         let request = self.reentrant(true);
@@ -253,7 +253,7 @@ impl LockBuilder {
     }
 
     /// The lock of an enclosing body that holds all the requested keys, if any.
-    fn enclosing_lock(&self) -> Option<Held> {
+    fn enclosing_lock_covering_all_keys(&self) -> Option<Held> {
         let keys: Vec<_> = self.keys().map(|key| self.locker().store_key(key)).collect();
         let mode = request::resolve_mode(self.locker(), &self.first_key_name(), self.get_options()).ok()?;
         let has = |held: &Held, key: &str| {

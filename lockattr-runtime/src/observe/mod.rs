@@ -114,7 +114,7 @@ pub(crate) fn report_not_acquired(error: &LockError, store: &'static str, waited
 
 /// Logs that a call was skipped as busy because its own enclosing body holds the lock. The call will be skipped every
 /// time that body makes it.
-pub(crate) fn log_skipped_self_deadlock(error: &LockError) {
+pub(crate) fn log_call_skipped_for_self_deadlock(error: &LockError) {
     let template = error.locked().map_or("", Locked::template);
     warn!(template, error = %error, "skipped because the caller already holds the lock; consider `reentrant`");
 }

@@ -31,7 +31,7 @@ async fn pin<S: PinStore>(store: &S, held: &Held, transaction: &mut S::Connectio
             // The database has only checked the owner, which stays the same in a handoff to another local task. So
             // check locally that this hold has not ended.
             held.check()?;
-            held.holds().for_each(|hold| hold.record_pin(is_pinned_callback(store), true));
+            held.holds().for_each(|hold| hold.record_pin_or_possible_pin(is_pinned_callback(store), true));
             Ok(())
         }
         Ok(false) => Err(diagnose_pin_failure(held, store.name()).await),
@@ -70,7 +70,7 @@ fn disable_handoff_and_check_pinnable(store: &'static str, held: &Held) -> Resul
         } else {
             continue;
         };
-        return Err(LockError::NotPinned { locked: hold.name().clone(), reason });
+        return Err(LockError::NotPinned { locked: hold.first_key_name().clone(), reason });
     }
     Ok(())
 }

@@ -40,13 +40,13 @@ impl Held {
 }
 
 /// Prepares `held` for a pin statement, and returns the keys and tokens that the statement must find.
-pub(super) fn mark_pinned_and_list_tokens<'a>(
+pub(super) fn record_possible_pin_and_list_tokens<'a>(
     store: &impl PinStore,
     held: &'a Held,
 ) -> Result<Vec<(&'a str, FencingToken)>, LockError> {
     super::disable_handoff_and_check_pinnable(store.name(), held)?;
     // The application runs the statement, so only the database knows whether it has pinned the lock.
-    held.holds().for_each(|hold| hold.record_pin(super::is_pinned_callback(store), false));
+    held.holds().for_each(|hold| hold.record_pin_or_possible_pin(super::is_pinned_callback(store), false));
     Ok(held
         .holds()
         .flat_map(|hold| hold.leases_with_last_token())

@@ -9,7 +9,7 @@ use std::task::Poll;
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Returns the output of `work` as `Ok`, or that of `end` as `Err` if it is ready first. `work` is polled first.
-pub(crate) fn race<T, E>(
+pub(crate) fn run_until_interrupted<T, E>(
     mut work: impl Future<Output = T> + Unpin,
     mut end: impl Future<Output = E> + Unpin,
 ) -> impl Future<Output = Result<T, E>> + Unpin {
@@ -24,7 +24,7 @@ pub(crate) fn run_until_cancelled<T>(
     end: impl Future<Output = ()> + Unpin,
     work: impl Future<Output = T> + Unpin,
 ) -> impl Future<Output = Option<T>> + Unpin {
-    let mut race = race(work, end);
+    let mut race = run_until_interrupted(work, end);
     poll_fn(move |cx| Pin::new(&mut race).poll(cx).map(Result::ok))
 }
 
@@ -33,6 +33,6 @@ pub(crate) fn wait_for_either(
     one: impl Future<Output = ()> + Unpin,
     other: impl Future<Output = ()> + Unpin,
 ) -> impl Future<Output = ()> + Unpin {
-    let mut race = race(other, one);
+    let mut race = run_until_interrupted(other, one);
     poll_fn(move |cx| Pin::new(&mut race).poll(cx).map(drop))
 }

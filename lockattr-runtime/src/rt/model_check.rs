@@ -19,7 +19,7 @@ pub(crate) fn extra_depth_from_env() -> u8 {
 }
 
 /// Asserts all properties of `model`.
-pub(crate) fn assert_holds<M>(name: impl Debug, model: M)
+pub(crate) fn assert_all_properties_hold<M>(name: impl Debug, model: M)
 where
     M: Model<State: Debug + Hash + Clone + PartialEq + Send + Sync, Action: Debug + Clone + PartialEq>,
     M: Send + Sync + 'static,

@@ -84,7 +84,7 @@ impl Validity {
             lost_at: Moment::default(),
             pin: PinState::default(),
         };
-        validity.extend(sent, remaining, random);
+        validity.extend_and_schedule_renewal(sent, remaining, random);
         validity
     }
 
@@ -145,7 +145,7 @@ impl Validity {
 
     /// Applies a successful renewal that was sent at `sent`. Returns whether it was late, with less than a fifth of the
     /// lease left.
-    pub(crate) fn record_renewal(
+    pub(crate) fn record_renewal_and_check_if_late(
         &mut self,
         sent: Moment,
         now: Moment,
@@ -157,7 +157,7 @@ impl Validity {
         }
         let late = now.until(self.valid_until) < self.granted_ttl / 5;
         self.pin.on_renewed(sent);
-        self.extend(sent, remaining, random);
+        self.extend_and_schedule_renewal(sent, remaining, random);
         late
     }
 
@@ -170,7 +170,7 @@ impl Validity {
     }
 
     /// Whether the last renewal failed.
-    pub(crate) fn is_retrying(&self) -> bool {
+    pub(crate) fn last_renewal_failed(&self) -> bool {
         self.failures > 0
     }
 
@@ -219,7 +219,7 @@ impl Validity {
 
     /// Until when the body may continue although the lease is lost, because a transaction has pinned it. `None` if the
     /// lease is not lost or not pinned.
-    pub(crate) fn pinned_until(&self) -> Option<Moment> {
+    pub(crate) fn pin_defers_cancellation_until(&self) -> Option<Moment> {
         let Status::Lost(cause) = self.status else { return None };
         let exclusive_until = match cause {
             LossCause::Expired | LossCause::MaxHold | LossCause::ShutDown => {
@@ -231,7 +231,7 @@ impl Validity {
         // Even a pin must not let a body that hangs in its transaction outlast `max_hold` forever. Such a body gets
         // until the lease's deadline to commit.
         let last = self.max_hold_deadline.max(self.deadline_ignoring_max_hold());
-        self.pin.pinned_until(self.lost_at, exclusive_until).map(|until| until.min(last))
+        self.pin.defers_cancellation_until(self.lost_at, exclusive_until).map(|until| until.min(last))
     }
 
     /// Whether the transaction that pinned the lost lease may still be open, so that the store should be polled.
@@ -247,7 +247,7 @@ impl Validity {
     }
 
     /// Marks the lease as being released. Returns the previous status.
-    pub(crate) fn mark_closed(&mut self, now: Moment) -> Status {
+    pub(crate) fn close_and_return_previous_status(&mut self, now: Moment) -> Status {
         let before = self.refresh_status(now);
         if before == Status::Held {
             self.status = Status::Closed;
@@ -270,7 +270,7 @@ impl Validity {
         Self { policy, acquired_at: now, max_hold_deadline: ends_at, ..self.clone() }
     }
 
-    fn extend(&mut self, sent: Moment, remaining: Duration, random: u64) {
+    fn extend_and_schedule_renewal(&mut self, sent: Moment, remaining: Duration, random: u64) {
         self.granted_ttl = remaining.min(self.policy.ttl);
         self.valid_until = self.valid_until.max(valid_until(sent, remaining));
         self.failures = 0;

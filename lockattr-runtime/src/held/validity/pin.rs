@@ -59,7 +59,11 @@ impl PinState {
 
     /// Until when the body may continue after a loss that was noticed at `lost_at`. Before `exclusive_until`, the store
     /// grants the lock to nobody else even without a pin.
-    pub(super) fn pinned_until(&self, lost_at: Moment, exclusive_until: Moment) -> Option<Moment> {
+    pub(super) fn defers_cancellation_until(
+        &self,
+        lost_at: Moment,
+        exclusive_until: Moment,
+    ) -> Option<Moment> {
         match (self.confirmed_at, self.ended_at) {
             (Some(_), Some(ended)) => Some(ended + COMMIT_GRACE_PERIOD),
             (Some(seen), None) => Some(
@@ -85,40 +89,43 @@ mod tests {
     #[test]
     fn the_body_continues_while_the_pin_is_confirmed_and_a_second_longer() {
         let mut pin = PinState::default();
-        assert_eq!(pin.pinned_until(LOST_AT, after_loss(6)), None);
+        assert_eq!(pin.defers_cancellation_until(LOST_AT, after_loss(6)), None);
         pin.on_confirmed(LOST_AT - Duration::from_secs(40));
-        assert_eq!(pin.pinned_until(LOST_AT, after_loss(6)), Some(after_loss(6)));
+        assert_eq!(pin.defers_cancellation_until(LOST_AT, after_loss(6)), Some(after_loss(6)));
         for second in 0..600 {
             pin.on_confirmed(after_loss(second));
-            assert_eq!(pin.pinned_until(LOST_AT, after_loss(0)), Some(after_loss(second + 5)));
+            assert_eq!(pin.defers_cancellation_until(LOST_AT, after_loss(0)), Some(after_loss(second + 5)));
         }
         assert!(pin.may_be_active());
         pin.on_ended(after_loss(600));
         pin.on_ended(after_loss(601));
         assert!(!pin.may_be_active());
-        assert_eq!(pin.pinned_until(LOST_AT, after_loss(0)), Some(after_loss(601)));
+        assert_eq!(pin.defers_cancellation_until(LOST_AT, after_loss(0)), Some(after_loss(601)));
     }
 
     #[test]
     fn a_paused_process_gets_time_to_check_its_pin() {
         let mut pin = PinState::default();
         pin.on_confirmed(LOST_AT - Duration::from_secs(600));
-        assert_eq!(pin.pinned_until(LOST_AT, LOST_AT - Duration::from_secs(500)), Some(after_loss(2)));
+        assert_eq!(
+            pin.defers_cancellation_until(LOST_AT, LOST_AT - Duration::from_secs(500)),
+            Some(after_loss(2))
+        );
     }
 
     #[test]
     fn an_unconfirmed_pin_statement_does_not_extend_the_body_past_the_lease() {
         let mut pin = PinState::default();
         pin.record_possible_pin();
-        assert_eq!(pin.pinned_until(LOST_AT, after_loss(6)), Some(after_loss(6)));
+        assert_eq!(pin.defers_cancellation_until(LOST_AT, after_loss(6)), Some(after_loss(6)));
         let mut never_run = pin.clone();
         never_run.on_ended(after_loss(0));
-        assert_eq!(never_run.pinned_until(LOST_AT, after_loss(6)), Some(after_loss(1)));
-        assert_eq!(never_run.pinned_until(LOST_AT, after_loss(0)), Some(after_loss(0)));
+        assert_eq!(never_run.defers_cancellation_until(LOST_AT, after_loss(6)), Some(after_loss(1)));
+        assert_eq!(never_run.defers_cancellation_until(LOST_AT, after_loss(0)), Some(after_loss(0)));
         // The store confirms the pin.
         pin.on_confirmed(after_loss(1));
         pin.on_ended(after_loss(60));
-        assert_eq!(pin.pinned_until(LOST_AT, after_loss(6)), Some(after_loss(61)));
+        assert_eq!(pin.defers_cancellation_until(LOST_AT, after_loss(6)), Some(after_loss(61)));
     }
 
     #[test]
@@ -126,8 +133,8 @@ mod tests {
         let mut pin = PinState::default();
         pin.on_confirmed(after_loss(10));
         pin.on_renewed(after_loss(9));
-        assert!(pin.pinned_until(LOST_AT, LOST_AT).is_some());
+        assert!(pin.defers_cancellation_until(LOST_AT, LOST_AT).is_some());
         pin.on_renewed(after_loss(10));
-        assert_eq!(pin.pinned_until(LOST_AT, LOST_AT), None);
+        assert_eq!(pin.defers_cancellation_until(LOST_AT, LOST_AT), None);
     }
 }

@@ -41,7 +41,7 @@ fn a_lease_is_lost_a_tenth_of_its_ttl_before_it_expires_in_the_store() {
 fn a_loss_is_final_even_when_a_renewal_comes_in_later() {
     let mut validity = new_validity(true, None);
     assert_eq!(validity.refresh_status(at(54_000)), Status::Lost(LossCause::Expired));
-    validity.record_renewal(at(53_000), at(54_100), TTL, 0);
+    validity.record_renewal_and_check_if_late(at(53_000), at(54_100), TTL, 0);
     assert_eq!(validity.refresh_status(at(54_200)), Status::Lost(LossCause::Expired));
 }
 
@@ -49,9 +49,9 @@ fn a_loss_is_final_even_when_a_renewal_comes_in_later() {
 fn a_renewal_counts_from_its_request_and_never_shortens_the_lease() {
     let mut validity = new_validity(true, None);
     let before = validity.deadline();
-    validity.record_renewal(at(20_000), at(25_000), TTL, 0);
+    validity.record_renewal_and_check_if_late(at(20_000), at(25_000), TTL, 0);
     assert_eq!(validity.deadline(), before + Duration::from_secs(20));
-    validity.record_renewal(at(21_000), at(25_500), Duration::from_secs(1), 0);
+    validity.record_renewal_and_check_if_late(at(21_000), at(25_500), Duration::from_secs(1), 0);
     assert!(validity.valid_until >= before + Duration::from_secs(20));
 }
 
@@ -61,7 +61,7 @@ fn an_in_flight_renewal_does_not_restart_stopped_renewals() {
     validity.stop_renewing(LossCause::ShutDown);
     validity.record_renewal_failure(at(20_000), 7);
     assert_eq!(validity.check_renewal_due(at(20_100)), RenewalDue::At(validity.deadline()));
-    validity.record_renewal(at(20_000), at(20_200), TTL, 7);
+    validity.record_renewal_and_check_if_late(at(20_000), at(20_200), TTL, 7);
     assert_eq!(validity.check_renewal_due(at(20_300)), RenewalDue::At(validity.deadline()));
 }
 
@@ -86,7 +86,7 @@ fn a_failed_renewal_is_retried_until_the_deadline() {
 #[test]
 fn max_hold_ends_a_lease_despite_renewals() {
     let mut validity = new_validity(true, Some(Duration::from_secs(30)));
-    validity.record_renewal(at(20_000), at(20_001), TTL, 0);
+    validity.record_renewal_and_check_if_late(at(20_000), at(20_001), TTL, 0);
     assert_eq!(validity.refresh_status(at(29_999)), Status::Held);
     assert_eq!(validity.refresh_status(at(30_000)), Status::Lost(LossCause::MaxHold));
 }
@@ -95,43 +95,46 @@ fn max_hold_ends_a_lease_despite_renewals() {
 fn a_pin_lets_the_body_continue_after_a_loss() {
     let mut pinned = new_validity(false, None);
     pinned.on_pinned(at(1_000));
-    assert_eq!(pinned.pinned_until(), None);
+    assert_eq!(pinned.pin_defers_cancellation_until(), None);
     assert_eq!(pinned.refresh_status(at(53_398)), Status::Lost(LossCause::Expired));
     // Nobody else can acquire the lock before the lease expires in the store.
-    assert_eq!(pinned.pinned_until(), Some(at(59_348)));
+    assert_eq!(pinned.pin_defers_cancellation_until(), Some(at(59_348)));
     pinned.on_pinned(at(60_000));
-    assert_eq!(pinned.pinned_until(), Some(at(65_000)));
+    assert_eq!(pinned.pin_defers_cancellation_until(), Some(at(65_000)));
     pinned.on_unpinned(at(61_000));
-    assert_eq!((pinned.pinned_until(), pinned.may_still_be_pinned()), (Some(at(62_000)), false));
+    assert_eq!(
+        (pinned.pin_defers_cancellation_until(), pinned.may_still_be_pinned()),
+        (Some(at(62_000)), false)
+    );
 }
 
 #[test]
 fn max_hold_ends_a_body_that_hangs_in_its_transaction() {
     let mut pinned = new_validity(true, Some(Duration::from_secs(30)));
-    pinned.record_renewal(at(20_000), at(20_001), TTL, 0);
+    pinned.record_renewal_and_check_if_late(at(20_000), at(20_001), TTL, 0);
     pinned.on_pinned(at(25_000));
     assert_eq!(pinned.refresh_status(at(30_000)), Status::Lost(LossCause::MaxHold));
     pinned.on_pinned(at(72_000));
-    assert_eq!(pinned.pinned_until(), Some(at(73_398)));
+    assert_eq!(pinned.pin_defers_cancellation_until(), Some(at(73_398)));
 
     let mut pinned = new_validity(false, Some(Duration::from_secs(80)));
     pinned.on_pinned(at(1_000));
     assert_eq!(pinned.refresh_status(at(54_000)), Status::Lost(LossCause::Expired));
     pinned.on_pinned(at(79_000));
-    assert_eq!(pinned.pinned_until(), Some(at(80_000)));
+    assert_eq!(pinned.pin_defers_cancellation_until(), Some(at(80_000)));
 }
 
 #[test]
 fn a_transaction_that_ended_before_the_loss_gives_no_more_time() {
     let mut ended = new_validity(true, None);
     ended.on_pinned(at(1_000));
-    ended.record_renewal(at(20_000), at(20_001), TTL, 0);
+    ended.record_renewal_and_check_if_late(at(20_000), at(20_001), TTL, 0);
     ended.refresh_status(at(80_000));
-    assert_eq!(ended.pinned_until(), None);
+    assert_eq!(ended.pin_defers_cancellation_until(), None);
     let mut died = new_validity(true, None);
     died.on_pinned(at(1_000));
     died.mark_lost(LossCause::RenewalDied, at(2_000));
-    assert_eq!(died.pinned_until(), None);
+    assert_eq!(died.pin_defers_cancellation_until(), None);
 }
 
 #[test]
@@ -176,14 +179,18 @@ fn a_renewal_times_out_after_a_sixth_of_the_lease_or_at_the_deadline() {
     let mut validity = new_validity(true, None);
     assert_eq!(validity.renewal_timeout(at(0)), Duration::from_secs(5));
     assert_eq!(validity.renewal_timeout(at(53_000)), Duration::from_millis(398));
-    validity.record_renewal(at(0), at(0), Duration::from_secs(12), 0);
+    validity.record_renewal_and_check_if_late(at(0), at(0), Duration::from_secs(12), 0);
     assert_eq!(validity.renewal_timeout(at(0)), Duration::from_secs(2));
 }
 
 #[test]
 fn a_renewal_is_late_with_less_than_a_fifth_left() {
     for (now, is_late) in [(20_000, false), (47_398, false), (47_399, true)] {
-        assert_eq!(new_validity(true, None).record_renewal(at(20_000), at(now), TTL, 0), is_late, "{now}");
+        assert_eq!(
+            new_validity(true, None).record_renewal_and_check_if_late(at(20_000), at(now), TTL, 0),
+            is_late,
+            "{now}"
+        );
     }
 }
 
@@ -203,12 +210,12 @@ fn the_first_loss_or_close_is_final() {
     let mut lost = new_validity(true, None);
     lost.mark_lost(LossCause::NotOurs, at(54_398));
     lost.mark_lost(LossCause::RenewalDied, at(55_000));
-    assert_eq!(lost.mark_closed(at(56_000)), Status::Lost(LossCause::NotOurs));
+    assert_eq!(lost.close_and_return_previous_status(at(56_000)), Status::Lost(LossCause::NotOurs));
     assert_eq!(lost.status(), Status::Lost(LossCause::NotOurs));
     assert_eq!(lost.loss_detection_delay(), Duration::from_secs(1));
 
     let mut closed = new_validity(true, None);
-    assert_eq!(closed.mark_closed(at(1)), Status::Held);
+    assert_eq!(closed.close_and_return_previous_status(at(1)), Status::Held);
     closed.mark_lost(LossCause::NotOurs, at(2));
     assert_eq!(closed.refresh_status(at(60_000)), Status::Closed);
 }
@@ -218,16 +225,19 @@ fn a_possible_pin_counts_until_it_is_forgotten() {
     let mut validity = new_validity(false, None);
     validity.record_possible_pin();
     validity.refresh_status(at(54_000));
-    assert_eq!((validity.pinned_until(), validity.may_still_be_pinned()), (Some(at(59_348)), true));
+    assert_eq!(
+        (validity.pin_defers_cancellation_until(), validity.may_still_be_pinned()),
+        (Some(at(59_348)), true)
+    );
     validity.forget_pin();
-    assert_eq!(validity.pinned_until(), None);
+    assert_eq!(validity.pin_defers_cancellation_until(), None);
 }
 
 #[test]
 fn only_a_renewing_lease_with_half_its_ttl_left_can_be_handed_off() {
     let mut held = new_validity(true, None);
     assert!(held.can_hand_off(at(23_398)) && !held.can_hand_off(at(23_399)));
-    held.mark_closed(at(0));
+    held.close_and_return_previous_status(at(0));
     assert!(!held.can_hand_off(at(0)));
     assert!(!new_validity(false, None).can_hand_off(at(0)));
     let limited = new_validity(true, Some(Duration::from_secs(1)));
@@ -255,9 +265,9 @@ fn an_early_renewal_counts_from_the_request_and_needs_a_renewing_lease() {
 fn a_lease_is_retrying_from_a_failed_renewal_to_a_successful_one() {
     let mut validity = new_validity(true, None);
     validity.record_renewal_failure(at(20_000), 0);
-    assert!(validity.is_retrying());
-    validity.record_renewal(at(21_000), at(21_000), TTL, 0);
-    assert!(!validity.is_retrying());
+    assert!(validity.last_renewal_failed());
+    validity.record_renewal_and_check_if_late(at(21_000), at(21_000), TTL, 0);
+    assert!(!validity.last_renewal_failed());
 }
 
 #[test]

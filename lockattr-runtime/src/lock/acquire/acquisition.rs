@@ -18,7 +18,9 @@ use crate::lock::locker::Locker;
 use crate::lock::scope;
 use crate::lock::state::handoff_budget;
 use crate::lock::state::queue::QueuePosition;
-use crate::lock::state::retry::{AttemptOutcome, GiveUpReason, LONG_WAIT_THRESHOLD, Retry, RetryDecision};
+use crate::lock::state::retry::{
+    AcquireRetryState, AttemptOutcome, GiveUpReason, LONG_WAIT_THRESHOLD, RetryDecision,
+};
 use crate::lock::state::table::OfferExpired;
 use crate::observe;
 use crate::options::Wait;
@@ -32,7 +34,7 @@ use crate::time::Moment;
 pub(super) struct Acquisition<'a> {
     pub(super) locker: &'a Locker,
     pub(super) request: LockRequest<'a>,
-    pub(super) retry: Retry,
+    pub(super) retry: AcquireRetryState,
     pub(super) history: AttemptHistory,
     /// The claim of the last attempt. The next attempt reuses it, unless it needs a new owner.
     pub(super) claim: Option<Claim>,
@@ -54,7 +56,7 @@ impl<'a> Acquisition<'a> {
         let waits = request.options.wait != Wait::AtMost(Duration::ZERO);
         Self {
             locker,
-            retry: Retry::new(request.policy, request.options.wait, request.started),
+            retry: AcquireRetryState::new(request.policy, request.options.wait, request.started),
             history: AttemptHistory::default(),
             claim: None,
             queue_handle: waits.then(|| WaitQueueEntries::new(&locker.shared, &request)),
@@ -69,7 +71,7 @@ impl<'a> Acquisition<'a> {
 
     /// Starts the renewal task if necessary. Fails where no lease would be renewed: in a forked child, and during
     /// shutdown.
-    pub(super) fn start_renewal_task(&self) -> Result<(), LockError> {
+    pub(super) fn check_usable_and_start_renewal_task(&self) -> Result<(), LockError> {
         let shared = &self.locker.shared;
         if shared.env.is_forked() {
             return Err(LockError::Forked { locked: self.request.key_names[0].clone() });
@@ -120,7 +122,10 @@ impl<'a> Acquisition<'a> {
 
     /// Sends one attempt, and returns its outcome and the fencing tokens of a grant. Returns `None` if a queue grant
     /// arrives before the response.
-    pub(super) async fn send_attempt(&mut self, sent: Moment) -> Option<(AttemptOutcome, Vec<FencingToken>)> {
+    pub(super) async fn attempt_until_response_or_queue_grant(
+        &mut self,
+        sent: Moment,
+    ) -> Option<(AttemptOutcome, Vec<FencingToken>)> {
         if let Some(rejected) = self.reject_if_overloaded(sent) {
             return Some((rejected, Vec::new()));
         }
@@ -130,7 +135,7 @@ impl<'a> Acquisition<'a> {
         // Only the front of the local queue keeps an entry in the store's queue. A call that has an entry but is no
         // longer the front gives it up, by requesting an entry TTL of zero.
         let is_displaced = matches!(attempt, Some(QueuePosition { is_front: false, .. }))
-            && self.claim.as_ref().is_some_and(Claim::is_queued);
+            && self.claim.as_ref().is_some_and(Claim::is_in_store_queue);
         let claim =
             self.claim_for_attempt(attempt.as_ref().map_or(1, |attempt| self.token_block_size(attempt)));
         let entry_ttl = if is_displaced { Duration::ZERO } else { self.retry.queue_entry_ttl(sent) };
@@ -185,7 +190,9 @@ impl<'a> Acquisition<'a> {
     ) {
         if let Some(queued) = &mut self.queue_handle {
             let (blocked_at, response) = self.history.blocked_key_and_response_for_waiters(outcome);
-            queued.waiter.end_attempt(&self.locker.shared.wait_queues, blocked_at, response, sent, now);
+            queued
+                .waiter
+                .end_unsuccessful_attempt(&self.locker.shared.wait_queues, blocked_at, response, sent, now);
         }
     }
 
@@ -199,7 +206,10 @@ impl<'a> Acquisition<'a> {
     /// `tokens` fencing tokens and the store cannot be holding anything for its owner.
     fn claim_for_attempt(&mut self, tokens: u16) -> Claim {
         let shared = &self.locker.shared;
-        let same = self.claim.take().filter(|claim| !claim.is_idle() || claim.has_tokens(tokens));
+        let same = self
+            .claim
+            .take()
+            .filter(|claim| !claim.has_nothing_outstanding() || claim.requests_at_least_n_tokens(tokens));
         let mut claim = same.unwrap_or_else(|| {
             let wake = self.queue_handle.as_ref().map(|queued| Arc::clone(&queued.waiter.notify));
             Claim::new(
@@ -259,7 +269,7 @@ impl<'a> Acquisition<'a> {
                 Ok(self.retry.on_throttled(now, failure, rolled_back, self.locker.shared.env.random()))
             }
             (AttemptOutcome::Held { remaining, .. }, _)
-                if self.is_blocked_by_successful_run(remaining, now) =>
+                if self.successful_run_min_hold_outlasts_wait(remaining, now) =>
             {
                 Ok(RetryDecision::GiveUp(GiveUpReason::Busy))
             }
@@ -275,7 +285,7 @@ impl<'a> Acquisition<'a> {
         tokens: Vec<FencingToken>,
         now: Moment,
     ) -> Option<(Claim, Grant)> {
-        let Some(claim) = self.claim.take().filter(|claim| claim.accept().is_ok()) else {
+        let Some(claim) = self.claim.take().filter(|claim| claim.accept_grant().is_ok()) else {
             self.accepts_queue_grants = false;
             return None;
         };
@@ -286,7 +296,7 @@ impl<'a> Acquisition<'a> {
 
     /// Logs an attempt that will be retried: its store error, or that the wait has become long. The caller sees
     /// neither, since the call does not return yet.
-    pub(super) fn log_retried_attempt(&mut self, outcome: AttemptOutcome) {
+    pub(super) fn log_failed_attempt_or_long_wait(&mut self, outcome: AttemptOutcome) {
         match (outcome, &self.history.last_error) {
             (AttemptOutcome::Failed { .. }, Some(error)) => {
                 let store = &*self.locker.shared.store;

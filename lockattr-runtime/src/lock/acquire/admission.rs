@@ -9,7 +9,7 @@ use super::acquisition::Acquisition;
 use crate::error::StoreError;
 use crate::held::validity::Validity;
 use crate::lock::engine::renewal;
-use crate::lock::state::limiter::{RatePerHour, RequestCost};
+use crate::lock::state::limiter::{RatePerHour, RequestLoadAndDeadlines};
 use crate::lock::state::retry::{AttemptOutcome, random_duration_up_to};
 use crate::time::Moment;
 
@@ -41,18 +41,23 @@ impl Acquisition<'_> {
     ///
     /// Multi-key grants can add renewal load faster than the store's throughput is measured. This test admits them only
     /// at the rate at which they can be renewed.
-    pub(super) async fn reject_unless_renewable(&mut self) -> Option<AttemptOutcome> {
+    pub(super) async fn reject_grant_if_trial_renewal_fails(&mut self) -> Option<AttemptOutcome> {
         let (shared, leases) = (&self.locker.shared, self.claim.as_ref()?.leases());
         let (deadline, timeout) =
             (shared.env.now() + leases[0].ttl, self.retry.attempt_timeout(shared.env.now()));
         let renewal = async {
-            let cost = RequestCost { keys: leases.len() as u64, renewal_rate: 0, deadline, timeout };
+            let cost =
+                RequestLoadAndDeadlines { keys: leases.len() as u64, renewal_rate: 0, deadline, timeout };
             let mut slot = shared.renewal_limiters.first_attempts.admit_or_enqueue(&shared.env, cost);
-            while let Some(ready) = slot.ready.clone().filter(|_| !slot.try_leave_queue(timeout)) {
+            while let Some(ready) =
+                slot.ready.clone().filter(|_| !slot.is_admitted_or_admit_if_stalled(timeout))
+            {
                 ready.notified().await;
             }
             let sent = shared.env.now();
-            renewal::renew_all(shared, leases).await.inspect(|_| slot.record_success(sent, shared.env.now()))
+            renewal::renew_all_and_get_min_remaining(shared, leases)
+                .await
+                .inspect(|_| slot.record_success(sent, shared.env.now()))
         };
         let response = shared.with_timeout(timeout, pin!(renewal)).await;
         let error = match (response, self.message_if_overloaded(shared.env.now())) {

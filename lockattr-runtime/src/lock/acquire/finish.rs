@@ -39,8 +39,8 @@ impl Acquisition<'_> {
         // The lock is in the lease table by this point. So a concurrent shutdown either finds the lock there, or is
         // noticed by this check.
         if shared.is_closing() {
-            hold.mark_closed();
-            shared.leases.start_release(hold.owner());
+            hold.close_and_return_previous_status();
+            shared.leases.try_mark_releasing(hold.owner());
             release_in_background(shared, PendingRelease::for_untaken_lease(&hold));
             return Err(LockError::ShuttingDown { locked });
         }
@@ -81,7 +81,7 @@ impl Acquisition<'_> {
     /// Fails a call with a cron schedule if a stall has delayed it far past its `wait` deadline. An attempt at that
     /// point could use the window of a later scheduled time.
     #[cfg(feature = "cron")]
-    pub(super) fn fail_if_scheduled_call_is_late(&mut self, now: Moment) -> Result<(), LockError> {
+    pub(super) fn fail_if_cron_call_overran_wait_deadline(&mut self, now: Moment) -> Result<(), LockError> {
         // How far past its deadline a call may still make an attempt. This is longer than a throttled request is
         // retried, and shorter than the allowance for clock skew.
         const MAX_DELAY_PAST_DEADLINE: Duration = Duration::from_secs(10);
@@ -102,7 +102,7 @@ impl Acquisition<'_> {
 
     /// Whether a `rerun_failed` call is blocked by the minimum hold of a successful run, and that hold, which lasts for
     /// another `remaining`, ends after the call's `wait` does.
-    pub(super) fn is_blocked_by_successful_run(&self, remaining: Duration, now: Moment) -> bool {
+    pub(super) fn successful_run_min_hold_outlasts_wait(&self, remaining: Duration, now: Moment) -> bool {
         let LockRequest { options, mode, policy, started, .. } = &self.request;
         // A key in its minimum hold has no holder. A custom store may omit the holder of a live lease too, but a live
         // lease does not have more than a TTL left.

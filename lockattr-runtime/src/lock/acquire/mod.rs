@@ -48,7 +48,7 @@ impl Locker {
         let result = if options.reentrant {
             Box::pin(self.reenter_or_acquire(keys, &options, call_site, started)).instrument(span).await
         } else {
-            Box::pin(self.acquire_from_store(keys, &options, call_site, started)).instrument(span).await
+            Box::pin(self.acquire_without_reentry(keys, &options, call_site, started)).instrument(span).await
         };
         cancel_guard.armed = false;
         if let Err(error) = &result {
@@ -59,7 +59,7 @@ impl Locker {
     }
 
     /// Acquires all of `keys` without reentry, through the store or a handoff. The call began at `started`.
-    pub(super) async fn acquire_from_store(
+    pub(super) async fn acquire_without_reentry(
         &self,
         keys: Vec<Locked>,
         options: &LockOptions,
@@ -69,7 +69,7 @@ impl Locker {
         let shared = &self.shared;
         let mut acquisition =
             Acquisition::new(self, LockRequest::new(self, keys, options, call_site, started)?);
-        acquisition.start_renewal_task()?;
+        acquisition.check_usable_and_start_renewal_task()?;
         acquisition.check_self_deadlock()?;
         let (claim, grant) = loop {
             acquisition.wait_until_attempt_is_due().await?;
@@ -78,11 +78,15 @@ impl Locker {
                 break offer;
             }
             #[cfg(feature = "cron")]
-            acquisition.fail_if_scheduled_call_is_late(sent)?;
-            let Some((mut outcome, tokens)) = acquisition.send_attempt(sent).await else { continue };
+            acquisition.fail_if_cron_call_overran_wait_deadline(sent)?;
+            let Some((mut outcome, tokens)) = acquisition.attempt_until_response_or_queue_grant(sent).await
+            else {
+                continue;
+            };
             if tokens.len() > 1 && acquisition.is_near_renewal_capacity() {
                 // Boxed, so that the futures of requests for one key stay small.
-                outcome = Box::pin(acquisition.reject_unless_renewable()).await.unwrap_or(outcome);
+                outcome =
+                    Box::pin(acquisition.reject_grant_if_trial_renewal_fails()).await.unwrap_or(outcome);
             }
             let now = shared.env.now();
             let next = acquisition.next_step(outcome, sent, now)?;
@@ -95,14 +99,14 @@ impl Locker {
             match next {
                 RetryDecision::Acquired(_) => {}
                 RetryDecision::Retry { at, new_owner } => {
-                    acquisition.log_retried_attempt(outcome);
+                    acquisition.log_failed_attempt_or_long_wait(outcome);
                     if new_owner {
                         acquisition.discard_claim().await;
                     }
                     acquisition.schedule_retry(outcome, at);
                 }
                 RetryDecision::GiveUp(GiveUpReason::Busy) if !acquisition.has_waited_for_own_release => {
-                    Box::pin(acquisition.wait_for_own_release(outcome, releases_before)).await?;
+                    Box::pin(acquisition.wait_for_own_release_or_fail_busy(outcome, releases_before)).await?;
                 }
                 RetryDecision::GiveUp(reason) => return Err(acquisition.give_up_error(reason)),
             }

@@ -57,7 +57,7 @@ impl Locker {
             Some(inner) if rest.is_empty() => inner,
             last => {
                 reentered.extend(last);
-                self.acquire_from_store(rest, &options, call_site, started).await?
+                self.acquire_without_reentry(rest, &options, call_site, started).await?
             }
         };
         Ok(inner.with_reentered_guards(reentered))

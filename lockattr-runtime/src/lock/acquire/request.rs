@@ -64,7 +64,7 @@ impl<'a> LockRequest<'a> {
             let reason = format!("{} keys were requested; the limit is {MAX_KEYS} at once", names.len());
             return Err(LockError::InvalidOptions { locked: first, reason });
         }
-        let ttl = resolve_ttl(locker, &first, options)?;
+        let ttl = validate_durations_and_resolve_ttl(locker, &first, options)?;
         let mode = resolve_mode(locker, &first, options)?;
         validate_once_per_options(locker, &first, options, names.len())?;
         // Some stores reject control characters, and a terminal that prints the record would interpret them.
@@ -157,7 +157,11 @@ impl<'a> LockRequest<'a> {
     }
 }
 
-fn resolve_ttl(locker: &Locker, name: &Locked, options: &LockOptions) -> Result<Duration, LockError> {
+fn validate_durations_and_resolve_ttl(
+    locker: &Locker,
+    name: &Locked,
+    options: &LockOptions,
+) -> Result<Duration, LockError> {
     let invalid = |reason: String| LockError::InvalidOptions { locked: name.clone(), reason };
     let asked = options.expires;
     if asked < MIN_TTL || asked > MAX_TTL {

@@ -79,7 +79,9 @@ impl Drop for WaitQueueEntries<'_> {
         if self.shared.env.is_forked() {
             return;
         }
-        if let Some(owner) = self.waiter.leave_all_queues(&self.shared.wait_queues, self.shared.env.now())
+        if let Some(owner) = self
+            .waiter
+            .leave_queues_and_take_orphaned_handoff(&self.shared.wait_queues, self.shared.env.now())
             && let Ok(Some(Offer::Handoff(hold, _))) = self.shared.leases.accept_grant(owner)
         {
             drop(Claim::from_handoff(self.shared, &hold));
@@ -99,7 +101,7 @@ impl Acquisition<'_> {
         loop {
             let closed = shared.closed.notified();
             self.check_not_shutting_down()?;
-            let Some(until) = self.next_wake_time(shared.env.now())? else { return Ok(()) };
+            let Some(until) = self.poll_queue_for_sleep_deadline(shared.env.now())? else { return Ok(()) };
             self.count_toward_max_waiters()?;
             let sleep = shared.env.sleep_until(until);
             match &self.queue_handle {
@@ -117,7 +119,7 @@ impl Acquisition<'_> {
 
     fn count_toward_max_waiters(&mut self) -> Result<(), LockError> {
         let (shared, Some(queued)) = (&self.locker.shared, &mut self.queue_handle) else { return Ok(()) };
-        let counted = queued.waiter.try_increment_waiter_count(&shared.wait_queues, self.locker.max_waiters);
+        let counted = queued.waiter.try_count_as_waiting_once(&shared.wait_queues, self.locker.max_waiters);
         if counted
             .map_err(|waiting| LockError::QueueFull { locked: self.request.key_names[0].clone(), waiting })?
         {
@@ -129,16 +131,17 @@ impl Acquisition<'_> {
 
     /// Returns the time until which the call should sleep before it checks its queue again. Returns `None` if the call
     /// should make an attempt or take an offered lease now.
-    fn next_wake_time(&mut self, now: Moment) -> Result<Option<Moment>, LockError> {
+    fn poll_queue_for_sleep_deadline(&mut self, now: Moment) -> Result<Option<Moment>, LockError> {
         let (shared, deadline) = (&self.locker.shared, self.retry.deadline());
         loop {
             let Some(queued) = &mut self.queue_handle else {
                 return Ok((now < self.next_attempt.at).then_some(self.next_attempt.at));
             };
-            if self.claim.as_ref().is_some_and(Claim::has_offer) {
+            if self.claim.as_ref().is_some_and(Claim::has_received_queue_grant) {
                 return Ok(None);
             }
-            let (status, recheck) = queued.waiter.poll_status(&shared.wait_queues, now, deadline);
+            let (status, recheck) =
+                queued.waiter.poll_status_and_next_poll_time(&shared.wait_queues, now, deadline);
             queued.store_entries.retain_reserved(|index| queued.waiter.is_queued_for_key(index));
             let due = match status {
                 WaiterStatus::Handoff => return Ok(None),
@@ -160,7 +163,7 @@ impl Acquisition<'_> {
                 WaiterStatus::Behind { reads_with_front, .. } => {
                     queued.store_entries.leave();
                     if deadline <= now && !self.retry.has_attempted() {
-                        self.fail_with_queues_last_response(now)?;
+                        self.fail_if_queue_has_recent_rejection(now)?;
                     }
                     // An earlier attempt of this call may have been granted the key without a response. The call then
                     // retries although it is not the front, or the front would have to wait for that unused lease to
@@ -179,9 +182,12 @@ impl Acquisition<'_> {
 
     /// Fails a call that has timed out in the local queue, with the last response that another waiter got about its
     /// keys. Returns `Ok` if there is no recent response, and the call then makes one attempt of its own.
-    fn fail_with_queues_last_response(&self, now: Moment) -> Result<(), LockError> {
+    fn fail_if_queue_has_recent_rejection(&self, now: Moment) -> Result<(), LockError> {
         let Some(queued) = &self.queue_handle else { return Ok(()) };
-        match queued.waiter.last_response(&self.locker.shared.wait_queues, self.request.started, now) {
+        match queued
+            .waiter
+            .key_index_and_recent_response(&self.locker.shared.wait_queues, self.request.started, now)
+        {
             (_, LastResponse::None) => Ok(()),
             (index, LastResponse::Busy(blocker)) => Err(self.request.busy_error(index, blocker, now)),
             (_, LastResponse::Failed(source)) => Err(self.store_error(source)),
@@ -195,7 +201,7 @@ impl Acquisition<'_> {
         let (AttemptOutcome::Held { .. }, Some((index, _))) = (outcome, &self.history.blocked_by) else {
             // The attempt was not blocked by a holder, so ignore wakeups until the retry, unless the call awaits a
             // queue grant. A wakeup would come from this call's own cleanup, and cut its backoff short.
-            let is_queued = self.claim.as_ref().is_some_and(Claim::is_queued);
+            let is_queued = self.claim.as_ref().is_some_and(Claim::is_in_store_queue);
             self.next_attempt = NextAttempt { at, wakeable_from: if is_queued { now } else { at } };
             return;
         };
@@ -222,7 +228,7 @@ impl Acquisition<'_> {
     ///
     /// Dropping a guard does not wait for its release, yet the next caller must not find the key busy.
     /// `releases_before` is the number of releases that had finished before the last attempt was sent.
-    pub(super) async fn wait_for_own_release(
+    pub(super) async fn wait_for_own_release_or_fail_busy(
         &mut self,
         outcome: AttemptOutcome,
         releases_before: u64,

@@ -23,7 +23,7 @@ use crate::error::{LockError, Locked};
 use crate::held::Held;
 use crate::rt::env::{Env, Environment, SystemEnv};
 use crate::rt::executor;
-use crate::rt::future::race;
+use crate::rt::future::run_until_interrupted;
 
 /// A blocking API for synchronous code, created by [`Locker::blocking`].
 #[doc(alias = "sync")]
@@ -110,7 +110,7 @@ impl Blocking {
         let (locked, runtime) = (request.first_key_name(), Handle::try_current().ok());
         let acquire = executor::with_blocked_thread(async move {
             let deadlock = pin!(deadlock::watch_for_deadlock(request.clone(), runtime));
-            race(pin!(request.acquire()), deadlock).await?
+            run_until_interrupted(pin!(request.acquire()), deadlock).await?
         });
         block_on_keeper_in_current_scope(&self.locker.shared.env, locked, acquire)?
     }

@@ -51,7 +51,7 @@ impl Leader {
     pub fn shutdown_signal(&self) -> impl Future<Output = ()> + Send + use<> {
         self.handles_shutdown.store(true, Ordering::Release);
         let shared = Arc::clone(&self.shared);
-        async move { wait_for_shutdown(&shared).await }
+        async move { wait_until_shutdown_begins(&shared).await }
     }
 }
 
@@ -151,7 +151,7 @@ impl LockBuilder {
             }
             failures = failures.saturating_add(1);
             let backoff = jittered_backoff(failures, shared.env.random());
-            if shared.with_timeout(backoff, pin!(wait_for_shutdown(shared))).await.is_some() {
+            if shared.with_timeout(backoff, pin!(wait_until_shutdown_begins(shared))).await.is_some() {
                 return Ok(None);
             }
         }
@@ -192,7 +192,7 @@ async fn run_leader_term<T>(
     let leader = Leader { held: guard.held(), shared: Arc::clone(shared), handles_shutdown: Arc::default() };
     let outcome = {
         let cancelled = pin!(async {
-            wait_for_shutdown(shared).await;
+            wait_until_shutdown_begins(shared).await;
             if leader.handles_shutdown.load(Ordering::Acquire) {
                 drop(grace_ended.wait_for(|has_ended| *has_ended).await);
             }
@@ -208,7 +208,7 @@ async fn run_leader_term<T>(
     }
 }
 
-async fn wait_for_shutdown(shared: &LockerInner) {
+async fn wait_until_shutdown_begins(shared: &LockerInner) {
     let closed = shared.closed.notified();
     if !shared.is_closing() {
         closed.await;

@@ -14,7 +14,7 @@ use crate::error::Locked;
 use crate::held::validity::Outstanding;
 use crate::held::{Grant, HandoffBudget, HeldState, HoldParams};
 use crate::lease::Lease;
-use crate::lock::state::retry::{AttemptOutcome, Retry, WakeupKind};
+use crate::lock::state::retry::{AcquireRetryState, AttemptOutcome, WakeupKind};
 use crate::lock::state::table::{Offer, OfferExpired};
 use crate::options::LockOptions;
 use crate::store::waiting::InFlightAttempt;
@@ -45,8 +45,8 @@ impl Claim {
     /// Claims the lease that `hold` has offered to the next local task.
     pub(crate) fn from_handoff(shared: &Arc<LockerInner>, hold: &HeldState) -> Self {
         let mut outstanding = hold.outstanding;
-        outstanding.on_abandoned(hold.leases[0].available_again_at(shared.env.now()));
-        Self::from_parts(shared, Arc::clone(&hold.leases), hold.name().clone(), outstanding)
+        outstanding.on_renewal_stopped(hold.leases[0].available_again_at(shared.env.now()));
+        Self::from_parts(shared, Arc::clone(&hold.leases), hold.first_key_name().clone(), outstanding)
     }
 
     fn from_parts(
@@ -64,22 +64,22 @@ impl Claim {
     }
 
     /// Whether the store cannot be holding anything for this owner, so that a new owner may replace it.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(crate) fn has_nothing_outstanding(&self) -> bool {
         self.outstanding.is_clear()
     }
 
     /// Whether a request that got no response, or an entry in the store's queue, may hold a lease at `now`.
     pub(crate) fn may_be_granted(&self, now: Moment) -> bool {
-        self.outstanding.pending_until(now).is_some()
+        self.outstanding.release_needed_until(now).is_some()
     }
 
     /// Whether a grant that no body has used may occupy a `once_per` window.
     pub(crate) fn may_waste_window(&self) -> bool {
-        self.leases[0].once_per.is_some() && !self.is_idle()
+        self.leases[0].once_per.is_some() && !self.has_nothing_outstanding()
     }
 
     /// Whether the lease request reserves at least `tokens` fencing tokens.
-    pub(crate) fn has_tokens(&self, tokens: u16) -> bool {
+    pub(crate) fn requests_at_least_n_tokens(&self, tokens: u16) -> bool {
         self.leases[0].tokens >= tokens
     }
 
@@ -128,36 +128,36 @@ impl Claim {
                 );
             }
             AttemptOutcome::Held { wakeup: WakeupKind::QueueGrant, .. } => {
-                self.outstanding.on_held(Some(lease.available_again_at(sent + entry_ttl)));
+                self.outstanding.on_taken_or_spent(Some(lease.available_again_at(sent + entry_ttl)));
                 self.last_held_at = sent;
             }
             AttemptOutcome::Held { .. } if entry_ttl.is_zero() => {
-                self.outstanding.on_held(None);
+                self.outstanding.on_taken_or_spent(None);
                 self.last_held_at = sent;
             }
-            AttemptOutcome::Held { .. } | AttemptOutcome::Spent => self.outstanding.on_held(None),
+            AttemptOutcome::Held { .. } | AttemptOutcome::Spent => self.outstanding.on_taken_or_spent(None),
             AttemptOutcome::Failed { .. } if was_rejected => self.outstanding.on_rejected(),
             AttemptOutcome::Failed { .. } => self.outstanding.on_timeout(),
         }
     }
 
     /// Whether this owner is in the store's queue.
-    pub(crate) fn is_queued(&self) -> bool {
-        self.outstanding.is_confirmed()
+    pub(crate) fn is_in_store_queue(&self) -> bool {
+        self.outstanding.has_confirmed_lease_or_queue_entry()
     }
 
     /// Whether the store's queue has granted the lease, even if that offer has since expired.
-    pub(crate) fn has_offer(&self) -> bool {
+    pub(crate) fn has_received_queue_grant(&self) -> bool {
         self.shared.leases.has_left_requested_stage(self.leases[0].owner)
     }
 
     /// Takes the queue grant, if enough of its lease remains at `now`. Otherwise the caller must send another attempt.
     pub(crate) fn take_queue_grant(
         &mut self,
-        retry: &Retry,
+        retry: &AcquireRetryState,
         now: Moment,
     ) -> Result<Option<Grant>, OfferExpired> {
-        if !self.has_offer() {
+        if !self.has_received_queue_grant() {
             return Ok(None);
         }
         let (shared, lease) = (&self.shared, &self.leases[0]);
@@ -184,7 +184,7 @@ impl Claim {
     }
 
     /// Accepts the granted lease, so that it is not released as an expired offer.
-    pub(crate) fn accept(&self) -> Result<(), OfferExpired> {
+    pub(crate) fn accept_grant(&self) -> Result<(), OfferExpired> {
         self.shared.leases.accept_grant(self.leases[0].owner).map(drop)
     }
 
@@ -224,12 +224,12 @@ impl Claim {
         }
         let (mut outstanding, in_flight) = (take(&mut self.outstanding), take(&mut self.in_flight));
         let lease = &self.leases[0];
-        if !self.shared.leases.abandon_request(lease.owner, !outstanding.is_clear()) {
+        if !self.shared.leases.abandon_and_check_if_release_needed(lease.owner, !outstanding.is_clear()) {
             return None;
         }
         if outstanding.is_clear() {
             // The store's queue has granted the lease meanwhile.
-            outstanding.on_abandoned(lease.available_again_at(self.shared.env.now()));
+            outstanding.on_renewal_stopped(lease.available_again_at(self.shared.env.now()));
         }
         let (leases, locked) = (Arc::clone(&self.leases), self.locked.clone());
         let pending = PendingRelease::for_abandoned_request(leases, locked, outstanding, in_flight);

@@ -27,7 +27,7 @@ static ENABLED_PROCESS_ID: AtomicU32 = AtomicU32::new(0);
 dtor::declarative::dtor! {
     #[dtor(unsafe, method = at_module_exit)]
     fn exit_hook() {
-        delay_exit();
+        delay_exit_for_pending_releases();
     }
 }
 
@@ -38,7 +38,7 @@ pub(super) fn enable_exit_hook() {
 
 /// Runs on the exiting thread, which may hold any mutex and has lost its thread-locals. It must not lock, log or use
 /// tokio, so a new thread does the work.
-fn delay_exit() {
+fn delay_exit_for_pending_releases() {
     if ENABLED_PROCESS_ID.load(Ordering::Acquire) != std::process::id() {
         return;
     }

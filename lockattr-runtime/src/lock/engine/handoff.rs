@@ -24,7 +24,7 @@ pub(crate) fn hand_off_or_begin_release(
         shared.leases.offer_to_next_task(hold, grant, now);
         let requirements = HandoffRequirements { ttl: lease.ttl, lock_delay: lease.lock_delay };
         if shared.wait_queues.try_hand_off(&lease.key, requirements, lease.owner) {
-            observe::report_handed_off(hold.name(), shared.store.name(), hold.held_for());
+            observe::report_handed_off(hold.first_key_name(), shared.store.name(), hold.held_for());
             return None;
         }
     }
@@ -36,10 +36,10 @@ pub(crate) fn hand_off_or_begin_release(
     if is_too_early && !shared.store.supports(Feature::Keep) {
         hold.notify_guards_ended();
     } else {
-        hold.mark_closed();
+        hold.close_and_return_previous_status();
     }
     let has_ended = hold.cached_status() != Status::Held;
-    if has_ended && !shared.leases.start_release(lease.owner) {
+    if has_ended && !shared.leases.try_mark_releasing(lease.owner) {
         // The offer made above has already expired, so the keeper is releasing the lease.
         return None;
     }
@@ -58,7 +58,7 @@ fn close_hold_for_handoff(shared: &LockerInner, hold: &HeldState) -> Option<Gran
         .after_handoff(&hold.leases[0].key, now, &shared.contention)?;
     let validity = hold.update_validity(|validity| validity.clone());
     // Do not hand off while a renewal is in flight: it must finish before any other request for the lease is sent.
-    let is_idle = hold.mark_closed() == Status::Held && hold.renewing.try_lock().is_ok();
+    let is_idle = hold.close_and_return_previous_status() == Status::Held && hold.renewing.try_lock().is_ok();
     (is_idle && validity.can_hand_off(now)).then(|| Grant {
         tokens: vec![budget.token],
         validity,

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::error::StoreError;
-use crate::lock::state::limiter::{AdaptiveLimiter, RequestCost};
+use crate::lock::state::limiter::{AdaptiveLimiter, RequestLoadAndDeadlines};
 use crate::rt::env::Env;
 use crate::rt::future::{BoxFuture, wait_for_either};
 use crate::rt::queue_timeout;
@@ -55,11 +55,11 @@ impl Throttle {
             let (arrived, deadline) = (env.now(), env.now() + timeout / 2);
             let mut slot = self.limiter.admit_or_enqueue(
                 env,
-                RequestCost { keys: 1, renewal_rate: 0, deadline, timeout: MAX_TARGET_LATENCY },
+                RequestLoadAndDeadlines { keys: 1, renewal_rate: 0, deadline, timeout: MAX_TARGET_LATENCY },
             );
             if let Some(ready) = slot.ready.clone() {
                 wait_for_either(env.sleep_until(deadline), pin!(ready.notified())).await;
-                if !slot.try_leave_queue(timeout / 2) {
+                if !slot.is_admitted_or_admit_if_stalled(timeout / 2) {
                     return Err(StoreError::refused(
                         "the store is overloaded or blocked, so the request was not sent; check the \
                          store, or limit how many tasks use locks at once",

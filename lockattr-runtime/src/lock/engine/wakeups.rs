@@ -37,7 +37,7 @@ pub(crate) fn start_listener(shared: &Arc<LockerInner>) {
             }
             (_, wake) => Err(wake),
         });
-        enable_queue_grants(shared, &watch);
+        set_queue_grants_from_store_support(shared, &watch);
         shared.env.spawn(Box::pin(run_listener(watch, Arc::downgrade(shared))));
     }
 }
@@ -73,7 +73,7 @@ async fn run_listener(mut watch: Watch, weak: Weak<LockerInner>) {
                 // them, and it ends the lease if nobody is listening.
                 let may_be_granted = shared.store.supports(Feature::Queue) && !shared.leases.is_empty();
                 if shared.wait_queues.waiter_count() > 0 || may_be_granted {
-                    enable_queue_grants(&shared, &watch);
+                    set_queue_grants_from_store_support(&shared, &watch);
                     idle_check = shared.env.sleep_until(shared.env.now() + LISTENER_IDLE_CHECK_INTERVAL);
                     continue;
                 }
@@ -92,7 +92,7 @@ async fn run_listener(mut watch: Watch, weak: Weak<LockerInner>) {
 
 /// Enables queue grants through `watch` if the store has a queue, and disables them otherwise. Support is checked on
 /// every call, because a store may learn only after connecting that it cannot use its queue.
-fn enable_queue_grants(shared: &LockerInner, watch: &Watch) {
+fn set_queue_grants_from_store_support(shared: &LockerInner, watch: &Watch) {
     let watch_id = if shared.store.supports(Feature::Queue) { watch.number() } else { 0 };
     shared.contention.set_watch_id(watch_id, shared.env.now());
 }
@@ -101,7 +101,7 @@ fn handle_wakeup(shared: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
     match wake {
         Wake::Freed(key) => shared.wait_queues.wake(&key),
         Wake::Missed => {
-            enable_queue_grants(shared, watch);
+            set_queue_grants_from_store_support(shared, watch);
             shared.wait_queues.wake_all();
         }
         // The store's queue has granted a key. If the task that requested it is gone, the key is released.
@@ -111,7 +111,7 @@ fn handle_wakeup(shared: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
                 let locked = Locked::new("a key that nobody waits for", &*turn.key);
                 let leases: Arc<[Lease]> = [turn.into_lease()].into();
                 shared.leases.add(Arc::clone(&leases), locked.clone(), None);
-                shared.leases.start_release(leases[0].owner);
+                shared.leases.try_mark_releasing(leases[0].owner);
                 release_in_background(shared, PendingRelease::for_stray_grant(leases, locked, now));
             }
         }

@@ -59,17 +59,17 @@ impl Guard {
         self.check()?;
         let ticket = Ticket::from_hold(hold);
         // Renew the lease to its full TTL, since only part of it is left after a handoff or a long hold.
-        if ticket.renew(shared, Step::Renew).await?.is_none() {
+        if ticket.renew_and_get_remaining(shared, Step::Renew).await?.is_none() {
             hold.mark_lost(LossCause::NotOurs);
         }
         self.is_released_or_detached = true;
-        if !hold.guards.remove(self.id) {
+        if !hold.guards.remove_and_check_if_last(self.id) {
             return Err(LockError::InvalidOptions {
                 locked,
                 reason: CANNOT_DETACH_REENTERED_MESSAGE.to_owned(),
             });
         }
-        if let Status::Lost(cause) = hold.mark_closed() {
+        if let Status::Lost(cause) = hold.close_and_return_previous_status() {
             drop(handoff::hand_off_or_begin_release(shared, hold));
             return Err(hold.lost_error(cause));
         }
@@ -90,7 +90,7 @@ impl Guard {
             || self.hold.update_validity(|validity| validity.has_max_hold())
         {
             "a ticket cannot enforce `min_hold` or `max_hold`; remove the option".to_owned()
-        } else if self.hold.is_success_unreported() {
+        } else if self.hold.would_count_as_failed_run() {
             "a ticket cannot report the outcome that `rerun_failed` needs; remove the option".to_owned()
         } else if self.is_ttl_capped {
             let (store, limit) = (self.shared.store.name(), self.hold.leases[0].ttl);
@@ -110,13 +110,13 @@ impl Guard {
     fn remove_from_lease_table(&self) {
         let (shared, owner) = (Arc::clone(&self.shared), self.hold.owner());
         if self.hold.leases[0].waits.is_zero() || !shared.store.supports(Feature::Queue) {
-            shared.leases.finish_release(owner);
+            shared.leases.remove_released_if_present(owner);
             return;
         }
         shared.leases.mark_detached(owner);
         self.shared.env.spawn(Box::pin(async move {
             shared.env.sleep_until(shared.env.now() + IGNORE_LATE_QUEUE_GRANTS_FOR).await;
-            shared.leases.finish_release(owner);
+            shared.leases.remove_released_if_present(owner);
         }));
     }
 }

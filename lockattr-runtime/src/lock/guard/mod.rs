@@ -91,7 +91,7 @@ impl Guard {
     ) -> Option<Self> {
         let id = hold.guards.add()?;
         let guard = Self::with_id(shared, Arc::clone(hold), id, options);
-        observe::log_reentry(hold.name(), shared.store.name());
+        observe::log_reentry(hold.first_key_name(), shared.store.name());
         Some(guard)
     }
 
@@ -112,7 +112,7 @@ impl Guard {
         };
         // Create the span after the guard, so that the lock is released if the application's subscriber panics.
         let (hold, store) = (&guard.hold, guard.shared.store.name());
-        guard.span = observe::hold_span(hold.name(), store, hold.tokens.first());
+        guard.span = observe::hold_span(hold.first_key_name(), store, hold.tokens.first());
         guard
     }
 
@@ -155,7 +155,7 @@ impl Guard {
     #[must_use]
     pub fn locked(&self) -> &Locked {
         let outer = self.reentered_guards.iter().map(|guard| &guard.hold);
-        name_with_smallest_key(outer.chain([&self.hold])).unwrap_or_else(|| self.hold.name())
+        name_with_smallest_key(outer.chain([&self.hold])).unwrap_or_else(|| self.hold.first_key_name())
     }
 
     /// Returns how long the lease remains valid without renewal. See [`Held::remaining`].
@@ -223,11 +223,13 @@ impl Guard {
     /// time of this poll, and registers the task's waker so that a loss wakes it.
     pub(crate) fn check_loss_and_register_waker(&self, cx: &Context<'_>) -> Result<(), LockError> {
         if self.shared.env.is_forked() {
-            return Err(LockError::Forked { locked: self.hold.name().clone() });
+            return Err(LockError::Forked { locked: self.hold.first_key_name().clone() });
         }
         self.hold.guards.record_poll(self.id, self.shared.env.now(), cx.waker());
         match self.hold.status() {
-            Status::Lost(cause) if self.on_lost == OnLost::Cancel && self.hold.pinned_until().is_none() => {
+            Status::Lost(cause)
+                if self.on_lost == OnLost::Cancel && self.hold.pin_defers_cancellation_until().is_none() =>
+            {
                 Err(self.hold.lost_error(cause))
             }
             _ => self.reentered_guards.iter().try_for_each(|guard| guard.check_loss_and_register_waker(cx)),
@@ -255,9 +257,9 @@ impl Guard {
     #[doc(alias = "unlock")]
     pub async fn release(mut self) -> Result<(), LockError> {
         if self.shared.env.is_forked() {
-            return Err(LockError::Forked { locked: self.hold.name().clone() });
+            return Err(LockError::Forked { locked: self.hold.first_key_name().clone() });
         }
-        let span = observe::release_span(self.hold.name(), self.shared.store.name());
+        let span = observe::release_span(self.hold.first_key_name(), self.shared.store.name());
         self.is_released_or_detached = true;
         let mut last = Box::pin(self.release_own_hold()).instrument(span).await;
         let mut result = Ok(());
@@ -275,7 +277,7 @@ impl Guard {
     }
 
     async fn release_own_hold(&self) -> Result<(), LockError> {
-        let release = self.leave_hold();
+        let release = self.leave_hold_and_end_it_if_last();
         let release = match (self.hold.status(), release) {
             (Status::Lost(cause), release) => {
                 // A lock that has reached `max_hold` counts as lost, but the store still holds its lease. The process
@@ -301,7 +303,7 @@ impl Guard {
             }
             Err(failure) => Err(LockError::Store {
                 retryable: failure.is_retryable(),
-                locked: self.hold.name().clone(),
+                locked: self.hold.first_key_name().clone(),
                 step: Step::Release,
                 store: self.shared.store.name(),
                 source: Arc::new(failure),
@@ -311,10 +313,10 @@ impl Guard {
 
     /// Removes this guard from its hold. If it was the last guard and the lease is to be released, returns that
     /// release.
-    fn leave_hold(&self) -> Option<ReleaseOnDrop> {
+    fn leave_hold_and_end_it_if_last(&self) -> Option<ReleaseOnDrop> {
         self.hold
             .guards
-            .remove(self.id)
+            .remove_and_check_if_last(self.id)
             .then(|| handoff::hand_off_or_begin_release(&self.shared, &self.hold))
             .flatten()
     }
@@ -323,7 +325,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if !self.is_released_or_detached && !self.shared.env.is_forked() {
-            drop(self.leave_hold());
+            drop(self.leave_hold_and_end_it_if_last());
         }
     }
 }

@@ -76,7 +76,7 @@ impl Locker {
         self.urgent_findings
             .iter()
             .flat_map(|urgent| urgent.iter().cloned())
-            .chain(audit_prefix(&self.prefix))
+            .chain(audit_prefix_for_quotes_or_whitespace(&self.prefix))
             .collect()
     }
 
@@ -115,7 +115,7 @@ impl Locker {
         if prefix.chars().any(char::is_control) {
             return Err(LockError::Setup { reason: "the prefix contains a control character".to_owned() });
         }
-        if let Some(finding) = audit_prefix(prefix) {
+        if let Some(finding) = audit_prefix_for_quotes_or_whitespace(prefix) {
             tracing::warn!(store = self.shared.store.name(), "{}", finding.text);
         }
         self.prefix = Arc::from(prefix);
@@ -174,7 +174,7 @@ impl Locker {
         let audit = self.shared.store.audit().await;
         let mut audit =
             audit.map_err(|error| self.store_error("the store's configuration", Step::Audit, error))?;
-        audit.findings.extend(audit_prefix(&self.prefix));
+        audit.findings.extend(audit_prefix_for_quotes_or_whitespace(&self.prefix));
         Ok(audit)
     }
 
@@ -228,7 +228,7 @@ impl Locker {
 ///
 /// A shell strips those from the values in an env file, but `docker run --env-file` keeps them, so processes can end up
 /// with different prefixes. The prefix is not corrected, since that would change the keys of a running deployment.
-fn audit_prefix(prefix: &str) -> Option<Finding> {
+fn audit_prefix_for_quotes_or_whitespace(prefix: &str) -> Option<Finding> {
     let stray = if prefix.trim() != prefix {
         "whitespace"
     } else if prefix.trim_matches(['"', '\'', '`', '“', '”', '‘', '’']) != prefix {

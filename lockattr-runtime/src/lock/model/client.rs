@@ -11,7 +11,7 @@ use super::variants::Rules;
 use crate::error::LossCause;
 use crate::held::validity::{Outstanding, Status, Validity};
 use crate::lease::{Owner, Released};
-use crate::lock::state::retry::{AttemptOutcome as Attempt, Retry, RetryDecision, WakeupKind};
+use crate::lock::state::retry::{AcquireRetryState, AttemptOutcome as Attempt, RetryDecision, WakeupKind};
 use crate::time::Moment;
 
 /// A compact owner: the client, and the sequence number of the owner within that client.
@@ -46,7 +46,7 @@ pub(super) struct Client {
 pub(super) enum Phase {
     Idle,
     Acquiring {
-        retry: Retry,
+        retry: AcquireRetryState,
         outstanding: Outstanding,
         /// The send time of the attempt in flight. `None` between attempts.
         sent: Option<Moment>,
@@ -199,8 +199,8 @@ impl Client {
                             now.since(sent),
                         );
                     }
-                    Response::Held { queued } => outstanding.on_held(queued.then(far_future)),
-                    _ => outstanding.on_held(None),
+                    Response::Held { queued } => outstanding.on_taken_or_spent(queued.then(far_future)),
+                    _ => outstanding.on_taken_or_spent(None),
                 }
                 let attempt = match response {
                     Response::Granted { remaining, .. } => Attempt::Granted { remaining },
@@ -233,7 +233,12 @@ impl Client {
             Phase::Holding(mut holding) => {
                 let sent = holding.renewing.take().expect("a renewal that is waited for");
                 if let Response::Renewed { remaining } = response {
-                    holding.validity.record_renewal(rules.validity_start(sent, now), now, remaining, 0);
+                    holding.validity.record_renewal_and_check_if_late(
+                        rules.validity_start(sent, now),
+                        now,
+                        remaining,
+                        0,
+                    );
                 } else {
                     holding.validity.mark_lost(LossCause::NotOurs, now);
                 }
@@ -255,7 +260,7 @@ impl Client {
         if !self.tracks_owner(turn.owner) {
             // Nobody waits for it.
             let mut outstanding = Outstanding::default();
-            outstanding.on_abandoned(far_future());
+            outstanding.on_renewal_stopped(far_future());
             self.release_in_background(turn.owner, outstanding);
         }
         if !self.uses(turn.owner) {
@@ -286,7 +291,7 @@ impl Client {
 
     fn on_attempt_outcome(
         &mut self,
-        mut retry: Retry,
+        mut retry: AcquireRetryState,
         outstanding: Outstanding,
         sent: Moment,
         now: Moment,

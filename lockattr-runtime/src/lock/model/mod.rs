@@ -28,7 +28,7 @@ mod variants;
 
 use stateright::{Checker, Model};
 
-use crate::rt::model_check::{assert_holds, assert_violates, extra_depth_from_env};
+use crate::rt::model_check::{assert_all_properties_hold, assert_violates, extra_depth_from_env};
 use system::{
     Bounds, GRANTS_DO_NOT_OVERLAP, MUTUAL_EXCLUSION, NO_LEAKED_LEASE, NO_STALE_WRITES, System,
     TOKENS_INCREASE,
@@ -66,7 +66,7 @@ fn assert_case_is_safe(case: &str) {
     let (_, bounds) = CASES.into_iter().find(|(name, _)| *name == case).unwrap();
     let deeper = extra_depth_from_env();
     let bounds = Bounds { ticks: bounds.ticks + deeper, requests: bounds.requests + deeper, ..bounds };
-    assert_holds(case, System { rules: Rules::Sound, bounds });
+    assert_all_properties_hold(case, System { rules: Rules::Sound, bounds });
 }
 
 fn assert_bug_is_found(rules: Rules, bounds: Bounds, property: &'static str) {

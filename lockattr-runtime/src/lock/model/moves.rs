@@ -7,7 +7,7 @@ use super::client::{BodyState, Client, Phase};
 use super::network::{Message, Network};
 use super::system::{Bounds, far_future};
 use crate::held::validity::{LeasePolicy, Outstanding, RenewalDue, Status};
-use crate::lock::state::retry::Retry;
+use crate::lock::state::retry::AcquireRetryState;
 use crate::options::Wait;
 use crate::time::Moment;
 
@@ -92,7 +92,7 @@ impl Client {
             Move::Acquire => {
                 self.owners_created += 1;
                 let policy = LeasePolicy { ttl: bounds.ttl(), renews: true, max_hold: None };
-                let retry = Retry::new(policy, Wait::AtMost(bounds.wait()), now);
+                let retry = AcquireRetryState::new(policy, Wait::AtMost(bounds.wait()), now);
                 self.send_attempt(bounds, retry, Outstanding::default(), now, network);
             }
             Move::RetryAcquire => {
@@ -123,7 +123,7 @@ impl Client {
                 network.stop_awaiting(self.id);
                 let mut outstanding = match self.take_phase() {
                     Phase::Holding(mut holding) => {
-                        holding.validity.mark_closed(now);
+                        holding.validity.close_and_return_previous_status(now);
                         assert!(
                             holding.validity.refresh_status(now) == Status::Closed,
                             "what is given back is not held"
@@ -133,7 +133,7 @@ impl Client {
                     Phase::Lost(outstanding) => outstanding,
                     phase => unreachable!("nothing is held in {phase:?}"),
                 };
-                outstanding.on_abandoned(far_future());
+                outstanding.on_renewal_stopped(far_future());
                 self.release_in_background(self.current_owner(), outstanding);
             }
         }
@@ -146,7 +146,7 @@ impl Client {
     fn send_attempt(
         &mut self,
         bounds: Bounds,
-        retry: Retry,
+        retry: AcquireRetryState,
         mut outstanding: Outstanding,
         now: Moment,
         network: &mut Network,

@@ -36,7 +36,7 @@ async fn check_exclusion(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
     for round in time_limited_rounds(probe, 10) {
         let held = acquire_free_key(probe, round % 2, probe.long_ttl).await?;
         expect_other_locker_is_rejected(probe, &held, "a second connection acquired a held key").await?;
-        release(probe, &held).await?;
+        expect_release_succeeds(probe, &held).await?;
     }
     Ok(())
 }
@@ -52,7 +52,7 @@ async fn check_race_has_one_winner(probe: &KeyProbe<'_>) -> Result<(), CheckErro
             [] if probe.race_may_have_no_winner() => {}
             [] => return Err(CheckError::violation("no contender acquired a free key")),
             [winner] => {
-                release(probe, winner).await?;
+                expect_release_succeeds(probe, winner).await?;
                 result = Ok(());
             }
             [first, ..] => {
@@ -75,7 +75,7 @@ async fn check_wrong_owner_is_rejected(probe: &KeyProbe<'_>) -> Result<(), Check
     }
     expect_other_locker_is_rejected(probe, &held, "the key was free after a wrong owner tried to release it")
         .await?;
-    release(probe, &held).await
+    expect_release_succeeds(probe, &held).await
 }
 
 async fn check_renewal_extends_lease(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
@@ -92,18 +92,18 @@ async fn check_renewal_extends_lease(probe: &KeyProbe<'_>) -> Result<(), CheckEr
         }
         (held.sent, held.received) = (sent, probe.now());
     }
-    expect_expiry(probe, &held, "renewed").await
+    expect_takeover_on_time(probe, &held, "renewed").await
 }
 
 async fn check_abandoned_lease_expires(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
     let held = acquire_free_key(probe, 0, probe.short_ttl).await?;
-    expect_expiry(probe, &held, "granted").await
+    expect_takeover_on_time(probe, &held, "granted").await
 }
 
 async fn check_tokens_increase(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
     let mut last = acquire_free_key(probe, 1, probe.long_ttl).await?;
     for round in time_limited_rounds(probe, 40) {
-        release(probe, &last).await?;
+        expect_release_succeeds(probe, &last).await?;
         let next = acquire_free_key(probe, round % 2, probe.long_ttl).await?;
         expect_larger_token(&last, &next)?;
         last = next;
@@ -125,7 +125,7 @@ async fn acquire_free_key(
     }
 }
 
-async fn release(probe: &KeyProbe<'_>, held: &ProbeLease) -> Result<(), CheckError> {
+async fn expect_release_succeeds(probe: &KeyProbe<'_>, held: &ProbeLease) -> Result<(), CheckError> {
     match probe.release(held.locker_index, &held.lease).await? {
         Released::Released | Released::AlreadyReleased => Ok(()),
         Released::NotHeld => {
@@ -147,7 +147,11 @@ async fn expect_other_locker_is_rejected(
 
 /// Checks that `held` expires neither early nor late, by polling from the other connection until that one acquires the
 /// key. `event` is "granted" or "renewed", for the message.
-async fn expect_expiry(probe: &KeyProbe<'_>, held: &ProbeLease, event: &str) -> Result<(), CheckError> {
+async fn expect_takeover_on_time(
+    probe: &KeyProbe<'_>,
+    held: &ProbeLease,
+    event: &str,
+) -> Result<(), CheckError> {
     let ttl = held.lease.ttl;
     let (mut first_seen, mut last_rejected) = (None, held.received);
     let successor = loop {

@@ -112,13 +112,17 @@ impl Locker {
         }
         super::engine::renewal::start_renewal_task(&self.shared)?;
         let checks = checks::ALL_CHECKS.map(|(name, description, check)| async move {
-            Check { name, description, outcome: run_check_until_conclusive([self, other], check).await }
+            Check {
+                name,
+                description,
+                outcome: run_check_retrying_with_longer_ttls([self, other], check).await,
+            }
         });
         Ok(SelfTest { checks: join_all(checks).await })
     }
 }
 
-async fn run_check_until_conclusive(lockers: [&Locker; 2], check: checks::CheckFn) -> CheckOutcome {
+async fn run_check_retrying_with_longer_ttls(lockers: [&Locker; 2], check: checks::CheckFn) -> CheckOutcome {
     // Repeat an inconclusive check with longer leases. A distant or stalled server may respond only after a short lease
     // has expired, which proves nothing.
     for ttl_factor in [1, 3, 9] {

@@ -67,7 +67,7 @@ impl RemoteContention {
     }
 
     /// How many more tasks may use a lease on `key`. `None` if no other process is waiting for it.
-    pub(crate) fn max_tasks_per_lease(&self, key: &str, now: Moment) -> Option<u16> {
+    pub(crate) fn task_limit_if_possibly_contended(&self, key: &str, now: Moment) -> Option<u16> {
         if !self.store_reports_remote_waiters() {
             return Some(MAX_TASKS_PER_LEASE);
         }

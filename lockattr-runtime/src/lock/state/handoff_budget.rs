@@ -40,7 +40,9 @@ impl HandoffBudget {
         // If the store does not report waiters in other processes, assume that one has been waiting since the grant.
         let since = if contention.store_reports_remote_waiters() { now } else { self.granted_at };
         let bound = self.limit.or_else(|| {
-            contention.max_tasks_per_lease(key, now).map(|tasks| (tasks, since + MAX_HANDOFF_CHAIN_DURATION))
+            contention
+                .task_limit_if_possibly_contended(key, now)
+                .map(|tasks| (tasks, since + MAX_HANDOFF_CHAIN_DURATION))
         });
         let bound = match bound {
             Some((remaining, until)) if remaining > 1 && now < until => Some((remaining - 1, until)),

@@ -45,7 +45,7 @@ pub(crate) fn renewal_rate(leases: &[Lease]) -> RatePerHour {
 
 /// What the limiter needs to know about a request: the load that it causes, and its time limits.
 #[derive(Clone, Copy)]
-pub(crate) struct RequestCost {
+pub(crate) struct RequestLoadAndDeadlines {
     pub(crate) keys: u64,
     /// How often the lock that this request renews needs renewals. Zero if the request is not a renewal.
     pub(crate) renewal_rate: RatePerHour,
@@ -82,7 +82,7 @@ pub(crate) struct AdaptiveLimiter {
 #[derive(Default)]
 struct State {
     next_id: u64,
-    queue: BTreeMap<(Moment, u64), (RequestCost, Arc<Notify>)>,
+    queue: BTreeMap<(Moment, u64), (RequestLoadAndDeadlines, Arc<Notify>)>,
     queued_renewal_rate: RatePerHour,
     /// IDs and key counts of the requests that count against the limit, oldest first.
     in_flight: VecDeque<(u64, u64)>,
@@ -108,7 +108,7 @@ pub(crate) struct LimiterPermit<'a> {
     limiter: &'a AdaptiveLimiter,
     env: &'a Env,
     id: u64,
-    cost: RequestCost,
+    cost: RequestLoadAndDeadlines,
     /// Notified when the request leaves the queue. `None` if it never had to wait.
     pub(crate) ready: Option<Arc<Notify>>,
     keys_completed_at_start: u64,
@@ -116,7 +116,11 @@ pub(crate) struct LimiterPermit<'a> {
 }
 
 impl AdaptiveLimiter {
-    pub(crate) fn admit_or_enqueue<'a>(&'a self, env: &'a Env, cost: RequestCost) -> LimiterPermit<'a> {
+    pub(crate) fn admit_or_enqueue<'a>(
+        &'a self,
+        env: &'a Env,
+        cost: RequestLoadAndDeadlines,
+    ) -> LimiterPermit<'a> {
         let mut state = self.state.lock();
         let id = state.next_id;
         state.next_id += 1;
@@ -166,7 +170,7 @@ impl State {
         self.last_sent = now;
     }
 
-    fn dequeue(&mut self, queue_key: (Moment, u64)) -> Option<(RequestCost, Arc<Notify>)> {
+    fn dequeue(&mut self, queue_key: (Moment, u64)) -> Option<(RequestLoadAndDeadlines, Arc<Notify>)> {
         self.queue.remove(&queue_key).inspect(|(cost, _)| self.queued_renewal_rate -= cost.renewal_rate)
     }
 
@@ -187,7 +191,7 @@ impl State {
         }
     }
 
-    fn adjust_limit(&mut self, cost: RequestCost, latency: Duration) {
+    fn adjust_limit(&mut self, cost: RequestLoadAndDeadlines, latency: Duration) {
         self.latency = latency;
         // At the minimum concurrency limit, latency is due to the network rather than to load. It replaces the baseline
         // even if it is higher, because the network may have become slower.
@@ -206,7 +210,7 @@ impl LimiterPermit<'_> {
     /// Returns whether the request has left the queue and may be sent. If the limiter has sent nothing for
     /// `stall_timeout`, this request is admitted despite the limit: the requests in flight may be stuck, and their
     /// timeouts may be longer than this request's lease lasts.
-    pub(crate) fn try_leave_queue(&mut self, stall_timeout: Duration) -> bool {
+    pub(crate) fn is_admitted_or_admit_if_stalled(&mut self, stall_timeout: Duration) -> bool {
         let (mut state, now) = (self.limiter.state.lock(), self.env.now());
         let queue_key = (self.cost.deadline, self.id);
         if now.since(state.last_sent) >= stall_timeout && state.dequeue(queue_key).is_some() {

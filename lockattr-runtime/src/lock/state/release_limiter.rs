@@ -34,7 +34,7 @@ impl ReleaseLimiter {
 
     /// Waits until a check for a late grant may be sent. If `other_releases_are_pending`, the check takes all permits, so
     /// that only one at a time competes with them.
-    pub(crate) async fn acquire_check_permit(
+    pub(crate) async fn acquire_late_grant_check_permit(
         &self,
         other_releases_are_pending: bool,
     ) -> Option<SemaphorePermit<'_>> {

@@ -37,7 +37,7 @@ impl Transaction {
                     }
                 })
             };
-            hold.record_pin(Arc::new(pin_check), has_pinned);
+            hold.record_pin_or_possible_pin(Arc::new(pin_check), has_pinned);
         }
         this
     }

@@ -13,7 +13,7 @@ async fn the_futures_of_a_waiter_stay_small() {
     let (locker, _) = locker();
     let options = LockOptions { wait: Wait::Forever, ..LockOptions::default() };
     let now = locker.shared.env.now();
-    let waiting = size_of_val(&locker.acquire_from_store(
+    let waiting = size_of_val(&locker.acquire_without_reentry(
         vec![Locked::from_key("k")],
         &options,
         Location::caller(),

@@ -44,7 +44,7 @@ pub struct Ticket {
 
 impl Ticket {
     pub(super) fn from_hold(hold: &HeldState) -> Self {
-        let (lease, key) = (&hold.leases[0], key::to_stored_form(hold.name().key()));
+        let (lease, key) = (&hold.leases[0], key::to_stored_form(hold.first_key_name().key()));
         // A token ceiling works only if the record's token stays the same while the lease lasts. That is not the case
         // for a shared key or a quorum.
         let needs_ceiling = hold.outstanding.may_have_late_request(hold.env.now(), lease.ttl)
@@ -83,7 +83,7 @@ impl Ticket {
 
     /// Renews the lease, and returns how long it is now valid, or `None` if it is lost. `step` is the operation that an
     /// error reports as having failed.
-    pub(super) async fn renew(
+    pub(super) async fn renew_and_get_remaining(
         &self,
         shared: &LockerInner,
         step: Step,
@@ -207,7 +207,7 @@ impl Locker {
         }
         // Start the keeper, which runs the timers for the request's timeout.
         renewal::start_renewal_task(shared)?;
-        ticket.renew(shared, step).await?.ok_or(LockError::Lost {
+        ticket.renew_and_get_remaining(shared, step).await?.ok_or(LockError::Lost {
             locked,
             cause: LossCause::NotOurs,
             held_for: Duration::ZERO,

@@ -15,7 +15,7 @@ use super::slots::{Slot, SlotQueue};
 use super::{DispatcherInner, Priority, overloaded_error};
 use crate::error::StoreError;
 use crate::rt::abandoned::cancelled_error;
-use crate::rt::future::race;
+use crate::rt::future::run_until_interrupted;
 
 /// The retry delay for an operation that timed out in the queue. It is short because the operation has already waited.
 const RETRY_DELAY_AFTER_QUEUE_TIMEOUT: Duration = Duration::from_millis(10);
@@ -152,7 +152,7 @@ pub(crate) async fn wait_in_queue<T>(ready: impl Future<Output = T>) -> Result<T
         sleep_until(deadline).await;
         CURRENT.with(Operation::queue_timeout_error)
     });
-    match race(race(cancellation, timeout), ready).await {
+    match run_until_interrupted(run_until_interrupted(cancellation, timeout), ready).await {
         Ok(Ok(error) | Err(error)) => Err(error),
         Err(output) => Ok(output),
     }

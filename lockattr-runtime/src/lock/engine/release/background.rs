@@ -25,15 +25,16 @@ const MAX_TASKS_REOPENING_WINDOWS: u32 = 10_000;
 
 /// Repeats the release until the store can no longer have anything for its owner.
 pub(super) async fn release_until_clear(shared: Arc<LockerInner>, mut pending: PendingRelease) {
-    let _task = ReleaseTask::start(&shared, pending.owner());
+    let _task = ReleaseTaskGuard::start(&shared, pending.owner());
     finish_cancelled_attempt(&shared, &mut pending).await;
-    wait_for_min_hold(&shared, &mut pending).await;
+    wait_for_min_hold_then_close_hold(&shared, &mut pending).await;
     if pending.outstanding.is_clear() {
         return;
     }
     let (env, lease) = (&shared.env, &pending.leases[0]);
     let (started, lease_duration) = (env.now(), lease.ttl + lease.lock_delay);
-    let mut reopen_until = pending.window_to_reopen().map(|window| started + window.min(RESULT_TIMEOUT));
+    let mut reopen_until =
+        pending.length_of_window_to_reopen().map(|window| started + window.min(RESULT_TIMEOUT));
     let (mut first_response_at, mut check_permit) = (None, None);
     loop {
         let response = send_release(&shared, &mut pending).await;
@@ -42,8 +43,9 @@ pub(super) async fn release_until_clear(shared: Arc<LockerInner>, mut pending: P
         let is_reopened = pending.outstanding.is_clear()
             || response.as_ref().is_ok_and(|released| *released != Released::NotHeld);
         reopen_until = reopen_until.filter(|_| !is_reopened && task_count < MAX_TASKS_REOPENING_WINDOWS);
-        let record_until = pending.success_matters_until().map(|until| until.min(started + RESULT_TIMEOUT));
-        let lease_until = pending.outstanding.pending_until(now);
+        let record_until =
+            pending.success_needs_recording_until().map(|until| until.min(started + RESULT_TIMEOUT));
+        let lease_until = pending.outstanding.release_needed_until(now);
         let Some(until) = lease_until.max(reopen_until).max(record_until).filter(|until| now < *until) else {
             break;
         };
@@ -57,13 +59,13 @@ pub(super) async fn release_until_clear(shared: Arc<LockerInner>, mut pending: P
         }
         let elapsed = now.since(*first_response_at.get_or_insert(now));
         env.sleep_until(until.min(now + delay_before_late_grant_check(elapsed, lease_duration))).await;
-        check_permit = wait_for_check_permit(&shared, until).await;
+        check_permit = wait_for_late_grant_check_permit(&shared, until).await;
         // A late grant expires by itself, but its window would stay used.
         if check_permit.is_none() && reopen_until.is_none() {
             break;
         }
     }
-    if pending.success_matters_until().is_some_and(|until| env.now() < until) {
+    if pending.success_needs_recording_until().is_some_and(|until| env.now() < until) {
         observe::log_success_not_recorded(&pending.locked, shared.store.name());
     }
 }
@@ -88,39 +90,43 @@ async fn finish_cancelled_attempt(shared: &LockerInner, pending: &mut PendingRel
 }
 
 /// If the store does not support minimum holds, the keeper renews the lease instead. This waits until that has ended.
-async fn wait_for_min_hold(shared: &LockerInner, pending: &mut PendingRelease) {
+async fn wait_for_min_hold_then_close_hold(shared: &LockerInner, pending: &mut PendingRelease) {
     let Some(hold) = pending.hold.as_ref().filter(|hold| hold.cached_status() == Status::Held) else {
         return;
     };
     shared.env.sleep_until(hold.acquired_at() + hold.min_hold().unwrap_or_default()).await;
-    hold.mark_closed();
-    shared.leases.start_release(hold.owner());
+    hold.close_and_return_previous_status();
+    shared.leases.try_mark_releasing(hold.owner());
     *pending = PendingRelease::for_ended_hold(hold);
 }
 
 /// Waits until a check for a late grant may be sent. `None` if `deadline` passes first.
-async fn wait_for_check_permit(shared: &LockerInner, deadline: Moment) -> Option<SemaphorePermit<'_>> {
-    let permit = pin!(shared.release_limiter.acquire_check_permit(shared.leases.has_pending_releases()));
+async fn wait_for_late_grant_check_permit(
+    shared: &LockerInner,
+    deadline: Moment,
+) -> Option<SemaphorePermit<'_>> {
+    let permit =
+        pin!(shared.release_limiter.acquire_late_grant_check_permit(shared.leases.has_pending_releases()));
     shared.with_timeout(shared.env.now().until(deadline), permit).await?
 }
 
 /// Counts a running task. Dropping it removes the lease from the table even if the store has never responded, or has
 /// panicked. Otherwise a shutdown would wait for the lease.
-struct ReleaseTask<'a> {
+struct ReleaseTaskGuard<'a> {
     shared: &'a LockerInner,
     owner: Owner,
 }
 
-impl<'a> ReleaseTask<'a> {
+impl<'a> ReleaseTaskGuard<'a> {
     fn start(shared: &'a LockerInner, owner: Owner) -> Self {
         shared.release_limiter.on_task_started();
         Self { shared, owner }
     }
 }
 
-impl Drop for ReleaseTask<'_> {
+impl Drop for ReleaseTaskGuard<'_> {
     fn drop(&mut self) {
         self.shared.release_limiter.on_task_ended();
-        self.shared.leases.finish_release(self.owner);
+        self.shared.leases.remove_released_if_present(self.owner);
     }
 }

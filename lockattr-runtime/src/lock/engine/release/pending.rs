@@ -43,14 +43,19 @@ impl PendingRelease {
 
     /// For the lease of `hold`, if no body ran under it, or if the task to which it was handed off did not take it.
     pub(crate) fn for_untaken_lease(hold: &HeldState) -> Self {
-        Self::new(Arc::clone(&hold.leases), hold.name().clone(), hold.outstanding, None)
+        Self::new(Arc::clone(&hold.leases), hold.first_key_name().clone(), hold.outstanding, None)
             .with_renewal_stopped_at(hold.env.now())
     }
 
     /// For the lease of `hold`, whose last guard has ended.
     pub(crate) fn for_ended_hold(hold: &Arc<HeldState>) -> Self {
-        Self::new(Arc::clone(&hold.leases), hold.name().clone(), hold.outstanding, Some(Arc::clone(hold)))
-            .with_renewal_stopped_at(hold.env.now())
+        Self::new(
+            Arc::clone(&hold.leases),
+            hold.first_key_name().clone(),
+            hold.outstanding,
+            Some(Arc::clone(hold)),
+        )
+        .with_renewal_stopped_at(hold.env.now())
     }
 
     fn new(
@@ -61,7 +66,7 @@ impl PendingRelease {
     ) -> Self {
         // Both flags stay as they are for all releases of this owner, because a failover may bring the lease back.
         let is_unused =
-            leases[0].once_per.is_some() && hold.as_ref().is_none_or(|hold| hold.is_success_unreported());
+            leases[0].once_per.is_some() && hold.as_ref().is_none_or(|hold| hold.would_count_as_failed_run());
         let is_success = hold.as_ref().is_some_and(|hold| hold.has_reported_success());
         if is_unused || is_success {
             leases = leases.iter().map(|lease| Lease { is_unused, is_success, ..lease.clone() }).collect();
@@ -71,7 +76,7 @@ impl PendingRelease {
     }
 
     fn with_renewal_stopped_at(mut self, now: Moment) -> Self {
-        self.outstanding.on_abandoned(self.leases[0].available_again_at(now));
+        self.outstanding.on_renewal_stopped(self.leases[0].available_again_at(now));
         self
     }
 
@@ -88,14 +93,14 @@ impl PendingRelease {
 
     /// Until when the store should refuse another run, if this release is to record a success. `None` for any other
     /// release, and once the store has responded.
-    pub(super) fn success_matters_until(&self) -> Option<Moment> {
+    pub(super) fn success_needs_recording_until(&self) -> Option<Moment> {
         let hold = self.hold.as_ref().filter(|_| self.leases[0].is_success)?;
         Some(hold.acquired_at() + self.leases[0].once_per.max(self.min_hold_for_store())?)
     }
 
     /// The length of the `once_per` window that only this release can reopen. A provisional lease needs no release for
     /// that: its expiry reopens the window too.
-    pub(super) fn window_to_reopen(&self) -> Option<Duration> {
+    pub(super) fn length_of_window_to_reopen(&self) -> Option<Duration> {
         self.leases[0].once_per.filter(|_| self.leases[0].is_unused && !self.owner().is_provisional())
     }
 }

@@ -31,11 +31,11 @@ pub(super) async fn send_release(
         shared.with_timeout(limit, request).await
     };
     match response.unwrap_or_else(|| Err(StoreError::unknown(format!("no response within {limit:.0?}")))) {
-        Ok(response) => Ok(handle_response(shared, pending, response, held_for)),
+        Ok(response) => Ok(finish_release_and_wake_waiters(shared, pending, response, held_for)),
         Err(error) => {
             let (locked, store) = (&pending.locked, shared.store.name());
             observe::report_release_failed(locked, store, &error);
-            if pending.sent_count == 1 && pending.window_to_reopen().is_some() {
+            if pending.sent_count == 1 && pending.length_of_window_to_reopen().is_some() {
                 // A caller that was dropped or shut down gets no error that could carry this warning.
                 tracing::warn!(
                     target: "lockattr_runtime::lock::engine::claim::release",
@@ -67,18 +67,19 @@ async fn release_all_keys(
 
 /// Updates `pending` and the lease table, wakes local waiters, and logs the outcome. Returns the response that the caller
 /// should see: `Released` if the keeper's repeat of this release may have arrived first.
-fn handle_response(
+fn finish_release_and_wake_waiters(
     shared: &LockerInner,
     pending: &mut PendingRelease,
     response: Released,
     held_for: Duration,
 ) -> Released {
     let (owner, store) = (pending.owner(), shared.store.name());
-    let (keep, success_matters_until) = (pending.min_hold_for_store(), pending.success_matters_until());
+    let (keep, success_matters_until) =
+        (pending.min_hold_for_store(), pending.success_needs_recording_until());
     // A lease that a delayed request acquires after this response was never used, so it gets no minimum hold.
     let hold = pending.hold.take();
     let was_found = response == Released::Released;
-    let is_overtaken = !was_found && hold.is_some() && shared.leases.is_release_repeated(owner);
+    let is_overtaken = !was_found && hold.is_some() && shared.leases.was_release_also_sent_by_keeper(owner);
     let response = if is_overtaken { Released::Released } else { response };
     let was_ended_by_others = pending.sent_count == 1 && response != Released::Released;
     let is_unexpired = || hold.as_ref().is_some_and(|hold| hold.is_unexpired());
@@ -91,7 +92,7 @@ fn handle_response(
         }
     }
     pending.outstanding.on_released(was_found);
-    let is_first_response = shared.leases.finish_release(owner);
+    let is_first_response = shared.leases.remove_released_if_present(owner);
     // A failed attempt at several keys may have held some of them, although the worst response is `NotHeld`.
     let may_have_blocked = hold.is_some() || response != Released::NotHeld || pending.leases.len() > 1;
     if was_found || is_first_response && may_have_blocked {

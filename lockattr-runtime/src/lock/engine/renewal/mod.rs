@@ -18,7 +18,7 @@ use crate::error::{LockError, Locked, LossCause, StoreError};
 use crate::held::HeldState;
 use crate::held::validity::{self, Status};
 use crate::lease::{Lease, Mode, Renewed};
-use crate::lock::state::limiter::{self, LimiterPermit, RequestCost};
+use crate::lock::state::limiter::{self, LimiterPermit, RequestLoadAndDeadlines};
 use crate::lock::state::table::{DueWork, Offer};
 use crate::observe;
 use crate::rt::future::{run_until_cancelled, wait_for_either};
@@ -40,7 +40,7 @@ pub(crate) fn start_renewal_task(shared: &Arc<LockerInner>) -> Result<(), LockEr
 async fn run_renewal_task(weak: Weak<LockerInner>) {
     while let Some(shared) = weak.upgrade() {
         let (env, schedule_changed) = (Arc::clone(&shared.env), Arc::clone(&shared.leases.schedule_changed));
-        let (due, next) = shared.leases.take_due_work(env.now());
+        let (due, next) = shared.leases.take_due_work_and_next_due_time(env.now());
         for due in due {
             match due {
                 DueWork::CheckHold(hold) => {
@@ -77,14 +77,14 @@ fn release_expired_offer(shared: &Arc<LockerInner>, locked: &Locked, offer: Offe
 
 /// Renews `hold` if that is due, and schedules its next check.
 async fn renew_if_due_and_reschedule(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
-    if let Some((slot, now)) = wait_for_renewal_permit(&shared, &hold).await {
+    if let Some((slot, now)) = wait_for_permit_if_renewal_due(&shared, &hold).await {
         renew(&shared, &hold, slot, now).await;
         if hold.outstanding.may_have_late_request(now, hold.leases[0].ttl) {
             shared.env.spawn(Box::pin(mark_lost_if_token_superseded(Arc::clone(&shared), Arc::clone(&hold))));
         }
     }
     let Some(next) = hold.next_check_at(shared.env.now()) else {
-        return pinned::wait_for_unpin(&shared, &hold).await;
+        return pinned::wait_for_unpin_then_wake_bodies(&shared, &hold).await;
     };
     // Schedule before logging, because the application's subscriber may panic.
     shared.leases.schedule_check(&hold, next);
@@ -95,7 +95,7 @@ async fn renew_if_due_and_reschedule(shared: Arc<LockerInner>, hold: Arc<HeldSta
 
 /// If a renewal of `hold` is due, waits until the limiter admits it, and returns the permit and the current time.
 /// Returns `None` if no renewal is due, or the lock ends meanwhile.
-async fn wait_for_renewal_permit<'a>(
+async fn wait_for_permit_if_renewal_due<'a>(
     shared: &'a LockerInner,
     hold: &HeldState,
 ) -> Option<(LimiterPermit<'a>, Moment)> {
@@ -106,19 +106,21 @@ async fn wait_for_renewal_permit<'a>(
     };
     let mut now = due()?;
     let (deadline, timeout, is_retry) = hold.update_validity(|validity| {
-        (validity.deadline(), validity.renewal_timeout(now), validity.is_retrying())
+        (validity.deadline(), validity.renewal_timeout(now), validity.last_renewal_failed())
     });
     let limiter =
         if is_retry { &shared.renewal_limiters.retries } else { &shared.renewal_limiters.first_attempts };
     let (keys, demand) = (hold.leases.len() as u64, limiter::renewal_rate(&hold.leases));
-    let mut slot =
-        limiter.admit_or_enqueue(&shared.env, RequestCost { keys, renewal_rate: demand, deadline, timeout });
+    let mut slot = limiter.admit_or_enqueue(
+        &shared.env,
+        RequestLoadAndDeadlines { keys, renewal_rate: demand, deadline, timeout },
+    );
     let stall_timeout = (timeout / 2).max(Duration::from_millis(10));
     while let Some(ready) = slot.ready.clone() {
         let pause = shared.env.sleep_until(deadline.min(now + stall_timeout));
         wait_for_either(wait_for_either(pin!(hold.wait_until_ended()), pause), pin!(ready.notified())).await;
         now = due()?;
-        if slot.try_leave_queue(stall_timeout) {
+        if slot.is_admitted_or_admit_if_stalled(stall_timeout) {
             break;
         }
     }
@@ -148,7 +150,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
         let timeout = pin!(wait_for_renewal_timeout(shared, hold, &slot, sent, limit));
         run_until_cancelled(
             wait_for_either(pin!(hold.wait_until_ended()), timeout),
-            pin!(renew_all(shared, &hold.leases)),
+            pin!(renew_all_and_get_min_remaining(shared, &hold.leases)),
         )
         .await
     };
@@ -162,8 +164,10 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
         Some(Ok(Some(remaining))) => {
             slot.record_success(sent, now);
             *hold.renewal_error.lock() = None;
-            let late = hold.update_validity(|validity| validity.record_renewal(sent, now, remaining, random));
-            observe::report_renewed(hold.name(), shared.store.name(), now, late);
+            let late = hold.update_validity(|validity| {
+                validity.record_renewal_and_check_if_late(sent, now, remaining, random)
+            });
+            observe::report_renewed(hold.first_key_name(), shared.store.name(), now, late);
         }
         Some(Ok(None)) => hold.mark_lost(LossCause::NotOurs),
         Some(Err(error)) => {
@@ -177,7 +181,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
                 validity.record_renewal_failure(now, random);
                 validity.defer_renewal(now, error.retry_after().unwrap_or_default());
             });
-            observe::report_renewal_failed(hold.name(), shared.store.name(), now, Some(&error));
+            observe::report_renewal_failed(hold.first_key_name(), shared.store.name(), now, Some(&error));
         }
         None if hold.cached_status() != Status::Held => {}
         None => {
@@ -187,7 +191,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
             slot.record_timeout();
             hold.update_validity(|validity| validity.record_renewal_failure(now, random));
             shared.store.health().record_timeout(now.since(sent));
-            observe::report_renewal_failed(hold.name(), shared.store.name(), now, None);
+            observe::report_renewal_failed(hold.first_key_name(), shared.store.name(), now, None);
         }
     }
     lose_on_panic.0 = None;
@@ -203,7 +207,8 @@ async fn wait_for_renewal_timeout(
     sent: Moment,
     limit: Duration,
 ) {
-    let (deadline, is_retry) = hold.update_validity(|validity| (validity.deadline(), validity.is_retrying()));
+    let (deadline, is_retry) =
+        hold.update_validity(|validity| (validity.deadline(), validity.last_renewal_failed()));
     let is_crowded = || shared.leases.held_keys_and_renewal_rate().0 as u64 > limiter::MIN_CONCURRENCY_LIMIT;
     // Give a retry twice as long. It may be queued behind other locks' timed-out renewals, whose responses are never
     // seen and so cannot extend the timeout.
@@ -221,7 +226,7 @@ async fn wait_for_renewal_timeout(
 /// Renews all leases, and returns the shortest remaining time, or `None` if one is lost.
 ///
 /// The renewals are concurrent. In sequence, the last lease could expire while the others are being renewed.
-pub(crate) async fn renew_all(
+pub(crate) async fn renew_all_and_get_min_remaining(
     shared: &LockerInner,
     leases: &[Lease],
 ) -> Result<Option<Duration>, StoreError> {
@@ -276,7 +281,7 @@ fn wake_or_report_idle_body(shared: &LockerInner, hold: &HeldState) {
     let ttl = hold.leases[0].ttl;
     if idle > ttl * 10 {
         if hold.guards.try_mark_stall_reported() {
-            observe::log_body_not_polled(hold.name(), idle);
+            observe::log_body_not_polled(hold.first_key_name(), idle);
         }
     } else if idle > ttl * 8 {
         hold.guards.wake_bodies();

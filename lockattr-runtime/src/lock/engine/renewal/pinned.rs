@@ -13,9 +13,9 @@ use crate::rt::future::run_until_cancelled;
 const PIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Clears the pin and wakes the bodies so that they stop, even if the store's driver panics.
-struct UnpinOnDrop<'a>(&'a HeldState);
+struct ForgetPinAndWakeBodiesOnDrop<'a>(&'a HeldState);
 
-impl Drop for UnpinOnDrop<'_> {
+impl Drop for ForgetPinAndWakeBodiesOnDrop<'_> {
     fn drop(&mut self) {
         self.0.update_validity(Validity::forget_pin);
         self.0.guards.wake_bodies();
@@ -23,9 +23,9 @@ impl Drop for UnpinOnDrop<'_> {
 }
 
 /// Waits until no transaction pins the lost lock any longer, and then wakes its bodies so that they stop.
-pub(super) async fn wait_for_unpin(shared: &LockerInner, hold: &HeldState) {
-    let unpin = UnpinOnDrop(hold);
-    while let Some(deadline) = hold.pinned_until()
+pub(super) async fn wait_for_unpin_then_wake_bodies(shared: &LockerInner, hold: &HeldState) {
+    let unpin = ForgetPinAndWakeBodiesOnDrop(hold);
+    while let Some(deadline) = hold.pin_defers_cancellation_until()
         && !hold.guards.is_empty()
     {
         let sent = shared.env.now();
@@ -43,7 +43,7 @@ pub(super) async fn wait_for_unpin(shared: &LockerInner, hold: &HeldState) {
                 None => {}
             }
         }
-        let deadline = hold.pinned_until().unwrap_or_default();
+        let deadline = hold.pin_defers_cancellation_until().unwrap_or_default();
         shared.env.sleep_until((shared.env.now() + PIN_POLL_INTERVAL).min(deadline)).await;
     }
     drop(unpin);

@@ -7,7 +7,7 @@ use super::{KeySet, QueueClass};
 
 /// The sequence of queues that one call passes through. A position in the sequence is called a *stop*. Every waiting
 /// task has a route, so the rarely used fields are boxed.
-pub(super) struct Route {
+pub(super) struct QueueRoute {
     keys: KeySet,
     non_default_class: Option<Box<QueueClass>>,
     /// For each position in the route, the index of its key in `keys`. `None` means that the keys are visited in byte
@@ -15,7 +15,7 @@ pub(super) struct Route {
     order: Option<Box<[u8; 256]>>,
 }
 
-impl Route {
+impl QueueRoute {
     pub(super) fn new(keys: KeySet, class: QueueClass) -> Self {
         Self {
             keys,

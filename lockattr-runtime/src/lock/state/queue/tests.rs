@@ -28,7 +28,10 @@ fn join_while_holding(queues: &WaitQueues, outer: &[&str], keys: &[&str], mode: 
 }
 
 fn may_attempt(queues: &WaitQueues, waiter: &mut Waiter, now: Moment) -> bool {
-    while matches!(waiter.poll_status(queues, now, Moment::NEVER).0, WaiterStatus::Ready { .. }) {
+    while matches!(
+        waiter.poll_status_and_next_poll_time(queues, now, Moment::NEVER).0,
+        WaiterStatus::Ready { .. }
+    ) {
         if !waiter.advance_to_next_queue() {
             return true;
         }
@@ -41,12 +44,12 @@ fn count_attempting(queues: &WaitQueues, waiters: &mut [Waiter]) -> usize {
 }
 
 fn reject(queues: &WaitQueues, waiter: &mut Waiter, index: usize, now: Moment) {
-    waiter.end_attempt(queues, Some(index), LastResponse::Busy(BusyReason::default()), now, now);
+    waiter.end_unsuccessful_attempt(queues, Some(index), LastResponse::Busy(BusyReason::default()), now, now);
 }
 
 fn grant(queues: &WaitQueues, waiter: &Waiter) {
     waiter.on_granted(queues, &Arc::default(), true, NOW);
-    assert_eq!(waiter.leave_all_queues(queues, NOW), None);
+    assert_eq!(waiter.leave_queues_and_take_orphaned_handoff(queues, NOW), None);
 }
 
 #[test]
@@ -90,7 +93,7 @@ fn an_expired_reservation_doubles_and_moves_to_the_other_key() {
     for (busy, factor) in [(1, 1), (0, 2), (1, 4), (0, 8)] {
         reject(&queues, &mut both, busy, now);
         assert_eq!(
-            both.poll_status(&queues, now, Moment::NEVER).1,
+            both.poll_status_and_next_poll_time(&queues, now, Moment::NEVER).1,
             now + INITIAL_RESERVATION_TIMEOUT * factor
         );
         assert!(singles.iter_mut().all(|single| !may_attempt(&queues, single, now)));
@@ -105,12 +108,15 @@ fn an_expired_reservation_doubles_and_moves_to_the_other_key() {
 fn a_reservation_that_expires_while_the_awaited_key_is_free_does_not_double_or_reroute() {
     let queues = WaitQueues::default();
     let (mut both, later) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW + INITIAL_RESERVATION_TIMEOUT);
-    both.end_attempt(&queues, Some(1), LastResponse::None, NOW, NOW);
+    both.end_unsuccessful_attempt(&queues, Some(1), LastResponse::None, NOW, NOW);
     assert!(may_attempt(&queues, &mut both, later) && !both.is_queued_for_key(0));
     reject(&queues, &mut both, 0, later);
     assert!(!both.is_queued_for_key(1));
     reject(&queues, &mut both, 1, later);
-    assert_eq!(both.poll_status(&queues, later, Moment::NEVER).1, later + INITIAL_RESERVATION_TIMEOUT);
+    assert_eq!(
+        both.poll_status_and_next_poll_time(&queues, later, Moment::NEVER).1,
+        later + INITIAL_RESERVATION_TIMEOUT
+    );
 }
 
 #[test]
@@ -118,7 +124,8 @@ fn a_reservation_ends_when_the_awaited_holder_requests_the_reserved_key() {
     let queues = WaitQueues::default();
     let mut both = join(&queues, &["a", "b"], Mode::Exclusive);
     reject(&queues, &mut both, 1, NOW);
-    join_while_holding(&queues, &["b"], &["a"], Mode::Exclusive).leave_all_queues(&queues, NOW);
+    join_while_holding(&queues, &["b"], &["a"], Mode::Exclusive)
+        .leave_queues_and_take_orphaned_handoff(&queues, NOW);
     let mut unrelated = join_while_holding(&queues, &["c"], &["a"], Mode::Exclusive);
     assert!(may_attempt(&queues, &mut both, NOW) && !may_attempt(&queues, &mut unrelated, NOW));
     let _nested = join_while_holding(&queues, &["c", "b"], &["a"], Mode::Exclusive);
@@ -126,7 +133,10 @@ fn a_reservation_ends_when_the_awaited_holder_requests_the_reserved_key() {
     assert!(both.key_rank(1, NOW) < both.key_rank(0, NOW));
     reject(&queues, &mut both, 0, NOW);
     assert!(both.is_queued_for_key(1));
-    assert_eq!(both.poll_status(&queues, NOW, Moment::NEVER).1, NOW + INITIAL_RESERVATION_TIMEOUT);
+    assert_eq!(
+        both.poll_status_and_next_poll_time(&queues, NOW, Moment::NEVER).1,
+        NOW + INITIAL_RESERVATION_TIMEOUT
+    );
 }
 
 #[test]
@@ -151,13 +161,20 @@ fn a_lease_is_handed_off_only_to_a_front_waiter_that_can_accept_it() {
         owner
     ));
     assert!(queues.try_hand_off("k", REQUIREMENTS, owner));
-    assert_eq!((second.take_handoff(&queues), first.leave_all_queues(&queues, NOW)), (None, None));
+    assert_eq!(
+        (second.take_handoff(&queues), first.leave_queues_and_take_orphaned_handoff(&queues, NOW)),
+        (None, None)
+    );
     assert_eq!(second.take_handoff(&queues), Some(owner));
     second.begin_attempt(&queues);
     assert!(!queues.try_hand_off("k", REQUIREMENTS, owner), "it awaits a response");
     reject(&queues, &mut second, 0, NOW);
     assert!(queues.try_hand_off("k", REQUIREMENTS, owner));
-    assert_eq!(second.leave_all_queues(&queues, NOW), Some(owner), "a reader cannot take it over");
+    assert_eq!(
+        second.leave_queues_and_take_orphaned_handoff(&queues, NOW),
+        Some(owner),
+        "a reader cannot take it over"
+    );
     assert_eq!(reader.take_handoff(&queues), None);
 }
 
@@ -169,12 +186,14 @@ fn a_long_queue_that_times_out_between_two_holders_makes_few_last_attempts() {
     let uninformed = |waiters: &[Waiter]| {
         waiters
             .iter()
-            .filter(|waiter| matches!(waiter.last_response(&queues, NOW, NOW).1, LastResponse::None))
+            .filter(|waiter| {
+                matches!(waiter.key_index_and_recent_response(&queues, NOW, NOW).1, LastResponse::None)
+            })
             .count()
     };
     // The store may be down, which must not be reported as busy.
     assert_eq!(uninformed(&waiters), 100);
     // The key is free, but reserved for another process.
-    waiters[0].end_attempt(&queues, Some(0), LastResponse::None, NOW, NOW);
+    waiters[0].end_unsuccessful_attempt(&queues, Some(0), LastResponse::None, NOW, NOW);
     assert_eq!(uninformed(&waiters), 4);
 }

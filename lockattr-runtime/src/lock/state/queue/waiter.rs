@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::fifo::{KeyQueue, WaiterEntry};
-use super::route::Route;
+use super::route::QueueRoute;
 use super::status::{QueuePosition, WaiterStatus};
 use super::{BusyReason, HandoffRequirements, KeySet, LastResponse, QueueClass, State, WaitQueues};
 use crate::lease::{Holder, Mode, Owner};
@@ -42,7 +42,7 @@ pub(crate) struct Waiter {
     pub(crate) notify: Arc<Notify>,
     arrival: u64,
     arrived_at: Moment,
-    route: Route,
+    route: QueueRoute,
     /// The keys already held by the locked bodies that enclose this call. Boxed to keep each waiting future small.
     outer_keys: Option<Box<KeySet>>,
     mode: Mode,
@@ -73,7 +73,7 @@ impl Waiter {
             notify: Arc::default(),
             arrival: 0,
             arrived_at: Moment::default(),
-            route: Route::new(keys, class),
+            route: QueueRoute::new(keys, class),
             outer_keys: (!outer_keys.is_empty()).then(|| Box::new(outer_keys.into())),
             mode,
             handoff_requirements: handoff_requirements.filter(|_| class == QueueClass::default()),
@@ -89,7 +89,7 @@ impl Waiter {
 
     /// Counts the call as waiting, and returns whether it is newly counted. If `limit` tasks already wait, fails with
     /// their number.
-    pub(crate) fn try_increment_waiter_count(
+    pub(crate) fn try_count_as_waiting_once(
         &mut self,
         queues: &WaitQueues,
         limit: usize,
@@ -106,7 +106,7 @@ impl Waiter {
     }
 
     /// Joins the current stop's queue if necessary. Returns the call's status, and the latest time to poll again.
-    pub(crate) fn poll_status(
+    pub(crate) fn poll_status_and_next_poll_time(
         &mut self,
         queues: &WaitQueues,
         now: Moment,
@@ -117,7 +117,7 @@ impl Waiter {
             state.last_arrival += 1;
             (self.arrival, self.arrived_at) = (state.last_arrival, now);
         }
-        let reserved_until = self.update_reservation(&mut state, now);
+        let reserved_until = self.update_reservation_and_get_expiry(&mut state, now);
         let fifo = self.join_queue(&mut state, self.current_stop, now);
         if !fifo.may_contact_store(self.arrival) && now.since(fifo.front_polled_at) >= UNPOLLED_FRONT_TIMEOUT
         {
@@ -209,7 +209,7 @@ impl Waiter {
 
     /// Records an attempt that did not acquire the lock. The call then waits at the key with the index `blocked_at`, if
     /// known.
-    pub(crate) fn end_attempt(
+    pub(crate) fn end_unsuccessful_attempt(
         &mut self,
         queues: &WaitQueues,
         blocked_at: Option<usize>,
@@ -263,7 +263,7 @@ impl Waiter {
             (fifo.response, fifo.reserved_since, fifo.is_contended) = (LastResponse::None, None, true);
             fifo.response_at = now;
             if self.mode != Mode::Exclusive {
-                fifo.on_shared_grant(self.mode, had_to_wait);
+                fifo.add_sharer_admission_credits(self.mode, had_to_wait);
             } else if stop >= self.route.window_queue_count() {
                 fifo.response =
                     LastResponse::Busy(BusyReason { holder: Some(Arc::clone(holder)), window: None });
@@ -275,7 +275,7 @@ impl Waiter {
 
     /// Returns the store's last response about any of this call's keys, with that key's index, unless the response is
     /// out of date for a call that began at `started`. A call far back in its queue is told that the key is busy.
-    pub(crate) fn last_response(
+    pub(crate) fn key_index_and_recent_response(
         &self,
         queues: &WaitQueues,
         started: Moment,
@@ -302,16 +302,21 @@ impl Waiter {
 
     /// Leaves all queues. Returns the owner of a lease that was handed off to this call, if the next waiter cannot
     /// accept it.
-    pub(crate) fn leave_all_queues(&self, queues: &WaitQueues, now: Moment) -> Option<Owner> {
+    pub(crate) fn leave_queues_and_take_orphaned_handoff(
+        &self,
+        queues: &WaitQueues,
+        now: Moment,
+    ) -> Option<Owner> {
         let mut state = queues.0.lock();
         state.waiter_count -= usize::from(self.is_counted);
-        (self.first_stop..=self.current_stop)
-            .fold(None, |unused, stop| self.leave_queue(&mut state, stop, now).or(unused))
+        (self.first_stop..=self.current_stop).fold(None, |unused, stop| {
+            self.leave_queue_and_take_orphaned_handoff(&mut state, stop, now).or(unused)
+        })
     }
 
     /// Keeps the call in the queues of its earlier keys, or leaves them if its reservation has expired or blocks the
     /// holder of the key that it waits for. Returns when the reservation expires, or `NEVER` if there is none.
-    fn update_reservation(&mut self, state: &mut State, now: Moment) -> Moment {
+    fn update_reservation_and_get_expiry(&mut self, state: &mut State, now: Moment) -> Moment {
         let (mut since, mut is_cycle) = (now, false);
         for stop in 0..self.current_stop {
             let Some(fifo) = self.queue_at_position(state, stop) else { continue };
@@ -344,7 +349,7 @@ impl Waiter {
         self.needs_reroute |= is_held || is_cycle;
         self.excludes_sharers_until = if is_cycle { now } else { since + waited.max(MIN_SHARER_EXCLUSION) };
         for stop in std::mem::replace(&mut self.first_stop, self.current_stop)..self.current_stop {
-            self.leave_queue(state, stop, now);
+            self.leave_queue_and_take_orphaned_handoff(state, stop, now);
         }
         Moment::NEVER
     }
@@ -365,7 +370,7 @@ impl Waiter {
                 (0, self.current_stop - self.first_stop, self.route.position_of_key(index));
         }
         for later in self.first_stop.max(stop + 1)..=self.current_stop {
-            self.leave_queue(state, later, now);
+            self.leave_queue_and_take_orphaned_handoff(state, later, now);
         }
         for earlier in 0..=stop {
             self.join_queue(state, earlier, now);
@@ -388,7 +393,12 @@ impl Waiter {
         fifo
     }
 
-    fn leave_queue(&self, state: &mut State, stop: u8, now: Moment) -> Option<Owner> {
+    fn leave_queue_and_take_orphaned_handoff(
+        &self,
+        state: &mut State,
+        stop: u8,
+        now: Moment,
+    ) -> Option<Owner> {
         let (key, class) = self.route.queue_at(stop);
         let fifo = state.get(key, class)?;
         fifo.remove(self.arrival, now);

@@ -103,7 +103,7 @@ pub(crate) enum GiveUpReason {
 
 /// The retry state of one acquisition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Retry {
+pub(crate) struct AcquireRetryState {
     policy: LeasePolicy,
     started: Moment,
     deadline: Moment,
@@ -124,7 +124,7 @@ pub(crate) struct Retry {
     holder_expires_at: Moment,
 }
 
-impl Retry {
+impl AcquireRetryState {
     pub(crate) fn new(policy: LeasePolicy, wait: Wait, now: Moment) -> Self {
         let deadline = match wait {
             Wait::AtMost(limit) => now + limit,
@@ -208,7 +208,7 @@ impl Retry {
                 } else {
                     (self.self_blocked_until, self.self_blocked_reason) =
                         (now + remaining, GiveUpReason::TooLate);
-                    self.retry_with_backoff(sent, now, GiveUpReason::TooLate, true, random)
+                    self.retry_with_backoff_or_give_up(sent, now, GiveUpReason::TooLate, true, random)
                 }
             }
             AttemptOutcome::Held { remaining, rolled_back, wakeup } => {
@@ -243,7 +243,7 @@ impl Retry {
                 if !remaining.is_zero() {
                     delay = delay.min(remaining + random_duration_up_to(EXPIRY_JITTER, random));
                 }
-                self.retry_after_delay(delay, sent, now, reason, rolled_back)
+                self.retry_after_delay_or_give_up(delay, sent, now, reason, rolled_back)
             }
             AttemptOutcome::Spent => {
                 self.spent_responses += 1;
@@ -267,7 +267,7 @@ impl Retry {
                     // could take just as long to fail.
                     RetryDecision::GiveUp(GiveUpReason::Store)
                 } else {
-                    self.retry_with_backoff(sent, now, GiveUpReason::Store, rolled_back, random)
+                    self.retry_with_backoff_or_give_up(sent, now, GiveUpReason::Store, rolled_back, random)
                 }
             }
         };
@@ -303,7 +303,7 @@ impl Retry {
             && self.holder_expires_at < before + self.policy.ttl / 4
     }
 
-    fn retry_with_backoff(
+    fn retry_with_backoff_or_give_up(
         &self,
         sent: Moment,
         now: Moment,
@@ -311,10 +311,16 @@ impl Retry {
         new_owner: bool,
         random: u64,
     ) -> RetryDecision {
-        self.retry_after_delay(jittered_backoff(self.attempts, random), sent, now, reason, new_owner)
+        self.retry_after_delay_or_give_up(
+            jittered_backoff(self.attempts, random),
+            sent,
+            now,
+            reason,
+            new_owner,
+        )
     }
 
-    fn retry_after_delay(
+    fn retry_after_delay_or_give_up(
         &self,
         delay: Duration,
         sent: Moment,

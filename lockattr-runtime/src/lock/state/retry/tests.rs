@@ -8,8 +8,8 @@ fn at(millis: u64) -> Moment {
     Moment::from_nanos(1_000_000_000_000) + Duration::from_millis(millis)
 }
 
-fn retry(wait: Duration) -> Retry {
-    Retry::new(LeasePolicy { ttl: TTL, renews: true, max_hold: None }, Wait::AtMost(wait), at(0))
+fn retry(wait: Duration) -> AcquireRetryState {
+    AcquireRetryState::new(LeasePolicy { ttl: TTL, renews: true, max_hold: None }, Wait::AtMost(wait), at(0))
 }
 
 const FAILED: AttemptOutcome = AttemptOutcome::Failed { rolled_back: false };
@@ -144,7 +144,8 @@ fn a_known_expiry_shortens_the_backoff() {
 /// The longest delay among a hundred attempts, while the key gets a new holder every `lasts`.
 fn longest_delay(ttl: Duration, lasts: Duration, wakeup: WakeupKind) -> Duration {
     let policy = LeasePolicy { ttl, renews: true, max_hold: None };
-    let (mut retry, mut now, mut longest) = (Retry::new(policy, Wait::Forever, at(0)), at(0), Duration::ZERO);
+    let (mut retry, mut now, mut longest) =
+        (AcquireRetryState::new(policy, Wait::Forever, at(0)), at(0), Duration::ZERO);
     for random in (1..=100_u64).map(|number| number.wrapping_mul(0x9E37_79B9_7F4A_7C15)) {
         let age = now.since(at(0)).as_nanos() % lasts.as_nanos();
         let remaining = ttl.saturating_sub(Duration::from_nanos(u64::try_from(age).unwrap_or_default()));
@@ -258,7 +259,11 @@ fn a_queue_grant_must_be_fresh_and_belong_to_this_request() {
 fn an_attempt_times_out_after_a_sixth_of_the_ttl_or_near_the_deadline() {
     for (ttl, wait, timeout) in [(1, 0, 1), (18, 0, 3), (60, 0, 5), (60, 3, 2), (60, 1, 1)] {
         let [ttl, wait, timeout] = [ttl, wait, timeout].map(Duration::from_secs);
-        let retry = Retry::new(LeasePolicy { ttl, renews: true, max_hold: None }, Wait::AtMost(wait), at(0));
+        let retry = AcquireRetryState::new(
+            LeasePolicy { ttl, renews: true, max_hold: None },
+            Wait::AtMost(wait),
+            at(0),
+        );
         assert_eq!(retry.attempt_timeout(at(1_000)), timeout, "{ttl:?} {wait:?}");
     }
 }
@@ -338,7 +343,7 @@ fn only_a_long_wait_with_many_attempts_polls_once_a_second() {
     for (attempts, now, pause) in
         [(MAX_BACKOFF_STEP, 60_000, 950), (MAX_BACKOFF_STEP, 59_999, 1), (MAX_BACKOFF_STEP - 1, 60_000, 1)]
     {
-        let mut retry = Retry { attempts, ..retry(TTL * 2) };
+        let mut retry = AcquireRetryState { attempts, ..retry(TTL * 2) };
         assert_eq!(retry.on_outcome(at(now), at(now), HELD, 0), retry_at(now + pause));
     }
 }

@@ -39,7 +39,7 @@ impl LeaseTable {
             .map(|entry| ((Arc::clone(&entry.leases), entry.locked.clone()), entry.wake.clone()))
             .unzip();
         for (leases, _) in &withdrawn {
-            table.start_release(leases[0].owner);
+            table.mark_releasing(leases[0].owner);
         }
         drop(table);
         wakes.into_iter().flatten().for_each(|wake| wake.notify_one());
@@ -78,7 +78,7 @@ impl LeaseTable {
 
     /// Whether the lease of a hold has been released twice, by its task and by the keeper. If the lease has left the table,
     /// the other release has already got its response.
-    pub(crate) fn is_release_repeated(&self, owner: Owner) -> bool {
+    pub(crate) fn was_release_also_sent_by_keeper(&self, owner: Owner) -> bool {
         let is_repeated =
             |entry: &LeaseEntry| matches!(entry.stage, LeaseStage::Releasing { is_repeated: true, .. });
         self.table().entries.get(&owner).is_none_or(is_repeated)

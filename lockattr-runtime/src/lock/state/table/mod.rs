@@ -143,10 +143,10 @@ impl LeaseTable {
 
     /// Marks the lease of `owner` as being released, so that no hold can start under it. Returns `false` if the lease
     /// was already being released, or is not in the table.
-    pub(crate) fn start_release(&self, owner: Owner) -> bool {
+    pub(crate) fn try_mark_releasing(&self, owner: Owner) -> bool {
         let mut table = self.table();
         let is_first = table.entries.get(&owner).is_some_and(|entry| !entry.is_releasing());
-        table.start_release(owner);
+        table.mark_releasing(owner);
         drop(table);
         self.changed.notify_waiters();
         is_first
@@ -180,7 +180,7 @@ impl LeaseTable {
     /// Records that the task requesting the lease of `owner` is gone. Returns whether the lease must be released, which
     /// is the case if the store may have granted it (`may_hold`) or if it was offered to the task meanwhile, unless
     /// a hold has started under it.
-    pub(crate) fn abandon_request(&self, owner: Owner, may_hold: bool) -> bool {
+    pub(crate) fn abandon_and_check_if_release_needed(&self, owner: Owner, may_hold: bool) -> bool {
         let mut table = self.table();
         let must_release = match table.entries.get(&owner).map(|entry| &entry.stage) {
             Some(LeaseStage::Held(_) | LeaseStage::Detached) => return false,
@@ -190,7 +190,7 @@ impl LeaseTable {
             Some(LeaseStage::Offered(..)) => true,
         };
         if must_release {
-            table.start_release(owner);
+            table.mark_releasing(owner);
         } else {
             table.remove(owner);
         }
@@ -199,7 +199,7 @@ impl LeaseTable {
     }
 
     /// Removes the lease of `owner` after its release. Returns whether it was still in the table.
-    pub(crate) fn finish_release(&self, owner: Owner) -> bool {
+    pub(crate) fn remove_released_if_present(&self, owner: Owner) -> bool {
         let mut table = self.table();
         let existed = table.remove(owner);
         table.finished_releases += u64::from(existed);
@@ -228,7 +228,7 @@ impl LeaseTable {
     }
 
     /// Returns the number of held leases, and the number of leases that are being acquired or released.
-    pub(crate) fn count_held_and_not_held(&self) -> (usize, usize) {
+    pub(crate) fn count_held_and_in_transition(&self) -> (usize, usize) {
         let table = self.table();
         (table.totals.held_locks, table.entries.len() - table.totals.held_locks - table.totals.detached)
     }
@@ -245,7 +245,7 @@ impl LeaseTable {
     }
 
     /// Removes and returns the work due at `now`, and the time at which more is due.
-    pub(crate) fn take_due_work(&self, now: Moment) -> (Vec<DueWork>, Moment) {
+    pub(crate) fn take_due_work_and_next_due_time(&self, now: Moment) -> (Vec<DueWork>, Moment) {
         let mut table = self.table();
         let Table { entries, releasing, scheduled_checks: due, next_timer_at, .. } = &mut *table;
         let mut todo = Vec::new();
@@ -320,7 +320,7 @@ impl Table {
     }
 
     /// Moves the lease of `owner` to the `Releasing` stage, unless it is already there.
-    fn start_release(&mut self, owner: Owner) {
+    fn mark_releasing(&mut self, owner: Owner) {
         let hold = match self.entries.get(&owner).map(|entry| &entry.stage) {
             Some(LeaseStage::Releasing { .. }) | None => return,
             Some(LeaseStage::Held(hold)) => Some(Arc::clone(hold)),

@@ -13,14 +13,14 @@ fn releasing_lists_only_leases_being_released_without_scanning_the_rest() {
     };
     let owners: Vec<_> = (0..50_000).map(|_| add("k")).collect();
     add("j");
-    leases.start_release(add("l"));
+    leases.try_mark_releasing(add("l"));
     let key = Arc::from("k");
     // If each lookup scanned all leases, this would take minutes.
     for _ in 0..50_000 {
         assert!(leases.owners_releasing_key(&key).is_empty());
     }
-    leases.start_release(owners[7]);
+    leases.try_mark_releasing(owners[7]);
     assert_eq!(leases.owners_releasing_key(&key), [owners[7]]);
-    leases.finish_release(owners[7]);
+    leases.remove_released_if_present(owners[7]);
     assert!(leases.owners_releasing_key(&key).is_empty() && leases.table().releasing.len() == 1);
 }

@@ -22,10 +22,10 @@ mod system;
 
 use self::nodes::Variant;
 use self::system::{NO_LEAK_PROPERTY, System, TOKEN_ORDER_PROPERTY};
-use crate::rt::model_check::{assert_holds, assert_violates, extra_depth_from_env};
+use crate::rt::model_check::{assert_all_properties_hold, assert_violates, extra_depth_from_env};
 
 fn assert_properties_hold(variant: Variant, attempts: u8) {
-    assert_holds(variant, System { variant, attempts: attempts + extra_depth_from_env() });
+    assert_all_properties_hold(variant, System { variant, attempts: attempts + extra_depth_from_env() });
 }
 
 fn assert_property_fails(variant: Variant, property: &'static str) {

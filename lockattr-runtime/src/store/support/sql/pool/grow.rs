@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::idle::PoolConnection;
 use super::{MAX_CONNECTIONS, Pool, SLOW_CONNECT_THRESHOLD};
-use crate::rt::future::race;
+use crate::rt::future::run_until_interrupted;
 use crate::store::support::sql::driver::SqlDriver;
 use crate::store::support::sql::login::ConnectError;
 
@@ -29,7 +29,7 @@ impl<DB: SqlDriver> Pool<DB> {
             }
             pending().await
         });
-        let (connection, permit) = match race(reuse, &mut connect).await {
+        let (connection, permit) = match run_until_interrupted(reuse, &mut connect).await {
             Ok(reused) => reused,
             Err(connected) => {
                 return connected.map(|connection| self.connections.add_checked_out(connection));
