@@ -25,7 +25,7 @@ impl LockError {
             | Self::QueueFull { locked, .. }
             | Self::ShuttingDown { locked }
             | Self::Forked { locked } => Some(locked),
-            Self::Store { locked, step, .. } => step.has_key().then_some(locked),
+            Self::Store { locked, step, .. } => step.targets_one_key().then_some(locked),
             Self::InvalidTicket { .. } | Self::Setup { .. } => None,
         }
     }

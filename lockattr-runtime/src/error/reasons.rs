@@ -38,7 +38,7 @@ pub enum Step {
 
 impl Step {
     /// Whether the operation targets one key, rather than the store or a prefix.
-    pub(super) const fn has_key(self) -> bool {
+    pub(super) const fn targets_one_key(self) -> bool {
         !matches!(self, Self::Connect | Self::List | Self::Collect | Self::Audit)
     }
 

@@ -96,13 +96,13 @@ impl StoreError {
     }
 
     /// Marks the error as applying to every key of an `acquire_many`, rather than to one key after others were granted.
-    pub(crate) fn affecting_all_keys(self) -> Self {
+    pub(crate) fn for_whole_acquire_many(self) -> Self {
         Self { is_for_all_keys: true, ..self }
     }
 
     /// Whether the `acquire_many` that failed with this error has definitely granted no key, even in a store that
     /// acquires keys one by one.
-    pub(crate) fn granted_no_key(&self) -> bool {
+    pub(crate) fn proves_acquire_many_granted_no_key(&self) -> bool {
         self.is_for_all_keys && !self.unknown
     }
 

@@ -54,7 +54,7 @@ impl Lease {
         self.remarks.lock().take()
     }
 
-    pub(crate) fn is_window_used(&self) -> bool {
+    pub(crate) fn has_window_used_remark(&self) -> bool {
         matches!(*self.remarks.lock(), Some(Remark::WindowUsed(_)))
     }
 }

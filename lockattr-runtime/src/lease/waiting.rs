@@ -52,7 +52,7 @@ impl Turn {
     }
 
     /// Returns the lease with which to release this grant.
-    pub(crate) fn into_lease(self) -> Lease {
+    pub(crate) fn into_lease_for_release(self) -> Lease {
         // A release only needs the key and the owner. The TTL limits how long a failed release is retried.
         Lease::new(self.key, self.owner, Duration::from_secs(60))
     }

@@ -213,7 +213,7 @@ pub(crate) fn report_lock_lost(
         );
     } else if let Some(stood_still) = stood_still.filter(|_| cause == LossCause::Expired) {
         error!(template, %cause, ?stood_still, "lock lost: the process or machine was paused");
-    } else if let Some(store_failed_for) = store.health().outage_duration() {
+    } else if let Some(store_failed_for) = store.health().respond_or_renew_outage_duration() {
         error!(template, %cause, ?store_failed_for, "lock lost: the store is unavailable");
     } else {
         error!(template, %cause, "lock lost");

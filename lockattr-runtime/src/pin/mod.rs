@@ -26,7 +26,7 @@ use crate::store::contract::pin::PinStore;
 async fn pin<S: PinStore>(store: &S, held: &Held, transaction: &mut S::Connection) -> Result<(), LockError> {
     disable_handoff_and_check_pinnable(store.name(), held)?;
     let leases: Vec<_> = held.holds().flat_map(|hold| hold.leases.iter().cloned()).collect();
-    match store.pin_leases(&leases, transaction).await {
+    match store.pin_leases_if_all_held(&leases, transaction).await {
         Ok(true) => {
             // The database has only checked the owner, which stays the same in a handoff to another local task. So
             // check locally that this hold has not ended.

@@ -123,7 +123,7 @@ fn records_after_each_request(record: &RecordData, at: ClockReading) -> Vec<Reco
     let token = FencingToken::new(record.token);
     apply(&|next| drop(step(next, ForceRelease(&"k".into(), token), at)));
     apply(&|next| drop(step(next, Reopen(token), at)));
-    apply(&|next| _ = aging::remove_expired_min_holds(next, at));
+    apply(&|next| _ = aging::prune_min_holds_and_is_expiry_earlier(next, at));
     apply(&|next| {
         aging::advance_record_clock(next, at.now, ClockReading { now: at.now + TTL, ..at }, at.now)
     });

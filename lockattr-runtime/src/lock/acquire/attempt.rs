@@ -16,11 +16,11 @@ use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout}
 use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
-use crate::store::waiting::{InFlightAttempt, JoinResponse, NextPoll, WaitParams, WaitlistEntries};
+use crate::store::waiting::{AttemptResponse, InFlightAttempt, NextPoll, WaitParams, WaitlistEntries};
 use crate::time::Moment;
 
 /// The store's response to one attempt; `None` if it timed out.
-type AttemptResult = Option<Result<JoinResponse, StoreError>>;
+type AttemptResult = Option<Result<AttemptResponse, StoreError>>;
 
 /// Sends one attempt with a timeout of `limit`, of which it may spend `max_queued` in the dispatcher's queue.
 pub(super) fn send_acquire_request<'a>(
@@ -33,7 +33,7 @@ pub(super) fn send_acquire_request<'a>(
 ) -> impl Future<Output = AttemptResult> {
     let request: BoxFuture<'a, _> = match join {
         Some((entries, join)) => Box::pin(shared.wait_client.join(entries, leases, join, in_flight)),
-        None => Box::pin(shared.wait_client.attempt(leases, in_flight)),
+        None => Box::pin(shared.wait_client.attempt_ignoring_waiters(leases, in_flight)),
     };
     let request = shared.throttle.limit_request(&shared.env, limit, request);
     await_with_extendable_timeout(shared, leases, limit, queue_timeout::scope(max_queued, request))
@@ -135,8 +135,8 @@ impl AttemptHistory {
             }
             Some(Ok(AcquiredMany::Spent { .. })) => AttemptOutcome::Spent,
             Some(Err(error)) => {
-                let rolled_back =
-                    one_by_one && !error.granted_no_key() || is_multi_step && error.is_unknown();
+                let rolled_back = one_by_one && !error.proves_acquire_many_granted_no_key()
+                    || is_multi_step && error.is_unknown();
                 self.last_error = Some(Arc::new(error));
                 AttemptOutcome::Failed { rolled_back }
             }

@@ -142,7 +142,7 @@ impl Acquisition<'_> {
             }
             let (status, recheck) =
                 queued.waiter.poll_status_and_next_poll_time(&shared.wait_queues, now, deadline);
-            queued.store_entries.retain_reserved(|index| queued.waiter.is_queued_for_key(index));
+            queued.store_entries.retain_awaited_and_reserved(|index| queued.waiter.is_queued_for_key(index));
             let due = match status {
                 WaiterStatus::Handoff => return Ok(None),
                 WaiterStatus::Ready { is_woken, is_held_locally } => {

@@ -31,7 +31,7 @@ pub(crate) fn hand_off_or_begin_release(
     if let Some(budget) = hold.handoff_budget {
         shared.wait_queues.record_handoff_chain_duration(&lease.key, now.since(budget.granted_at));
     }
-    shared.wait_client.record_release(&hold.leases, now.since(hold.acquired_at()));
+    shared.wait_client.record_release_for_pacing(&hold.leases, now.since(hold.acquired_at()));
     let is_too_early = hold.min_hold().is_some_and(|min_hold| now < hold.acquired_at() + min_hold);
     if is_too_early && !shared.store.supports(Feature::Keep) {
         hold.notify_guards_ended();

@@ -64,7 +64,7 @@ impl Throttle {
                         "the store is overloaded or blocked, so the request was not sent; check the \
                          store, or limit how many tasks use locks at once",
                     )
-                    .affecting_all_keys());
+                    .for_whole_acquire_many());
                 }
             }
             let sent = env.now();

@@ -109,7 +109,7 @@ fn handle_wakeup(shared: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
             let now = shared.env.now();
             if let Err(turn) = shared.leases.deliver_queue_grant(turn, now) {
                 let locked = Locked::new("a key that nobody waits for", &*turn.key);
-                let leases: Arc<[Lease]> = [turn.into_lease()].into();
+                let leases: Arc<[Lease]> = [turn.into_lease_for_release()].into();
                 shared.leases.add(Arc::clone(&leases), locked.clone(), None);
                 shared.leases.try_mark_releasing(leases[0].owner);
                 release_in_background(shared, PendingRelease::for_stray_grant(leases, locked, now));

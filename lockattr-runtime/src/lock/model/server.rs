@@ -12,7 +12,7 @@ use super::network::Response;
 use super::variants::Rules;
 use crate::lease::{Acquired, Lease, Released, Renewed, Waiting};
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::ops::{Acquire, Event, Join, step};
+use crate::store::rules::ops::{Acquire, AcquireOrEnqueue, WatchEvent, step};
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
@@ -79,7 +79,7 @@ impl Server {
     ) -> Response {
         let (record, at) = (&mut self.record.0, clock_reading(rules, now));
         let response = match sent {
-            Some(sent) => step(record, Join(lease, Waiting::new(1, sent, QUEUE_ENTRY_TTL)), at),
+            Some(sent) => step(record, AcquireOrEnqueue(lease, Waiting::new(1, sent, QUEUE_ENTRY_TTL)), at),
             None => step(record, Acquire(lease), at),
         };
         match response.expect("a token below the largest").0 {
@@ -143,7 +143,7 @@ impl Server {
         {
             last.end = GrantEnd::Released;
         }
-        let Some(Event::Granted(_, turn)) = event else { return (response, None) };
+        let Some(WatchEvent::Granted(_, turn)) = event else { return (response, None) };
         let (owner, token) = (OwnerId::from_owner(turn.owner), turn.token.get());
         self.record_grant(owner, token, now, now + lease.ttl);
         (response, Some(QueueGrant { owner, token, grant_number: self.grant_count, sent: turn.asked }))
@@ -194,7 +194,14 @@ impl Record {
     /// The fields that the steps of this model read.
     fn relevant_fields(&self) -> impl Hash + PartialEq {
         let RecordData { owner, last_owner, token, expires, ttl, queue, .. } = &self.0;
-        (*owner, *last_owner, *token, *expires, *ttl, queue.owners().collect::<Vec<_>>())
+        (
+            *owner,
+            *last_owner,
+            *token,
+            *expires,
+            *ttl,
+            queue.owners_and_last_request_times().collect::<Vec<_>>(),
+        )
     }
 }
 

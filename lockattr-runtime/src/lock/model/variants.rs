@@ -8,7 +8,7 @@ use super::network::Response;
 use super::system::{TICK, moment};
 use crate::lease::{Lease, Released, Renewed};
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::ops::{Event, Release, Renew, step};
+use crate::store::rules::ops::{Release, Renew, WatchEvent, step};
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
@@ -62,7 +62,7 @@ impl Rules {
         record: &mut RecordData,
         lease: &Lease,
         at: ClockReading,
-    ) -> (Released, Option<Event>) {
+    ) -> (Released, Option<WatchEvent>) {
         let owner = record.owner.filter(|_| self == Self::ReleaseByAnyone).unwrap_or(lease.owner);
         step(record, Release(&Lease { owner, ..lease.clone() }, None), at).expect("a release does not fail")
     }

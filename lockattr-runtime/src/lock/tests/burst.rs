@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::*;
 use crate::LockBuilder;
 use crate::rt::sync::Mutex;
-use crate::store::dispatch::{Dispatcher, Limits};
+use crate::store::dispatch::{Dispatcher, SlotLimits};
 use crate::store::{Audit, Cell, CellStore, Cells, Change, Level, StoreError};
 
 const ROUND_TRIP: Duration = Duration::from_millis(125);
@@ -31,7 +31,7 @@ impl SlowCells {
             sleep(ROUND_TRIP).await;
             Ok(apply(values.lock().entry(key).or_default()))
         };
-        self.dispatcher.send(request).await
+        self.dispatcher.send_request_in_slot(request).await
     }
 }
 
@@ -88,7 +88,7 @@ const REQUEST_KINDS: [RequestKind; 6] = [
 ];
 
 fn slow_locker() -> Locker {
-    let dispatcher = Dispatcher::simulated(Limits { renewals: 4, releases: 3, others: 3 });
+    let dispatcher = Dispatcher::simulated(SlotLimits { renewals: 4, releases: 3, others: 3 });
     let store = CellStore::new(SlowCells { dispatcher: dispatcher.clone(), values: Arc::default() });
     Locker::simulated(store.with_dispatcher(dispatcher), &SimMachine::new(1))
 }

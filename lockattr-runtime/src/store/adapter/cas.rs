@@ -21,7 +21,8 @@ use crate::store::dispatch;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::ops::{
-    self, Acquire, Event, Release, Renew, ReserveEarlierKey, ReserveForWriter, ResponseDependsOn, Rule,
+    self, Acquire, Release, Renew, ReserveForWriter, ReserveLowerRankedKey, ResponseDependsOn, Rule,
+    WatchEvent,
 };
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
@@ -109,17 +110,17 @@ pub(crate) trait CasBackend: Sync {
     /// for compatibility with lockattr's first version.
     const WINDOW_RESOLUTION: Duration = Duration::from_nanos(1);
 
-    fn key_locks(&self) -> &StripedMutex;
+    fn group_join_mutexes(&self) -> &StripedMutex;
 
     fn read(&self, key: &str) -> impl Future<Output = Result<Snapshot<Self::Version>, StoreError>> + Send;
 
     /// Replaces the record with `after` if it is unchanged since `snapshot`, and publishes `event`.
-    fn replace(
+    fn compare_and_swap(
         &self,
         key: &str,
         snapshot: &Snapshot<Self::Version>,
         after: &RecordData,
-        event: Option<&Event>,
+        event: Option<&WatchEvent>,
     ) -> impl Future<Output = Result<CasResult, StoreError>> + Send;
 
     /// Whether to write the record even though the rule left it unchanged. A store needs this if only a successful
@@ -176,11 +177,11 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
         let mut after = snapshot.record.clone();
         let (response, event) = ops::step(&mut after, request, snapshot.at)?;
         if after == snapshot.record
-            && !backend.must_write_unchanged_record(key, &snapshot, R::depends_on(&response))
+            && !backend.must_write_unchanged_record(key, &snapshot, R::response_depends_on(&response))
         {
             return Ok(response);
         }
-        match backend.replace(key, &snapshot, &after, event.as_ref()).await? {
+        match backend.compare_and_swap(key, &snapshot, &after, event.as_ref()).await? {
             CasResult::Written => return Ok(response),
             CasResult::Conflict => {}
             CasResult::Pinned(error) => return request.response_while_pinned(&snapshot.record).ok_or(error),
@@ -206,8 +207,12 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
     if lease.mode != Mode::Exclusive {
         // Skip the per-key mutex if this operation already has a dispatcher slot. The mutex's holder may be waiting for
         // that slot, so waiting for the mutex could deadlock.
-        let lock = backend.key_locks().lock(&lease.key);
-        let _guard = if dispatch::has_slot() { None } else { Some(dispatch::wait_in_queue(lock).await?) };
+        let lock = backend.group_join_mutexes().lock(&lease.key);
+        let _guard = if dispatch::has_ever_acquired_slot() {
+            None
+        } else {
+            Some(dispatch::wait_unless_cancelled_or_timed_out(lock).await?)
+        };
         return apply_rule(backend, &lease.key, Acquire(lease)).await;
     }
     let mut snapshot = None;
@@ -283,7 +288,7 @@ pub(crate) async fn reserve_keys_for_writer(backend: &impl CasBackend, leases: &
             backend,
             MAX_RESERVATION_ATTEMPTS,
             &leases[index].key,
-            ReserveEarlierKey(lease.waits),
+            ReserveLowerRankedKey(lease.waits),
             None,
         )
         .await
@@ -292,7 +297,7 @@ pub(crate) async fn reserve_keys_for_writer(backend: &impl CasBackend, leases: &
 }
 
 /// Acquires several keys on a `store` that cannot do so atomically.
-pub(crate) async fn acquire_one_by_one(
+pub(crate) async fn acquire_one_by_one_or_reserve(
     store: &impl Store,
     backend: &impl CasBackend,
     leases: &[Lease],

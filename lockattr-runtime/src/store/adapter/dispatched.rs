@@ -36,7 +36,7 @@ where
     F: Future<Output = Result<T, StoreError>> + Send + 'static,
 {
     match store.dispatcher() {
-        Some(dispatcher) => dispatcher.run(priority, work(store.clone())).await,
+        Some(dispatcher) => dispatcher.run_operation(priority, work(store.clone())).await,
         None => Box::pin(work(store.clone())).await,
     }
 }
@@ -54,9 +54,10 @@ pub(crate) async fn acquire_many<S: DispatchedStore>(
 ) -> Result<AcquiredMany, StoreError> {
     let (priority, this, leases) =
         (S::acquisition_priority(common_owner(leases)), store.clone(), leases.to_vec());
-    let work = Box::pin(async move { cas::acquire_one_by_one(&this, this.cas_backend(), &leases).await });
+    let work =
+        Box::pin(async move { cas::acquire_one_by_one_or_reserve(&this, this.cas_backend(), &leases).await });
     match store.dispatcher() {
-        Some(dispatcher) => dispatcher.acquire_many(priority, work).await,
+        Some(dispatcher) => dispatcher.run_multi_key_acquisition(priority, work).await,
         None => work.await,
     }
 }

@@ -35,7 +35,7 @@ const MIN_EVICTION_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// The key of the record that stores the waitlist of `key`. It starts with a control character, which no lock key
 /// contains. It uses a hash of `key`, because the longest lock key leaves no room for a prefix.
-pub(crate) fn record_key(key: &str) -> String {
+pub(crate) fn waitlist_record_key(key: &str) -> String {
     format!("\u{1}waitlist:{}", HEXLOWER.encode(&Sha256::digest(key)[..16]))
 }
 
@@ -229,8 +229,8 @@ pub(crate) async fn apply_request_with_cas<S: CasBackend>(
         }
         // A write conflict must not cost the waiter its position.
         request.arrival = status.arrival.or(request.arrival);
-        let key = record_key(&lease.key);
-        match backend.replace(&key, &list, &after, None).await? {
+        let key = waitlist_record_key(&lease.key);
+        match backend.compare_and_swap(&key, &list, &after, None).await? {
             CasResult::Written => return Ok(status),
             CasResult::Conflict => list = backend.read(&key).await?,
             CasResult::Pinned(error) => return Err(error),

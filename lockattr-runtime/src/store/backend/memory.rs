@@ -21,7 +21,8 @@ use crate::store::contract::{
 };
 use crate::store::rules::clock::{Clock, ClockReading};
 use crate::store::rules::ops::{
-    self, Acquire, Event, ForceRelease, Join, Release, Renew, Reopen, Rule, SuspendQueue, step,
+    self, Acquire, AcquireOrEnqueue, ForceRelease, Release, Renew, Reopen, Rule, SuspendQueueGrants,
+    WatchEvent, step,
 };
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::broadcast::Broadcast;
@@ -85,7 +86,7 @@ impl MemoryStore {
     fn update_records_and_notify<T>(
         &self,
         leases: &[Lease],
-        step: impl FnOnce(&mut [RecordData], ClockReading) -> Result<(T, Vec<Event>), StoreError>,
+        step: impl FnOnce(&mut [RecordData], ClockReading) -> Result<(T, Vec<WatchEvent>), StoreError>,
     ) -> Result<T, StoreError> {
         let (mut records, at) = (self.lock_records(), self.clock.read());
         let known = |lease: &Lease| records.get(&lease.key).cloned().unwrap_or_default();
@@ -102,16 +103,16 @@ impl MemoryStore {
         Ok(response)
     }
 
-    fn notify_watches(&self, records: &mut RecordMap, mut event: Option<Event>, at: ClockReading) {
+    fn notify_watches(&self, records: &mut RecordMap, mut event: Option<WatchEvent>, at: ClockReading) {
         while let Some(current) = event.take() {
             match current {
-                Event::Freed(key) => self.notifier.notify_freed(&key),
-                Event::Wanted(key, watch) => self.notifier.notify_all_except(watch, &Wake::Wanted(key)),
-                Event::Granted(watch, turn) => {
+                WatchEvent::Freed(key) => self.notifier.notify_freed(&key),
+                WatchEvent::Wanted(key, watch) => self.notifier.notify_all_except(watch, &Wake::Wanted(key)),
+                WatchEvent::Granted(watch, turn) => {
                     // If the waiter's watch is closed, nobody can take this queue grant. Releasing it passes the key to
                     // the next waiter.
                     if let Err(Wake::Granted(turn)) = self.notifier.notify(watch, Wake::Granted(turn)) {
-                        let lease = turn.into_lease();
+                        let lease = turn.into_lease_for_release();
                         event = apply_rule_to_record(records, &lease.key, Release(&lease, None), at)
                             .ok()
                             .and_then(|(_, event)| event);
@@ -128,7 +129,7 @@ fn apply_rule_to_record<R: Rule>(
     key: &Arc<str>,
     request: R,
     at: ClockReading,
-) -> Result<(R::Response, Option<Event>), StoreError> {
+) -> Result<(R::Response, Option<WatchEvent>), StoreError> {
     if let Some(record) = records.get_mut(key) {
         return step(record, request, at);
     }
@@ -181,7 +182,7 @@ impl Store for MemoryStore {
     }
 
     async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
-        self.apply_rule_and_notify(&lease.key, Join(lease, waiting))
+        self.apply_rule_and_notify(&lease.key, AcquireOrEnqueue(lease, waiting))
     }
 
     /// Lockers normally wait in this store's granting queue and never call this method. It serves wrappers that
@@ -189,7 +190,7 @@ impl Store for MemoryStore {
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let (mut records, at) = (self.lock_records(), self.clock.read());
         let lock = records.get(&lease.key).cloned().unwrap_or_default();
-        let list = records.entry(waitlist::record_key(&lease.key).into()).or_default();
+        let list = records.entry(waitlist::waitlist_record_key(&lease.key).into()).or_default();
         Ok(waitlist::apply_request(&lock, list, lease, request, at))
     }
 
@@ -207,7 +208,7 @@ impl Store for MemoryStore {
         if let AcquiredMany::Taken { index, .. } = response
             && !leases[index].waits.is_zero()
         {
-            self.apply_rule_and_notify(&leases[index].key, SuspendQueue(&leases[index].key))?;
+            self.apply_rule_and_notify(&leases[index].key, SuspendQueueGrants(&leases[index].key))?;
         }
         Ok(response)
     }
@@ -262,7 +263,7 @@ impl Store for MemoryStore {
     fn watch(&self) -> Option<Watch> {
         let store = self.clone();
         Some(self.notifier.watch_with_grants(move |turn| {
-            let lease = turn.into_lease();
+            let lease = turn.into_lease_for_release();
             // A release on records in memory cannot fail.
             store.apply_rule_and_notify(&lease.key, Release(&lease, None)).ok();
         }))

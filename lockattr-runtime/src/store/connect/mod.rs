@@ -8,7 +8,7 @@ mod stores;
 
 use std::sync::Arc;
 
-use self::scheme::{driver_for_scheme, split_known_scheme};
+use self::scheme::{opener_for_scheme, split_known_scheme};
 use super::backend::quorum::Quorum;
 use super::contract::erased::{ErasedStore, erase};
 use super::support::scheme::normalize_scheme;
@@ -61,13 +61,13 @@ fn connect_single(url: &str) -> BoxFuture<'_, Result<Arc<dyn ErasedStore>, LockE
     Box::pin(async move {
         let url = &*normalize_scheme(url);
         let (scheme, rest) = split_known_scheme(url)?;
-        (driver_for_scheme(&scheme)?.connect)(url, rest).await
+        (opener_for_scheme(&scheme)?.connect)(url, rest).await
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::scheme::{unknown_scheme_error, validate_url};
+    use super::scheme::{unknown_or_disabled_scheme_error, validate_url};
     use super::stores::STORES;
     use super::*;
 
@@ -167,7 +167,7 @@ mod tests {
             ("sqlite", "sqlite"),
             ("zookeepers", "zookeeper"),
         ] {
-            let text = unknown_scheme_error(scheme).to_string();
+            let text = unknown_or_disabled_scheme_error(scheme).to_string();
             assert!(text.contains(&format!("`{scheme}:` needs the Cargo feature `{feature}`")), "{text}");
             if STORES.iter().any(|store| store.driver.is_none() && store.schemes.contains(&scheme)) {
                 assert!(connect_error(&format!("{scheme}://host")).await.contains(&text), "{scheme}");

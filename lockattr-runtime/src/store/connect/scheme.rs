@@ -1,6 +1,6 @@
 //! Parses URL schemes, and suggests corrections for URLs in the formats of other tools.
 
-use super::stores::{Driver, STORES, StoreEntry, setup_error};
+use super::stores::{STORES, StoreEntry, StoreOpener, setup_error};
 use crate::error::LockError;
 use crate::store::support::scheme::normalize_scheme;
 
@@ -30,13 +30,13 @@ pub(crate) fn split_known_scheme(url: &str) -> Result<(String, &str), LockError>
     let scheme = scheme.to_ascii_lowercase();
     // Also accept hyphens, as in `redis-sentinel:`.
     for scheme in [&scheme, &scheme.replace('-', "+")] {
-        if find_store(scheme).is_some() {
+        if store_entry_for_scheme(scheme).is_some() {
             return Ok((scheme.clone(), rest));
         }
     }
     Err(match suggest_correction(&scheme, rest) {
         Some(advice) => setup_error(advice),
-        None if rest.starts_with("//") => unknown_scheme_error(&scheme),
+        None if rest.starts_with("//") => unknown_or_disabled_scheme_error(&scheme),
         // In `user:password@tcp(host)/db`, the text before the colon is a username.
         None => missing_scheme_error(),
     })
@@ -50,7 +50,7 @@ pub(crate) fn split_known_scheme(url: &str) -> Result<(String, &str), LockError>
 pub fn normalize_url(url: &str) -> Result<String, LockError> {
     let url = normalize_scheme(url.trim());
     let (scheme, rest) = split_known_scheme(&url)?;
-    driver_for_scheme(&scheme)?;
+    opener_for_scheme(&scheme)?;
     Ok(url[..url.len() - rest.len()].to_ascii_lowercase() + rest)
 }
 
@@ -59,14 +59,16 @@ pub fn normalize_url(url: &str) -> Result<String, LockError> {
 pub(crate) fn validate_url(url: &str) -> Result<(), LockError> {
     let url = &*normalize_scheme(url);
     let (scheme, rest) = split_known_scheme(url)?;
-    (driver_for_scheme(&scheme)?.parse)(url, rest)
+    (opener_for_scheme(&scheme)?.parse)(url, rest)
 }
 
-pub(super) fn driver_for_scheme(scheme: &str) -> Result<Driver, LockError> {
-    find_store(scheme).and_then(|store| store.driver).ok_or_else(|| unknown_scheme_error(scheme))
+pub(super) fn opener_for_scheme(scheme: &str) -> Result<StoreOpener, LockError> {
+    store_entry_for_scheme(scheme)
+        .and_then(|store| store.driver)
+        .ok_or_else(|| unknown_or_disabled_scheme_error(scheme))
 }
 
-fn find_store(scheme: &str) -> Option<&'static StoreEntry> {
+fn store_entry_for_scheme(scheme: &str) -> Option<&'static StoreEntry> {
     STORES.iter().find(|store| store.schemes.contains(&scheme))
 }
 
@@ -86,8 +88,8 @@ fn suggest_correction(scheme: &str, rest: &str) -> Option<String> {
     })
 }
 
-pub(super) fn unknown_scheme_error(scheme: &str) -> LockError {
-    setup_error(match find_store(scheme).and_then(|store| store.feature) {
+pub(super) fn unknown_or_disabled_scheme_error(scheme: &str) -> LockError {
+    setup_error(match store_entry_for_scheme(scheme).and_then(|store| store.feature) {
         Some(feature) => {
             format!("`{scheme}:` needs the Cargo feature `{feature}`; enable it on the lockattr dependency")
         }

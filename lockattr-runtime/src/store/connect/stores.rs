@@ -12,14 +12,14 @@ pub(super) struct StoreEntry {
     pub(super) feature: Option<&'static str>,
     pub(super) schemes: &'static [&'static str],
     /// `None` if this build lacks the feature.
-    pub(super) driver: Option<Driver>,
+    pub(super) driver: Option<StoreOpener>,
 }
 
 type ConnectFuture<'a> = BoxFuture<'a, Result<Arc<dyn ErasedStore>, LockError>>;
 
 /// How to open one kind of store. Each function takes the whole URL, and the part after its scheme.
 #[derive(Clone, Copy)]
-pub(super) struct Driver {
+pub(super) struct StoreOpener {
     pub(super) connect: for<'a> fn(&'a str, &'a str) -> ConnectFuture<'a>,
     #[cfg(any(test, fuzzing))]
     pub(super) parse: fn(&str, &str) -> Result<(), LockError>,
@@ -27,7 +27,7 @@ pub(super) struct Driver {
 
 macro_rules! driver {
     (|$url:tt, $rest:tt| $parse:expr, $connect:expr) => {
-        Driver {
+        StoreOpener {
             connect: |$url, $rest| Box::pin(async move { Ok(erase($connect?)) }),
             #[cfg(any(test, fuzzing))]
             parse: |$url, $rest| $parse.map(drop),
@@ -89,19 +89,19 @@ stores! {
     );
 }
 
-const MEMORY_DRIVER: Driver = driver!(|url, rest| open_memory(url, rest), open_memory(url, rest));
+const MEMORY_DRIVER: StoreOpener = driver!(|url, rest| open_memory(url, rest), open_memory(url, rest));
 #[cfg(feature = "etcd")]
-const ETCD: Driver = driver!(
+const ETCD: StoreOpener = driver!(
     |url, _| backend::etcd::EtcdOptions::new().parse_url(url).map_err(setup_error),
     backend::etcd::EtcdStore::connect(url).await
 );
 #[cfg(feature = "mongodb-core")]
-const MONGODB: Driver = driver!(
+const MONGODB: StoreOpener = driver!(
     |url, _| backend::mongodb::MongoDbOptions::new().parse_url(url).map_err(setup_error),
     backend::mongodb::MongoDbStore::connect(url).await
 );
 #[cfg(feature = "redis")]
-const REDIS: Driver = driver!(
+const REDIS: StoreOpener = driver!(
     |url, _| backend::redis::RedisOptions::open_if_redis_url(url),
     backend::redis::RedisStore::connect(url).await
 );

@@ -107,12 +107,12 @@ impl Health {
         request: Pin<&mut impl Future<Output = Result<T, StoreError>>>,
     ) -> Result<T, StoreError> {
         let since = (!T::CALLER_REPORTS_TIMEOUT).then(Instant::now);
-        let mut in_flight = RecordTimeoutOnDrop { health: self, since };
+        let mut in_flight = RecordTimeoutOnLateDrop { health: self, since };
         let response = request.await;
         in_flight.since = None;
         match &response {
             Ok(response) if self.has_outage.load(Ordering::Relaxed) => {
-                self.record_success(response.proven_capability());
+                self.end_outages_up_to(response.proven_capability());
             }
             Ok(_) => {}
             // The error may be due to the cancellation, and so says nothing about the store.
@@ -129,7 +129,7 @@ impl Health {
 
     /// How long the store has been failing to respond or to renew, which puts held locks at risk. A failure to grant
     /// does not count.
-    pub(crate) fn outage_duration(&self) -> Option<Duration> {
+    pub(crate) fn respond_or_renew_outage_duration(&self) -> Option<Duration> {
         let state = self.state.lock();
         let outages = state.outages[..Capability::Grant as usize].iter().flatten();
         outages.map(|outage| outage.since.elapsed()).max()
@@ -173,7 +173,7 @@ impl Health {
     }
 
     /// Ends the outages of `capability` and of all lesser capabilities.
-    fn record_success(&self, capability: Capability) {
+    fn end_outages_up_to(&self, capability: Capability) {
         let mut state = self.state.lock();
         let ended = state.outages[..=capability as usize].iter_mut().filter_map(Option::take);
         let ended = ended.filter(|outage| outage.is_logged).min_by_key(|outage| outage.since);
@@ -186,12 +186,12 @@ impl Health {
 }
 
 /// Guards an in-flight request. Records a timeout if it is dropped after a long wait.
-struct RecordTimeoutOnDrop<'a> {
+struct RecordTimeoutOnLateDrop<'a> {
     health: &'a Health,
     since: Option<Instant>,
 }
 
-impl Drop for RecordTimeoutOnDrop<'_> {
+impl Drop for RecordTimeoutOnLateDrop<'_> {
     fn drop(&mut self) {
         if let Some(waited) =
             self.since.map(|since| since.elapsed()).filter(|waited| *waited >= MIN_WAIT_TO_COUNT_AS_TIMEOUT)
@@ -239,10 +239,10 @@ mod tests {
                 )
                 .await
             );
-            assert_eq!(health.outage_duration().is_some(), capability < Capability::Grant);
+            assert_eq!(health.respond_or_renew_outage_duration().is_some(), capability < Capability::Grant);
             // An unresponsive server puts locks at risk, whatever failed before.
             assert!(has_outage_after::<Acquired>(&health, Err(StoreError::refused("no"))).await);
-            assert!(health.outage_duration().is_some());
+            assert!(health.respond_or_renew_outage_duration().is_some());
             assert_eq!(
                 has_outage_after(&health, Ok(Released::Released)).await,
                 capability > Capability::Respond

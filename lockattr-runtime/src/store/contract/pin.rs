@@ -13,7 +13,7 @@ pub(crate) trait PinStore: Store + Clone {
 
     /// Pins `leases` until the transaction ends. Returns `false` unless their owners hold all of them in the
     /// transaction's database.
-    fn pin_leases(
+    fn pin_leases_if_all_held(
         &self,
         leases: &[Lease],
         transaction: &mut Self::Connection,

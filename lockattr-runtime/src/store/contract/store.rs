@@ -275,7 +275,8 @@ pub(crate) async fn acquire_one_by_one<S: Store + ?Sized>(
     let mut shortest = Duration::MAX;
     for (index, lease) in leases.iter().enumerate() {
         let response = store.acquire(lease).await;
-        let response = if index == 0 { response.map_err(StoreError::affecting_all_keys) } else { response };
+        let response =
+            if index == 0 { response.map_err(StoreError::for_whole_acquire_many) } else { response };
         let rejection = match response? {
             Acquired::Granted { token, remaining } => {
                 tokens.push(token);

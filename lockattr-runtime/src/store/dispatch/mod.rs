@@ -23,8 +23,8 @@ use tokio::sync::{Semaphore, watch};
 
 use self::operation::Operation;
 pub(crate) use self::operation::{
-    CallerCancellation, current_sequence_number, fail_if_caller_cancelled, has_slot, mark_started,
-    wait_in_queue, yield_slot,
+    CallerCancellation, current_sequence_number, fail_if_caller_cancelled, has_ever_acquired_slot,
+    mark_may_have_had_effect, release_slot_early, wait_unless_cancelled_or_timed_out,
 };
 use self::priority::InFlightAcquisitions;
 pub(crate) use self::priority::Priority;
@@ -45,13 +45,13 @@ const QUEUE_FULL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// How many operations of each kind a store runs at once.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct SlotLimits {
     pub(crate) renewals: usize,
     pub(crate) releases: usize,
     pub(crate) others: usize,
 }
 
-impl Limits {
+impl SlotLimits {
     /// The limits for a driver that multiplexes its requests. Limits are still needed, because the
     /// driver cannot cancel submitted requests, and renewals queue behind them.
     pub(crate) const MULTIPLEXED: Self = Self { renewals: 256, releases: 64, others: 64 };
@@ -94,17 +94,17 @@ impl PriorityLimits {
 }
 
 impl Dispatcher {
-    pub(crate) fn new(limits: Limits) -> Self {
+    pub(crate) fn new(limits: SlotLimits) -> Self {
         Self::with_options(limits, MAX_PENDING_OPERATIONS, None)
     }
 
     /// Runs operations on the test's own runtime, whose time can be paused.
     #[cfg(test)]
-    pub(crate) fn simulated(limits: Limits) -> Self {
+    pub(crate) fn simulated(limits: SlotLimits) -> Self {
         Self::with_options(limits, MAX_PENDING_OPERATIONS, Some(Arc::new(Keeper::on_current_runtime())))
     }
 
-    fn with_options(limits: Limits, max_pending: usize, keeper: Option<Arc<Keeper>>) -> Self {
+    fn with_options(limits: SlotLimits, max_pending: usize, keeper: Option<Arc<Keeper>>) -> Self {
         Self(Arc::new(DispatcherInner {
             renewals: PriorityLimits::new(Semaphore::MAX_PERMITS, limits.renewals),
             releases: PriorityLimits::new(max_pending, limits.releases),
@@ -123,7 +123,7 @@ impl Dispatcher {
 
     /// Runs `work` on the keeper as one operation, or inline if the task is already in one of this dispatcher's
     /// operations. `work` must send its requests with [`send`](Self::send).
-    pub(crate) fn run<T: Send + 'static, E: From<StoreError> + Send + 'static>(
+    pub(crate) fn run_operation<T: Send + 'static, E: From<StoreError> + Send + 'static>(
         &self,
         priority: Priority,
         work: impl Future<Output = Result<T, E>> + Send + 'static,
@@ -133,14 +133,14 @@ impl Dispatcher {
             if operation::current_belongs_to(&self.0) {
                 work.await
             } else {
-                self.spawn(priority, work)?.await
+                self.spawn_operation_on_keeper(priority, work)?.await
             }
         }
     }
 
     /// Sends one request, once the current operation has its slot. Outside of an operation, the request runs as an
     /// operation of its own.
-    pub(crate) fn send<T: Send + 'static, E: From<StoreError> + Send + 'static>(
+    pub(crate) fn send_request_in_slot<T: Send + 'static, E: From<StoreError> + Send + 'static>(
         &self,
         request: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> impl Future<Output = Result<T, E>> + Send {
@@ -149,26 +149,26 @@ impl Dispatcher {
             operation::acquire_slot_or_check_cancelled(&inner.limits_for(Priority::current()).slots).await?;
             request.await.inspect(|_| _ = inner.succeeded.fetch_add(1, Ordering::Relaxed))
         };
-        async move { self.run(Priority::current(), admitted).await }
+        async move { self.run_operation(Priority::current(), admitted).await }
     }
 
     /// Like [`run`](Self::run), for a multi-key acquisition. If it fails before any request was sent, the error is
     /// marked as applying to all keys, so that the caller knows that none was granted.
-    pub(crate) async fn acquire_many(
+    pub(crate) async fn run_multi_key_acquisition(
         &self,
         priority: Priority,
         work: impl Future<Output = Result<AcquiredMany, StoreError>> + Send + 'static,
     ) -> Result<AcquiredMany, StoreError> {
         let work = async {
             match work.await {
-                Err(error) if operation::has_started() => Ok(Err(error)),
+                Err(error) if operation::may_have_had_effect() => Ok(Err(error)),
                 response => response.map(Ok),
             }
         };
-        self.run(priority, work).await.map_err(StoreError::affecting_all_keys)?
+        self.run_operation(priority, work).await.map_err(StoreError::for_whole_acquire_many)?
     }
 
-    fn spawn<T: Send + 'static, E: From<StoreError> + Send + 'static>(
+    fn spawn_operation_on_keeper<T: Send + 'static, E: From<StoreError> + Send + 'static>(
         &self,
         priority: Priority,
         work: BoxFuture<'static, Result<T, E>>,

@@ -72,67 +72,69 @@ impl Operation {
 
 /// Calls `read` with the current task's operation. Outside of an operation, as in a watch's task, returns the default
 /// value, so that nothing is queued or cancelled.
-fn with_current<T: Default>(read: impl FnOnce(&Operation) -> T) -> T {
+fn with_current_or_default<T: Default>(read: impl FnOnce(&Operation) -> T) -> T {
     CURRENT.try_with(read).unwrap_or_default()
 }
 
 pub(super) fn current_belongs_to(dispatcher: &Arc<DispatcherInner>) -> bool {
-    with_current(|operation| Arc::ptr_eq(&operation.dispatcher, dispatcher))
+    with_current_or_default(|operation| Arc::ptr_eq(&operation.dispatcher, dispatcher))
 }
 
 /// Call this before each request. For an operation's first request it waits for a slot. For later requests it only
 /// fails if the caller was cancelled.
 pub(super) async fn acquire_slot_or_check_cancelled(slots: &Arc<SlotQueue>) -> Result<(), StoreError> {
     fail_if_caller_cancelled()?;
-    if has_slot() {
+    if has_ever_acquired_slot() {
         return Ok(());
     }
     let (slot, granted) = slots.take_or_enqueue();
     if let Some(granted) = granted
-        && let Err(error) = wait_in_queue(granted).await
+        && let Err(error) = wait_unless_cancelled_or_timed_out(granted).await
     {
         // Renewals keep their order, because the oldest is closest to its lease's expiry.
         if Priority::current() != Priority::Renewal && fail_if_caller_cancelled().is_err() {
-            slot.record_cancellation();
+            slot.record_cancellation_if_queued();
         }
         return Err(error);
     }
-    with_current(|operation| {
+    with_current_or_default(|operation| {
         operation.slot.set(Some(slot));
         operation.is_admitted.set(true);
     });
-    mark_started();
+    mark_may_have_had_effect();
     Ok(())
 }
 
-pub(crate) fn has_slot() -> bool {
-    with_current(|operation| operation.is_admitted.get())
+pub(crate) fn has_ever_acquired_slot() -> bool {
+    with_current_or_default(|operation| operation.is_admitted.get())
 }
 
 /// Gives up the current operation's slot, so that the next operation can start while this one waits for a connection
 /// that may be dead.
-pub(crate) fn yield_slot() {
-    with_current(|operation| drop(operation.slot.take()));
+pub(crate) fn release_slot_early() {
+    with_current_or_default(|operation| drop(operation.slot.take()));
 }
 
 /// Records that the operation may have had an effect, after which it no longer times out in a queue.
-pub(crate) fn mark_started() {
-    with_current(|operation| operation.has_started.set(true));
+pub(crate) fn mark_may_have_had_effect() {
+    with_current_or_default(|operation| operation.has_started.set(true));
 }
 
-pub(super) fn has_started() -> bool {
-    with_current(|operation| operation.has_started.get())
+pub(super) fn may_have_had_effect() -> bool {
+    with_current_or_default(|operation| operation.has_started.get())
 }
 
 /// The operation's position in arrival order.
 pub(crate) fn current_sequence_number() -> u64 {
-    with_current(|operation| operation.sequence)
+    with_current_or_default(|operation| operation.sequence)
 }
 
 /// Awaits `ready`. Fails if the caller is cancelled or the operation's deadline passes first.
 ///
 /// A cancelled operation fails even if it would not have to wait, because an unsent acquisition needs no release.
-pub(crate) async fn wait_in_queue<T>(ready: impl Future<Output = T>) -> Result<T, StoreError> {
+pub(crate) async fn wait_unless_cancelled_or_timed_out<T>(
+    ready: impl Future<Output = T>,
+) -> Result<T, StoreError> {
     fail_if_caller_cancelled()?;
     let mut ready = pin!(ready);
     if let Poll::Ready(output) = poll_fn(|cx| Poll::Ready(ready.as_mut().poll(cx))).await {
@@ -145,7 +147,7 @@ pub(crate) async fn wait_in_queue<T>(ready: impl Future<Output = T>) -> Result<T
     });
     let timeout = pin!(async {
         let Some(deadline) =
-            with_current(|operation| operation.deadline.filter(|_| !operation.has_started.get()))
+            with_current_or_default(|operation| operation.deadline.filter(|_| !operation.has_started.get()))
         else {
             return pending().await;
         };
@@ -172,7 +174,7 @@ impl CallerCancellation {
         // A release is never cancelled, even inside another operation: a multi-key acquisition releases its earlier
         // keys when a later one is busy.
         let is_release = matches!(Priority::current(), Priority::Release(_));
-        Self(with_current(|operation| operation.caller.clone().filter(|_| !is_release)))
+        Self(with_current_or_default(|operation| operation.caller.clone().filter(|_| !is_release)))
     }
 
     pub(crate) fn fail_if_cancelled(&self) -> Result<(), StoreError> {

@@ -77,7 +77,7 @@ pub(super) struct Slot {
 
 impl Slot {
     /// Records that the operation's caller gave up while it was queued.
-    pub(super) fn record_cancellation(&self) {
+    pub(super) fn record_cancellation_if_queued(&self) {
         let mut state = self.queue.0.lock();
         if let Some(queued_at) = state.waiters.get(&self.id).map(|waiter| waiter.queued_at) {
             state.last_cancellation = Some(Cancellation { queued_at, cancelled_at: Instant::now() });

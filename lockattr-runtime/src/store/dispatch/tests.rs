@@ -14,7 +14,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// One slot of each kind, and room for `max_pending` operations.
 fn dispatcher(max_pending: usize) -> Dispatcher {
-    let limits = Limits { renewals: 1, releases: 1, others: 1 };
+    let limits = SlotLimits { renewals: 1, releases: 1, others: 1 };
     Dispatcher::with_options(limits, max_pending, Some(Arc::new(Keeper::on_current_runtime())))
 }
 
@@ -29,13 +29,14 @@ async fn request(dispatcher: &Dispatcher, priority: Priority, latency: Duration)
         sleep(latency).await;
         Ok(())
     };
-    priority.scope(dispatcher.send(response)).await
+    priority.scope(dispatcher.send_request_in_slot(response)).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_full_queue_rejects_the_excess_but_no_renewal_or_release() {
     let dispatcher = dispatcher(2);
-    let _stalled = [(); 2].map(|()| poll_once(dispatcher.send(pending::<Result<(), StoreError>>())));
+    let _stalled =
+        [(); 2].map(|()| poll_once(dispatcher.send_request_in_slot(pending::<Result<(), StoreError>>())));
     let error = request(&dispatcher, Priority::Other, SECOND).await.unwrap_err();
     assert!(!error.is_unknown() && format_causes(&error).contains("overloaded"));
     for priority in [Priority::Renewal, Priority::Release(Owner::random())] {
@@ -50,9 +51,9 @@ async fn only_a_release_sends_further_requests_after_cancellation() {
         let (inner, (server, received)) = (dispatcher.clone(), oneshot::channel());
         let read_and_write = async move {
             request(&inner, priority, SECOND).await?;
-            inner.send(async { Ok::<_, StoreError>(server.send(())) }).await
+            inner.send_request_in_slot(async { Ok::<_, StoreError>(server.send(())) }).await
         };
-        timeout(SECOND / 2, dispatcher.run(priority, read_and_write)).await.unwrap_err();
+        timeout(SECOND / 2, dispatcher.run_operation(priority, read_and_write)).await.unwrap_err();
         assert_eq!(received.await.is_ok(), priority == Priority::Release(owner));
     }
 }
@@ -90,7 +91,7 @@ async fn an_abandoned_acquisition_reports_its_response_only_if_it_was_sent() {
 #[tokio::test(start_paused = true)]
 async fn a_peak_of_callers_with_a_timeout_is_served_near_capacity_and_starves_no_other() {
     // The capacity is 500 operations in the peak's five seconds.
-    let dispatcher = Dispatcher::simulated(Limits { renewals: 1, releases: 1, others: 2 });
+    let dispatcher = Dispatcher::simulated(SlotLimits { renewals: 1, releases: 1, others: 2 });
     let mut calls = JoinSet::new();
     for call in 0..5_000 {
         let dispatcher = dispatcher.clone();

@@ -88,7 +88,7 @@ impl<S: Store> FaultStore<S> {
                 Some(Fault::LateRequest(delay)) => {
                     tokio::time::sleep(delay).await;
                     let response = request(inner).await;
-                    faults.record_late_request();
+                    faults.record_late_request_completed();
                     response
                 }
                 Some(Fault::LateAnswer(delay)) => {

@@ -120,7 +120,7 @@ impl Faults {
         self.state().late_requests_completed
     }
 
-    pub(super) fn record_late_request(&self) {
+    pub(super) fn record_late_request_completed(&self) {
         self.state().late_requests_completed += 1;
     }
 

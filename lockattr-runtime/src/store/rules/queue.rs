@@ -34,7 +34,7 @@ impl GrantQueue {
     }
 
     /// Appends the owner of `lease`, or refreshes its existing entry. Returns `false` if the queue is full.
-    pub(crate) fn join(&mut self, lease: &Lease, waiting: Waiting, now: Moment) -> bool {
+    pub(crate) fn try_enqueue_or_refresh(&mut self, lease: &Lease, waiting: Waiting, now: Moment) -> bool {
         let entry = QueueEntry { lease: lease.clone(), waiting, expires: now + waiting.stays };
         if let Some(existing) = self.entries.iter_mut().find(|entry| entry.lease.owner == lease.owner) {
             *existing = entry;
@@ -54,12 +54,12 @@ impl GrantQueue {
     }
 
     /// Suspends grants, because a waiter that cannot be queued has requested the key.
-    pub(crate) fn suspend(&mut self, now: Moment) {
+    pub(crate) fn suspend_grants_briefly(&mut self, now: Moment) {
         self.suspended_until = now + GRANT_SUSPENSION_TIME;
     }
 
     /// Pops the first unexpired entry, unless grants are suspended.
-    pub(crate) fn pop_next(&mut self, now: Moment) -> Option<QueueEntry> {
+    pub(crate) fn pop_unexpired_unless_suspended(&mut self, now: Moment) -> Option<QueueEntry> {
         let suspended_for = now.until(self.suspended_until);
         // Ignore a suspension that is longer than `suspend` can set: it dates from before the clock went back.
         if !suspended_for.is_zero() && suspended_for <= GRANT_SUSPENSION_TIME {
@@ -75,7 +75,7 @@ impl GrantQueue {
 
     /// The owners that wait, each with the time of its last request.
     #[cfg(test)]
-    pub(crate) fn owners(&self) -> impl Iterator<Item = (Owner, Moment)> {
+    pub(crate) fn owners_and_last_request_times(&self) -> impl Iterator<Item = (Owner, Moment)> {
         self.entries.iter().map(|entry| (entry.lease.owner, entry.waiting.asked))
     }
 }

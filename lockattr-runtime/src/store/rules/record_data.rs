@@ -40,7 +40,7 @@ impl RecordData {
     }
 
     /// Clamps the expiry to one TTL from now. Otherwise a clock that went back would extend the lease.
-    pub(crate) fn clamp_expiry(&mut self, now: Moment) {
+    pub(crate) fn clamp_expiry_to_one_ttl(&mut self, now: Moment) {
         self.expires = self.expires.map(|expires| expires.min(now + self.ttl));
     }
 

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::JoinResponse;
+use super::AttemptResponse;
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Waiting};
 use crate::rt::future::BoxFuture;
 use crate::store::contract::erased::ErasedStore;
 
-type AttemptFuture = BoxFuture<'static, Result<JoinResponse, StoreError>>;
+type AttemptFuture = BoxFuture<'static, Result<AttemptResponse, StoreError>>;
 
 /// The attempt that the store has received and not yet responded to, if any.
 #[derive(Default)]
@@ -21,7 +21,7 @@ impl InFlightAttempt {
         store: &Arc<dyn ErasedStore>,
         leases: &Arc<[Lease]>,
         waiting: Option<Waiting>,
-    ) -> Result<JoinResponse, StoreError> {
+    ) -> Result<AttemptResponse, StoreError> {
         let (store, leases) = (Arc::clone(store), Arc::clone(leases));
         let attempt = Box::pin(async move {
             let acquired = match (&*leases, waiting) {
@@ -29,11 +29,11 @@ impl InFlightAttempt {
                 ([lease], None) => store.acquire(lease).await?,
                 _ => {
                     let acquired = store.acquire_many(&leases).await?;
-                    return Ok(JoinResponse { acquired, is_queued: false, next_poll: None });
+                    return Ok(AttemptResponse { acquired, is_queued: false, next_poll: None });
                 }
             };
             let is_queued = matches!(acquired, Acquired::Taken { queued: true, .. });
-            Ok(JoinResponse { acquired: acquired.into(), is_queued, next_poll: None })
+            Ok(AttemptResponse { acquired: acquired.into(), is_queued, next_poll: None })
         });
         let response = self.0.insert(attempt).await;
         self.0 = None;

@@ -48,7 +48,7 @@ pub(crate) struct WaitParams {
     pub(crate) is_front: bool,
 }
 
-pub(crate) struct JoinResponse {
+pub(crate) struct AttemptResponse {
     pub(crate) acquired: AcquiredMany,
     /// Whether the owner is now in the store's queue, so that a release may grant it the key.
     pub(crate) is_queued: bool,
@@ -88,7 +88,7 @@ impl WaitlistEntries {
 
     /// Keeps the entry for the key that the caller is waiting for, and those whose key index satisfies `is_reserved`.
     /// Removes the others.
-    pub(crate) fn retain_reserved(&mut self, is_reserved: impl Fn(usize) -> bool) {
+    pub(crate) fn retain_awaited_and_reserved(&mut self, is_reserved: impl Fn(usize) -> bool) {
         if let Some(EntriesInner { handles, .. }) = self.0.as_deref_mut() {
             let awaited = handles.last().map(|handle| handle.key_index);
             handles.retain(|handle| Some(handle.key_index) == awaited || is_reserved(handle.key_index));
@@ -103,11 +103,11 @@ impl WaitClient {
     }
 
     /// Makes one attempt, regardless of other waiters.
-    pub(crate) async fn attempt(
+    pub(crate) async fn attempt_ignoring_waiters(
         &self,
         leases: &Arc<[Lease]>,
         in_flight: &mut InFlightAttempt,
-    ) -> Result<JoinResponse, StoreError> {
+    ) -> Result<AttemptResponse, StoreError> {
         in_flight.send(&self.store, leases, None).await
     }
 
@@ -118,7 +118,7 @@ impl WaitClient {
         leases: &Arc<[Lease]>,
         params: WaitParams,
         in_flight: &mut InFlightAttempt,
-    ) -> Result<JoinResponse, StoreError> {
+    ) -> Result<AttemptResponse, StoreError> {
         let is_last = params.waiting.stays.is_zero();
         if is_last || !self.store.has_waitlist() {
             let waiting = Some(params.waiting).filter(|_| is_last || params.is_front);
@@ -126,7 +126,8 @@ impl WaitClient {
         }
         // Box the large waitlist future, so that it does not enlarge this function's future on stores without a
         // waitlist.
-        let mut response = Box::pin(self.join_waitlist(entries, leases, params, in_flight)).await?;
+        let mut response =
+            Box::pin(self.acquire_or_poll_waitlist(entries, leases, params, in_flight)).await?;
         if let Some(poll) = &mut response.next_poll
             && entries.0.as_ref().is_some_and(|state| state.handles.len() > 1)
         {
@@ -136,7 +137,7 @@ impl WaitClient {
     }
 
     /// Records that this process released `leases`.
-    pub(crate) fn record_release(&self, leases: &[Lease], held_for: Duration) {
+    pub(crate) fn record_release_for_pacing(&self, leases: &[Lease], held_for: Duration) {
         if self.store.has_waitlist() {
             let (mut pacing, now) = (self.pacing.lock(), self.env.now());
             for lease in leases {
@@ -150,34 +151,37 @@ impl WaitClient {
         drop(self.entry_permits.acquire_many(MAX_ENTRIES_PER_LOCKER.into()).await);
     }
 
-    async fn join_waitlist(
+    async fn acquire_or_poll_waitlist(
         self: &Arc<Self>,
         entries: &mut WaitlistEntries,
         leases: &Arc<[Lease]>,
         params: WaitParams,
         in_flight: &mut InFlightAttempt,
-    ) -> Result<JoinResponse, StoreError> {
+    ) -> Result<AttemptResponse, StoreError> {
         let (sent, mut probe) = (params.waiting.asked, None);
         // A caller with no entry yet reads the waitlist first if a key is known to be contended, or is due for a check.
         // Readers skip this, because a waiting writer's reservation already keeps them out.
         if entries.0.as_ref().is_none_or(|state| state.handles.is_empty()) && leases[0].mode != Mode::Shared {
             let mut pacing = self.pacing.lock();
-            let contended = leases.iter().position(|lease| pacing.is_contended(&lease.key, sent));
+            let contended = leases.iter().position(|lease| pacing.was_recently_contended(&lease.key, sent));
             let mut start = contended.map(|index| (index, true));
             if start.is_none() {
                 probe = leases.iter().enumerate().find_map(|(index, lease)| {
-                    pacing.start_waitlist_probe_if_due(&lease.key, sent).map(|class| (index, class))
+                    pacing.reserve_due_probe_and_get_hold_class(&lease.key, sent).map(|class| (index, class))
                 });
                 start = probe.map(|(index, _)| (index, false));
             }
             if let Some((index, is_contended)) = start {
-                entries.0.get_or_insert_default().switch_to_key(self, leases, params, index, is_contended);
+                entries
+                    .0
+                    .get_or_insert_default()
+                    .switch_awaited_key(self, leases, params, index, is_contended);
             }
         }
         if let Some(state) = &mut entries.0 {
             let response = state.poll_unless_attempt_is_due(leases, params).await;
             if let Some((_, class)) = probe {
-                self.pacing.lock().record_probe(class, sent, self.env.now());
+                self.pacing.lock().schedule_next_probe_by_round_trip(class, sent, self.env.now());
             }
             if let Some(response) = response {
                 return Ok(response);
@@ -186,10 +190,10 @@ impl WaitClient {
         let mut response = in_flight.send(&self.store, leases, Some(params.waiting)).await?;
         match response.acquired {
             AcquiredMany::Taken { index, remaining, .. }
-                if params.is_front && !leases[index].is_window_used() =>
+                if params.is_front && !leases[index].has_window_used_remark() =>
             {
                 let handle =
-                    entries.0.get_or_insert_default().switch_to_key(self, leases, params, index, true);
+                    entries.0.get_or_insert_default().switch_awaited_key(self, leases, params, index, true);
                 response.next_poll = handle.map(|handle| handle.next_poll_after_rejection(remaining, sent));
             }
             AcquiredMany::Taken { .. } => entries.leave(),
@@ -202,7 +206,7 @@ impl WaitClient {
 impl EntriesInner {
     /// Makes the key at `index` the one that the caller waits for, and returns its handle. `None` if the locker has
     /// reached its limit of entries.
-    fn switch_to_key(
+    fn switch_awaited_key(
         &mut self,
         client: &Arc<WaitClient>,
         leases: &[Lease],
@@ -214,7 +218,9 @@ impl EntriesInner {
         self.handles.retain(|handle| handle.key_index == index || self.keeps_earlier_entries);
         self.handles.sort_by_key(|handle| handle.key_index == index);
         if self.handles.last().is_none_or(|handle| handle.key_index != index) {
-            let Some(handle) = WaitlistHandle::new(client, leases, params, index, is_contended) else {
+            let Some(handle) =
+                WaitlistHandle::new_if_below_entry_limit(client, leases, params, index, is_contended)
+            else {
                 self.handles.clear();
                 return None;
             };
@@ -229,7 +235,7 @@ impl EntriesInner {
         &mut self,
         leases: &[Lease],
         params: WaitParams,
-    ) -> Option<JoinResponse> {
+    ) -> Option<AttemptResponse> {
         let (handle, earlier) = self.handles.split_last_mut()?;
         for reserved in earlier {
             reserved.refresh_reservation_if_due(leases, params, &mut self.arrival).await;

@@ -61,12 +61,12 @@ struct KeyHistory {
 impl Pacing {
     /// Counts one poll against the locker's rate limit, and returns the delay before it: `interval`, or longer if the
     /// locker is polling for many keys. Short bursts are not delayed, and the added delay is bounded.
-    pub(super) fn schedule_rate_limited_poll(&mut self, interval: Duration, now: Moment) -> Duration {
+    pub(super) fn reserve_poll_and_get_delay(&mut self, interval: Duration, now: Moment) -> Duration {
         self.next_poll = (self.next_poll.max(now) + MIN_POLL_SPACING).min(now + MAX_POLL_INTERVAL);
         interval.max(now.until(self.next_poll).saturating_sub(MIN_POLL_SPACING * 32))
     }
 
-    pub(super) fn record_contention(
+    pub(super) fn update_contention_from_status(
         &mut self,
         key: &str,
         status: &WaitlistStatus,
@@ -81,7 +81,7 @@ impl Pacing {
         }
     }
 
-    pub(super) fn is_contended(&self, key: &str, now: Moment) -> bool {
+    pub(super) fn was_recently_contended(&self, key: &str, now: Moment) -> bool {
         self.get(key).is_some_and(|history| now < history.contended_until)
     }
 
@@ -99,7 +99,7 @@ impl Pacing {
     /// that keeps reacquiring a key may never find it held, and would otherwise not notice its waiters.
     ///
     /// If a probe is due, returns the hold class to pass to [`record_probe`](Self::record_probe).
-    pub(super) fn start_waitlist_probe_if_due(&mut self, key: &str, now: Moment) -> Option<usize> {
+    pub(super) fn reserve_due_probe_and_get_hold_class(&mut self, key: &str, now: Moment) -> Option<usize> {
         let (released, class) = self.get(key)?.last_release?;
         let next = &mut self.next_probe[class];
         (now < released + EVICTION_GRACE_PERIOD && *next <= now).then(|| {
@@ -108,7 +108,7 @@ impl Pacing {
         })
     }
 
-    pub(super) fn record_probe(&mut self, class: usize, sent: Moment, now: Moment) {
+    pub(super) fn schedule_next_probe_by_round_trip(&mut self, class: usize, sent: Moment, now: Moment) {
         self.next_probe[class] =
             sent + (now.since(sent) * PROBE_SPACING_IN_ROUND_TRIPS).clamp(MS * 10, EVICTION_GRACE_PERIOD);
     }

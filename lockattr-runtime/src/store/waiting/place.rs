@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::pacing::{self, MS};
-use super::{JoinResponse, NextPoll, WaitClient, WaitParams};
+use super::{AttemptResponse, NextPoll, WaitClient, WaitParams};
 use crate::lease::{AcquiredMany, Lease, Mode};
 use crate::rt::future::run_until_cancelled;
 use crate::store::contract::waitlist::{
@@ -47,7 +47,7 @@ pub(super) struct WaitlistHandle {
 }
 
 impl WaitlistHandle {
-    pub(super) fn new(
+    pub(super) fn new_if_below_entry_limit(
         client: &Arc<WaitClient>,
         leases: &[Lease],
         params: WaitParams,
@@ -81,7 +81,7 @@ impl WaitlistHandle {
         leases: &[Lease],
         params: WaitParams,
         arrival: &mut Option<u64>,
-    ) -> Option<JoinResponse> {
+    ) -> Option<AttemptResponse> {
         let is_first = self
             .status
             .as_ref()
@@ -104,7 +104,7 @@ impl WaitlistHandle {
         };
         let next_poll = params.is_front.then(|| self.next_poll(remaining, params.waiting.asked));
         let acquired = AcquiredMany::Taken { index: self.key_index, remaining, holder };
-        Some(JoinResponse { acquired, is_queued: false, next_poll })
+        Some(AttemptResponse { acquired, is_queued: false, next_poll })
     }
 
     /// Sends a waitlist request that adds or refreshes the entry, and returns the response. `None` if the request
@@ -133,7 +133,12 @@ impl WaitlistHandle {
         (self.entry_may_exist, self.last_request_failed) = (existed || status.arrival.is_some(), false);
         *arrival = status.arrival.or(*arrival);
         let now = client.env.now();
-        client.pacing.lock().record_contention(&self.lease.key, &status, self.status.is_none(), now);
+        client.pacing.lock().update_contention_from_status(
+            &self.lease.key,
+            &status,
+            self.status.is_none(),
+            now,
+        );
         self.update_suspected_dead_waiter(&status, now);
         self.status = Some((status.clone(), now));
         Some(status)
@@ -222,7 +227,7 @@ impl WaitlistHandle {
         if self.lease.mode == Mode::Shared {
             after = after.max(MS * 20);
         }
-        after = self.client.pacing.lock().schedule_rate_limited_poll(after, now);
+        after = self.client.pacing.lock().reserve_poll_and_get_delay(after, now);
         if !remaining.is_zero() && pacing::min_poll_interval_after_waiting(waited) < MAX_POLL_INTERVAL {
             after = after.min(remaining);
         }

@@ -78,7 +78,7 @@ async fn finish_cancelled_attempt(shared: &LockerInner, pending: &mut PendingRel
     let may_hold = match shared.with_timeout(limit, pin!(abandoned::scope(attempt))).await {
         Some(Ok(response)) => response.is_queued || matches!(response.acquired, AcquiredMany::Granted { .. }),
         Some(Err(error)) if !error.is_unknown() => {
-            shared.acquires_keys_one_by_one(leases) && !error.granted_no_key()
+            shared.acquires_keys_one_by_one(leases) && !error.proves_acquire_many_granted_no_key()
         }
         Some(Err(_)) | None => return outstanding.on_timeout(),
     };

@@ -66,9 +66,11 @@ async fn run_renewal_task(weak: Weak<LockerInner>) {
 
 fn release_expired_offer(shared: &Arc<LockerInner>, locked: &Locked, offer: Offer) {
     let pending = match offer {
-        Offer::QueueGrant(turn) => {
-            PendingRelease::for_stray_grant([turn.into_lease()].into(), locked.clone(), shared.env.now())
-        }
+        Offer::QueueGrant(turn) => PendingRelease::for_stray_grant(
+            [turn.into_lease_for_release()].into(),
+            locked.clone(),
+            shared.env.now(),
+        ),
         Offer::Handoff(hold, _) => PendingRelease::for_untaken_lease(&hold),
     };
     release_in_background(shared, pending);

@@ -110,7 +110,12 @@ impl<V: Clone> RecordCache<V> {
 
     /// Notes that `stored` was read from the key at the local time `moment`. Returns what is known about this version
     /// of the record, including its clock.
-    pub(super) fn record_read(&self, key: &str, stored: &StoredRecord, moment: Moment) -> LastSeenVersion {
+    pub(super) fn observe_version(
+        &self,
+        key: &str,
+        stored: &StoredRecord,
+        moment: Moment,
+    ) -> LastSeenVersion {
         self.with_entry(key, |entry| {
             let stamp = stored.stamp;
             let ours = entry.pending_writes.iter().find(|pending| pending.stamp == stamp);
@@ -167,7 +172,7 @@ impl<V: Clone> RecordCache<V> {
     }
 
     /// Registers `write` as in flight. Call this before sending it.
-    pub(super) fn begin_write(&self, key: &str, write: PendingWrite) {
+    pub(super) fn register_pending_write(&self, key: &str, write: PendingWrite) {
         self.with_entry(key, |entry| entry.pending_writes.push(write));
     }
 
@@ -191,7 +196,7 @@ impl<V: Clone> RecordCache<V> {
     }
 
     /// Records that the write definitely had no effect.
-    pub(super) fn record_write_failure(&self, key: &str, write: PendingWrite) {
+    pub(super) fn record_write_had_no_effect(&self, key: &str, write: PendingWrite) {
         self.with_entry(key, |entry| {
             entry.pending_writes.retain(|pending| pending.stamp != write.stamp);
             (entry.last_written, entry.is_contended) = (None, true);
@@ -199,7 +204,7 @@ impl<V: Clone> RecordCache<V> {
     }
 
     /// Whether an earlier write by this process may still replace the record with this stamp.
-    pub(super) fn has_pending_write(&self, key: &str, stamp: Uuid) -> bool {
+    pub(super) fn has_pending_write_replacing(&self, key: &str, stamp: Uuid) -> bool {
         self.with_entry(key, |entry| entry.pending_writes.iter().any(|pending| pending.replaces == stamp))
     }
 

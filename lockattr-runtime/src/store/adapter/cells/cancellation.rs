@@ -36,7 +36,7 @@ pub(super) async fn drop_if_abandoned<T>(
     } else if writes.is_any_applied.load(Ordering::Relaxed) {
         cancelled_error()
     } else {
-        cancelled_error().affecting_all_keys()
+        cancelled_error().for_whole_acquire_many()
     })
 }
 

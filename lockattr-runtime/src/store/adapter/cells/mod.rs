@@ -155,7 +155,7 @@ impl<V> Cell<V> {
 
     /// Reports that the server no longer tracks this value's age or its marker's lifetime, as happens when it is copied
     /// or restored. If the value is a lease, the adapter writes the same bytes again to restart the timing.
-    pub(crate) fn untimed(self) -> Self {
+    pub(crate) fn with_server_timing_lost(self) -> Self {
         Self { is_untimed: true, ..self }
     }
 }

@@ -18,7 +18,7 @@ use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, S
 use crate::store::rules::clock::{self, ClockReading};
 use crate::store::rules::group::{self, aging};
 use crate::store::rules::ops::{
-    self, Acquire, Event, MAX_CLOCK_SKEW, Release, Renew, ResponseDependsOn, Rule,
+    self, Acquire, MAX_CLOCK_SKEW, Release, Renew, ResponseDependsOn, Rule, WatchEvent,
 };
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
@@ -94,9 +94,9 @@ impl<C: Cells> CellStoreInner<C> {
         let Cell { bytes, version, age, is_marked, .. } = cell;
         let stored = format::decode(&bytes)?;
         let read = self.clock.read();
-        let observation = self.cache.record_read(key, &stored, read.now);
+        let observation = self.cache.observe_version(key, &stored, read.now);
         if observation.is_first_read {
-            self.warn_of_future_grant(&stored.record, read.wall);
+            self.warn_if_last_grant_is_in_future(&stored.record, read.wall);
         }
         let watched = observation.clock.record_time_at(read.now);
         let aged = stored.at + age.unwrap_or_default();
@@ -107,8 +107,9 @@ impl<C: Cells> CellStoreInner<C> {
         if now > watched {
             self.cache.advance_record_clock(key, stamp, RecordClock { base: now, since: read.now });
         }
-        let at = ClockReading { now, wall: effective_wall_time(read.wall, &record) };
-        let has_pruned_holds = aging::remove_expired_min_holds(&mut record, ClockReading { now, ..read });
+        let at = ClockReading { now, wall: wall_time_not_before_last_grant(read.wall, &record) };
+        let has_pruned_holds =
+            aging::prune_min_holds_and_is_expiry_earlier(&mut record, ClockReading { now, ..read });
         let version = RecordVersion {
             cell_version: version,
             stamp,
@@ -120,7 +121,7 @@ impl<C: Cells> CellStoreInner<C> {
         Ok(Snapshot { record, version, at })
     }
 
-    fn warn_of_future_grant(&self, record: &RecordData, wall: Duration) {
+    fn warn_if_last_grant_is_in_future(&self, record: &RecordData, wall: Duration) {
         let ahead = record.granted_wall.saturating_sub(wall);
         if ahead > CLOCK_SKEW_WARNING_THRESHOLD && record.window_end > record.granted_wall {
             tracing::warn!(
@@ -153,19 +154,19 @@ impl<C: Cells> CellStoreInner<C> {
             has_pruned_holds: false,
         };
         Ok(Snapshot {
-            at: ClockReading { now: at, wall: effective_wall_time(read.wall, &record) },
+            at: ClockReading { now: at, wall: wall_time_not_before_last_grant(read.wall, &record) },
             record,
             version,
         })
     }
 
     /// The record as this process last wrote it, if it is probably unchanged.
-    fn cached_snapshot(&self, key: &str) -> Option<Snapshot<RecordVersion<C::Version>>> {
+    fn snapshot_from_own_last_write(&self, key: &str) -> Option<Snapshot<RecordVersion<C::Version>>> {
         let (record, cell_version, observation) = self.cache.last_write_if_likely_current(key)?;
         let read = self.clock.read();
         let at = ClockReading {
             now: observation.clock.record_time_at(read.now),
-            wall: effective_wall_time(read.wall, &record),
+            wall: wall_time_not_before_last_grant(read.wall, &record),
         };
         let version = RecordVersion {
             cell_version,
@@ -180,19 +181,19 @@ impl<C: Cells> CellStoreInner<C> {
 
     /// Applies `request` to the cached record and writes the result, skipping the read. Returns `None` if nothing was
     /// written, in which case the caller must read the record.
-    async fn apply_from_cache<R: Rule>(
+    async fn try_apply_and_write_without_read<R: Rule>(
         &self,
         key: &str,
         request: R,
     ) -> Result<Option<R::Response>, StoreError> {
-        let Some(snapshot) = self.cached_snapshot(key) else { return Ok(None) };
+        let Some(snapshot) = self.snapshot_from_own_last_write(key) else { return Ok(None) };
         let mut after = snapshot.record.clone();
         let (response, event) = ops::step(&mut after, request, snapshot.at)?;
         // Only a write can confirm that the cached record is current.
         if after == snapshot.record {
             return Ok(None);
         }
-        let replaced = self.replace(key, &snapshot, &after, event.as_ref()).await?;
+        let replaced = self.compare_and_swap(key, &snapshot, &after, event.as_ref()).await?;
         Ok(matches!(replaced, CasResult::Written).then_some(response))
     }
 
@@ -230,19 +231,20 @@ fn record_time_if_known_expired(
         Some(false) => Some(end),
         // The marker still exists, but it may last much too long: etcd restarts all its leases at each election. So let
         // the wall clock end a minimum hold.
-        Some(true) => (overdue? >= MAX_MARKER_LAG_AFTER_MIN_HOLD && has_no_holder(record)).then_some(end),
-        None => (overdue.is_some() && has_no_holder(record)).then_some(end),
+        Some(true) => (overdue? >= MAX_MARKER_LAG_AFTER_MIN_HOLD && is_unowned_or_has_only_min_holds(record))
+            .then_some(end),
+        None => (overdue.is_some() && is_unowned_or_has_only_min_holds(record)).then_some(end),
     }
 }
 
 /// Whether the record has no holder, so that only minimum holds can reserve the key.
-fn has_no_holder(record: &RecordData) -> bool {
+fn is_unowned_or_has_only_min_holds(record: &RecordData) -> bool {
     record.owner.is_none() || group::has_only_min_holds(record)
 }
 
 /// The wall-clock time for tokens, windows and retention. It is not earlier than the last grant, so that a window has
 /// only one grant even if this machine's clock is slightly slow.
-fn effective_wall_time(local: Duration, record: &RecordData) -> Duration {
+fn wall_time_not_before_last_grant(local: Duration, record: &RecordData) -> Duration {
     let granted = record.granted_wall;
     if granted.saturating_sub(local) < MAX_CLOCK_SKEW { local.max(granted) } else { local }
 }
@@ -250,21 +252,22 @@ fn effective_wall_time(local: Duration, record: &RecordData) -> Duration {
 impl<C: Cells> CasBackend for CellStoreInner<C> {
     type Version = RecordVersion<C::Version>;
 
-    fn key_locks(&self) -> &StripedMutex {
+    fn group_join_mutexes(&self) -> &StripedMutex {
         &self.key_locks
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {
-        let snapshot = self.decode_and_cache_snapshot(key, self.read_and_restore_timing(key).await?)?;
+        let snapshot =
+            self.decode_and_cache_snapshot(key, self.read_and_restart_timing_if_lost(key).await?)?;
         Ok(self.apply_or_start_timer_if_due(key, snapshot).await)
     }
 
-    async fn replace(
+    async fn compare_and_swap(
         &self,
         key: &str,
         snapshot: &Snapshot<Self::Version>,
         after: &RecordData,
-        event: Option<&Event>,
+        event: Option<&WatchEvent>,
     ) -> Result<CasResult, StoreError> {
         let mut record = after.clone();
         if record == RecordData::default() {
@@ -277,8 +280,8 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
         let stored = StoredRecord { stamp, at: clock.base, record };
         let bytes = format::encode(&stored);
         let mark = after.expires.map(|end| snapshot.at.now.until(end)).filter(|left| !left.is_zero());
-        let change = Change::new(&bytes, mark, matches!(event, Some(Event::Freed(_))));
-        self.cache.begin_write(key, write);
+        let change = Change::new(&bytes, mark, matches!(event, Some(WatchEvent::Freed(_))));
+        self.cache.register_pending_write(key, write);
         cancellation::record_write_start();
         let result = self.cells.replace(key, &snapshot.version.cell_version, change).await;
         cancellation::record_write_result(&result);
@@ -288,12 +291,12 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
                 Ok(CasResult::Written)
             }
             Ok(None) => {
-                self.cache.record_write_failure(key, write);
+                self.cache.record_write_had_no_effect(key, write);
                 Ok(CasResult::Conflict)
             }
             Err(error) => {
                 if !error.is_unknown() {
-                    self.cache.record_write_failure(key, write);
+                    self.cache.record_write_had_no_effect(key, write);
                 }
                 Err(error)
             }
@@ -315,9 +318,11 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
             // because the key's timer cell may have counted more time than the record shows.
             ResponseDependsOn::Clock => {
                 !snapshot.version.is_timed_from_write
-                    || aging::holder_times(&snapshot.record, snapshot.at.now).is_some()
+                    || aging::holder_renewal_times(&snapshot.record, snapshot.at.now).is_some()
             }
-            ResponseDependsOn::NoPendingWrite => self.cache.has_pending_write(key, snapshot.version.stamp),
+            ResponseDependsOn::NoPendingWrite => {
+                self.cache.has_pending_write_replacing(key, snapshot.version.stamp)
+            }
         }
     }
 
@@ -325,14 +330,14 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
         &self,
         lease: &Lease,
     ) -> Result<FastPathAcquireResult<Self::Version>, StoreError> {
-        match self.apply_from_cache(&lease.key, Acquire(lease)).await? {
+        match self.try_apply_and_write_without_read(&lease.key, Acquire(lease)).await? {
             Some(granted @ Acquired::Granted { .. }) => Ok(Ok(granted)),
             _ => Ok(Err(None)),
         }
     }
 
     async fn renew_fast_path(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
-        match self.apply_from_cache(&lease.key, Renew(lease)).await? {
+        match self.try_apply_and_write_without_read(&lease.key, Renew(lease)).await? {
             Some(Renewed::Renewed { remaining }) => Ok(Some(remaining)),
             _ => Ok(None),
         }
@@ -343,7 +348,7 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
         lease: &Lease,
         keep: Option<Duration>,
     ) -> Result<Option<Released>, StoreError> {
-        let response = self.apply_from_cache(&lease.key, Release(lease, keep)).await?;
+        let response = self.try_apply_and_write_without_read(&lease.key, Release(lease, keep)).await?;
         Ok(response.filter(|response| *response == Released::Released))
     }
 }

@@ -93,7 +93,7 @@ impl<C: Cells> CellStore<C> {
     }
 
     /// Returns the next keys in byte order, and whether they are the last.
-    async fn scan_page(
+    async fn scan_page_and_is_last(
         &self,
         prefix: &str,
         after: Option<&str>,
@@ -202,7 +202,7 @@ impl<C: Cells> Store for CellStore<C> {
         let is_first_page = after.is_none();
         let (mut found, mut after, mut unreadable) = (Vec::new(), after.map(str::to_owned), None);
         while found.len() < limit {
-            let (page, is_last) = self.scan_page(prefix, after.as_deref()).await?;
+            let (page, is_last) = self.scan_page_and_is_last(prefix, after.as_deref()).await?;
             after = page.last().map(|(key, _)| key.clone());
             for (key, cell) in page {
                 match self.inner.snapshot_from_scan(&key, cell) {
@@ -238,7 +238,7 @@ impl<C: Cells> Store for CellStore<C> {
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let (mut removed, mut after) = (0, None::<String>);
         while removed < limit {
-            let (page, is_last) = self.scan_page("", after.as_deref()).await?;
+            let (page, is_last) = self.scan_page_and_is_last("", after.as_deref()).await?;
             after = page.last().map(|(key, _)| key.clone());
             for (key, cell) in page {
                 // Some stores represent a deleted key as an empty value, so there is nothing left to remove.

@@ -25,7 +25,7 @@ use crate::lease::Holder;
 use crate::store::adapter::cas::{CasBackend as _, CasResult, Snapshot};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::aging::{self, HolderRenewalTimes};
-use crate::store::rules::ops::Event;
+use crate::store::rules::ops::WatchEvent;
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
@@ -54,7 +54,7 @@ pub(super) fn stamp_and_time_for_write<V>(
     after: &RecordData,
 ) -> (Uuid, Moment) {
     let now = snapshot.at.now;
-    if aging::holder_times(after, now).is_none() {
+    if aging::holder_renewal_times(after, now).is_none() {
         return (Uuid::new_v4(), now);
     }
     // Continue the stamp series only if the group changed. A write that leaves the group as it is may confirm a
@@ -84,13 +84,13 @@ struct GroupExpiryTimer<V> {
 impl<V> GroupExpiryTimer<V> {
     /// The renewal times of the record's holders, if this timer is still valid for the record and some holder has not
     /// renewed since it started.
-    fn holder_times_if_any_unrenewed(
+    fn renewal_times_if_unrenewed_since_start(
         &self,
         snapshot: &Snapshot<RecordVersion<V>>,
     ) -> Option<HolderRenewalTimes> {
         let is_valid = stamp_series(self.stamp) == stamp_series(snapshot.version.stamp)
             && self.start <= snapshot.version.written_at;
-        aging::holder_times(&snapshot.record, snapshot.at.now)
+        aging::holder_renewal_times(&snapshot.record, snapshot.at.now)
             .filter(|holders| is_valid && holders.oldest_renewal < self.start)
     }
 }
@@ -105,7 +105,7 @@ impl<C: Cells> CellStoreInner<C> {
     ) -> CellSnapshot<C> {
         // The timer is not needed if this process wrote the record last, because it has measured all the time since.
         let is_due = !snapshot.version.is_timed_from_write
-            && aging::holder_times(&snapshot.record, snapshot.at.now).is_some_and(|holders| {
+            && aging::holder_renewal_times(&snapshot.record, snapshot.at.now).is_some_and(|holders| {
                 self.cache.start_timer_check_if_due(key, self.clock.read().now, holders.shortest_ttl / 2)
             });
         // Only log a failure. It merely delays the expiry of a crashed holder, so it must not fail a renewal or a
@@ -128,7 +128,7 @@ impl<C: Cells> CellStoreInner<C> {
     ) -> Result<(), StoreError> {
         let name = timer_key(key);
         let timer = self.read_timer(&name).await?;
-        let restarts = match timer.holder_times_if_any_unrenewed(snapshot) {
+        let restarts = match timer.renewal_times_if_unrenewed_since_start(snapshot) {
             None => true,
             Some(holders) if timer.elapsed < timer.duration => holders.shortest_ttl < timer.duration,
             // The timer has run out. A store may read a cell's marker just after its bytes, so read the timer again to
@@ -138,18 +138,19 @@ impl<C: Cells> CellStoreInner<C> {
                     && self.try_advance_record_by_timer(key, &timer, snapshot).await?
             }
         };
-        if restarts { self.start_timer(&name, &timer.version, snapshot).await } else { Ok(()) }
+        if restarts { self.start_timer_if_needed(&name, &timer.version, snapshot).await } else { Ok(()) }
     }
 
     async fn read_timer(&self, name: &str) -> Result<GroupExpiryTimer<C::Version>, StoreError> {
-        let Cell { bytes, version, age, is_marked, .. } = self.read_and_restore_timing(name).await?;
+        let Cell { bytes, version, age, is_marked, .. } = self.read_and_restart_timing_if_lost(name).await?;
         let stored = format::decode(&bytes)?;
         if stored.record.token > 0 {
             return Err(StoreError::refused("the timer's name is in use as a lock key; rename that lock")
                 .not_retryable());
         }
         let (now, span) = (self.clock.read().now, stored.record.ttl);
-        let watched = self.cache.record_read(name, &stored, now).clock.record_time_at(now).since(stored.at);
+        let watched =
+            self.cache.observe_version(name, &stored, now).clock.record_time_at(now).since(stored.at);
         let marked = if is_marked == Some(false) { span } else { Duration::ZERO };
         let elapsed = watched.max(marked).max(age.unwrap_or_default());
         Ok(GroupExpiryTimer { version, stamp: stored.stamp, start: stored.at, duration: span, elapsed })
@@ -164,7 +165,7 @@ impl<C: Cells> CellStoreInner<C> {
     ) -> Result<bool, StoreError> {
         let now = timer.start + timer.elapsed;
         for _ in 0..MAX_RECORD_WRITE_ATTEMPTS {
-            if now <= snapshot.at.now || timer.holder_times_if_any_unrenewed(snapshot).is_none() {
+            if now <= snapshot.at.now || timer.renewal_times_if_unrenewed_since_start(snapshot).is_none() {
                 return Ok(true);
             }
             let later = Snapshot {
@@ -174,7 +175,8 @@ impl<C: Cells> CellStoreInner<C> {
             };
             let mut after = snapshot.record.clone();
             aging::advance_record_clock(&mut after, snapshot.at.now, later.at, timer.start);
-            let replaced = self.replace(key, &later, &after, Some(&Event::Freed(key.into()))).await?;
+            let replaced =
+                self.compare_and_swap(key, &later, &after, Some(&WatchEvent::Freed(key.into()))).await?;
             *snapshot = self.read_without_writing(key).await?;
             if matches!(replaced, CasResult::Written) {
                 return Ok(true);
@@ -183,14 +185,14 @@ impl<C: Cells> CellStoreInner<C> {
         Ok(false)
     }
 
-    async fn start_timer(
+    async fn start_timer_if_needed(
         &self,
         name: &str,
         version: &C::Version,
         snapshot: &CellSnapshot<C>,
     ) -> Result<(), StoreError> {
         let at = snapshot.version.written_at;
-        let holders = aging::holder_times(&snapshot.record, snapshot.at.now)
+        let holders = aging::holder_renewal_times(&snapshot.record, snapshot.at.now)
             .filter(|holders| holders.oldest_renewal < at);
         let Some(HolderRenewalTimes { shortest_ttl: ttl, .. }) = holders else { return Ok(()) };
         let holder = Arc::new(Holder::new("", 0, "timer of a shared key"));

@@ -147,7 +147,7 @@ impl EtcdCells {
                     marker_suffix: mark,
                 },
             );
-            let cell = if is_marked && lease == 0 { cell.untimed() } else { cell };
+            let cell = if is_marked && lease == 0 { cell.with_server_timing_lost() } else { cell };
             // If the list of markers was truncated, it is unknown whether keys after the last listed marker have one.
             let is_known = !is_truncated || Some(key) <= last_marked;
             cells.push((key.to_owned(), if is_known { cell.marked(is_marked) } else { cell }));

@@ -118,10 +118,10 @@ pub(super) fn decode_cell(lease: &Value, now: Option<Timestamp>) -> Result<Cell<
     let written = latest_managed_fields_time(meta, |entry| entry["manager"] == FIELD_MANAGER).or_else(|| {
         // There is no time for our own write, as after a restore from a backup. Use the fallback time only for a record
         // with a lease. It would restart a minimum hold, so that ends by the wall clock instead.
-        format::lease_duration(bytes)?;
+        format::lease_or_timer_duration_from_write(bytes)?;
         record_unchanged_since(meta, bytes)
     });
-    let Some(written) = written else { return Ok(cell.untimed()) };
+    let Some(written) = written else { return Ok(cell.with_server_timing_lost()) };
     let age = Duration::try_from(now.duration_since(written)).unwrap_or_default();
     Ok(cell.aged(age.saturating_sub(LEASE_AGE_SAFETY_MARGIN)))
 }

@@ -198,7 +198,7 @@ impl MongoDbStore {
         lease: &Lease,
         request: WaitlistRequest,
     ) -> Result<WaitlistStatus, StoreError> {
-        let keys = [&*lease.key, &waitlist::record_key(&lease.key)];
+        let keys = [&*lease.key, &waitlist::waitlist_record_key(&lease.key)];
         let pipeline = vec![doc! {"$match": {"_id": {"$in": keys.to_vec()}}}, queries::server_time_stage()];
         let documents = self.aggregate(pipeline, keys.len(), ReadConcern::local()).await?;
         let mut snapshots = Vec::new();

@@ -12,7 +12,7 @@ use crate::store::dispatch::Priority;
 impl PinStore for MySqlStore {
     type Connection = MySqlConnection;
 
-    async fn pin_leases(
+    async fn pin_leases_if_all_held(
         &self,
         leases: &[Lease],
         transaction: &mut MySqlConnection,

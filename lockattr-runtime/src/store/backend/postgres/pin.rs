@@ -13,7 +13,11 @@ use crate::store::support::sql::SqlDriver as _;
 impl PinStore for PostgresStore {
     type Connection = PgConnection;
 
-    async fn pin_leases(&self, leases: &[Lease], transaction: &mut PgConnection) -> Result<bool, StoreError> {
+    async fn pin_leases_if_all_held(
+        &self,
+        leases: &[Lease],
+        transaction: &mut PgConnection,
+    ) -> Result<bool, StoreError> {
         let text = AssertSqlSafe(queries::pin_sql(&self.0.table, leases.len()));
         // Binding parameters prepares the statement. That is safe even behind a connection pooler, which does not
         // switch connections within a transaction.

@@ -33,7 +33,7 @@ impl UnclaimedGrantReleaser for StoreConnection {
         let Ok(keeper) = self.node.keeper().cloned() else { return };
         keeper.spawn(async move {
             // If this fails, the lease ends when it expires.
-            locks::release(&self, &queue_grant.into_lease(), None).await.ok();
+            locks::release(&self, &queue_grant.into_lease_for_release(), None).await.ok();
         });
     }
 }

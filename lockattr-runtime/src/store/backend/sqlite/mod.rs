@@ -33,14 +33,14 @@ use crate::lease::{
 use crate::store::adapter::dispatched::common_owner;
 use crate::store::adapter::waitlist;
 use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
-use crate::store::dispatch::{Limits, Priority};
+use crate::store::dispatch::{Priority, SlotLimits};
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::ops::{self, Acquire, Event, ForceRelease, Release, Renew, Reopen, step};
+use crate::store::rules::ops::{self, Acquire, ForceRelease, Release, Renew, Reopen, WatchEvent, step};
 use crate::store::rules::record_data::RecordData;
 
 /// How many operations of each kind may be in progress at once. They take turns on one connection, so the low limits on
 /// releases and other operations keep a renewal from waiting behind more than a few of them.
-const DISPATCH_LIMITS: Limits = Limits { renewals: 32, releases: 2, others: 2 };
+const DISPATCH_LIMITS: SlotLimits = SlotLimits { renewals: 32, releases: 2, others: 2 };
 
 /// A store that shares locks between the processes of one machine through a SQLite file.
 ///
@@ -105,12 +105,12 @@ impl SqliteStore {
         T: Send + 'static,
         W: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
-        priority.scope(self.0.dispatcher.send(work(Arc::clone(&self.0)))).await
+        priority.scope(self.0.dispatcher.send_request_in_slot(work(Arc::clone(&self.0)))).await
     }
 
     /// Runs `rule` on the records of `keys` in one transaction on the keeper, once the connection is free. If
     /// `durable`, the commit is synced to disk.
-    async fn apply_rule<T: Send + 'static, N: IntoIterator<Item = Event>>(
+    async fn apply_rule<T: Send + 'static, N: IntoIterator<Item = WatchEvent>>(
         &self,
         priority: Priority,
         keys: Vec<Arc<str>>,
@@ -184,7 +184,7 @@ impl Store for SqliteStore {
         let lease = lease.clone();
         self.run_on_keeper(waitlist::dispatch_priority(&lease, request), |connection| async move {
             connection.watched_keys.insert(&lease);
-            let keys = [Arc::clone(&lease.key), waitlist::record_key(&lease.key).into()];
+            let keys = [Arc::clone(&lease.key), waitlist::waitlist_record_key(&lease.key).into()];
             // Most polls leave the waitlist unchanged. So first apply the request to a copy, without the database's
             // write lock, which the key's holder needs. Only start a transaction if the copy changes.
             let lock = connection.read(&keys[0]).await?.unwrap_or_default();
@@ -239,7 +239,7 @@ impl Store for SqliteStore {
             });
             step.await
         };
-        self.0.dispatcher.acquire_many(priority, work).await
+        self.0.dispatcher.run_multi_key_acquisition(priority, work).await
     }
 
     async fn release_many(

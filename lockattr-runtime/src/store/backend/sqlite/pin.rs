@@ -26,7 +26,7 @@ const PIN_PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 impl PinStore for SqliteStore {
     type Connection = SqliteConnection;
 
-    async fn pin_leases(
+    async fn pin_leases_if_all_held(
         &self,
         leases: &[Lease],
         transaction: &mut SqliteConnection,
@@ -55,7 +55,7 @@ impl PinStore for SqliteStore {
         // `run` does not wait for one of the dispatcher's slots, all of which blocked renewals may be occupying.
         self.0
             .dispatcher
-            .run(Priority::Renewal, async move {
+            .run_operation(Priority::Renewal, async move {
                 let mut sqlite = connection.file.connect(PIN_PROBE_TIMEOUT).await.map_err(pin_error)?;
                 let mut is_pinned = match sqlite.execute("begin immediate").await {
                     Ok(_) => false,

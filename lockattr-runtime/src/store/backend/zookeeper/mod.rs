@@ -92,7 +92,7 @@ impl Cells for ZooKeeper {
     async fn read(&self, key: &str) -> Result<Cell<Revision>, StoreError> {
         let (records, key) = (Arc::clone(&self.records), key.to_owned());
         let read = async move { records.read(&key).await.map(|(bytes, revision)| to_cell(bytes, revision)) };
-        self.dispatcher.send(read).await
+        self.dispatcher.send_request_in_slot(read).await
     }
 
     async fn replace(
@@ -107,7 +107,7 @@ impl Cells for ZooKeeper {
             marker_ttl: change.mark(),
             wakes_waiters: change.frees(),
         };
-        self.dispatcher.send(async move { records.replace(&key, seen, &write).await }).await
+        self.dispatcher.send_request_in_slot(async move { records.replace(&key, seen, &write).await }).await
     }
 
     async fn scan(
@@ -118,7 +118,9 @@ impl Cells for ZooKeeper {
     ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
         let (records, prefix, after) =
             (Arc::clone(&self.records), prefix.to_owned(), after.map(str::to_owned));
-        self.dispatcher.send(async move { records.scan(&prefix, after.as_deref(), limit).await }).await
+        self.dispatcher
+            .send_request_in_slot(async move { records.scan(&prefix, after.as_deref(), limit).await })
+            .await
     }
 
     fn watch(&self) -> Option<Watch> {
@@ -131,7 +133,7 @@ impl Cells for ZooKeeper {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let records = Arc::clone(&self.records);
-        self.dispatcher.send(async move { audit::audit(&records.connection).await }).await
+        self.dispatcher.send_request_in_slot(async move { audit::audit(&records.connection).await }).await
     }
 }
 

@@ -14,7 +14,7 @@ use super::records::ZooKeeperCells;
 use super::{ZooKeeper, ZooKeeperStore};
 use crate::error::{LockError, Step, StoreError};
 use crate::rt::fork::ForkGuard;
-use crate::store::dispatch::{Dispatcher, Limits};
+use crate::store::dispatch::{Dispatcher, SlotLimits};
 use crate::store::support::listener::Listener;
 
 /// The timeout of the plain TCP connection with which `diagnose_unreachable` finds out why a server is unreachable.
@@ -90,8 +90,8 @@ impl ZooKeeperOptions {
         }
         let codec = PathCodec::new(&root).map_err(|reason| setup(reason.to_owned()))?;
         let location = format!("{}, {}", hosts.join(","), codec.root());
-        let dispatcher = Dispatcher::new(Limits::MULTIPLEXED);
-        match dispatcher.send(open(connector, hosts, codec)).await {
+        let dispatcher = Dispatcher::new(SlotLimits::MULTIPLEXED);
+        match dispatcher.send_request_in_slot(open(connector, hosts, codec)).await {
             Ok(records) => Ok(ZooKeeperStore::new(ZooKeeper {
                 records: Arc::new(records),
                 listener: Listener::default(),

@@ -17,7 +17,7 @@ impl Member {
 
     /// When the member's minimum hold ends by the wall clock. The token stands in for the time of the grant, because a
     /// token is at least the wall-clock time of its grant in microseconds.
-    fn min_hold_end(&self) -> Duration {
+    fn min_hold_end_wall_time(&self) -> Duration {
         Duration::from_micros(self.token).saturating_add(self.expires.since(self.granted))
     }
 }
@@ -31,27 +31,27 @@ pub(crate) struct HolderRenewalTimes {
 }
 
 /// Summarizes the leases of the record's group. `None` unless the record belongs to a group with at least one holder.
-pub(crate) fn holder_times(record: &RecordData, now: Moment) -> Option<HolderRenewalTimes> {
+pub(crate) fn holder_renewal_times(record: &RecordData, now: Moment) -> Option<HolderRenewalTimes> {
     let group = Group::from_record(record, now)?;
-    let shortest_ttl = group.holders().map(|member| member.ttl).min()?;
-    let oldest_renewal = group.holders().map(Member::last_renewed).min()?;
+    let shortest_ttl = group.unreleased_members().map(|member| member.ttl).min()?;
+    let oldest_renewal = group.unreleased_members().map(Member::last_renewed).min()?;
     Some(HolderRenewalTimes { shortest_ttl, oldest_renewal })
 }
 
 /// Removes the minimum holds that are over by the wall clock. Returns whether holders remain and the record now expires
 /// earlier.
-pub(crate) fn remove_expired_min_holds(record: &mut RecordData, at: ClockReading) -> bool {
+pub(crate) fn prune_min_holds_and_is_expiry_earlier(record: &mut RecordData, at: ClockReading) -> bool {
     let Some(mut group) = Group::from_record(record, at.now) else { return false };
     let is_overdue = |member: &Member| {
         member.owner.is_none()
             && member.expires > at.now
-            && member.min_hold_end().min(record.idle_since) <= at.wall
+            && member.min_hold_end_wall_time().min(record.idle_since) <= at.wall
     };
     if !group.members.iter().any(is_overdue) {
         return false;
     }
     group.members.retain(|member| !is_overdue(member));
-    let (has_holders, expires) = (group.holders().next().is_some(), record.expires);
+    let (has_holders, expires) = (group.unreleased_members().next().is_some(), record.expires);
     group.write_to_record(record, at);
     has_holders && record.expires < expires
 }

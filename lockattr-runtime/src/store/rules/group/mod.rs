@@ -98,12 +98,12 @@ impl Group {
         self.former_members.drain(..surplus);
     }
 
-    fn holders(&self) -> impl Iterator<Item = &Member> {
+    fn unreleased_members(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.owner.is_some())
     }
 
     fn first_holder(&self) -> Option<Arc<Holder>> {
-        self.holders().next().map(|member| Arc::clone(&member.holder))
+        self.unreleased_members().next().map(|member| Arc::clone(&member.holder))
     }
 
     fn member_index(&self, owner: Owner) -> Option<usize> {
@@ -249,7 +249,7 @@ pub(crate) fn permits_in_use(record: &RecordData, lease: &Lease, now: Moment) ->
 /// Whether the record belongs to a group whose members are all in a minimum hold.
 pub(crate) fn has_only_min_holds(record: &RecordData) -> bool {
     encoding::decode(&record.holder.label)
-        .is_some_and(|group| record.owner == Some(group.owner) && group.holders().next().is_none())
+        .is_some_and(|group| record.owner == Some(group.owner) && group.unreleased_members().next().is_none())
 }
 
 /// Whether any member is in an unexpired minimum hold.
@@ -288,7 +288,11 @@ pub(crate) fn has_free_permit(record: &RecordData, now: Moment) -> bool {
 
 /// If `lease` is a writer that will keep waiting and a member of the group blocks it, temporarily keeps new members out
 /// and returns `true`.
-pub(crate) fn reserve_for_writer(record: &mut RecordData, lease: &Lease, at: ClockReading) -> bool {
+pub(crate) fn reserve_if_group_blocks_writer(
+    record: &mut RecordData,
+    lease: &Lease,
+    at: ClockReading,
+) -> bool {
     if lease.waits.is_zero() || lease.mode != Mode::Exclusive {
         return false;
     }
@@ -304,7 +308,7 @@ pub(crate) fn reserve_for_writer(record: &mut RecordData, lease: &Lease, at: Clo
 
 /// Keeps new members out of a lower-ranked key of a multi-key writer, while a group blocks one of the writer's later
 /// keys. If readers kept coming and going on each key, the keys would rarely all be free at once.
-pub(crate) fn reserve_earlier_key(record: &mut RecordData, waits: Duration, at: ClockReading) {
+pub(crate) fn reserve_lower_ranked_key(record: &mut RecordData, waits: Duration, at: ClockReading) {
     if let Some(group) = Group::from_record(record, at.now) {
         group.block_new_members(record, waits, at);
     }
@@ -319,9 +323,9 @@ pub(crate) fn reserve_keys_for_writer(
     at: ClockReading,
 ) {
     let waits = leases[blocked].waits;
-    if reserve_for_writer(&mut records[blocked], &leases[blocked], at) {
+    if reserve_if_group_blocks_writer(&mut records[blocked], &leases[blocked], at) {
         for index in lower_ranked_key_indexes(leases, blocked) {
-            reserve_earlier_key(&mut records[index], waits, at);
+            reserve_lower_ranked_key(&mut records[index], waits, at);
         }
     }
 }
@@ -338,7 +342,8 @@ pub(crate) fn lower_ranked_key_indexes(leases: &[Lease], blocked: usize) -> impl
 pub(crate) fn state(record: &RecordData, now: Moment) -> Option<RecordState> {
     let group = Group::from_record(record, now)?;
     let live = |member: &&Member| member.expires > now;
-    let holders: Vec<_> = group.holders().filter(live).map(|member| Arc::clone(&member.holder)).collect();
+    let holders: Vec<_> =
+        group.unreleased_members().filter(live).map(|member| Arc::clone(&member.holder)).collect();
     let remaining = group.members.iter().map(|member| now.until(member.expires)).max()?;
     Some(if holders.is_empty() {
         RecordState::Kept { remaining }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::{Event, Rule};
+use super::{Rule, WatchEvent};
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Lease};
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::group::{Group, reserve_earlier_key, reserve_for_writer};
+use crate::store::rules::group::{Group, reserve_if_group_blocks_writer, reserve_lower_ranked_key};
 use crate::store::rules::record_data::RecordData;
 
 /// Acquires a shared lease: adds its owner to the key's group, unless something blocks it. Call `clamp_expiry` on
@@ -27,7 +27,7 @@ pub(crate) fn acquire(
     if let Some(response) = response {
         return Ok(response);
     }
-    let (first, last) = super::next_token_block(record, lease, at)?;
+    let (first, last) = super::first_and_last_token_of_next_block(record, lease, at)?;
     let mut group = group.unwrap_or_else(|| Group::new(lease));
     group.add_member_and_prune_expired(lease, first, at.now);
     (record.token, record.granted, record.granted_wall) = (last, at.now, at.wall);
@@ -42,20 +42,28 @@ pub(crate) struct ReserveForWriter<'a>(pub(crate) &'a Lease);
 impl Rule for ReserveForWriter<'_> {
     type Response = bool;
 
-    fn apply(self, record: &mut RecordData, at: ClockReading) -> Result<(bool, Option<Event>), StoreError> {
-        Ok((reserve_for_writer(record, self.0, at), None))
+    fn apply(
+        self,
+        record: &mut RecordData,
+        at: ClockReading,
+    ) -> Result<(bool, Option<WatchEvent>), StoreError> {
+        Ok((reserve_if_group_blocks_writer(record, self.0, at), None))
     }
 }
 
 /// [`reserve_earlier_key`] as a separate request. The field is how long the writer will wait.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReserveEarlierKey(pub(crate) Duration);
+pub(crate) struct ReserveLowerRankedKey(pub(crate) Duration);
 
-impl Rule for ReserveEarlierKey {
+impl Rule for ReserveLowerRankedKey {
     type Response = ();
 
-    fn apply(self, record: &mut RecordData, at: ClockReading) -> Result<((), Option<Event>), StoreError> {
-        reserve_earlier_key(record, self.0, at);
+    fn apply(
+        self,
+        record: &mut RecordData,
+        at: ClockReading,
+    ) -> Result<((), Option<WatchEvent>), StoreError> {
+        reserve_lower_ranked_key(record, self.0, at);
         Ok(((), None))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Acquire, Event, Release, step};
+use super::{Acquire, Release, WatchEvent, step};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Released};
 use crate::store::rules::clock::ClockReading;
@@ -14,11 +14,11 @@ pub(crate) fn acquire_many(
     records: &mut [RecordData],
     leases: &[Lease],
     at: ClockReading,
-) -> Result<(AcquiredMany, Vec<Event>), StoreError> {
+) -> Result<(AcquiredMany, Vec<WatchEvent>), StoreError> {
     // If the clock went back, store the clamped expiry even when the key is held. Otherwise every attempt would restart
     // the TTL.
     for record in &mut *records {
-        record.clamp_expiry(at.now);
+        record.clamp_expiry_to_one_ttl(at.now);
     }
     let mut trial = records.to_vec();
     let (mut tokens, mut shortest) = (Vec::with_capacity(leases.len()), Duration::MAX);
@@ -56,7 +56,7 @@ pub(crate) fn release_many(
     leases: &[Lease],
     keep: Option<Duration>,
     at: ClockReading,
-) -> Result<(Vec<Released>, Vec<Event>), StoreError> {
+) -> Result<(Vec<Released>, Vec<WatchEvent>), StoreError> {
     let (mut responses, mut events) = (Vec::with_capacity(leases.len()), Vec::new());
     for (lease, record) in leases.iter().zip(records) {
         let (response, event) = step(record, Release(lease, keep), at)?;

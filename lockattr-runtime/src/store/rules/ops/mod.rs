@@ -13,7 +13,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::group_ops::{ReserveEarlierKey, ReserveForWriter};
+pub(crate) use self::group_ops::{ReserveForWriter, ReserveLowerRankedKey};
 pub(crate) use self::many::{acquire_many, release_many};
 pub(crate) use self::reopen::Reopen;
 use super::clock::ClockReading;
@@ -24,7 +24,7 @@ use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode, Released, Remark
 
 /// An event that the store publishes to its watches after writing the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Event {
+pub(crate) enum WatchEvent {
     /// Sent to all watches: the key or one of its permits is free, or will be free earlier than previously reported.
     Freed(Arc<str>),
     /// Sent to all watches except the one with this ID: others have started waiting for the key.
@@ -52,9 +52,9 @@ pub(crate) trait Rule: Copy + Send + Sync {
         self,
         record: &mut RecordData,
         at: ClockReading,
-    ) -> Result<(Self::Response, Option<Event>), StoreError>;
+    ) -> Result<(Self::Response, Option<WatchEvent>), StoreError>;
 
-    fn depends_on(_response: &Self::Response) -> ResponseDependsOn {
+    fn response_depends_on(_response: &Self::Response) -> ResponseDependsOn {
         ResponseDependsOn::Record
     }
 
@@ -69,8 +69,8 @@ pub(crate) fn step<R: Rule>(
     record: &mut RecordData,
     request: R,
     at: ClockReading,
-) -> Result<(R::Response, Option<Event>), StoreError> {
-    record.clamp_expiry(at.now);
+) -> Result<(R::Response, Option<WatchEvent>), StoreError> {
+    record.clamp_expiry_to_one_ttl(at.now);
     request.apply(record, at)
 }
 
@@ -85,7 +85,7 @@ impl Rule for Acquire<'_> {
         self,
         record: &mut RecordData,
         at: ClockReading,
-    ) -> Result<(Acquired, Option<Event>), StoreError> {
+    ) -> Result<(Acquired, Option<WatchEvent>), StoreError> {
         let Self(lease) = self;
         if !record.is_live_for(lease.owner, at.now) {
             // This may be a retry after a write conflict, so discard the remark of the previous try.
@@ -96,11 +96,11 @@ impl Rule for Acquire<'_> {
         }
         if let Some(response) = rejection_or_existing_grant(record, lease, at) {
             if let Acquired::Taken { .. } = response {
-                group::reserve_for_writer(record, lease, at);
+                group::reserve_if_group_blocks_writer(record, lease, at);
             }
             return Ok((response, None));
         }
-        let (first, last) = next_token_block(record, lease, at)?;
+        let (first, last) = first_and_last_token_of_next_block(record, lease, at)?;
         if let Some(before) = record.owner.and_then(|_| group::reported_holder(&record.holder)) {
             lease.remark(Remark::TakenOver(before));
         }
@@ -117,7 +117,7 @@ impl Rule for Acquire<'_> {
         Ok((Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl }, None))
     }
 
-    fn depends_on(response: &Acquired) -> ResponseDependsOn {
+    fn response_depends_on(response: &Acquired) -> ResponseDependsOn {
         if matches!(response, Acquired::Granted { .. }) {
             ResponseDependsOn::Clock
         } else {
@@ -191,7 +191,7 @@ fn time_left_in_used_window(lease: &Lease, granted: Duration, wall: Duration) ->
 }
 
 /// The first and the last token of the block for a new grant.
-pub(crate) fn next_token_block(
+pub(crate) fn first_and_last_token_of_next_block(
     record: &RecordData,
     lease: &Lease,
     at: ClockReading,
@@ -215,16 +215,16 @@ fn last_token_of_block(first: u64, lease: &Lease) -> u64 {
 
 /// Acquires the key if it is free. Otherwise adds the owner to the queue, if it is eligible.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Join<'a>(pub(crate) &'a Lease, pub(crate) Waiting);
+pub(crate) struct AcquireOrEnqueue<'a>(pub(crate) &'a Lease, pub(crate) Waiting);
 
-impl Rule for Join<'_> {
+impl Rule for AcquireOrEnqueue<'_> {
     type Response = Acquired;
 
     fn apply(
         self,
         record: &mut RecordData,
         at: ClockReading,
-    ) -> Result<(Acquired, Option<Event>), StoreError> {
+    ) -> Result<(Acquired, Option<WatchEvent>), StoreError> {
         let Self(lease, waiting) = self;
         let (response, _) = Acquire(lease).apply(record, at)?;
         let Acquired::Taken { remaining, holder, .. } = response else {
@@ -238,27 +238,31 @@ impl Rule for Join<'_> {
         }
         // A queue grant needs a watch for delivery, and is always an exclusive lease without `once_per`.
         let can_be_queued = waiting.watch != 0 && lease.mode == Mode::Exclusive && lease.once_per.is_none();
-        let queued = can_be_queued && record.queue.join(lease, waiting, at.now);
+        let queued = can_be_queued && record.queue.try_enqueue_or_refresh(lease, waiting, at.now);
         if !queued {
-            record.queue.suspend(at.now);
+            record.queue.suspend_grants_briefly(at.now);
         }
         // Notify the waiter's own process too if it cannot be queued: the holder may be there, and must release the
         // key.
         let except_watch = if can_be_queued { waiting.watch } else { 0 };
-        Ok((held(queued), Some(Event::Wanted(Arc::clone(&lease.key), except_watch))))
+        Ok((held(queued), Some(WatchEvent::Wanted(Arc::clone(&lease.key), except_watch))))
     }
 }
 
 /// Suspends queue grants, because a caller that cannot be queued is waiting for this key.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SuspendQueue<'a>(pub(crate) &'a Arc<str>);
+pub(crate) struct SuspendQueueGrants<'a>(pub(crate) &'a Arc<str>);
 
-impl Rule for SuspendQueue<'_> {
+impl Rule for SuspendQueueGrants<'_> {
     type Response = ();
 
-    fn apply(self, record: &mut RecordData, at: ClockReading) -> Result<((), Option<Event>), StoreError> {
-        record.queue.suspend(at.now);
-        Ok(((), Some(Event::Wanted(Arc::clone(self.0), 0))))
+    fn apply(
+        self,
+        record: &mut RecordData,
+        at: ClockReading,
+    ) -> Result<((), Option<WatchEvent>), StoreError> {
+        record.queue.suspend_grants_briefly(at.now);
+        Ok(((), Some(WatchEvent::Wanted(Arc::clone(self.0), 0))))
     }
 }
 
@@ -273,7 +277,7 @@ impl Rule for Renew<'_> {
         self,
         record: &mut RecordData,
         at: ClockReading,
-    ) -> Result<(Renewed, Option<Event>), StoreError> {
+    ) -> Result<(Renewed, Option<WatchEvent>), StoreError> {
         let Self(lease) = self;
         if lease.mode != Mode::Exclusive {
             return Ok((group::renew(record, lease, at), None));
@@ -293,7 +297,7 @@ impl Rule for Renew<'_> {
         Ok((Renewed::Renewed { remaining: record.remaining(at.now) }, None))
     }
 
-    fn depends_on(response: &Renewed) -> ResponseDependsOn {
+    fn response_depends_on(response: &Renewed) -> ResponseDependsOn {
         if *response == Renewed::Lost { ResponseDependsOn::Record } else { ResponseDependsOn::Clock }
     }
 }
@@ -310,7 +314,7 @@ impl Rule for Release<'_> {
         self,
         record: &mut RecordData,
         at: ClockReading,
-    ) -> Result<(Released, Option<Event>), StoreError> {
+    ) -> Result<(Released, Option<WatchEvent>), StoreError> {
         let Self(lease, keep) = self;
         let before = Arc::clone(&record.holder);
         let response = if lease.mode == Mode::Exclusive {
@@ -323,19 +327,19 @@ impl Rule for Release<'_> {
             return Ok((if was_queued { Released::Released } else { response }, None));
         }
         let event = if record.expires.is_none() {
-            grant_to_first_queued(record, at).or_else(|| Some(Event::Freed(Arc::clone(&lease.key))))
+            grant_to_first_queued(record, at).or_else(|| Some(WatchEvent::Freed(Arc::clone(&lease.key))))
         } else {
             // Members remain, but they may all have crashed and expired, in which case the key is available.
             let is_over = record.remaining(at.now).is_zero();
             let notifies = lease.mode == Mode::Exclusive
                 || is_over
                 || group::permit_was_released(&before, &record.holder);
-            notifies.then(|| Event::Freed(Arc::clone(&lease.key)))
+            notifies.then(|| WatchEvent::Freed(Arc::clone(&lease.key)))
         };
         Ok((response, event))
     }
 
-    fn depends_on(response: &Released) -> ResponseDependsOn {
+    fn response_depends_on(response: &Released) -> ResponseDependsOn {
         if *response == Released::Released {
             ResponseDependsOn::Record
         } else {
@@ -369,13 +373,13 @@ fn release_exclusive(
 }
 
 /// Grants a free key to the first waiter in its queue, as if that waiter had just requested it.
-fn grant_to_first_queued(record: &mut RecordData, at: ClockReading) -> Option<Event> {
-    while let Some(waiter) = record.queue.pop_next(at.now) {
+fn grant_to_first_queued(record: &mut RecordData, at: ClockReading) -> Option<WatchEvent> {
+    while let Some(waiter) = record.queue.pop_unexpired_unless_suspended(at.now) {
         if let Ok((Acquired::Granted { token, .. }, _)) = Acquire(&waiter.lease).apply(record, at) {
             let mut queue_grant =
                 Turn::new(waiter.lease.key, waiter.lease.owner, token, waiter.waiting.asked);
             queue_grant.others_wait = !record.queue.is_empty();
-            return Some(Event::Granted(waiter.waiting.watch, queue_grant));
+            return Some(WatchEvent::Granted(waiter.waiting.watch, queue_grant));
         }
     }
     None
@@ -388,13 +392,17 @@ pub(crate) struct ForceRelease<'a>(pub(crate) &'a Arc<str>, pub(crate) FencingTo
 impl Rule for ForceRelease<'_> {
     type Response = Forced;
 
-    fn apply(self, record: &mut RecordData, at: ClockReading) -> Result<(Forced, Option<Event>), StoreError> {
+    fn apply(
+        self,
+        record: &mut RecordData,
+        at: ClockReading,
+    ) -> Result<(Forced, Option<WatchEvent>), StoreError> {
         let Self(key, token) = self;
         if record.token != token.get() || record.expires.is_none() {
             return Ok((Forced::Changed, None));
         }
         record.free(at);
         record.token = record.token.saturating_add(1);
-        Ok((Forced::Released, Some(Event::Freed(Arc::clone(key)))))
+        Ok((Forced::Released, Some(WatchEvent::Freed(Arc::clone(key)))))
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Event, Rule, time_left_in_used_window};
+use super::{Rule, WatchEvent, time_left_in_used_window};
 use crate::error::StoreError;
 use crate::lease::{FencingToken, Lease, Reopened};
 use crate::store::rules::clock::ClockReading;
@@ -44,7 +44,7 @@ impl Rule for Reopen {
         self,
         record: &mut RecordData,
         at: ClockReading,
-    ) -> Result<(Reopened, Option<Event>), StoreError> {
+    ) -> Result<(Reopened, Option<WatchEvent>), StoreError> {
         if record.granted_wall.is_zero() {
             return Ok((Reopened::NotUsed, None));
         }

@@ -126,7 +126,7 @@ impl Batcher {
         let is_batched = others >= self.batching_threshold.load(Ordering::Relaxed)
             && lease.holder.host.len() + lease.holder.label.len() <= MAX_HOLDER_BYTES
             // An operation that holds a dispatcher slot while it waits for a batch could leave no slot for that batch.
-            && !dispatch::has_slot();
+            && !dispatch::has_ever_acquired_slot();
         (InProgressGuard(&self.requests_in_progress), is_batched)
     }
 }
@@ -179,7 +179,9 @@ pub(crate) async fn release_batched_or_alone(
         if let Some(applied) = send_in_batch(store, kind, lease).await? {
             return Ok(Some(if applied.is_not_held { Released::NotHeld } else { Released::Released }));
         }
-        dispatch::wait_in_queue(store.batcher().skipped_release_permits.acquire()).await?.ok()
+        dispatch::wait_unless_cancelled_or_timed_out(store.batcher().skipped_release_permits.acquire())
+            .await?
+            .ok()
     } else {
         None
     };
@@ -189,7 +191,7 @@ pub(crate) async fn release_batched_or_alone(
 async fn send_in_batch(store: &impl BatchBackend, kind: BatchKind, lease: &Lease) -> queue::RequestOutcome {
     let outcome = store.batcher().queues[kind as usize].enqueue_and_wait(store, kind, lease.clone()).await;
     if matches!(outcome, Ok(Some(_))) {
-        dispatch::mark_started();
+        dispatch::mark_may_have_had_effect();
     }
     outcome
 }

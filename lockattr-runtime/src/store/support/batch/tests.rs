@@ -9,7 +9,7 @@ use super::*;
 use crate::lease::Owner;
 use crate::rt::random;
 use crate::rt::sync::Mutex;
-use crate::store::dispatch::{Dispatcher, Limits, Priority};
+use crate::store::dispatch::{Dispatcher, Priority, SlotLimits};
 
 const STALL: Duration = Duration::from_secs(5);
 
@@ -39,7 +39,7 @@ impl SimulatedBackend {
     fn new(random: u64) -> Self {
         let ledger = History { rng_state: random, ..History::default() };
         let batcher = Batcher { batching_threshold: AtomicUsize::new(0), ..Batcher::new(2) };
-        Self(Arc::new(batcher), Arc::new(Mutex::new(ledger)), Dispatcher::simulated(Limits::MULTIPLEXED))
+        Self(Arc::new(batcher), Arc::new(Mutex::new(ledger)), Dispatcher::simulated(SlotLimits::MULTIPLEXED))
     }
 
     /// Sends a request through a batch, as one operation.
@@ -57,7 +57,7 @@ impl SimulatedBackend {
             let keep = (kind == BatchKind::ReleaseWithMinHold).then_some(lease.ttl);
             Ok(release_batched_or_alone(&store, &lease, keep).await?.map(|_| AppliedRequest::default()))
         };
-        self.2.run(priority, work).await
+        self.2.run_operation(priority, work).await
     }
 
     fn random_below(&self, limit: u64) -> u64 {

@@ -9,7 +9,7 @@ use crate::lease::{AcquiredMany, Lease, Released};
 use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
 use crate::store::adapter::dispatched;
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
-use crate::store::rules::ops::Event;
+use crate::store::rules::ops::WatchEvent;
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{Batch, BatchKind, BatchResult};
 
@@ -57,7 +57,7 @@ pub(crate) trait Dialect: SqlDriver {
         key: &str,
         snapshot: &Snapshot<Version>,
         after: &RecordData,
-        event: Option<&Event>,
+        event: Option<&WatchEvent>,
     ) -> impl Future<Output = Result<bool, QueryError>> + Send;
     fn acquire_unbatched(
         store: &SqlStore<Self>,

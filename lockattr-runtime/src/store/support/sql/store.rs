@@ -20,7 +20,7 @@ use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
 use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Dispatcher;
-use crate::store::rules::ops::{Event, ResponseDependsOn};
+use crate::store::rules::ops::{ResponseDependsOn, WatchEvent};
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{
     self, Batch, BatchAttempt, BatchBackend, BatchKind, BatchResult, Batcher,
@@ -141,7 +141,8 @@ impl<D: Dialect> SqlStore<D> {
         lease: &Lease,
         request: WaitlistRequest,
     ) -> StoreResult<WaitlistStatus> {
-        let snapshots = self.read_snapshots(&[&lease.key, &waitlist::record_key(&lease.key)]).await?;
+        let snapshots =
+            self.read_snapshots(&[&lease.key, &waitlist::waitlist_record_key(&lease.key)]).await?;
         waitlist::apply_request_with_cas(self, lease, request, snapshots).await
     }
 
@@ -156,7 +157,7 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
 
     const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
 
-    fn key_locks(&self) -> &StripedMutex {
+    fn group_join_mutexes(&self) -> &StripedMutex {
         &self.key_locks
     }
 
@@ -175,12 +176,12 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
         self.read_snapshots(&[key]).await?.pop().ok_or_else(D::unexpected_response_error)
     }
 
-    async fn replace(
+    async fn compare_and_swap(
         &self,
         key: &str,
         snapshot: &Snapshot<Version>,
         after: &RecordData,
-        event: Option<&Event>,
+        event: Option<&WatchEvent>,
     ) -> StoreResult<CasResult> {
         self.to_cas_result(D::replace_if_unchanged(self, key, snapshot, after, event).await).await
     }

@@ -22,7 +22,7 @@ use super::error::{
 };
 use crate::error::StoreError;
 use crate::rt::keeper::Keeper;
-use crate::store::dispatch::{self, Dispatcher, Limits};
+use crate::store::dispatch::{self, Dispatcher, SlotLimits};
 
 /// How long a response may take. It exceeds the locker's own timeout of five seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -108,7 +108,7 @@ impl Connection {
             connector,
             last_read_latency_ms: AtomicU64::new(0),
             current_member_index: AtomicUsize::new(0),
-            dispatcher: Dispatcher::new(Limits::MULTIPLEXED),
+            dispatcher: Dispatcher::new(SlotLimits::MULTIPLEXED),
             revocation_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_LEASE_REVOCATIONS)),
         }
     }
@@ -208,7 +208,7 @@ impl Connection {
             }
             Err(StoreError::refused(why).not_retryable_if(!misconfigured.contains(&false)))
         };
-        self.dispatcher.send(operation).await
+        self.dispatcher.send_request_in_slot(operation).await
     }
 
     /// Sends a request that must be applied at most once.
@@ -237,7 +237,7 @@ impl Connection {
             } else {
                 this.switch_to_member_after(member);
                 if this.members.len() > 1 {
-                    dispatch::yield_slot();
+                    dispatch::release_slot_early();
                 }
                 let timed_out =
                     |_| StoreError::unknown(format!("etcd did not respond within {RESPONSE_TIMEOUT:?}"));
@@ -250,7 +250,7 @@ impl Connection {
                 request_error(&error)
             })
         };
-        self.dispatcher.send(operation).await
+        self.dispatcher.send_request_in_slot(operation).await
     }
 
     /// Creates an etcd lease that lasts for at least `span`, with no key attached yet.

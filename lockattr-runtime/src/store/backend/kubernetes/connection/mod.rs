@@ -16,14 +16,14 @@ use kube_client::{Config, client::Body};
 use self::client::{Client, ClientCache};
 use super::error::{ClusterAndUserNames, server_not_ready_error, status_error};
 use crate::error::StoreError;
-use crate::store::dispatch::{self, Dispatcher, Limits};
+use crate::store::dispatch::{self, Dispatcher, SlotLimits};
 use crate::store::rules::server_clock::ServerClock;
 
 /// How long to wait for a response. Longer than the locker's own five-second timeout.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The limits on concurrent requests. They are low because each request in flight needs its own connection, and an API
 /// server gains nothing from more of them.
-const CONCURRENCY_LIMITS: Limits = Limits { releases: 32, others: 32, ..Limits::MULTIPLEXED };
+const CONCURRENCY_LIMITS: SlotLimits = SlotLimits { releases: 32, others: 32, ..SlotLimits::MULTIPLEXED };
 
 pub(super) struct Connection {
     pub(super) clock: Arc<ServerClock>,
@@ -114,7 +114,7 @@ impl Connection {
                 response => response,
             }
         };
-        self.dispatcher.send(request).await
+        self.dispatcher.send_request_in_slot(request).await
     }
 
     async fn send_once(

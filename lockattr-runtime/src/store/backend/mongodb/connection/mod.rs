@@ -23,7 +23,7 @@ use super::error;
 use crate::error::StoreError;
 use crate::rt::future::run_until_cancelled;
 use crate::store::adapter::cas::StripedMutex;
-use crate::store::dispatch::{self, Dispatcher, Limits, Priority};
+use crate::store::dispatch::{self, Dispatcher, Priority, SlotLimits};
 use crate::store::support::batch::Batcher;
 use crate::time::Moment;
 
@@ -61,7 +61,7 @@ impl Connection {
             last_replaced_silence: Arc::default(),
             database,
             collection,
-            dispatcher: Dispatcher::new(Limits {
+            dispatcher: Dispatcher::new(SlotLimits {
                 renewals,
                 releases: MAX_CONCURRENT_REQUESTS,
                 others: MAX_CONCURRENT_REQUESTS,
@@ -123,7 +123,7 @@ impl Connection {
         W: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
         let this = Arc::clone(self);
-        self.dispatcher.send(async move { this.execute_with_recovery(work).await }).await
+        self.dispatcher.send_request_in_slot(async move { this.execute_with_recovery(work).await }).await
     }
 
     async fn execute_with_recovery<T, W>(

@@ -18,7 +18,7 @@ use crate::lease::{Lease, Owner, Released};
 use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, StripedMutex};
 use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::ops::Event;
+use crate::store::rules::ops::WatchEvent;
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{AppliedRequest, BatchAttempt, BatchKind, release_batched_or_alone};
 use crate::time::Moment;
@@ -29,7 +29,7 @@ impl CasBackend for MongoDbStore {
 
     const WINDOW_RESOLUTION: Duration = Duration::from_millis(1);
 
-    fn key_locks(&self) -> &StripedMutex {
+    fn group_join_mutexes(&self) -> &StripedMutex {
         &self.connection.key_locks
     }
 
@@ -47,12 +47,12 @@ impl CasBackend for MongoDbStore {
         Ok(Snapshot { record, version: (), at })
     }
 
-    async fn replace(
+    async fn compare_and_swap(
         &self,
         key: &str,
         snapshot: &Snapshot<()>,
         after: &RecordData,
-        event: Option<&Event>,
+        event: Option<&WatchEvent>,
     ) -> Result<CasResult, StoreError> {
         // A zero time means that the read found no document, and so got no server time. A lease computed from that time
         // would have expired in 1970.
@@ -61,7 +61,7 @@ impl CasBackend for MongoDbStore {
         }
         let (filter, mut update) =
             (unchanged_filter(key, &snapshot.record), encode_record(after, snapshot.at));
-        if after.expires.is_some() && matches!(event, Some(Event::Freed(_))) {
+        if after.expires.is_some() && matches!(event, Some(WatchEvent::Freed(_))) {
             update.insert(LEFT_AT_FIELD, encode_date(Some(snapshot.at.now)));
         }
         let update = doc! {"$set": update};

@@ -17,7 +17,7 @@ use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
 use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
 use crate::store::contract::Audit;
-use crate::store::rules::ops::Event;
+use crate::store::rules::ops::WatchEvent;
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{
@@ -96,7 +96,7 @@ impl Dialect for MySql {
         key: &str,
         snapshot: &Snapshot<Version>,
         after: &RecordData,
-        _: Option<&Event>,
+        _: Option<&WatchEvent>,
     ) -> Result<bool, QueryError> {
         let table = &store.table;
         // When taking over another owner's expired lease, that owner's transaction may still pin the row for a long

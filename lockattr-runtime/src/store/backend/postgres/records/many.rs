@@ -10,7 +10,7 @@ use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease};
 use crate::store::adapter::cas::{CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts_error};
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::ops::{self, Acquire, Event, Rule as _};
+use crate::store::rules::ops::{self, Acquire, Rule as _, WatchEvent};
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::sql::{SqlStore, Version};
 
@@ -19,7 +19,7 @@ impl SqlStore<Postgres> {
     pub(super) async fn apply_rule_atomically<T: Send>(
         &self,
         leases: &[Lease],
-        rule: impl Fn(&mut [RecordData], ClockReading) -> Result<(T, Vec<Event>), StoreError> + Sync,
+        rule: impl Fn(&mut [RecordData], ClockReading) -> Result<(T, Vec<WatchEvent>), StoreError> + Sync,
         is_grant: impl Fn(&T) -> bool + Sync,
         while_pinned: impl Fn(&[Snapshot<Version>]) -> Option<T> + Sync,
     ) -> Result<T, StoreError> {
@@ -38,7 +38,7 @@ impl SqlStore<Postgres> {
                 .zip(&records)
                 .filter(|((_, snapshot), after)| writes_all || snapshot.record != **after);
             let statements = changes.map(|((lease, snapshot), after)| {
-                let notifies = self.state.notifies_on_release && events.contains(&Event::Freed(Arc::clone(&lease.key)));
+                let notifies = self.state.notifies_on_release && events.contains(&WatchEvent::Freed(Arc::clone(&lease.key)));
                 // If another caller has changed this record, the statement casts a message to `int`. That fails, and so
                 // rolls back the writes to the other keys.
                 let text = format!(

@@ -23,7 +23,7 @@ use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
 use crate::store::adapter::dispatched::{self, common_owner};
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Priority;
-use crate::store::rules::ops::{self, Event};
+use crate::store::rules::ops::{self, WatchEvent};
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{
@@ -107,9 +107,9 @@ impl Dialect for Postgres {
         key: &str,
         snapshot: &Snapshot<Version>,
         after: &RecordData,
-        event: Option<&Event>,
+        event: Option<&WatchEvent>,
     ) -> Result<bool, QueryError> {
-        let notifies = store.state.notifies_on_release && matches!(event, Some(Event::Freed(_)));
+        let notifies = store.state.notifies_on_release && matches!(event, Some(WatchEvent::Freed(_)));
         Ok(!store
             .query(
                 begin_sql_for_current_priority()
@@ -183,7 +183,11 @@ impl Dialect for Postgres {
     async fn acquire_many(store: &SqlStore<Self>, leases: &[Lease]) -> StoreResult<AcquiredMany> {
         let (priority, this, leases) =
             (Priority::Acquisition(common_owner(leases)), store.clone(), leases.to_vec());
-        store.pool.dispatcher.acquire_many(priority, async move { this.acquire_all(&leases).await }).await
+        store
+            .pool
+            .dispatcher
+            .run_multi_key_acquisition(priority, async move { this.acquire_all(&leases).await })
+            .await
     }
 
     async fn release_many(

@@ -28,7 +28,7 @@ pub(super) async fn update(
     if request.is_contended || request.arrival.is_some() {
         store.state.replace_contention_hint(&lease.key, true);
     }
-    let list = waitlist::record_key(&lease.key);
+    let list = waitlist::waitlist_record_key(&lease.key);
     let mut message = begin_sql_for_current_priority() + TRANSACTION_SETTINGS_SQL;
     if request.is_contended && request.arrival.is_none() {
         message += &append_waiter_sql(&store.table, &list, lease.mode, request);

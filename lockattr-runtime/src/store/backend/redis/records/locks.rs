@@ -113,12 +113,12 @@ pub(crate) async fn acquire_many(
 ) -> Result<AcquiredMany, StoreError> {
     check_lock_delay_within_retention(connection, leases)?;
     let is_sharded =
-        connection.connect_and_detect_sharding().await.map_err(StoreError::affecting_all_keys)?;
+        connection.connect_and_detect_sharding().await.map_err(StoreError::for_whole_acquire_many)?;
     let is_atomic = !is_sharded && leases.len() > 1 && leases[0].mode == Mode::Exclusive;
     let response = if is_atomic {
         run_acquire_script(connection, leases).await?
     } else {
-        cas::acquire_one_by_one(store, connection, leases).await?
+        cas::acquire_one_by_one_or_reserve(store, connection, leases).await?
     };
     // A multi-key waiter cannot join the queue, so it suspends the queue of the key that blocks it. This also marks the
     // record as having waiters, without which a release publishes no notification.

@@ -18,7 +18,7 @@ use crate::lease::{Owner, Record};
 use crate::store::adapter::cas::{CasBackend, CasResult, Snapshot, StripedMutex};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
-use crate::store::rules::ops::{Event, ResponseDependsOn};
+use crate::store::rules::ops::{ResponseDependsOn, WatchEvent};
 use crate::store::rules::queue::GrantQueue;
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
@@ -138,7 +138,7 @@ impl CasBackend for Arc<StoreConnection> {
 
     const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
 
-    fn key_locks(&self) -> &StripedMutex {
+    fn group_join_mutexes(&self) -> &StripedMutex {
         &self.cas_locks
     }
 
@@ -174,12 +174,12 @@ impl CasBackend for Arc<StoreConnection> {
         Ok(Snapshot { record: records.pop().flatten().unwrap_or_default(), version, at })
     }
 
-    async fn replace(
+    async fn compare_and_swap(
         &self,
         key: &str,
         seen: &Snapshot<Self::Version>,
         after: &RecordData,
-        event: Option<&Event>,
+        event: Option<&WatchEvent>,
     ) -> Result<CasResult, StoreError> {
         let fill = |command: &mut Cmd, node: &Node| {
             append_key_count_and_keys(command, [key]);
@@ -206,7 +206,7 @@ impl CasBackend for Arc<StoreConnection> {
                     || group::permit_was_released(&seen.record.holder, &after.holder)
             };
             let should_notify =
-                matches!(event, Some(Event::Freed(_))) && (self.node.is_cluster() || may_be_free());
+                matches!(event, Some(WatchEvent::Freed(_))) && (self.node.is_cluster() || may_be_free());
             command.arg(u8::from(should_notify));
         };
         let grants = after.token != seen.record.token && after.expires.is_some_and(|end| end > seen.at.now);
@@ -216,7 +216,7 @@ impl CasBackend for Arc<StoreConnection> {
                 // A release does not wait for the replicas: if a failover loses it, the lease merely lasts until it
                 // expires.
                 let before = &seen.record;
-                let is_release = matches!(event, Some(Event::Freed(_)))
+                let is_release = matches!(event, Some(WatchEvent::Freed(_)))
                     || after.token == before.token && group::member_has_left(&before.holder, &after.holder);
                 if !is_release {
                     response.wait_for_replicas(after.ttl).await?;

@@ -23,7 +23,7 @@ use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher};
 use crate::store::rules::clock::{Clock, ClockReading};
 use crate::store::rules::group;
-use crate::store::rules::ops::Event;
+use crate::store::rules::ops::WatchEvent;
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::listener::Listener;
 
@@ -61,7 +61,7 @@ impl Drop for Connection {
 
 impl Connection {
     /// Runs `rule` on the records of `keys` in one transaction. If `durable`, the commit is synced to disk.
-    pub(super) async fn apply_rule<T, N: IntoIterator<Item = Event>>(
+    pub(super) async fn apply_rule<T, N: IntoIterator<Item = WatchEvent>>(
         &self,
         keys: &[Arc<str>],
         durable: bool,
@@ -85,10 +85,10 @@ impl Connection {
         // If the clock went back, an expiry may be more than one TTL away. Cap it, and store the result even if the
         // rule changes nothing else: if every read capped it again from the current time, the lease would never expire.
         for entry in &mut after {
-            entry.clamp_expiry(clock.time.now);
+            entry.clamp_expiry_to_one_ttl(clock.time.now);
         }
         let result = rule(&mut after, clock.time).map(|(response, events)| {
-            (response, events.into_iter().any(|event| matches!(event, Event::Freed(_))))
+            (response, events.into_iter().any(|event| matches!(event, WatchEvent::Freed(_))))
         });
         let changes = keys.iter().zip(&after).zip(&before).filter(|((_, after), before)| after != before);
         let changes: Vec<_> = changes.map(|(change, _)| change).collect();
@@ -163,9 +163,11 @@ impl Connection {
     /// Awaits `lock`, the acquisition of the connection's mutex. Fails if this process's earlier requests keep the
     /// mutex for too long.
     async fn with_queue_timeout<T>(&self, lock: impl Future<Output = T>) -> Result<T, StoreError> {
-        let lock =
-            dispatch::wait_in_queue(tokio::time::timeout(self.busy_timeout.max(MIN_QUEUE_TIMEOUT), lock))
-                .await;
+        let lock = dispatch::wait_unless_cancelled_or_timed_out(tokio::time::timeout(
+            self.busy_timeout.max(MIN_QUEUE_TIMEOUT),
+            lock,
+        ))
+        .await;
         lock?.map_err(|_| {
             StoreError::refused(
                 "timed out waiting for earlier requests from this process; check for a long transaction on the lock file, \

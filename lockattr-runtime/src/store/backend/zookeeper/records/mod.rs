@@ -81,7 +81,7 @@ pub(super) fn to_cell(bytes: Vec<u8>, revision: Revision) -> Cell<Revision> {
     let cell = Cell::new(bytes, revision);
     // A persistent marker never expires, so its presence does not show whether the lease is still valid.
     if revision.marker_session == Some(PERSISTENT_MARKER_SESSION) {
-        cell.untimed()
+        cell.with_server_timing_lost()
     } else {
         cell.marked(revision.marker_session.is_some())
     }

@@ -84,7 +84,7 @@ fn a_released_permit_wakes_waiters_unless_a_minimum_hold_keeps_it() {
     for (keep, is_freed) in [(None, true), (Some(SECOND * 2), true), (Some(SECOND * 3), false)] {
         let mut record = held_by(&[&member, &permit()]);
         let (_, event) = step(&mut record, Release(&member, keep), at(2)).unwrap();
-        assert_eq!(event, is_freed.then(|| Event::Freed("k".into())), "{keep:?}");
+        assert_eq!(event, is_freed.then(|| WatchEvent::Freed("k".into())), "{keep:?}");
     }
 }
 
@@ -124,7 +124,7 @@ fn a_multi_key_writer_blocks_readers_up_to_the_held_key() {
     assert_eq!(expect_held(before, &reader(), at(1)), SECOND * 2);
     assert_eq!(expect_held(blocked, &reader(), at(1)), SECOND * 2);
     expect_grant(after, &reader(), at(1));
-    apply(after, ReserveEarlierKey(SECOND), at(1));
+    apply(after, ReserveLowerRankedKey(SECOND), at(1));
     assert_eq!(expect_held(after, &reader(), at(1)), SECOND);
 }
 
@@ -165,7 +165,7 @@ fn groups_and_departures_are_detected_from_holder_labels() {
 #[test]
 fn aging_considers_the_shortest_ttl_and_the_oldest_renewal() {
     let record = held_by(&[&reader(), &Lease { ttl: SECOND, ..reader() }]);
-    let holders = aging::holder_times(&record, at(1).now).unwrap();
+    let holders = aging::holder_renewal_times(&record, at(1).now).unwrap();
     assert_eq!((holders.shortest_ttl, holders.oldest_renewal), (SECOND, at(0).now));
 }
 
@@ -179,7 +179,7 @@ fn the_wall_clock_ends_minimum_holds_but_never_leases() {
         apply(&mut record, Release(&member, Some(SECOND * hold)), at(2));
         let reading = ClockReading { now: at(now).now, wall: at(wall).wall };
         assert_eq!(
-            aging::remove_expired_min_holds(&mut record, reading),
+            aging::prune_min_holds_and_is_expiry_earlier(&mut record, reading),
             expires_earlier,
             "{hold} {reading:?}"
         );

@@ -101,7 +101,7 @@ fn a_minimum_hold_counts_from_the_grant_and_has_no_owner() {
     let (mut record, held) = (RecordData::default(), lease());
     expect_grant(&mut record, &held, at(0));
     let (response, event) = step(&mut record, Release(&held, Some(SECOND * 5)), at(2)).unwrap();
-    assert_eq!((response, event), (Released::Released, Some(Event::Freed("k".into()))));
+    assert_eq!((response, event), (Released::Released, Some(WatchEvent::Freed("k".into()))));
     assert_eq!(record.state(at(2).now), RecordState::Kept { remaining: SECOND * 3 });
     let with_delay = Lease { lock_delay: TTL, ..lease() };
     assert_eq!(expect_held(&mut record, &with_delay, at(4)), SECOND);
@@ -193,20 +193,20 @@ fn a_released_key_is_granted_to_the_first_unexpired_waiter() {
     let [late, second, third] = [(); 3].map(|()| lease());
     let wait = |record: &mut RecordData, lease: &Lease, entry_ttl, seconds| {
         let waiting = Waiting::new(7, at(seconds).now, SECOND * entry_ttl);
-        let (response, event) = step(record, Join(lease, waiting), at(seconds)).unwrap();
-        assert_eq!(event, (entry_ttl > 0).then(|| Event::Wanted("k".into(), 7)));
+        let (response, event) = step(record, AcquireOrEnqueue(lease, waiting), at(seconds)).unwrap();
+        assert_eq!(event, (entry_ttl > 0).then(|| WatchEvent::Wanted("k".into(), 7)));
         matches!(response, Acquired::Taken { queued: true, .. })
     };
     assert!(wait(&mut record, &late, 1, 1) && wait(&mut record, &second, 9, 1));
     assert!(wait(&mut record, &third, 9, 1) && wait(&mut record, &second, 9, 2));
     let (_, event) = step(&mut record, Release(&held, None), at(3)).unwrap();
-    let Some(Event::Granted(7, turn)) = event else { panic!("{event:?}") };
+    let Some(WatchEvent::Granted(7, turn)) = event else { panic!("{event:?}") };
     assert_eq!((turn.owner, turn.asked, turn.others_wait), (second.owner, at(2).now, true));
     assert_eq!(apply(&mut record, Acquire(&held), at(3)), Acquired::Spent);
     // A waiter that leaves the queue is not granted the key.
     assert!(!wait(&mut record, &third, 0, 3));
     let (_, event) = step(&mut record, Release(&second, None), at(3)).unwrap();
-    assert_eq!(event, Some(Event::Freed("k".into())));
+    assert_eq!(event, Some(WatchEvent::Freed("k".into())));
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn releasing_the_last_live_reader_notifies_waiters() {
     let (_, event) = step(&mut record.clone(), Release(&last, None), at(9)).unwrap();
     assert_eq!(event, None, "the other one still reads");
     let (_, event) = step(&mut record, Release(&last, None), at(11)).unwrap();
-    assert_eq!(event, Some(Event::Freed("k".into())));
+    assert_eq!(event, Some(WatchEvent::Freed("k".into())));
 }
 
 #[test]
@@ -226,16 +226,16 @@ fn an_unqueued_waiter_suspends_queue_grants() {
     let (mut record, held, queued) = (RecordData::default(), lease(), lease());
     expect_grant(&mut record, &held, at(0));
     let waiting = Waiting::new(7, at(0).now, TTL);
-    apply(&mut record, Join(&queued, waiting), at(0));
+    apply(&mut record, AcquireOrEnqueue(&queued, waiting), at(0));
     let window = Lease { once_per: Some(SECOND), ..lease() };
-    let response = apply(&mut record, Join(&window, waiting), at(1));
+    let response = apply(&mut record, AcquireOrEnqueue(&window, waiting), at(1));
     assert!(matches!(response, Acquired::Taken { queued: false, .. }), "{response:?}");
     apply(&mut record, Release(&held, None), at(2));
     assert_eq!(record.state(at(2).now), RecordState::Free);
     expect_grant(&mut record, &window, at(2));
     // Once the unqueued waiter stops polling, queue grants resume.
     let (_, event) = step(&mut record, Release(&window, None), at(4)).unwrap();
-    assert!(matches!(event, Some(Event::Granted(7, turn)) if turn.owner == queued.owner));
+    assert!(matches!(event, Some(WatchEvent::Granted(7, turn)) if turn.owner == queued.owner));
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn acquire_many_acquires_all_keys_or_none() {
     expect_grant(&mut records[0], &mine[0], at(0));
     let (response, events) = acquire_many(&mut records, &mine, at(1)).unwrap();
     assert!(matches!(response, AcquiredMany::Taken { index: 1, .. }), "{response:?}");
-    assert_eq!(events, [Event::Freed("k".into())]);
+    assert_eq!(events, [WatchEvent::Freed("k".into())]);
     assert_eq!(records[0].state(at(1).now), RecordState::Free);
     apply(&mut records[1], Release(&other, None), at(2));
     let next = [lease(), lease()];

@@ -41,12 +41,15 @@ fn a_renewal_to_the_same_expiry_changes_nothing() {
 
 #[test]
 fn each_response_declares_whether_it_depends_on_record_clock_or_pending_writes() {
-    assert_eq!(Acquire::depends_on(&Acquired::granted(FencingToken::new(1), TTL)), ResponseDependsOn::Clock);
-    assert_eq!(Acquire::depends_on(&Acquired::Spent), ResponseDependsOn::Record);
-    assert_eq!(Renew::depends_on(&Renewed::renewed(TTL)), ResponseDependsOn::Clock);
-    assert_eq!(Renew::depends_on(&Renewed::Lost), ResponseDependsOn::Record);
-    assert_eq!(Release::depends_on(&Released::Released), ResponseDependsOn::Record);
-    assert_eq!(Release::depends_on(&Released::NotHeld), ResponseDependsOn::NoPendingWrite);
+    assert_eq!(
+        Acquire::response_depends_on(&Acquired::granted(FencingToken::new(1), TTL)),
+        ResponseDependsOn::Clock
+    );
+    assert_eq!(Acquire::response_depends_on(&Acquired::Spent), ResponseDependsOn::Record);
+    assert_eq!(Renew::response_depends_on(&Renewed::renewed(TTL)), ResponseDependsOn::Clock);
+    assert_eq!(Renew::response_depends_on(&Renewed::Lost), ResponseDependsOn::Record);
+    assert_eq!(Release::response_depends_on(&Released::Released), ResponseDependsOn::Record);
+    assert_eq!(Release::response_depends_on(&Released::NotHeld), ResponseDependsOn::NoPendingWrite);
 }
 
 #[test]
@@ -72,21 +75,25 @@ fn an_expired_lease_gets_no_minimum_hold() {
 fn only_an_exclusive_waiter_with_a_watch_is_queued() {
     for (mode, watch) in [(Mode::Shared, 7), (Mode::Exclusive, 0)] {
         let (waiter, waiting) = (Lease { mode, ..lease() }, Waiting::new(watch, at(0).now, TTL));
-        let (response, event) = step(&mut held_record().0, Join(&waiter, waiting), at(0)).unwrap();
+        let (response, event) =
+            step(&mut held_record().0, AcquireOrEnqueue(&waiter, waiting), at(0)).unwrap();
         assert_eq!(response, Acquired::taken(TTL, Some(Arc::default())));
-        assert_eq!(event, Some(Event::Wanted("k".into(), 0)));
+        assert_eq!(event, Some(WatchEvent::Wanted("k".into(), 0)));
     }
 }
 
 #[test]
 fn a_suspended_queue_leaves_a_released_key_free() {
     let (mut record, owner) = held_record();
-    apply(&mut record, Join(&lease(), Waiting::new(7, at(0).now, TTL)), at(0));
+    apply(&mut record, AcquireOrEnqueue(&lease(), Waiting::new(7, at(0).now, TTL)), at(0));
     assert_eq!(
-        step(&mut record, SuspendQueue(&owner.key), at(0)).unwrap().1,
-        Some(Event::Wanted("k".into(), 0))
+        step(&mut record, SuspendQueueGrants(&owner.key), at(0)).unwrap().1,
+        Some(WatchEvent::Wanted("k".into(), 0))
     );
-    assert_eq!(step(&mut record, Release(&owner, None), at(1)).unwrap().1, Some(Event::Freed("k".into())));
+    assert_eq!(
+        step(&mut record, Release(&owner, None), at(1)).unwrap().1,
+        Some(WatchEvent::Freed("k".into()))
+    );
 }
 
 #[test]

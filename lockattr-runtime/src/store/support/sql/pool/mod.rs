@@ -25,14 +25,14 @@ use super::driver::{QueryError, SqlDriver};
 use super::login::{ConnectError, Connector};
 use super::stuck_commits::StuckCommitCheck;
 use crate::error::StoreError;
-use crate::store::dispatch::{self, Dispatcher, Limits, Priority};
+use crate::store::dispatch::{self, Dispatcher, Priority, SlotLimits};
 
 /// The maximum number of responsive connections. The same number of unresponsive connections may be open in addition.
 pub(super) const MAX_CONNECTIONS: usize = 4;
 /// How many operations of each kind may run concurrently. Neither acquisitions nor releases can occupy every
 /// connection, so a renewal waits behind a few of them at most.
-const CONCURRENCY_LIMITS: Limits =
-    Limits { renewals: 8 * MAX_CONNECTIONS, releases: MAX_CONNECTIONS - 1, others: MAX_CONNECTIONS - 1 };
+const CONCURRENCY_LIMITS: SlotLimits =
+    SlotLimits { renewals: 8 * MAX_CONNECTIONS, releases: MAX_CONNECTIONS - 1, others: MAX_CONNECTIONS - 1 };
 /// After this long, a request that is connecting also accepts a connection that another request frees.
 const SLOW_CONNECT_THRESHOLD: Duration = Duration::from_millis(250);
 /// If a request gets no response for this long, the server may be gone, so the idle connections are set aside as
@@ -73,14 +73,15 @@ impl<DB: SqlDriver> Pool<DB> {
         build_sql: impl FnOnce() -> Option<String> + Send + 'static,
     ) -> Result<Vec<DB::Row>, QueryError> {
         let this = Arc::clone(self);
-        self.dispatcher.send(async move { this.execute_with_permit(build_sql).await }).await
+        self.dispatcher.send_request_in_slot(async move { this.execute_with_permit(build_sql).await }).await
     }
 
     async fn execute_with_permit(
         self: &Arc<Self>,
         build_sql: impl FnOnce() -> Option<String>,
     ) -> Result<Vec<DB::Row>, QueryError> {
-        let permit = dispatch::wait_in_queue(self.in_flight_permits.acquire()).await?.ok();
+        let permit =
+            dispatch::wait_unless_cancelled_or_timed_out(self.in_flight_permits.acquire()).await?.ok();
         let was_sent_promptly = AtomicBool::new(false);
         let mut request = pin!(self.execute(build_sql, &was_sent_promptly));
         if let Ok(response) = timeout(UNRESPONSIVE_THRESHOLD, &mut request).await {
@@ -96,7 +97,7 @@ impl<DB: SqlDriver> Pool<DB> {
         let _permit = match self.unresponsive_permits.try_acquire() {
             Ok(silent) => {
                 drop(permit);
-                dispatch::yield_slot();
+                dispatch::release_slot_early();
                 Some(silent)
             }
             Err(_) => permit,
