@@ -111,7 +111,8 @@ impl MemoryStore {
                 WatchEvent::Granted(watch, turn) => {
                     // If the waiter's watch is closed, nobody can take this queue grant. Releasing it passes the key to
                     // the next waiter.
-                    if let Err(Wake::Granted(turn)) = self.notifier.notify(watch, Wake::Granted(turn)) {
+                    if let Err(Wake::Granted(turn)) = self.notifier.notify_watcher(watch, Wake::Granted(turn))
+                    {
                         let lease = turn.into_lease_for_release();
                         event = apply_rule_to_record(records, &lease.key, Release(&lease, None), at)
                             .ok()

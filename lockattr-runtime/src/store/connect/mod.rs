@@ -11,7 +11,7 @@ use std::sync::Arc;
 use self::scheme::{opener_for_scheme, split_known_scheme};
 use super::backend::quorum::Quorum;
 use super::contract::erased::{ErasedStore, erase};
-use super::support::scheme::normalize_scheme;
+use super::support::scheme::resolve_scheme_alias;
 use crate::error::LockError;
 use crate::rt::future::BoxFuture;
 
@@ -59,7 +59,7 @@ pub(crate) async fn connect_quorum_member(url: &str) -> Result<Arc<dyn ErasedSto
 /// futures of all stores again for each caller.
 fn connect_single(url: &str) -> BoxFuture<'_, Result<Arc<dyn ErasedStore>, LockError>> {
     Box::pin(async move {
-        let url = &*normalize_scheme(url);
+        let url = &*resolve_scheme_alias(url);
         let (scheme, rest) = split_known_scheme(url)?;
         (opener_for_scheme(&scheme)?.connect)(url, rest).await
     })

@@ -2,7 +2,7 @@
 
 use crate::error::LockError;
 use crate::store::backend::quorum::{Quorum, QuorumOptions};
-use crate::store::support::scheme::normalize_scheme;
+use crate::store::support::scheme::resolve_scheme_alias;
 
 impl Quorum {
     /// Connects to a quorum of the stores at `urls`, with the default [`QuorumOptions`]. They may be of
@@ -33,7 +33,9 @@ impl QuorumOptions {
         for (index, url) in urls.iter().enumerate() {
             let url = url.as_ref();
             if !url.starts_with("memory:")
-                && urls[..index].iter().any(|other| normalize_scheme(other.as_ref()) == normalize_scheme(url))
+                && urls[..index]
+                    .iter()
+                    .any(|other| resolve_scheme_alias(other.as_ref()) == resolve_scheme_alias(url))
             {
                 let reason = format!(
                     "URL number {} of the quorum is a duplicate and would vote twice; use distinct stores",

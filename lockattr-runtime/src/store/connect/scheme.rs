@@ -2,7 +2,7 @@
 
 use super::stores::{STORES, StoreEntry, StoreOpener, setup_error};
 use crate::error::LockError;
-use crate::store::support::scheme::normalize_scheme;
+use crate::store::support::scheme::resolve_scheme_alias;
 
 const EXAMPLE_URLS_HINT: &str =
     "use a URL such as `postgres://USER:PASSWORD@HOST/DB`, `redis://HOST:6379` or `sqlite:locks.db`";
@@ -48,7 +48,7 @@ pub(crate) fn split_known_scheme(url: &str) -> Result<(String, &str), LockError>
 ///
 /// Returns [`LockError::Setup`] if the scheme is unknown or its feature is disabled.
 pub fn normalize_url(url: &str) -> Result<String, LockError> {
-    let url = normalize_scheme(url.trim());
+    let url = resolve_scheme_alias(url.trim());
     let (scheme, rest) = split_known_scheme(&url)?;
     opener_for_scheme(&scheme)?;
     Ok(url[..url.len() - rest.len()].to_ascii_lowercase() + rest)
@@ -57,7 +57,7 @@ pub fn normalize_url(url: &str) -> Result<String, LockError> {
 /// Validates a URL without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn validate_url(url: &str) -> Result<(), LockError> {
-    let url = &*normalize_scheme(url);
+    let url = &*resolve_scheme_alias(url);
     let (scheme, rest) = split_known_scheme(url)?;
     (opener_for_scheme(&scheme)?.parse)(url, rest)
 }

@@ -45,7 +45,7 @@ struct MailboxState {
 impl Mailbox {
     /// Queues `wake` for the watcher, and returns the waker of its task, which the caller must wake. Returns `wake` as
     /// the error if the watcher has been dropped.
-    fn push(&self, wake: Wake) -> Result<Option<Waker>, Wake> {
+    fn push_and_take_waker(&self, wake: Wake) -> Result<Option<Waker>, Wake> {
         let mut state = self.state.lock();
         if state.closed {
             return Err(wake);
@@ -111,10 +111,10 @@ impl Broadcast {
     /// Notifies every watcher except the one with this ID.
     pub(crate) fn notify_all_except(&self, id: u64, wake: &Wake) {
         let mut wakers = Vec::new();
-        self.watchers().retain(|watcher| {
+        self.lock_mailboxes().retain(|watcher| {
             let Some(mailbox) = watcher.upgrade() else { return false };
             if mailbox.id != id {
-                wakers.extend(mailbox.push(wake.clone()).ok().flatten());
+                wakers.extend(mailbox.push_and_take_waker(wake.clone()).ok().flatten());
             }
             true
         });
@@ -122,9 +122,9 @@ impl Broadcast {
     }
 
     /// Notifies the watcher with this ID. `Err` if there is none.
-    pub(crate) fn notify(&self, id: u64, wake: Wake) -> Result<(), Wake> {
+    pub(crate) fn notify_watcher(&self, id: u64, wake: Wake) -> Result<(), Wake> {
         let Some(mailbox) = self.mailbox(id) else { return Err(wake) };
-        if let Some(waker) = mailbox.push(wake)? {
+        if let Some(waker) = mailbox.push_and_take_waker(wake)? {
             waker.wake();
         }
         Ok(())
@@ -133,22 +133,22 @@ impl Broadcast {
     /// Like [`notify`](Self::notify), but if the watcher has an inline handler, calls that on the current thread
     /// instead of waking the watcher's task. The handler may invoke the application's wakers, so call this only where
     /// that is safe.
-    pub(crate) fn deliver_inline(&self, id: u64, wake: Wake) -> Result<(), Wake> {
+    pub(crate) fn deliver_inline_or_notify_watcher(&self, id: u64, wake: Wake) -> Result<(), Wake> {
         let Some(mailbox) = self.mailbox(id) else { return Err(wake) };
         match mailbox.inline_handler.get() {
-            Some(handler) => handler(wake).or_else(|wake| self.notify(id, wake)),
-            None => self.notify(id, wake),
+            Some(handler) => handler(wake).or_else(|wake| self.notify_watcher(id, wake)),
+            None => self.notify_watcher(id, wake),
         }
     }
 
     fn mailbox(&self, id: u64) -> Option<Arc<Mailbox>> {
-        self.watchers().iter().filter_map(Weak::upgrade).find(|mailbox| mailbox.id == id)
+        self.lock_mailboxes().iter().filter_map(Weak::upgrade).find(|mailbox| mailbox.id == id)
     }
 
     /// Notifies every watcher that it may have missed wakeups.
     pub(crate) fn notify_missed_wakeups(&self) {
         let mut wakers = Vec::new();
-        self.watchers().retain(|watcher| {
+        self.lock_mailboxes().retain(|watcher| {
             let Some(mailbox) = watcher.upgrade() else { return false };
             let mut state = mailbox.state.lock();
             state.has_missed_wakeups = true;
@@ -170,7 +170,7 @@ impl Broadcast {
         let inline_handler = Arc::default();
         let mailbox =
             Arc::new(Mailbox { id, state: Mutex::default(), inline_handler: Arc::clone(&inline_handler) });
-        let mut watchers = self.watchers();
+        let mut watchers = self.lock_mailboxes();
         // Prune dropped watchers here too, in case no wakeup is ever sent.
         watchers.retain(|watcher| watcher.strong_count() > 0);
         watchers.push(Arc::downgrade(&mailbox));
@@ -180,7 +180,7 @@ impl Broadcast {
         Watch::new(move |cx| reader.poll(cx)).numbered(id).with_inline_handler_storage(inline_handler)
     }
 
-    pub(crate) fn watchers(&self) -> MutexGuard<'_, Vec<Weak<Mailbox>>> {
+    pub(crate) fn lock_mailboxes(&self) -> MutexGuard<'_, Vec<Weak<Mailbox>>> {
         self.0.lock()
     }
 }
@@ -211,6 +211,6 @@ mod tests {
     fn dropped_watchers_are_pruned_even_if_nothing_is_sent() {
         let broadcast = Broadcast::default();
         (0..1_000).for_each(|_| drop(broadcast.watch()));
-        assert!(broadcast.watchers().len() <= 1);
+        assert!(broadcast.lock_mailboxes().len() <= 1);
     }
 }

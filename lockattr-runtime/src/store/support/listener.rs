@@ -132,7 +132,7 @@ mod tests {
         let (sender, has_begun) = channel();
         thread::scope(|scope| {
             // Hold the lock on the list of watchers, so that no watcher can be added yet.
-            let watchers = listener.wakeups.watchers();
+            let watchers = listener.wakeups.lock_mailboxes();
             let watching = scope.spawn(|| {
                 listener.watch(move |_| {
                     sender.send(()).ok();

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 /// Replaces a scheme such as `jdbc:postgresql:`, `mysql+pymysql:` or `zk:` with the store's own.
 ///
 /// `sqlite+aiosqlite:` and `file:` are left alone: the ORMs that use them resolve their paths differently.
-pub(crate) fn normalize_scheme(url: &str) -> Cow<'_, str> {
+pub(crate) fn resolve_scheme_alias(url: &str) -> Cow<'_, str> {
     let inner = url.split_once(':').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("jdbc"));
     let Some((scheme, rest)) = inner.map_or(url, |(_, inner)| inner).split_once(':') else {
         return url.into();
@@ -46,13 +46,13 @@ mod tests {
             ("jdbc:sqlite:locks.db", "sqlite:locks.db"),
             ("zk://a,b/locks", "zookeeper://a,b/locks"),
         ] {
-            assert_eq!(normalize_scheme(url), normalized);
+            assert_eq!(resolve_scheme_alias(url), normalized);
         }
         for url in [
             "", "jdbc:", "zk:2181", "mysql+ssl://h", "jdbc:mysql:loadbalance://a,b",
             "sqlite+aiosqlite:///a.db", "redis+cluster://h",
         ] {
-            assert_eq!(normalize_scheme(url), url);
+            assert_eq!(resolve_scheme_alias(url), url);
         }
     }
 }

@@ -58,7 +58,7 @@ impl TlsUrlSettings {
         *self == Self::default()
     }
 
-    pub(crate) fn is_insecure(&self) -> bool {
+    pub(crate) fn skips_verification(&self) -> bool {
         self.verify == Some(false)
     }
 

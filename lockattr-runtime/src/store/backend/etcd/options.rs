@@ -78,7 +78,7 @@ impl EtcdOptions {
         let hosts = address.hosts.iter().map(|host| format!("http{secure}://{host}")).collect();
         let store = Etcd {
             cluster_url: format!("etcd{secure}://{}", address.hosts.join(",")),
-            skips_tls_verification: tls.as_ref().is_some_and(TlsUrlSettings::is_insecure),
+            skips_tls_verification: tls.as_ref().is_some_and(TlsUrlSettings::skips_verification),
             ..Etcd::new(Connection::new(hosts, connector), &self)
         }
         .into_store();

@@ -25,24 +25,24 @@ pub(super) struct ServerSettings<'a> {
 
 /// Checks that the server accepts writes and has a compatible lock table.
 pub(super) async fn check_server_and_table(store: &SqlStore<MySql>) -> Result<(), StoreError> {
-    let rows = match store.query(queries::select_server_status_sql(&store.table)).await {
+    let rows = match store.query(queries::select_server_status_and_table_engine_sql(&store.table)).await {
         Err(failed) if error::is_denied_or_unsupported(&failed) => {
             tracing::warn!("cannot check the MySQL lock table's engine; make sure that it is InnoDB");
             return store.query_or_store_error(queries::check_table_sql(&store.table)).await.map(drop);
         }
-        rows => rows.map_err(|failed| error::request_error(failed, &store.table))?,
+        rows => rows.map_err(|failed| error::query_error_to_store_error(failed, &store.table))?,
     };
     let row = rows.first().ok_or_else(MySql::unexpected_response_error)?;
-    let product: &str = row.try_get("product").map_err(MySql::decode_error)?;
+    let product: &str = row.try_get("product").map_err(MySql::undecodable_response_error)?;
     if product.contains("TiDB") {
         return Err(StoreError::refused("TiDB is not supported; use another store").not_retryable());
     }
-    let is_read_only: &str = row.try_get("is_read_only").map_err(MySql::decode_error)?;
+    let is_read_only: &str = row.try_get("is_read_only").map_err(MySql::undecodable_response_error)?;
     if !matches!(is_read_only, "0" | "OFF") {
         return Err(StoreError::refused(error::READ_ONLY_MESSAGE));
     }
     store.query_or_store_error(queries::check_table_sql(&store.table)).await?;
-    let engine: Option<&str> = row.try_get("engine").map_err(MySql::decode_error)?;
+    let engine: Option<&str> = row.try_get("engine").map_err(MySql::undecodable_response_error)?;
     match engine {
         Some(engine) if engine.eq_ignore_ascii_case("InnoDB") => Ok(()),
         engine => Err(StoreError::refused(format!(
@@ -67,7 +67,7 @@ impl<'a> ServerSettings<'a> {
     pub(super) fn from_rows(rows: &'a [MySqlRow]) -> Result<Self, StoreError> {
         let (_, settings) = rows.split_last().ok_or_else(MySql::unexpected_response_error)?;
         let settings = settings.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));
-        let settings = settings.collect::<Result<_, _>>().map_err(MySql::decode_error)?;
+        let settings = settings.collect::<Result<_, _>>().map_err(MySql::undecodable_response_error)?;
         let replicas = last_row_i64(rows, "replicas")?;
         let is_known = replicas > 0 || last_row_i64(rows, "sees_replicas")? > 0;
         Ok(Self { settings, replica_count: is_known.then_some(replicas) })

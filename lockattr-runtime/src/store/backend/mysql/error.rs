@@ -66,7 +66,7 @@ pub(super) fn had_no_effect(number: u16) -> bool {
         || matches!(number, 1049 | 1064 | 1305 | 1690)
 }
 
-pub(super) fn request_error(failed: QueryError, table: &TableName) -> StoreError {
+pub(super) fn query_error_to_store_error(failed: QueryError, table: &TableName) -> StoreError {
     let db_error = match failed.try_into_database_error::<MySql>() {
         Ok(db_error) => db_error,
         Err(error) => return error,
@@ -86,7 +86,7 @@ pub(super) fn request_error(failed: QueryError, table: &TableName) -> StoreError
 pub(super) fn create_table_error(failed: QueryError, table: &TableName) -> StoreError {
     let db_error = failed.database_error().filter(|db_error| is_permission_denied(error_number(*db_error)));
     let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else {
-        return request_error(failed, table);
+        return query_error_to_store_error(failed, table);
     };
     StoreError::refused(format!(
         "the MySQL user may not create the table `{}`: {message}; {}",
@@ -114,14 +114,14 @@ fn is_schema_mismatch(number: u16) -> bool {
 
 /// Converts the failure of a pin, which runs in the application's transaction, to a `StoreError`. Returns `None` if
 /// that transaction's database has no lock table.
-pub(super) fn pin_error(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
+pub(super) fn pin_error_unless_table_is_missing(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
     match error.as_database_error().map(error_number) {
         Some(NO_SUCH_TABLE | NO_DATABASE_SELECTED) => None,
         Some(RECORD_CHANGED_SINCE_READ) => Some(StoreError::refused(
             "the transaction's snapshot predates the lock's last renewal; retry with `read committed`, or \
              pin in the first statement",
         )),
-        _ => Some(request_error(QueryError::Sqlx(error), table)),
+        _ => Some(query_error_to_store_error(QueryError::Sqlx(error), table)),
     }
 }
 
@@ -203,6 +203,6 @@ mod tests {
         let remedy = if cfg!(feature = "mysql-tls") { "`ssl-mode=required`" } else { "feature `mysql-tls`" };
         assert!(connect_error_message(&error).unwrap().contains(remedy));
         let other = sqlx::Error::Configuration("hunter2 is no number".into());
-        assert!(!MySql::explain_connect_error(&other, "host:1").0.contains("hunter2"));
+        assert!(!MySql::connect_error_reason_and_is_permanent(&other, "host:1").0.contains("hunter2"));
     }
 }

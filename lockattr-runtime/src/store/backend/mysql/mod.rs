@@ -84,7 +84,7 @@ impl MySqlStore {
     /// [`LockError::Store`] if the server is unreachable, the user may not create tables, or an existing table is
     /// incompatible.
     pub async fn migrate(&self) -> Result<(), LockError> {
-        self.0.migrate_and_check(true, self.0.table.unquoted()).await
+        self.0.migrate_if_requested_and_check(true, self.0.table.unquoted()).await
     }
 
     /// Checks that the server accepts writes and has a compatible lock table.
@@ -94,7 +94,7 @@ impl MySqlStore {
     /// [`LockError::Store`] if the server is unreachable or read-only, or if the table is missing or has the wrong
     /// columns or engine.
     pub async fn check(&self) -> Result<(), LockError> {
-        self.0.migrate_and_check(false, self.0.table.unquoted()).await
+        self.0.migrate_if_requested_and_check(false, self.0.table.unquoted()).await
     }
 
     /// Returns the `CREATE TABLE` statement, for use in your own migrations.
@@ -111,5 +111,8 @@ impl Store for MySqlStore {
 
 /// Reads an integer from the last row, which reports the result of the request's earlier statements.
 fn last_row_i64(rows: &[MySqlRow], column: &str) -> Result<i64, StoreError> {
-    rows.last().ok_or_else(MySql::unexpected_response_error)?.try_get(column).map_err(MySql::decode_error)
+    rows.last()
+        .ok_or_else(MySql::unexpected_response_error)?
+        .try_get(column)
+        .map_err(MySql::undecodable_response_error)
 }

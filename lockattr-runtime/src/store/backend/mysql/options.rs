@@ -127,7 +127,10 @@ impl MySqlOptions {
     pub async fn connect(mut self, url: &str) -> Result<MySqlStore, LockError> {
         let target = self.parse_url(url).map_err(|reason| LockError::Setup { reason })?;
         let (migrate, store) = (self.sql.migrate, self.open_with(SettingsSource::Url(target)));
-        store.0.migrate_and_check(migrate, &store.0.pool.connector.comma_separated_addresses()).await?;
+        store
+            .0
+            .migrate_if_requested_and_check(migrate, &store.0.pool.connector.comma_separated_addresses())
+            .await?;
         Ok(store)
     }
 

@@ -18,9 +18,11 @@ impl PinStore for MySqlStore {
         transaction: &mut MySqlConnection,
     ) -> Result<bool, StoreError> {
         let (count, table) = (leases.len(), &self.0.table);
-        let mut locking = sqlx::query(AssertSqlSafe(queries::pin_sql(table, count))).persistent(false);
+        let mut locking =
+            sqlx::query(AssertSqlSafe(queries::lock_rows_in_share_mode_sql(table, count))).persistent(false);
         let mut checking =
-            sqlx::query(AssertSqlSafe(queries::select_is_held_sql(table, count))).persistent(false);
+            sqlx::query(AssertSqlSafe(queries::select_are_all_owned_and_unexpired_sql(table, count)))
+                .persistent(false);
         for lease in leases {
             let key = lease.key.as_bytes();
             locking = locking.bind(key);
@@ -32,14 +34,18 @@ impl PinStore for MySqlStore {
         };
         match result.await {
             Ok(rows) => Ok(last_row_i64(&rows, "is_held")? == 1),
-            Err(error) => error::pin_error(error, table).map_or(Ok(false), Err),
+            Err(error) => error::pin_error_unless_table_is_missing(error, table).map_or(Ok(false), Err),
         }
     }
     async fn is_pinned(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let table = &self.0.table;
         if last_row_i64(
             &Priority::Renewal
-                .scope(self.0.query_or_store_error(queries::select_is_owned_sql(table, leases)))
+                .scope(
+                    self.0.query_or_store_error(queries::select_are_all_owned_ignoring_expiry_sql(
+                        table, leases,
+                    )),
+                )
                 .await?,
             "is_owned",
         )? == 0
@@ -52,7 +58,7 @@ impl PinStore for MySqlStore {
         {
             Ok(_) => Ok(false),
             Err(failed) if error::is_row_lock_error(&failed) => Ok(true),
-            Err(failed) => Err(error::request_error(failed, table)),
+            Err(failed) => Err(error::query_error_to_store_error(failed, table)),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::lease::{Lease, Owner};
 use crate::store::rules::record_data::MAX_TOKEN;
-use crate::store::support::sql::{TableName, hex_encode, micros};
+use crate::store::support::sql::{TableName, capped_micros, hex_encode};
 
 /// Runs on every new connection, since the pool or the server may have other session defaults. Without it, a grant
 /// could stay invisible in an open transaction, an overlong value could be truncated silently, requests that wait for a
@@ -71,7 +71,7 @@ pub(super) fn check_table_sql(table: &TableName) -> String {
 }
 
 /// Selects whether the server is read-only, its version, and the table's engine.
-pub(super) fn select_server_status_sql(table: &TableName) -> String {
+pub(super) fn select_server_status_and_table_engine_sql(table: &TableName) -> String {
     let (schema, name) = table.unquoted().rsplit_once('.').unwrap_or(("", table.unquoted()));
     let schema = if schema.is_empty() { "database()".to_owned() } else { format!("'{schema}'") };
     format!(
@@ -107,7 +107,7 @@ fn now_plus_micros_sql(micros: i64) -> String {
 ///
 /// The `update` returns the token through `last_insert_id`. That value survives a rollback, as when Galera retries the
 /// `update`, so it counts only if the row changed.
-pub(super) fn acquire_sql(table: &TableName, lease: &Lease) -> String {
+pub(super) fn acquire_if_released_or_new_sql(table: &TableName, lease: &Lease) -> String {
     let (tokens, owner) = (u64::from(lease.tokens.max(1)), uuid_literal(lease.owner));
     let is_free =
         format!("expires_at is null and not (last_owner <=> {owner}) and token <= {}", MAX_TOKEN - tokens);
@@ -122,13 +122,13 @@ pub(super) fn acquire_sql(table: &TableName, lease: &Lease) -> String {
          where coalesce(@lockattr_free, 1) = 1 and lock_key = {key} and {is_free}; \
          select cast(if(row_count() > 0, last_insert_id(), 0) as signed) as granted",
         columns = record_columns_sql(),
-        insert = insert_if_absent_sql(table, &lease.key, " where @lockattr_free is null"),
+        insert = insert_free_record_if_absent_sql(table, &lease.key, " where @lockattr_free is null"),
         table = table.quoted(),
         key = bytes_literal(&lease.key),
         now = unix_micros_sql(CLOCK),
         more = tokens - 1,
-        ttl = micros(lease.ttl),
-        expiry = now_plus_micros_sql(micros(lease.ttl)),
+        ttl = capped_micros(lease.ttl),
+        expiry = now_plus_micros_sql(capped_micros(lease.ttl)),
         host = bytes_literal(&lease.holder.host),
         pid = lease.holder.pid,
         label = bytes_literal(&lease.holder.label),
@@ -137,13 +137,13 @@ pub(super) fn acquire_sql(table: &TableName, lease: &Lease) -> String {
 
 /// Builds SQL that extends an unexpired lease. The last row's `done` reports whether it did.
 pub(super) fn renew_sql(table: &TableName, lease: &Lease) -> String {
-    let expiry = now_plus_micros_sql(micros(lease.ttl));
+    let expiry = now_plus_micros_sql(capped_micros(lease.ttl));
     format!(
         "{locked}update {table} set idle_since = {expiry}, ttl_us = {ttl}, expires_at = {expiry} \
          where lock_key = {key} and owner = {owner} and expires_at > {CLOCK} and expires_at < {expiry}; {SELECT_ROW_COUNT}",
         locked = lock_rows_nowait_sql(table, std::iter::once(&*lease.key)),
         table = table.quoted(),
-        ttl = micros(lease.ttl),
+        ttl = capped_micros(lease.ttl),
         key = bytes_literal(&lease.key),
         owner = uuid_literal(lease.owner),
     )
@@ -177,7 +177,8 @@ pub(super) fn release_with_min_hold_sql(table: &TableName, lease: &Lease) -> Str
         "update {table} set {changes}, idle_since = coalesce(expires_at, {CLOCK}) \
          where lock_key = {key} and owner = {owner}; {SELECT_ROW_COUNT}",
         table = table.quoted(),
-        changes = min_hold_assignments_sql(&micros(lease.ttl).to_string(), &lease.is_success.to_string()),
+        changes =
+            min_hold_assignments_sql(&capped_micros(lease.ttl).to_string(), &lease.is_success.to_string()),
         key = bytes_literal(&lease.key),
         owner = uuid_literal(lease.owner),
     )
@@ -189,14 +190,14 @@ const UNION_ALL: &str = " union all ";
 
 /// Builds a query that locks the records of `count` keys, each bound as a `?`, until the transaction ends. It reads the
 /// current rows, not the transaction's snapshot.
-pub(super) fn pin_sql(table: &TableName, count: usize) -> String {
+pub(super) fn lock_rows_in_share_mode_sql(table: &TableName, count: usize) -> String {
     let one = format!("(select 1 from {} where lock_key = ? lock in share mode)", table.quoted());
     vec![one; count].join(UNION_ALL)
 }
 
 /// Selects, as `is_held`, whether the owners still hold all `count` keys now that their rows are locked. Keys and
 /// owners are bound as `?` parameters, because the application may log the SQL.
-pub(super) fn select_is_held_sql(table: &TableName, count: usize) -> String {
+pub(super) fn select_are_all_owned_and_unexpired_sql(table: &TableName, count: usize) -> String {
     let one = format!(
         "(select count(*) from {} where lock_key = ? and owner = ? and expires_at > {CLOCK} lock in share mode)",
         table.quoted()
@@ -205,7 +206,7 @@ pub(super) fn select_is_held_sql(table: &TableName, count: usize) -> String {
 }
 
 /// Selects, as `is_owned`, whether the records of all `leases` still have their owners. Waits for no lock.
-pub(super) fn select_is_owned_sql(table: &TableName, leases: &[Lease]) -> String {
+pub(super) fn select_are_all_owned_ignoring_expiry_sql(table: &TableName, leases: &[Lease]) -> String {
     let is_own = |lease: &Lease| {
         format!("lock_key = {} and owner = {}", bytes_literal(&lease.key), uuid_literal(lease.owner))
     };
@@ -233,7 +234,7 @@ pub(super) fn lock_rows_nowait_sql<'a>(table: &TableName, keys: impl Iterator<It
 
 /// Builds a statement that creates a free record for `key` if there is none. `condition` is an optional `where` clause
 /// that can suppress the insert.
-pub(super) fn insert_if_absent_sql(table: &TableName, key: &str, condition: &str) -> String {
+pub(super) fn insert_free_record_if_absent_sql(table: &TableName, key: &str, condition: &str) -> String {
     format!(
         "insert into {table} (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
          select {key}, 0, 0, {EPOCH}, {CLOCK}, '', 0, '' from dual{condition} \
@@ -262,7 +263,7 @@ fn unused_record_condition_sql(retention: Duration) -> String {
     format!(
         "idle_since <= {CLOCK} - interval {} microsecond and (expires_at is null or expires_at <= {CLOCK}) \
          and (window_until is null or window_until <= {CLOCK})",
-        micros(retention)
+        capped_micros(retention)
     )
 }
 

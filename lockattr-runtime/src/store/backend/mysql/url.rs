@@ -5,7 +5,9 @@ use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 use crate::store::support::sql::url::{
     UnsupportedParameter, UrlParameterRules, query_pairs, rewrite_for_driver, split_at_hosts,
 };
-use crate::store::support::sql::{ParsedUrl, TableName, UrlComponent, reject_contradicting_parameters};
+use crate::store::support::sql::{
+    ParsedUrl, TableName, UrlComponentLabelValueAliases, reject_contradicting_parameters,
+};
 use crate::store::support::url::{ignored_parameter_values, percent_decode};
 
 const SOCKET_PARAMETERS: &[&str] = &["socket", "socketpath", "unixsock", "unixsocket", "unixsocketpath"];
@@ -76,7 +78,7 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
     }
     let socket = options.get_socket().and_then(|socket| socket.to_str()).unwrap_or_default();
     let port = options.get_port().to_string();
-    let used: [UrlComponent<'_>; 5] = [
+    let used: [UrlComponentLabelValueAliases<'_>; 5] = [
         ("server", options.get_host(), &["host", "hostname", "hostaddr", "server", "servername"]),
         ("server", socket, SOCKET_PARAMETERS),
         ("port", &port, &["port"]),
@@ -92,7 +94,7 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
     let has_ca = rewritten.tls.files.ca.is_some();
     let is_unverified = (rewritten.tls.skips_verification || has_ca)
         && matches!(options.get_ssl_mode(), MySqlSslMode::Preferred | MySqlSslMode::Required);
-    let verification_notes = rewritten.tls.tls_error_notes();
+    let verification_notes = rewritten.tls.channel_binding_notes();
     Ok(ParsedUrl {
         host_options: vec![options],
         is_tls_unverified: is_unverified,

@@ -17,7 +17,10 @@ const UNSUPPORTED_PRODUCTS: [(&str, &str); 3] =
 impl SqlStore<Postgres> {
     /// Runs a diagnostic query that locking does not depend on, and returns its last row. Returns `None` if the role
     /// may not run the query or the server does not support it.
-    async fn query_row_if_permitted(&self, text: String) -> Result<Option<PgRow>, StoreError> {
+    async fn query_last_row_unless_denied_or_unsupported(
+        &self,
+        text: String,
+    ) -> Result<Option<PgRow>, StoreError> {
         match self.query(text).await {
             Ok(mut rows) => rows.pop().ok_or_else(Postgres::unexpected_response_error).map(Some),
             Err(failed) if error::is_denied_or_unsupported(&failed) => Ok(None),
@@ -25,43 +28,52 @@ impl SqlStore<Postgres> {
         }
     }
 
-    pub(super) async fn check_server_and_cache_schema(&self) -> Result<(), StoreError> {
+    pub(super) async fn check_server_and_table_and_cache_schema(&self) -> Result<(), StoreError> {
         let table = &self.table;
         self.check_server().await?;
         self.query_or_store_error(queries::check_table_sql(table)).await?;
         if !table.unquoted().contains('.')
-            && let Some(row) = self.query_row_if_permitted(queries::select_schema_sql(table)).await?
+            && let Some(row) =
+                self.query_last_row_unless_denied_or_unsupported(queries::select_schema_sql(table)).await?
         {
-            self.state.schema.set(row.try_get("schema").map_err(Postgres::decode_error)?).ok();
+            self.state.schema.set(row.try_get("schema").map_err(Postgres::undecodable_response_error)?).ok();
         }
         Ok(())
     }
 
     async fn check_server(&self) -> Result<(), StoreError> {
-        let row = self.query_row_if_permitted(queries::SELECT_PRODUCT.to_owned()).await?;
-        let product: &str =
-            row.as_ref().map_or(Ok(""), |row| row.try_get("product")).map_err(Postgres::decode_error)?;
+        let row =
+            self.query_last_row_unless_denied_or_unsupported(queries::SELECT_PRODUCT.to_owned()).await?;
+        let product: &str = row
+            .as_ref()
+            .map_or(Ok(""), |row| row.try_get("product"))
+            .map_err(Postgres::undecodable_response_error)?;
         if let Some((_, name)) = UNSUPPORTED_PRODUCTS.iter().find(|(word, _)| product.contains(word)) {
             return Err(
                 StoreError::refused(format!("{name} is not supported; use another store")).not_retryable()
             );
         }
-        let Some(row) = self.query_row_if_permitted(queries::SELECT_SERVER_STATUS.to_owned()).await? else {
+        let Some(row) = self
+            .query_last_row_unless_denied_or_unsupported(queries::SELECT_SERVER_STATUS.to_owned())
+            .await?
+        else {
             return Ok(());
         };
-        if row.try_get("is_standby").map_err(Postgres::decode_error)? {
+        if row.try_get("is_standby").map_err(Postgres::undecodable_response_error)? {
             return Err(StoreError::refused(
                 "the PostgreSQL server is a read-only standby; connect to the primary, or list all hosts \
                  in the URL",
             ));
         }
-        if row.try_get::<i64, _>("version").map_err(Postgres::decode_error)? < MIN_SERVER_VERSION {
+        if row.try_get::<i64, _>("version").map_err(Postgres::undecodable_response_error)?
+            < MIN_SERVER_VERSION
+        {
             return Err(StoreError::refused(
                 "the PostgreSQL server is too old; upgrade to version 11 or later",
             )
             .not_retryable());
         }
-        if row.try_get("is_read_only").map_err(Postgres::decode_error)? {
+        if row.try_get("is_read_only").map_err(Postgres::undecodable_response_error)? {
             tracing::warn!("the PostgreSQL role is read-only, so locks can be listed but not acquired");
         }
         Ok(())
@@ -77,7 +89,7 @@ impl SqlStore<Postgres> {
             .first()
             .ok_or_else(Postgres::unexpected_response_error)?
             .try_get("schema")
-            .map_err(Postgres::decode_error)?;
+            .map_err(Postgres::undecodable_response_error)?;
         if schemas.split(',').any(|name| name.trim().trim_matches('"') == used) {
             return Ok(());
         }
@@ -92,8 +104,11 @@ impl SqlStore<Postgres> {
 
     pub(super) async fn audit_settings(&self) -> Result<Audit, StoreError> {
         for replicas in [queries::COUNT_REPLICAS_QUERY, "null::bigint"] {
-            if let Some(row) =
-                self.query_row_if_permitted(queries::audit_settings_sql(&self.table, replicas)).await?
+            if let Some(row) = self
+                .query_last_row_unless_denied_or_unsupported(queries::audit_settings_sql(
+                    &self.table, replicas,
+                ))
+                .await?
             {
                 return audit_from_row(&row);
             }
@@ -114,7 +129,7 @@ fn access_denied_audit() -> Audit {
 /// Reports the server settings that put leases at risk.
 fn audit_from_row(row: &PgRow) -> Result<Audit, StoreError> {
     let is = |column: &str, value: &str| -> Result<bool, StoreError> {
-        Ok(row.try_get::<&str, _>(column).map_err(Postgres::decode_error)? == value)
+        Ok(row.try_get::<&str, _>(column).map_err(Postgres::undecodable_response_error)? == value)
     };
     let mut findings = Vec::new();
     let mut find = |found: bool, text: &str| {
@@ -136,7 +151,7 @@ fn audit_from_row(row: &PgRow) -> Result<Audit, StoreError> {
         is("persistence", "u")?,
         "the table is unlogged, so a crash empties it; run `alter table … set logged`",
     );
-    let replicas = row.try_get::<Option<i64>, _>("replicas").map_err(Postgres::decode_error)?;
+    let replicas = row.try_get::<Option<i64>, _>("replicas").map_err(Postgres::undecodable_response_error)?;
     find(
         replicas > Some(0) && is("standbys", "")?,
         "the server streams to asynchronous replicas or backups, so a failover can lose locks; set \
@@ -150,8 +165,10 @@ fn audit_from_row(row: &PgRow) -> Result<Audit, StoreError> {
     }
     // Warn if another schema has a lock table of the same name. This does not lower the audit's guarantee level, since
     // a table per tenant is a valid setup.
-    if let Some(other) = row.try_get::<Option<&str>, _>("other_schema").map_err(Postgres::decode_error)? {
-        let name: &str = row.try_get("name").map_err(Postgres::decode_error)?;
+    if let Some(other) =
+        row.try_get::<Option<&str>, _>("other_schema").map_err(Postgres::undecodable_response_error)?
+    {
+        let name: &str = row.try_get("name").map_err(Postgres::undecodable_response_error)?;
         let text = format!(
             "this role uses the table `{name}`, but schema `{other}` has a lock table too, and processes on different \
              tables do not exclude each other; to share locks, stop the processes and give all of them the same \

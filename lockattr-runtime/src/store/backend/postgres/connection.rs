@@ -37,7 +37,7 @@ impl SqlDriver for Postgres {
         }
     }
 
-    fn connect_error_message(error: &sqlx::Error) -> Option<String> {
+    fn server_specific_connect_error_message(error: &sqlx::Error) -> Option<String> {
         error::connect_error_message(error)
     }
 

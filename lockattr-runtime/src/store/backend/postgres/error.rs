@@ -23,7 +23,7 @@ const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 /// Whether a multi-key write failed because another caller changed one of the records first. The SQL of
 /// `apply_rule_atomically` signals such a conflict with an invalid cast.
-pub(super) fn is_conflict(failed: &QueryError) -> bool {
+pub(super) fn is_multi_key_write_conflict(failed: &QueryError) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == MULTI_KEY_CONFLICT)
 }
 
@@ -66,7 +66,7 @@ pub(super) fn is_fatal_to_session(code: &str) -> bool {
     ["08", "57P", "58", "XX"].iter().any(|class| code.starts_with(class)) || code == "40003"
 }
 
-pub(super) fn request_error(failed: QueryError, table: &TableName) -> StoreError {
+pub(super) fn query_error_to_store_error(failed: QueryError, table: &TableName) -> StoreError {
     let db_error = match failed.try_into_database_error::<Postgres>() {
         Ok(db_error) => db_error,
         Err(error) => return error,
@@ -85,7 +85,7 @@ pub(super) fn create_table_error(failed: QueryError, table: &TableName) -> Store
         .database_error()
         .filter(|db_error| db_error.code().is_some_and(|code| code == INSUFFICIENT_PRIVILEGE));
     let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else {
-        return request_error(failed, table);
+        return query_error_to_store_error(failed, table);
     };
     StoreError::refused(format!(
         "the PostgreSQL user may not create the table `{}`: {message}; {}",
@@ -108,7 +108,7 @@ fn is_schema_mismatch(code: &str) -> bool {
 
 /// Converts the failure of a pin, which runs in the application's transaction, to a `StoreError`. Returns `None` if
 /// that transaction's database has no lock table.
-pub(super) fn pin_error(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
+pub(super) fn pin_error_unless_table_is_missing(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
     let code = error.as_database_error().and_then(DatabaseError::code);
     Some(StoreError::refused(match code.as_deref() {
         Some(UNDEFINED_TABLE | INVALID_SCHEMA_NAME) => return None,
@@ -118,7 +118,7 @@ pub(super) fn pin_error(error: sqlx::Error, table: &TableName) -> Option<StoreEr
         }
         Some(IN_FAILED_TRANSACTION) => "an earlier statement of the transaction has failed; roll it back",
         Some(READ_ONLY) => "the transaction is read-only, or its server is",
-        _ => return Some(request_error(QueryError::Sqlx(error), table)),
+        _ => return Some(query_error_to_store_error(QueryError::Sqlx(error), table)),
     }))
 }
 

@@ -57,7 +57,7 @@ pub(crate) struct PostgresState {
 
 impl PostgresState {
     /// Records whether `key` is probably held, and returns the previous guess.
-    fn replace_contention_hint(&self, key: &str, is_expected: bool) -> bool {
+    fn swap_is_probably_held(&self, key: &str, is_expected: bool) -> bool {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
         let slot =
             &self.contended_key_hashes[usize::from(hash.to_le_bytes()[0]) % self.contended_key_hashes.len()];
@@ -107,7 +107,7 @@ impl PostgresStore {
     /// [`LockError::Store`] if the server is unreachable, the user may not create tables, or an existing table is
     /// incompatible.
     pub async fn migrate(&self) -> Result<(), LockError> {
-        self.0.migrate_and_check(true, self.0.table.unquoted()).await
+        self.0.migrate_if_requested_and_check(true, self.0.table.unquoted()).await
     }
 
     /// Returns the `CREATE TABLE` statement, for use in your own migrations.

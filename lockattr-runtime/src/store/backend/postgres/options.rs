@@ -156,7 +156,7 @@ impl PostgresOptions {
             let checked = store.0.check_table_is_in_schemas(schemas).await;
             checked.map_err(|source| LockError::store_error(&location, Step::Connect, "postgres", source))?;
         }
-        store.0.migrate_and_check(migrate, &location).await?;
+        store.0.migrate_if_requested_and_check(migrate, &location).await?;
         Ok(store)
     }
 

@@ -18,7 +18,7 @@ impl PinStore for PostgresStore {
         leases: &[Lease],
         transaction: &mut PgConnection,
     ) -> Result<bool, StoreError> {
-        let text = AssertSqlSafe(queries::pin_sql(&self.0.table, leases.len()));
+        let text = AssertSqlSafe(queries::pin_and_select_is_held_sql(&self.0.table, leases.len()));
         // Binding parameters prepares the statement. That is safe even behind a connection pooler, which does not
         // switch connections within a transaction.
         let mut query = sqlx::query(text).persistent(false);
@@ -26,8 +26,10 @@ impl PinStore for PostgresStore {
             query = query.bind(&*lease.key).bind(lease.owner.as_uuid().as_bytes().as_slice());
         }
         match transaction.fetch_one(query).await {
-            Ok(row) => row.try_get("is_held").map_err(Postgres::decode_error),
-            Err(error) => error::pin_error(error, &self.0.table).map_or(Ok(false), Err),
+            Ok(row) => row.try_get("is_held").map_err(Postgres::undecodable_response_error),
+            Err(error) => {
+                error::pin_error_unless_table_is_missing(error, &self.0.table).map_or(Ok(false), Err)
+            }
         }
     }
 
@@ -38,7 +40,7 @@ impl PinStore for PostgresStore {
         rows.first()
             .ok_or_else(Postgres::unexpected_response_error)?
             .try_get("is_kept")
-            .map_err(Postgres::decode_error)
+            .map_err(Postgres::undecodable_response_error)
     }
 }
 

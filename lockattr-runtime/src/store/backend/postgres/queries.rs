@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::lease::{FencingToken, Lease, Owner};
 use crate::store::rules::record_data::MAX_TOKEN;
-use crate::store::support::sql::{TableName, hex_encode, micros};
+use crate::store::support::sql::{TableName, capped_micros, hex_encode};
 
 pub(super) const BEGIN: &str =
     "set transaction isolation level read committed; set local lock_timeout = 2000; ";
@@ -105,7 +105,7 @@ pub(super) fn uuid_literal(owner: Owner) -> String {
 }
 
 /// Begins a transaction that waits at most `wait` for a locked row.
-pub(super) fn begin_with_lock_timeout(wait: Duration) -> String {
+pub(super) fn begin_with_lock_timeout_sql(wait: Duration) -> String {
     format!("{BEGIN}set local lock_timeout = {}; ", wait.as_millis().max(1))
 }
 
@@ -117,8 +117,12 @@ fn now_plus_micros_sql(micros: i64) -> String {
 ///
 /// The column `granted` has the last fencing token of the grant. With `returns_record`, the statement always returns a
 /// row, which also contains the previous record. That saves a request if the key is held, but is 25% slower.
-pub(super) fn acquire_sql(table: &TableName, lease: &Lease, returns_record: bool) -> String {
-    let (tokens, ttl) = (u64::from(lease.tokens.max(1)), micros(lease.ttl));
+pub(super) fn acquire_if_released_or_new_sql(
+    table: &TableName,
+    lease: &Lease,
+    returns_record: bool,
+) -> String {
+    let (tokens, ttl) = (u64::from(lease.tokens.max(1)), capped_micros(lease.ttl));
     let (table, key, owner, end) =
         (table.quoted(), text_literal(&lease.key), uuid_literal(lease.owner), now_plus_micros_sql(ttl));
     let is_free = format!(
@@ -145,7 +149,7 @@ pub(super) fn acquire_sql(table: &TableName, lease: &Lease, returns_record: bool
         pid = lease.holder.pid,
         label = text_literal(&lease.holder.label),
     );
-    let begin = begin_with_lock_timeout(ACQUIRE_LOCK_TIMEOUT);
+    let begin = begin_with_lock_timeout_sql(ACQUIRE_LOCK_TIMEOUT);
     if !returns_record {
         return begin + &grant;
     }
@@ -158,11 +162,11 @@ pub(super) fn acquire_sql(table: &TableName, lease: &Lease, returns_record: bool
 
 /// Builds SQL that extends an unexpired lease, and returns a row if it did.
 pub(super) fn renew_sql(table: &TableName, lease: &Lease) -> String {
-    let ttl = micros(lease.ttl);
+    let ttl = capped_micros(lease.ttl);
     format!(
         "{begin}update {table} set expires_at = {end}, idle_since = {end}, ttl_us = {ttl} \
          where lock_key = {key} and owner = {owner} and expires_at > {CLOCK} and expires_at <= {end} returning 1 as done",
-        begin = begin_with_lock_timeout(RENEW_LOCK_TIMEOUT.min(lease.ttl / 12)),
+        begin = begin_with_lock_timeout_sql(RENEW_LOCK_TIMEOUT.min(lease.ttl / 12)),
         table = table.quoted(),
         end = now_plus_micros_sql(ttl),
         key = text_literal(&lease.key),
@@ -226,7 +230,7 @@ pub(super) fn release_with_min_hold_sql(table: &TableName, lease: &Lease, notifi
          where l.lock_key = {key} and l.owner = {owner} returning 1 as done{notify}",
         table = table.quoted(),
         changes = min_hold_assignments_sql(),
-        min_hold = micros(lease.ttl),
+        min_hold = capped_micros(lease.ttl),
         is_success = lease.is_success,
         key = text_literal(&lease.key),
         owner = uuid_literal(lease.owner),
@@ -239,7 +243,7 @@ pub(super) fn release_with_min_hold_sql(table: &TableName, lease: &Lease, notifi
 ///
 /// Locking may take a while, so the outer query reads the clock afterwards; the planner never inlines a locking
 /// subquery. The rows are locked in the order in which acquisitions write them, which prevents deadlocks.
-fn lock_held_rows_sql(table: &TableName, held: &str, count: usize) -> String {
+fn lock_rows_and_select_is_held_sql(table: &TableName, held: &str, count: usize) -> String {
     format!(
         "with kept as (select l.expires_at from {} l where {held} order by l.lock_key for share) \
          select count(*) filter (where expires_at > {CLOCK}) = {count} as is_held from kept",
@@ -249,9 +253,9 @@ fn lock_held_rows_sql(table: &TableName, held: &str, count: usize) -> String {
 
 /// Builds a query that pins `count` keys, bound as `$1`, `$3`, …, and returns whether the owners `$2`, `$4`, … hold
 /// them. They are bound parameters because the application may log the SQL, and owners are secret.
-pub(super) fn pin_sql(table: &TableName, count: usize) -> String {
+pub(super) fn pin_and_select_is_held_sql(table: &TableName, count: usize) -> String {
     let is_own = |n: usize| format!("l.lock_key = ${} and uuid_send(l.owner) = ${}", 2 * n + 1, 2 * n + 2);
-    lock_held_rows_sql(table, &(0..count).map(is_own).collect::<Vec<_>>().join(" or "), count)
+    lock_rows_and_select_is_held_sql(table, &(0..count).map(is_own).collect::<Vec<_>>().join(" or "), count)
 }
 
 /// Builds a statement that pins `keys`, and fails unless each key's record is held and has the given token. It
@@ -265,7 +269,7 @@ pub(super) fn pin_or_fail_sql(table: &TableName, keys: &[(&str, FencingToken)]) 
     format!(
         "select (case when is_held then '1' else 'lockattr: the lock is not held any more; roll the transaction back' \
          end)::int as pinned from ({}) pin",
-        lock_held_rows_sql(table, &held, keys.len())
+        lock_rows_and_select_is_held_sql(table, &held, keys.len())
     )
 }
 
@@ -307,7 +311,7 @@ pub(super) fn delete_unused_records_sql(table: &TableName, retention: Duration, 
          and (l.expires_at is null or l.expires_at <= {CLOCK}) \
          and (l.window_until is null or l.window_until <= {CLOCK}) \
          limit {limit} for update skip locked) returning 1 as removed",
-        micros(retention)
+        capped_micros(retention)
     )
 }
 
@@ -344,7 +348,8 @@ mod tests {
     #[test]
     fn pin_statements_avoid_keywords_that_postgres_11_lacks() {
         let table = TableName::default('"');
-        let texts = [pin_sql(&table, 2), pin_or_fail_sql(&table, &[("k", FencingToken::new(7))])];
+        let texts =
+            [pin_and_select_is_held_sql(&table, 2), pin_or_fail_sql(&table, &[("k", FencingToken::new(7))])];
         assert!(texts.iter().all(|text| !text.contains("materialized")), "{texts:?}");
     }
 }

@@ -30,7 +30,7 @@ pub(super) async fn listen_until_error(
     table: TableName,
     wakes: Broadcast,
 ) -> StoreError {
-    let options = match pool.connector.primary_options().await {
+    let options = match pool.connector.fetch_last_known_primary_options().await {
         Ok(options) => options,
         Err(why) => return StoreError::refused(why),
     };
@@ -42,7 +42,7 @@ pub(super) async fn listen_until_error(
             tracing::debug!("`LISTEN` does not work through a connection pooler, so waiters poll");
             pending().await
         }
-        Err(error) => Postgres::explain_connect_error(&error, &address).0,
+        Err(error) => Postgres::connect_error_reason_and_is_permanent(&error, &address).0,
     })
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::SqliteOptions;
 use super::connection::path::has_windows_drive;
-use crate::store::support::url::{percent_decode, split, unknown_parameter_error};
+use crate::store::support::url::{percent_decode, split, unknown_or_invalid_parameter_error};
 
 /// Parameters that other drivers accept, which suggest that the URL is that of an application's database.
 const APPLICATION_DB_PARAMETERS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
@@ -49,7 +49,7 @@ pub(crate) fn parse_url(rest: &str) -> Result<(SqliteOptions, String), String> {
                 ));
             }
             _ => {
-                return Err(unknown_parameter_error(
+                return Err(unknown_or_invalid_parameter_error(
                     rest,
                     name,
                     "`allow_network_file_system=true` or `=false`, and `busy_timeout=` in seconds",

@@ -121,7 +121,7 @@ impl Batcher {
 
     /// Counts a request as in progress until the returned guard is dropped. The `bool` is whether to send the request
     /// in a batch.
-    fn begin_request(&self, lease: &Lease) -> (InProgressGuard<'_>, bool) {
+    fn count_request_and_check_should_batch(&self, lease: &Lease) -> (InProgressGuard<'_>, bool) {
         let others = self.requests_in_progress.fetch_add(1, Ordering::Relaxed);
         let is_batched = others >= self.batching_threshold.load(Ordering::Relaxed)
             && lease.holder.host.len() + lease.holder.label.len() <= MAX_HOLDER_BYTES
@@ -153,7 +153,7 @@ pub(crate) async fn send_in_batch_if_busy<'a>(
     kind: BatchKind,
     lease: &Lease,
 ) -> Result<BatchAttempt<'a>, StoreError> {
-    let (in_progress, is_batched) = store.batcher().begin_request(lease);
+    let (in_progress, is_batched) = store.batcher().count_request_and_check_should_batch(lease);
     if !is_batched {
         return Ok(BatchAttempt::Unbatched(in_progress));
     }
@@ -164,7 +164,7 @@ pub(crate) async fn send_in_batch_if_busy<'a>(
 
 /// Releases a lease, in a batch if the store is busy. Returns `None` if nothing was released and the caller must read
 /// the record to find out why.
-pub(crate) async fn release_batched_or_alone(
+pub(crate) async fn release_fast_path_batching_if_busy(
     store: &impl BatchBackend,
     lease: &Lease,
     keep: Option<Duration>,
@@ -174,7 +174,7 @@ pub(crate) async fn release_batched_or_alone(
         Some(lease) => (BatchKind::ReleaseWithMinHold, lease),
         None => (BatchKind::Release, lease),
     };
-    let (_in_progress, is_batched) = store.batcher().begin_request(lease);
+    let (_in_progress, is_batched) = store.batcher().count_request_and_check_should_batch(lease);
     let _permit = if is_batched {
         if let Some(applied) = send_in_batch(store, kind, lease).await? {
             return Ok(Some(if applied.is_not_held { Released::NotHeld } else { Released::Released }));

@@ -68,7 +68,7 @@ impl BatchQueue {
     }
 
     async fn send_batches_until_empty<B: BatchBackend>(self: Arc<Self>, store: B, kind: BatchKind) {
-        while self.refresh_is_draining() {
+        while self.keep_draining_unless_empty() {
             let batch = Arc::new(Batch {
                 kind,
                 capacity: B::MAX_BATCH_SIZE,
@@ -85,7 +85,7 @@ impl BatchQueue {
         }
     }
 
-    fn refresh_is_draining(&self) -> bool {
+    fn keep_draining_unless_empty(&self) -> bool {
         let mut state = self.0.lock();
         state.is_draining = !state.requests.is_empty();
         state.is_draining

@@ -55,7 +55,9 @@ impl SimulatedBackend {
                 return send_in_batch(&store, kind, &lease).await;
             }
             let keep = (kind == BatchKind::ReleaseWithMinHold).then_some(lease.ttl);
-            Ok(release_batched_or_alone(&store, &lease, keep).await?.map(|_| AppliedRequest::default()))
+            Ok(release_fast_path_batching_if_busy(&store, &lease, keep)
+                .await?
+                .map(|_| AppliedRequest::default()))
         };
         self.2.run_operation(priority, work).await
     }
@@ -202,7 +204,7 @@ async fn a_stalled_batch_does_not_hold_up_the_next() {
 fn requests_are_batched_only_while_others_are_in_progress() {
     let (batcher, lease) = (Batcher::new(2), lease(0, 1));
     for _ in 0..2 {
-        let entered = [(); 3].map(|()| batcher.begin_request(&lease));
+        let entered = [(); 3].map(|()| batcher.count_request_and_check_should_batch(&lease));
         assert_eq!(entered.map(|(_, is_batched)| is_batched), [false, false, true]);
     }
 }

@@ -43,7 +43,7 @@ pub(crate) trait Dialect: SqlDriver {
     /// Checks that the server accepts writes and has a compatible table.
     fn check_server_and_table(store: &SqlStore<Self>) -> impl Future<Output = StoreResult<()>> + Send;
     fn audit(store: &SqlStore<Self>) -> impl Future<Output = StoreResult<Audit>> + Send;
-    fn location(store: &SqlStore<Self>) -> Option<String>;
+    fn describe_table_location(store: &SqlStore<Self>) -> Option<String>;
     fn delete_unused_records(
         store: &SqlStore<Self>,
         retention: Duration,
@@ -59,7 +59,7 @@ pub(crate) trait Dialect: SqlDriver {
         after: &RecordData,
         event: Option<&WatchEvent>,
     ) -> impl Future<Output = Result<bool, QueryError>> + Send;
-    fn acquire_unbatched(
+    fn acquire_fast_path_unbatched(
         store: &SqlStore<Self>,
         lease: &Lease,
     ) -> impl Future<Output = StoreResult<FastPathAcquireResult<Version>>> + Send;

@@ -52,7 +52,7 @@ pub(crate) trait SqlDriver: Database + Sized {
     fn address(options: &Options<Self>) -> String;
 
     /// Explains the connection errors that are specific to this server.
-    fn connect_error_message(error: &sqlx::Error) -> Option<String>;
+    fn server_specific_connect_error_message(error: &sqlx::Error) -> Option<String>;
 
     fn unexpected_response_error() -> StoreError {
         StoreError::unknown(format!("unexpected response from the {} server", Self::PRODUCT_NAME))
@@ -60,14 +60,14 @@ pub(crate) trait SqlDriver: Database + Sized {
 
     /// The error for a response that cannot be decoded. Its outcome is unknown, because the server may have executed
     /// the statement.
-    fn decode_error(error: sqlx::Error) -> StoreError {
+    fn undecodable_response_error(error: sqlx::Error) -> StoreError {
         StoreError::unknown(format!("cannot decode the {} server's response: {error}", Self::PRODUCT_NAME))
     }
 
     /// Returns why connecting to `address` failed, and whether that is permanent.
-    fn explain_connect_error(error: &sqlx::Error, address: &str) -> (String, bool) {
+    fn connect_error_reason_and_is_permanent(error: &sqlx::Error, address: &str) -> (String, bool) {
         let (why, is_permanent) = match error {
-            sqlx::Error::Io(error) => explain_io_error(error, Self::PRODUCT_NAME, address),
+            sqlx::Error::Io(error) => io_error_reason_and_is_permanent(error, Self::PRODUCT_NAME, address),
             sqlx::Error::Database(error) => {
                 (error.message().to_owned(), Self::is_permanent_login_error(&**error))
             }
@@ -101,7 +101,7 @@ pub(crate) trait SqlDriver: Database + Sized {
                 matches!(error, sqlx::Error::Protocol(message) if message.contains("authentication")),
             ),
         };
-        (Self::connect_error_message(error).unwrap_or(why), is_permanent)
+        (Self::server_specific_connect_error_message(error).unwrap_or(why), is_permanent)
     }
 
     /// Whether the server will keep rejecting new connections with `error` until the client or the server is
@@ -115,7 +115,7 @@ pub(crate) trait SqlDriver: Database + Sized {
 const TLS_FILES_ADVICE: &str =
     "check that the CA, the client certificate and its key are readable, unencrypted PEM files";
 
-fn explain_io_error(error: &std::io::Error, product: &str, address: &str) -> (String, bool) {
+fn io_error_reason_and_is_permanent(error: &std::io::Error, product: &str, address: &str) -> (String, bool) {
     let (text, is_socket) = (error.to_string(), address.contains('/'));
     let why = match error.kind() {
         // rustls reports a failed TLS handshake as `InvalidData`.
@@ -165,7 +165,7 @@ impl QueryError {
 
     /// Converts the failure of a batch's query into the batch's result. If the server rejected the query, a single key
     /// may be the cause, so all requests are reported as skipped and are then sent individually.
-    pub(crate) fn into_batch_result(self, explain: impl FnOnce(Self) -> StoreError) -> BatchResult {
+    pub(crate) fn into_skipped_batch_or_error(self, explain: impl FnOnce(Self) -> StoreError) -> BatchResult {
         let is_from_server = self.database_error().is_some();
         let error = explain(self);
         if is_from_server && !error.is_unknown() { Ok(Vec::new()) } else { Err(error) }

@@ -121,14 +121,14 @@ impl<DB: SqlDriver> Connector<DB> {
     }
 
     /// The current settings for the last known primary.
-    pub(crate) async fn primary_options(&self) -> Result<Options<DB>, String> {
+    pub(crate) async fn fetch_last_known_primary_options(&self) -> Result<Options<DB>, String> {
         Ok(self
-            .host_options_with_credentials()
+            .host_options_with_fetched_credentials()
             .await?
             .swap_remove(self.primary_index.load(Ordering::Relaxed)))
     }
 
-    async fn host_options_with_credentials(&self) -> Result<Vec<Options<DB>>, String> {
+    async fn host_options_with_fetched_credentials(&self) -> Result<Vec<Options<DB>>, String> {
         let Some(provider) = &self.credentials_provider else { return Ok(self.host_options()) };
         let credentials = provider.fetch().await?;
         let (user, password) = credentials.user_and_password();
@@ -149,39 +149,46 @@ impl<DB: SqlDriver> Connector<DB> {
     /// Connects to the only host, or to the first of several that accepts writes. The search starts at the last known
     /// primary, so that an unreachable host delays only the failover, not every connection. Calls `on_failover` if the
     /// primary has changed.
-    pub(super) async fn connect(&self, on_failover: impl FnOnce()) -> Result<DB::Connection, ConnectError> {
-        let hosts = self.host_options_with_credentials().await?;
+    pub(super) async fn connect_to_primary(
+        &self,
+        on_failover: impl FnOnce(),
+    ) -> Result<DB::Connection, ConnectError> {
+        let hosts = self.host_options_with_fetched_credentials().await?;
         let first = self.primary_index.load(Ordering::Relaxed);
         let (mut reasons, mut has_tls_failed) = (Vec::new(), false);
         let (mut is_from_server, mut is_rejected, mut has_logged_in) = (false, false, false);
         for index in (first..hosts.len()).chain(0..first) {
             let address = DB::address(&hosts[index]);
-            let reason =
-                match timeout(CONNECT_TIMEOUT, Self::connect_to_host(&hosts[index], hosts.len() > 1)).await {
-                    Ok(Ok(Some(connection))) => {
-                        if self.primary_index.swap(index, Ordering::Relaxed) != index {
-                            on_failover();
-                        }
-                        return Ok(connection);
+            let reason = match timeout(
+                CONNECT_TIMEOUT,
+                Self::connect_to_host_if_eligible(&hosts[index], hosts.len() > 1),
+            )
+            .await
+            {
+                Ok(Ok(Some(connection))) => {
+                    if self.primary_index.swap(index, Ordering::Relaxed) != index {
+                        on_failover();
                     }
-                    Ok(Ok(None)) => {
-                        has_logged_in = true;
-                        "read-only".to_owned()
-                    }
-                    Ok(Err(error)) => {
-                        let (reason, is_permanent) = DB::explain_connect_error(&error, &address);
-                        is_rejected |= is_permanent;
-                        has_tls_failed |= is_tls_failure(&error);
-                        is_from_server |= error.as_database_error().is_some();
-                        reason
-                    }
-                    Err(_) => {
-                        format!(
-                            "connecting to the {} server timed out after {CONNECT_TIMEOUT:?}",
-                            DB::PRODUCT_NAME
-                        )
-                    }
-                };
+                    return Ok(connection);
+                }
+                Ok(Ok(None)) => {
+                    has_logged_in = true;
+                    "read-only".to_owned()
+                }
+                Ok(Err(error)) => {
+                    let (reason, is_permanent) = DB::connect_error_reason_and_is_permanent(&error, &address);
+                    is_rejected |= is_permanent;
+                    has_tls_failed |= is_tls_failure(&error);
+                    is_from_server |= error.as_database_error().is_some();
+                    reason
+                }
+                Err(_) => {
+                    format!(
+                        "connecting to the {} server timed out after {CONNECT_TIMEOUT:?}",
+                        DB::PRODUCT_NAME
+                    )
+                }
+            };
             reasons.push(if hosts.len() > 1 { format!("{address}: {reason}") } else { reason });
         }
         let mut why = reasons.join("; ");
@@ -198,7 +205,7 @@ impl<DB: SqlDriver> Connector<DB> {
 
     /// Opens a connection to one host and sets up its session. Returns `None` if `must_be_writable` is set and the host
     /// is read-only.
-    async fn connect_to_host(
+    async fn connect_to_host_if_eligible(
         options: &Options<DB>,
         must_be_writable: bool,
     ) -> Result<Option<DB::Connection>, sqlx::Error> {

@@ -2,8 +2,8 @@
 
 use super::TableName;
 use crate::store::support::credentials::CredentialsProvider;
-use crate::store::support::scheme::normalize_scheme;
-use crate::store::support::url::{extract_lockattr_parameters, unknown_parameter_error};
+use crate::store::support::scheme::resolve_scheme_alias;
+use crate::store::support::url::{extract_lockattr_parameters, unknown_or_invalid_parameter_error};
 
 #[derive(Clone, Debug)]
 pub(crate) struct SqlOptions {
@@ -31,13 +31,13 @@ impl SqlOptions {
         mut notify: Option<&mut bool>,
         accepted: &str,
     ) -> Result<String, String> {
-        let (for_driver, ours) = extract_lockattr_parameters(&normalize_scheme(url))?;
+        let (for_driver, ours) = extract_lockattr_parameters(&resolve_scheme_alias(url))?;
         for (name, value) in ours {
             match (name.as_str(), value.parse(), &mut notify) {
                 ("lockattr_migrate", Ok(flag), _) => self.migrate = flag,
                 ("lockattr_notify", Ok(flag), Some(notify)) => **notify = flag,
                 ("lockattr_table", ..) => self.set_table(&value)?,
-                _ => return Err(unknown_parameter_error(url, &name, accepted)),
+                _ => return Err(unknown_or_invalid_parameter_error(url, &name, accepted)),
             }
         }
         Ok(for_driver)

@@ -116,7 +116,7 @@ fn moment_from_micros(micros: i64) -> Moment {
 
 /// Converts a duration to whole microseconds for use in SQL. The result is capped at 1,000 years, which both servers
 /// can add to the current time without overflow.
-pub(crate) fn micros(span: Duration) -> i64 {
+pub(crate) fn capped_micros(span: Duration) -> i64 {
     const MAX_MICROS: i64 = 1000 * 365 * 24 * 60 * 60 * 1_000_000;
     i64::try_from(span.as_micros()).unwrap_or(MAX_MICROS).min(MAX_MICROS)
 }

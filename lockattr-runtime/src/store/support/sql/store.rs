@@ -51,10 +51,14 @@ impl<D: Dialect> SqlStore<D> {
 
     /// Creates the table if `migrate` is set, then checks the server and the table. `location` identifies the server or
     /// table in error messages.
-    pub(crate) async fn migrate_and_check(&self, migrate: bool, location: &str) -> Result<(), LockError> {
+    pub(crate) async fn migrate_if_requested_and_check(
+        &self,
+        migrate: bool,
+        location: &str,
+    ) -> Result<(), LockError> {
         let prepared = async {
             if migrate {
-                self.create_table().await?;
+                self.create_table_if_missing().await?;
             }
             self.table.include_ddl_in_next_error();
             D::check_server_and_table(self).await
@@ -64,7 +68,7 @@ impl<D: Dialect> SqlStore<D> {
             .map_err(|source| LockError::store_error(location, Step::Connect, D::STORE_NAME, source))
     }
 
-    async fn create_table(&self) -> StoreResult<()> {
+    async fn create_table_if_missing(&self) -> StoreResult<()> {
         self.table.mark_migration_requested();
         // Check whether the table exists before creating it, so that a user without the `create` privilege can use an
         // existing table.
@@ -110,7 +114,7 @@ impl<D: Dialect> SqlStore<D> {
 
     /// Waits for a connection, fills `batch` with the requests queued by then, and sends the SQL that `statements`
     /// builds for them. Sends nothing if the batch is empty.
-    pub(crate) async fn query_batch(
+    pub(crate) async fn fill_and_query_batch(
         &self,
         batch: &Arc<Batch>,
         statements: fn(&Self, BatchKind, &[Lease]) -> String,
@@ -189,7 +193,7 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
     async fn acquire_fast_path(&self, lease: &Lease) -> StoreResult<FastPathAcquireResult<Version>> {
         match batch::send_in_batch_if_busy(self, BatchKind::Acquire, lease).await? {
             BatchAttempt::Batched(applied) => Ok(Ok(applied.into_grant(lease))),
-            BatchAttempt::Unbatched(_in_progress) => D::acquire_unbatched(self, lease).await,
+            BatchAttempt::Unbatched(_in_progress) => D::acquire_fast_path_unbatched(self, lease).await,
         }
     }
 
@@ -207,7 +211,7 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
         lease: &Lease,
         keep: Option<Duration>,
     ) -> StoreResult<Option<Released>> {
-        batch::release_batched_or_alone(self, lease, keep).await
+        batch::release_fast_path_batching_if_busy(self, lease, keep).await
     }
 }
 
@@ -247,7 +251,7 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     fn location(&self) -> Option<String> {
-        D::location(self)
+        D::describe_table_location(self)
     }
 
     fn supports(&self, feature: Feature) -> bool {

@@ -19,7 +19,7 @@ pub(super) struct StuckCommitCheck {
 
 impl StuckCommitCheck {
     /// Records that a request has timed out, so that the next write first checks the server for stuck commits.
-    pub(super) fn record_timeout(&self) {
+    pub(super) fn require_recheck_after_timeout(&self) {
         self.is_known_healthy.store(false, Ordering::Relaxed);
     }
 

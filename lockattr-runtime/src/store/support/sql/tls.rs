@@ -58,7 +58,7 @@ pub(crate) fn channel_binding_note(setting: &str) -> String {
 impl TlsConfig {
     /// Notes to append to a TLS error: one if the URL's `channel_binding=require` turned on certificate verification,
     /// and otherwise none.
-    pub(crate) fn tls_error_notes(&self) -> Vec<String> {
+    pub(crate) fn channel_binding_notes(&self) -> Vec<String> {
         let binds = self.requires_channel_binding == Some(true);
         binds.then(|| channel_binding_note("channel_binding=require")).into_iter().collect()
     }
@@ -90,22 +90,24 @@ impl TlsParameters {
         let is_on = || !matches!(value, "off" | "none") && parse_flag(name, value) != Ok(false);
         match (normalized, value) {
             ("sslmode", _) => {
-                self.mode = Some(self.parse_mode_and_record_opt_out(value).ok_or_else(|| {
+                self.mode = Some(self.parse_mode_and_record_skip_verify(value).ok_or_else(|| {
                     format!("`{name}=` takes `disable`, `prefer`, `require`, `verify-ca` or `verify-full`")
                 })?);
             }
-            ("ssl" | "tls" | "usessl" | "requiressl", _) => match self.parse_mode_and_record_opt_out(value) {
-                Some(mode) if mode >= SslMode::Require => self.raise_min_mode(mode, name),
-                None if is_on() => self.enabling_parameter = Some(name.to_owned()),
-                _ => {}
-            },
+            ("ssl" | "tls" | "usessl" | "requiressl", _) => {
+                match self.parse_mode_and_record_skip_verify(value) {
+                    Some(mode) if mode >= SslMode::Require => self.raise_min_mode(mode, name),
+                    None if is_on() => self.enabling_parameter = Some(name.to_owned()),
+                    _ => {}
+                }
+            }
             ("channelbinding", _) => {
                 self.requires_channel_binding = Some(!matches!(value, "disable" | "prefer"))
             }
             ("sslaccept", "accept_invalid_certs")
             | ("sslfactory", "org.postgresql.ssl.nonvalidatingfactory") => self.skips_verification = true,
             ("sslaccept", _) | ("sslfactory", "org.postgresql.ssl.defaultjavasslfactory") => {
-                self.set_verification(true, name);
+                self.require_or_skip_verification(true, name);
             }
             (
                 "verifyservercertificate"
@@ -115,26 +117,31 @@ impl TlsParameters {
                 | "sslverifyservercert",
                 _,
             ) => {
-                self.set_verification(is_on(), name);
+                self.require_or_skip_verification(is_on(), name);
             }
             ("sslrootcert" | "sslca", "system") => {
                 self.uses_system_ca = true;
-                self.set_verification(true, "sslrootcert");
+                self.require_or_skip_verification(true, "sslrootcert");
             }
             ("trustservercertificate", _) => self.skips_verification |= parse_flag(name, value)?,
-            _ => return self.apply_if_common_parameter(name, normalized, raw),
+            _ => return self.apply_if_all_stores_tls_parameter(name, normalized, raw),
         }
         Ok(true)
     }
 
     /// Applies a TLS parameter that all stores accept, such as `ca=`, and returns whether `name` is one. As in sqlx,
     /// the last of a repeated parameter wins.
-    fn apply_if_common_parameter(&mut self, name: &str, normalized: &str, raw: &str) -> Result<bool, String> {
+    fn apply_if_all_stores_tls_parameter(
+        &mut self,
+        name: &str,
+        normalized: &str,
+        raw: &str,
+    ) -> Result<bool, String> {
         let mut one = TlsUrlSettings::default();
         let is_applied =
             one.apply_if_tls_parameter(if normalized == "serversslcert" { "ca" } else { name }, raw)?;
         if let Some(verify) = one.verify {
-            self.set_verification(verify, name);
+            self.require_or_skip_verification(verify, name);
         } else if one.ca.is_some() {
             (self.files.ca, self.ca_enables_verification) =
                 (one.ca, !matches!(normalized, "sslrootcert" | "sslca"));
@@ -146,7 +153,7 @@ impl TlsParameters {
         Ok(is_applied)
     }
 
-    fn parse_mode_and_record_opt_out(&mut self, value: &str) -> Option<SslMode> {
+    fn parse_mode_and_record_skip_verify(&mut self, value: &str) -> Option<SslMode> {
         let opts_out = matches!(
             &*value.replace(['-', '_', ' '], ""),
             "noverify" | "skipverify" | "trust" | r#"{"rejectunauthorized":false}"#
@@ -155,7 +162,7 @@ impl TlsParameters {
         if opts_out { Some(SslMode::Require) } else { SslMode::parse(value) }
     }
 
-    fn set_verification(&mut self, verify: bool, name: &str) {
+    fn require_or_skip_verification(&mut self, verify: bool, name: &str) {
         if verify {
             self.raise_min_mode(SslMode::VerifyFull, name);
         } else {

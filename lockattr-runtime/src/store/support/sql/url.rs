@@ -4,7 +4,7 @@ use std::iter::repeat;
 
 use super::tls::{self, SslMode, TlsConfig};
 use crate::store::support::url::{
-    decode_name, normalize_name, percent_decode, split, warn_about_ignored_parameters,
+    decode_name, lowercase_name_without_separators, percent_decode, split, warn_about_ignored_parameters,
 };
 
 /// Describes the URL parameters of an sqlx driver.
@@ -57,7 +57,7 @@ pub(crate) fn rewrite_for_driver(driver: &UrlParameterRules, url: &str) -> Resul
     let (mut read, mut ignored, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
     let mut tls = tls::TlsParameters::default();
     for ((name, raw), is_visible) in query_pairs(visible).zip(repeat(true)).chain(hidden.zip(repeat(false))) {
-        let (name, normalized) = (decode_name(name), normalize_name(name));
+        let (name, normalized) = (decode_name(name), lowercase_name_without_separators(name));
         let value = percent_decode(raw).unwrap_or_default().to_ascii_lowercase();
         if tls.apply_if_tls_parameter((&name, raw), &normalized, &value)? {
             continue;

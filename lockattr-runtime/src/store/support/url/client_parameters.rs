@@ -2,14 +2,18 @@
 
 use std::borrow::Cow;
 
-use super::{normalize_name, warn_about_ignored_parameters};
+use super::{lowercase_name_without_separators, warn_about_ignored_parameters};
 
 /// Removes the parameters whose normalized names match `is_irrelevant`, and logs a warning that names them.
-pub(crate) fn strip_parameters(url: &str, is_irrelevant: impl Fn(&str) -> bool) -> Cow<'_, str> {
+pub(crate) fn strip_and_warn_about_parameters(
+    url: &str,
+    is_irrelevant: impl Fn(&str) -> bool,
+) -> Cow<'_, str> {
     let Some((base, rest)) = url.split_once('?') else { return url.into() };
     let (query, fragment) = rest.split_at(rest.find('#').unwrap_or(rest.len()));
-    let is_ignored =
-        |pair: &&str| pair.split_once('=').is_some_and(|(name, _)| is_irrelevant(&normalize_name(name)));
+    let is_ignored = |pair: &&str| {
+        pair.split_once('=').is_some_and(|(name, _)| is_irrelevant(&lowercase_name_without_separators(name)))
+    };
     let (ignored, kept): (Vec<&str>, Vec<_>) = query.split('&').partition(is_ignored);
     // If an `@` follows the `?`, the apparent query is probably part of an unencoded password, so leave the URL
     // unchanged.
@@ -36,7 +40,7 @@ mod tests {
             ("x://u:p?poolsize=3#a@y", "x://u:p?poolsize=3#a@y"),
             ("x://y?pass=a&poolsize=3", "x://y?pass=a"),
         ] {
-            assert_eq!(strip_parameters(url, |name| name == "poolsize"), expected);
+            assert_eq!(strip_and_warn_about_parameters(url, |name| name == "poolsize"), expected);
         }
     }
 }

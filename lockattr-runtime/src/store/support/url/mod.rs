@@ -10,7 +10,7 @@ mod client_parameters;
 mod hosts;
 pub(crate) mod split;
 
-pub(crate) use self::client_parameters::strip_parameters;
+pub(crate) use self::client_parameters::strip_and_warn_about_parameters;
 pub(crate) use self::hosts::ClusterUrl;
 
 /// Returns the URL without the parameters whose names begin with `lockattr`, and those parameters.
@@ -55,7 +55,7 @@ pub(crate) fn reject_unencoded_credentials(url: &str) -> Result<(), String> {
 
 /// A component of a URL, such as the port: its description, the value that the driver parsed, and the normalized names
 /// of the parameters that other clients use for it.
-pub(crate) type UrlComponent<'a> = (&'a str, &'a str, &'a [&'a str]);
+pub(crate) type UrlComponentLabelValueAliases<'a> = (&'a str, &'a str, &'a [&'a str]);
 
 /// Rejects a URL with a parameter that the driver ignores and that contradicts a component in `used`, such as a `db=`
 /// that names another database. Honouring the parameter would move the locks, and so allow a second holder while older
@@ -65,7 +65,7 @@ pub(crate) type UrlComponent<'a> = (&'a str, &'a str, &'a [&'a str]);
 pub(crate) fn reject_contradicting_parameters(
     url: &str,
     reads: &[&str],
-    used: &[UrlComponent<'_>],
+    used: &[UrlComponentLabelValueAliases<'_>],
     form: &str,
 ) -> Result<(), String> {
     for (what, value, names) in used {
@@ -89,14 +89,14 @@ pub(crate) fn ignored_parameter_values<'a>(
     let (_, query) = split::at_query(url);
     let query = query.split('#').next().unwrap_or_default();
     split::parameters_with_values(query).filter_map(|(name, value)| {
-        let normalized = normalize_name(name);
+        let normalized = lowercase_name_without_separators(name);
         let is_ignored = names.contains(&&*normalized) && !reads.contains(&&*decode_name(name));
         is_ignored.then(|| percent_decode(value).unwrap_or_default())
     })
 }
 
 /// The error for the parameter `name` of `url`, if the store does not know it or its value is invalid.
-pub(crate) fn unknown_parameter_error(url: &str, name: &str, takes: &str) -> String {
+pub(crate) fn unknown_or_invalid_parameter_error(url: &str, name: &str, takes: &str) -> String {
     let parameter = split::describe_parameter(split::at_query(url).1, name);
     format!("{parameter} is unknown or has an invalid value; the store takes {takes}")
 }
@@ -115,7 +115,7 @@ pub(crate) fn decode_name(name: &str) -> String {
 }
 
 /// A parameter's name in lower case and without `-` and `_`, since clients spell names differently.
-pub(crate) fn normalize_name(name: &str) -> String {
+pub(crate) fn lowercase_name_without_separators(name: &str) -> String {
     decode_name(name).to_ascii_lowercase().replace(['-', '_'], "")
 }
 
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn only_a_parameter_that_contradicts_the_url_is_rejected() {
         let check = |url: &str| {
-            let used: [UrlComponent<'_>; 2] =
+            let used: [UrlComponentLabelValueAliases<'_>; 2] =
                 [("server", "db/1", &["host", "socketpath"]), ("port", "7", &["port"])];
             reject_contradicting_parameters(url, &["host"], &used, "`x://host:port`")
         };
@@ -181,8 +181,9 @@ mod tests {
 
     #[test]
     fn the_end_of_a_password_is_not_shown_as_a_parameter() {
-        let why =
-            unknown_parameter_error("x://ann:a?lockattr_hunter2@host=1", "lockattr_hunter2@host", "nothing");
+        let why = unknown_or_invalid_parameter_error(
+            "x://ann:a?lockattr_hunter2@host=1", "lockattr_hunter2@host", "nothing",
+        );
         assert!(!why.contains("hunter2"), "{why}");
     }
 

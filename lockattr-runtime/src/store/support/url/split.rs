@@ -18,7 +18,7 @@ pub(crate) fn parameters(query: &str) -> impl DoubleEndedIterator<Item = (&str, 
 pub(crate) fn may_be_password(query: &str, name: &str) -> bool {
     let mut earlier = parameters(query).map(|(other, _)| other).take_while(|other| *other != name);
     query.find(name).is_none_or(|at| query[at..].contains('@'))
-        || earlier.any(|other| super::normalize_name(other).contains("pass"))
+        || earlier.any(|other| super::lowercase_name_without_separators(other).contains("pass"))
 }
 
 /// Formats a parameter name for an error message, as a space followed by `` `name=` ``. Returns an empty string if the

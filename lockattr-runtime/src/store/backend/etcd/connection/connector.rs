@@ -56,7 +56,7 @@ impl Connector {
         if let Some((cert, key)) = pem.identity {
             options = options.identity(Identity::from_pem(cert, key));
         }
-        if tls.is_insecure() {
+        if tls.skips_verification() {
             crate::store::support::tls::warn_unverified();
             self.unverified_channel_builder =
                 Some(super::unverified::UnverifiedTlsChannelBuilder(options.clone()));

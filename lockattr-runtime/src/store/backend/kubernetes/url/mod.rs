@@ -5,7 +5,7 @@ mod kubeconfig;
 use kube_client::Config;
 
 use super::error::ClusterAndUserNames;
-use crate::store::support::url::{percent_decode, split, unknown_parameter_error};
+use crate::store::support::url::{percent_decode, split, unknown_or_invalid_parameter_error};
 
 const INVALID_URL_MESSAGE: &str = "use `kubernetes://NAMESPACE` or `kubernetes://NAMESPACE/SET`, with up to 63 lowercase letters, digits \
                     and hyphens in each name; the server and credentials come from the pod or a kubeconfig";
@@ -34,7 +34,11 @@ impl Url {
             match (name, value.and_then(percent_decode).filter(|value| !value.is_empty())) {
                 ("kubeconfig", Some(path)) if kubeconfig.is_none() => kubeconfig = Some(path),
                 ("context", Some(name)) if context.is_none() => context = Some(name),
-                _ => return Err(unknown_parameter_error(url, name, "`kubeconfig` and `context`, once each")),
+                _ => {
+                    return Err(unknown_or_invalid_parameter_error(
+                        url, name, "`kubeconfig` and `context`, once each",
+                    ));
+                }
             }
         }
         Ok(Self { namespace: namespace.to_owned(), lock_set_name: set.to_owned(), kubeconfig, context })

@@ -20,7 +20,9 @@ use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::WatchEvent;
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{AppliedRequest, BatchAttempt, BatchKind, release_batched_or_alone};
+use crate::store::support::batch::{
+    AppliedRequest, BatchAttempt, BatchKind, release_fast_path_batching_if_busy,
+};
 use crate::time::Moment;
 
 impl CasBackend for MongoDbStore {
@@ -105,7 +107,7 @@ impl CasBackend for MongoDbStore {
         lease: &Lease,
         keep: Option<Duration>,
     ) -> Result<Option<Released>, StoreError> {
-        release_batched_or_alone(self, lease, keep).await
+        release_fast_path_batching_if_busy(self, lease, keep).await
     }
 }
 

@@ -9,7 +9,7 @@ use super::error;
 use super::options::MongoDbOptions;
 use crate::error::{LockError, Step, StoreError};
 use crate::rt::keeper::Keeper;
-use crate::store::support::url::{extract_lockattr_parameters, split, unknown_parameter_error};
+use crate::store::support::url::{extract_lockattr_parameters, split, unknown_or_invalid_parameter_error};
 
 impl MongoDbOptions {
     /// Applies the URL's `lockattr_` parameters to these options, and parses the rest for the driver. Errors must not
@@ -24,7 +24,7 @@ impl MongoDbOptions {
                 ("lockattr_notify", "true") => self.notify = true,
                 ("lockattr_notify", "false") => self.notify = false,
                 _ => {
-                    return Err(unknown_parameter_error(
+                    return Err(unknown_or_invalid_parameter_error(
                         url,
                         &name,
                         "`lockattr_collection=` with a name of letters, digits and underscores, `lockattr_notify=true` \

@@ -3,7 +3,7 @@
 use mongodb::options::ConnectionString;
 
 use crate::store::support::tls::{TlsUrlSettings, parse_flag};
-use crate::store::support::url::{normalize_name, split, warn_about_ignored_parameters};
+use crate::store::support::url::{lowercase_name_without_separators, split, warn_about_ignored_parameters};
 
 /// Parameters of other drivers that are ignored, because they affect neither where locks are stored nor how they are
 /// protected.
@@ -21,7 +21,7 @@ pub(super) fn translate_url_for_driver(url: &str) -> Result<String, String> {
     let (base, query) = split::at_query(url);
     let (mut kept, mut ignored, mut tls) = (Vec::new(), Vec::new(), TlsUrlSettings::default());
     for (name, value) in split::parameters(query) {
-        let (key, value) = (normalize_name(name), value.unwrap_or_default());
+        let (key, value) = (lowercase_name_without_separators(name), value.unwrap_or_default());
         let unsupported = || {
             format!(
                 "{} is not supported by the MongoDB driver, or has an invalid value; correct or remove it, \
@@ -57,7 +57,8 @@ pub(super) fn translate_url_for_driver(url: &str) -> Result<String, String> {
             // These parameters turn off the host name check, so ignoring them only makes verification stricter.
             "tlsallowinvalidhostnames" | "sslinvalidhostnameallowed" => {
                 ignored.push(name);
-                if !split::parameters(query).any(|(name, _)| matches!(&*normalize_name(name), "tls" | "ssl"))
+                if !split::parameters(query)
+                    .any(|(name, _)| matches!(&*lowercase_name_without_separators(name), "tls" | "ssl"))
                 {
                     kept.push("tls=true".to_owned());
                 }

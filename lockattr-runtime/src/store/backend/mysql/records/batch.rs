@@ -17,7 +17,7 @@ use crate::store::backend::mysql::queries::{
 use crate::store::backend::mysql::{error, last_row_i64};
 use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
-use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, micros};
+use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, capped_micros};
 
 /// The maximum number of requests in a batch. Each row is matched to its request with MySQL's `field()`, which searches
 /// linearly, so a larger batch costs more per key.
@@ -25,35 +25,40 @@ pub(super) const MAX_BATCH_SIZE: usize = 96;
 const _: () = assert!(MAX_BATCH_SIZE * 4 <= 1024, "positions must fit `group_concat_max_len`");
 
 pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> BatchResult {
-    let rows =
-        match store.query_batch(batch, |store, kind, leases| batch_sql(&store.table, kind, leases)).await {
-            Ok(rows) => rows,
-            Err(failed) => {
-                // A syntax error means that the server lacks `skip locked`, as before MySQL 8.0 and MariaDB 10.6. Stop
-                // batching, since without it one pinned row would stall a whole batch.
-                if error::is_syntax_error(&failed) {
-                    store.batcher.disable();
-                }
-                return failed.into_batch_result(|failed| error::request_error(failed, &store.table));
+    let rows = match store
+        .fill_and_query_batch(batch, |store, kind, leases| batch_sql(&store.table, kind, leases))
+        .await
+    {
+        Ok(rows) => rows,
+        Err(failed) => {
+            // A syntax error means that the server lacks `skip locked`, as before MySQL 8.0 and MariaDB 10.6. Stop
+            // batching, since without it one pinned row would stall a whole batch.
+            if error::is_syntax_error(&failed) {
+                store.batcher.disable();
             }
-        };
+            return failed.into_skipped_batch_or_error(|failed| {
+                error::query_error_to_store_error(failed, &store.table)
+            });
+        }
+    };
     let Some(row) = rows.last() else { return Ok(Vec::new()) };
-    let log: &str = row.try_get("applied").map_err(MySql::decode_error)?;
+    let log: &str = row.try_get("applied").map_err(MySql::undecodable_response_error)?;
     // Session variables survive a rollback, so if the server retried the `update`, the log may list rows that were not
     // changed. Trust the log only if its length matches the count of changed rows.
     if usize::try_from(last_row_i64(&rows, "changed")?) != Ok(log.matches(',').count()) {
         return Err(StoreError::unknown("MySQL rolled back a part of the request after a conflict"));
     }
-    let not_held: Option<&str> = row.try_get("not_held").map_err(MySql::decode_error)?;
+    let not_held: Option<&str> = row.try_get("not_held").map_err(MySql::undecodable_response_error)?;
     let entries = log.split_terminator(',').chain(not_held.unwrap_or_default().split_terminator(','));
     entries
         .map(|entry| {
-            decode_applied(entry, batch.get_or_take_leases()).ok_or_else(MySql::unexpected_response_error)
+            decode_index_and_applied_request(entry, batch.get_or_take_leases())
+                .ok_or_else(MySql::unexpected_response_error)
         })
         .collect()
 }
 
-fn decode_applied(entry: &str, leases: &[Lease]) -> Option<(usize, AppliedRequest)> {
+fn decode_index_and_applied_request(entry: &str, leases: &[Lease]) -> Option<(usize, AppliedRequest)> {
     let mut fields = entry.split(':');
     let index = fields.next()?.parse::<usize>().ok()?.checked_sub(1)?;
     let Some(token) = fields.next() else { return Some((index, AppliedRequest::NOT_HELD)) };
@@ -79,7 +84,7 @@ fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
     };
     let number = |of| format!("cast({} as signed)", value(of));
     let (owner, ttl) =
-        (value(|lease| uuid_literal(lease.owner)), number(|lease| micros(lease.ttl).to_string()));
+        (value(|lease| uuid_literal(lease.owner)), number(|lease| capped_micros(lease.ttl).to_string()));
     let end = format!("{CLOCK} + interval {ttl} microsecond");
     // The server locks every row that it reads, so a skipped key must be omitted from the index lookup itself.
     let rows = format!("{} force index (primary)", table.quoted());

@@ -9,7 +9,7 @@ use sqlx::Row as _;
 use sqlx::mysql::{MySql, MySqlRow};
 
 use super::queries::{
-    self, EPOCH, SELECT_ROW_COUNT, bytes_literal, insert_if_absent_sql, lock_rows_nowait_sql,
+    self, EPOCH, SELECT_ROW_COUNT, bytes_literal, insert_free_record_if_absent_sql, lock_rows_nowait_sql,
     record_columns_sql, unix_micros_sql, uuid_literal,
 };
 use super::{audit, error, last_row_i64};
@@ -21,7 +21,7 @@ use crate::store::rules::ops::WatchEvent;
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{
-    Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, micros,
+    Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, capped_micros,
     to_unix_micros,
 };
 
@@ -49,7 +49,7 @@ impl Dialect for MySql {
     }
 
     async fn to_store_error(store: &SqlStore<Self>, failed: QueryError) -> StoreError {
-        error::request_error(failed, &store.table)
+        error::query_error_to_store_error(failed, &store.table)
     }
 
     async fn check_server_and_table(store: &SqlStore<Self>) -> StoreResult<()> {
@@ -60,11 +60,11 @@ impl Dialect for MySql {
         match store.query(queries::AUDIT_QUERY.to_owned()).await {
             Ok(rows) => Ok(audit::ServerSettings::from_rows(&rows)?.audit()),
             Err(failed) if error::is_denied_or_unsupported(&failed) => Ok(audit::access_denied_audit()),
-            Err(failed) => Err(error::request_error(failed, &store.table)),
+            Err(failed) => Err(error::query_error_to_store_error(failed, &store.table)),
         }
     }
 
-    fn location(store: &SqlStore<Self>) -> Option<String> {
+    fn describe_table_location(store: &SqlStore<Self>) -> Option<String> {
         let (login, table) = (&store.pool.connector, store.table.unquoted());
         let options = login.host_options().pop()?;
         let (database, table) =
@@ -81,7 +81,7 @@ impl Dialect for MySql {
             .query_or_store_error(queries::select_unused_keys_sql(&store.table, retention, limit))
             .await?;
         let keys: Result<Vec<String>, _> = rows.iter().map(|row| row.try_get("lock_key")).collect();
-        let keys = keys.map_err(Self::decode_error)?;
+        let keys = keys.map_err(Self::undecodable_response_error)?;
         if keys.is_empty() {
             return Ok(0);
         }
@@ -111,15 +111,15 @@ impl Dialect for MySql {
         )? > 0)
     }
 
-    async fn acquire_unbatched(
+    async fn acquire_fast_path_unbatched(
         store: &SqlStore<Self>,
         lease: &Lease,
     ) -> StoreResult<FastPathAcquireResult<Version>> {
-        let rows = match store.query(queries::acquire_sql(&store.table, lease)).await {
+        let rows = match store.query(queries::acquire_if_released_or_new_sql(&store.table, lease)).await {
             Ok(rows) => rows,
             // Another caller is creating the same record concurrently.
             Err(failed) if error::is_deadlock(&failed) => return Ok(Err(None)),
-            Err(failed) => return Err(error::request_error(failed, &store.table)),
+            Err(failed) => return Err(error::query_error_to_store_error(failed, &store.table)),
         };
         let last = last_row_i64(&rows, "granted")?;
         if last > 0 {
@@ -176,10 +176,13 @@ fn replace_if_unchanged_sql(
     let idle = if after == before {
         "idle_since + interval 1 microsecond".to_owned()
     } else {
-        time(micros(after.idle_since))
+        time(capped_micros(after.idle_since))
     };
-    let insert =
-        if snapshot.version.is_some() { String::new() } else { insert_if_absent_sql(table, key, "") };
+    let insert = if snapshot.version.is_some() {
+        String::new()
+    } else {
+        insert_free_record_if_absent_sql(table, key, "")
+    };
     format!(
         "{insert}update {table} set last_owner = {last_owner}, token = {new_token}, ttl_us = {ttl}, \
          granted_at = {granted}, window_until = {window}, idle_since = {idle}, host = {host}, pid = {pid}, label = {new_label}, \
@@ -190,9 +193,13 @@ fn replace_if_unchanged_sql(
         table = table.quoted(),
         last_owner = owner(after.last_owner),
         new_token = after.token,
-        ttl = micros(after.ttl),
+        ttl = capped_micros(after.ttl),
         granted = time(to_unix_micros(after.granted)),
-        window = if after.window_end.is_zero() { "null".to_owned() } else { time(micros(after.window_end)) },
+        window = if after.window_end.is_zero() {
+            "null".to_owned()
+        } else {
+            time(capped_micros(after.window_end))
+        },
         host = bytes_literal(&after.holder.host),
         pid = after.holder.pid,
         new_label = bytes_literal(&after.holder.label),

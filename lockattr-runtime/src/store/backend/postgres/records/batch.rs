@@ -13,7 +13,7 @@ use crate::store::backend::postgres::error;
 use crate::store::backend::postgres::queries::{self, CLOCK, RENEW_LOCK_TIMEOUT};
 use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
-use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, hex_encode, micros};
+use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, capped_micros, hex_encode};
 
 /// Settings that make the planner use the primary key's index. A lock table's statistics are often stale, and the
 /// planner would then scan the whole table for every batch.
@@ -21,18 +21,24 @@ const FORCE_INDEX_SCAN: &str = "set local enable_seqscan = off; set local enable
                         set local enable_mergejoin = off; set local jit = off; ";
 
 pub(super) async fn send(store: &SqlStore<Postgres>, batch: &Arc<Batch>) -> BatchResult {
-    let sent = store.query_batch(batch, |store, kind, leases| {
+    let sent = store.fill_and_query_batch(batch, |store, kind, leases| {
         batch_sql(&store.table, kind, leases, store.state.notifies_on_release)
     });
     match sent.await {
-        Ok(rows) => rows.iter().map(|row| decode_applied(row, batch.get_or_take_leases())).collect(),
-        Err(failed) => failed.into_batch_result(|failed| error::request_error(failed, &store.table)),
+        Ok(rows) => {
+            rows.iter().map(|row| decode_index_and_applied_request(row, batch.get_or_take_leases())).collect()
+        }
+        Err(failed) => failed
+            .into_skipped_batch_or_error(|failed| error::query_error_to_store_error(failed, &store.table)),
     }
 }
 
-fn decode_applied(row: &PgRow, leases: &[Lease]) -> Result<(usize, AppliedRequest), StoreError> {
-    let key: &str = row.try_get(0).map_err(Postgres::decode_error)?;
-    let token: Option<i64> = row.try_get(1).map_err(Postgres::decode_error)?;
+fn decode_index_and_applied_request(
+    row: &PgRow,
+    leases: &[Lease],
+) -> Result<(usize, AppliedRequest), StoreError> {
+    let key: &str = row.try_get(0).map_err(Postgres::undecodable_response_error)?;
+    let token: Option<i64> = row.try_get(1).map_err(Postgres::undecodable_response_error)?;
     let index = leases
         .binary_search_by_key(&key, |lease| &lease.key)
         .map_err(|_| Postgres::unexpected_response_error())?;
@@ -60,7 +66,7 @@ fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease], notifies: boo
     let mut columns = vec![
         unnest_text_column_sql(leases, |lease| &lease.key) + " as lock_key",
         unnest_column_sql(leases, "uuid", |lease| *lease.owner.as_uuid()) + " as owner",
-        unnest_column_sql(leases, "bigint", |lease| micros(lease.ttl)) + " as ttl",
+        unnest_column_sql(leases, "bigint", |lease| capped_micros(lease.ttl)) + " as ttl",
     ];
     let mut others = String::new();
     let (condition, changes) = match kind {
@@ -122,7 +128,7 @@ fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease], notifies: boo
            where l.lock_key = a.lock_key and {condition} for no key update skip locked) one), \
          \"updated rows\" as (update {table} l set {changes} from \"locked rows\" a where l.lock_key = a.lock_key \
            returning l.lock_key, l.token{notify}){others} select * from \"updated rows\"",
-        begin = queries::begin_with_lock_timeout(RENEW_LOCK_TIMEOUT),
+        begin = queries::begin_with_lock_timeout_sql(RENEW_LOCK_TIMEOUT),
         columns = columns.join(", "),
         notify = queries::notify_clause(notifies && kind.is_release()),
     )

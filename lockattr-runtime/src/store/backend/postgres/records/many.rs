@@ -65,7 +65,7 @@ impl SqlStore<Postgres> {
         Err(too_many_conflicts_error())
     }
 
-    pub(super) async fn acquire_all(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
+    pub(super) async fn acquire_many_atomically(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
         let pinned = |snapshots: &[Snapshot<Version>]| {
             let rejections = leases
                 .iter()

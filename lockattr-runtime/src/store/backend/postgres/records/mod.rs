@@ -14,7 +14,7 @@ use sqlx::Row as _;
 use sqlx::postgres::{PgRow, Postgres};
 
 use super::queries::{
-    self, ACQUIRE_LOCK_TIMEOUT, BEGIN, COLUMNS, begin_with_lock_timeout, text_literal, uuid_literal,
+    self, ACQUIRE_LOCK_TIMEOUT, BEGIN, COLUMNS, begin_with_lock_timeout_sql, text_literal, uuid_literal,
 };
 use super::{error, watch};
 use crate::error::StoreError;
@@ -27,7 +27,7 @@ use crate::store::rules::ops::{self, WatchEvent};
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{
-    Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, micros,
+    Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, capped_micros,
     to_unix_micros,
 };
 
@@ -37,7 +37,7 @@ impl Dialect for Postgres {
     const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check_table_sql;
     const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::list_page_sql;
     const IS_ROW_LOCK_ERROR: fn(&QueryError) -> bool = error::is_row_lock_error;
-    const IS_CONFLICT_ERROR: fn(&QueryError) -> bool = error::is_conflict;
+    const IS_CONFLICT_ERROR: fn(&QueryError) -> bool = error::is_multi_key_write_conflict;
     const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError = error::create_table_error;
 
     fn select_records_sql(table: &TableName, keys: &[&str]) -> String {
@@ -50,12 +50,12 @@ impl Dialect for Postgres {
     }
 
     fn row_version(row: &PgRow, _: &RecordRow) -> StoreResult<Version> {
-        row.try_get("version").map_err(Self::decode_error)
+        row.try_get("version").map_err(Self::undecodable_response_error)
     }
 
     async fn to_store_error(store: &SqlStore<Self>, failed: QueryError) -> StoreError {
         let is_read_only = error::is_read_only(&failed);
-        let error = error::request_error(failed, &store.table);
+        let error = error::query_error_to_store_error(failed, &store.table);
         if !is_read_only {
             return error;
         }
@@ -72,14 +72,14 @@ impl Dialect for Postgres {
     }
 
     async fn check_server_and_table(store: &SqlStore<Self>) -> StoreResult<()> {
-        store.check_server_and_cache_schema().await
+        store.check_server_and_table_and_cache_schema().await
     }
 
     async fn audit(store: &SqlStore<Self>) -> StoreResult<Audit> {
         store.audit_settings().await
     }
 
-    fn location(store: &SqlStore<Self>) -> Option<String> {
+    fn describe_table_location(store: &SqlStore<Self>) -> Option<String> {
         let login = &store.pool.connector;
         let options = login.host_options().pop()?;
         let database = options.get_database().unwrap_or(options.get_username());
@@ -119,20 +119,25 @@ impl Dialect for Postgres {
             .is_empty())
     }
 
-    async fn acquire_unbatched(
+    async fn acquire_fast_path_unbatched(
         store: &SqlStore<Self>,
         lease: &Lease,
     ) -> StoreResult<FastPathAcquireResult<Version>> {
-        let returns_record = store.state.replace_contention_hint(&lease.key, true);
-        let rows =
-            store.query_or_store_error(queries::acquire_sql(&store.table, lease, returns_record)).await?;
+        let returns_record = store.state.swap_is_probably_held(&lease.key, true);
+        let rows = store
+            .query_or_store_error(queries::acquire_if_released_or_new_sql(
+                &store.table, lease, returns_record,
+            ))
+            .await?;
         let Some(row) = rows.first() else { return Ok(Err(None)) };
-        if let Some(last) = row.try_get::<Option<i64>, _>("granted").map_err(Self::decode_error)? {
-            store.state.replace_contention_hint(&lease.key, false);
+        if let Some(last) =
+            row.try_get::<Option<i64>, _>("granted").map_err(Self::undecodable_response_error)?
+        {
+            store.state.swap_is_probably_held(&lease.key, false);
             return Ok(Ok(AppliedRequest::new(last.unsigned_abs(), lease.ttl).into_grant(lease)));
         }
         // If the record was free or missing, another caller won the race, and the record must be read again.
-        let expires: Option<i64> = row.try_get("expires_us").map_err(Self::decode_error)?;
+        let expires: Option<i64> = row.try_get("expires_us").map_err(Self::undecodable_response_error)?;
         Ok(Err(expires.map(|_| SqlStore::<Self>::decode_snapshot(row)).transpose()?))
     }
 
@@ -186,7 +191,7 @@ impl Dialect for Postgres {
         store
             .pool
             .dispatcher
-            .run_multi_key_acquisition(priority, async move { this.acquire_all(&leases).await })
+            .run_multi_key_acquisition(priority, async move { this.acquire_many_atomically(&leases).await })
             .await
     }
 
@@ -207,7 +212,7 @@ impl Dialect for Postgres {
 /// Begins a transaction, with the lock timeout for the current operation's priority.
 fn begin_sql_for_current_priority() -> String {
     if let Priority::Acquisition(_) = Priority::current() {
-        begin_with_lock_timeout(ACQUIRE_LOCK_TIMEOUT)
+        begin_with_lock_timeout_sql(ACQUIRE_LOCK_TIMEOUT)
     } else {
         BEGIN.to_owned()
     }
@@ -237,16 +242,16 @@ fn replace_if_unchanged_sql(
 ) -> String {
     let owner = |owner: Option<Owner>| owner.map_or("null::uuid".to_owned(), uuid_literal);
     let time = |since: i64| format!("to_timestamp(0) + {since} * interval '1 microsecond'");
-    let window = (!after.window_end.is_zero()).then(|| time(micros(after.window_end)));
+    let window = (!after.window_end.is_zero()).then(|| time(capped_micros(after.window_end)));
     let values = [
         ("owner", owner(after.owner)),
         ("last_owner", owner(after.last_owner)),
         ("token", after.token.to_string()),
-        ("ttl_us", micros(after.ttl).to_string()),
+        ("ttl_us", capped_micros(after.ttl).to_string()),
         ("expires_at", after.expires.map_or("null".to_owned(), |end| time(to_unix_micros(end)))),
         ("granted_at", time(to_unix_micros(after.granted))),
         ("window_until", window.unwrap_or("null".to_owned())),
-        ("idle_since", time(micros(after.idle_since))),
+        ("idle_since", time(capped_micros(after.idle_since))),
         ("host", text_literal(&after.holder.host)),
         ("pid", after.holder.pid.to_string()),
         ("label", text_literal(&after.holder.label)),

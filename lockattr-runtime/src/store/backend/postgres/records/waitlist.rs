@@ -12,7 +12,7 @@ use crate::lease::{Lease, Mode};
 use crate::store::adapter::waitlist::{self, MAX_WAITLIST_ENTRIES, WAITLIST_ENTRY_TTL};
 use crate::store::backend::postgres::queries::{CLOCK, NOW_US, text_literal};
 use crate::store::contract::waitlist::{WaitlistRequest, WaitlistStatus};
-use crate::store::support::sql::{SqlStore, StoreResult, TableName, micros};
+use crate::store::support::sql::{SqlStore, StoreResult, TableName, capped_micros};
 
 /// The length of an entry in the waitlist's `label` column, with its separator.
 const ENTRY_BYTES: usize = 47;
@@ -26,7 +26,7 @@ pub(super) async fn update(
     request: WaitlistRequest,
 ) -> StoreResult<WaitlistStatus> {
     if request.is_contended || request.arrival.is_some() {
-        store.state.replace_contention_hint(&lease.key, true);
+        store.state.swap_is_probably_held(&lease.key, true);
     }
     let list = waitlist::waitlist_record_key(&lease.key);
     let mut message = begin_sql_for_current_priority() + TRANSACTION_SETTINGS_SQL;
@@ -49,7 +49,7 @@ fn append_waiter_sql(table: &TableName, list: &str, mode: Mode, request: Waitlis
     let id = text_literal(&format!("{:016x}", request.id.0));
     let entry = format!(
         "concat_ws(':', to_hex({NOW_US}), {id}, to_hex({NOW_US} + {ttl}), {is_shared})",
-        ttl = micros(request.remaining.min(WAITLIST_ENTRY_TTL)),
+        ttl = capped_micros(request.remaining.min(WAITLIST_ENTRY_TTL)),
         is_shared = u8::from(mode != Mode::Exclusive),
     );
     format!(

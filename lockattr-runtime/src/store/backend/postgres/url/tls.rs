@@ -30,15 +30,16 @@ fn verification_enabled_note(source: &str) -> String {
 
 /// The variable or the file that supplied the default CA at `path`.
 fn describe_ca_source(path: &Path) -> String {
-    env_var("PGSSLROOTCERT").map_or_else(|| path.display().to_string(), |_| "PGSSLROOTCERT".to_owned())
+    non_empty_env_var("PGSSLROOTCERT")
+        .map_or_else(|| path.display().to_string(), |_| "PGSSLROOTCERT".to_owned())
 }
 
-fn env_var(name: &str) -> Option<String> {
+fn non_empty_env_var(name: &str) -> Option<String> {
     env::var_os(name).map(|value| value.to_string_lossy().into_owned()).filter(|value| !value.is_empty())
 }
 
 fn env_var_has_value_other_than(name: &str, harmless: &[&str]) -> bool {
-    env_var(name).is_some_and(|value| !harmless.contains(&&*value.to_ascii_lowercase()))
+    non_empty_env_var(name).is_some_and(|value| !harmless.contains(&&*value.to_ascii_lowercase()))
 }
 
 fn existing_libpq_config_file(name: &str) -> Option<PathBuf> {
@@ -51,14 +52,16 @@ fn existing_libpq_config_file(name: &str) -> Option<PathBuf> {
 }
 
 fn ssl_mode_from_env() -> Result<Option<SslMode>, String> {
-    let Some(value) = env_var("PGSSLMODE") else {
-        return Ok(env_var("PGREQUIRESSL").filter(|value| value.starts_with('1')).map(|_| SslMode::Require));
+    let Some(value) = non_empty_env_var("PGSSLMODE") else {
+        return Ok(non_empty_env_var("PGREQUIRESSL")
+            .filter(|value| value.starts_with('1'))
+            .map(|_| SslMode::Require));
     };
     let invalid = "invalid `PGSSLMODE`; use `disable`, `prefer`, `require`, `verify-ca` or `verify-full`";
     Ok(Some(SslMode::parse(&value).ok_or(invalid)?))
 }
 
-fn unsupported_setting_warnings(mode: SslMode) -> Vec<String> {
+fn ignored_libpq_setting_warnings(mode: SslMode) -> Vec<String> {
     let variables = UNSUPPORTED_ENV_VARS
         .into_iter()
         .filter(|(name, harmless)| env_var_has_value_other_than(name, harmless));
@@ -83,7 +86,7 @@ pub(super) fn apply_url_and_env_settings(
     let default = if url.is_mode_explicit { None } else { ssl_mode_from_env()? };
     let mut mode = url.mode.max(default).unwrap_or(SslMode::Prefer);
     let names_ca = url.files.ca.is_some() || url.uses_system_ca || url.skips_verification;
-    let (uses_system_ca, default_ca) = match env_var("PGSSLROOTCERT") {
+    let (uses_system_ca, default_ca) = match non_empty_env_var("PGSSLROOTCERT") {
         _ if names_ca || mode == SslMode::Disable => (false, None),
         Some(name) if name == "system" => (true, None),
         Some(path) => (false, Some(PathBuf::from(path)).filter(|path| path.exists())),
@@ -93,7 +96,7 @@ pub(super) fn apply_url_and_env_settings(
     // TLS is still used if the server offers it, and verification that the URL itself requests is never dropped.
     let mut socket_verifies =
         url.mode >= Some(SslMode::VerifyCa) || url.mode == Some(SslMode::Require) && url.files.ca.is_some();
-    let mut verification_notes = url.tls_error_notes();
+    let mut verification_notes = url.channel_binding_notes();
     if mode >= SslMode::VerifyCa && url.mode < default {
         verification_notes.push(verification_enabled_note("PGSSLMODE"));
     }
@@ -150,6 +153,6 @@ pub(super) fn apply_url_and_env_settings(
         is_tls_unverified: is_unverified,
         has_ca,
         tls_error_notes: verification_notes,
-        warnings: unsupported_setting_warnings(mode),
+        warnings: ignored_libpq_setting_warnings(mode),
     })
 }

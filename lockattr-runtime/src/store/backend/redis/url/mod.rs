@@ -12,7 +12,7 @@ use super::connection::topology::endpoint::Endpoint;
 use super::connection::transport::config::Config;
 use super::connection::transport::tls;
 use crate::store::support::tls::TlsUrlSettings;
-use crate::store::support::url::{reject_unencoded_credentials, split, strip_parameters};
+use crate::store::support::url::{reject_unencoded_credentials, split, strip_and_warn_about_parameters};
 
 const SINGLE_SERVER_URL_EXAMPLE: &str =
     "`redis://user:password@host:6379/0`, or `redis+unix:///run/redis.sock?db=0&user=name&pass=password`";
@@ -34,8 +34,9 @@ pub(crate) fn is_redis_scheme(scheme: &str) -> bool {
 
 pub(super) fn parse(url: &str, options: &mut Config) -> Result<Endpoint, String> {
     reject_unencoded_credentials(url)?;
-    let url =
-        &*strip_parameters(url, |name| IGNORED_PARAMETER_SUBSTRINGS.iter().any(|word| name.contains(word)));
+    let url = &*strip_and_warn_about_parameters(url, |name| {
+        IGNORED_PARAMETER_SUBSTRINGS.iter().any(|word| name.contains(word))
+    });
     let (scheme, rest) = url.split_once(':').unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
     let (server, kind) = scheme.split_once(['+', '-']).unwrap_or((&scheme, ""));

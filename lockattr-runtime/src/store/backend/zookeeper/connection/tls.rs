@@ -11,7 +11,7 @@ use self::fallback::{TlsOptions, WithTls as _};
 use crate::store::support::tls::TlsUrlSettings;
 
 pub(crate) fn configure(connector: Connector, tls: &TlsUrlSettings) -> Result<Connector, String> {
-    if tls.is_insecure() {
+    if tls.skips_verification() {
         return Err(
             "the ZooKeeper driver cannot skip certificate verification; replace `insecure=` with `ca=`"
                 .to_owned(),

@@ -13,13 +13,15 @@ use crate::store::support::sql::login::ConnectError;
 impl<DB: SqlDriver> Pool<DB> {
     /// Opens a new connection. If connecting is slow and another request frees a connection first, returns that one
     /// instead, and finishes connecting in the background.
-    pub(super) async fn connect_or_reuse(
+    pub(super) async fn connect_or_reuse_if_connect_is_slow(
         self: &Arc<Self>,
         is_urgent: bool,
     ) -> Result<PoolConnection<DB::Connection>, ConnectError> {
         let this = Arc::clone(self);
         let mut connect =
-            Box::pin(async move { this.connector.connect(|| this.connections.close_idle()).await });
+            Box::pin(
+                async move { this.connector.connect_to_primary(|| this.connections.close_idle()).await },
+            );
         let reuse = pin!(async {
             tokio::time::sleep(SLOW_CONNECT_THRESHOLD).await;
             if let Ok(permit) = Arc::clone(&self.background_connect_permits).acquire_owned().await
@@ -32,15 +34,16 @@ impl<DB: SqlDriver> Pool<DB> {
         let (connection, permit) = match run_until_interrupted(reuse, &mut connect).await {
             Ok(reused) => reused,
             Err(connected) => {
-                return connected.map(|connection| self.connections.add_checked_out(connection));
+                return connected
+                    .map(|connection| self.connections.add_checked_out_and_close_possibly_dead(connection));
             }
         };
         let idle_list = self.connections.clone();
         tokio::spawn(async move {
             if let Ok(connection) = connect.await
-                && idle_list.open_count() < MAX_CONNECTIONS
+                && idle_list.idle_and_in_use_count() < MAX_CONNECTIONS
             {
-                idle_list.add_checked_out(connection).return_to_pool();
+                idle_list.add_checked_out_and_close_possibly_dead(connection).return_to_pool();
             }
             drop(permit);
         });

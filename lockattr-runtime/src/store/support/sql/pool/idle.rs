@@ -62,7 +62,7 @@ impl<C> ConnectionList<C> {
 
     /// Adds a newly opened connection, checked out to the request that opened it. Also closes the idle connections that
     /// were set aside as possibly dead.
-    pub(crate) fn add_checked_out(&self, connection: C) -> PoolConnection<C> {
+    pub(crate) fn add_checked_out_and_close_possibly_dead(&self, connection: C) -> PoolConnection<C> {
         let suspects = {
             let mut state = self.state();
             state.in_use_count += 1;
@@ -95,7 +95,7 @@ impl<C> ConnectionList<C> {
     }
 
     /// The number of connections, idle or in use.
-    pub(super) fn open_count(&self) -> usize {
+    pub(super) fn idle_and_in_use_count(&self) -> usize {
         let state = self.state();
         state.idle.len() + state.in_use_count
     }
@@ -233,7 +233,7 @@ mod tests {
     fn a_connection_goes_to_the_most_urgent_request_that_still_waits() {
         let list = ConnectionList::default();
         assert!(list.try_checkout().is_none());
-        let first = list.add_checked_out(7);
+        let first = list.add_checked_out_and_close_possibly_dead(7);
         let (mut other, mut urgent) =
             (pin!(list.wait_for_connection(false)), pin!(list.wait_for_connection(true)));
         assert!(poll(other.as_mut()).is_none() && poll(urgent.as_mut()).is_none());
@@ -254,7 +254,10 @@ mod tests {
     #[test]
     fn a_connection_that_was_idle_for_long_is_closed() {
         let list = ConnectionList::default();
-        let (old, new) = (list.add_checked_out(1), list.add_checked_out(2));
+        let (old, new) = (
+            list.add_checked_out_and_close_possibly_dead(1),
+            list.add_checked_out_and_close_possibly_dead(2),
+        );
         old.return_to_pool();
         new.return_to_pool();
         let age = |by: Duration| {
@@ -274,7 +277,10 @@ mod tests {
             poll(pin!(list.wait_for_connection(true))).and_then(Result::err),
             Some(CheckoutError::NoneInUse)
         );
-        let (one, two) = (list.add_checked_out(1), list.add_checked_out(2));
+        let (one, two) = (
+            list.add_checked_out_and_close_possibly_dead(1),
+            list.add_checked_out_and_close_possibly_dead(2),
+        );
         let mut waiting = [
             Box::pin(list.wait_for_connection(true)),
             Box::pin(list.wait_for_connection(true)),

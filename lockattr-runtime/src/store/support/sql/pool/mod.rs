@@ -73,17 +73,19 @@ impl<DB: SqlDriver> Pool<DB> {
         build_sql: impl FnOnce() -> Option<String> + Send + 'static,
     ) -> Result<Vec<DB::Row>, QueryError> {
         let this = Arc::clone(self);
-        self.dispatcher.send_request_in_slot(async move { this.execute_with_permit(build_sql).await }).await
+        self.dispatcher
+            .send_request_in_slot(async move { this.acquire_permit_and_execute(build_sql).await })
+            .await
     }
 
-    async fn execute_with_permit(
+    async fn acquire_permit_and_execute(
         self: &Arc<Self>,
         build_sql: impl FnOnce() -> Option<String>,
     ) -> Result<Vec<DB::Row>, QueryError> {
         let permit =
             dispatch::wait_unless_cancelled_or_timed_out(self.in_flight_permits.acquire()).await?.ok();
         let was_sent_promptly = AtomicBool::new(false);
-        let mut request = pin!(self.execute(build_sql, &was_sent_promptly));
+        let mut request = pin!(self.checkout_and_execute(build_sql, &was_sent_promptly));
         if let Ok(response) = timeout(UNRESPONSIVE_THRESHOLD, &mut request).await {
             return response;
         }
@@ -104,10 +106,10 @@ impl<DB: SqlDriver> Pool<DB> {
         };
         // If a response does arrive, the server was merely slow, so ping the connections that were set aside in order
         // to reuse them.
-        request.await.inspect(|_| _ = self.ping_possibly_dead_if_any(RESPONSE_TIMEOUT))
+        request.await.inspect(|_| _ = self.spawn_pings_if_any_possibly_dead(RESPONSE_TIMEOUT))
     }
 
-    async fn execute(
+    async fn checkout_and_execute(
         self: &Arc<Self>,
         build_sql: impl FnOnce() -> Option<String>,
         was_sent_promptly: &AtomicBool,
@@ -156,7 +158,7 @@ impl<DB: SqlDriver> Pool<DB> {
                 Err(QueryError::Sqlx(error))
             }
             Err(_) => {
-                self.stuck_commit_check.record_timeout();
+                self.stuck_commit_check.require_recheck_after_timeout();
                 self.connections.mark_idle_as_possibly_dead();
                 Err(StoreError::unknown(format!(
                     "the {} server did not respond within ten seconds",
@@ -178,14 +180,15 @@ impl<DB: SqlDriver> Pool<DB> {
             if let Some(idle) = self.connections.try_checkout() {
                 return Ok(idle);
             }
-            let ConnectError { error: why, is_from_server } = match self.connect_or_reuse(is_urgent).await {
-                Ok(connection) => return return_to_pool_if_cancelled(connection),
-                Err(not_connected) => not_connected,
-            };
+            let ConnectError { error: why, is_from_server } =
+                match self.connect_or_reuse_if_connect_is_slow(is_urgent).await {
+                    Ok(connection) => return return_to_pool_if_cancelled(connection),
+                    Err(not_connected) => not_connected,
+                };
             // If the server has just rejected a connection, it is responsive. An existing connection that does not
             // answer a ping quickly is then dead, so a short timeout suffices.
             let ping_timeout = if is_from_server { UNRESPONSIVE_THRESHOLD } else { RESPONSE_TIMEOUT };
-            let deadline = match (self.ping_possibly_dead_if_any(ping_timeout), is_from_server) {
+            let deadline = match (self.spawn_pings_if_any_possibly_dead(ping_timeout), is_from_server) {
                 (_, true) => end,
                 (true, false) => end.min(Instant::now() + UNRESPONSIVE_THRESHOLD),
                 (false, false) => return Err(why),

@@ -15,14 +15,14 @@ use crate::store::support::sql::driver::SqlDriver;
 impl<DB: SqlDriver> Pool<DB> {
     /// Pings, in the background, the connections that were set aside as possibly dead, and returns those that respond
     /// to the pool. They count as in use during the ping. Returns whether there were any to ping.
-    pub(super) fn ping_possibly_dead_if_any(&self, ping_timeout: Duration) -> bool {
+    pub(super) fn spawn_pings_if_any_possibly_dead(&self, ping_timeout: Duration) -> bool {
         let suspects = self.connections.checkout_possibly_dead();
         let has_suspects = !suspects.is_empty();
         for mut suspect in suspects {
             let idle_list = self.connections.clone();
             tokio::spawn(async move {
                 let response = timeout(ping_timeout, suspect.ping()).await;
-                if matches!(response, Ok(Ok(()))) && idle_list.open_count() <= MAX_CONNECTIONS {
+                if matches!(response, Ok(Ok(()))) && idle_list.idle_and_in_use_count() <= MAX_CONNECTIONS {
                     suspect.return_to_pool();
                 }
             });

@@ -311,7 +311,7 @@ impl Node {
 
     /// Delivers a wakeup to the watch with this ID. A queue grant that cannot be delivered is released.
     pub(crate) fn deliver_wakeup_or_release_grant(&self, watch: u64, wake: Wake) {
-        if let Err(Wake::Granted(queue_grant)) = self.wakeups.deliver_inline(watch, wake)
+        if let Err(Wake::Granted(queue_grant)) = self.wakeups.deliver_inline_or_notify_watcher(watch, wake)
             && let Some(releaser) = self.grant_releaser.get().and_then(Weak::upgrade)
         {
             releaser.release_unclaimed(queue_grant);

@@ -15,7 +15,7 @@ pub(crate) fn client_with_tls_settings(info: ConnectionInfo, tls: &TlsUrlSetting
         if *insecure && tls.verify == Some(true) {
             return Err("`#insecure` contradicts a URL parameter; remove one of them".to_owned());
         }
-        *insecure |= tls.is_insecure();
+        *insecure |= tls.skips_verification();
     }
     let info = info.set_addr(address);
     #[cfg(feature = "redis-tls-no-provider")]
