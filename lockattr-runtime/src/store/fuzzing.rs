@@ -88,7 +88,7 @@ pub fn redis_record(fields: &[redis::Value]) {
 
 /// Parses a Pub/Sub message to waiters.
 pub fn redis_message(message: &str) {
-    codec::decode_wakeup_message(message);
+    codec::decode_watch_id_and_wakeup(message);
 }
 
 /// Parses the MongoDB document of the key `k`, and applies every request to it.

@@ -86,7 +86,7 @@ impl Quorum {
     }
 
     /// The successful responses, if they are a majority.
-    pub(super) fn require_majority<T>(
+    pub(super) fn successful_responses_if_majority<T>(
         &self,
         responses: Vec<Result<T, StoreError>>,
     ) -> Result<Vec<T>, StoreError> {

@@ -209,7 +209,11 @@ impl Store for Quorum {
                     Box::pin(async move { node.list(&prefix, after.as_deref(), limit).await })
                 })
                 .await?;
-            let page = records::merge_pages(&self.require_majority(responses)?, limit, self.nodes.len());
+            let page = records::merge_list_pages_by_majority(
+                &self.successful_responses_if_majority(responses)?,
+                limit,
+                self.nodes.len(),
+            );
             records.extend(page.records);
             unclear.extend(page.undecided_keys);
             if page.next_page_after.is_none() {
@@ -281,7 +285,7 @@ impl Store for Quorum {
                 Box::pin(async move { node.collect(retention, limit).await })
             })
             .await?;
-        Ok(self.require_majority(responses)?.into_iter().max().unwrap_or_default())
+        Ok(self.successful_responses_if_majority(responses)?.into_iter().max().unwrap_or_default())
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
@@ -317,7 +321,7 @@ impl Store for Quorum {
                 }
             }
         }
-        self.require_majority(responses)?;
+        self.successful_responses_if_majority(responses)?;
         findings.retain(|finding| finding.level >= level);
         Ok(Audit::new(level, findings))
     }

@@ -78,7 +78,7 @@ pub(super) struct MergedPage {
 
 /// Merges the nodes' responses to `list`, each of at most `limit` records, into one page. `nodes` is the total number
 /// of nodes, including those that did not respond.
-pub(super) fn merge_pages(pages: &[Vec<Record>], limit: usize, nodes: usize) -> MergedPage {
+pub(super) fn merge_list_pages_by_majority(pages: &[Vec<Record>], limit: usize, nodes: usize) -> MergedPage {
     // A node that returned a full page may have more keys after its last one. The merged page therefore ends at the
     // smallest last key of any full page.
     let full = pages.iter().filter(|page| page.len() >= limit);
@@ -152,13 +152,14 @@ mod tests {
     fn pages_are_merged_up_to_the_last_key_that_every_node_covers() {
         let one = || vec![held("a", 1, 1), held("c", 1, 1)];
         let other = || vec![held("a", 1, 1), held("b", 1, 1)];
-        let joined = merge_pages(&[one(), other(), other()], 2, 3);
+        let joined = merge_list_pages_by_majority(&[one(), other(), other()], 2, 3);
         // The other two nodes have not reached `c` yet.
         let keys: Vec<_> = joined.records.iter().map(|record| &*record.key).collect();
         assert_eq!((keys, joined.next_page_after.as_deref()), (vec!["a", "b"], Some("b")));
-        let last = merge_pages(&[vec![held("c", 1, 1)], vec![held("c", 1, 1)], vec![]], 2, 3);
+        let last =
+            merge_list_pages_by_majority(&[vec![held("c", 1, 1)], vec![held("c", 1, 1)], vec![]], 2, 3);
         assert_eq!((last.records.len(), last.next_page_after, last.undecided_keys.len()), (1, None, 0));
-        let doubtful = merge_pages(&[vec![held("c", 1, 1)], vec![]], 2, 3);
+        let doubtful = merge_list_pages_by_majority(&[vec![held("c", 1, 1)], vec![]], 2, 3);
         assert_eq!((doubtful.records.len(), doubtful.undecided_keys), (0, vec!["c".into()]));
     }
 }

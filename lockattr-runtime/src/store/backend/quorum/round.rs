@@ -43,10 +43,10 @@ pub(super) enum AbandonedRequestPolicy<T> {
     /// The request continues in the background, and is dropped if it has not finished by `until`.
     Finish { until: Moment },
     /// Like `Finish`, but `lease` is then released on that node if `needs_release` returns true for the late response.
-    FinishAndRelease { until: Moment, lease: Lease, needs_release: ResponsePredicate<T> },
+    FinishAndRelease { until: Moment, lease: Lease, needs_release: NeedsReleasePredicate<T> },
 }
 
-type ResponsePredicate<T> = fn(&Result<T, StoreError>) -> bool;
+type NeedsReleasePredicate<T> = fn(&Result<T, StoreError>) -> bool;
 
 struct PendingNodeRequest<T> {
     index: usize,
@@ -129,16 +129,16 @@ impl<T: Send + 'static> Drop for RequestRound<T> {
             let (env, lease) =
                 (Arc::clone(&self.env), lease.map(|(lease, predicate)| (lease.clone(), predicate)));
             self.env.spawn(Box::pin(async move {
-                let rest = pin!(finish_abandoned_request(flight, lease));
+                let rest = pin!(finish_abandoned_request_and_undo_grant(flight, lease));
                 wait_for_either(env.sleep_until(until), rest).await;
             }));
         }
     }
 }
 
-async fn finish_abandoned_request<T>(
+async fn finish_abandoned_request_and_undo_grant<T>(
     flight: PendingNodeRequest<T>,
-    undo: Option<(Lease, ResponsePredicate<T>)>,
+    undo: Option<(Lease, NeedsReleasePredicate<T>)>,
 ) {
     let response = if undo.is_some() { abandoned::scope(flight.request).await } else { flight.request.await };
     if let Some((lease, predicate)) = undo

@@ -34,7 +34,7 @@ pub(super) async fn audit(connection: &StoreConnection) -> Result<Audit, StoreEr
         let server = request::fetch_server_info(&node).await?;
         node.eviction.record_server_policy(&server);
         let known = match connection.endpoint.sentinels() {
-            Some(sentinels) => sentinel_replica_count(&node, Arc::clone(sentinels)).await?,
+            Some(sentinels) => query_sentinel_replica_count(&node, Arc::clone(sentinels)).await?,
             None => Ok(replicas),
         };
         let known = known.unwrap_or_else(|why| {
@@ -70,13 +70,13 @@ pub(super) async fn audit(connection: &StoreConnection) -> Result<Audit, StoreEr
 }
 
 /// How many replicas the Sentinels know, or why the query failed.
-async fn sentinel_replica_count(
+async fn query_sentinel_replica_count(
     node: &Node,
     sentinels: Arc<Sentinels>,
 ) -> Result<Result<u32, String>, StoreError> {
     // The query needs timers for its timeouts. It runs on the keeper, because the caller's executor may have none.
     let known = node
-        .keeper()
+        .get_or_start_keeper()
         .map_err(StoreError::refused)?
         .spawn(async move { sentinels.query_replica_count().await });
     known.await.map_err(StoreError::refused)
@@ -91,7 +91,7 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
              and grant the user `+info`";
         return Audit::new(Level::None, vec![Finding::new(Level::None, text)]);
     }
-    for (field, question) in missing_or_invalid_info_fields(server, is_memorydb) {
+    for (field, question) in invalid_info_fields_with_open_questions(server, is_memorydb) {
         let text = format!(
             "`INFO` has no valid `{field}`, so it is unknown whether {question}; check the server's settings"
         );
@@ -106,12 +106,12 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
             "Amazon MemoryDB commits each write in several availability zones, so a failover loses no locks"
                 .to_owned(),
         );
-    } else if server.field("aof_enabled") == "0" {
+    } else if server.field_or_empty("aof_enabled") == "0" {
         add_finding(
             Level::None,
             "the append-only file is off, so a restart loses held locks; set `appendonly yes`".to_owned(),
         );
-    } else if server.field("aof_last_write_status") == "err" {
+    } else if server.field_or_empty("aof_last_write_status") == "err" {
         add_finding(
             Level::None,
             "the server cannot write its append-only file, so a restart loses held locks; check its disk"
@@ -147,21 +147,21 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
 
 /// The `INFO` fields that are missing or have an unexpected value. Each is paired with a phrase that completes the
 /// message "it is unknown whether ...".
-fn missing_or_invalid_info_fields(
+fn invalid_info_fields_with_open_questions(
     server: &ServerInfo,
     is_memorydb: bool,
 ) -> Vec<(&'static str, &'static str)> {
     const RESTART_DURABILITY_PHRASE: &str = "held locks survive a restart";
     let mut open = Vec::new();
     let mut check = |field, is_valid: fn(&str) -> bool, question| {
-        if !is_valid(server.field(field)) {
+        if !is_valid(server.field_or_empty(field)) {
             open.push((field, question));
         }
     };
     check("maxmemory_policy", |policy| !policy.is_empty(), "the server evicts held locks");
     if !is_memorydb {
         check("aof_enabled", |flag| matches!(flag, "0" | "1"), RESTART_DURABILITY_PHRASE);
-        if server.field("aof_enabled") == "1" {
+        if server.field_or_empty("aof_enabled") == "1" {
             check(
                 "aof_last_write_status",
                 |status| matches!(status, "ok" | "err"),
@@ -181,7 +181,7 @@ fn failover_risk_finding(
     server: &ServerInfo,
     AuditContext { known_replicas: known, required_replicas, uses_whole_cluster: is_node, .. }: AuditContext,
 ) -> Option<(Level, String)> {
-    let connected = server.field("connected_slaves").parse().unwrap_or_default();
+    let connected = server.field_or_empty("connected_slaves").parse().unwrap_or_default();
     let replicas = known.max(connected);
     if replicas > required_replicas {
         let has = if replicas == 1 { "a replica".to_owned() } else { format!("{replicas} replicas") };

@@ -33,7 +33,7 @@ pub(super) fn append_owner(command: &mut Cmd, owner: Owner) {
 }
 
 /// Appends the arguments for acquiring one lease.
-pub(super) fn append_lease(command: &mut Cmd, lease: &Lease) {
+pub(super) fn append_acquire_args(command: &mut Cmd, lease: &Lease) {
     append_owner(command, lease.owner);
     command.arg(saturating_micros(lease.ttl));
     append_holder(command, &lease.holder);
@@ -74,7 +74,7 @@ pub(super) fn micros_ceil(span: Duration) -> u64 {
 }
 
 /// Appends the minimum hold of a release, in microseconds. A plus sign marks a success, and Lua still reads a number.
-pub(super) fn append_min_hold(command: &mut Cmd, micros: u64, is_success: bool) {
+pub(super) fn append_min_hold_and_success_flag(command: &mut Cmd, micros: u64, is_success: bool) {
     command.write_arg_fmt(format_args!("{}{micros}", if is_success { "+" } else { "" }));
 }
 
@@ -117,20 +117,20 @@ pub(super) fn decode_acquired(response: &Value, leases: &[Lease]) -> Result<Acqu
             let tokens: Result<_, StoreError> =
                 (2..end).map(|at| u64_at(items, at).map(FencingToken::new)).collect();
             for (lease, at) in leases.iter().zip(end..items.len()) {
-                if let Some(before) = holder_at(items, at)? {
+                if let Some(before) = reported_holder_at(items, at)? {
                     lease.remark(Remark::TakenOver(before));
                 }
             }
-            Ok(AcquiredMany::Granted { tokens: tokens?, remaining: duration_at(items, 1)? })
+            Ok(AcquiredMany::Granted { tokens: tokens?, remaining: duration_from_micros_at(items, 1)? })
         }
         0 => {
             let holder = Some(string_at(items, 3)?).filter(|text| !text.is_empty());
             if let (Some(lease), 6) = (leases.get(index(items)?), items.len()) {
-                lease.remark(Remark::WindowUsed(holder_at(items, 5)?));
+                lease.remark(Remark::WindowUsed(reported_holder_at(items, 5)?));
             }
             Ok(AcquiredMany::Taken {
                 index: index(items)?,
-                remaining: duration_at(items, 2)?,
+                remaining: duration_from_micros_at(items, 2)?,
                 holder: holder.as_deref().map(parse_holder),
             })
         }
@@ -145,7 +145,7 @@ pub(super) fn decode_acquired(response: &Value, leases: &[Lease]) -> Result<Acqu
 }
 
 /// Decodes the holder at index `at`, if there is one.
-fn holder_at(items: &[Value], at: usize) -> Result<Option<Arc<Holder>>, StoreError> {
+fn reported_holder_at(items: &[Value], at: usize) -> Result<Option<Arc<Holder>>, StoreError> {
     let text = string_at(items, at)?;
     Ok(if text.is_empty() { None } else { group::reported_holder(&parse_holder(&text)) })
 }
@@ -165,7 +165,7 @@ pub(super) fn append_join_queue_args(command: &mut Cmd, channel: &str, waiting: 
 
 /// Decodes a pub/sub message from this process's queue grant channel. Returns the ID of the watch that the message is
 /// addressed to, and the wakeup to deliver.
-pub(crate) fn decode_wakeup_message(message: &str) -> Option<(u64, Wake)> {
+pub(crate) fn decode_watch_id_and_wakeup(message: &str) -> Option<(u64, Wake)> {
     let (kind, rest) = message.split_once(' ')?;
     let (watch, rest) = rest.split_once(' ')?;
     let wake = match kind {
@@ -282,7 +282,7 @@ fn to_usize(number: u64) -> Result<usize, StoreError> {
     usize::try_from(number).map_err(|_| unexpected_response_error())
 }
 
-fn duration_at(items: &[Value], at: usize) -> Result<Duration, StoreError> {
+fn duration_from_micros_at(items: &[Value], at: usize) -> Result<Duration, StoreError> {
     u64_at(items, at).map(Duration::from_micros)
 }
 

@@ -121,7 +121,7 @@ impl Store for RedisStore {
 
     fn supports(&self, feature: Feature) -> bool {
         match feature {
-            Feature::AtomicMany => !self.0.is_sharded(),
+            Feature::AtomicMany => !self.0.is_known_to_be_sharded(),
             Feature::Queue => locks::supports_granting_queue(&self.0),
             Feature::Watch => !self.0.node.is_subscription_rejected(),
             _ => feature.is_supported_by_rules(),
@@ -187,7 +187,9 @@ impl Store for RedisStore {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.0.retry_if_sharding_detected(move || scan::list(&self.0, prefix, after, limit)).await
+        self.0
+            .retry_if_sharding_detected(move || scan::list_unavailable_records(&self.0, prefix, after, limit))
+            .await
     }
 
     fn force_release(

@@ -99,7 +99,7 @@ impl RedisOptions {
     /// and RESP3.
     #[must_use]
     pub fn open(self, client: &redis::Client) -> RedisStore {
-        RedisStore(StoreConnection::new(Endpoint::new(client), self.config))
+        RedisStore(StoreConnection::new(Endpoint::single_server(client), self.config))
     }
 
     /// Creates a store on the primary that `sentinels` monitor under the name `primary`. It connects on first use.
@@ -177,7 +177,8 @@ impl RedisOptions {
     }
 
     fn open_redis_url(mut self, url: &str) -> Result<RedisStore, LockError> {
-        let endpoint = url::parse(url, &mut self.config).map_err(|reason| LockError::Setup { reason })?;
+        let endpoint = url::parse_endpoint_and_apply_options(url, &mut self.config)
+            .map_err(|reason| LockError::Setup { reason })?;
         Ok(RedisStore(StoreConnection::new(endpoint, self.config)))
     }
 }

@@ -17,7 +17,7 @@ pub(super) fn subscribe_to_wakeups(connection: &Arc<StoreConnection>) -> Option<
     if node.is_forked() {
         return None;
     }
-    let keeper = node.keeper().ok()?;
+    let keeper = node.get_or_start_keeper().ok()?;
     let releaser = Arc::clone(connection);
     // The watch is created before subscribing, so that it receives the wakeup that is sent when the subscription
     // starts.
@@ -30,7 +30,7 @@ pub(super) fn subscribe_to_wakeups(connection: &Arc<StoreConnection>) -> Option<
 
 impl UnclaimedGrantReleaser for StoreConnection {
     fn release_unclaimed(self: Arc<Self>, queue_grant: Turn) {
-        let Ok(keeper) = self.node.keeper().cloned() else { return };
+        let Ok(keeper) = self.node.get_or_start_keeper().cloned() else { return };
         keeper.spawn(async move {
             // If this fails, the lease ends when it expires.
             locks::release(&self, &queue_grant.into_lease_for_release(), None).await.ok();

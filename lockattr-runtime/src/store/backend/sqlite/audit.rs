@@ -1,6 +1,6 @@
 //! Audits a SQLite store: reports which guarantees its file, file system and SQLite version provide.
 
-use super::connection::file::{File, Handle, query_i64};
+use super::connection::file::{DatabasePath, OpenDatabase, query_i64};
 use super::connection::path::{is_mount_info_available, is_mount_point, network_file_system_name};
 use super::error;
 use super::records::{self, BootClockReading};
@@ -17,11 +17,11 @@ const UPGRADE_ADVICE: &str = if cfg!(feature = "sqlite") {
      bundles it, upgrade that crate until `libsqlite3-sys` is 0.37 or later"
 };
 
-impl File {
+impl DatabasePath {
     /// Reports what the file system, SQLite and the connection's settings guarantee.
     pub(super) async fn audit(
         &self,
-        handle: &mut Handle,
+        handle: &mut OpenDatabase,
         clock: &BootClockReading<'_>,
     ) -> Result<Audit, StoreError> {
         let sqlite = &mut handle.sqlite;

@@ -23,9 +23,9 @@ use std::time::Duration;
 
 use sqlx::sqlite::SqlitePool;
 
-use self::connection::Connection;
+use self::connection::SharedStoreState;
 pub use self::options::SqliteOptions;
-pub(crate) use self::url::parse_url as read_url;
+pub(crate) use self::url::parse_options_and_path as read_url;
 use crate::error::{LockError, StoreError};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
@@ -73,7 +73,7 @@ const DISPATCH_LIMITS: SlotLimits = SlotLimits { renewals: 32, releases: 2, othe
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct SqliteStore(Arc<Connection>);
+pub struct SqliteStore(Arc<SharedStoreState>);
 
 impl SqliteStore {
     /// Opens or creates the lock file at `path`, with the default options.
@@ -99,7 +99,7 @@ impl SqliteStore {
     async fn run_on_keeper<T, W>(
         &self,
         priority: Priority,
-        work: impl FnOnce(Arc<Connection>) -> W + Send,
+        work: impl FnOnce(Arc<SharedStoreState>) -> W + Send,
     ) -> Result<T, StoreError>
     where
         T: Send + 'static,
@@ -218,7 +218,7 @@ impl Store for SqliteStore {
         self.apply_rule(
             Priority::Release(lease.owner),
             vec![Arc::clone(&lease.key)],
-            is_durable_release(&lease, keep),
+            release_needs_disk_sync(&lease, keep),
             move |records, at| step(&mut records[0], Release(&lease, keep), at),
         )
         .await
@@ -251,7 +251,7 @@ impl Store for SqliteStore {
         self.apply_rule(
             Priority::Release(common_owner(&leases)),
             keys(&leases),
-            leases.iter().any(|lease| is_durable_release(lease, keep)),
+            leases.iter().any(|lease| release_needs_disk_sync(lease, keep)),
             move |records, at| ops::release_many(records, &leases, keep, at),
         )
         .await
@@ -268,11 +268,13 @@ impl Store for SqliteStore {
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
         let (prefix, mut after) = (prefix.to_owned(), after.map(str::to_owned));
         self.run_on_keeper(Priority::Other, |connection| async move {
-            let (mut slot, mut handle) = connection.take_handle().await?;
+            let (mut slot, mut handle) = connection.take_or_reopen_database().await?;
             let mut records = Vec::new();
             while records.len() < limit {
                 let wanted = limit - records.len();
-                let rows = records::list_page(&mut handle.sqlite, &prefix, after.as_deref(), wanted).await?;
+                let rows =
+                    records::list_unreleased_rows(&mut handle.sqlite, &prefix, after.as_deref(), wanted)
+                        .await?;
                 let clock = connection.read_boot_clock();
                 let entries = rows.decode_records(&clock)?;
                 let was_last = entries.len() < wanted;
@@ -287,7 +289,7 @@ impl Store for SqliteStore {
                     break;
                 }
             }
-            connection.return_handle(&mut slot, handle)?;
+            connection.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
             Ok(records)
         })
         .await
@@ -310,11 +312,11 @@ impl Store for SqliteStore {
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         self.run_on_keeper(Priority::Other, |connection| async move {
-            let (mut slot, mut handle) = connection.take_handle().await?;
+            let (mut slot, mut handle) = connection.take_or_reopen_database().await?;
             let removed =
                 records::delete_idle(&mut handle.sqlite, &connection.read_boot_clock(), retention, limit)
                     .await?;
-            connection.return_handle(&mut slot, handle)?;
+            connection.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
             Ok(removed)
         })
         .await
@@ -332,9 +334,9 @@ impl Store for SqliteStore {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         self.run_on_keeper(Priority::Other, |connection| async move {
-            let (mut slot, mut handle) = connection.take_handle().await?;
+            let (mut slot, mut handle) = connection.take_or_reopen_database().await?;
             let audit = connection.file.audit(&mut handle, &connection.read_boot_clock()).await?;
-            connection.return_handle(&mut slot, handle)?;
+            connection.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
             Ok(audit)
         })
         .await
@@ -343,7 +345,7 @@ impl Store for SqliteStore {
 
 /// Whether a release must be synced to disk, because it decides whether a job runs again. If a power failure undoes any
 /// other release, the lease merely expires.
-fn is_durable_release(lease: &Lease, keep: Option<Duration>) -> bool {
+fn release_needs_disk_sync(lease: &Lease, keep: Option<Duration>) -> bool {
     keep.is_some() || lease.is_unused || lease.is_success
 }
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use sqlx::sqlite::SqlitePool;
 use tokio::sync::Mutex;
 
-use super::connection::file::{File, OpenError};
+use super::connection::file::{DatabasePath, OpenError};
 use super::connection::path::warn_if_mount_point;
 use super::watch::WatchedKeys;
-use super::{Connection, DISPATCH_LIMITS, SqliteStore};
+use super::{DISPATCH_LIMITS, SharedStoreState, SqliteStore};
 use crate::error::{LockError, Step};
 use crate::rt::keeper::Keeper;
 use crate::store::dispatch::Dispatcher;
@@ -144,21 +144,23 @@ impl SqliteOptions {
     }
 
     async fn validate_and_open(self, path: &Path) -> Result<SqliteStore, OpenError> {
-        check_not_forked(&FIRST_OPENER_PID, std::process::id())?;
-        let file = File::new(path, self.allow_network_file_system)?;
+        record_first_pid_or_fail_if_forked(&FIRST_OPENER_PID, std::process::id())?;
+        let file = DatabasePath::new(path, self.allow_network_file_system)?;
         let boot = match self.boot_id_override {
             Some(boot) => boot,
-            None => boot_id()?,
+            None => check_boot_clock_and_read_boot_id()?,
         };
         let keeper = Keeper::get_or_start()
             .map_err(|error| format!("failed to start the background thread: {error}"))?;
         let busy_timeout = self.busy_timeout;
         let (file, handle) = keeper
-            .spawn(async move { file.open(busy_timeout).await.map(|handle| (file, handle)) })
+            .spawn(async move {
+                file.validate_and_open_or_create(busy_timeout).await.map(|handle| (file, handle))
+            })
             .await
             .map_err(|error| format!("opening the database was interrupted: {error}"))??;
         warn_if_mount_point(&file.path);
-        Ok(SqliteStore(Arc::new(Connection {
+        Ok(SqliteStore(Arc::new(SharedStoreState {
             file,
             clock: self.clock,
             boot_id: boot,
@@ -176,7 +178,7 @@ impl SqliteOptions {
 ///
 /// SQLite tracks its process's file locks in memory. A forked child inherits that state but not the locks (sqlite.org,
 /// "How To Corrupt An SQLite Database File").
-fn check_not_forked(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
+fn record_first_pid_or_fail_if_forked(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
     match first_used_in.compare_exchange(0, pid, Ordering::Relaxed, Ordering::Relaxed) {
         Err(first) if first != pid => Err(
             "this process was forked after its parent opened a SQLite store, which breaks SQLite's locking; fork first, \
@@ -188,7 +190,7 @@ fn check_not_forked(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
 }
 
 #[cfg(target_os = "linux")]
-fn boot_id() -> Result<Box<str>, String> {
+fn check_boot_clock_and_read_boot_id() -> Result<Box<str>, String> {
     const ID: &str = "/proc/sys/kernel/random/boot_id";
     // A Linux time namespace can shift the boot clock. Processes inside it would then disagree with those outside about
     // when each lease expires.
@@ -209,7 +211,7 @@ fn boot_id() -> Result<Box<str>, String> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn boot_id() -> Result<Box<str>, String> {
+fn check_boot_clock_and_read_boot_id() -> Result<Box<str>, String> {
     Ok("".into())
 }
 
@@ -229,8 +231,14 @@ mod tests {
     #[test]
     fn only_a_fork_of_a_process_that_has_used_sqlite_is_rejected() {
         let first_used_in = AtomicU32::new(0);
-        assert!(check_not_forked(&first_used_in, 7).is_ok() && check_not_forked(&first_used_in, 7).is_ok());
-        assert!(check_not_forked(&first_used_in, 8).is_err_and(|reason| reason.contains("fork first")));
+        assert!(
+            record_first_pid_or_fail_if_forked(&first_used_in, 7).is_ok()
+                && record_first_pid_or_fail_if_forked(&first_used_in, 7).is_ok()
+        );
+        assert!(
+            record_first_pid_or_fail_if_forked(&first_used_in, 8)
+                .is_err_and(|reason| reason.contains("fork first"))
+        );
     }
 
     #[cfg(target_os = "linux")]

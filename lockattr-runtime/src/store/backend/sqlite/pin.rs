@@ -35,9 +35,13 @@ impl PinStore for SqliteStore {
         let rows = self
             .0
             .file
-            .with_unchanged_file(async |path, file_id| {
-                let schema = ensure_attached(transaction, path, file_id).await.map_err(pin_error)?;
-                records::lock_and_read(transaction, &schema, keys).await.map_err(pin_error)
+            .run_and_fail_if_file_replaced(async |path, file_id| {
+                let schema = ensure_attached_and_get_schema_name(transaction, path, file_id)
+                    .await
+                    .map_err(pin_error)?;
+                records::write_lock_attached_db_and_read_rows(transaction, &schema, keys)
+                    .await
+                    .map_err(pin_error)
             })
             .await?;
         let clock = self.0.read_boot_clock();
@@ -56,14 +60,15 @@ impl PinStore for SqliteStore {
         self.0
             .dispatcher
             .run_operation(Priority::Renewal, async move {
-                let mut sqlite = connection.file.connect(PIN_PROBE_TIMEOUT).await.map_err(pin_error)?;
+                let mut sqlite =
+                    connection.file.connect_to_existing_file(PIN_PROBE_TIMEOUT).await.map_err(pin_error)?;
                 let mut is_pinned = match sqlite.execute("begin immediate").await {
                     Ok(_) => false,
                     Err(error) if error::is_busy(&error) => true,
                     Err(error) => return Err(pin_error(error)),
                 };
                 for lease in &leases {
-                    let entries = records::read(&mut sqlite, &lease.key)
+                    let entries = records::read_row_without_write_lock(&mut sqlite, &lease.key)
                         .await?
                         .decode_records(&connection.read_boot_clock())?;
                     is_pinned &= entries.values().any(|entry| entry.owner == Some(lease.owner));
@@ -101,7 +106,7 @@ fn is_same_path(reported: &Path, resolved: &Path) -> bool {
 
 /// Attaches the lock file to the application's connection unless it is already attached, and returns its schema name on
 /// that connection.
-async fn ensure_attached(
+async fn ensure_attached_and_get_schema_name(
     sqlite: &mut SqliteConnection,
     path: &Path,
     file_id: FileId,

@@ -52,9 +52,9 @@ pub(super) struct BootClockReading<'a> {
 
 /// Rows that were fetched but not yet decoded. Decoding is a separate step so that the caller can read the clock after
 /// the query has returned.
-pub(super) struct Rows(Vec<SqliteRow>);
+pub(super) struct UndecodedRows(Vec<SqliteRow>);
 
-impl Rows {
+impl UndecodedRows {
     pub(super) fn decode_records(
         self,
         clock: &BootClockReading<'_>,
@@ -68,10 +68,10 @@ impl Rows {
 }
 
 /// Begins a transaction that holds the database's write lock, and reads the rows of `keys`.
-pub(super) async fn begin_and_read(
+pub(super) async fn begin_immediate_and_read_rows(
     sqlite: &mut SqliteConnection,
     keys: &[Arc<str>],
-) -> Result<Rows, sqlx::Error> {
+) -> Result<UndecodedRows, sqlx::Error> {
     if keys.is_empty() {
         sqlite.execute("begin immediate").await?;
     }
@@ -81,7 +81,7 @@ pub(super) async fn begin_and_read(
         rows.extend(sqlite.fetch_all(sqlx::query(statement).bind(key.as_bytes())).await?);
         statement = SELECT;
     }
-    Ok(Rows(rows))
+    Ok(UndecodedRows(rows))
 }
 
 pub(super) async fn rollback(sqlite: &mut SqliteConnection) -> Result<(), StoreError> {
@@ -121,8 +121,15 @@ pub(super) async fn save_and_commit(
 }
 
 /// Reads the row of `key` without the write lock.
-pub(super) async fn read(sqlite: &mut SqliteConnection, key: &str) -> Result<Rows, StoreError> {
-    sqlite.fetch_all(sqlx::query(SELECT).bind(key.as_bytes())).await.map(Rows).map_err(pre_commit_error)
+pub(super) async fn read_row_without_write_lock(
+    sqlite: &mut SqliteConnection,
+    key: &str,
+) -> Result<UndecodedRows, StoreError> {
+    sqlite
+        .fetch_all(sqlx::query(SELECT).bind(key.as_bytes()))
+        .await
+        .map(UndecodedRows)
+        .map_err(pre_commit_error)
 }
 
 /// Whether `key` was released and has no new holder. Does not take the write lock.
@@ -133,11 +140,11 @@ pub(super) async fn is_released(sqlite: &mut SqliteConnection, key: &str) -> Res
 
 /// Within the open transaction, takes the write lock of the attached database `schema` and reads the rows of
 /// `keys`.
-pub(super) async fn lock_and_read(
+pub(super) async fn write_lock_attached_db_and_read_rows(
     sqlite: &mut SqliteConnection,
     schema: &str,
     keys: impl Iterator<Item = &str>,
-) -> Result<Rows, sqlx::Error> {
+) -> Result<UndecodedRows, sqlx::Error> {
     // Any write statement takes the write lock. This one matches no row, so it adds no disk write to the commit.
     let take_write_lock = format!("delete from \"{schema}\".lockattr_lock where lock_key = x''");
     sqlite.execute(sqlx::query(AssertSqlSafe(take_write_lock)).persistent(false)).await?;
@@ -147,7 +154,7 @@ pub(super) async fn lock_and_read(
         let select = sqlx::query(AssertSqlSafe(select)).persistent(false).bind(key.as_bytes());
         rows.extend(sqlite.fetch_all(select).await?);
     }
-    Ok(Rows(rows))
+    Ok(UndecodedRows(rows))
 }
 
 /// Whether a process with another boot ID has written a row since this machine booted, which means that another kernel
@@ -163,12 +170,12 @@ pub(super) async fn has_writes_from_other_kernel(
 }
 
 /// Reads at most `limit` rows that are not released, ordered by key.
-pub(super) async fn list_page(
+pub(super) async fn list_unreleased_rows(
     sqlite: &mut SqliteConnection,
     prefix: &str,
     after: Option<&str>,
     limit: usize,
-) -> Result<Rows, StoreError> {
+) -> Result<UndecodedRows, StoreError> {
     let start = match after {
         // Appending a zero byte gives the smallest key that sorts after `after`.
         Some(after) if after >= prefix => [after.as_bytes(), &[0]].concat(),
@@ -177,7 +184,7 @@ pub(super) async fn list_page(
     // No UTF-8 string contains the byte 0xFF, so the keys from `prefix` up to `end` are exactly those with the prefix.
     let end = [prefix.as_bytes(), &[0xFF]].concat();
     let query = sqlx::query(LIST_PAGE).bind(start).bind(end).bind(i64::try_from(limit).unwrap_or(i64::MAX));
-    sqlite.fetch_all(query).await.map(Rows).map_err(pre_commit_error)
+    sqlite.fetch_all(query).await.map(UndecodedRows).map_err(pre_commit_error)
 }
 
 /// Removes at most `limit` free rows that have been idle for `retention`.
@@ -216,11 +223,11 @@ fn decode_row(row: &SqliteRow, clock: &BootClockReading<'_>) -> Result<(Arc<str>
             .map(to_unsigned)
             .transpose()?
             .map(Moment::from_nanos),
-        ttl: get_duration(row, "ttl")?,
+        ttl: get_duration_from_nanos(row, "ttl")?,
         granted: Moment::from_nanos(get_u64(row, "granted")?),
-        granted_wall: get_duration(row, "granted_wall")?,
-        window_end: get_duration(row, "window_end")?,
-        idle_since: get_duration(row, "idle_since")?,
+        granted_wall: get_duration_from_nanos(row, "granted_wall")?,
+        window_end: get_duration_from_nanos(row, "window_end")?,
+        idle_since: get_duration_from_nanos(row, "idle_since")?,
         holder: Arc::new(Holder {
             host: row.try_get("host")?,
             pid: u32::try_from(row.try_get::<i64, _>("pid")?).unwrap_or_default(),
@@ -229,7 +236,7 @@ fn decode_row(row: &SqliteRow, clock: &BootClockReading<'_>) -> Result<(Arc<str>
         queue: GrantQueue::default(),
     };
     if row.try_get::<&str, _>("boot")? != clock.boot_id {
-        convert_from_other_boot(&mut entry, get_duration(row, "written")?, clock.time);
+        convert_from_other_boot(&mut entry, get_duration_from_nanos(row, "written")?, clock.time);
     }
     Ok((Arc::from(key), entry))
 }
@@ -279,7 +286,7 @@ fn get_u64(row: &SqliteRow, column: &str) -> Result<u64, sqlx::Error> {
     to_unsigned(number.ok_or_else(|| sqlx::Error::Decode(format!("`{column}` is null").into()))?)
 }
 
-fn get_duration(row: &SqliteRow, column: &str) -> Result<Duration, sqlx::Error> {
+fn get_duration_from_nanos(row: &SqliteRow, column: &str) -> Result<Duration, sqlx::Error> {
     get_u64(row, column).map(Duration::from_nanos)
 }
 

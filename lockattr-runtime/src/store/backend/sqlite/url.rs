@@ -11,7 +11,7 @@ use crate::store::support::url::{percent_decode, split, unknown_or_invalid_param
 const APPLICATION_DB_PARAMETERS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
 
 /// Parses the options and the path from the part after the scheme. An error may quote the path and a parameter's name.
-pub(crate) fn parse_url(rest: &str) -> Result<(SqliteOptions, String), String> {
+pub(crate) fn parse_options_and_path(rest: &str) -> Result<(SqliteOptions, String), String> {
     let (path, query) = split::at_query(rest);
     if path.contains('#') {
         return Err("the `sqlite:` URL has a `#` in its path; encode it as `%23`".to_owned());

@@ -102,7 +102,7 @@ impl StoreConnection {
 
     /// Splits `keys` into the chunks that one script may touch: all at once or, in a cluster, one by one, since they
     /// may be in different slots.
-    pub(super) async fn split_keys_if_sharded<'a>(
+    pub(super) async fn connect_and_split_keys_if_sharded<'a>(
         &self,
         keys: &'a [Arc<str>],
     ) -> Result<std::slice::Chunks<'a, Arc<str>>, StoreError> {
@@ -115,11 +115,11 @@ impl StoreConnection {
         if self.cluster.is_none() {
             self.node.get_or_connect().await?;
         }
-        Ok(self.is_sharded())
+        Ok(self.is_known_to_be_sharded())
     }
 
     /// Whether keys are known to lie on several shards.
-    pub(super) fn is_sharded(&self) -> bool {
+    pub(super) fn is_known_to_be_sharded(&self) -> bool {
         self.node.is_cluster() || self.node.dialer.is_sharded.load(Ordering::Relaxed)
     }
 
@@ -130,9 +130,9 @@ impl StoreConnection {
         operation: impl Fn() -> F,
     ) -> Result<T, StoreError> {
         loop {
-            let was_sharded = self.is_sharded();
+            let was_sharded = self.is_known_to_be_sharded();
             match operation().await {
-                Err(error) if !error.is_unknown() && !was_sharded && self.is_sharded() => {}
+                Err(error) if !error.is_unknown() && !was_sharded && self.is_known_to_be_sharded() => {}
                 result => return result,
             }
         }

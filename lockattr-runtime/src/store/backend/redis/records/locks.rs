@@ -80,7 +80,7 @@ pub(crate) async fn renew(connection: &Arc<StoreConnection>, lease: &Lease) -> R
     }
     let fill = |command: &mut Cmd, node: &Node| {
         append_key_count_and_keys(command, [&*lease.key]);
-        command.arg(node.retention_script_arg());
+        command.arg(node.retention_millis_negated_if_evictable());
         codec::append_owner(command, lease.owner);
         command
             .arg(codec::saturating_micros(lease.ttl))
@@ -168,7 +168,7 @@ fn check_lock_delay_within_retention(
     connection: &Arc<StoreConnection>,
     leases: &[Lease],
 ) -> Result<(), StoreError> {
-    let retention = connection.node.retention_script_arg().unsigned_abs();
+    let retention = connection.node.retention_millis_negated_if_evictable().unsigned_abs();
     if leases.iter().all(|lease| lease.lock_delay.as_millis() <= u128::from(retention)) {
         return Ok(());
     }
@@ -183,16 +183,16 @@ async fn run_acquire_script(
         append_key_count_and_keys(command, leases.iter().map(|lease| &*lease.key));
         node.append_retention_and_release_channel(command);
         for lease in leases {
-            codec::append_lease(command, lease);
+            codec::append_acquire_args(command, lease);
         }
     };
     let response = connection.run_script_or_batch(leases, BatchOp::Acquire(None), &ACQUIRE, fill).await?;
-    process_acquire_reply(connection, &response, leases).await
+    confirm_grant_or_reserve_for_writer(connection, &response, leases).await
 }
 
 /// Decodes the reply to an acquisition, and waits for the replicas to acknowledge a grant. If readers or permit holders
 /// block a lease, also reserves the key for that lease, so that no new ones are admitted.
-async fn process_acquire_reply(
+async fn confirm_grant_or_reserve_for_writer(
     connection: &Arc<StoreConnection>,
     response: &ScriptReply,
     leases: &[Lease],
@@ -223,7 +223,11 @@ async fn run_release_script(
     let fill = |command: &mut Cmd, node: &Node| {
         append_key_count_and_keys(command, leases.iter().map(|lease| &*lease.key));
         node.append_retention_and_release_channel(command);
-        codec::append_min_hold(command, codec::micros_ceil(keep.unwrap_or_default()), leases[0].is_success);
+        codec::append_min_hold_and_success_flag(
+            command,
+            codec::micros_ceil(keep.unwrap_or_default()),
+            leases[0].is_success,
+        );
         for lease in leases {
             codec::append_owner(command, lease.owner);
         }
@@ -256,7 +260,7 @@ async fn run_join_script(
     let fill = |command: &mut Cmd, node: &Node| {
         append_key_count_and_keys(command, [&*lease.key]);
         node.append_retention_and_release_channel(command);
-        codec::append_lease(command, lease);
+        codec::append_acquire_args(command, lease);
         codec::append_join_queue_args(command, node.queue_grant_channel(), waiting);
     };
     let response = connection
@@ -264,7 +268,7 @@ async fn run_join_script(
         .await?;
     let queued = codec::was_owner_queued(&response.value);
     codec::into_single_key_result(
-        process_acquire_reply(connection, &response, std::slice::from_ref(lease)).await?,
+        confirm_grant_or_reserve_for_writer(connection, &response, std::slice::from_ref(lease)).await?,
         queued,
     )
 }

@@ -29,11 +29,13 @@ pub(super) async fn read_records(
     keys: &[Arc<str>],
 ) -> Result<Vec<Record>, StoreError> {
     let mut records = Vec::new();
-    for keys in connection.split_keys_if_sharded(keys).await? {
+    for keys in connection.connect_and_split_keys_if_sharded(keys).await? {
         let fill =
             |command: &mut Cmd, _: &Node| append_key_count_and_keys(command, keys.iter().map(|key| &**key));
-        let (entries, at) =
-            decode_records(&connection.run_script(&keys[0], &READ_RECORDS, fill).await?.value, keys.len())?;
+        let (entries, at) = decode_records_and_server_time(
+            &connection.run_script(&keys[0], &READ_RECORDS, fill).await?.value,
+            keys.len(),
+        )?;
         let entries = keys.iter().zip(entries);
         records.extend(entries.filter_map(|(key, entry)| Some(entry?.to_record(Arc::clone(key), at))));
     }
@@ -41,7 +43,7 @@ pub(super) async fn read_records(
 }
 
 /// Decodes the record of each key, and the server's time.
-fn decode_records(
+fn decode_records_and_server_time(
     response: &Value,
     keys: usize,
 ) -> Result<(Vec<Option<RecordData>>, ClockReading), StoreError> {
@@ -164,7 +166,7 @@ impl CasBackend for Arc<StoreConnection> {
             .run_script(key, &READ_RECORDS, |command, _| append_key_count_and_keys(command, [key]))
             .await?
             .value;
-        let (mut records, at) = decode_records(&response, 1)?;
+        let (mut records, at) = decode_records_and_server_time(&response, 1)?;
         let fields =
             as_array(&response)?.first().and_then(|record| as_array(record).ok()).unwrap_or_default();
         let version = [0, 1, 3, 7].map(|field| match fields.get(field) {

@@ -25,7 +25,7 @@ const KEYS_PER_REQUEST: usize = 512;
 const START_CURSOR: &[u8] = b"0";
 
 /// The records that are not free, whose keys begin with `prefix` and come after `after`, in byte order.
-pub(crate) async fn list(
+pub(crate) async fn list_unavailable_records(
     connection: &Arc<StoreConnection>,
     prefix: &str,
     after: Option<&str>,
@@ -35,7 +35,7 @@ pub(crate) async fn list(
     for (node, _) in connection.primaries_with_replica_counts().await? {
         let mut cursor = START_CURSOR.to_vec();
         loop {
-            let (next, found) = scan_key_page(&node, &cursor, prefix).await?;
+            let (next, found) = scan_next_cursor_and_keys(&node, &cursor, prefix).await?;
             let wanted = |key: &Arc<str>| key.starts_with(prefix) && after.is_none_or(|after| &**key > after);
             keys.extend(found.into_iter().filter(wanted));
             if next == START_CURSOR {
@@ -72,8 +72,8 @@ pub(crate) async fn remove_unused_records(
     for (node, _) in connection.primaries_with_replica_counts().await? {
         let mut cursor = START_CURSOR.to_vec();
         loop {
-            let (next, keys) = scan_key_page(&node, &cursor, "").await?;
-            for keys in connection.split_keys_if_sharded(&keys).await? {
+            let (next, keys) = scan_next_cursor_and_keys(&node, &cursor, "").await?;
+            for keys in connection.connect_and_split_keys_if_sharded(&keys).await? {
                 removed += remove_unused_among_keys(connection, keys, retention, limit - removed).await?;
             }
             if removed >= limit {
@@ -115,7 +115,7 @@ async fn remove_unused_among_keys(
 }
 
 /// Runs one `SCAN` for hashes whose keys begin with `prefix`. Returns the next cursor and the keys.
-async fn scan_key_page(
+async fn scan_next_cursor_and_keys(
     node: &Arc<Node>,
     cursor: &[u8],
     prefix: &str,

@@ -32,7 +32,7 @@ pub(crate) fn is_redis_scheme(scheme: &str) -> bool {
     matches!(server, "redis" | "rediss" | "valkey" | "valkeys" | "unix")
 }
 
-pub(super) fn parse(url: &str, options: &mut Config) -> Result<Endpoint, String> {
+pub(super) fn parse_endpoint_and_apply_options(url: &str, options: &mut Config) -> Result<Endpoint, String> {
     reject_unencoded_credentials(url)?;
     let url = &*strip_and_warn_about_parameters(url, |name| {
         IGNORED_PARAMETER_SUBSTRINGS.iter().any(|word| name.contains(word))
@@ -42,7 +42,7 @@ pub(super) fn parse(url: &str, options: &mut Config) -> Result<Endpoint, String>
     let (server, kind) = scheme.split_once(['+', '-']).unwrap_or((&scheme, ""));
     let (location, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (location, query) = split::at_query(location);
-    let mut parameters = QueryParameters::parse(query, options)?;
+    let mut parameters = QueryParameters::parse_and_apply_store_options(query, options)?;
     let is_socket = server == "unix" || kind == "unix";
     let has_tls = matches!(server, "rediss" | "valkeys") || parameters.wants_tls == Some(true) && !is_socket;
     if parameters.wants_tls.is_some_and(|wanted| wanted != has_tls) {
@@ -95,7 +95,7 @@ pub(super) fn parse(url: &str, options: &mut Config) -> Result<Endpoint, String>
             client.get_connection_info().redis_settings().db(),
         )?;
     }
-    Ok(Endpoint::new(&client))
+    Ok(Endpoint::single_server(&client))
 }
 
 fn client_from_url(
@@ -153,14 +153,14 @@ mod tests {
     use crate::store::backend::redis::connection::transport::config::HOUR;
 
     fn parse_with_defaults(url: &str) -> Result<Endpoint, String> {
-        parse(url, &mut Config::default())
+        parse_endpoint_and_apply_options(url, &mut Config::default())
     }
 
     #[test]
     fn url_sets_credentials_database_and_options() {
         let mut options = Config::default();
         let url = "redis://ann:p%40ss@host:7000/3?allow_eviction=true&retention=36&replicas=2";
-        let endpoint = parse(url, &mut options).unwrap();
+        let endpoint = parse_endpoint_and_apply_options(url, &mut options).unwrap();
         assert_eq!((options.retention, options.replicas), (HOUR * 36, 2));
         let settings = endpoint.settings().redis_settings();
         assert_eq!((settings.username(), settings.password()), (Some("ann"), Some("p@ss")));

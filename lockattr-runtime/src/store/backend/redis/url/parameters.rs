@@ -27,7 +27,7 @@ pub(super) struct QueryParameters {
 }
 
 impl QueryParameters {
-    pub(super) fn parse(query: &str, options: &mut Config) -> Result<Self, String> {
+    pub(super) fn parse_and_apply_store_options(query: &str, options: &mut Config) -> Result<Self, String> {
         let mut all = Self::default();
         // Uses the driver's URL parser, so that values are decoded exactly as the driver decodes those of a Unix socket
         // URL.

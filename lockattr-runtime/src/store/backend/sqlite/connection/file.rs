@@ -12,7 +12,7 @@ use std::time::Duration;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{ConnectOptions as _, Connection as _, Executor as _};
 
-use super::path::{canonicalize, is_writable, network_file_system_name};
+use super::path::{canonicalize, may_be_writable, network_file_system_name};
 use crate::error::StoreError;
 use crate::store::backend::sqlite::error::{self, CANTOPEN, NOTADB, READONLY, SQLITE_ERROR};
 use crate::store::backend::sqlite::records::CREATE_TABLE;
@@ -27,7 +27,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// An open connection, and the file that it opened.
 #[derive(Debug)]
-pub(crate) struct Handle {
+pub(crate) struct OpenDatabase {
     pub(crate) sqlite: SqliteConnection,
     file_id: FileId,
     /// The `-wal` and `-shm` files, through which processes see each other's writes.
@@ -36,10 +36,10 @@ pub(crate) struct Handle {
     is_durable: bool,
 }
 
-impl Handle {
+impl OpenDatabase {
     /// Sets whether commits are synced to disk. State that outlives its holder, such as a used window, must survive a
     /// power failure. Ordinary leases need no sync, because a power failure ends them anyway.
-    pub(crate) async fn set_durable(&mut self, durable: bool) -> Result<(), sqlx::Error> {
+    pub(crate) async fn set_sync_on_commit(&mut self, durable: bool) -> Result<(), sqlx::Error> {
         if self.is_durable != durable {
             self.sqlite
                 .execute(if durable { "pragma synchronous = full" } else { "pragma synchronous = normal" })
@@ -112,12 +112,12 @@ impl From<OpenError> for StoreError {
 
 /// The path of the database file, with methods to validate and open it. It holds no open descriptor.
 #[derive(Clone, Debug)]
-pub(crate) struct File {
+pub(crate) struct DatabasePath {
     pub(crate) path: PathBuf,
     allow_network: bool,
 }
 
-impl File {
+impl DatabasePath {
     /// Makes the path absolute, so that it stays valid when the process changes its directory.
     pub(crate) fn new(path: &Path, allow_network: bool) -> Result<Self, String> {
         let text = path
@@ -138,7 +138,7 @@ impl File {
     }
 
     /// Whether the database, `-wal` and `-shm` paths still lead to the files that `handle` opened.
-    pub(crate) fn is_same_file_as(&self, handle: &Handle) -> bool {
+    pub(crate) fn is_same_file_as(&self, handle: &OpenDatabase) -> bool {
         // Windows does not let anyone delete or replace the open files, and its metadata calls are slow.
         if cfg!(windows) {
             return true;
@@ -150,7 +150,7 @@ impl File {
     }
 
     /// Runs `action` on the resolved path. Fails if the file was replaced or deleted in the meantime.
-    pub(crate) async fn with_unchanged_file<T>(
+    pub(crate) async fn run_and_fail_if_file_replaced<T>(
         &self,
         action: impl AsyncFnOnce(&Path, FileId) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
@@ -165,9 +165,12 @@ impl File {
     }
 
     /// Checks the file, creates it if it is missing, and opens it.
-    pub(crate) async fn open(&self, busy_timeout: Duration) -> Result<Handle, OpenError> {
+    pub(crate) async fn validate_and_open_or_create(
+        &self,
+        busy_timeout: Duration,
+    ) -> Result<OpenDatabase, OpenError> {
         for _ in 0..MAX_OPEN_ATTEMPTS {
-            let before = self.check_path()?;
+            let before = self.check_usable_and_get_metadata()?;
             match before.as_ref().map(Metadata::len) {
                 None | Some(0) => {}
                 // A file shorter than one page is not a database, but SQLite would treat it as an empty one.
@@ -176,19 +179,20 @@ impl File {
             }
             let options =
                 connect_options(&self.path).create_if_missing(before.is_none()).busy_timeout(busy_timeout);
-            let mut sqlite = options.connect().await.map_err(|error| self.open_error("open", &error))?;
-            if let Err(error) = initialize(&mut sqlite, busy_timeout).await {
+            let mut sqlite =
+                options.connect().await.map_err(|error| self.classify_open_error("open", &error))?;
+            if let Err(error) = ensure_schema_and_configure_connection(&mut sqlite, busy_timeout).await {
                 // Wait for the close, so that no `-wal` file remains next to a rejected database.
                 sqlite.close().await.ok();
-                return Err(self.open_error("initialize", &error));
+                return Err(self.classify_open_error("initialize", &error));
             }
-            let after = self.check_path()?;
+            let after = self.check_usable_and_get_metadata()?;
             // The ID of the file that SQLite opened is only certain if it was the same before and after opening.
             if let (Some(before), Some(after)) = (before, after)
                 && FileId::of(&before) == FileId::of(&after)
-                && let Some(beside) = self.wal_files()
+                && let Some(beside) = self.wal_and_shm_files()
             {
-                return Ok(Handle {
+                return Ok(OpenDatabase {
                     sqlite,
                     file_id: FileId::of(&after),
                     wal_files: beside,
@@ -200,18 +204,21 @@ impl File {
     }
 
     /// Opens an additional connection to the file, which must exist.
-    pub(crate) async fn connect(&self, busy_timeout: Duration) -> Result<SqliteConnection, sqlx::Error> {
+    pub(crate) async fn connect_to_existing_file(
+        &self,
+        busy_timeout: Duration,
+    ) -> Result<SqliteConnection, sqlx::Error> {
         connect_options(&self.path).busy_timeout(busy_timeout).connect().await
     }
 
     /// The path and ID of the database's `-shm` file, or `None` if the `-shm` or `-wal` file is missing.
     pub(crate) fn shm_file(&self) -> Option<(PathBuf, FileId)> {
-        let [_, index] = self.wal_files()?;
+        let [_, index] = self.wal_and_shm_files()?;
         Some(index)
     }
 
     /// The paths and IDs of the `-wal` and `-shm` files, which SQLite never deletes while a connection is open.
-    fn wal_files(&self) -> Option<[(PathBuf, FileId); 2]> {
+    fn wal_and_shm_files(&self) -> Option<[(PathBuf, FileId); 2]> {
         let file = canonicalize(&self.path).ok()?.into_os_string();
         let at = |suffix: &str| {
             let mut path = file.clone();
@@ -223,7 +230,7 @@ impl File {
     }
 
     /// Returns the file's metadata, or `None` if it is missing. Fails if the path is unusable for a database.
-    fn check_path(&self) -> Result<Option<Metadata>, String> {
+    fn check_usable_and_get_metadata(&self) -> Result<Option<Metadata>, String> {
         let path = self.path.display();
         let found = match std::fs::metadata(&self.path) {
             Ok(metadata) if metadata.is_dir() => {
@@ -247,7 +254,7 @@ impl File {
             PathBuf::from(path)
         });
         let paths = found.iter().map(|_| &*real).chain([directory]).chain(beside.iter().map(|path| &**path));
-        if let Some(unwritable) = paths.into_iter().find(|path| !is_writable(path)) {
+        if let Some(unwritable) = paths.into_iter().find(|path| !may_be_writable(path)) {
             return Err(format!(
                 "cannot use {path}: {} is not writable; check its permissions",
                 unwritable.display()
@@ -265,14 +272,14 @@ impl File {
     /// Checks the application ID and schema version in the file's header, without locking, writing or creating any
     /// file.
     async fn check_header(&self) -> Result<(), OpenError> {
-        let mut result = self.read_id_and_version().await;
+        let mut result = self.read_application_id_and_schema_version().await;
         for _ in 1..MAX_OPEN_ATTEMPTS {
             if result.as_ref().is_ok_and(|(application, _)| *application == APPLICATION_ID) {
                 break;
             }
             // Another process may be creating the database right now, and not have written the header yet.
             tokio::time::sleep(RETRY_BACKOFF).await;
-            result = self.read_id_and_version().await;
+            result = self.read_application_id_and_schema_version().await;
         }
         let path = self.path.display();
         match result {
@@ -284,11 +291,11 @@ impl File {
             Ok(_) => Err(OpenError::NotLockDatabase(format!(
                 "{path} belongs to another application; use a dedicated file for locks, such as {path}.locks"
             ))),
-            Err(error) => Err(self.open_error("read", &error)),
+            Err(error) => Err(self.classify_open_error("read", &error)),
         }
     }
 
-    async fn read_id_and_version(&self) -> Result<(i64, i64), sqlx::Error> {
+    async fn read_application_id_and_schema_version(&self) -> Result<(i64, i64), sqlx::Error> {
         let mut sqlite = connect_options(&self.path).read_only(true).immutable(true).connect().await?;
         // If a checkpoint was interrupted, the header is newer than the rest of the file, whose pages are in the WAL
         // and are not read here. This pragma makes SQLite tolerate the mismatch; the connection stays read-only.
@@ -302,7 +309,7 @@ impl File {
         format!("{} is not a SQLite database; use a dedicated file for locks", self.path.display())
     }
 
-    fn open_error(&self, action: &str, error: &sqlx::Error) -> OpenError {
+    fn classify_open_error(&self, action: &str, error: &sqlx::Error) -> OpenError {
         let path = self.path.display();
         if error::is_busy(error) {
             return OpenError::Locked(format!(
@@ -347,7 +354,10 @@ pub(crate) async fn query_i64(
 }
 
 /// Creates the table in an empty database, and sets up the connection.
-async fn initialize(sqlite: &mut SqliteConnection, busy_timeout: Duration) -> Result<(), sqlx::Error> {
+async fn ensure_schema_and_configure_connection(
+    sqlite: &mut SqliteConnection,
+    busy_timeout: Duration,
+) -> Result<(), sqlx::Error> {
     sqlite.execute("begin immediate").await?;
     let application = query_i64(sqlite, "pragma application_id").await?;
     let tables = query_i64(sqlite, "select count(*) from sqlite_schema").await?;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use sqlx::Connection as _;
 use tokio::sync::{Mutex, MutexGuard};
 
-use self::file::{File, Handle};
+use self::file::{DatabasePath, OpenDatabase};
 use super::error;
 use super::records::{self, BootClockReading};
 use super::watch::{WatchedKeys, notifier};
@@ -32,24 +32,24 @@ use crate::store::support::listener::Listener;
 const MIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state shared by the clones of a store.
-pub(super) struct Connection {
-    pub(super) file: File,
+pub(super) struct SharedStoreState {
+    pub(super) file: DatabasePath,
     pub(super) clock: Clock,
     pub(super) boot_id: Box<str>,
     pub(super) busy_timeout: Duration,
-    pub(super) handle: Mutex<Option<Handle>>,
+    pub(super) handle: Mutex<Option<OpenDatabase>>,
     pub(super) dispatcher: Dispatcher,
     pub(super) watched_keys: WatchedKeys,
     pub(super) listener: Listener,
 }
 
-impl fmt::Debug for Connection {
+impl fmt::Debug for SharedStoreState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Shared").field("file", &self.file).finish_non_exhaustive()
     }
 }
 
-impl Drop for Connection {
+impl Drop for SharedStoreState {
     fn drop(&mut self) {
         if self.dispatcher.is_forked() {
             // After a fork, leak the connection instead of closing it. Its worker thread exists only in the parent
@@ -59,7 +59,7 @@ impl Drop for Connection {
     }
 }
 
-impl Connection {
+impl SharedStoreState {
     /// Runs `rule` on the records of `keys` in one transaction. If `durable`, the commit is synced to disk.
     pub(super) async fn apply_rule<T, N: IntoIterator<Item = WatchEvent>>(
         &self,
@@ -67,9 +67,9 @@ impl Connection {
         durable: bool,
         rule: impl FnOnce(&mut [RecordData], ClockReading) -> Result<(T, N), StoreError> + Send,
     ) -> Result<T, StoreError> {
-        let (mut slot, mut handle) = self.take_handle().await?;
-        handle.set_durable(durable).await.map_err(error::pre_commit_error)?;
-        let rows = match records::begin_and_read(&mut handle.sqlite, keys).await {
+        let (mut slot, mut handle) = self.take_or_reopen_database().await?;
+        handle.set_sync_on_commit(durable).await.map_err(error::pre_commit_error)?;
+        let rows = match records::begin_immediate_and_read_rows(&mut handle.sqlite, keys).await {
             Ok(rows) => rows,
             Err(error) => {
                 if error::is_busy(&error) {
@@ -97,19 +97,20 @@ impl Connection {
         } else {
             records::save_and_commit(&mut handle.sqlite, &changes, &clock).await?;
             if let Ok((_, true)) = result {
-                notifier::notify_all(handle.shm_path());
+                notifier::notify_waiters_by_touching_file(handle.shm_path());
             }
         }
-        self.return_handle(&mut slot, handle)?;
+        self.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
         result.map(|(response, _)| response)
     }
 
     /// Reads a record without taking the write lock.
     pub(super) async fn read(&self, key: &str) -> Result<Option<RecordData>, StoreError> {
-        let (mut slot, mut handle) = self.take_handle().await?;
-        let entries =
-            records::read(&mut handle.sqlite, key).await?.decode_records(&self.read_boot_clock())?;
-        self.return_handle(&mut slot, handle)?;
+        let (mut slot, mut handle) = self.take_or_reopen_database().await?;
+        let entries = records::read_row_without_write_lock(&mut handle.sqlite, key)
+            .await?
+            .decode_records(&self.read_boot_clock())?;
+        self.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
         Ok(entries.into_values().next())
     }
 
@@ -129,7 +130,7 @@ impl Connection {
         for (key, permit) in keys {
             let mut is_free = records::is_released(&mut handle.sqlite, &key).await?;
             if permit && !is_free {
-                let row = records::read(&mut handle.sqlite, &key).await?;
+                let row = records::read_row_without_write_lock(&mut handle.sqlite, &key).await?;
                 let clock = self.read_boot_clock();
                 let entries = row.decode_records(&clock)?;
                 is_free = entries.values().any(|entry| group::has_free_permit(entry, clock.time.now));
@@ -138,13 +139,15 @@ impl Connection {
                 free.push(key);
             }
         }
-        self.return_handle(&mut slot, handle)?;
+        self.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
         Ok(free)
     }
 
     /// Locks the connection's mutex and takes the connection out of it, reopening the file if it was closed or
     /// replaced. Unless the caller passes the connection to `return_handle`, it is dropped and thereby closed.
-    pub(super) async fn take_handle(&self) -> Result<(MutexGuard<'_, Option<Handle>>, Handle), StoreError> {
+    pub(super) async fn take_or_reopen_database(
+        &self,
+    ) -> Result<(MutexGuard<'_, Option<OpenDatabase>>, OpenDatabase), StoreError> {
         let mut slot = self.with_queue_timeout(self.handle.lock()).await?;
         let handle = match slot.take() {
             Some(handle) if self.file.is_same_file_as(&handle) => handle,
@@ -154,7 +157,7 @@ impl Connection {
                     // old write-ahead log with the new connection.
                     old.sqlite.close().await.ok();
                 }
-                self.file.open(self.busy_timeout).await?
+                self.file.validate_and_open_or_create(self.busy_timeout).await?
             }
         };
         Ok((slot, handle))
@@ -178,7 +181,11 @@ impl Connection {
 
     /// Puts back the connection that `take_handle` took. Fails if the file was replaced or deleted in the meantime,
     /// because other processes cannot see what was written to the old file.
-    pub(super) fn return_handle(&self, slot: &mut Option<Handle>, handle: Handle) -> Result<(), StoreError> {
+    pub(super) fn put_back_database_or_fail_if_replaced(
+        &self,
+        slot: &mut Option<OpenDatabase>,
+        handle: OpenDatabase,
+    ) -> Result<(), StoreError> {
         if !self.file.is_same_file_as(&handle) {
             return Err(StoreError::unknown("the database file was replaced or deleted during the request"));
         }
@@ -200,7 +207,7 @@ mod tests {
     use std::time::Duration;
 
     async fn synchronous(store: &SqliteStore) -> Option<i64> {
-        let (mut slot, mut handle) = store.0.take_handle().await.expect("it is open");
+        let (mut slot, mut handle) = store.0.take_or_reopen_database().await.expect("it is open");
         let level = query_i64(&mut handle.sqlite, "pragma synchronous").await.ok();
         *slot = Some(handle);
         level

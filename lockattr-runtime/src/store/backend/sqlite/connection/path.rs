@@ -22,7 +22,7 @@ pub(crate) fn has_windows_drive(path: &str) -> bool {
 
 /// Whether this user may write to `path`, as far as can be determined without writing.
 #[cfg(unix)]
-pub(crate) fn is_writable(path: &Path) -> bool {
+pub(crate) fn may_be_writable(path: &Path) -> bool {
     use rustix::fs::{Access, AtFlags, CWD, accessat};
     use rustix::io::Errno;
     let result = accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS);
@@ -30,7 +30,7 @@ pub(crate) fn is_writable(path: &Path) -> bool {
 }
 
 #[cfg(not(unix))]
-pub(crate) fn is_writable(path: &Path) -> bool {
+pub(crate) fn may_be_writable(path: &Path) -> bool {
     // A missing file can be created, and Windows ignores the read-only attribute of a directory.
     !std::fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.permissions().readonly())
 }

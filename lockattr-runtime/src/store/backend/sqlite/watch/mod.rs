@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use self::notifier::Notifier;
-use super::Connection;
+use self::notifier::FileTouchListener;
+use super::SharedStoreState;
 use crate::error::StoreError;
 use crate::lease::{Lease, Mode};
 use crate::rt::sync::Mutex;
@@ -58,7 +58,7 @@ impl WatchedKeys {
         generations.previous.remove(key);
     }
 
-    fn keys_with_permit_flags(&self) -> Vec<(Arc<str>, bool)> {
+    fn keys_with_has_permit_waiter_flags(&self) -> Vec<(Arc<str>, bool)> {
         let generations = self.lock_and_evict_expired();
         let mut all = generations.previous.clone();
         for (key, permit) in &generations.current {
@@ -81,10 +81,13 @@ impl WatchedKeys {
 }
 
 /// Sends a wakeup whenever a watched key becomes available. Runs until an error occurs, and returns that error.
-pub(super) async fn send_wakeups_until_error(connection: Arc<Connection>, wakeups: Broadcast) -> StoreError {
+pub(super) async fn send_wakeups_until_error(
+    connection: Arc<SharedStoreState>,
+    wakeups: Broadcast,
+) -> StoreError {
     let mut notifier = loop {
         match connection.file.shm_file() {
-            Some(index) => break Notifier::new(index),
+            Some(index) => break FileTouchListener::new(index),
             None => sleep(MISSING_FILE_POLL_INTERVAL).await,
         }
     };
@@ -95,7 +98,7 @@ pub(super) async fn send_wakeups_until_error(connection: Arc<Connection>, wakeup
         if !notifier.watches_current_file() {
             return StoreError::refused("the database file was replaced or deleted");
         }
-        let watched = connection.watched_keys.keys_with_permit_flags();
+        let watched = connection.watched_keys.keys_with_has_permit_waiter_flags();
         if !is_notified || watched.is_empty() {
             continue;
         }
@@ -133,10 +136,10 @@ mod tests {
         age(WATCH_TTL);
         watched.insert(&Lease { mode: Mode::Permits(NonZeroU32::MIN), ..lease("other") });
         watched.insert(&lease("other"));
-        assert_eq!(watched.keys_with_permit_flags().len(), 2);
+        assert_eq!(watched.keys_with_has_permit_waiter_flags().len(), 2);
         age(WATCH_TTL);
-        assert_eq!(watched.keys_with_permit_flags(), [(Arc::from("other"), true)]);
+        assert_eq!(watched.keys_with_has_permit_waiter_flags(), [(Arc::from("other"), true)]);
         age(WATCH_TTL * 3);
-        assert!(watched.keys_with_permit_flags().is_empty());
+        assert!(watched.keys_with_has_permit_waiter_flags().is_empty());
     }
 }

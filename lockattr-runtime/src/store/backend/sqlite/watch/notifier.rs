@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Notifies all waiters by touching the file.
 #[cfg(unix)]
-pub(crate) fn notify_all(file: &Path) {
+pub(crate) fn notify_waiters_by_touching_file(file: &Path) {
     use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
     let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
     // Set both the access and modification times, because only the file's owner may set just one of them. If the call
@@ -26,11 +26,11 @@ pub(crate) fn notify_all(file: &Path) {
 }
 
 #[cfg(not(unix))]
-pub(crate) fn notify_all(_: &Path) {}
+pub(crate) fn notify_waiters_by_touching_file(_: &Path) {}
 
 /// Waits for calls of `notify_all` on one file. It receives every notification that is sent after its creation.
 #[derive(Debug)]
-pub(crate) struct Notifier {
+pub(crate) struct FileTouchListener {
     file: PathBuf,
     file_id: FileId,
     last_modified: Option<SystemTime>,
@@ -45,7 +45,7 @@ struct Inotify {
     watch_descriptor: i32,
 }
 
-impl Notifier {
+impl FileTouchListener {
     pub(crate) fn new((file, file_id): (PathBuf, FileId)) -> Self {
         Self {
             last_modified: modified_time(&file),
@@ -136,14 +136,16 @@ mod tests {
         let path = std::env::temp_dir().join(format!("lockattr-bell-{}", std::process::id()));
         std::fs::write(&path, "").unwrap();
         let file_id = || FileId::of(&std::fs::metadata(&path).unwrap());
-        let (mut notifier, mut other) =
-            (Notifier::new((path.clone(), file_id())), Notifier::new((path.clone(), file_id())));
+        let (mut notifier, mut other) = (
+            FileTouchListener::new((path.clone(), file_id())),
+            FileTouchListener::new((path.clone(), file_id())),
+        );
         for _ in 0..3 {
             // Modification times have a resolution of a few milliseconds, so wait until the next touch changes the
             // time.
             tokio::time::sleep(POLL_INTERVAL).await;
-            notify_all(&path);
-            notify_all(&path);
+            notify_waiters_by_touching_file(&path);
+            notify_waiters_by_touching_file(&path);
             notifier.notified().await;
             other.poll_until_modified().await;
         }

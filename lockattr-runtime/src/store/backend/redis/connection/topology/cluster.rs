@@ -123,8 +123,9 @@ impl Cluster {
                     continue;
                 }
             };
-            let Some(next) =
-                error.redirect_node().and_then(|(to, _)| slots::parse_redirect(to, &node.host()))
+            let Some(next) = error
+                .redirect_node()
+                .and_then(|(to, _)| slots::parse_redirect_address(to, &node.connected_or_configured_host()))
             else {
                 return Ok(Err(error));
             };
@@ -190,7 +191,7 @@ impl Cluster {
         let (caller, response) = oneshot::channel();
         // The refresh runs on the keeper. Other callers wait for it, and would be blocked if it ran in a caller's
         // future that is no longer polled.
-        let keeper = self.seed.keeper().map_err(StoreError::refused)?;
+        let keeper = self.seed.get_or_start_keeper().map_err(StoreError::refused)?;
         keeper.spawn(Arc::clone(self).refresh_unless_newer_generation(before, failed, caller));
         let response = run_until_abandoned(response).await.ok_or_else(cancelled_error)?;
         response.unwrap_or_else(|error| Err(StoreError::refused(error)))
@@ -204,7 +205,7 @@ impl Cluster {
             self.seed.discard_connection_and_resubscribe(self.seed.get_or_connect().await?.id);
             response = request::send_command(node, &slots::cluster_slots_command()).await?;
         }
-        Ok(SlotMap::parse(&response, &node.host()))
+        Ok(SlotMap::parse(&response, &node.connected_or_configured_host()))
     }
 
     /// Refreshes the slot map for a caller that has seen generation `before`, unless it has been refreshed since.
@@ -245,7 +246,7 @@ impl Cluster {
                 timeout(CONNECT_TIMEOUT + SLOT_MAP_STAGGER_DELAY, self.fetch_slot_map_from(&node)).await
             });
         }
-        while let Some(response) = attempts.next_completed(first.is_none()).await {
+        while let Some(response) = attempts.start_more_and_await_next_output(first.is_none()).await {
             match response {
                 Ok(Ok(Some(slots))) if is_fresh(&slots) => {
                     if first.is_some()

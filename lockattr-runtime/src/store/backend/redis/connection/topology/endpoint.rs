@@ -42,7 +42,7 @@ impl ServerDiscovery for FixedAddressDiscovery {}
 
 impl Endpoint {
     /// An endpoint for the single server that `client` points to.
-    pub(crate) fn new(client: &Client) -> Self {
+    pub(crate) fn single_server(client: &Client) -> Self {
         let info = client.get_connection_info().clone();
         let settings =
             info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3).set_skip_set_lib_name();
@@ -52,14 +52,14 @@ impl Endpoint {
 
     /// An endpoint for the primary that `sentinels` report. All settings except the address come from `client`.
     pub(crate) fn sentinel(client: &Client, sentinels: Sentinels) -> Self {
-        Self { topology: Topology::Sentinel(Arc::new(sentinels)), ..Self::new(client) }
+        Self { topology: Topology::Sentinel(Arc::new(sentinels)), ..Self::single_server(client) }
     }
 
     /// An endpoint for the cluster whose seed nodes are `client` and `others`. All settings except the addresses come
     /// from `client`.
     pub(crate) fn cluster(client: &Client, others: &[Client]) -> Self {
         let nodes = [client].into_iter().chain(others).map(|node| node.get_connection_info().addr().clone());
-        Self { topology: Topology::Cluster(nodes.collect()), ..Self::new(client) }
+        Self { topology: Topology::Cluster(nodes.collect()), ..Self::single_server(client) }
     }
 
     /// The server at this address, with the same settings.
@@ -105,7 +105,11 @@ impl Endpoint {
             }
             Topology::Single => format!("{scheme}://{}/{database}", url_host_list([address])),
             Topology::Sentinel(all) => {
-                format!("{scheme}+sentinel://{}/{}/{database}", url_host_list(all.hosts()), all.primary_name)
+                format!(
+                    "{scheme}+sentinel://{}/{}/{database}",
+                    url_host_list(all.sentinel_addresses()),
+                    all.primary_name
+                )
             }
             Topology::Cluster(nodes) => format!("{scheme}+cluster://{}", url_host_list(nodes)),
         }
@@ -166,7 +170,7 @@ mod tests {
             ("memorydb.example.org", false),
         ] {
             let client = Client::open(format!("redis://{host}:6379")).unwrap();
-            assert_eq!(Endpoint::new(&client).is_memorydb(), is, "{host}");
+            assert_eq!(Endpoint::single_server(&client).is_memorydb(), is, "{host}");
             assert_eq!(Endpoint::cluster(&client, &[]).is_memorydb(), is, "{host}");
         }
     }

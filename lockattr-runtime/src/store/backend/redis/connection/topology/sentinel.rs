@@ -36,7 +36,7 @@ impl Sentinels {
         Self { primary_name: name, clients }
     }
 
-    pub(super) fn hosts(&self) -> impl Iterator<Item = &ConnectionAddr> {
+    pub(super) fn sentinel_addresses(&self) -> impl Iterator<Item = &ConnectionAddr> {
         self.clients.iter().map(|client| client.get_connection_info().addr())
     }
 
@@ -54,7 +54,7 @@ impl Sentinels {
     }
 
     async fn query_primary_with_vote_count(&self) -> Result<((String, u16), usize), ConnectError> {
-        self.most_common_response("GET-MASTER-ADDR-BY-NAME", |response| {
+        self.query_top_response_with_vote_count("GET-MASTER-ADDR-BY-NAME", |response| {
             redis::from_redis_value(response).ok()
         })
         .await
@@ -62,7 +62,7 @@ impl Sentinels {
 
     /// How many replicas there are, including those that are currently unreachable.
     pub(crate) async fn query_replica_count(&self) -> Result<u32, String> {
-        self.most_common_response("REPLICAS", |response| match response {
+        self.query_top_response_with_vote_count("REPLICAS", |response| match response {
             Value::Array(replicas) => u32::try_from(replicas.len()).ok(),
             _ => None,
         })
@@ -72,7 +72,7 @@ impl Sentinels {
     }
 
     /// The most common response among the Sentinels, and its count. Returns as soon as a majority agrees.
-    async fn most_common_response<T: Eq + Send + 'static>(
+    async fn query_top_response_with_vote_count<T: Eq + Send + 'static>(
         &self,
         subcommand: &'static str,
         read: fn(Value) -> Option<T>,
@@ -144,7 +144,7 @@ impl ServerDiscovery for Sentinels {
     }
 
     fn fallback_tls_hostnames(&self, _: &ConnectionAddr) -> Vec<String> {
-        tls_hostnames(self.hosts())
+        tls_hostnames(self.sentinel_addresses())
     }
 
     fn validate_new_connection<'a>(
@@ -178,7 +178,7 @@ impl ServerDiscovery for Sentinels {
 
 async fn query_sentinel(client: &Client, subcommand: &str, name: &str) -> Result<Value, RedisError> {
     let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-    let mut connection = tls::connect(client, &config, &[]).await?;
+    let mut connection = tls::connect_with_fallback_tls_hostnames(client, &config, &[]).await?;
     connection.send_packed_command(redis::cmd("SENTINEL").arg(subcommand).arg(name)).await?.extract_error()
 }
 
@@ -199,7 +199,7 @@ fn sentinel_error_message(error: &RedisError) -> String {
 
 impl fmt::Display for Sentinels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses = self.hosts();
+        let addresses = self.sentinel_addresses();
         write!(f, "`{}`, the primary of the Sentinels {}", self.primary_name, join_for_display(addresses))
     }
 }

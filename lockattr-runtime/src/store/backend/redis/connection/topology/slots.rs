@@ -35,7 +35,7 @@ pub(super) fn hash_slot(key: &str) -> u16 {
 
 /// Parses the `host:port` in a `MOVED` or `ASK` redirect. If the host is missing, uses `queried_host`, the host of the
 /// node that sent the redirect.
-pub(super) fn parse_redirect(text: &str, queried_host: &str) -> Option<Address> {
+pub(super) fn parse_redirect_address(text: &str, queried_host: &str) -> Option<Address> {
     let (host, port) = text.rsplit_once(':')?;
     let host = if host.is_empty() || host == "?" { queried_host } else { host };
     Some((Arc::from(host), port.parse().ok()?))
@@ -84,7 +84,7 @@ impl SlotMap {
                 _ => return None,
             };
             let address = (Arc::from(host), u16::try_from(*port).ok()?);
-            let at = slots.find_or_insert_primary(address);
+            let at = slots.primary_index_or_insert(address);
             slots.primaries[at].replica_count = u32::try_from(replicas.len()).ok()?;
             slots.primaries[at].hostname = primary.get(3).and_then(announced_hostname);
             for slot in u16::try_from(*first).ok()?..=u16::try_from(*last).ok()? {
@@ -94,7 +94,7 @@ impl SlotMap {
         (!slots.primaries.is_empty()).then_some(slots)
     }
 
-    fn find_or_insert_primary(&mut self, address: Address) -> usize {
+    fn primary_index_or_insert(&mut self, address: Address) -> usize {
         let known = self.primaries.iter().position(|primary| primary.address == address);
         known.unwrap_or_else(|| {
             self.primaries.push(PrimaryInfo { address, replica_count: 0, hostname: None });
@@ -114,7 +114,7 @@ impl SlotMap {
 
     /// Records a `MOVED` redirect.
     pub(super) fn set_primary_for_slot(&mut self, slot: u16, to: Address) {
-        let at = self.find_or_insert_primary(to);
+        let at = self.primary_index_or_insert(to);
         if let Some(owner) = self.primary_index_mut(slot) {
             *owner = Some(at);
         }

@@ -38,17 +38,17 @@ pub(super) fn should_batch(connection: &NodeConnection) -> bool {
 
 /// Sends a request in a batch, and waits for its response. Returns `None` if the request failed inside the batch. The
 /// caller must then resend it alone, to get the server's error with a line number in the request's own script.
-pub(super) async fn send_in_batch(
+pub(super) async fn try_send_in_batch(
     node: &Arc<Node>,
     connection: &Arc<NodeConnection>,
     lease: &Lease,
     operation: BatchOp,
 ) -> Result<Option<Result<Value, RedisError>>, StoreError> {
-    let keeper = node.keeper().map_err(StoreError::refused)?;
+    let keeper = node.get_or_start_keeper().map_err(StoreError::refused)?;
     let (responder, receiver) = oneshot::channel();
     let (sequence, is_sender_due) = {
         let mut queue = connection.batch_queue.lock();
-        let sequence = queue.push(QueuedRequest::new(lease, operation, responder))?;
+        let sequence = queue.push_and_assign_sequence(QueuedRequest::new(lease, operation, responder))?;
         let is_due = queue.sender_task_count < MAX_PARTIAL_BATCHES_IN_FLIGHT
             || queue.sender_task_count < MAX_BATCHES_IN_FLIGHT
                 && queue.queued_requests.len().is_multiple_of(MAX_BATCH_SIZE);
@@ -106,7 +106,11 @@ fn encode_batch_command(node: &Node, name: &str, script: &str, requests: &[Queue
                 codec::append_lease_options(command.arg("acquire").arg(group.len()).arg(ttl), rules);
             }
             BatchGroupKey::Release { min_hold, is_success } => {
-                codec::append_min_hold(command.arg("release").arg(group.len()), min_hold, is_success);
+                codec::append_min_hold_and_success_flag(
+                    command.arg("release").arg(group.len()),
+                    min_hold,
+                    is_success,
+                );
                 command.arg("");
             }
         }

@@ -108,7 +108,7 @@ impl QueuedRequest {
 impl BatchQueueState {
     /// Queues a request and returns its sequence number, or rejects it if the queue is full. Before the buffer grows,
     /// cancelled requests are removed, so that retries do not pile up while the server stalls.
-    pub(super) fn push(&mut self, request: QueuedRequest) -> Result<u64, StoreError> {
+    pub(super) fn push_and_assign_sequence(&mut self, request: QueuedRequest) -> Result<u64, StoreError> {
         if self.queued_requests.len() == self.queued_requests.capacity() {
             self.queued_requests.retain(QueuedRequest::should_still_be_sent);
             if self.queued_requests.len() >= QUEUE_LEN_TO_DROP_ABANDONED_RELEASES {
@@ -159,7 +159,11 @@ mod tests {
     fn push(queue: &mut BatchQueueState, operation: BatchOp) -> Option<impl Sized + use<>> {
         let (responder, caller) = oneshot::channel();
         queue
-            .push(QueuedRequest::new(&Lease::new("k", Owner::random(), Duration::ZERO), operation, responder))
+            .push_and_assign_sequence(QueuedRequest::new(
+                &Lease::new("k", Owner::random(), Duration::ZERO),
+                operation,
+                responder,
+            ))
             .ok()
             .map(|_| caller)
     }

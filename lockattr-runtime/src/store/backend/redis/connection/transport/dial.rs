@@ -62,7 +62,7 @@ impl Dialer {
             attempts
                 .push(async { timeout(CONNECT_TIMEOUT, self.connect_to(client, &config, link_id)).await });
         }
-        while let Some(opened) = attempts.next_completed(true).await {
+        while let Some(opened) = attempts.start_more_and_await_next_output(true).await {
             match opened.unwrap_or_else(|_| Err(ConnectError::timeout(CONNECT_TIMEOUT, self.settings.addr())))
             {
                 Ok(found) => return Ok(found),
@@ -80,8 +80,12 @@ impl Dialer {
     ) -> ConnectResult {
         let address = client.get_connection_info().addr();
         let opened = async {
-            let connection =
-                tls::connect(client, config, &self.discovery.fallback_tls_hostnames(address)).await?;
+            let connection = tls::connect_with_fallback_tls_hostnames(
+                client,
+                config,
+                &self.discovery.fallback_tls_hostnames(address),
+            )
+            .await?;
             let mut link = NodeConnection::new(connection, link_id, Arc::clone(&self.is_sharded));
             let server = ServerInfo::fetch(&link).await?;
             link.address = address.to_string();

@@ -58,12 +58,12 @@ impl ServerInfo {
         Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into())
     }
 
-    pub(crate) fn field(&self, name: &str) -> &str {
+    pub(crate) fn field_or_empty(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
     pub(crate) fn is_field_enabled(&self, name: &str) -> bool {
-        !matches!(self.field(name), "" | "0")
+        !matches!(self.field_or_empty(name), "" | "0")
     }
 
     pub(crate) fn is_from_hello(&self) -> bool {
@@ -75,13 +75,13 @@ impl ServerInfo {
     }
 
     pub(crate) fn is_replica(&self) -> bool {
-        self.field("role") == "slave"
+        self.field_or_empty("role") == "slave"
     }
 
     /// Why the reported policy may evict held locks. `None` if it cannot, or if the server reports no policy.
     pub(crate) fn eviction_risk(&self) -> Option<String> {
-        let policy = self.field("maxmemory_policy");
-        let why = match (policy, self.field("maxmemory")) {
+        let policy = self.field_or_empty("maxmemory_policy");
+        let why = match (policy, self.field_or_empty("maxmemory")) {
             ("" | "noeviction", _) => return None,
             _ if policy.starts_with("volatile-") => return None,
             // A server with nonstandard policies may also have its own limits, regardless of `maxmemory`.
@@ -95,24 +95,24 @@ impl ServerInfo {
 
     /// Whether the eviction policy may single out keys that have a TTL, so that setting one could get a record evicted.
     pub(crate) fn may_evict_keys_with_ttl(&self) -> bool {
-        let policy = self.field("maxmemory_policy");
+        let policy = self.field_or_empty("maxmemory_policy");
         policy != "noeviction" && !policy.starts_with("allkeys-")
     }
 
     /// Why the store must not use the server; `None` if it may.
     pub(crate) fn unusable_role_reason(&self) -> Option<String> {
         // Valkey reports the mode as `server_mode`, and Redis as `redis_mode`.
-        if [self.field("redis_mode"), self.field("server_mode")].contains(&"sentinel") {
+        if [self.field_or_empty("redis_mode"), self.field_or_empty("server_mode")].contains(&"sentinel") {
             return Some("the server is a Sentinel; use `redis+sentinel://host:26379/mymaster`".to_owned());
         }
-        if self.is_replica() && self.field("master_host").is_empty() {
+        if self.is_replica() && self.field_or_empty("master_host").is_empty() {
             return Some("the server is a read-only replica; connect to the primary".to_owned());
         }
         if self.is_replica() {
             return Some(format!(
                 "the server is a read-only replica of {}:{}; connect to the primary",
-                self.field("master_host"),
-                self.field("master_port")
+                self.field_or_empty("master_host"),
+                self.field_or_empty("master_port")
             ));
         }
         None

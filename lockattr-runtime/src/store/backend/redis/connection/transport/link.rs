@@ -96,7 +96,7 @@ impl NodeConnection {
     }
 
     /// Like `send`, but preceded by `ASKING` if `is_asking`, for a key that is migrating to this server.
-    async fn send_with_asking(&self, command: &Cmd, is_asking: bool) -> Result<Value, RedisError> {
+    async fn send_with_optional_asking(&self, command: &Cmd, is_asking: bool) -> Result<Value, RedisError> {
         if !is_asking {
             return self.send(command).await;
         }
@@ -118,9 +118,9 @@ impl NodeConnection {
         is_asking: bool,
         command: &(impl Fn(&str, &str) -> Cmd + Sync),
     ) -> Result<Value, RedisError> {
-        let mut response = self.send_with_asking(&command("EVALSHA", &script.hash), is_asking).await;
+        let mut response = self.send_with_optional_asking(&command("EVALSHA", &script.hash), is_asking).await;
         if response.as_ref().is_err_and(error::is_script_not_cached) && !is_abandoned() {
-            response = self.send_with_asking(&command("EVAL", &script.text), is_asking).await;
+            response = self.send_with_optional_asking(&command("EVAL", &script.text), is_asking).await;
         }
         if response.as_ref().is_err_and(|error| error.code() == Some("CROSSSLOT")) {
             self.is_sharded.store(true, Ordering::Relaxed);
@@ -174,13 +174,13 @@ impl NodeConnection {
     }
 
     /// Whether the server has responded to all requests.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(super) fn has_no_pending_or_abandoned_requests(&self) -> bool {
         self.requests_in_flight() == 0 && !self.has_abandoned_request.load(Ordering::Relaxed)
     }
 
     /// Makes the watchdog's next check test whether a failover has replaced this server. This avoids reconnecting after
     /// every rejected write when there was no failover.
-    pub(super) fn request_failover_check(&self) {
+    pub(super) fn schedule_failover_check(&self) {
         self.needs_failover_check.store(true, Ordering::Relaxed);
     }
 }

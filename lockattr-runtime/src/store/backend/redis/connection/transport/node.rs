@@ -23,7 +23,7 @@ use super::dial::Dialer;
 use super::eviction::EvictionPolicyTracker;
 use super::info::ServerInfo;
 use super::link::NodeConnection;
-use super::watchdog::run_watchdog;
+use super::watchdog::close_when_unresponsive_or_replaced;
 use crate::error::StoreError;
 use crate::lease::Turn;
 use crate::rt::abandoned::{fail_if_abandoned, run_until_abandoned};
@@ -108,14 +108,14 @@ impl Node {
 
     /// The retention as the scripts expect it: how long a record is kept after its last use, in milliseconds. It is
     /// negated if the server may evict keys that have a TTL, which tells the scripts not to set one on a record in use.
-    pub(crate) fn retention_script_arg(&self) -> i64 {
+    pub(crate) fn retention_millis_negated_if_evictable(&self) -> i64 {
         let retention = i64::try_from(self.retention.as_millis()).unwrap_or(i64::MAX);
         if self.eviction.may_evict_keys_with_ttl.load(Ordering::Relaxed) { -retention } else { retention }
     }
 
     /// Appends the retention, and the channel on which releases are published.
     pub(crate) fn append_retention_and_release_channel(&self, command: &mut Cmd) {
-        command.arg(self.retention_script_arg()).arg(&self.release_channel);
+        command.arg(self.retention_millis_negated_if_evictable()).arg(&self.release_channel);
     }
 
     /// Whether the server reported being a Redis Cluster node when this node last connected.
@@ -124,7 +124,7 @@ impl Node {
     }
 
     /// The host of the open connection, or the configured host if there is no connection.
-    pub(crate) fn host(&self) -> String {
+    pub(crate) fn connected_or_configured_host(&self) -> String {
         let address = match &*self.lock_state() {
             ConnectionState::Up(connection) => connection.address.clone(),
             _ => self.dialer.settings.addr().to_string(),
@@ -165,7 +165,7 @@ impl Node {
             ConnectionState::Down { failures, .. } => *failures,
             ConnectionState::Idle => 0,
         };
-        let keeper = self.keeper().map_err(StoreError::refused)?;
+        let keeper = self.get_or_start_keeper().map_err(StoreError::refused)?;
         *state = ConnectionState::Connecting;
         keeper.spawn(Arc::clone(self).connect_and_update_state(failures));
         Ok(None)
@@ -220,26 +220,37 @@ impl Node {
         let connection = Arc::new(connection);
         let weak = Arc::downgrade(self);
         let dialer = Arc::downgrade(&self.dialer);
-        tokio::spawn(run_watchdog(Arc::downgrade(&connection), dialer, move |connection| {
-            if let Some(node) = weak.upgrade() {
-                node.discard_connection_and_resubscribe(connection.id);
-            }
-        }));
-        tokio::spawn(recheck_server_settings_periodically(Arc::downgrade(self), Arc::downgrade(&connection)));
+        tokio::spawn(close_when_unresponsive_or_replaced(
+            Arc::downgrade(&connection),
+            dialer,
+            move |connection| {
+                if let Some(node) = weak.upgrade() {
+                    node.discard_connection_and_resubscribe(connection.id);
+                }
+            },
+        ));
+        tokio::spawn(recheck_eviction_and_subscription_loop(
+            Arc::downgrade(self),
+            Arc::downgrade(&connection),
+        ));
         Ok(connection)
     }
 
     /// Handles a request's error. Discards the connection if it broke or its server is now a replica. If the server
     /// merely rejects writes, has the watchdog check for a failover.
-    pub(super) fn discard_connection_if_needed(&self, connection: &NodeConnection, error: &RedisError) {
+    pub(super) fn discard_or_check_failover_after_error(
+        &self,
+        connection: &NodeConnection,
+        error: &RedisError,
+    ) {
         if error::needs_reconnect(error) {
-            self.discard_connection(connection.id);
-        } else if error::rejects_writes(error) {
-            connection.request_failover_check();
+            self.discard_connection_if_current(connection.id);
+        } else if error::is_disk_or_min_replicas_error(error) {
+            connection.schedule_failover_check();
         }
     }
 
-    pub(super) fn discard_connection(&self, link_id: u64) {
+    pub(super) fn discard_connection_if_current(&self, link_id: u64) {
         let mut state = self.lock_state();
         if matches!(&*state, ConnectionState::Up(connection) if connection.id == link_id) {
             *state = ConnectionState::Idle;
@@ -301,9 +312,9 @@ impl Node {
     /// Discards the connection with this ID and, if the store is watched, reconnects and resubscribes in the
     /// background. A process that is only waiting would otherwise miss all notifications until its next request.
     pub(crate) fn discard_connection_and_resubscribe(self: &Arc<Self>, link_id: u64) {
-        self.discard_connection(link_id);
+        self.discard_connection_if_current(link_id);
         if self.grant_releaser.get().is_some()
-            && let Ok(keeper) = self.keeper()
+            && let Ok(keeper) = self.get_or_start_keeper()
         {
             keeper.spawn(reconnect_and_subscribe(Arc::downgrade(self)));
         }
@@ -318,7 +329,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn keeper(&self) -> io::Result<&Arc<Keeper>> {
+    pub(crate) fn get_or_start_keeper(&self) -> io::Result<&Arc<Keeper>> {
         if let Some(keeper) = self.keeper.get() {
             return Ok(keeper);
         }
@@ -347,7 +358,7 @@ impl Drop for Node {
 }
 
 /// Periodically rechecks the server's settings, until the connection or its store is dropped.
-async fn recheck_server_settings_periodically(node: Weak<Node>, connection: Weak<NodeConnection>) {
+async fn recheck_eviction_and_subscription_loop(node: Weak<Node>, connection: Weak<NodeConnection>) {
     loop {
         tokio::time::sleep(SETTINGS_CHECK_INTERVAL).await;
         let Some((node, connection)) = node.upgrade().zip(connection.upgrade()) else { return };
@@ -384,7 +395,7 @@ fn handle_push_message(node: &Weak<Node>, link_id: u64, push: &PushInfo) -> Resu
             let Ok(message) = std::str::from_utf8(message) else { return Ok(()) };
             if *channel != node.queue_grant_channel.as_bytes() {
                 node.wakeups.notify_freed(&Arc::from(message));
-            } else if let Some((watch, wake)) = codec::decode_wakeup_message(message) {
+            } else if let Some((watch, wake)) = codec::decode_watch_id_and_wakeup(message) {
                 node.deliver_wakeup_or_release_grant(watch, wake);
             }
         }

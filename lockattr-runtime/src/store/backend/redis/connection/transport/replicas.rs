@@ -36,7 +36,7 @@ struct ReplicaAckProgress {
 impl ReplicaAckTracker {
     /// Waits until `wanted` replicas have acknowledged all completed writes on this connection, or until `end`, and
     /// returns how many have. `send` must send its command on the connection that made the writes.
-    pub(super) async fn wait_for_acks<F: Future<Output = Result<Value, RedisError>>>(
+    pub(super) async fn wait_and_count_acked_replicas<F: Future<Output = Result<Value, RedisError>>>(
         &self,
         send: impl Fn(Cmd) -> F,
         wanted: u32,

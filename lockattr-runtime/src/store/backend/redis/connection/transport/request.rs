@@ -64,7 +64,7 @@ pub(crate) async fn send_in_batch_if_busy(
     };
     node.eviction.reject_acquisition_if_evictable(script)?;
     let sent = (node.required_replica_acks() > 0).then(Moment::now);
-    let response = batch::send_in_batch(node, &connection, lease, operation).await?;
+    let response = batch::try_send_in_batch(node, &connection, lease, operation).await?;
     let reply = match response {
         Some(response) => ScriptReply::new(response, node, connection, sent),
         // The batch may have applied the request before it failed, so even an abandoned one needs its own response.
@@ -77,7 +77,7 @@ pub(crate) async fn send_in_batch_if_busy(
 pub(crate) async fn send_command(node: &Arc<Node>, command: &Cmd) -> Result<Value, StoreError> {
     let connection = node.get_or_connect().await?;
     connection.send(command).await.map_err(|error| {
-        node.discard_connection_if_needed(&connection, &error);
+        node.discard_or_check_failover_after_error(&connection, &error);
         error::to_store_error(&error, None)
     })
 }
@@ -86,7 +86,7 @@ pub(crate) async fn send_command(node: &Arc<Node>, command: &Cmd) -> Result<Valu
 pub(crate) async fn fetch_server_info(node: &Arc<Node>) -> Result<ServerInfo, StoreError> {
     let connection = node.get_or_connect().await?;
     ServerInfo::fetch(&connection).await.map_err(|error| {
-        node.discard_connection_if_needed(&connection, &error);
+        node.discard_or_check_failover_after_error(&connection, &error);
         error::to_store_error(&error, None)
     })
 }
@@ -106,7 +106,8 @@ impl ScriptReply {
         connection: Arc<NodeConnection>,
         sent: Option<Moment>,
     ) -> Result<Self, RedisError> {
-        let value = response.inspect_err(|error| node.discard_connection_if_needed(&connection, error))?;
+        let value =
+            response.inspect_err(|error| node.discard_or_check_failover_after_error(&connection, error))?;
         Ok(Self { value, write_to_acknowledge: sent.map(|sent| (Arc::clone(node), connection, sent)) })
     }
 
@@ -119,7 +120,7 @@ impl ScriptReply {
         let end = sent + REPLICA_ACK_TIMEOUT.min(ttl / 8);
         // The `WAIT` runs on the keeper. Other locks' requests wait for it, and would be blocked if it ran in a
         // caller's future that is no longer polled.
-        let keeper = Arc::clone(node.keeper().map_err(StoreError::unknown)?);
+        let keeper = Arc::clone(node.get_or_start_keeper().map_err(StoreError::unknown)?);
         keeper.spawn(require_replica_acks(node, connection, end)).await.map_err(StoreError::unknown)?
     }
 }
@@ -132,12 +133,12 @@ async fn require_replica_acks(
     let wanted = node.required_replica_acks();
     let connection = &*connection;
     let send_wait = |command| async move { connection.send(&command).await };
-    match connection.replica_acks.wait_for_acks(send_wait, wanted, end).await {
+    match connection.replica_acks.wait_and_count_acked_replicas(send_wait, wanted, end).await {
         Ok(replicas) if replicas >= wanted => Ok(()),
         Ok(replicas) => {
             // Missing acknowledgements may mean that a failover has replaced this server. Reconnecting finds the
             // current primary.
-            node.discard_connection(connection.id);
+            node.discard_connection_if_current(connection.id);
             Err(StoreError::unknown(format!(
                 "{replicas} of the {wanted} replicas that `replicas` requires acknowledged the write, so a failover \
                  could lose it; restore the missing replicas"
@@ -145,7 +146,7 @@ async fn require_replica_acks(
             .with_failed_capability(Capability::Renew))
         }
         Err(error) => {
-            node.discard_connection_if_needed(connection, &error);
+            node.discard_or_check_failover_after_error(connection, &error);
             // The write before the `WAIT` has been applied, so the outcome is unknown.
             if error.code() == Some("NOPERM") {
                 let why = "the Redis user lacks the `+wait` permission, which `replicas` requires";

@@ -31,7 +31,7 @@ pub(crate) fn client_with_tls_settings(info: ConnectionInfo, tls: &TlsUrlSetting
 
 /// Connects to a server or a Sentinel. If it is addressed by an IP address that its TLS certificate does not cover,
 /// retries the same address with each of `names` as the TLS server name.
-pub(crate) async fn connect(
+pub(crate) async fn connect_with_fallback_tls_hostnames(
     client: &Client,
     config: &AsyncConnectionConfig,
     names: &[String],

@@ -31,7 +31,7 @@ const OLD_CONNECTION_GRACE_PERIOD: Duration = Duration::from_millis(100);
 ///
 /// This is a separate task because a request cannot detect a dead connection: its caller may time out and drop it long
 /// before.
-pub(super) async fn run_watchdog(
+pub(super) async fn close_when_unresponsive_or_replaced(
     connection: Weak<NodeConnection>,
     weak_dialer: Weak<Dialer>,
     on_lost: impl Fn(&NodeConnection),
@@ -47,7 +47,7 @@ pub(super) async fn run_watchdog(
             && is_failing_server_replaced(&connection, &weak_dialer).await
             || tick.is_multiple_of(TICKS_BETWEEN_FAILOVER_CHECKS)
                 && is_healthy_server_replaced(&connection, &weak_dialer).await;
-        if !has_moved && !was_frozen && connection.is_idle() {
+        if !has_moved && !was_frozen && connection.has_no_pending_or_abandoned_requests() {
             continue;
         }
         if has_moved
