@@ -84,7 +84,7 @@ stores! {
         options.open(path).await
     });
     "zookeeper" if "zookeeper": ["zookeeper", "zookeepers"] => driver!(
-        |url, _| backend::zookeeper::ZooKeeperOptions::new().parse_url(url).map_err(setup_error),
+        |url, _| backend::zookeeper::ZooKeeperOptions::new().parse_url_into_hosts_root_and_connector(url).map_err(setup_error),
         backend::zookeeper::ZooKeeperStore::connect(url).await
     );
 }
@@ -92,12 +92,12 @@ stores! {
 const MEMORY_DRIVER: StoreOpener = driver!(|url, rest| open_memory(url, rest), open_memory(url, rest));
 #[cfg(feature = "etcd")]
 const ETCD: StoreOpener = driver!(
-    |url, _| backend::etcd::EtcdOptions::new().parse_url(url).map_err(setup_error),
+    |url, _| backend::etcd::EtcdOptions::new().parse_url_and_apply_options(url).map_err(setup_error),
     backend::etcd::EtcdStore::connect(url).await
 );
 #[cfg(feature = "mongodb-core")]
 const MONGODB: StoreOpener = driver!(
-    |url, _| backend::mongodb::MongoDbOptions::new().parse_url(url).map_err(setup_error),
+    |url, _| backend::mongodb::MongoDbOptions::new().apply_url_and_parse_for_driver(url).map_err(setup_error),
     backend::mongodb::MongoDbStore::connect(url).await
 );
 #[cfg(feature = "redis")]

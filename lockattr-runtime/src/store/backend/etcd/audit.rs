@@ -5,7 +5,7 @@ use std::sync::Arc;
 use etcd_client::Client;
 
 use super::connection::Connection;
-use super::error::{ErrorKind, classify, is_denied, is_login_required, is_token_outdated};
+use super::error::{FailedRequestOutcome, classify, is_denied, is_login_required, is_token_outdated};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::audit::FEW_MEMBERS_FINDING;
@@ -18,7 +18,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
         let mut is_restricted = false;
         let version = match client.maintenance_client().status().await {
             Err(error) if is_login_required(&error) || is_token_outdated(&error) => return Err(error),
-            Err(error) if classify(&error) == ErrorKind::Rejected => {
+            Err(error) if classify(&error) == FailedRequestOutcome::Rejected => {
                 is_restricted = is_denied(&error);
                 None
             }
@@ -44,7 +44,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
     if members.is_none() {
         findings.push(Finding::new(Level::P2, "the cluster's size was not checked: listing members failed"));
     }
-    if let Some(version) = version.filter(|version| !is_safe_version(version)) {
+    if let Some(version) = version.filter(|version| !has_stale_leader_revocation_fix(version)) {
         let text = format!(
             "in etcd {version}, a paused former leader can revoke leases early, which allows two holders; \
              upgrade to 3.4.31, 3.5.13 or later"
@@ -58,7 +58,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
     Ok(Audit::new(level, findings))
 }
 
-fn is_safe_version(version: &str) -> bool {
+fn has_stale_leader_revocation_fix(version: &str) -> bool {
     let numbers: Vec<u32> = version.split(['.', '-']).filter_map(|number| number.parse().ok()).collect();
     let [major, minor, patch, ..] = numbers[..] else { return false };
     let same_series = FIRST_SAFE_VERSIONS.iter().find(|safe| (safe.0, safe.1) == (major, minor));
@@ -82,7 +82,7 @@ mod tests {
             ("", false),
             ("unknown", false),
         ] {
-            assert_eq!(is_safe_version(version), is_fine, "{version}");
+            assert_eq!(has_stale_leader_revocation_fix(version), is_fine, "{version}");
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::error::StoreError;
 use crate::store::support::tls;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ErrorKind {
+pub(super) enum FailedRequestOutcome {
     /// This member cannot be reached, and was sent nothing.
     NotSent,
     /// etcd has rejected the request. Another member would do the same.
@@ -31,22 +31,24 @@ const UNIMPLEMENTED: i32 = 12;
 const DATABASE_FULL: &str = "etcdserver: mvcc: database space exceeded";
 const THROTTLED: &str = "etcdserver: too many requests";
 
-pub(super) fn classify(error: &Error) -> ErrorKind {
+pub(super) fn classify(error: &Error) -> FailedRequestOutcome {
     match error {
         // Only a learner (a member that does not vote yet) returns this, so another member may succeed.
         Error::GRpcStatus(status) if status.message() == "etcdserver: rpc not supported for learner" => {
-            ErrorKind::NotSent
+            FailedRequestOutcome::NotSent
         }
-        Error::GRpcStatus(status) if status.message() == DATABASE_FULL => ErrorKind::Unknown,
+        Error::GRpcStatus(status) if status.message() == DATABASE_FULL => FailedRequestOutcome::Unknown,
         Error::GRpcStatus(status)
             if status.source().is_none() && REJECTION_CODES.contains(&(status.code() as i32)) =>
         {
-            ErrorKind::Rejected
+            FailedRequestOutcome::Rejected
         }
-        Error::GRpcStatus(status) if is_connect_error(status) => ErrorKind::NotSent,
-        Error::TransportError(error) if is_connect_error(error) => ErrorKind::NotSent,
-        Error::InvalidArgs(_) | Error::InvalidUri(_) | Error::InvalidMetadataValue(_) => ErrorKind::Rejected,
-        _ => ErrorKind::Unknown,
+        Error::GRpcStatus(status) if is_connect_error(status) => FailedRequestOutcome::NotSent,
+        Error::TransportError(error) if is_connect_error(error) => FailedRequestOutcome::NotSent,
+        Error::InvalidArgs(_) | Error::InvalidUri(_) | Error::InvalidMetadataValue(_) => {
+            FailedRequestOutcome::Rejected
+        }
+        _ => FailedRequestOutcome::Unknown,
     }
 }
 
@@ -124,15 +126,15 @@ pub(super) fn is_permanent(error: &Error) -> bool {
 
 pub(super) fn request_error(error: &Error) -> StoreError {
     match classify(error) {
-        ErrorKind::Unknown => StoreError::unknown(error_message(error)),
-        ErrorKind::Rejected if is_denied(error) => StoreError::refused(error_message(error)).lasting(),
-        ErrorKind::Rejected if matches!(error, Error::GRpcStatus(status) if status.message() == THROTTLED) => {
+        FailedRequestOutcome::Unknown => StoreError::unknown(error_message(error)),
+        FailedRequestOutcome::Rejected if is_denied(error) => StoreError::refused(error_message(error)).lasting(),
+        FailedRequestOutcome::Rejected if matches!(error, Error::GRpcStatus(status) if status.message() == THROTTLED) => {
             StoreError::refused(format!(
                 "etcd is throttling requests ({THROTTLED}); check its load and disks"
             ))
             .with_retry_after(std::time::Duration::from_millis(250))
         }
-        ErrorKind::NotSent | ErrorKind::Rejected => StoreError::refused(error_message(error)),
+        FailedRequestOutcome::NotSent | FailedRequestOutcome::Rejected => StoreError::refused(error_message(error)),
     }
     .not_retryable_if(is_permanent(error))
 }

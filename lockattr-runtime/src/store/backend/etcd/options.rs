@@ -72,7 +72,7 @@ impl EtcdOptions {
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(mut self, url: &str) -> Result<EtcdStore, LockError> {
         let setup = |reason| LockError::Setup { reason };
-        let (address, tls) = self.parse_url(url).map_err(setup)?;
+        let (address, tls) = self.parse_url_and_apply_options(url).map_err(setup)?;
         let connector = Connector::new(address.username_and_password, tls.as_ref()).map_err(setup)?;
         let secure = if tls.is_some() { "s" } else { "" };
         let hosts = address.hosts.iter().map(|host| format!("http{secure}://{host}")).collect();

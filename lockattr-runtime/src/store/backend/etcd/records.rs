@@ -49,7 +49,7 @@ impl EtcdCells {
         change: Change<'_>,
     ) -> Result<Option<Revision>, StoreError> {
         let lease = match change.mark() {
-            Some(span) => self.connection.grant_lease(span).await?,
+            Some(span) => self.connection.create_etcd_lease_and_return_id(span).await?,
             None => 0,
         };
         // Waiters are woken only when a marker is deleted. So if a sharer releases the key while others still hold it,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use etcd_client::Client;
 
 use super::connection::Connector;
-use super::error::{ErrorKind, classify, error_message};
+use super::error::{FailedRequestOutcome, classify, error_message};
 
 /// Kinds of frames in HTTP/2.
 const HEADERS: u8 = 1;
@@ -82,7 +82,7 @@ async fn a_broken_connection_leaves_the_outcome_unknown() {
             let member = FakeMember::start(Some(response));
             let mut client = Client::connect([&member.address], None).await.unwrap();
             let error = client.put("a", "", None).await.unwrap_err();
-            assert_eq!(classify(&error), ErrorKind::Unknown, "{error:?}");
+            assert_eq!(classify(&error), FailedRequestOutcome::Unknown, "{error:?}");
         }
     }
 }
@@ -107,8 +107,8 @@ fn rejection_frame(code: &str, message: &str) -> Vec<u8> {
 #[tokio::test]
 async fn a_request_that_a_learner_rejects_counts_as_not_sent() {
     for (message, expected) in [
-        ("etcdserver: rpc not supported for learner", ErrorKind::NotSent),
-        ("etcdserver: authentication is not enabled", ErrorKind::Rejected),
+        ("etcdserver: rpc not supported for learner", FailedRequestOutcome::NotSent),
+        ("etcdserver: authentication is not enabled", FailedRequestOutcome::Rejected),
     ] {
         let member = FakeMember::start(Some(rejection_frame("9", message)));
         let mut client = Client::connect([&member.address], None).await.unwrap();
@@ -123,7 +123,7 @@ async fn a_full_database_leaves_the_outcome_unknown() {
     let member = FakeMember::start(Some(rejection_frame("8", "etcdserver: mvcc: database space exceeded")));
     let mut client = Client::connect([&member.address], None).await.unwrap();
     let error = client.put("a", "", None).await.unwrap_err();
-    assert_eq!(classify(&error), ErrorKind::Unknown, "{error:?}");
+    assert_eq!(classify(&error), FailedRequestOutcome::Unknown, "{error:?}");
     assert!(error_message(&error).contains("--auto-compaction-retention"), "{error:?}");
 }
 

@@ -7,7 +7,10 @@ use crate::store::support::url::{ClusterUrl, split};
 const DEFAULT_PORT: &str = "2379";
 
 impl EtcdOptions {
-    pub(crate) fn parse_url(&mut self, url: &str) -> Result<(ClusterUrl, Option<TlsUrlSettings>), String> {
+    pub(crate) fn parse_url_and_apply_options(
+        &mut self,
+        url: &str,
+    ) -> Result<(ClusterUrl, Option<TlsUrlSettings>), String> {
         let mut address = ClusterUrl::parse(url, DEFAULT_PORT).ok_or(
             "invalid etcd URL; expected `etcd://user:password@host1:2379,host2:2379/directory`, with each \
              special character in the credentials percent-encoded",
@@ -48,7 +51,7 @@ mod tests {
             ("etcd://one?timeout=hunter2", "`timeout=`"),
             ("etcd://ann:1?hunter2=x@one", "a URL parameter"),
         ] {
-            let why = EtcdOptions::new().parse_url(url).err().unwrap();
+            let why = EtcdOptions::new().parse_url_and_apply_options(url).err().unwrap();
             assert!(why.contains(word) && !why.contains("hunter2"), "{url}: {why}");
         }
     }

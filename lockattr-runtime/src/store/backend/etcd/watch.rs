@@ -19,21 +19,21 @@ pub(super) async fn listen_until_error(
     wakeups: Broadcast,
 ) -> StoreError {
     let member = connection.current_member();
-    let ended = broadcast_releases_until_closed(&connection, member, &codec, &wakeups).await;
-    connection.switch_to_member_after(member);
+    let ended = broadcast_releases_and_return_close_reason(&connection, member, &codec, &wakeups).await;
+    connection.switch_to_next_member_if_current(member);
     StoreError::refused(match ended {
         Ok(reason) => reason,
         Err(error) => error_message(&error),
     })
 }
 
-async fn broadcast_releases_until_closed(
+async fn broadcast_releases_and_return_close_reason(
     connection: &Connection,
     member: usize,
     codec: &Codec,
     wakeups: &Broadcast,
 ) -> Result<String, Error> {
-    let client = connection.client(member).await?;
+    let client = connection.get_or_connect_member_client(member).await?;
     let (first, end) = codec.all_markers_range();
     let options = WatchOptions::new().with_range(end).with_filters([WatchFilterType::NoPut]);
     let mut stream = client.watch_client().watch(first, Some(options)).await?;

@@ -11,7 +11,9 @@ use crate::store::contract::{Audit, Finding, Level};
 /// Fails if the server is older than 1.25, and may therefore not update the write time in `managedFields`, which would
 /// make a renewed lease look expired. Returns `true` if the version was checked, and `false` if the server does not
 /// report it.
-pub(super) async fn verify_version_if_available(connection: &Arc<Connection>) -> Result<bool, StoreError> {
+pub(super) async fn is_version_known_or_fail_if_too_old(
+    connection: &Arc<Connection>,
+) -> Result<bool, StoreError> {
     let response = connection.get("/version".to_owned()).await?;
     if matches!(response.status, 403 | 404) {
         return Ok(false);
@@ -26,7 +28,7 @@ pub(super) async fn verify_version_if_available(connection: &Arc<Connection>) ->
     }
 }
 
-pub(super) fn tls_warning(config: &Config) -> Option<&'static str> {
+pub(super) fn insecure_connection_warning(config: &Config) -> Option<&'static str> {
     if config.cluster_url.scheme_str() != Some("http") {
         let text = "TLS verification is disabled; remove `insecure-skip-tls-verify` from the kubeconfig";
         return config.accept_invalid_certs.then_some(text);
@@ -41,10 +43,12 @@ pub(super) fn tls_warning(config: &Config) -> Option<&'static str> {
 
 pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreError> {
     let mut notes = vec!["the API servers' clocks must agree within one second plus `lock_delay`"];
-    if !verify_version_if_available(connection).await? {
+    if !is_version_known_or_fail_if_too_old(connection).await? {
         notes.push("the version was not checked: locks need Kubernetes 1.25 or later");
     }
     let mut findings: Vec<_> = notes.into_iter().map(|note| Finding::new(Level::P2, note)).collect();
-    findings.extend(tls_warning(connection.config()).map(|text| Finding::new(Level::P2, text).urgent()));
+    findings.extend(
+        insecure_connection_warning(connection.config()).map(|text| Finding::new(Level::P2, text).urgent()),
+    );
     Ok(Audit::new(Level::P2, findings))
 }

@@ -13,12 +13,12 @@ use crate::error::StoreError;
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// How error messages refer to the selected cluster and user.
-pub(super) struct ClusterAndUserNames {
+pub(super) struct ClusterAndUserDescriptions {
     pub(super) cluster: String,
     pub(super) user: String,
 }
 
-impl ClusterAndUserNames {
+impl ClusterAndUserDescriptions {
     pub(super) fn from_kubeconfig(file: &Kubeconfig) -> Self {
         let named = file.contexts.iter().find(|named| Some(&named.name) == file.current_context.as_ref());
         let context = named.and_then(|named| named.context.clone()).unwrap_or_default();
@@ -61,7 +61,7 @@ pub(super) fn server_not_ready_error(message: &str) -> StoreError {
 
 pub(super) fn kubeconfig_error_message(
     error: &KubeconfigError,
-    ClusterAndUserNames { cluster, user }: &ClusterAndUserNames,
+    ClusterAndUserDescriptions { cluster, user }: &ClusterAndUserDescriptions,
 ) -> String {
     // Do not show the file's path, because the value may be a private key that was pasted into the wrong field.
     let unloadable = |entry: &str, field: &str, cause: &LoadDataError| match cause {
@@ -86,7 +86,7 @@ pub(super) fn kubeconfig_error_message(
 
 fn tls_error_message(
     error: &RustlsTlsError,
-    ClusterAndUserNames { cluster, user }: &ClusterAndUserNames,
+    ClusterAndUserDescriptions { cluster, user }: &ClusterAndUserDescriptions,
 ) -> String {
     match error {
         // `InvalidCertificate` here is about our client certificate, although the TLS library uses the same error for
@@ -123,8 +123,8 @@ fn tls_error_message(
     }
 }
 
-pub(super) fn driver_error(error: &Error, entries: &ClusterAndUserNames) -> StoreError {
-    let ClusterAndUserNames { cluster, user } = entries;
+pub(super) fn driver_error(error: &Error, entries: &ClusterAndUserDescriptions) -> StoreError {
+    let ClusterAndUserDescriptions { cluster, user } = entries;
     let causes = || std::iter::successors(Some(error as &dyn StdError), |&error| error.source());
     let cause = causes().last().map(ToString::to_string).unwrap_or_default();
     let permanent = match error {

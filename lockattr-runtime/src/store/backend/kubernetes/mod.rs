@@ -55,10 +55,10 @@ impl KubernetesStore {
             url.namespace,
             url.lock_set_name
         );
-        if let Some(warning) = audit::tls_warning(connection.config()) {
+        if let Some(warning) = audit::insecure_connection_warning(connection.config()) {
             tracing::warn!("{warning}");
         }
-        if let Err(error) = audit::verify_version_if_available(&connection).await {
+        if let Err(error) = audit::is_version_known_or_fail_if_too_old(&connection).await {
             return Err(LockError::store_error(&location, Step::Connect, "kubernetes", error));
         }
         let (codec, clock) = (Codec::new(url), Clock::Server(Arc::clone(&connection.clock)));
@@ -127,7 +127,7 @@ impl Cells for Kubernetes {
             self.codec.write_request_body(key, seen.as_deref(), change)
         };
         let path = format!("{path}?fieldManager={}", codec::FIELD_MANAGER);
-        let response = self.connection.request(method, path, body.to_string()).await?;
+        let response = self.connection.send_with_auth_retry(method, path, body.to_string()).await?;
         if response.status == 409 || response.is_lease_missing() {
             return Ok(None);
         }

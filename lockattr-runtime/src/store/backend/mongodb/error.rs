@@ -32,7 +32,7 @@ const NO_EFFECT_CODES: [i32; 19] =
 /// may succeed in a moment.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct NoPrimary(String);
+struct PossibleElectionError(String);
 
 /// Why authentication failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,7 +53,7 @@ pub(super) fn auth_failure(error: &StoreError) -> Option<AuthFailure> {
 }
 
 pub(super) fn is_caused_by_election(error: &StoreError) -> bool {
-    std::error::Error::source(error).is_some_and(<dyn std::error::Error>::is::<NoPrimary>)
+    std::error::Error::source(error).is_some_and(<dyn std::error::Error>::is::<PossibleElectionError>)
 }
 
 /// Whether a concurrent write won, so that this request had no effect.
@@ -158,15 +158,17 @@ pub(super) fn check_update_outcome_is_known(response: &Document) -> Result<(), S
 
 /// If `error` was caused by an election, returns a copy that `is_caused_by_election` still recognizes.
 pub(super) fn clone_election_error(error: &StoreError) -> Option<StoreError> {
-    let why = NoPrimary(std::error::Error::source(error)?.downcast_ref::<NoPrimary>()?.0.clone());
+    let why = PossibleElectionError(
+        std::error::Error::source(error)?.downcast_ref::<PossibleElectionError>()?.0.clone(),
+    );
     Some(if error.is_unknown() { StoreError::unknown(why) } else { StoreError::refused(why) })
 }
 
 /// Marks the outcome as unknown, for a command that failed after an earlier command of the same request had written. An
 /// error caused by an election stays recognizable as such, so that the request is still retried.
-pub(super) fn into_unknown_after_write(error: StoreError) -> StoreError {
+pub(super) fn into_unknown_keeping_election_cause(error: StoreError) -> StoreError {
     match std::error::Error::source(&error).and_then(|why| why.downcast_ref()) {
-        Some(NoPrimary(why)) => StoreError::unknown(NoPrimary(why.clone())),
+        Some(PossibleElectionError(why)) => StoreError::unknown(PossibleElectionError(why.clone())),
         None => into_unknown_outcome(error),
     }
 }
@@ -178,7 +180,7 @@ fn server_error(code: i32, code_name: &str) -> StoreError {
     if NOT_PRIMARY_CODES.contains(&code) {
         // The outcome is unknown: the driver may already have sent the request to the previous primary, and lost the
         // response.
-        return StoreError::unknown(NoPrimary(
+        return StoreError::unknown(PossibleElectionError(
             "the MongoDB server is not the primary; unless an election is in progress, list all members \
              in the URL and remove `directConnection`"
                 .to_owned(),
@@ -223,13 +225,15 @@ fn server_selection_error(message: &str) -> StoreError {
     if text.contains("authentication failed") || text.contains("authenticationfailed") {
         StoreError::refused(AuthFailure::Rejected).not_retryable()
     } else if indicates_election(message) {
-        StoreError::refused(NoPrimary("the MongoDB replica set has no primary at the moment".to_owned()))
+        StoreError::refused(PossibleElectionError(
+            "the MongoDB replica set has no primary at the moment".to_owned(),
+        ))
     } else if server_descriptions(message)
         .any(|server| server.contains("Type: Unknown") && !server.contains("Error"))
     {
         // A server of unknown type without an error is still in its first handshake, which can outlast the server
         // selection timeout if the server is distant. `NoPrimary` makes the request retry.
-        StoreError::refused(NoPrimary(unreachable_message(message)))
+        StoreError::refused(PossibleElectionError(unreachable_message(message)))
     } else {
         StoreError::refused(unreachable_message(message))
             .not_retryable_if(indicates_misconfiguration(message))
@@ -326,11 +330,11 @@ pub(super) fn into_unknown_outcome(error: StoreError) -> StoreError {
 }
 
 /// Converts the error of a read-only request, which cannot have had an effect.
-pub(super) fn read_request_error(error: &Error) -> StoreError {
+pub(super) fn read_only_request_error(error: &Error) -> StoreError {
     let failed = request_error(error);
     match std::error::Error::source(&failed) {
         Some(why) if failed.is_unknown() => match why.downcast_ref() {
-            Some(NoPrimary(why)) => StoreError::refused(NoPrimary(why.clone())),
+            Some(PossibleElectionError(why)) => StoreError::refused(PossibleElectionError(why.clone())),
             None => StoreError::refused(why.to_string()),
         },
         _ => failed,

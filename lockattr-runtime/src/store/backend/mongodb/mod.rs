@@ -87,22 +87,22 @@ impl MongoDbStore {
     /// Sends requests that match no document, to find out whether the user may read and change the collection.
     async fn check_permissions(&self) -> Result<(), StoreError> {
         self.connection
-            .send(|collection| async move {
+            .send_with_election_retry(|collection| async move {
                 // Retrying after a broken connection is safe, because the requests change nothing.
-                let checked = match send_no_op_requests(&collection).await {
+                let checked = match probe_permissions_with_no_op_requests(&collection).await {
                     Err(error) if error::is_connection_broken(&error) => {
-                        send_no_op_requests(&collection).await
+                        probe_permissions_with_no_op_requests(&collection).await
                     }
                     checked => checked,
                 };
-                checked.map_err(|error| error::read_request_error(&error))
+                checked.map_err(|error| error::read_only_request_error(&error))
             })
             .await
     }
 
     /// Runs one `findAndModify`, and retries it after a write conflict. `pipeline` is a closure because pipelines are
     /// large, and should not take up memory while the request is queued.
-    async fn find_and_modify(
+    async fn find_and_modify_upserting_if_acquiring(
         &self,
         key: &str,
         pipeline: impl Fn() -> Vec<Document> + Clone + Send + 'static,
@@ -111,7 +111,7 @@ impl MongoDbStore {
         let key = key.to_owned();
         let upsert = matches!(Priority::current(), Priority::Acquisition(_));
         self.connection
-            .send(move |collection| async move {
+            .send_with_election_retry(move |collection| async move {
                 let mut attempt = 1;
                 loop {
                     let update = collection
@@ -141,7 +141,8 @@ impl MongoDbStore {
     where
         W: Future<Output = Result<T, StoreError>>,
     {
-        match connection::retry_during_election(release, StoreError::is_unknown).await? {
+        match connection::retry_in_election_and_flag_unknown_attempts(release, StoreError::is_unknown).await?
+        {
             (response, false) => Ok(response),
             (response, true) => reinterpret(response).ok_or_else(|| {
                 StoreError::unknown(
@@ -169,10 +170,10 @@ impl MongoDbStore {
         concern: ReadConcern,
     ) -> Result<Vec<Document>, StoreError> {
         self.connection
-            .send(move |collection| async move {
+            .send_with_election_retry(move |collection| async move {
                 run_aggregation(&collection, pipeline, limit, concern)
                     .await
-                    .map_err(|error| error::read_request_error(&error))
+                    .map_err(|error| error::read_only_request_error(&error))
             })
             .await
     }
@@ -332,8 +333,8 @@ impl Store for MongoDbStore {
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         let by_age = IndexModel::builder().keys(doc! {"changed_at": 1}).build();
-        let indexed = self.connection.send(|collection| async move {
-            collection.create_index(by_age).await.map_err(|error| error::read_request_error(&error))
+        let indexed = self.connection.send_with_election_retry(|collection| async move {
+            collection.create_index(by_age).await.map_err(|error| error::read_only_request_error(&error))
         });
         // Ignore a failure: creating the index needs an extra privilege, and without it the server just scans.
         indexed.await.ok();
@@ -352,7 +353,7 @@ impl Store for MongoDbStore {
             // uses the time of the search above. Using that earlier time is safe: it can only delete fewer records.
             let mut filter = queries::idle_filter(&now, retention);
             filter.insert("_id", doc! {"$in": keys});
-            let deleted = self.connection.send(|collection| async move {
+            let deleted = self.connection.send_with_election_retry(|collection| async move {
                 collection.delete_many(filter).await.map_err(|error| error::request_error(&error))
             });
             let deleted = usize::try_from(deleted.await?.deleted_count).unwrap_or(usize::MAX);
@@ -372,7 +373,7 @@ impl Store for MongoDbStore {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let hosts = self.connection.hosts();
-        let server = self.connection.send(|collection| async move {
+        let server = self.connection.send_with_election_retry(|collection| async move {
             let result = match audit::query_settings(&collection, &hosts).await {
                 // The driver does not retry commands sent through `run_command`.
                 Err(error) if error::is_connection_broken(&error) => {
@@ -380,7 +381,7 @@ impl Store for MongoDbStore {
                 }
                 result => result,
             };
-            result.map_err(|error| error::read_request_error(&error))
+            result.map_err(|error| error::read_only_request_error(&error))
         });
         let mut audit = server.await?.audit();
         audit
@@ -390,7 +391,7 @@ impl Store for MongoDbStore {
     }
 }
 
-async fn send_no_op_requests(collection: &Collection<Document>) -> Result<(), Error> {
+async fn probe_permissions_with_no_op_requests(collection: &Collection<Document>) -> Result<(), Error> {
     // A sharded collection needs a filter on one `_id`. An `ObjectId` matches no lock, because keys are strings.
     let no_match = doc! {"_id": ObjectId::new()};
     collection.find_one(no_match.clone()).max_time(COMMAND_TIMEOUT).await?;

@@ -54,7 +54,7 @@ impl LeaseExpressions {
 
 /// Builds the update pipeline that replaces the document of `lease` with the result of the expression `body`.
 pub(super) fn pipeline_for_lease(lease: &Lease, body: fn(LeaseExpressions) -> Bson) -> Vec<Document> {
-    update_pipeline(body(LeaseExpressions::new(|value| bson!({"$literal": value(lease)}))))
+    replace_pipeline_with_time_vars(body(LeaseExpressions::new(|value| bson!({"$literal": value(lease)}))))
 }
 
 /// Builds one update pipeline for the documents of all `leases`. For each document, the pipeline uses `_id` to look up
@@ -68,7 +68,7 @@ pub(super) fn pipeline_for_batch(leases: &[Lease], body: fn(LeaseExpressions) ->
         }
     });
     let keys: Vec<_> = leases.iter().map(|lease| &*lease.key).collect();
-    update_pipeline(
+    replace_pipeline_with_time_vars(
         bson!({"$let": {"vars": {"index": {"$indexOfArray": [{"$literal": keys}, "$_id"]}}, "in": body(args)}}),
     )
 }
@@ -127,7 +127,7 @@ pub(super) fn release_expr(LeaseExpressions { owner, .. }: LeaseExpressions) -> 
 
 /// The expression for the document after a release with a minimum hold.
 pub(super) fn release_with_min_hold_expr(lease: LeaseExpressions) -> Bson {
-    let start = bson!({"$min": [date_field_millis("granted_at"), "$$now"]});
+    let start = bson!({"$min": [date_field_millis_or_zero("granted_at"), "$$now"]});
     let end = bson!({"$add": [start, lease.min_hold.clone()]});
     let is_kept = bson!({"$and": [
         is_owned_by_expr(lease.owner.clone()),
@@ -159,25 +159,24 @@ pub(super) fn idle_filter(now: &Bson, retention: Duration) -> Document {
         // Compare `changed_at` without converting it, or the server cannot use the index on that field.
         {"$lt": ["$changed_at", date_from_millis(since.clone())]},
         is_lock_document_expr(),
-        {"$lt": [date_field_millis("expires_at"), since]},
-        {"$lte": [date_field_millis("window_end"), now]},
+        {"$lt": [date_field_millis_or_zero("expires_at"), since]},
+        {"$lte": [date_field_millis_or_zero("window_end"), now]},
     ]}}
 }
 
 /// Wraps `body` in an update pipeline. `body` can use `$$now`, `$$stored` (the stored expiry, or 0 if there is none)
 /// and `$$end` (the effective expiry: at most one TTL from now, in case the clock jumped back).
-pub(super) fn update_pipeline(body: Bson) -> Vec<Document> {
+pub(super) fn replace_pipeline_with_time_vars(body: Bson) -> Vec<Document> {
     let changed = bson!({"$and": [{"$gt": ["$$changed", "$$read"]}, {"$lte": ["$$changed", {"$add": ["$$read", MAX_REQUEST_DELAY_MILLIS]}]}]});
     let now = bson!({"$let": {
-        "vars": {"read": {"$toLong": "$$NOW"}, "changed": date_field_millis("changed_at")},
+        "vars": {"read": {"$toLong": "$$NOW"}, "changed": date_field_millis_or_zero("changed_at")},
         "in": {"$cond": [changed, "$$changed", "$$read"]},
     }});
     let inner = bson!({"$let": {
         "vars": {"end": {"$min": ["$$stored", {"$add": ["$$now", integer_field_or_zero("ttl")]}]}},
         "in": body,
     }});
-    let outer =
-        bson!({"$let": {"vars": {"now": now, "stored": date_field_millis("expires_at")}, "in": inner}});
+    let outer = bson!({"$let": {"vars": {"now": now, "stored": date_field_millis_or_zero("expires_at")}, "in": inner}});
     vec![doc! {"$replaceWith": outer}]
 }
 
@@ -220,7 +219,7 @@ fn field_has_type_expr(field: &str, types: &[&str]) -> Bson {
 }
 
 /// A date field as milliseconds since 1970, or zero if the field is not a date.
-fn date_field_millis(field: &str) -> Bson {
+fn date_field_millis_or_zero(field: &str) -> Bson {
     bson!({"$cond": [field_has_type_expr(field, &["date"]), {"$toLong": format!("${field}")}, 0_i64]})
 }
 

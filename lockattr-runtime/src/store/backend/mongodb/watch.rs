@@ -32,11 +32,11 @@ async fn broadcast_releases(connection: &Connection, wakeups: &Broadcast) -> Res
         .pipeline(release_events_pipeline())
         .max_await_time(CHANGE_STREAM_MAX_AWAIT_TIME)
         .await;
-    let mut stream = stream.map_err(|error| error::read_request_error(&error))?.with_type::<Document>();
+    let mut stream = stream.map_err(|error| error::read_only_request_error(&error))?.with_type::<Document>();
     // The stream does not report earlier releases, so make every waiter poll once.
     wakeups.notify_missed_wakeups();
     while stream.is_alive() {
-        let change = stream.next_if_any().await.map_err(|error| error::read_request_error(&error))?;
+        let change = stream.next_if_any().await.map_err(|error| error::read_only_request_error(&error))?;
         let key =
             change.as_ref().and_then(|change| change.get_document("documentKey").ok()?.get_str("_id").ok());
         if let Some(key) = key {

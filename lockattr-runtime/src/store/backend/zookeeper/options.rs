@@ -84,14 +84,15 @@ impl ZooKeeperOptions {
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(self, url: &str) -> Result<ZooKeeperStore, LockError> {
         let setup = |reason| LockError::Setup { reason };
-        let (hosts, root, mut connector, tls) = self.parse_url(url).map_err(setup)?;
+        let (hosts, root, mut connector, tls) =
+            self.parse_url_into_hosts_root_and_connector(url).map_err(setup)?;
         if let Some(tls) = tls {
-            connector = tls::configure(connector, &tls).map_err(setup)?;
+            connector = tls::apply_tls_settings(connector, &tls).map_err(setup)?;
         }
         let codec = PathCodec::new(&root).map_err(|reason| setup(reason.to_owned()))?;
         let location = format!("{}, {}", hosts.join(","), codec.root());
         let dispatcher = Dispatcher::new(SlotLimits::MULTIPLEXED);
-        match dispatcher.send_request_in_slot(open(connector, hosts, codec)).await {
+        match dispatcher.send_request_in_slot(connect_and_prepare_cells(connector, hosts, codec)).await {
             Ok(records) => Ok(ZooKeeperStore::new(ZooKeeper {
                 records: Arc::new(records),
                 listener: Listener::default(),
@@ -103,7 +104,7 @@ impl ZooKeeperOptions {
     }
 }
 
-async fn open(
+async fn connect_and_prepare_cells(
     connector: Connector,
     hosts: Vec<String>,
     codec: PathCodec,
@@ -118,17 +119,19 @@ async fn open(
         )
         .not_retryable());
     }
-    let connection = match Connection::new(connector, hosts.join(",")).await {
+    let connection = match Connection::connect_and_probe_session_limits(connector, hosts.join(",")).await {
         Ok(connection) => connection,
-        Err(error) if error.is_retryable() => return Err(diagnose_unreachable(hosts).await.unwrap_or(error)),
+        Err(error) if error.is_retryable() => {
+            return Err(tcp_error_if_all_hosts_unreachable(hosts).await.unwrap_or(error));
+        }
         Err(error) => return Err(error),
     };
-    ZooKeeperCells::new(connection, codec).await
+    ZooKeeperCells::create_paths_and_check_permissions(connection, codec).await
 }
 
 /// Tries a plain TCP connection to each host, because the driver does not report why connecting failed. If all hosts
 /// are unreachable, returns the error of the first.
-async fn diagnose_unreachable(hosts: Vec<String>) -> Option<StoreError> {
+async fn tcp_error_if_all_hosts_unreachable(hosts: Vec<String>) -> Option<StoreError> {
     let first_reason = move || {
         let reasons = hosts.iter().map(|host| {
             let name = host.trim_start_matches(TLS_PREFIX);

@@ -14,7 +14,7 @@ use crate::store::support::broadcast::Broadcast;
 pub(super) async fn send_wakeups_until_error(records: Arc<ZooKeeperCells>, wakeups: Broadcast) -> StoreError {
     // Use a dedicated session. The watch keeps its session open, so on a pooled session it would keep that session's
     // markers from expiring.
-    let client = match records.connection.temporary_session().await {
+    let client = match records.connection.open_unpooled_session().await {
         Ok(client) => client,
         Err(error) => return error,
     };

@@ -17,8 +17,8 @@ use tokio::time::{Instant, timeout};
 
 pub(super) use self::connector::Connector;
 use super::error::{
-    ErrorKind, classify, error_message, is_auth_disabled, is_login_required, is_permanent, is_token_outdated,
-    request_error,
+    FailedRequestOutcome, classify, error_message, is_auth_disabled, is_login_required, is_permanent,
+    is_token_outdated, request_error,
 };
 use crate::error::StoreError;
 use crate::rt::keeper::Keeper;
@@ -60,12 +60,12 @@ impl Member {
         Self { address, client, anonymous_client: OnceCell::new(), last_token_refresh: Mutex::default() }
     }
 
-    async fn log_in(&self, connector: &Connector) -> Result<Arc<Client>, Error> {
+    async fn get_or_connect_with_credentials(&self, connector: &Connector) -> Result<Arc<Client>, Error> {
         self.client.get_or_try_init(|| connector.connect(&self.address)).await.cloned()
     }
 
     /// Sends a request, and resends it if etcd requires a new login first, which the driver does not handle.
-    async fn send<T, W>(
+    async fn send_with_login_retry<T, W>(
         &self,
         connector: &Connector,
         client: Arc<Client>,
@@ -78,7 +78,7 @@ impl Member {
         match Box::pin(request(Arc::clone(&client))).await {
             Err(error) if is_token_outdated(&error) => {}
             Err(error) if is_login_required(&error) && self.anonymous_client.initialized() => {
-                return Box::pin(request(self.log_in(connector).await?)).await;
+                return Box::pin(request(self.get_or_connect_with_credentials(connector).await?)).await;
             }
             response => return response,
         }
@@ -133,18 +133,18 @@ impl Connection {
     }
 
     /// Sends later requests to the next member, unless another request has already switched.
-    pub(super) fn switch_to_member_after(&self, member: usize) {
+    pub(super) fn switch_to_next_member_if_current(&self, member: usize) {
         let next = (member + 1) % self.members.len();
         self.current_member_index.compare_exchange(member, next, Ordering::Relaxed, Ordering::Relaxed).ok();
     }
 
     /// Returns the client for the member with this index, and connects on first use. Must run on the keeper.
-    pub(super) async fn client(&self, member: usize) -> Result<Arc<Client>, Error> {
+    pub(super) async fn get_or_connect_member_client(&self, member: usize) -> Result<Arc<Client>, Error> {
         let member = &self.members[member];
         if let Some(client) = member.client.get().or(member.anonymous_client.get()) {
             return Ok(Arc::clone(client));
         }
-        match member.log_in(&self.connector).await {
+        match member.get_or_connect_with_credentials(&self.connector).await {
             Err(error) if is_auth_disabled(&error) => {
                 let connector = self.connector.without_credentials();
                 member.anonymous_client.get_or_try_init(|| connector.connect(&member.address)).await.cloned()
@@ -179,7 +179,13 @@ impl Connection {
                 // full timeout.
                 let limit = if round < members { this.hedge_delay() } else { RESPONSE_TIMEOUT };
                 let response = async {
-                    this.members[member].send(&this.connector, this.client(member).await?, &request).await
+                    this.members[member]
+                        .send_with_login_retry(
+                            &this.connector,
+                            this.get_or_connect_member_client(member).await?,
+                            &request,
+                        )
+                        .await
                 };
                 match timeout(limit, response).await {
                     Ok(Ok(response)) => {
@@ -187,7 +193,7 @@ impl Connection {
                         this.last_read_latency_ms.store(latency.max(1), Ordering::Relaxed);
                         return Ok(response);
                     }
-                    Ok(Err(error)) if classify(&error) == ErrorKind::Rejected => {
+                    Ok(Err(error)) if classify(&error) == FailedRequestOutcome::Rejected => {
                         return Err(request_error(&error));
                     }
                     Ok(Err(error)) => {
@@ -198,7 +204,7 @@ impl Connection {
                         why = format!("{}: no response within {limit:?}", this.members[member].address);
                     }
                 }
-                this.switch_to_member_after(member);
+                this.switch_to_next_member_if_current(member);
                 // In the second pass, give up after one member has failed slowly, but only if the cluster's latency is
                 // known. Otherwise the first pass may have been too short for every member.
                 let knows_latency = this.last_read_latency_ms.load(Ordering::Relaxed) > 0;
@@ -223,19 +229,20 @@ impl Connection {
         let this = Arc::clone(self);
         let operation = async move {
             let (member, hedge_delay) = (this.current_member(), this.hedge_delay());
-            let client = timeout(hedge_delay, this.client(member)).await;
+            let client = timeout(hedge_delay, this.get_or_connect_member_client(member)).await;
             let Ok(Ok(client)) = client else {
-                this.switch_to_member_after(member);
+                this.switch_to_next_member_if_current(member);
                 let why = client.map(|failed| failed.err().as_ref().map(error_message).unwrap_or_default());
                 let why = why.unwrap_or_else(|_| format!("no response within {hedge_delay:?}"));
                 return Err(StoreError::refused(format!("{}: {why}", this.members[member].address)));
             };
             dispatch::fail_if_caller_cancelled()?;
-            let mut response = Box::pin(this.members[member].send(&this.connector, client, &request));
+            let mut response =
+                Box::pin(this.members[member].send_with_login_retry(&this.connector, client, &request));
             let response = if let Ok(response) = timeout(hedge_delay, &mut response).await {
                 response
             } else {
-                this.switch_to_member_after(member);
+                this.switch_to_next_member_if_current(member);
                 if this.members.len() > 1 {
                     dispatch::release_slot_early();
                 }
@@ -244,8 +251,8 @@ impl Connection {
                 timeout(RESPONSE_TIMEOUT, response).await.map_err(timed_out)?
             };
             response.map_err(|error| {
-                if classify(&error) != ErrorKind::Rejected {
-                    this.switch_to_member_after(member);
+                if classify(&error) != FailedRequestOutcome::Rejected {
+                    this.switch_to_next_member_if_current(member);
                 }
                 request_error(&error)
             })
@@ -254,7 +261,10 @@ impl Connection {
     }
 
     /// Creates an etcd lease that lasts for at least `span`, with no key attached yet.
-    pub(super) async fn grant_lease(self: &Arc<Self>, span: Duration) -> Result<i64, StoreError> {
+    pub(super) async fn create_etcd_lease_and_return_id(
+        self: &Arc<Self>,
+        span: Duration,
+    ) -> Result<i64, StoreError> {
         let seconds = i64::try_from(span.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let granted = self
             .send_idempotent(move |client| async move { client.lease_client().grant(seconds, None).await });
@@ -277,7 +287,7 @@ impl Connection {
         let this = Arc::clone(self);
         keeper.spawn(async move {
             let _slot = slot;
-            if let Ok(client) = this.client(this.current_member()).await {
+            if let Ok(client) = this.get_or_connect_member_client(this.current_member()).await {
                 timeout(RESPONSE_TIMEOUT, client.lease_client().revoke(lease)).await.ok();
             }
         });

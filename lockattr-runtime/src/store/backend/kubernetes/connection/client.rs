@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::credentials::Credentials;
 use crate::error::StoreError;
-use crate::store::backend::kubernetes::error::{ClusterAndUserNames, driver_error};
+use crate::store::backend::kubernetes::error::{ClusterAndUserDescriptions, driver_error};
 use crate::store::dispatch::{self, Priority};
 use crate::store::support::stall::StallDetector;
 
@@ -32,7 +32,7 @@ const MAX_RECONNECT_PROBES: usize = 8;
 
 pub(super) struct ClientCache {
     pub(super) config: Config,
-    entry_names: Arc<ClusterAndUserNames>,
+    entry_names: Arc<ClusterAndUserDescriptions>,
     current: Mutex<Option<Client>>,
     /// The earliest time for the next background refresh of the credentials. The mutex is held while credentials are
     /// loaded, so that only one load runs at a time.
@@ -47,7 +47,7 @@ pub(super) struct Client {
 
 struct Pool {
     driver: kube_client::Client,
-    entry_names: Arc<ClusterAndUserNames>,
+    entry_names: Arc<ClusterAndUserDescriptions>,
     stall_detector: StallDetector,
     is_being_replaced: AtomicBool,
 }
@@ -62,7 +62,7 @@ enum ReloadReason {
 }
 
 impl ClientCache {
-    pub(super) fn new(config: Config, entries: ClusterAndUserNames) -> Self {
+    pub(super) fn new(config: Config, entries: ClusterAndUserDescriptions) -> Self {
         Self {
             config,
             entry_names: Arc::new(entries),
@@ -80,7 +80,7 @@ impl ClientCache {
             return self.reload_unless_already_replaced(None, ReloadReason::Expiry).await;
         };
         if client.credentials.is_expired() {
-            return self.replace_credentials(client, ReloadReason::Expiry).await;
+            return self.reload_or_keep_old_client_for_renewal(client, ReloadReason::Expiry).await;
         }
         if client.credentials.expires_soon()
             && let Ok(next_refresh) = Arc::clone(&self.next_refresh).try_lock_owned()
@@ -96,11 +96,14 @@ impl ClientCache {
     }
 
     /// The client with which to repeat a request after a 401.
-    pub(super) async fn reauthenticate(self: &Arc<Self>, rejected: Client) -> Result<Client, StoreError> {
-        self.replace_credentials(rejected, ReloadReason::Rejection).await
+    pub(super) async fn client_for_retry_after_401(
+        self: &Arc<Self>,
+        rejected: Client,
+    ) -> Result<Client, StoreError> {
+        self.reload_or_keep_old_client_for_renewal(rejected, ReloadReason::Rejection).await
     }
 
-    async fn replace_credentials(
+    async fn reload_or_keep_old_client_for_renewal(
         self: &Arc<Self>,
         old: Client,
         reason: ReloadReason,
@@ -161,7 +164,9 @@ impl ClientCache {
 
     /// Creates a connection pool that uses `credentials`. Blocks the thread to read certificate files.
     fn new_pool(&self, credentials: &Credentials) -> Result<Arc<Pool>, StoreError> {
-        let driver = kube_client::Client::try_from(credentials.apply_to_config(self.config.clone()));
+        let driver = kube_client::Client::try_from(
+            credentials.replace_credential_sources_in_config(self.config.clone()),
+        );
         Ok(Arc::new(Pool {
             driver: driver.map_err(|error| driver_error(&error, &self.entry_names))?,
             entry_names: Arc::clone(&self.entry_names),
@@ -177,7 +182,7 @@ impl ClientCache {
         }
         let (this, stalled) = (Arc::clone(self), stalled.clone());
         tokio::spawn(async move {
-            if let Some(pool) = Arc::clone(&this).find_working_pool(stalled.credentials).await
+            if let Some(pool) = Arc::clone(&this).build_and_probe_replacement_pool(stalled.credentials).await
                 && let Some(client) = this.current().as_mut()
                 && Arc::ptr_eq(&client.pool, &stalled.pool)
             {
@@ -188,7 +193,10 @@ impl ClientCache {
         });
     }
 
-    async fn find_working_pool(self: Arc<Self>, credentials: Arc<Credentials>) -> Option<Arc<Pool>> {
+    async fn build_and_probe_replacement_pool(
+        self: Arc<Self>,
+        credentials: Arc<Credentials>,
+    ) -> Option<Arc<Pool>> {
         let task =
             spawn_blocking(move || self.new_pool(&credentials).map(|pool| Client { credentials, pool }));
         let (client, mut probes) = (task.await.ok()?.ok()?, JoinSet::new());

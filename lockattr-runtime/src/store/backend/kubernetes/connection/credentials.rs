@@ -39,13 +39,17 @@ impl Credentials {
             return Ok(Self::default());
         }
         match (&user.token_file, &user.exec) {
-            (Some(path), _) => Self::from_file(path, entry, previous),
+            (Some(path), _) => Self::from_token_file_or_previous(path, entry, previous),
             (None, Some(exec)) => Self::from_plugin(exec, entry),
             (None, None) => Ok(Self::default()),
         }
     }
 
-    fn from_file(path: &str, entry: &str, previous: Option<&Self>) -> Result<Self, StoreError> {
+    fn from_token_file_or_previous(
+        path: &str,
+        entry: &str,
+        previous: Option<&Self>,
+    ) -> Result<Self, StoreError> {
         let authorization = match (std::fs::read_to_string(path).map(|token| bearer_header(&token)), previous)
         {
             // Keep the previous token if the file is empty or unreadable: it is being rewritten, or was removed after
@@ -111,7 +115,7 @@ impl Credentials {
 
     /// Returns `config` with our client certificate, if there is one, and without the token file and plugin, so that
     /// the driver does not load those itself.
-    pub(super) fn apply_to_config(&self, mut config: Config) -> Config {
+    pub(super) fn replace_credential_sources_in_config(&self, mut config: Config) -> Config {
         let user = &mut config.auth_info;
         (user.token_file, user.exec) = (None, None);
         if let Some((certificate, key)) = &self.client_cert_and_key {

@@ -14,7 +14,7 @@ use k8s_openapi::serde_json::{self, Value};
 use kube_client::{Config, client::Body};
 
 use self::client::{Client, ClientCache};
-use super::error::{ClusterAndUserNames, server_not_ready_error, status_error};
+use super::error::{ClusterAndUserDescriptions, server_not_ready_error, status_error};
 use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher, SlotLimits};
 use crate::store::rules::server_clock::ServerClock;
@@ -60,7 +60,7 @@ impl Response {
 }
 
 impl Connection {
-    pub(super) fn new(mut config: Config, entries: ClusterAndUserNames) -> Self {
+    pub(super) fn new(mut config: Config, entries: ClusterAndUserDescriptions) -> Self {
         // Install a default rustls crypto provider: the driver panics if two are compiled in and neither is installed.
         #[cfg(feature = "kubernetes")]
         #[allow(deprecated, reason = "the provider that rustls prefers needs more tools to build")]
@@ -80,7 +80,7 @@ impl Connection {
     }
 
     pub(super) async fn get(self: &Arc<Self>, path: String) -> Result<Response, StoreError> {
-        self.request(Method::GET, path, String::new()).await
+        self.send_with_auth_retry(Method::GET, path, String::new()).await
     }
 
     /// Sends a GET request, and returns the response without reading its body. Must run on the keeper.
@@ -88,7 +88,7 @@ impl Connection {
         self.clients.get_with_valid_credentials().await?.send(&Method::GET, path, "").await
     }
 
-    pub(super) async fn request(
+    pub(super) async fn send_with_auth_retry(
         self: &Arc<Self>,
         method: Method,
         path: String,
@@ -99,7 +99,7 @@ impl Connection {
             let client = this.clients.get_with_valid_credentials().await?;
             match this.send_once(&client, &method, &path, &body).await {
                 Ok(response) if response.status == 401 => {
-                    let client = this.clients.reauthenticate(client).await?;
+                    let client = this.clients.client_for_retry_after_401(client).await?;
                     this.send_once(&client, &method, &path, &body).await
                 }
                 Ok(response) if response.status == 403 && path != "/version" => {

@@ -9,21 +9,21 @@ use kube_client::Config;
 use kube_client::config::Kubeconfig;
 use serde_saphyr::DuplicateKeyPolicy;
 
-use crate::store::backend::kubernetes::error::{ClusterAndUserNames, kubeconfig_error_message};
+use crate::store::backend::kubernetes::error::{ClusterAndUserDescriptions, kubeconfig_error_message};
 
 /// Loads the configuration from a kubeconfig or the pod's service account. Unlike `Config::infer`, this fails on a
 /// broken kubeconfig instead of falling back to the service account, which may belong to another cluster.
-pub(super) fn load(
+pub(super) fn load_kubeconfig_or_in_cluster_config(
     path: Option<&str>,
     context: Option<&str>,
-) -> Result<(Config, ClusterAndUserNames), String> {
+) -> Result<(Config, ClusterAndUserDescriptions), String> {
     let is_set = |name| var_os(name).is_some_and(|value| !value.is_empty());
     let mut file = match path {
         Some(path) => read_and_merge_files(&[path.into()])?,
         None if context.is_none() && !is_set("KUBECONFIG") && is_set("KUBERNETES_SERVICE_HOST") => {
             let config = Config::incluster();
             let config = config.map_err(|error| format!("{error}; enable `automountServiceAccountToken`"))?;
-            return Ok((config, ClusterAndUserNames::in_cluster()));
+            return Ok((config, ClusterAndUserDescriptions::in_cluster()));
         }
         None => read_and_merge_files(&default_paths())?,
     };
@@ -31,7 +31,7 @@ pub(super) fn load(
     if file.contexts.iter().any(|context| context.name.is_empty()) {
         file.current_context.get_or_insert_default();
     }
-    let entries = ClusterAndUserNames::from_kubeconfig(&file);
+    let entries = ClusterAndUserDescriptions::from_kubeconfig(&file);
     let clusters = file.clusters.iter().filter_map(|named| named.cluster.as_ref());
     let proxies: Vec<_> = clusters.filter_map(|each| each.proxy_url.as_ref()?.parse().ok()).collect();
     let mut config = Config::try_from(file).map_err(|error| kubeconfig_error_message(&error, &entries))?;
@@ -66,11 +66,11 @@ fn read_and_merge_files(paths: &[PathBuf]) -> Result<Kubeconfig, String> {
     let has_file = !paths.iter().all(|path| is_missing(path));
     let mut present = paths.iter().filter(|path| !(has_file && is_missing(path)));
     present.try_fold(Kubeconfig::default(), |merged, path| {
-        merged.merge(read(path)?).map_err(|error| error.to_string())
+        merged.merge(read_and_normalize_file(path)?).map_err(|error| error.to_string())
     })
 }
 
-fn read(path: &Path) -> Result<Kubeconfig, String> {
+fn read_and_normalize_file(path: &Path) -> Result<Kubeconfig, String> {
     let name = path.display();
     let unreadable = |error| {
         format!("failed to read the kubeconfig `{name}`: {error}; check `KUBECONFIG` or `kubeconfig=`")

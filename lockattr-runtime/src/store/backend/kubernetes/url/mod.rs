@@ -4,7 +4,7 @@ mod kubeconfig;
 
 use kube_client::Config;
 
-use super::error::ClusterAndUserNames;
+use super::error::ClusterAndUserDescriptions;
 use crate::store::support::url::{percent_decode, split, unknown_or_invalid_parameter_error};
 
 const INVALID_URL_MESSAGE: &str = "use `kubernetes://NAMESPACE` or `kubernetes://NAMESPACE/SET`, with up to 63 lowercase letters, digits \
@@ -44,8 +44,8 @@ impl Url {
         Ok(Self { namespace: namespace.to_owned(), lock_set_name: set.to_owned(), kubeconfig, context })
     }
 
-    pub(super) fn load_config(&self) -> Result<(Config, ClusterAndUserNames), String> {
-        kubeconfig::load(self.kubeconfig.as_deref(), self.context.as_deref())
+    pub(super) fn load_config(&self) -> Result<(Config, ClusterAndUserDescriptions), String> {
+        kubeconfig::load_kubeconfig_or_in_cluster_config(self.kubeconfig.as_deref(), self.context.as_deref())
     }
 }
 

@@ -24,7 +24,7 @@ use crate::time::Moment;
 const MIN_CLIENT_AGE_TO_REPLACE: Duration = Duration::from_secs(1);
 
 /// When the credentials provider was called, and what it returned.
-type CachedCredentials = (Moment, Result<Credentials, String>);
+type TimestampedCredentialsResult = (Moment, Result<Credentials, String>);
 
 pub(crate) struct ClientCache {
     settings: ClientOptions,
@@ -35,7 +35,7 @@ pub(crate) struct ClientCache {
     is_user_supplied: bool,
     /// The credentials provider's latest result. The mutex lets only one request at a time call the provider and create
     /// a client.
-    last_credentials: tokio::sync::Mutex<Option<CachedCredentials>>,
+    last_credentials: tokio::sync::Mutex<Option<TimestampedCredentialsResult>>,
 }
 
 pub(crate) struct CachedClient {
@@ -84,7 +84,7 @@ impl ClientCache {
     }
 
     /// The maximum number of connections to one server. Ten is the driver's default.
-    pub(crate) fn pool_size(&self) -> usize {
+    pub(crate) fn max_pool_size(&self) -> usize {
         self.settings.max_pool_size.unwrap_or(10) as usize
     }
 
@@ -100,7 +100,9 @@ impl ClientCache {
         let mut fetched = self.last_credentials.lock().await;
         match self.current_client() {
             Some(cached) => Ok(cached),
-            None => self.build_and_cache(self.fetch_credentials(&mut fetched, sent).await?),
+            None => {
+                self.build_and_cache(self.fetch_credentials_unless_fetched_since(&mut fetched, sent).await?)
+            }
         }
     }
 
@@ -124,8 +126,10 @@ impl ClientCache {
         rejected: &CachedClient,
     ) -> Option<Arc<CachedClient>> {
         let sent = Moment::now();
-        let credentials =
-            self.fetch_credentials(&mut *self.last_credentials.lock().await, sent).await.ok()?;
+        let credentials = self
+            .fetch_credentials_unless_fetched_since(&mut *self.last_credentials.lock().await, sent)
+            .await
+            .ok()?;
         if credentials == rejected.credentials { None } else { self.build_client(credentials).ok() }
     }
 
@@ -139,7 +143,7 @@ impl ClientCache {
 
     /// Replaces the client `rejected` after an authentication failure, if a new client might succeed. `sent` is when
     /// the failed request was sent. Returns whether the client has been replaced, so that a retry may succeed.
-    pub(crate) async fn replace_after_auth_failure(
+    pub(crate) async fn try_replace_client_after_auth_failure(
         &self,
         rejected: &Arc<CachedClient>,
         why: AuthFailure,
@@ -158,7 +162,7 @@ impl ClientCache {
         if Moment::now().since(rejected.created_at) < MIN_CLIENT_AGE_TO_REPLACE {
             return Ok(false);
         }
-        let credentials = self.fetch_credentials(&mut fetched, sent).await?;
+        let credentials = self.fetch_credentials_unless_fetched_since(&mut fetched, sent).await?;
         if credentials == rejected.credentials && why == AuthFailure::Rejected {
             return Ok(false);
         }
@@ -168,9 +172,9 @@ impl ClientCache {
 
     /// Returns credentials from the provider, if there is one. Reuses the result in `last` if that call began after the
     /// request was `sent`. A request therefore waits for at most two calls, however many requests are waiting.
-    async fn fetch_credentials(
+    async fn fetch_credentials_unless_fetched_since(
         &self,
-        last: &mut Option<CachedCredentials>,
+        last: &mut Option<TimestampedCredentialsResult>,
         sent: Moment,
     ) -> Result<Option<Credentials>, StoreError> {
         let Some(provider) = &self.provider else { return Ok(None) };

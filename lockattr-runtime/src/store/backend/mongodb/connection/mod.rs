@@ -55,7 +55,7 @@ impl Connection {
     pub(super) fn new(clients: ClientCache, database: String, collection: String) -> Self {
         // Allow more renewals than one pool has connections. The driver has a pool per server, and renewals that hang
         // on a former primary must not use up the slots that renewals to the new primary need.
-        let renewals = clients.pool_size().saturating_mul(4).clamp(4 * MAX_CONCURRENT_REQUESTS, 4096);
+        let renewals = clients.max_pool_size().saturating_mul(4).clamp(4 * MAX_CONCURRENT_REQUESTS, 4096);
         Self {
             clients,
             last_replaced_silence: Arc::default(),
@@ -98,7 +98,7 @@ impl Connection {
     /// Runs `work` on the keeper once the dispatcher admits it, and retries while the replica set has no primary. After
     /// an unknown outcome only acquisitions and renewals are retried: a second release would find nothing to release.
     /// Dropping this future does not cancel a request in flight.
-    pub(super) async fn send<T, W>(
+    pub(super) async fn send_with_election_retry<T, W>(
         self: &Arc<Self>,
         work: impl FnOnce(Collection<Document>) -> W + Clone + Send + 'static,
     ) -> Result<T, StoreError>
@@ -109,8 +109,11 @@ impl Connection {
         let may_repeat = |error: &StoreError| {
             !error.is_unknown() || matches!(Priority::current(), Priority::Renewal | Priority::Acquisition(_))
         };
-        let (response, _) =
-            retry_during_election(move || self.send_without_election_retry(work.clone()), may_repeat).await?;
+        let (response, _) = retry_in_election_and_flag_unknown_attempts(
+            move || self.send_without_election_retry(work.clone()),
+            may_repeat,
+        )
+        .await?;
         Ok(response)
     }
 
@@ -123,10 +126,12 @@ impl Connection {
         W: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
         let this = Arc::clone(self);
-        self.dispatcher.send_request_in_slot(async move { this.execute_with_recovery(work).await }).await
+        self.dispatcher
+            .send_request_in_slot(async move { this.execute_with_stall_and_auth_recovery(work).await })
+            .await
     }
 
-    async fn execute_with_recovery<T, W>(
+    async fn execute_with_stall_and_auth_recovery<T, W>(
         self: &Arc<Self>,
         work: impl FnOnce(Collection<Document>) -> W + Clone,
     ) -> Result<T, StoreError>
@@ -156,7 +161,7 @@ impl Connection {
         };
         let Some(response) = response else { return with_timeout(work(self.collection().await?)).await };
         match response.as_ref().err().and_then(error::auth_failure) {
-            Some(why) if self.clients.replace_after_auth_failure(&cached, why, sent).await? => {
+            Some(why) if self.clients.try_replace_client_after_auth_failure(&cached, why, sent).await? => {
                 with_timeout(work(self.collection().await?)).await
             }
             _ => response,
@@ -183,7 +188,7 @@ impl Connection {
 
 /// Retries `send` while the replica set elects a primary, after errors that `may_repeat` allows. The returned `bool` is
 /// whether a failed attempt may have had an effect.
-pub(super) async fn retry_during_election<T, W>(
+pub(super) async fn retry_in_election_and_flag_unknown_attempts<T, W>(
     send: impl Fn() -> W,
     may_repeat: impl Fn(&StoreError) -> bool,
 ) -> Result<(T, bool), StoreError>

@@ -46,7 +46,7 @@ impl SilentPeriod {
         }
     }
 
-    fn has_ended(&self) -> bool {
+    fn has_received_response(&self) -> bool {
         self.stall_detector.success_count() != self.response_count_at_start
     }
 }
@@ -61,20 +61,21 @@ impl Connection {
         let Ok(mut last) = Arc::clone(&self.last_replaced_silence).try_lock_owned() else { return };
         let (this, stalled, silence) = (Arc::clone(self), Arc::clone(stalled), SilentPeriod::new(stalled));
         tokio::spawn(async move {
-            tokio::spawn(ping(Arc::clone(&stalled)));
+            tokio::spawn(ping_through_stall_detector(Arc::clone(&stalled)));
             // If the previously replaced client got a response after all, the server is slow. Give the ping more time
             // then, since it may be waiting for a connection from a full pool.
             let is_slow = last.as_ref().is_some_and(|last| {
-                last.has_ended() && silence.noticed_at.since(last.noticed_at) < ASSUME_SERVER_SLOW_FOR
+                last.has_received_response()
+                    && silence.noticed_at.since(last.noticed_at) < ASSUME_SERVER_SLOW_FOR
             });
             sleep(if is_slow { COMMAND_TIMEOUT } else { PING_TIMEOUT }).await;
             let Ok(Some(replacement)) =
-                timeout(RESPONSE_TIMEOUT, this.find_working_client(&stalled, &silence)).await
+                timeout(RESPONSE_TIMEOUT, this.build_and_probe_replacement_client(&stalled, &silence)).await
             else {
                 return;
             };
             sleep(DELAY_BEFORE_REPLACING_CLIENT).await;
-            if !silence.has_ended() {
+            if !silence.has_received_response() {
                 this.clients.replace_if_current(&stalled, replacement);
                 *last = Some(silence);
             }
@@ -83,17 +84,17 @@ impl Connection {
 
     /// Creates a new client, and returns it once it has reached the server. Returns `None` if `stalled` receives a
     /// response first, or if the new client cannot log in.
-    async fn find_working_client(
+    async fn build_and_probe_replacement_client(
         &self,
         stalled: &Arc<CachedClient>,
         silence: &SilentPeriod,
     ) -> Option<Arc<CachedClient>> {
-        if silence.has_ended() {
+        if silence.has_received_response() {
             return None;
         }
         let mut candidate = self.clients.build_with_same_credentials(stalled).ok()?;
         let mut may_log_in_again = true;
-        while !silence.has_ended() {
+        while !silence.has_received_response() {
             // Probe with a deletion that matches no document, but waits for the journal and a majority like any write.
             // A ping could succeed while the server is too slow for writes.
             let records = self.collection_of(&candidate.client);
@@ -116,7 +117,7 @@ impl Connection {
 
 /// Pings the primary, so that the client's stall detector sees a response if the client still works. An error counts as
 /// a response too: the driver has then noticed the failure, and reconnects by itself.
-async fn ping(cached: Arc<CachedClient>) {
+async fn ping_through_stall_detector(cached: Arc<CachedClient>) {
     let admin = cached.client.database("admin");
     let ping = admin.run_command(doc! {"ping": 1}).selection_criteria(ReadPreference::Primary.into());
     cached.stall_detector.run_detecting_stall(timeout(RESPONSE_TIMEOUT, ping), || {}).await.ok();

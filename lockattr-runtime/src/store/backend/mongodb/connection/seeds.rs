@@ -37,7 +37,7 @@ impl SeedList {
         let (known, application) = (Arc::clone(&self.0), settings.sdam_event_handler.take());
         settings.sdam_event_handler = Some(EventHandler::callback(move |event| {
             if let SdamEvent::TopologyDescriptionChanged(change) = &event {
-                known.lock().update(&change.new_description);
+                known.lock().update_if_topology_is_complete(&change.new_description);
             }
             forward_event(application.as_ref(), event);
         }));
@@ -45,7 +45,7 @@ impl SeedList {
 }
 
 impl DiscoveredServers {
-    fn update(&mut self, topology: &TopologyDescription) {
+    fn update_if_topology_is_complete(&mut self, topology: &TopologyDescription) {
         // Record the servers only for a replica set with a primary, or a sharded cluster. In any other topology the
         // list is incomplete, or the driver may allow the client only one host.
         if matches!(topology.topology_type(), TopologyType::ReplicaSetWithPrimary | TopologyType::Sharded) {

@@ -12,7 +12,7 @@ use mongodb::options::{ReadConcern, ReadPreference, ReturnDocument};
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::store::backend::mongodb::codec::LockDocument;
-use crate::store::backend::mongodb::connection::retry_during_election;
+use crate::store::backend::mongodb::connection::retry_in_election_and_flag_unknown_attempts;
 use crate::store::backend::mongodb::queries::{self, LeaseExpressions};
 use crate::store::backend::mongodb::{COMMAND_TIMEOUT, MongoDbStore, error, run_aggregation};
 use crate::store::support::batch::{
@@ -39,7 +39,9 @@ impl BatchBackend for MongoDbStore {
             }
         };
         match kind {
-            BatchKind::Release | BatchKind::ReleaseWithMinHold => self.connection.send(work).await,
+            BatchKind::Release | BatchKind::ReleaseWithMinHold => {
+                self.connection.send_with_election_retry(work).await
+            }
             // No retry here: after an election, each caller that is still waiting retries its own request in
             // `route_with_election_retry`.
             BatchKind::Acquire | BatchKind::Renew => self.connection.send_without_election_retry(work).await,
@@ -49,7 +51,8 @@ impl BatchBackend for MongoDbStore {
     async fn release_unbatched(&self, kind: BatchKind, lease: &Lease) -> Result<bool, StoreError> {
         let owned = lease.clone();
         let pipeline = move || queries::pipeline_for_lease(&owned, release_expr_for(kind));
-        let before = self.find_and_modify(&lease.key, pipeline, ReturnDocument::Before).await?;
+        let before =
+            self.find_and_modify_upserting_if_acquiring(&lease.key, pipeline, ReturnDocument::Before).await?;
         let Some(before) = before else { return Ok(false) };
         Ok(LockDocument::decode(&lease.key, &before)?.record.owner == Some(lease.owner))
     }
@@ -61,30 +64,41 @@ impl BatchBackend for MongoDbStore {
 
 /// Sends the request in a batch, or returns that the caller must send it alone (see [`batch::route`]). Retries while
 /// the replica set elects a primary. The `bool` is whether a failed attempt may have had an effect.
-pub(super) async fn route_with_election_retry<'a>(
+pub(super) async fn batch_if_busy_and_flag_unknown_attempts<'a>(
     store: &'a MongoDbStore,
     kind: BatchKind,
     lease: &Lease,
 ) -> Result<(BatchAttempt<'a>, bool), StoreError> {
-    retry_during_election(|| batch::send_in_batch_if_busy(store, kind, lease), |_| true).await
+    retry_in_election_and_flag_unknown_attempts(|| batch::send_in_batch_if_busy(store, kind, lease), |_| true)
+        .await
 }
 
 async fn acquire(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     let acquire_statement = || update_statement(leases, queries::acquire_expr);
-    if run_update_and_count(records, vec![acquire_statement()], "n").await? < leases.len() {
+    if run_update_and_count_or_zero_if_rejected(records, vec![acquire_statement()], "n").await? < leases.len()
+    {
         let statements = leases.iter().map(insert_if_absent_statement).chain([acquire_statement()]).collect();
-        run_update_and_count(records, statements, "n").await.map_err(error::into_unknown_after_write)?;
+        run_update_and_count_or_zero_if_rejected(records, statements, "n")
+            .await
+            .map_err(error::into_unknown_keeping_election_cause)?;
     }
-    read_live_leases(records, leases).await
+    read_live_leases_after_write(records, leases).await
 }
 
 async fn renew(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     // If the server rejects one document, it skips the rest of the statement. The skipped leases would look live
     // without having been renewed, so report none as renewed.
-    if run_update_and_count(records, vec![update_statement(leases, queries::renew_expr)], "n").await? == 0 {
+    if run_update_and_count_or_zero_if_rejected(
+        records,
+        vec![update_statement(leases, queries::renew_expr)],
+        "n",
+    )
+    .await?
+        == 0
+    {
         return Ok(Vec::new());
     }
-    read_live_leases(records, leases).await
+    read_live_leases_after_write(records, leases).await
 }
 
 fn release_expr_for(kind: BatchKind) -> fn(LeaseExpressions) -> Bson {
@@ -99,13 +113,13 @@ fn release_expr_for(kind: BatchKind) -> fn(LeaseExpressions) -> Bson {
 /// holder may already have overwritten that information.
 async fn release(records: &LockCollection, kind: BatchKind, leases: &[Lease]) -> BatchResult {
     // Use the `local` read concern, because a grant that has not yet reached a majority must be released too.
-    let found = read_records(records, leases, ReadConcern::local()).await?;
+    let found = read_valid_records_with_lease_indexes(records, leases, ReadConcern::local()).await?;
     let (mut held, mut others): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|(index, found)| found.record.owner == Some(leases[*index].owner));
     others.retain(|(index, found)| found.record.last_owner != Some(leases[*index].owner));
     let releases: Vec<_> = held.iter().map(|(index, _)| leases[*index].clone()).collect();
     if !held.is_empty()
-        && run_update_and_count(
+        && run_update_and_count_or_zero_if_rejected(
             records,
             vec![update_statement(&releases, release_expr_for(kind))],
             "nModified",
@@ -113,8 +127,9 @@ async fn release(records: &LockCollection, kind: BatchKind, leases: &[Lease]) ->
         .await?
             < held.len()
     {
-        let still_held =
-            read_owned_records(records, leases).await.map_err(error::into_unknown_after_write)?;
+        let still_held = read_owned_records_with_lease_indexes(records, leases)
+            .await
+            .map_err(error::into_unknown_keeping_election_cause)?;
         held.retain(|(index, _)| still_held.iter().all(|(other, _)| other != index));
     }
     let not_held = others.into_iter().map(|(index, _)| (index, AppliedRequest::NOT_HELD));
@@ -122,30 +137,30 @@ async fn release(records: &LockCollection, kind: BatchKind, leases: &[Lease]) ->
 }
 
 /// Reads the records after a write, and returns the token and remaining time of each of `leases` that is live.
-async fn read_live_leases(records: &LockCollection, leases: &[Lease]) -> BatchResult {
+async fn read_live_leases_after_write(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     let applied = |(index, found): (usize, LockDocument)| {
         Some((index, AppliedRequest::new(found.record.token, found.remaining_ttl()?)))
     };
-    Ok(read_owned_records(records, leases)
+    Ok(read_owned_records_with_lease_indexes(records, leases)
         .await
-        .map_err(error::into_unknown_after_write)?
+        .map_err(error::into_unknown_keeping_election_cause)?
         .into_iter()
         .filter_map(applied)
         .collect())
 }
 
 /// Reads the valid records that belong to the owners of `leases`, each with the index of its lease.
-async fn read_owned_records(
+async fn read_owned_records_with_lease_indexes(
     records: &LockCollection,
     leases: &[Lease],
 ) -> Result<Vec<(usize, LockDocument)>, StoreError> {
-    let mut found = read_records(records, leases, ReadConcern::majority()).await?;
+    let mut found = read_valid_records_with_lease_indexes(records, leases, ReadConcern::majority()).await?;
     found.retain(|(index, found)| found.record.owner == Some(leases[*index].owner));
     Ok(found)
 }
 
 /// Reads the records of the keys of `leases`, each with the index of its lease. Skips documents that cannot be decoded.
-async fn read_records(
+async fn read_valid_records_with_lease_indexes(
     records: &LockCollection,
     leases: &[Lease],
     concern: ReadConcern,
@@ -157,7 +172,7 @@ async fn read_records(
         let index = leases.binary_search_by_key(&key, |lease| &lease.key).ok()?;
         Some((index, LockDocument::decode(key, document).ok()?))
     };
-    Ok(found.map_err(|error| error::read_request_error(&error))?.iter().filter_map(valid).collect())
+    Ok(found.map_err(|error| error::read_only_request_error(&error))?.iter().filter_map(valid).collect())
 }
 
 fn keys_filter(leases: &[Lease]) -> Document {
@@ -182,7 +197,7 @@ fn insert_if_absent_statement(lease: &Lease) -> Document {
 ///
 /// Uses a raw command because the driver's `update_many` cannot set the time limit that
 /// `queries::MAX_REQUEST_DELAY_MILLIS` relies on.
-async fn run_update_and_count(
+async fn run_update_and_count_or_zero_if_rejected(
     records: &LockCollection,
     statements: Vec<Document>,
     count: &str,

@@ -10,7 +10,7 @@ use mongodb::options::{ReadConcern, ReturnDocument};
 use super::codec::LockDocument;
 use super::queries::{
     self, LEFT_AT_FIELD, LeaseExpressions, ROOT_DOCUMENT, date_from_millis, encode_owner, encode_token,
-    millis_rounded_up, update_pipeline,
+    millis_rounded_up, replace_pipeline_with_time_vars,
 };
 use super::{COMMAND_TIMEOUT, MongoDbStore, error};
 use crate::error::StoreError;
@@ -42,7 +42,12 @@ impl CasBackend for MongoDbStore {
         if found.is_none() && matches!(Priority::current(), Priority::Acquisition(_)) {
             // An acquisition needs the server's time, which a read returns only as part of a document. So create a free
             // record, and read again.
-            self.find_and_modify(key, insert_if_absent_pipeline, ReturnDocument::After).await?;
+            self.find_and_modify_upserting_if_acquiring(
+                key,
+                insert_if_absent_pipeline,
+                ReturnDocument::After,
+            )
+            .await?;
             found = self.read_document(key, ReadConcern::majority()).await?;
         }
         let (record, at) = found.map(|found| (found.record, found.server_time)).unwrap_or_default();
@@ -62,13 +67,13 @@ impl CasBackend for MongoDbStore {
             return Ok(CasResult::Conflict);
         }
         let (filter, mut update) =
-            (unchanged_filter(key, &snapshot.record), encode_record(after, snapshot.at));
+            (unchanged_filter(key, &snapshot.record), encode_record_with_changed_at(after, snapshot.at));
         if after.expires.is_some() && matches!(event, Some(WatchEvent::Freed(_))) {
             update.insert(LEFT_AT_FIELD, encode_date(Some(snapshot.at.now)));
         }
         let update = doc! {"$set": update};
         self.connection
-            .send(|collection| async move {
+            .send_with_election_retry(|collection| async move {
                 match collection.find_one_and_update(filter, update).max_time(COMMAND_TIMEOUT).await {
                     Ok(Some(_)) => Ok(CasResult::Written),
                     Ok(None) => Ok(CasResult::Conflict),
@@ -119,13 +124,15 @@ async fn acquire_or_renew_by_pipeline(
     lease: &Lease,
     body: fn(LeaseExpressions) -> Bson,
 ) -> Result<Option<AppliedRequest>, StoreError> {
-    let (_in_progress, is_unknown) = match batch::route_with_election_retry(store, kind, lease).await? {
-        (BatchAttempt::Batched(applied), _) => return Ok(Some(applied)),
-        (BatchAttempt::Unbatched(in_progress), is_unknown) => (in_progress, is_unknown),
-    };
+    let (_in_progress, is_unknown) =
+        match batch::batch_if_busy_and_flag_unknown_attempts(store, kind, lease).await? {
+            (BatchAttempt::Batched(applied), _) => return Ok(Some(applied)),
+            (BatchAttempt::Unbatched(in_progress), is_unknown) => (in_progress, is_unknown),
+        };
     let owned = lease.clone();
     let pipeline = move || queries::pipeline_for_lease(&owned, body);
-    let document = store.find_and_modify(&lease.key, pipeline, ReturnDocument::After).await;
+    let document =
+        store.find_and_modify_upserting_if_acquiring(&lease.key, pipeline, ReturnDocument::After).await;
     let document =
         document.map_err(|error| if is_unknown { error::into_unknown_outcome(error) } else { error })?;
     let found = document.map(|document| LockDocument::decode(&lease.key, &document)).transpose()?;
@@ -141,7 +148,9 @@ fn insert_if_absent_pipeline() -> Vec<Document> {
         "ttl": {"$literal": 0_i64}, "granted_at": date_from_millis(0_i64.into()), "window_end": null,
         "changed_at": date_from_millis("$$now".into()), "holder": {"$literal": {"host": "", "pid": 0_i64, "label": ""}},
     });
-    update_pipeline(bson!({"$cond": [{"$eq": [ROOT_DOCUMENT, {"_id": "$_id"}]}, free, ROOT_DOCUMENT]}))
+    replace_pipeline_with_time_vars(
+        bson!({"$cond": [{"$eq": [ROOT_DOCUMENT, {"_id": "$_id"}]}, free, ROOT_DOCUMENT]}),
+    )
 }
 
 /// Matches the record of `key` if it still equals `record`.
@@ -152,7 +161,7 @@ fn unchanged_filter(key: &str, record: &RecordData) -> Document {
     }
 }
 
-fn encode_record(record: &RecordData, at: ClockReading) -> Document {
+fn encode_record_with_changed_at(record: &RecordData, at: ClockReading) -> Document {
     doc! {
         "owner": encode_optional_owner(record.owner), "last_owner": encode_optional_owner(record.last_owner), "token": encode_token(record.token),
         "expires_at": encode_date(record.expires), "ttl": millis_rounded_up(record.ttl), "granted_at": encode_date(Some(record.granted)),

@@ -67,7 +67,7 @@ struct SessionPool {
 
 /// What a marker that is about to be written requires of its session.
 #[derive(Clone, Copy)]
-pub(super) struct MarkerRequirements {
+pub(super) struct MarkerSessionRequirements {
     pub(super) ttl: Duration,
     pub(super) path_bytes: usize,
     /// The ID of the session that owns the key's existing marker, if there is one.
@@ -120,7 +120,10 @@ async fn prune_sessions_periodically(pool: Weak<Mutex<SessionPool>>, interval: D
 
 impl Connection {
     /// Connects, and determines the server's limits on session timeouts.
-    pub(super) async fn new(connector: Connector, hosts: String) -> Result<Self, StoreError> {
+    pub(super) async fn connect_and_probe_session_limits(
+        connector: Connector,
+        hosts: String,
+    ) -> Result<Self, StoreError> {
         let pool = Arc::default();
         let mut connection = Self {
             connector,
@@ -232,7 +235,7 @@ impl Connection {
     }
 
     /// Opens a session outside the pool, which is closed when its client is dropped. It must not be used for markers.
-    pub(super) async fn temporary_session(&self) -> Result<Client, StoreError> {
+    pub(super) async fn open_unpooled_session(&self) -> Result<Client, StoreError> {
         self.connect(self.min_session_timeout, false).await
     }
 
@@ -258,15 +261,18 @@ impl Connection {
     }
 
     /// Whether `session` is the ID of a session that this store opened and used recently.
-    pub(super) fn owns_session(&self, session: i64) -> bool {
+    pub(super) fn is_recent_own_session(&self, session: i64) -> bool {
         self.pool().recent_session_ids.contains(&session)
     }
 
     /// Returns the client of a connected session, opening one if necessary. If `marker` is given, the session's timeout
     /// exceeds the marker's TTL, and the session is still below `MAX_SESSION_PATH_BYTES` when it is chosen.
-    pub(super) async fn client(&self, marker: Option<MarkerRequirements>) -> Result<Client, StoreError> {
+    pub(super) async fn get_or_open_connected_client(
+        &self,
+        marker: Option<MarkerSessionRequirements>,
+    ) -> Result<Client, StoreError> {
         for _ in 0..2 {
-            let (client, session_timeout) = self.select_or_add_session(marker);
+            let (client, session_timeout) = self.select_or_add_session_and_its_timeout(marker);
             let client =
                 timeout(CONNECT_TIMEOUT, client.get_or_try_init(|| self.open_session(session_timeout))).await;
             let session = client.map_err(|_| self.no_response_error())??;
@@ -287,7 +293,10 @@ impl Connection {
     /// Returns a pooled session and its timeout: one with the timeout that `marker` needs or, without a marker, any
     /// connected one. If there is none, adds an unopened session to the pool. Counts the marker's path against the
     /// session's limit.
-    fn select_or_add_session(&self, marker: Option<MarkerRequirements>) -> (LazySession, Duration) {
+    fn select_or_add_session_and_its_timeout(
+        &self,
+        marker: Option<MarkerSessionRequirements>,
+    ) -> (LazySession, Duration) {
         let wanted = marker.map_or(self.min_session_timeout, |marker| self.session_timeout_for(marker.ttl));
         // The transaction that closes the session stores a four-byte length before each marker's path.
         let path_bytes = marker.map_or(0, |marker| marker.path_bytes + 4);
@@ -326,7 +335,7 @@ impl Connection {
     {
         let mut round = 1;
         loop {
-            match timeout(RESPONSE_TIMEOUT, request(self.client(None).await?)).await {
+            match timeout(RESPONSE_TIMEOUT, request(self.get_or_open_connected_client(None).await?)).await {
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(error)) if !is_outcome_unknown(&error) => return Err(request_error(&error)),
                 Ok(Err(_)) if round < MAX_IDEMPOTENT_ATTEMPTS => round += 1,

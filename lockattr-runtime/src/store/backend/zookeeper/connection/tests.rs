@@ -81,19 +81,20 @@ fn send(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     stream.write_all(&[&length.to_be_bytes()[..], message].concat())
 }
 
-fn marker(span: Duration) -> MarkerRequirements {
-    MarkerRequirements { ttl: span, path_bytes: 40, session: None }
+fn marker(span: Duration) -> MarkerSessionRequirements {
+    MarkerSessionRequirements { ttl: span, path_bytes: 40, session: None }
 }
 
 async fn connection(member: &FakeMember) -> Connection {
-    Connection::new(Client::connector(), member.address.clone()).await.unwrap()
+    Connection::connect_and_probe_session_limits(Client::connector(), member.address.clone()).await.unwrap()
 }
 
 #[tokio::test]
 async fn a_session_in_use_is_remembered_however_many_open_after_it() {
     let member = FakeMember::start();
     let connection = connection(&member).await;
-    let session = async || connection.client(Some(marker(MINUTE))).await.unwrap().session_id().0;
+    let session =
+        async || connection.get_or_open_connected_client(Some(marker(MINUTE))).await.unwrap().session_id().0;
     let used = session().await;
     for _ in 0..MAX_RECENT_SESSIONS / 2 {
         connection.open_session(MINUTE).await.unwrap();
@@ -102,7 +103,7 @@ async fn a_session_in_use_is_remembered_however_many_open_after_it() {
     for _ in 0..MAX_RECENT_SESSIONS / 2 {
         connection.open_session(MINUTE).await.unwrap();
     }
-    assert!(connection.owns_session(used));
+    assert!(connection.is_recent_own_session(used));
 }
 
 #[tokio::test]
@@ -110,8 +111,8 @@ async fn a_marker_is_rejected_if_the_member_allows_only_shorter_sessions() {
     let member = FakeMember::start();
     let connection = connection(&member).await;
     member.max_session_ms.store(MIN_SESSION_MS * 2, Ordering::Relaxed);
-    assert!(connection.client(Some(marker(MINUTE / 2))).await.is_ok());
-    let error = connection.client(Some(marker(MINUTE * 3))).await.unwrap_err();
+    assert!(connection.get_or_open_connected_client(Some(marker(MINUTE / 2))).await.is_ok());
+    let error = connection.get_or_open_connected_client(Some(marker(MINUTE * 3))).await.unwrap_err();
     let why = error.source().unwrap().to_string();
     assert!(why.contains("`maxSessionTimeout`") && !error.is_unknown(), "{why}");
 }
@@ -120,13 +121,14 @@ async fn a_marker_is_rejected_if_the_member_allows_only_shorter_sessions() {
 async fn sessions_from_before_a_process_pause_get_no_more_markers() {
     let member = FakeMember::start();
     let connection = connection(&member).await;
-    let session = async || connection.client(Some(marker(MINUTE))).await.unwrap().session_id().0;
+    let session =
+        async || connection.get_or_open_connected_client(Some(marker(MINUTE))).await.unwrap().session_id().0;
     let before = session().await;
-    assert!(session().await == before && connection.owns_session(before));
+    assert!(session().await == before && connection.is_recent_own_session(before));
     let resumed = Moment::now() + connection.session_timeout_margin();
     connection.pool().sessions.retain(|session| !session.should_leave_pool(resumed));
     assert_ne!(session().await, before);
-    assert!(connection.owns_session(before), "nobody else removes the marks that it has");
+    assert!(connection.is_recent_own_session(before), "nobody else removes the marks that it has");
 }
 
 #[tokio::test]
@@ -134,8 +136,9 @@ async fn only_new_markers_fill_a_session() {
     let member = FakeMember::start();
     let connection = connection(&member).await;
     let write = async |session| {
-        let marker = MarkerRequirements { ttl: MINUTE, path_bytes: MAX_SESSION_PATH_BYTES / 2, session };
-        connection.client(Some(marker)).await.unwrap().session_id().0
+        let marker =
+            MarkerSessionRequirements { ttl: MINUTE, path_bytes: MAX_SESSION_PATH_BYTES / 2, session };
+        connection.get_or_open_connected_client(Some(marker)).await.unwrap().session_id().0
     };
     let first = write(None).await;
     assert_eq!([write(Some(first)).await, write(Some(first)).await, write(None).await], [first; 3]);
@@ -147,11 +150,14 @@ async fn a_session_that_cannot_reconnect_is_replaced() {
     let member = FakeMember::start();
     let connection = connection(&member).await;
     for span in [None, Some(marker(MINUTE))] {
-        let before = connection.client(span).await.unwrap();
+        let before = connection.get_or_open_connected_client(span).await.unwrap();
         let mut states = before.state_watcher();
         member.hang_up();
         assert_eq!(states.changed().await, SessionState::Disconnected);
-        assert_ne!(connection.client(span).await.unwrap().session_id(), before.session_id());
+        assert_ne!(
+            connection.get_or_open_connected_client(span).await.unwrap().session_id(),
+            before.session_id()
+        );
     }
 }
 

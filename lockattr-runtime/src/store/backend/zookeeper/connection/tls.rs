@@ -10,7 +10,7 @@ use zookeeper_client::Connector;
 use self::fallback::{TlsOptions, WithTls as _};
 use crate::store::support::tls::TlsUrlSettings;
 
-pub(crate) fn configure(connector: Connector, tls: &TlsUrlSettings) -> Result<Connector, String> {
+pub(crate) fn apply_tls_settings(connector: Connector, tls: &TlsUrlSettings) -> Result<Connector, String> {
     if tls.skips_verification() {
         return Err(
             "the ZooKeeper driver cannot skip certificate verification; replace `insecure=` with `ca=`"

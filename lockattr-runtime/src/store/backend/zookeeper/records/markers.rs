@@ -47,7 +47,7 @@ impl MarkerExpiryScheduler {
 
     /// Schedules the deletion of the key's marker for `span` from now, after a successful write. If `span` is `None`,
     /// the write left no marker that needs deleting, so any scheduled deletion is cancelled.
-    pub(crate) fn record_write(
+    pub(crate) fn reschedule_or_cancel_after_write(
         &self,
         records: &Arc<ZooKeeperCells>,
         key: &str,
@@ -57,7 +57,8 @@ impl MarkerExpiryScheduler {
         let mut expiries = self.expiries();
         // The responses to two writes may be handled out of order. Ignore this write if a later one is already known.
         if expiries.by_key.get(key).is_some_and(|expiry| {
-            expiry.last_write.created_zxid == written.created_zxid && expiry.last_write.is_after(written)
+            expiry.last_write.created_zxid == written.created_zxid
+                && expiry.last_write.is_later_or_recreated(written)
         }) {
             return;
         }
@@ -80,7 +81,7 @@ impl MarkerExpiryScheduler {
 
     /// Schedules the deletion of the key's marker after a write that may or may not have been applied. Uses the later
     /// of the previous expiry and the one that the write would have set.
-    pub(crate) fn record_uncertain_write(
+    pub(crate) fn extend_expiry_after_uncertain_write(
         &self,
         records: &Arc<ZooKeeperCells>,
         key: &str,
@@ -109,7 +110,7 @@ impl MarkerExpiryScheduler {
         match expiries.next_wakeup {
             None => {
                 expiries.next_wakeup = Some(expiry.expires_at);
-                tokio::spawn(delete_expired_markers(Arc::clone(records)));
+                tokio::spawn(run_marker_deletion_loop(Arc::clone(records)));
             }
             Some(next) if expiry.expires_at < next => {
                 expiries.next_wakeup = Some(expiry.expires_at);
@@ -135,14 +136,16 @@ impl MarkerExpiryScheduler {
     }
 }
 
-async fn delete_expired_markers(records: Arc<ZooKeeperCells>) {
+async fn run_marker_deletion_loop(records: Arc<ZooKeeperCells>) {
     while let Some(over) = records.markers.take_expired_or_wait_time(Moment::now()) {
         match over {
             Err(wait) => drop(timeout(wait, records.markers.rescheduled.notified()).await),
             Ok(over) => {
                 for (key, expiry) in over {
-                    let is_settled =
-                        matches!(records.ensure_own_marker_deleted(&key, expiry.last_write).await, Ok(true));
+                    let is_settled = matches!(
+                        records.try_delete_own_marker_unless_rewritten(&key, expiry.last_write).await,
+                        Ok(true)
+                    );
                     if !is_settled && expiry.failed_deletions < MAX_RETRIES {
                         let retry = MarkerExpiry {
                             expires_at: Moment::now() + RETRY_BACKOFF,

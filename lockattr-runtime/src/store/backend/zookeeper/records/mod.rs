@@ -15,7 +15,7 @@ use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, MultiWriteResult, M
 use self::markers::MarkerExpiryScheduler;
 use self::scan::ScanCursor;
 use super::codec::PathCodec;
-use super::connection::{Connection, MarkerRequirements};
+use super::connection::{Connection, MarkerSessionRequirements};
 use super::error::{Conflict, classify_conflict, request_error};
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
@@ -52,7 +52,7 @@ pub(super) struct NodeVersion {
 
 impl NodeVersion {
     /// Whether `self` is a later version than `other`. A version of a recreated znode always counts as later.
-    pub(super) fn is_after(self, other: Self) -> bool {
+    pub(super) fn is_later_or_recreated(self, other: Self) -> bool {
         let is_same = other.created_zxid == 0 || self.created_zxid == other.created_zxid;
         !is_same || self.version > other.version
     }
@@ -90,7 +90,10 @@ pub(super) fn to_cell(bytes: Vec<u8>, revision: Revision) -> Cell<Revision> {
 impl ZooKeeperCells {
     /// Creates the parent znodes of records and markers if they are missing, and checks that this user may write below
     /// them.
-    pub(super) async fn new(connection: Connection, codec: PathCodec) -> Result<Self, StoreError> {
+    pub(super) async fn create_paths_and_check_permissions(
+        connection: Connection,
+        codec: PathCodec,
+    ) -> Result<Self, StoreError> {
         let acls =
             connection.send_idempotent(|client| acl::choose_acl_and_create_parents(client, &codec)).await?;
         let records = Self {
@@ -169,12 +172,12 @@ impl ZooKeeperCells {
         // guaranteed to last that long, so it gets a persistent marker.
         let is_persistent = write.marker_ttl.is_some_and(|span| span > self.connection.ttl_range().max);
         let span = write.marker_ttl.filter(|_| !is_persistent);
-        let marker = span.map(|span| MarkerRequirements {
+        let marker = span.map(|span| MarkerSessionRequirements {
             ttl: span,
             path_bytes: self.codec.marker_path(key).len(),
             session: seen.marker_session,
         });
-        let client = self.connection.client(marker).await?;
+        let client = self.connection.get_or_open_connected_client(marker).await?;
         let mark = write
             .marker_ttl
             .map(|_| if is_persistent { PERSISTENT_MARKER_SESSION } else { client.session_id().0 });
@@ -186,7 +189,12 @@ impl ZooKeeperCells {
                 Ok(Ok(done)) => {
                     let is_removal = write.bytes.is_empty();
                     let record = done.iter().rev().find_map(written_version).filter(|_| !is_removal);
-                    self.markers.record_write(self, key, record.unwrap_or_default(), span);
+                    self.markers.reschedule_or_cancel_after_write(
+                        self,
+                        key,
+                        record.unwrap_or_default(),
+                        span,
+                    );
                     let removals = seen.directory_removals.wrapping_add(i32::from(is_removal));
                     return Ok(Some(Revision { directory_removals: removals, record, marker_session: mark }));
                 }
@@ -210,7 +218,7 @@ impl ZooKeeperCells {
                 Err(error) => {
                     if error.is_unknown() {
                         let NodeVersion { created_zxid: made, version } = seen.record.unwrap_or_default();
-                        self.markers.record_uncertain_write(
+                        self.markers.extend_expiry_after_uncertain_write(
                             self,
                             key,
                             NodeVersion { created_zxid: made, version: version.wrapping_add(1) },
@@ -287,17 +295,18 @@ impl ZooKeeperCells {
 
     /// Deletes a key's marker if a session of this store owns it, and the record was not written after `last`. Returns
     /// `true` if the marker was deleted or need not be, and `false` if the call has to be retried.
-    pub(super) async fn ensure_own_marker_deleted(
+    pub(super) async fn try_delete_own_marker_unless_rewritten(
         &self,
         key: &str,
         last: NodeVersion,
     ) -> Result<bool, StoreError> {
         let (_, seen) = self.read(key).await?;
-        let is_ours = seen.marker_session.is_some_and(|session| self.connection.owns_session(session));
-        let Some(record) = seen.record.filter(|record| is_ours && !record.is_after(last)) else {
+        let is_ours =
+            seen.marker_session.is_some_and(|session| self.connection.is_recent_own_session(session));
+        let Some(record) = seen.record.filter(|record| is_ours && !record.is_later_or_recreated(last)) else {
             return Ok(true);
         };
-        let client = self.connection.client(None).await?;
+        let client = self.connection.get_or_open_connected_client(None).await?;
         let mut changes = client.new_multi_writer();
         changes
             .add_check_version(&self.codec.record_directory_path(key), seen.directory_removals)
