@@ -49,7 +49,7 @@ impl Failure {
     }
 
     pub(crate) fn print_to_exit_code(&self) -> ExitCode {
-        print_error(&self.message);
+        print_stderr(&self.message);
         ExitCode::from(self.code)
     }
 }
@@ -121,12 +121,12 @@ pub(crate) fn print_stdout(text: &str) -> Result<(), Failure> {
 }
 
 /// Writes a line to stderr, prefixed with the program's name.
-pub(crate) fn print_error(text: &str) {
+pub(crate) fn print_stderr(text: &str) {
     let _ = writeln!(anstream::stderr(), "lockattr: {text}");
 }
 
 /// Prints what clap returned instead of arguments: help, the version, or an error.
-pub(crate) fn report_clap_error(error: &clap::Error) -> ExitCode {
+pub(crate) fn print_clap_help_or_error(error: &clap::Error) -> ExitCode {
     let text = error.render().ansi().to_string();
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
         return CommandOutput::from(text).print_to_exit_code();

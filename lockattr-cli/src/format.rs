@@ -50,7 +50,7 @@ pub(crate) fn describe_holder(holder: &Holder, key: &str) -> String {
 }
 
 /// Describes a key's state as a phrase such as "held for 3s by process 7 on web1". `None` if the key is free.
-pub(crate) fn describe_state(record: &Record, key: &str) -> Option<String> {
+pub(crate) fn describe_state_unless_free(record: &Record, key: &str) -> Option<String> {
     match &record.state {
         RecordState::Held { age, holder: by, .. } => {
             Some(format!("held for {} by {}", format_rounded_duration(*age), describe_holder(by, key)))
@@ -82,7 +82,7 @@ pub(crate) fn holders(state: &RecordState) -> Vec<&Holder> {
 }
 
 /// How long until the key is free if nothing is renewed.
-pub(crate) fn remaining_ttl(state: &RecordState) -> Option<Duration> {
+pub(crate) fn remaining_ttl_or_min_hold(state: &RecordState) -> Option<Duration> {
     match state {
         RecordState::Held { remaining, .. }
         | RecordState::Shared { remaining, .. }
@@ -121,7 +121,7 @@ pub(crate) fn record_json(record: &Record) -> Value {
         "holders": holders(&record.state).into_iter().map(holder_json).collect::<Vec<_>>(),
         "permits": total_permits(&record.state),
         "held_ms": time_since_acquired(&record.state).map(duration_to_json_millis),
-        "expires_in_ms": remaining_ttl(&record.state).map(duration_to_json_millis),
+        "expires_in_ms": remaining_ttl_or_min_hold(&record.state).map(duration_to_json_millis),
         "token": record.token.get(),
     })
 }

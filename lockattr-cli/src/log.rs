@@ -8,7 +8,7 @@ use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use crate::exit::print_error;
+use crate::exit::print_stderr;
 
 const OPERATOR_WARNING_TARGET: &str = "lockattr_runtime::store::operator";
 const UNRECORDED_SUCCESS_TARGET: &str = "lockattr_runtime::unrecorded_success";
@@ -17,18 +17,18 @@ static IS_SUCCESS_UNRECORDED: AtomicBool = AtomicBool::new(false);
 
 /// Whether the library has warned that the success of a `rerun_failed` run was not recorded. The result of a release
 /// does not show that.
-pub(crate) fn is_success_unrecorded() -> bool {
+pub(crate) fn has_failed_to_record_success() -> bool {
     IS_SUCCESS_UNRECORDED.load(Ordering::Acquire)
 }
 
-pub(crate) fn install_stderr_subscriber() {
+pub(crate) fn install_warning_subscriber() {
     // This fails only if there is a subscriber already.
-    let _ = tracing::subscriber::set_global_default(StderrSubscriber);
+    let _ = tracing::subscriber::set_global_default(WarningSubscriber);
 }
 
-struct StderrSubscriber;
+struct WarningSubscriber;
 
-impl Subscriber for StderrSubscriber {
+impl Subscriber for WarningSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         matches!(metadata.target(), OPERATOR_WARNING_TARGET | UNRECORDED_SUCCESS_TARGET)
     }
@@ -40,7 +40,7 @@ impl Subscriber for StderrSubscriber {
         }
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
             if field.name() == "message" {
-                print_error(&format!("warning: {value:?}"));
+                print_stderr(&format!("warning: {value:?}"));
             }
         });
     }

@@ -34,7 +34,7 @@ fn main() -> ExitCode {
     }
     let arguments = match Arguments::parse_and_validate(&args) {
         Ok(arguments) => arguments,
-        Err(error) => return exit::report_clap_error(&error),
+        Err(error) => return exit::print_clap_help_or_error(&error),
     };
     if let Err(failure) = store_url::reexec_to_hide_url_argument(&args, &arguments) {
         return failure.print_to_exit_code();
@@ -54,9 +54,9 @@ fn main() -> ExitCode {
 
 async fn run_subcommand(arguments: Arguments) -> ExitCode {
     let Arguments { store, json, command, warnings } = arguments;
-    log::install_stderr_subscriber();
+    log::install_warning_subscriber();
     for warning in warnings {
-        exit::print_error(&format!("warning: {warning}"));
+        exit::print_stderr(&format!("warning: {warning}"));
     }
     let output = match command {
         Command::Run(options) => return run::run(&options, &store, json).await,

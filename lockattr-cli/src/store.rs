@@ -9,7 +9,7 @@ use lockattr::store::{SqliteStore, normalize_url};
 use lockattr::{Locker, Wait};
 
 use crate::args::StoreArguments;
-use crate::exit::{Failure, print_error};
+use crate::exit::{Failure, print_stderr};
 use crate::store_url::{redacted_location, split_quorum_prefix_and_urls, sqlite_path};
 
 /// The time allowed for connecting, on top of `--wait`, in case a driver hangs on an unresponsive server. It is long
@@ -19,19 +19,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const NO_WAIT: Wait = Wait::AtMost(Duration::ZERO);
 
 /// Opens the store, and prints its warnings to stderr.
-pub(crate) async fn open(store: &StoreArguments, wait: Wait) -> Result<Locker, Failure> {
+pub(crate) async fn open_and_print_warnings(store: &StoreArguments, wait: Wait) -> Result<Locker, Failure> {
     open_without_warnings(store, wait).await.inspect(print_warnings)
 }
 
 pub(crate) fn print_warnings(locker: &Locker) {
     for warning in locker.warnings() {
-        print_error(&format!("warning: {}", warning.text));
+        print_stderr(&format!("warning: {}", warning.text));
     }
 }
 
 pub(crate) async fn open_without_warnings(store: &StoreArguments, wait: Wait) -> Result<Locker, Failure> {
     let locker = if let Some(url) = &store.url {
-        connect(url, wait).await?
+        connect_with_retry(url, wait).await?
     } else {
         // The user did not choose this file, so a failure is not a usage error.
         let store = SqliteStore::open(prepare_default_database_path()?).await;
@@ -47,7 +47,7 @@ pub(crate) async fn open_without_warnings(store: &StoreArguments, wait: Wait) ->
 /// mistyped path would look like a store without locks.
 pub(crate) async fn open_existing(store: &StoreArguments) -> Result<Locker, Failure> {
     check_sqlite_files_exist(store)?;
-    open(store, NO_WAIT).await
+    open_and_print_warnings(store, NO_WAIT).await
 }
 
 pub(crate) fn check_sqlite_files_exist(store: &StoreArguments) -> Result<(), Failure> {
@@ -73,8 +73,8 @@ pub(crate) fn describe_store(locker: &Locker) -> String {
 }
 
 /// Connects to the store at `url`, retrying transient failures for up to `wait`.
-pub(crate) async fn connect(url: &str, wait: Wait) -> Result<Locker, Failure> {
-    normalized_urls(url)?;
+pub(crate) async fn connect_with_retry(url: &str, wait: Wait) -> Result<Locker, Failure> {
+    normalize_urls_and_reject_memory(url)?;
     // With TLS, the ZooKeeper driver compiles in a second rustls crypto provider. rustls then panics unless one
     // provider is installed as the default.
     #[cfg(feature = "zookeeper")]
@@ -94,7 +94,7 @@ pub(crate) async fn connect(url: &str, wait: Wait) -> Result<Locker, Failure> {
 }
 
 /// Returns the normalized URL of the store, or of each store in a quorum. Rejects `memory:` URLs.
-pub(crate) fn normalized_urls(url: &str) -> Result<Vec<String>, Failure> {
+pub(crate) fn normalize_urls_and_reject_memory(url: &str) -> Result<Vec<String>, Failure> {
     let urls =
         split_quorum_prefix_and_urls(url).1.into_iter().map(normalize_url).collect::<Result<Vec<_>, _>>()?;
     if urls.iter().any(|url| url.starts_with("memory:")) {

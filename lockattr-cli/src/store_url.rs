@@ -119,7 +119,7 @@ pub(crate) fn sqlite_path(url: &str) -> Option<PathBuf> {
 }
 
 /// Formats a key for display, redacting it if the user passed a URL with a password by mistake.
-pub(crate) fn redact_key_if_url(key: &str) -> Cow<'_, str> {
+pub(crate) fn redact_and_escape_key(key: &str) -> Cow<'_, str> {
     let user = key.split_once("://").and_then(|(_, rest)| rest.split_once('@'));
     let is_url = user.is_some_and(|(user, _)| user.contains(':'));
     if is_url { redact_urls(key).into() } else { escape_control_chars(key) }
@@ -168,8 +168,8 @@ mod tests {
         ] {
             assert_eq!(redacted_location(url), expected);
         }
-        assert_eq!(redact_key_if_url("ssh://git@host/app"), "ssh://git@host/app");
-        assert_eq!(redact_key_if_url("redis://:hunter2@host"), "redis://…");
+        assert_eq!(redact_and_escape_key("ssh://git@host/app"), "ssh://git@host/app");
+        assert_eq!(redact_and_escape_key("redis://:hunter2@host"), "redis://…");
         assert_eq!(redact_urls("no 'redis://:hunter2@h' and x://y?z"), "no 'redis://… and x://…");
     }
 }

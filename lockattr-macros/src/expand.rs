@@ -17,19 +17,19 @@ use syn::{FnArg, ReturnType, Signature};
 use crate::item::{AnnotatedFn, FnKind, braces_with_body_span};
 use crate::output;
 use crate::params::{self, attribute_to_keep_in_signature};
-use crate::plan::{Key, OnBusy, OnError, OptionSetterCall, Plan, ResolvedTemplate};
+use crate::plan::{KeySource, OnBusy, OnError, OptionSetterCall, Plan, ResolvedTemplate};
 use crate::value::OptionValue;
 
 /// Generates the locked function.
 pub(crate) fn expand(plan: &Plan) -> TokenStream {
     let AnnotatedFn { attrs, vis, sig, body, .. } = &plan.item;
-    let output = return_type_tokens(plan);
+    let output = body_output_type_tokens(plan);
     let block = match &plan.item.kind {
         FnKind::Async | FnKind::Blocking => {
             acquire_run_release_statements(plan, &output, &body_capturing_arguments(plan, &output))
         }
         FnKind::BoxedFuture { pin, future, .. } => {
-            let future = params::mark_arguments_used(future.clone(), &plan.used_arguments);
+            let future = params::mark_async_trait_arguments_used(future.clone(), &plan.used_arguments);
             let span = Span::mixed_site();
             let block = braces_with_body_span(acquire_run_release_statements(plan, &output, &future), body);
             quote_spanned!(span=> #pin(async move #block))
@@ -41,7 +41,7 @@ pub(crate) fn expand(plan: &Plan) -> TokenStream {
 }
 
 /// The return type, with `_` for parts that cannot be written in an expression.
-fn return_type_tokens(plan: &Plan) -> TokenStream {
+fn body_output_type_tokens(plan: &Plan) -> TokenStream {
     match (&plan.item.kind, &plan.item.sig.output) {
         (FnKind::BoxedFuture { output, .. }, _) => output.clone(),
         (_, ReturnType::Type(_, ty)) => output::replace_impl_with_infer(ty.to_token_stream()),
@@ -276,7 +276,7 @@ pub(crate) fn unlocked_fn_for_error_recovery(plan: &Plan) -> TokenStream {
     quote!(#(#attrs)* #vis #sig #body)
 }
 
-fn add_key_statement(plan: &Plan, key: &Key) -> TokenStream {
+fn add_key_statement(plan: &Plan, key: &KeySource) -> TokenStream {
     let private = private_module_path(plan);
     let receiver = plan.item.receiver.iter().map(|_| "self".to_owned());
     let names = plan.item.bindings.iter().map(|binding| binding.ident.unraw().to_string());
@@ -284,7 +284,7 @@ fn add_key_statement(plan: &Plan, key: &Key) -> TokenStream {
     // if `format!` or `key!` built the key: braces in the result are then data, such as a web framework's route.
     let names = receiver.chain(names).filter(|_| !is_template_or_format_macro(key));
     match key {
-        Key::Template { literal, rendered, .. } => {
+        KeySource::Template { literal, rendered, .. } => {
             let template = literal.value();
             let ResolvedTemplate { separators, texts, values } = rendered;
             let values = values.iter().map(|given| placeholder_format_args(&private, given));
@@ -292,13 +292,13 @@ fn add_key_statement(plan: &Plan, key: &Key) -> TokenStream {
                 #private::template(&mut __lockattr_keys, #template, #separators, &[#(#texts),*], &[#(#values),*]);
             }
         }
-        Key::Expr { expr, source } => {
+        KeySource::Expr { expr, source } => {
             let borrowed = borrow_expr_tokens(expr);
             let span = Span::mixed_site();
             let function = quote_spanned!(hygienic_span_at(expr)=> #private::expression);
             quote_spanned!(span=> #function(&mut __lockattr_keys, #source, #borrowed, &[#(#names),*]);)
         }
-        Key::Iterable { expr, source, is_place } => {
+        KeySource::Iterable { expr, source, is_place } => {
             let (function, list) = if *is_place {
                 (quote_spanned!(hygienic_span_at(expr)=> #private::each_of), borrow_expr_tokens(expr))
             } else {
@@ -312,8 +312,8 @@ fn add_key_statement(plan: &Plan, key: &Key) -> TokenStream {
 }
 
 /// Whether a macro has already interpolated the key's placeholders.
-fn is_template_or_format_macro(key: &Key) -> bool {
-    let (Key::Expr { expr, .. } | Key::Iterable { expr, .. }) = key else { return true };
+fn is_template_or_format_macro(key: &KeySource) -> bool {
+    let (KeySource::Expr { expr, .. } | KeySource::Iterable { expr, .. }) = key else { return true };
     let text = expr.to_token_stream().to_string().replace(' ', "");
     ["format!", "key!"].iter().any(|filled| text.contains(filled))
 }

@@ -191,7 +191,7 @@ fn validate_as_blocking_fn(sig: &Signature, body: &Group) -> syn::Result<FnKind>
         return Err(syn::Error::new_spanned(constness, "a `const fn` cannot acquire a lock; remove `const`"));
     }
     match &sig.output {
-        ReturnType::Type(_, ty) if mentions_future(ty) => Err(syn::Error::new_spanned(
+        ReturnType::Type(_, ty) if mentions_future_or_stream(ty) => Err(syn::Error::new_spanned(
             ty,
             "the lock would be released before the returned future or stream runs; use an `async fn`, and \
              await the work in its body",
@@ -202,7 +202,7 @@ fn validate_as_blocking_fn(sig: &Signature, body: &Group) -> syn::Result<FnKind>
 
 /// Whether the text of `ty` mentions a future or stream. This cannot see through type aliases, so the generated code
 /// has another check for futures.
-fn mentions_future(ty: &syn::Type) -> bool {
+fn mentions_future_or_stream(ty: &syn::Type) -> bool {
     let text = without_whitespace(ty);
     ["Future<Output=", "Stream<Item=", "BoxFuture<", "BoxStream<"].iter().any(|name| text.contains(name))
 }

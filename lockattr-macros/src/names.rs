@@ -10,7 +10,7 @@ use syn::{FnArg, LitStr, Pat};
 use crate::diag::{Errors, closest_match};
 use crate::item::{AnnotatedFn, FnKind};
 use crate::key::PlaceholderRoot;
-use crate::plan::{Key, OptionSetterCall};
+use crate::plan::{KeySource, OptionSetterCall};
 use crate::value::OptionValue;
 
 /// The names that placeholders can use.
@@ -106,16 +106,16 @@ impl<'a> ArgumentScope<'a> {
 }
 
 /// The arguments that the keys and the settings read.
-pub(crate) fn arguments_used_by_options(
+pub(crate) fn arguments_used_by_keys_and_options(
     names: &ArgumentScope<'_>,
-    keys: &[Key],
+    keys: &[KeySource],
     settings: &[OptionSetterCall],
 ) -> BTreeSet<String> {
     let mut used = BTreeSet::new();
     for key in keys {
         match key {
-            Key::Template { names, .. } => used.extend(names.iter().cloned()),
-            Key::Expr { expr, .. } | Key::Iterable { expr, .. } => {
+            KeySource::Template { names, .. } => used.extend(names.iter().cloned()),
+            KeySource::Expr { expr, .. } | KeySource::Iterable { expr, .. } => {
                 collect_used_arguments(names, expr, &mut used)
             }
         }

@@ -94,7 +94,7 @@ fn attribute_name_is_one_of(attr: &Attribute, names: &[&str]) -> bool {
 
 /// Inserts `let _ = &id;` after each `let id = id;` that `#[async_trait]` generated in `future`, if the lock's options
 /// use `id`. Otherwise an argument that only the key uses would be reported as unused.
-pub(crate) fn mark_arguments_used(future: TokenStream, used: &BTreeSet<String>) -> TokenStream {
+pub(crate) fn mark_async_trait_arguments_used(future: TokenStream, used: &BTreeSet<String>) -> TokenStream {
     let mut trees: Vec<_> = future.into_iter().collect();
     if let Some(TokenTree::Group(block)) = trees.last_mut() {
         let mut marked =

@@ -71,13 +71,13 @@ impl Sub<Duration> for Moment {
 /// The store read its clock no earlier than `sent`, so counting from there is safe however long the response took. One
 /// per cent is subtracted for clock drift (NTP slews by at most 500 ppm), and two milliseconds for rounding. Both are
 /// the defaults of the Redlock description (redis.io, "Distributed Locks with Redis").
-pub(crate) fn valid_until(sent: Moment, remaining: Duration) -> Moment {
+pub(crate) fn lease_deadline_with_drift_margin(sent: Moment, remaining: Duration) -> Moment {
     sent + remaining.saturating_sub(remaining / 100).saturating_sub(Duration::from_millis(2))
 }
 
 #[cfg(any(target_os = "linux", target_os = "android"))]
 fn boot_nanos() -> u64 {
-    nanos(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))
+    timespec_to_nanos(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))
 }
 
 // On Darwin, CLOCK_MONOTONIC advances while the system sleeps (see clock_gettime(3)). The BSDs have nothing better.
@@ -87,7 +87,7 @@ fn boot_nanos() -> u64 {
 }
 
 #[cfg(unix)]
-fn nanos(time: rustix::time::Timespec) -> u64 {
+fn timespec_to_nanos(time: rustix::time::Timespec) -> u64 {
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
     let rest = u64::try_from(time.tv_nsec).unwrap_or_default();
     seconds.saturating_mul(1_000_000_000).saturating_add(rest)
@@ -110,14 +110,14 @@ mod tests {
     #[test]
     fn validity_counts_from_before_sending_and_keeps_a_margin() {
         let sent = Moment::from_nanos(5_000_000_000);
-        let until = valid_until(sent, Duration::from_secs(10));
+        let until = lease_deadline_with_drift_margin(sent, Duration::from_secs(10));
         assert_eq!(until, sent + Duration::from_millis(9_898));
     }
 
     #[test]
     fn a_remaining_time_below_the_margin_gives_no_validity() {
         let sent = Moment::from_nanos(7);
-        assert_eq!(valid_until(sent, Duration::from_millis(1)), sent);
+        assert_eq!(lease_deadline_with_drift_margin(sent, Duration::from_millis(1)), sent);
     }
 
     #[test]

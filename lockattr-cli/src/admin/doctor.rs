@@ -37,7 +37,8 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
     let started = Moment::now();
     let locker = open_without_warnings(store, NO_WAIT).await.map_err(not_run)?;
     let connected = Moment::now().since(started);
-    let round_trips = sample_latencies(async || inspect_probe_key(&locker).await).await.map_err(not_run)?;
+    let round_trips =
+        sample_sorted_latencies(async || inspect_probe_key(&locker).await).await.map_err(not_run)?;
     let report = locker.self_test(&open_without_warnings(store, NO_WAIT).await.map_err(not_run)?).await?;
     let mut audit = locker.audit().await.unwrap_or_else(|error| {
         // Without an audit, report only level P1: the self-test shows that grants are exclusive, but not whether they
@@ -46,7 +47,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
         Audit::new(Level::P1, vec![Finding::new(Level::P1, text)])
     });
     let cycles = if report.passed() {
-        sample_latencies(async || acquire_and_release(&locker).await).await?
+        sample_sorted_latencies(async || try_acquire_and_release_probe_key(&locker).await).await?
     } else {
         audit.level = Level::None;
         Vec::new()
@@ -129,7 +130,9 @@ fn format_checks(report: &SelfTest) -> String {
 }
 
 /// Runs `step` repeatedly and returns its latencies, sorted.
-async fn sample_latencies(step: impl AsyncFn() -> Result<(), Failure>) -> Result<Vec<Duration>, Failure> {
+async fn sample_sorted_latencies(
+    step: impl AsyncFn() -> Result<(), Failure>,
+) -> Result<Vec<Duration>, Failure> {
     let mut times = Vec::with_capacity(MAX_LATENCY_SAMPLES);
     while times.len() < 3
         || times.len() < MAX_LATENCY_SAMPLES && times.iter().sum::<Duration>() < SAMPLING_TIME_LIMIT
@@ -149,7 +152,7 @@ async fn inspect_probe_key(locker: &Locker) -> Result<(), Failure> {
 }
 
 /// Acquires and releases a lock, unless another `lockattr doctor` holds it.
-async fn acquire_and_release(locker: &Locker) -> Result<(), Failure> {
+async fn try_acquire_and_release_probe_key(locker: &Locker) -> Result<(), Failure> {
     match locker.lock(PROBE_KEY).expires(Duration::from_secs(30)).try_acquire().await? {
         Some(guard) => Ok(guard.release().await?),
         None => Ok(()),

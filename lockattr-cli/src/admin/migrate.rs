@@ -2,7 +2,7 @@
 
 use crate::args::StoreArguments;
 use crate::exit::{CommandOutput, Failure};
-use crate::store::{NO_WAIT, connect, normalized_urls, print_warnings};
+use crate::store::{NO_WAIT, connect_with_retry, normalize_urls_and_reject_memory, print_warnings};
 use crate::store_url::redacted_location;
 
 /// Creates the table of the store, or of each store in a quorum.
@@ -11,7 +11,7 @@ pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Comma
         return Ok("The default SQLite store needs no migration.".to_owned().into());
     };
     let mut lines = Vec::new();
-    for url in &normalized_urls(url)? {
+    for url in &normalize_urls_and_reject_memory(url)? {
         let Some(statement) = create_table_statement(url)? else {
             lines.push(format!(
                 "{}{} needs no migration.",
@@ -25,7 +25,7 @@ pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Comma
             continue;
         }
         let separator = if url.contains('?') { '&' } else { '?' };
-        let locker = connect(&format!("{url}{separator}lockattr_migrate=true"), NO_WAIT).await?;
+        let locker = connect_with_retry(&format!("{url}{separator}lockattr_migrate=true"), NO_WAIT).await?;
         print_warnings(&locker);
         lines.push(format!(
             "The lock table is ready in {}.",

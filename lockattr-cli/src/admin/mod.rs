@@ -17,20 +17,20 @@ pub(crate) use self::doctor::doctor;
 pub(crate) use self::migrate::migrate;
 pub(crate) use self::watch::watch;
 use crate::args::StoreArguments;
-use crate::exit::{BUSY, CommandOutput, Failure, print_error};
+use crate::exit::{BUSY, CommandOutput, Failure, print_stderr};
 use crate::format::{
     BOLD, DIM, describe_holder, duration_to_json_millis, escape_control_chars, format_rounded_duration,
-    holder_json, holders, record_json, remaining_ttl, shell_quote, styled,
+    holder_json, holders, record_json, remaining_ttl_or_min_hold, shell_quote, styled,
 };
 use crate::store::{describe_store, open_existing};
-use crate::store_url::redact_key_if_url;
+use crate::store_url::redact_and_escape_key;
 
 /// The number of records to read per request.
 const PAGE_SIZE: usize = 1000;
 
 pub(crate) async fn list(store: &StoreArguments, prefix: &str, json: bool) -> Result<CommandOutput, Failure> {
     let locker = open_existing(store).await?;
-    let records = list_all_records(&locker, prefix).await?;
+    let records = list_held_or_reserved_records(&locker, prefix).await?;
     if records.is_empty() {
         warn_if_default_store(store, &locker, json);
     }
@@ -43,7 +43,7 @@ pub(crate) async fn list(store: &StoreArguments, prefix: &str, json: bool) -> Re
 /// With `--json`, the warning is printed only on a terminal, because a script may parse stdout and stderr together.
 fn warn_if_default_store(store: &StoreArguments, locker: &Locker, json: bool) {
     if store.url.is_none() && (!json || std::io::stderr().is_terminal()) {
-        print_error(&format!("neither --url nor LOCKATTR_URL is set; using {}", describe_store(locker)));
+        print_stderr(&format!("neither --url nor LOCKATTR_URL is set; using {}", describe_store(locker)));
     }
 }
 
@@ -60,7 +60,7 @@ fn format_lock_list(locker: &Locker, prefix: &str, records: &[Record], json: boo
 }
 
 /// Lists every record that is not free and whose key starts with `prefix`.
-async fn list_all_records(locker: &Locker, prefix: &str) -> Result<Vec<Record>, Failure> {
+async fn list_held_or_reserved_records(locker: &Locker, prefix: &str) -> Result<Vec<Record>, Failure> {
     let mut records: Vec<Record> = Vec::new();
     loop {
         let after = records.last().map(|last| last.key.to_string());
@@ -82,12 +82,12 @@ pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Resul
     }
     if json {
         let free = json!({
-            "key": redact_key_if_url(key), "state": "free", "holders": [], "permits": null, "held_ms": null, "expires_in_ms": null, "token": null,
+            "key": redact_and_escape_key(key), "state": "free", "holders": [], "permits": null, "held_ms": null, "expires_in_ms": null, "token": null,
         });
         return Ok(found.as_ref().map_or(free, record_json).to_string().into());
     }
     if let Some(left) = found.as_ref().and_then(|found| found.window_remaining) {
-        let key = redact_key_if_url(key);
+        let key = redact_and_escape_key(key);
         return Ok(format!(
             "{} is not held, but was already acquired in the current --once-per window, which ends in {}.\n\
              To allow another run, use `lockattr reopen {}`. A failed run that used --rerun-failed \
@@ -99,7 +99,7 @@ pub(crate) async fn show(store: &StoreArguments, key: &str, json: bool) -> Resul
         .into());
     }
     let Some(found) = found.filter(|found| found.state != RecordState::Free) else {
-        let name = styled(BOLD, redact_key_if_url(key));
+        let name = styled(BOLD, redact_and_escape_key(key));
         return Ok(match locker.taken_without_prefix(key).await? {
             Some(other) => {
                 format!("{name} is free, but {} is held; omit the locker's prefix.", styled(BOLD, other.key))
@@ -133,7 +133,7 @@ fn format_record_details(found: &Record) -> String {
     if let Some(permits) = crate::format::total_permits(&found.state) {
         line("permits", &permits.to_string());
     }
-    match (&found.state, remaining_ttl(&found.state)) {
+    match (&found.state, remaining_ttl_or_min_hold(&found.state)) {
         (RecordState::Kept { .. }, Some(left)) => {
             line("free", &format!("in {}", format_rounded_duration(left)))
         }
@@ -160,7 +160,7 @@ pub(crate) async fn force_release(
         warn_if_default_store(store, &locker, json);
     }
     let state = before.map_or(RecordState::Free, |record| record.state);
-    let (by, left) = (holders(&state), remaining_ttl(&state).unwrap_or(Duration::ZERO));
+    let (by, left) = (holders(&state), remaining_ttl_or_min_hold(&state).unwrap_or(Duration::ZERO));
     let code = if is_released { 0 } else { BUSY };
     let text = if json {
         let (holder_list, may_run) = if is_released { (by, left) } else { (Vec::new(), Duration::ZERO) };
@@ -171,9 +171,9 @@ pub(crate) async fn force_release(
         format!(
             "Nothing was released: {} is not held in {} with token {token}.\nRun `lockattr show {}` for the current \
              token.",
-            styled(BOLD, redact_key_if_url(key)),
+            styled(BOLD, redact_and_escape_key(key)),
             describe_store(&locker),
-            shell_quote(&redact_key_if_url(key))
+            shell_quote(&redact_and_escape_key(key))
         )
     } else if by.is_empty() {
         format!("{} is free.", styled(BOLD, key))
@@ -197,7 +197,7 @@ pub(crate) async fn reopen(store: &StoreArguments, key: &str, json: bool) -> Res
     if outcome == Reopened::NotUsed {
         warn_if_default_store(store, &locker, json);
     }
-    let key = redact_key_if_url(key);
+    let key = redact_and_escape_key(key);
     let name = styled(BOLD, &key);
     let (reason, text) = match outcome {
         Reopened::Reopened => (None, format!("Reopened the window of {name}; its job can run once more.")),

@@ -5,7 +5,7 @@ use comfy_table::{Attribute, Cell, CellAlignment, ContentArrangement, Table};
 use lockattr::lease::{Record, RecordState};
 
 use crate::format::{
-    escape_control_chars, format_rounded_duration, holders, remaining_ttl, time_since_acquired,
+    escape_control_chars, format_rounded_duration, holders, remaining_ttl_or_min_hold, time_since_acquired,
 };
 
 const COLUMNS: [&str; 6] = ["KEY", "HOST", "PID", "HELD", "EXPIRES", "TOKEN"];
@@ -61,7 +61,7 @@ fn record_row(record: &Record) -> [Cell; 6] {
         Cell::new(hosts.join("\n")),
         Cell::new(pids.join("\n")),
         Cell::new(time_since_acquired(state).map(format_rounded_duration).unwrap_or_default()),
-        Cell::new(remaining_ttl(state).map(format_rounded_duration).unwrap_or_default()),
+        Cell::new(remaining_ttl_or_min_hold(state).map(format_rounded_duration).unwrap_or_default()),
         Cell::new(record.token),
     ]
 }

@@ -17,9 +17,9 @@ use nix::sys::signal::{SigSet, Signal, raise};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::task::spawn_blocking;
 
-use super::{format_lock_list, list_all_records, warn_if_default_store};
+use super::{format_lock_list, list_held_or_reserved_records, warn_if_default_store};
 use crate::args::StoreArguments;
-use crate::exit::{CommandOutput, Failure, print_error, print_stdout};
+use crate::exit::{CommandOutput, Failure, print_stderr, print_stdout};
 use crate::format::{DIM, holders, styled};
 use crate::run::signals::SignalListener;
 use crate::run::terminal::Terminal;
@@ -80,12 +80,12 @@ async fn print_locks_on_change(locker: &Locker, prefix: &str, json: bool) -> Res
     let mut before = None;
     let mut is_unreachable = false;
     while stdout_has_reader() {
-        let records = match list_all_records(locker, prefix).await {
+        let records = match list_held_or_reserved_records(locker, prefix).await {
             Ok(records) => records,
             // An earlier poll succeeded, so the outage may be temporary: report it once and keep polling.
             Err(failure) if before.is_some() => {
                 if !is_unreachable {
-                    print_error(&failure.message);
+                    print_stderr(&failure.message);
                 }
                 is_unreachable = true;
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -131,7 +131,7 @@ impl AlternateScreen {
 
     async fn redraw_locks_forever(&self, locker: &Locker, prefix: &str) -> Result<(), Failure> {
         loop {
-            let text = match list_all_records(locker, prefix).await {
+            let text = match list_held_or_reserved_records(locker, prefix).await {
                 Ok(records) => format_lock_list(locker, prefix, &records, false),
                 // Show the error and keep polling, because the outage may be temporary.
                 Err(failure) => failure.message,

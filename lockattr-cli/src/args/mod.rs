@@ -17,7 +17,7 @@ use lockattr::Wait;
 use lockattr::lease::FencingToken;
 
 pub(crate) use self::once_per::OncePer;
-pub(crate) use self::ticket::{Acquire, TicketArguments};
+pub(crate) use self::ticket::{AcquireArguments, TicketArguments};
 
 const EXAMPLES: &str = "\
 Without a URL, locks are stored in a SQLite file under $XDG_STATE_HOME or ~/.local/state, and only exclude your own \
@@ -120,10 +120,10 @@ pub(crate) struct StoreArguments {
 pub(crate) enum Command {
     /// Run a command while holding a lock
     #[command(after_help = RUN_AFTER_HELP)]
-    Run(Box<Run>),
+    Run(Box<RunArguments>),
     /// Acquire a lock for several commands, and print its ticket
     #[command(after_help = ticket::EXAMPLE)]
-    Acquire(Acquire),
+    Acquire(AcquireArguments),
     /// Renew the lock in LOCKATTR_TICKET, and print its fencing token
     #[command(after_help = ticket::EXAMPLE)]
     Renew(TicketArguments),
@@ -193,7 +193,7 @@ pub(crate) enum HiddenCommand {
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("limits").args(["once_per", "min_hold"]).multiple(true))]
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
-pub(crate) struct Run {
+pub(crate) struct RunArguments {
     /// Key to lock. Repeat to acquire several keys, all or none
     #[arg(short, long = "key", value_name = "KEY", required = true)]
     pub(crate) keys: Vec<String>,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockattr::{Schedule, Wait};
 
-use super::{Run, parse_duration};
+use super::{RunArguments, parse_duration};
 
 /// The length of `1month` in a duration.
 const AVERAGE_MONTH_SECONDS: u64 = 2_630_016;
@@ -40,7 +40,7 @@ pub(super) fn parse(text: &str) -> Result<OncePer, String> {
 
 /// Parses a cron expression in `--once-per` with its `--time-zone`, and caps `--wait` at the schedule's maximum wait.
 /// It runs with argument parsing, so that a mistake is reported before the store is contacted.
-pub(super) fn parse_schedule_and_cap_wait(run: &mut Run) -> Result<(), String> {
+pub(super) fn parse_schedule_and_cap_wait(run: &mut RunArguments) -> Result<(), String> {
     let schedule = match (&run.once_per, &run.time_zone) {
         (Some(OncePer::UnparsedSchedule(_)), _) if run.window_offset.is_some() => {
             return Err("a schedule sets its own windows; remove --window-offset".to_owned());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use lockattr::Wait;
 
-use super::{OnLost, Run, parse_duration, parse_wait};
+use super::{OnLost, RunArguments, parse_duration, parse_wait};
 
 pub(super) const EXAMPLE: &str = "\
 Example:
@@ -18,7 +18,7 @@ Example:
 The ticket is a secret. `renew` and `release` exit with 75 if the lock was lost.";
 
 #[derive(Debug, Args)]
-pub(crate) struct Acquire {
+pub(crate) struct AcquireArguments {
     /// Key to lock
     #[arg(short, long, value_name = "KEY")]
     key: String,
@@ -61,10 +61,19 @@ pub(crate) struct Acquire {
 
 /// Converts the options of `acquire` to those of a `run` without a command, so that both share the code that waits for
 /// the lock.
-impl From<Acquire> for Run {
-    fn from(options: Acquire) -> Self {
-        let Acquire { key, nonblock, wait, expires, lock_delay, permits, label, conflict_exit_code, verbose } =
-            options;
+impl From<AcquireArguments> for RunArguments {
+    fn from(options: AcquireArguments) -> Self {
+        let AcquireArguments {
+            key,
+            nonblock,
+            wait,
+            expires,
+            lock_delay,
+            permits,
+            label,
+            conflict_exit_code,
+            verbose,
+        } = options;
         Self {
             keys: vec![key],
             nonblock,

@@ -6,7 +6,7 @@ use lockattr::lease::{Holder, RecordState};
 use lockattr::{Locker, UsedWindow};
 
 use crate::format::{
-    describe_holder, describe_state, format_exact_duration, format_rounded_duration, shell_quote,
+    describe_holder, describe_state_unless_free, format_exact_duration, format_rounded_duration, shell_quote,
 };
 
 /// The timeout for reading a busy key's record. The record only adds detail to the error message, so an unresponsive
@@ -52,7 +52,7 @@ pub(super) async fn describe_busy_reason(
                 "blocked by --lock-delay {} after a lease held{by} expired",
                 format_exact_duration(delay)
             )),
-            RecordState::Shared { .. } | RecordState::Kept { .. } => describe_state(&record, key),
+            RecordState::Shared { .. } | RecordState::Kept { .. } => describe_state_unless_free(&record, key),
             _ => None,
         },
         _ => None,

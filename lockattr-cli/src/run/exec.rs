@@ -17,14 +17,14 @@ use rustix::process::{Pid, getpgrp, getppid};
 
 use super::terminal::Terminal;
 use crate::args::ChildArguments;
-use crate::exit::{Failure, NOT_EXECUTABLE, NOT_FOUND, print_error};
+use crate::exit::{Failure, NOT_EXECUTABLE, NOT_FOUND, print_stderr};
 
 /// Replaces this process with the user's command. Returns only if the command cannot be executed.
 pub(crate) fn exec_command(child: &ChildArguments) -> ExitCode {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
     {
-        print_error(&format!("the command was not started: failed to set its parent-death signal: {error}"));
+        print_stderr(&format!("the command was not started: failed to set its parent-death signal: {error}"));
         return ExitCode::from(NOT_EXECUTABLE);
     }
     // If the parent died before the parent-death signal was set, that signal will never arrive, so exit now.
@@ -38,7 +38,7 @@ pub(crate) fn exec_command(child: &ChildArguments) -> ExitCode {
     }
     let Some((program, arguments)) = child.command.split_first() else { return ExitCode::from(NOT_FOUND) };
     let error = Command::new(program).args(arguments).exec();
-    print_error(&format!("{}: {error}", program.display()));
+    print_stderr(&format!("{}: {error}", program.display()));
     ExitCode::from(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE })
 }
 

@@ -13,7 +13,7 @@ use super::child::ProcessGroup;
 
 /// Returns a unique name for the environment variable that marks a job's processes. Descendants inherit the variable,
 /// so they can be identified even after their parent, or `lockattr run` itself, has died.
-pub(super) fn unique_marker_env_var() -> String {
+pub(super) fn unique_marker_env_var_name() -> String {
     format!("LOCKATTR_JOB_{}_{}", std::process::id(), Moment::now().as_nanos())
 }
 
@@ -74,7 +74,7 @@ impl Job {
     /// Updates the members by reading a file for every process on the machine. `None` if `/proc` is unusable.
     fn refresh_members_from_proc(&mut self) -> Option<()> {
         let (mut members, mut others): (Vec<_>, Vec<_>) =
-            other_processes_in_session()?.partition(|process| {
+            session_processes_outside_own_group()?.partition(|process| {
                 process.group == self.main_group.0.as_raw_pid()
                     || self
                         .members
@@ -102,13 +102,14 @@ impl Job {
 }
 
 /// The live processes of this session, other than those of this process's group.
-fn other_processes_in_session() -> Option<impl Iterator<Item = ProcessStat>> {
+fn session_processes_outside_own_group() -> Option<impl Iterator<Item = ProcessStat>> {
     // Give up if `/proc` belongs to another PID namespace, because its process IDs are meaningless in this one.
-    let this = ProcessStat::read("self").filter(|this| u32::try_from(this.pid) == Ok(std::process::id()))?;
+    let this = ProcessStat::read_if_alive("self")
+        .filter(|this| u32::try_from(this.pid) == Ok(std::process::id()))?;
     let all = fs::read_dir("/proc")
         .ok()?
         .flatten()
-        .filter_map(|entry| ProcessStat::read(entry.file_name().to_str()?));
+        .filter_map(|entry| ProcessStat::read_if_alive(entry.file_name().to_str()?));
     Some(all.filter(move |process| process.session == this.session && process.group != this.group))
 }
 
@@ -124,7 +125,7 @@ struct ProcessStat {
 impl ProcessStat {
     /// Reads `/proc/{name}/stat`. Returns `None` if that fails, or if the process is a zombie: in a container, PID 1
     /// may never reap a zombie, so it must count as exited.
-    fn read(name: &str) -> Option<Self> {
+    fn read_if_alive(name: &str) -> Option<Self> {
         let stat = fs::read(format!("/proc/{name}/stat")).ok()?;
         // Decode lossily, because the file includes the program's name, which need not be UTF-8.
         let stat = String::from_utf8_lossy(&stat);

@@ -30,12 +30,12 @@ use self::signals::SignalListener;
 use self::supervise::{ChildExit, run_job};
 use self::terminal::Terminal;
 use self::wait::{AcquireError, acquire, connect};
-use crate::args::{OncePer, Run, StoreArguments};
+use crate::args::{OncePer, RunArguments, StoreArguments};
 use crate::exit::{Failure, LOST, NOT_EXECUTABLE};
 use crate::format::{format_rounded_duration, shell_quote};
 use crate::store::describe_store;
 
-pub(crate) async fn run(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
+pub(crate) async fn run(options: &RunArguments, store: &StoreArguments, json: bool) -> ExitCode {
     let output = MessagePrinter { json, verbose: options.verbose };
     let mut stats = RunStats::default();
     let report = match run_command_under_lock(options, store, output, &mut stats).await {
@@ -53,7 +53,7 @@ fn print_report_to_exit_code(report: &RunReport, output: MessagePrinter) -> Exit
         // With `-E 0`, a busy lock skips the run silently.
         && (report.outcome != RunOutcome::Busy || report.code != 0 || output.verbose)
     {
-        output.print(message);
+        output.print_unless_json(message);
     }
     let interrupt = Signal::INT.as_raw();
     // PID 1 of a container has no parent shell, and the kernel does not let it kill itself with a signal.
@@ -67,7 +67,7 @@ fn print_report_to_exit_code(report: &RunReport, output: MessagePrinter) -> Exit
 
 /// Acquires the lock, runs the command and releases the lock. An error means that the command was not started.
 async fn run_command_under_lock(
-    options: &Run,
+    options: &RunArguments,
     store: &StoreArguments,
     output: MessagePrinter,
     stats: &mut RunStats,
@@ -83,7 +83,7 @@ async fn run_command_under_lock(
     let (locker, guard) = connect_and_acquire(options, store, &mut signals, output, stats).await?;
     let (held, acquired_at) = (guard.held(), Moment::now());
     let exit = run_job(&held, options, store, &mut signals, output).await;
-    let is_success = exit.as_ref().is_ok_and(ChildExit::is_success);
+    let is_success = exit.as_ref().is_ok_and(ChildExit::is_uninterrupted_success);
     let lost = release_and_get_loss_reason(&locker, guard, is_success, options, &mut signals, output).await;
     stats.held = Some(Moment::now().since(acquired_at));
     let ChildExit { status, loss_reason: earlier_loss, was_terminated_on_loss: is_stopped, .. } = exit
@@ -110,7 +110,7 @@ async fn run_command_under_lock(
 
 /// Connects and acquires the lock, both within `--wait`.
 async fn connect_and_acquire(
-    options: &Run,
+    options: &RunArguments,
     store: &StoreArguments,
     signals: &mut SignalListener,
     output: MessagePrinter,
@@ -146,7 +146,7 @@ async fn connect_and_acquire(
 async fn acquire_failure_report(
     failure: AcquireError,
     locker: &Locker,
-    options: &Run,
+    options: &RunArguments,
     stats: &RunStats,
     output: MessagePrinter,
 ) -> RunReport {
@@ -157,7 +157,7 @@ async fn acquire_failure_report(
             let text = if let Some(used) = used_window {
                 let is_scheduled = matches!(options.once_per, Some(OncePer::Schedule(_)));
                 if !is_scheduled && busy::is_near_window_boundary(&used) {
-                    output.print(busy::NEAR_BOUNDARY_WARNING);
+                    output.print_unless_json(busy::NEAR_BOUNDARY_WARNING);
                 }
                 busy::used_window_message(key, &used, is_scheduled)
             } else {
@@ -173,6 +173,6 @@ async fn acquire_failure_report(
     }
 }
 
-fn quoted_keys(options: &Run) -> String {
+fn quoted_keys(options: &RunArguments) -> String {
     options.keys.iter().map(|key| shell_quote(key)).collect::<Vec<_>>().join(", ")
 }

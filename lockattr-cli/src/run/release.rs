@@ -10,11 +10,11 @@ use super::quoted_keys;
 use super::report::{MessagePrinter, write_with_timeout};
 use super::signals::SignalListener;
 use super::supervise::append_renewal_error;
-use super::wait::{RELEASE_FLUSH_TIMEOUT, try_flush_releases};
-use crate::args::Run;
-use crate::exit::print_error;
+use super::wait::{RELEASE_FLUSH_TIMEOUT, try_shutdown_and_flush_releases};
+use crate::args::RunArguments;
+use crate::exit::print_stderr;
 use crate::format::format_rounded_duration;
-use crate::log::is_success_unrecorded;
+use crate::log::has_failed_to_record_success;
 
 /// How long a failed release is retried. This outlasts a typical leader election.
 pub(super) const RELEASE_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,7 +27,7 @@ pub(super) async fn release_and_get_loss_reason(
     locker: &Locker,
     guard: Guard,
     is_success: bool,
-    options: &Run,
+    options: &RunArguments,
     signals: &mut SignalListener,
     output: MessagePrinter,
 ) -> Option<String> {
@@ -36,8 +36,9 @@ pub(super) async fn release_and_get_loss_reason(
         guard.mark_success();
     }
     let (held, expiry) = (guard.held(), Moment::now() + guard.remaining());
-    let mut flush =
-        async |limit| signals.run_until_signal(try_flush_releases(locker, limit)).await == Ok(true);
+    let mut flush = async |limit| {
+        signals.run_until_signal(try_shutdown_and_flush_releases(locker, limit)).await == Ok(true)
+    };
     let (is_finished, loss_reason) = match guard.release().await {
         Ok(()) => {
             output.print_verbose(&format!("released {}", quoted_keys(options)));
@@ -50,11 +51,12 @@ pub(super) async fn release_and_get_loss_reason(
             (is_finished, Some(append_renewal_error(cause.to_string(), &held)))
         }
         Err(error) => {
-            let limit = retry_limit(error.is_retryable(), records_success, Moment::now().until(expiry));
+            let limit =
+                release_retry_timeout(error.is_retryable(), records_success, Moment::now().until(expiry));
             output.print_verbose(&format!("{error}; retrying for up to {}", format_rounded_duration(limit)));
             let is_finished = flush(limit).await;
             if !is_finished {
-                output.print(&format!(
+                output.print_unless_json(&format!(
                     "{error}\nIf the release did not reach the store, the lock expires within {}.",
                     format_rounded_duration(Moment::now().until(expiry) + options.expires / 10)
                 ));
@@ -62,17 +64,17 @@ pub(super) async fn release_and_get_loss_reason(
             (is_finished, None)
         }
     };
-    if records_success && (!is_finished || is_success_unrecorded()) {
+    if records_success && (!is_finished || has_failed_to_record_success()) {
         let keys = quoted_keys(options);
         let warning = format!("warning: failed to record the success of {keys}; the job may run again");
         // Like other warnings, this is printed with `--json` too.
-        write_with_timeout(move || print_error(&warning));
+        write_with_timeout(move || print_stderr(&warning));
     }
     loss_reason
 }
 
 /// How long to wait for the retries of a failed release, whose lease lasts for another `remaining`.
-fn retry_limit(is_retryable: bool, records_success: bool, remaining: Duration) -> Duration {
+fn release_retry_timeout(is_retryable: bool, records_success: bool, remaining: Duration) -> Duration {
     match (is_retryable, records_success) {
         (true, true) => SUCCESS_RETRY_TIMEOUT,
         (true, false) => RELEASE_RETRY_TIMEOUT.min(remaining),

@@ -8,7 +8,7 @@ use lockattr::lease::Holder;
 use rustix::process::{Signal, WaitStatus};
 use serde_json::json;
 
-use crate::exit::{Failure, SIGNAL_EXIT_BASE, print_error};
+use crate::exit::{Failure, SIGNAL_EXIT_BASE, print_stderr};
 use crate::format::{duration_to_json_millis, holder_json};
 
 /// How long to wait for a write to the terminal.
@@ -28,18 +28,18 @@ impl MessagePrinter {
     }
 
     /// Prints a line to stderr, except with `--json`.
-    pub(super) fn print(self, text: &str) {
+    pub(super) fn print_unless_json(self, text: &str) {
         if !self.is_human_readable() {
             return;
         }
         let line = text.to_owned();
-        write_with_timeout(move || print_error(&line));
+        write_with_timeout(move || print_stderr(&line));
     }
 
     /// Prints a line only with `--verbose`.
     pub(super) fn print_verbose(self, text: &str) {
         if self.verbose {
-            self.print(text);
+            self.print_unless_json(text);
         }
     }
 }
@@ -88,7 +88,7 @@ pub(super) enum RunOutcome {
 }
 
 impl RunOutcome {
-    const fn name(self) -> &'static str {
+    const fn json_name(self) -> &'static str {
         match self {
             Self::Exited => "ended",
             Self::Busy => "busy",
@@ -136,7 +136,7 @@ pub(super) struct RunStats {
 /// The JSON object that `--json` prints.
 pub(super) fn report_json(report: &RunReport, stats: &RunStats, keys: &[String]) -> String {
     json!({
-        "outcome": report.outcome.name(),
+        "outcome": report.outcome.json_name(),
         "code": report.code,
         "signal": report.signal,
         "keys": keys,

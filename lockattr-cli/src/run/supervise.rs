@@ -11,13 +11,13 @@ use lockattr::{Held, LockError, LossCause, Moment};
 use rustix::process::{Signal, WaitStatus, getpgrp, getsid, kill_current_process_group};
 
 use super::child::{Child, ChildEvent, time_until};
-use super::job::{Job, unique_marker_env_var};
+use super::job::{Job, unique_marker_env_var_name};
 use super::report::MessagePrinter;
 use super::signals::SignalListener;
 use super::terminal::{Terminal, try_suspend_own_group};
 use super::watchdog::Watchdog;
 use super::{nested, quoted_keys};
-use crate::args::{OnLost, Run, StoreArguments};
+use crate::args::{OnLost, RunArguments, StoreArguments};
 use crate::format::format_rounded_duration;
 use crate::store_url::current_executable;
 
@@ -44,7 +44,7 @@ pub(super) struct ChildExit {
 impl ChildExit {
     /// Whether the command exited with 0 without being asked to stop. A command that was asked to stop may exit with 0
     /// although its work is unfinished.
-    pub(super) fn is_success(&self) -> bool {
+    pub(super) fn is_uninterrupted_success(&self) -> bool {
         self.status.exit_status() == Some(0) && !self.was_terminated_on_loss && !self.was_cancelled_by_signal
     }
 }
@@ -52,7 +52,7 @@ impl ChildExit {
 /// Runs the command until all processes of its job have exited.
 pub(super) async fn run_job(
     held: &Held,
-    options: &Run,
+    options: &RunArguments,
     store: &StoreArguments,
     signals: &mut SignalListener,
     output: MessagePrinter,
@@ -65,7 +65,8 @@ pub(super) async fn run_job(
     let is_interactive = stdin().is_terminal() && stdout().is_terminal();
     let takes_terminal =
         is_interactive && terminal.as_ref().is_some_and(Terminal::is_own_group_in_foreground);
-    let (mut command, tag) = (child_command(held, options, store, takes_terminal)?, unique_marker_env_var());
+    let (mut command, tag) =
+        (child_command(held, options, store, takes_terminal)?, unique_marker_env_var_name());
     command.env(&tag, "1");
     let child = Child::start(command).await?;
     let mut supervisor = Supervisor {
@@ -81,7 +82,7 @@ pub(super) async fn run_job(
         stage: TerminationStage::Running,
         next_proc_scan: Moment::now(),
     };
-    let (status, is_stopped) = supervisor.supervise(child, signals).await;
+    let (status, is_stopped) = supervisor.wait_for_exit_status_and_terminated_on_loss(child, signals).await;
     Ok(ChildExit {
         status,
         loss_reason: supervisor.loss_reason,
@@ -93,7 +94,7 @@ pub(super) async fn run_job(
 /// Builds the `lockattr child` invocation that execs the user's command.
 fn child_command(
     held: &Held,
-    options: &Run,
+    options: &RunArguments,
     store: &StoreArguments,
     takes_terminal: bool,
 ) -> io::Result<Command> {
@@ -125,7 +126,7 @@ enum TerminationStage {
 
 struct Supervisor<'a> {
     held: &'a Held,
-    options: &'a Run,
+    options: &'a RunArguments,
     output: MessagePrinter,
     job: Job,
     terminal: Option<Terminal>,
@@ -141,7 +142,11 @@ struct Supervisor<'a> {
 
 impl Supervisor<'_> {
     /// Supervises the job until it exits. Returns the command's status, and whether it was terminated for a lost lock.
-    async fn supervise(&mut self, mut child: Child, signals: &mut SignalListener) -> (WaitStatus, bool) {
+    async fn wait_for_exit_status_and_terminated_on_loss(
+        &mut self,
+        mut child: Child,
+        signals: &mut SignalListener,
+    ) -> (WaitStatus, bool) {
         let mut exit = None;
         let held = self.held;
         loop {
@@ -162,20 +167,20 @@ impl Supervisor<'_> {
                 }
                 event = child.next_event() => match event {
                     // Check that the command is still stopped: a forwarded signal may have resumed it since this event.
-                    ChildEvent::Stopped(signal) if self.job.main_group.is_leader_stopped() => self.on_child_stopped(signal).await,
+                    ChildEvent::Stopped(signal) if self.job.main_group.is_leader_stopped() => self.on_child_suspended(signal).await,
                     ChildEvent::Stopped(_) => {}
                     ChildEvent::Exited(status) => {
                         // Check for a loss first: while this process was suspended, the lease may have run out and the
                         // watchdog may have killed the command.
                         self.handle_loss_or_extend_watchdog();
                         exit = Some((status, self.loss_reason.is_some() && self.options.on_lost == OnLost::Kill));
-                        self.reclaim_terminal(status);
+                        self.reclaim_terminal_and_propagate_sigint(status);
                         if self.stage == TerminationStage::Running {
                             // A shell that is killed by a signal does not forward it to its children's process groups,
                             // so send it to them here.
                             let signal = status.terminating_signal().and_then(Signal::from_named_raw);
                             if let Some(signal) = signal.filter(|signal| TERMINATION_SIGNALS.contains(signal)) {
-                                self.deliver_signal(signal, Job::signal_orphaned_groups);
+                                self.send_signal_and_resume_if_terminating(signal, Job::signal_orphaned_groups);
                             }
                             self.stage = TerminationStage::AwaitingBackgroundProcesses(Moment::now() + self.sigterm_grace_period());
                         }
@@ -226,7 +231,8 @@ impl Supervisor<'_> {
             self.start_termination(time_left);
         }
         let next = if kills { "stopping the command" } else { "the command continues without the lock" };
-        self.output.print(&format!("lost the lock on {}: {why}; {next}", quoted_keys(self.options)));
+        self.output
+            .print_unless_json(&format!("lost the lock on {}: {why}; {next}", quoted_keys(self.options)));
         self.loss_reason = Some(why);
     }
 
@@ -240,7 +246,7 @@ impl Supervisor<'_> {
         self.stage = TerminationStage::Terminating(at);
         self.watchdog.set_kill_deadline(&self.job, at + self.effective_ttl / 20);
         if !time_left.is_zero() {
-            self.deliver_signal(Signal::TERM, Job::signal_all_groups);
+            self.send_signal_and_resume_if_terminating(Signal::TERM, Job::signal_all_groups);
         }
     }
 
@@ -250,14 +256,14 @@ impl Supervisor<'_> {
         match self.stage {
             TerminationStage::AwaitingBackgroundProcesses(at) if at <= now => {
                 self.start_termination(self.sigterm_grace_period());
-                self.output.print(
+                self.output.print_unless_json(
                     "terminating background processes left by the command; start them with `setsid` if they should \
                      outlive the lock",
                 );
             }
             TerminationStage::Terminating(at) if at <= now => {
                 self.stage = TerminationStage::Killed(now);
-                self.deliver_signal(Signal::KILL, Job::signal_all_groups);
+                self.send_signal_and_resume_if_terminating(Signal::KILL, Job::signal_all_groups);
             }
             // Repeat SIGKILL, which misses a process that changes its group while `/proc` is being scanned.
             TerminationStage::Killed(_) => drop(self.job.signal_all_groups(Signal::KILL)),
@@ -303,19 +309,26 @@ impl Supervisor<'_> {
     /// Forwards a signal to the command's process group and to the job's orphaned groups. Any other group has a running
     /// parent, which may want to stop its children in a particular order.
     fn forward_signal(&mut self, signal: Signal) {
-        self.deliver_signal(signal, |job, signal| {
+        self.send_signal_and_resume_if_terminating(signal, |job, signal| {
             job.signal_orphaned_groups(signal).and(job.main_group.send_signal(signal))
         });
     }
 
     /// Signals the command's own process group.
     fn signal_main_group(&mut self, signal: Signal) {
-        self.deliver_signal(signal, |job, signal| job.main_group.send_signal(signal));
+        self.send_signal_and_resume_if_terminating(signal, |job, signal| job.main_group.send_signal(signal));
     }
 
-    fn deliver_signal(&mut self, signal: Signal, send: fn(&mut Job, Signal) -> io::Result<()>) {
+    fn send_signal_and_resume_if_terminating(
+        &mut self,
+        signal: Signal,
+        send: fn(&mut Job, Signal) -> io::Result<()>,
+    ) {
         if let Err(error) = send(&mut self.job, signal) {
-            self.output.print(&format!("failed to send signal {} to the command: {error}", signal.as_raw()));
+            self.output.print_unless_json(&format!(
+                "failed to send signal {} to the command: {error}",
+                signal.as_raw()
+            ));
         }
         if TERMINATION_SIGNALS.contains(&signal) {
             // Also send SIGCONT, because a stopped process does not handle a termination signal until it resumes.
@@ -327,7 +340,7 @@ impl Supervisor<'_> {
     ///
     /// Ctrl-Z reaches only the command's process group, but the shell watches this process. So this process's group
     /// stops too, and resumes the command once the shell has resumed it.
-    async fn on_child_stopped(&mut self, signal: i32) {
+    async fn on_child_suspended(&mut self, signal: i32) {
         let Some(terminal) = &self.terminal else { return };
         let tty_signal =
             [Signal::TTIN, Signal::TTOU].into_iter().find(|tty_signal| tty_signal.as_raw() == signal);
@@ -366,7 +379,7 @@ impl Supervisor<'_> {
     /// Terminates a command that would wait for the terminal forever, as the kernel does for an orphaned, stopped job.
     fn terminate_with_sighup(&mut self) {
         if self.stage == TerminationStage::Running {
-            self.output.print(
+            self.output.print_unless_json(
                 "the command needs the terminal, but no shell can bring it to the foreground; stopping it",
             );
             self.signal_main_group(Signal::HUP);
@@ -376,7 +389,7 @@ impl Supervisor<'_> {
         }
     }
 
-    fn reclaim_terminal(&mut self, status: WaitStatus) {
+    fn reclaim_terminal_and_propagate_sigint(&mut self, status: WaitStatus) {
         let Some(terminal) = mem::take(&mut self.terminal) else { return };
         if terminal.is_foreground_group(self.job.main_group.0) {
             terminal.set_foreground(getpgrp());

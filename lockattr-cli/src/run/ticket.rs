@@ -12,17 +12,17 @@ use serde_json::json;
 use super::release::RELEASE_RETRY_TIMEOUT;
 use super::report::{MessagePrinter, RunReport, RunStats};
 use super::signals::SignalListener;
-use super::wait::{RELEASE_FLUSH_TIMEOUT, try_flush_releases};
+use super::wait::{RELEASE_FLUSH_TIMEOUT, try_shutdown_and_flush_releases};
 use super::{connect_and_acquire, print_report_to_exit_code};
-use crate::args::{Run, StoreArguments, TicketArguments};
+use crate::args::{RunArguments, StoreArguments, TicketArguments};
 use crate::exit::{CommandOutput, Failure, LOST, UNAVAILABLE};
 use crate::format::{duration_to_json_millis, shell_quote};
-use crate::store::{check_sqlite_files_exist, describe_store, open};
+use crate::store::{check_sqlite_files_exist, describe_store, open_and_print_warnings};
 
 const TICKET_VARIABLE: &str = "LOCKATTR_TICKET";
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
-pub(crate) async fn acquire(options: &Run, store: &StoreArguments, json: bool) -> ExitCode {
+pub(crate) async fn acquire(options: &RunArguments, store: &StoreArguments, json: bool) -> ExitCode {
     // `--json` only changes the ticket on stdout. Messages on stderr stay plain text.
     let output = MessagePrinter { json: false, verbose: options.verbose };
     match acquire_and_print_ticket(options, store, output, json).await {
@@ -32,7 +32,7 @@ pub(crate) async fn acquire(options: &Run, store: &StoreArguments, json: bool) -
 }
 
 async fn acquire_and_print_ticket(
-    options: &Run,
+    options: &RunArguments,
     store: &StoreArguments,
     output: MessagePrinter,
     json: bool,
@@ -42,7 +42,7 @@ async fn acquire_and_print_ticket(
         connect_and_acquire(options, store, &mut signals, output, &mut RunStats::default()).await?;
     let detached = signals.run_until_signal(guard.detach()).await;
     // Leave the waitlist, or finish the release if detaching failed.
-    try_flush_releases(&locker, RELEASE_FLUSH_TIMEOUT).await;
+    try_shutdown_and_flush_releases(&locker, RELEASE_FLUSH_TIMEOUT).await;
     let ticket = detached.map_err(RunReport::interrupted)?.map_err(Failure::from)?;
     let mut text = ticket.expose_secret();
     if json {
@@ -64,7 +64,8 @@ pub(crate) async fn renew(
     json: bool,
 ) -> Result<CommandOutput, Failure> {
     let ticket = ticket_from_env(arguments)?;
-    let renewed = connect_and_renew(&ticket, store, deadline_from_wait(arguments.wait)).await;
+    let renewed =
+        connect_renew_and_get_remaining_ttl(&ticket, store, deadline_from_wait(arguments.wait)).await;
     let (_, remaining) = renewed.map_err(|failure| add_still_held_advice(failure, &ticket, "renew"))?;
     let token = ticket.token().get();
     let object =
@@ -79,7 +80,7 @@ pub(crate) async fn release(
 ) -> Result<CommandOutput, Failure> {
     let (ticket, deadline) = (ticket_from_env(arguments)?, deadline_from_wait(arguments.wait));
     let released = async {
-        let (locker, _) = connect_and_renew(&ticket, store, deadline).await?;
+        let (locker, _) = connect_renew_and_get_remaining_ttl(&ticket, store, deadline).await?;
         release_ignoring_loss(&locker, &ticket, deadline).await
     };
     released.await.map_err(|failure| add_still_held_advice(failure, &ticket, "release"))?;
@@ -94,14 +95,14 @@ fn deadline_from_wait(wait: Wait) -> Moment {
     }
 }
 
-async fn connect_and_renew(
+async fn connect_renew_and_get_remaining_ttl(
     ticket: &Ticket,
     store: &StoreArguments,
     deadline: Moment,
 ) -> Result<(Locker, Duration), Failure> {
     check_sqlite_files_exist(store)?;
-    let locker = open(store, Moment::now().until(deadline).into()).await?;
-    let remaining = retry_until_deadline(deadline, async || locker.renew(ticket).await).await;
+    let locker = open_and_print_warnings(store, Moment::now().until(deadline).into()).await?;
+    let remaining = retry_transient_errors_until(deadline, async || locker.renew(ticket).await).await;
     let remaining = remaining.map_err(|error| explain_renewal_error(error, ticket, &locker, store))?;
     Ok((locker, remaining))
 }
@@ -109,13 +110,13 @@ async fn connect_and_renew(
 /// Releases a ticket that has just been renewed, and ignores a "lock lost" error. The renewal proved that the lock was
 /// held throughout the caller's work, and the error may only mean that an earlier release attempt succeeded.
 async fn release_ignoring_loss(locker: &Locker, ticket: &Ticket, deadline: Moment) -> Result<(), Failure> {
-    match retry_until_deadline(deadline, async || locker.release(ticket).await).await {
+    match retry_transient_errors_until(deadline, async || locker.release(ticket).await).await {
         Err(error) if !error.is_lost() => Err(error.into()),
         _ => Ok(()),
     }
 }
 
-async fn retry_until_deadline<T>(
+async fn retry_transient_errors_until<T>(
     deadline: Moment,
     request: impl AsyncFn() -> Result<T, LockError>,
 ) -> Result<T, LockError> {

@@ -19,12 +19,13 @@ use rustix::process::Signal;
 use super::report::{MessagePrinter, write_with_timeout};
 use super::signals::SignalListener;
 use super::terminal::Terminal;
-use crate::args::{OncePer, Run, StoreArguments};
+use crate::args::{OncePer, RunArguments, StoreArguments};
 use crate::exit::Failure;
 use crate::format::{
-    DIM, describe_state, format_exact_duration, format_rounded_duration, holders, shell_quote, styled,
+    DIM, describe_state_unless_free, format_exact_duration, format_rounded_duration, holders, shell_quote,
+    styled,
 };
-use crate::store::{NO_WAIT, open};
+use crate::store::{NO_WAIT, open_and_print_warnings};
 
 /// The delay before the first progress message, and between updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,11 +41,11 @@ pub(super) enum AcquireError {
     Error(LockError),
 }
 
-fn effective_wait_limit(options: &Run) -> Wait {
+fn effective_wait_limit(options: &RunArguments) -> Wait {
     if options.nonblock { NO_WAIT } else { options.wait }
 }
 
-fn should_show_progress(options: &Run, output: MessagePrinter) -> bool {
+fn should_show_progress(options: &RunArguments, output: MessagePrinter) -> bool {
     // `-E 0` asks to skip a busy lock silently, so show progress then only on a terminal or with `--verbose`.
     let has_reader = options.conflict_exit_code != 0 || options.verbose || stderr().is_terminal();
     output.is_human_readable() && has_reader && effective_wait_limit(options) != NO_WAIT
@@ -53,15 +54,15 @@ fn should_show_progress(options: &Run, output: MessagePrinter) -> bool {
 /// Opens the store, retrying for up to `--wait`.
 pub(super) async fn connect(
     store: &StoreArguments,
-    options: &Run,
+    options: &RunArguments,
     output: MessagePrinter,
 ) -> Result<Locker, Failure> {
-    let mut connecting = pin!(open(store, effective_wait_limit(options)));
+    let mut connecting = pin!(open_and_print_warnings(store, effective_wait_limit(options)));
     if let Ok(result) = tokio::time::timeout(SLOW_CONNECT_THRESHOLD, &mut connecting).await {
         return result;
     }
     if should_show_progress(options, output) {
-        output.print("still connecting to the store; run `lockattr doctor` to see why");
+        output.print_unless_json("still connecting to the store; run `lockattr doctor` to see why");
     }
     connecting.await
 }
@@ -69,7 +70,7 @@ pub(super) async fn connect(
 /// Acquires the lock within the rest of the wait, which began at `started`.
 pub(super) async fn acquire(
     locker: &Locker,
-    options: &Run,
+    options: &RunArguments,
     started: Moment,
     signals: &mut SignalListener,
     output: MessagePrinter,
@@ -96,12 +97,12 @@ pub(super) async fn acquire(
     };
     // The store may still have granted the abandoned request. The library releases such a grant in the background, so
     // wait for that before exiting.
-    if !try_flush_releases(locker, RELEASE_FLUSH_TIMEOUT).await
+    if !try_shutdown_and_flush_releases(locker, RELEASE_FLUSH_TIMEOUT).await
         && options.once_per.is_some()
         && !options.rerun_failed
         && matches!(failure, AcquireError::Signal(_))
     {
-        output.print(&format!(
+        output.print_unless_json(&format!(
             "the store did not respond, so the window may be used although the command did not start; run `lockattr \
              reopen {}` to reopen it",
             shell_quote(&options.keys[0])
@@ -111,7 +112,7 @@ pub(super) async fn acquire(
 }
 
 /// Shuts the locker down and waits for its pending releases. Returns whether they all reached the store within `limit`.
-pub(super) async fn try_flush_releases(locker: &Locker, limit: Duration) -> bool {
+pub(super) async fn try_shutdown_and_flush_releases(locker: &Locker, limit: Duration) -> bool {
     // `shutdown` gives up after five seconds, and its result does not count leases that were requested but never
     // confirmed. So restart it with a shorter timeout, until one call finishes in time.
     let flushed = async {
@@ -120,7 +121,7 @@ pub(super) async fn try_flush_releases(locker: &Locker, limit: Duration) -> bool
     tokio::time::timeout(limit, flushed).await.is_ok()
 }
 
-fn lock_request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
+fn lock_request(locker: &Locker, options: &RunArguments) -> lockattr::LockBuilder {
     let mut request =
         locker.lock_many(&options.keys).expires(options.expires).rerun_failed(options.rerun_failed);
     if let Some(min_hold) = options.min_hold {
@@ -147,7 +148,7 @@ fn lock_request(locker: &Locker, options: &Run) -> lockattr::LockBuilder {
 /// otherwise it prints one line, which suits a log.
 async fn show_progress(
     locker: &Locker,
-    options: &Run,
+    options: &RunArguments,
     started: Moment,
     output: MessagePrinter,
 ) -> Infallible {
@@ -170,7 +171,7 @@ async fn show_progress(
             let max_wait = max_wait
                 .as_ref()
                 .map_or_else(|| "indefinitely".to_owned(), |max_wait| format!("up to {max_wait}"));
-            output.print(&format!("waiting {max_wait} for {}, {why}", shell_quote(key)));
+            output.print_unless_json(&format!("waiting {max_wait} for {}, {why}", shell_quote(key)));
             is_logged = true;
         }
         tokio::time::sleep(PROGRESS_INTERVAL).await;
@@ -178,7 +179,7 @@ async fn show_progress(
 }
 
 /// Returns the first key that is unavailable, and the reason.
-async fn find_busy_key_and_reason<'a>(locker: &Locker, options: &'a Run) -> (&'a str, String) {
+async fn find_busy_key_and_reason<'a>(locker: &Locker, options: &'a RunArguments) -> (&'a str, String) {
     let mut guess = (&*options.keys[0], "but the store is slow to respond".to_owned());
     for key in &options.keys {
         let record = match locker.inspect(key).await {
@@ -189,7 +190,7 @@ async fn find_busy_key_and_reason<'a>(locker: &Locker, options: &'a Run) -> (&'a
                 return (key, format!("but the store is failing: {}", error.to_string().replace('\n', " ")));
             }
         };
-        if let Some(taken) = describe_state(&record, key) {
+        if let Some(taken) = describe_state_unless_free(&record, key) {
             return (key, taken);
         }
         if let (Some(OncePer::Window(window)), Some(_)) = (&options.once_per, record.window_remaining) {

@@ -36,7 +36,7 @@ pub(crate) enum PlaceholderField {
 
 impl Template {
     /// Parses a template and returns all of its errors. The valid placeholders are returned even if there are errors.
-    pub(crate) fn parse(text: &str) -> (Self, Vec<String>) {
+    pub(crate) fn parse_and_collect_errors(text: &str) -> (Self, Vec<String>) {
         let mut errors = Vec::new();
         if text.is_empty() {
             errors.push("the key is empty; use a name such as `\"account:{id}\"`".to_owned());

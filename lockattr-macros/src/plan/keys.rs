@@ -11,7 +11,7 @@ use crate::names::ArgumentScope;
 use crate::value;
 
 /// One key, or an expression that yields several.
-pub(crate) enum Key {
+pub(crate) enum KeySource {
     Template {
         /// The literal as it was written.
         literal: LitStr,
@@ -39,7 +39,7 @@ pub(crate) struct ResolvedTemplate {
     pub(crate) values: Vec<(String, TokenStream)>,
 }
 
-pub(crate) fn parse_keys(args: &Args, names: &ArgumentScope<'_>, errors: &mut Errors) -> Vec<Key> {
+pub(crate) fn parse_keys(args: &Args, names: &ArgumentScope<'_>, errors: &mut Errors) -> Vec<KeySource> {
     match (&args.key, &args.keys) {
         (Some(_), Some(keys)) => {
             errors.push_spanned(&keys.name, "`key` and `keys` are mutually exclusive; remove one");
@@ -57,7 +57,7 @@ pub(crate) fn parse_keys(args: &Args, names: &ArgumentScope<'_>, errors: &mut Er
     Vec::new()
 }
 
-fn parse_key_list(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Vec<Key> {
+fn parse_key_list(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Vec<KeySource> {
     match value::unwrap_groups(expr) {
         Expr::Array(list) if list.elems.is_empty() => {
             errors.push_spanned(list, "`keys` is empty; add at least one key");
@@ -72,22 +72,22 @@ fn parse_key_list(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -
             Vec::new()
         }
         place => {
-            let is_place = is_place(place);
-            vec![Key::Iterable { expr: expr.clone(), source: source_text(expr), is_place }]
+            let is_place = is_place_expr(place);
+            vec![KeySource::Iterable { expr: expr.clone(), source: source_text(expr), is_place }]
         }
     }
 }
 
-fn is_place(expr: &Expr) -> bool {
+fn is_place_expr(expr: &Expr) -> bool {
     match value::unwrap_groups(expr) {
         Expr::Path(_) | Expr::Index(_) => true,
-        Expr::Field(field) => is_place(&field.base),
+        Expr::Field(field) => is_place_expr(&field.base),
         Expr::Unary(unary) => matches!(unary.op, syn::UnOp::Deref(_)),
         _ => false,
     }
 }
 
-fn parse_key(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<Key> {
+fn parse_key(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<KeySource> {
     match value::unwrap_groups(expr) {
         Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(literal), .. }) => {
             parse_template_key(literal, names, errors)
@@ -111,7 +111,7 @@ fn parse_key(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Opt
             );
             None
         }
-        _ => Some(Key::Expr { expr: expr.clone(), source: source_text(expr) }),
+        _ => Some(KeySource::Expr { expr: expr.clone(), source: source_text(expr) }),
     }
 }
 
@@ -125,14 +125,14 @@ fn source_text(expr: &Expr) -> String {
     expr.to_token_stream().to_string()
 }
 
-fn parse_template_key(literal: &LitStr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<Key> {
+fn parse_template_key(literal: &LitStr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<KeySource> {
     let mut used = Vec::new();
     let rendered = resolve_template(literal, errors, |root, errors| {
         let (name, ident) = names.resolve_placeholder_root(root, literal, errors)?;
         used.push(name);
         Some(ident)
     })?;
-    Some(Key::Template { literal: literal.clone(), rendered, names: used })
+    Some(KeySource::Template { literal: literal.clone(), rendered, names: used })
 }
 
 /// Parses a template into a `ResolvedTemplate`. `resolve` maps the root of each placeholder, such as `user` in
@@ -142,7 +142,7 @@ fn resolve_template(
     errors: &mut Errors,
     mut resolve: impl FnMut(&PlaceholderRoot, &mut Errors) -> Option<Ident>,
 ) -> Option<ResolvedTemplate> {
-    let (template, messages) = Template::parse(&literal.value());
+    let (template, messages) = Template::parse_and_collect_errors(&literal.value());
     for message in &messages {
         errors.push_spanned(literal, message);
     }

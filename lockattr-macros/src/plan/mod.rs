@@ -16,14 +16,14 @@ use crate::value::{self, OptionValue};
 
 mod keys;
 mod settings;
-pub(crate) use keys::{Key, ResolvedTemplate, resolve_template_from_local_variables};
+pub(crate) use keys::{KeySource, ResolvedTemplate, resolve_template_from_local_variables};
 
 /// Everything that is needed to generate the code.
 pub(crate) struct Plan {
     pub(crate) item: AnnotatedFn,
     /// The path of the `lockattr` crate.
     pub(crate) krate: TokenStream,
-    pub(crate) keys: Vec<Key>,
+    pub(crate) keys: Vec<KeySource>,
     /// The calls that set the options, in a fixed order that does not depend on the order of the arguments.
     pub(crate) settings: Vec<OptionSetterCall>,
     pub(crate) on_busy: OnBusy,
@@ -81,7 +81,7 @@ impl Plan {
         let held_name = parse_held_variable_name(args, &names, errors);
         let locker = arg_expr(args.locker.as_ref()).cloned();
         let krate = parse_crate_path(args.krate.as_ref(), errors);
-        let mut used = names::arguments_used_by_options(&names, &keys, &settings);
+        let mut used = names::arguments_used_by_keys_and_options(&names, &keys, &settings);
         let values = [on_busy.fallback_value_expr(), on_error.handler_expr(), locker.as_ref()];
         values.into_iter().flatten().for_each(|expr| names::collect_used_arguments(&names, expr, &mut used));
         let detached = release == Some("detached");
@@ -98,11 +98,11 @@ impl Plan {
             used_arguments: used,
         };
         plan.check_return_type(errors);
-        plan.reject_cancel_in_blocking_fn(args, errors);
+        plan.reject_on_lost_cancel_in_blocking_fn(args, errors);
         plan
     }
 
-    fn reject_cancel_in_blocking_fn(&self, args: &Args, errors: &mut Errors) {
+    fn reject_on_lost_cancel_in_blocking_fn(&self, args: &Args, errors: &mut Errors) {
         if let (FnKind::Blocking, Some(on_lost)) = (&self.item.kind, arg_expr(args.on_lost.as_ref()))
             && value::as_bare_keyword(on_lost).as_deref() == Some("cancel")
         {

@@ -38,10 +38,10 @@ pub fn enter(
     keys: Keys,
     options: Options,
 ) -> impl Future<Output = Result<Guard, LockError>> + Send + Sync {
-    enter_at(site, locker, keys, options, Location::caller())
+    acquire_with_call_site(site, locker, keys, options, Location::caller())
 }
 
-async fn enter_at(
+async fn acquire_with_call_site(
     site: &'static Site,
     locker: Option<Locker>,
     keys: Keys,

@@ -33,7 +33,7 @@ impl Keys {
 
     /// Adds the key from an expression. A key that still contains a placeholder for one of `arguments` was meant as a
     /// template, and is rejected because all calls would share one lock.
-    fn push(&mut self, source: &'static str, key: &str, arguments: &[&str]) {
+    fn push_and_reject_placeholders(&mut self, source: &'static str, key: &str, arguments: &[&str]) {
         let locked = Locked::new(source, key);
         if arguments.iter().any(|name| has_placeholder(key, name)) {
             let reason = "contains a placeholder that was not interpolated; use a string literal in the attribute, or `format!`";
@@ -77,18 +77,18 @@ pub fn rendered(separators: &str, texts: &[&str], values: &[fmt::Arguments<'_>])
         key.push_str(text);
         if let Some(value) = values.get(i) {
             // If `Display` fails, its partial output is kept. `format!` would panic instead.
-            let _ = EncodingWriter { key: &mut key, separators }.write_fmt(*value);
+            let _ = PercentEncodingWriter { key: &mut key, separators }.write_fmt(*value);
         }
     }
     key
 }
 
-struct EncodingWriter<'a> {
+struct PercentEncodingWriter<'a> {
     key: &'a mut String,
     separators: &'a str,
 }
 
-impl fmt::Write for EncodingWriter<'_> {
+impl fmt::Write for PercentEncodingWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         key::push_escaped_value(self.key, text, self.separators);
         Ok(())
@@ -121,20 +121,20 @@ impl<T: fmt::Display> LockValue for T {
 
 /// Adds the key from an expression, whose source code is `source`.
 pub fn expression<K: LockKey + ?Sized>(keys: &mut Keys, source: &'static str, key: &K, arguments: &[&str]) {
-    keys.push(source, key.lock_key(), arguments);
+    keys.push_and_reject_placeholders(source, key.lock_key(), arguments);
 }
 
 /// Adds every key of a list. `source` is the source code of the list's expression.
 pub fn each<K: KeyList>(keys: &mut Keys, source: &'static str, list: K, arguments: &[&str]) {
     let before = keys.list.len();
-    list.each_key(&mut |key| keys.push(source, key, arguments));
+    list.each_key(&mut |key| keys.push_and_reject_placeholders(source, key, arguments));
     keys.reject_if_none_added(before, source);
 }
 
 /// Adds every key of a borrowed list, such as an argument or a field.
 pub fn each_of<K: KeyPlace + ?Sized>(keys: &mut Keys, source: &'static str, list: &K, arguments: &[&str]) {
     let before = keys.list.len();
-    list.each_key(&mut |key| keys.push(source, key, arguments));
+    list.each_key(&mut |key| keys.push_and_reject_placeholders(source, key, arguments));
     keys.reject_if_none_added(before, source);
 }
 

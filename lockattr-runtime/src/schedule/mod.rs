@@ -32,9 +32,9 @@ const MAX_EXPRESSION_BYTES: usize = 1024;
 /// A time that a clock change skips counts from the moment of the change. A repeated hour counts once for a job with a
 /// fixed time, and twice for one with `*` or a step in its time fields.
 #[derive(Clone)]
-pub struct Schedule(Arc<Inner>);
+pub struct Schedule(Arc<ZonedCrons>);
 
-struct Inner {
+struct ZonedCrons {
     /// The expression, parsed with two different rules for daylight saving changes. The scheduled times are the union
     /// of both: the first runs a wildcard job twice in a repeated hour, and the second keeps its runs in a skipped
     /// hour.
@@ -118,7 +118,7 @@ impl Schedule {
             parser.dom_and_dow(matches_both_days).build().parse(expression).map_err(|error| invalid(&error))
         };
         let crons = [parse(FixedTimeRule::NoWildcard)?, parse(FixedTimeRule::All)?];
-        let schedule = Self(Arc::new(Inner { crons, zone }));
+        let schedule = Self(Arc::new(ZonedCrons { crons, zone }));
         let now = Timestamp::now();
         let gap = |time| {
             schedule

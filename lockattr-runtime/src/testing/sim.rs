@@ -42,9 +42,9 @@ use crate::time::Moment;
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct SimMachine(Arc<Machine>);
+pub struct SimMachine(Arc<SimMachineInner>);
 
-struct Machine {
+struct SimMachineInner {
     state: Mutex<State>,
     jumped: Notify,
 }
@@ -69,7 +69,7 @@ impl SimMachine {
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let start = Moment::from_nanos(3_600_000_000_000);
-        Self(Arc::new(Machine {
+        Self(Arc::new(SimMachineInner {
             state: Mutex::new(State {
                 anchor: (Instant::now(), start),
                 drift_ppm: 0,

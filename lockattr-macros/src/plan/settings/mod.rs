@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use syn::{Expr, ExprLit, Lit, LitBool};
 
-use super::{Key, OptionSetterCall, arg_expr, parse_keyword};
+use super::{KeySource, OptionSetterCall, arg_expr, parse_keyword};
 use crate::attr::{Arg, Args, Value, describe_expected_values};
 use crate::diag::Errors;
 use crate::value::{self, OptionValue};
@@ -16,7 +16,11 @@ const MIN_TTL: Duration = Duration::from_millis(100);
 const MAX_TTL_OR_MIN_HOLD: Duration = Duration::from_secs(24 * 3600);
 const MAX_ONCE_PER_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 
-pub(super) fn parse_setter_calls(args: &Args, keys: &[Key], errors: &mut Errors) -> Vec<OptionSetterCall> {
+pub(super) fn parse_setter_calls(
+    args: &Args,
+    keys: &[KeySource],
+    errors: &mut Errors,
+) -> Vec<OptionSetterCall> {
     let mut settings = schedule::parse_schedule_options(args, errors);
     let bounds = |name: &str, known: Duration| match name {
         "expires" if known.is_zero() => Some("`expires` must be greater than zero"),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use self::pin::PinState;
 pub(crate) use super::cleanup::Outstanding;
 use crate::error::LossCause;
-use crate::time::{Moment, valid_until};
+use crate::time::{Moment, lease_deadline_with_drift_margin};
 
 /// The body is stopped at least this long before the lease expires in the store, so that it has ended when the next
 /// holder starts.
@@ -272,7 +272,7 @@ impl Validity {
 
     fn extend_and_schedule_renewal(&mut self, sent: Moment, remaining: Duration, random: u64) {
         self.granted_ttl = remaining.min(self.policy.ttl);
-        self.valid_until = self.valid_until.max(valid_until(sent, remaining));
+        self.valid_until = self.valid_until.max(lease_deadline_with_drift_margin(sent, remaining));
         self.failures = 0;
         if self.policy.renews {
             // Normally renew after a third of the lease. But a repeated request may return a lease with little time

@@ -39,7 +39,7 @@ impl Locker {
         let name = keys.first().cloned().unwrap_or_else(|| Locked::from_key(""));
         #[cfg(feature = "cron")]
         options
-            .resolve_schedule()
+            .apply_schedule_window_and_cap_wait()
             .map_err(|reason| LockError::InvalidOptions { locked: name.clone(), reason })?;
         let started = shared.env.now();
         let mut cancel_guard = ReportCancellationOnDrop { shared, name: &name, started, armed: true };

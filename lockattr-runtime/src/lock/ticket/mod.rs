@@ -19,7 +19,7 @@ use crate::key;
 use crate::lease::{FencingToken, Lease, Mode, Owner, Renewed};
 use crate::rt::future::BoxFuture;
 use crate::store::contract::Feature;
-use crate::time::valid_until;
+use crate::time::lease_deadline_with_drift_margin;
 
 /// The right to [renew](Locker::renew) and [release](Locker::release) a lease from any process. Created by
 /// [`Guard::detach`](crate::Guard::detach).
@@ -100,7 +100,7 @@ impl Ticket {
                 return Ok(None);
             }
         }
-        let remaining = shared.env.now().until(valid_until(sent, remaining));
+        let remaining = shared.env.now().until(lease_deadline_with_drift_margin(sent, remaining));
         if remaining.is_zero() {
             let error =
                 StoreError::unknown("the response took longer than the lease; use a longer `expires`");
