@@ -98,7 +98,7 @@ impl Pacing {
     /// Decides whether to probe, that is, to read the waitlist of a key that this locker released recently. A process
     /// that keeps reacquiring a key may never find it held, and would otherwise not notice its waiters.
     ///
-    /// If a probe is due, returns the hold class to pass to [`record_probe`](Self::record_probe).
+    /// If a probe is due, returns the hold class to pass to [`schedule_next_probe_by_round_trip`](Self::schedule_next_probe_by_round_trip).
     pub(super) fn reserve_due_probe_and_get_hold_class(&mut self, key: &str, now: Moment) -> Option<usize> {
         let (released, class) = self.get(key)?.last_release?;
         let next = &mut self.next_probe[class];

@@ -1,6 +1,6 @@
 //! One call's progress through the queues of its keys.
 //!
-//! A call passes through the queues of its [`Route`] in order. Each of these queues is called a *stop*. Once the call
+//! A call passes through the queues of its [`QueueRoute`] in order. Each of these queues is called a *stop*. Once the call
 //! has reached the front of them all, it waits at whichever key the store reports as busy. It has the same arrival
 //! number in every queue, so waiters never form a cycle.
 //!
@@ -249,7 +249,7 @@ impl Waiter {
     }
 
     /// Records in each key's queue that this call has acquired the key. The waiters behind it are woken later, when it
-    /// [leaves](Self::leave_all_queues).
+    /// [leaves](Self::leave_queues_and_take_orphaned_handoff).
     pub(crate) fn on_granted(
         &self,
         queues: &WaitQueues,

@@ -55,7 +55,7 @@ fn decode_fields(document: &Document) -> Option<LockDocument> {
     let now = match document.get("now") {
         Some(now) => {
             let now = decode_date(now)??;
-            // Use `changed_at` as the current time if it is slightly ahead, as `queries::update_pipeline` does. If it
+            // Use `changed_at` as the current time if it is slightly ahead, as `queries::replace_pipeline_with_time_vars` does. If it
             // is far ahead, it was written before the server's clock jumped back, and is ignored.
             if changed <= now + Duration::from_millis(MAX_REQUEST_DELAY_MILLIS.unsigned_abs()) {
                 now.max(changed)

@@ -232,7 +232,7 @@ fn server_selection_error(message: &str) -> StoreError {
         .any(|server| server.contains("Type: Unknown") && !server.contains("Error"))
     {
         // A server of unknown type without an error is still in its first handshake, which can outlast the server
-        // selection timeout if the server is distant. `NoPrimary` makes the request retry.
+        // selection timeout if the server is distant. `PossibleElectionError` makes the request retry.
         StoreError::refused(PossibleElectionError(unreachable_message(message)))
     } else {
         StoreError::refused(unreachable_message(message))

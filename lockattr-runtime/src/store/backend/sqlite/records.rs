@@ -245,7 +245,7 @@ fn decode_row(row: &SqliteRow, clock: &BootClockReading<'_>) -> Result<(Arc<str>
 ///
 /// Locks that were held when the machine went down are free. But if the record was written after this boot began,
 /// another kernel is using the file too, and the lock stays held until its lease expires. If the wall clock was set
-/// back, the expiry computed here is too late; `RecordData::clamp_expiry` then limits it to one TTL from now.
+/// back, the expiry computed here is too late; `RecordData::clamp_expiry_to_one_ttl` then limits it to one TTL from now.
 fn convert_from_other_boot(entry: &mut RecordData, written: Duration, at: ClockReading) {
     // A lease ends one TTL after its last write. The exception is a group (of readers or permit holders) whose members
     // have all released and only have minimum holds left: its `idle_since` is the end of the last minimum hold.

@@ -17,7 +17,7 @@ use crate::rt::fork::ForkGuard;
 use crate::store::dispatch::{Dispatcher, SlotLimits};
 use crate::store::support::listener::Listener;
 
-/// The timeout of the plain TCP connection with which `diagnose_unreachable` finds out why a server is unreachable.
+/// The timeout of the plain TCP connection with which `tcp_error_if_all_hosts_unreachable` finds out why a server is unreachable.
 const TCP_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Options for opening a [`ZooKeeperStore`].

@@ -190,7 +190,7 @@ impl Group {
     }
 }
 
-/// Renews a member's lease. Call `clamp_expiry` on `record` first.
+/// Renews a member's lease. Call `clamp_expiry_to_one_ttl` on `record` first.
 pub(crate) fn renew(record: &mut RecordData, lease: &Lease, at: ClockReading) -> Renewed {
     let Some(mut group) = Group::from_record(record, at.now) else { return Renewed::Lost };
     let Some(index) = group.member_index(lease.owner) else { return Renewed::Lost };
@@ -207,7 +207,7 @@ pub(crate) fn renew(record: &mut RecordData, lease: &Lease, at: ClockReading) ->
     Renewed::Renewed { remaining }
 }
 
-/// Releases a member's lease. Call `clamp_expiry` on `record` first.
+/// Releases a member's lease. Call `clamp_expiry_to_one_ttl` on `record` first.
 pub(crate) fn release(
     record: &mut RecordData,
     lease: &Lease,

@@ -9,7 +9,7 @@ use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::{Group, reserve_if_group_blocks_writer, reserve_lower_ranked_key};
 use crate::store::rules::record_data::RecordData;
 
-/// Acquires a shared lease: adds its owner to the key's group, unless something blocks it. Call `clamp_expiry` on
+/// Acquires a shared lease: adds its owner to the key's group, unless something blocks it. Call `clamp_expiry_to_one_ttl` on
 /// `record` first.
 pub(crate) fn acquire(
     record: &mut RecordData,
@@ -51,7 +51,7 @@ impl Rule for ReserveForWriter<'_> {
     }
 }
 
-/// [`reserve_earlier_key`] as a separate request. The field is how long the writer will wait.
+/// [`reserve_lower_ranked_key`] as a separate request. The field is how long the writer will wait.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReserveLowerRankedKey(pub(crate) Duration);
 

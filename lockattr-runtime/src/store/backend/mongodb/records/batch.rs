@@ -43,7 +43,7 @@ impl BatchBackend for MongoDbStore {
                 self.connection.send_with_election_retry(work).await
             }
             // No retry here: after an election, each caller that is still waiting retries its own request in
-            // `route_with_election_retry`.
+            // `batch_if_busy_and_flag_unknown_attempts`.
             BatchKind::Acquire | BatchKind::Renew => self.connection.send_without_election_retry(work).await,
         }
     }

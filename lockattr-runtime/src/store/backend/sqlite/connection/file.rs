@@ -370,7 +370,7 @@ async fn ensure_schema_and_configure_connection(
     sqlite.execute("delete from lockattr_lock where lock_key = x''").await?;
     sqlite.execute("commit").await?;
     enable_wal(sqlite, busy_timeout).await?;
-    // A new connection does not sync its commits. `Handle::set_durable` enables that when it is needed.
+    // A new connection does not sync its commits. `OpenDatabase::set_sync_on_commit` enables that when it is needed.
     sqlite.execute("pragma synchronous = normal").await?;
     Ok(())
 }

@@ -144,7 +144,7 @@ impl SharedStoreState {
     }
 
     /// Locks the connection's mutex and takes the connection out of it, reopening the file if it was closed or
-    /// replaced. Unless the caller passes the connection to `return_handle`, it is dropped and thereby closed.
+    /// replaced. Unless the caller passes the connection to `put_back_database_or_fail_if_replaced`, it is dropped and thereby closed.
     pub(super) async fn take_or_reopen_database(
         &self,
     ) -> Result<(MutexGuard<'_, Option<OpenDatabase>>, OpenDatabase), StoreError> {
@@ -179,7 +179,7 @@ impl SharedStoreState {
         })
     }
 
-    /// Puts back the connection that `take_handle` took. Fails if the file was replaced or deleted in the meantime,
+    /// Puts back the connection that `take_or_reopen_database` took. Fails if the file was replaced or deleted in the meantime,
     /// because other processes cannot see what was written to the old file.
     pub(super) fn put_back_database_or_fail_if_replaced(
         &self,

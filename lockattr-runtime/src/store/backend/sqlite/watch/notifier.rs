@@ -28,7 +28,7 @@ pub(crate) fn notify_waiters_by_touching_file(file: &Path) {
 #[cfg(not(unix))]
 pub(crate) fn notify_waiters_by_touching_file(_: &Path) {}
 
-/// Waits for calls of `notify_all` on one file. It receives every notification that is sent after its creation.
+/// Waits for calls of `notify_waiters_by_touching_file` on one file. It receives every notification that is sent after its creation.
 #[derive(Debug)]
 pub(crate) struct FileTouchListener {
     file: PathBuf,
