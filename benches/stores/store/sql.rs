@@ -14,7 +14,7 @@ pub(in crate::store) use table::TableName;
 use super::Baseline;
 use crate::lease::Lease;
 
-pub(in crate::store) fn micros(span: Duration) -> i64 {
+pub(in crate::store) fn capped_micros(span: Duration) -> i64 {
     i64::try_from(span.as_micros()).unwrap_or(i64::MAX)
 }
 
