@@ -51,8 +51,7 @@ pub(super) async fn release_and_get_loss_reason(
             (is_finished, Some(append_renewal_error(cause.to_string(), &held)))
         }
         Err(error) => {
-            let limit =
-                release_retry_timeout(error.is_retryable(), records_success, Moment::now().until(expiry));
+            let limit = release_retry_timeout(&error, records_success, Moment::now().until(expiry));
             output.print_verbose(&format!("{error}; retrying for up to {}", format_rounded_duration(limit)));
             let is_finished = flush(limit).await;
             if !is_finished {
@@ -74,11 +73,11 @@ pub(super) async fn release_and_get_loss_reason(
 }
 
 /// How long to wait for the retries of a failed release, whose lease lasts for another `remaining`.
-fn release_retry_timeout(is_retryable: bool, records_success: bool, remaining: Duration) -> Duration {
-    match (is_retryable, records_success) {
-        (true, true) => SUCCESS_RETRY_TIMEOUT,
-        (true, false) => RELEASE_RETRY_TIMEOUT.min(remaining),
-        (false, true) => RELEASE_FLUSH_TIMEOUT,
-        (false, false) => RELEASE_FLUSH_TIMEOUT.min(remaining),
+fn release_retry_timeout(error: &LockError, records_success: bool, remaining: Duration) -> Duration {
+    // A rejected password is not retryable, but may be in the middle of a rotation. A success is worth waiting for that.
+    let is_lasting = matches!(error, LockError::Store { source, .. } if source.is_lasting());
+    if records_success {
+        return if is_lasting { RELEASE_FLUSH_TIMEOUT } else { SUCCESS_RETRY_TIMEOUT };
     }
+    remaining.min(if error.is_retryable() { RELEASE_RETRY_TIMEOUT } else { RELEASE_FLUSH_TIMEOUT })
 }

@@ -4,7 +4,7 @@
 
 use std::fmt;
 use std::panic::Location;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
@@ -41,6 +41,9 @@ pub(crate) struct HeldState {
     pub(crate) env: Env,
     /// Locked while a renewal is in flight, which must finish before the release is sent.
     pub(crate) renewing: tokio::sync::Mutex<()>,
+    /// How many senders of a release may have ended the lease. The keeper becomes a second one if a blocked thread stalls
+    /// the first.
+    release_senders: AtomicU8,
     pub(crate) guards: Guards,
     pub(super) ended: Notify,
     /// Set if a transaction may have pinned the lease, which must then not be handed off.
@@ -109,6 +112,7 @@ impl HeldState {
             validity: Mutex::new(validity),
             env,
             renewing: tokio::sync::Mutex::default(),
+            release_senders: AtomicU8::new(1),
             guards: Guards::default(),
             ended: Notify::new(),
             pinned: AtomicBool::new(false),
@@ -129,6 +133,17 @@ impl HeldState {
 
     pub(crate) fn mark_success(&self) {
         self.has_succeeded.iter().for_each(|succeeded| succeeded.store(true, Ordering::Release));
+    }
+
+    /// Makes the keeper a second sender of this lock's release. Returns `false` if it already is one.
+    pub(crate) fn try_add_release_sender(&self) -> bool {
+        self.release_senders.compare_exchange(1, 2, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    }
+
+    /// Call this when a release has found the lease gone. Returns whether the other sender may be the cause. If this was
+    /// its sender's `only_release`, that sender cannot be the cause, and no longer counts.
+    pub(crate) fn may_be_released_by_other_sender(&self, only_release: bool) -> bool {
+        self.release_senders.fetch_sub(only_release.into(), Ordering::AcqRel) > 1
     }
 
     /// The minimum hold that applies if the lock is released now. A failed `rerun_failed` run has none.

@@ -9,24 +9,43 @@ use std::task::Poll;
 use crate::error::StoreError;
 
 tokio::task_local! {
-    static ABANDONED: bool;
+    static ABANDONED: Option<Reason>;
+}
+
+/// Why nobody awaits an acquisition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    /// The caller was cancelled, and its runtime may be gone.
+    Cancelled,
+    /// A quorum has stopped waiting for this node.
+    Straggler,
 }
 
 /// Awaits `acquisition` without its caller: the store rejects the requests that it has not sent yet, and reports the
 /// outcome of the others.
 pub(crate) fn scope<F: Future>(acquisition: F) -> impl Future<Output = F::Output> {
-    ABANDONED.scope(true, acquisition)
+    ABANDONED.scope(Some(Reason::Cancelled), acquisition)
+}
+
+/// Like [`scope`], but a store must not drop a request in flight, because a quorum undoes a grant only after the response.
+pub(crate) fn scope_for_straggler<F: Future>(acquisition: F) -> impl Future<Output = F::Output> {
+    ABANDONED.scope(Some(Reason::Straggler), acquisition)
+}
+
+/// Whether the future being polled is inside a [`scope_for_straggler`].
+pub(crate) fn is_straggler() -> bool {
+    ABANDONED.try_with(|reason| *reason == Some(Reason::Straggler)).unwrap_or(false)
 }
 
 /// Exempts `work` from an enclosing [`scope`], so that its requests are still sent.
 #[cfg(feature = "redis")]
 pub(crate) fn shield<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    ABANDONED.scope(false, work)
+    ABANDONED.scope(None, work)
 }
 
-/// Whether the future being polled is inside a [`scope`].
+/// Whether the future being polled is inside a [`scope`] of either kind.
 pub(crate) fn is_abandoned() -> bool {
-    ABANDONED.try_with(|is_abandoned| *is_abandoned).unwrap_or(false)
+    ABANDONED.try_with(Option::is_some).unwrap_or(false)
 }
 
 /// Awaits `work`. Inside a [`scope`], returns `None` without polling it again.

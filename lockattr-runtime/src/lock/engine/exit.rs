@@ -52,14 +52,14 @@ fn delay_exit_for_pending_releases() {
 fn wait_for_pending_releases(deadline: Instant) {
     let mut lockers = LockerInner::all_in_process();
     // A simulated locker does not allow blocking, because nothing runs its tasks meanwhile.
-    lockers.retain(|locker| {
-        locker.is_renewal_running.load(Ordering::Acquire) && locker.env.check_blocking_allowed().is_ok()
-    });
+    lockers.retain(|locker| locker.env.check_blocking_allowed().is_ok() && !locker.leases.is_empty());
     let Some(first) = lockers.first() else { return };
     // Dropping a `Leadership` only wakes its campaign, which then starts the release. All lockers share the keeper.
     let (sender, receiver) = mpsc::channel::<()>();
     first.env.spawn(Box::pin(async move { drop(sender) }));
     let _ = receiver.recv_timeout(READY_TASKS_TIMEOUT);
+    // Releases that await the response to a cancelled attempt must be sent now.
+    lockers.iter().for_each(|locker| locker.closed.notify_waiters());
 
     poll_until(deadline, || !lockers.iter().any(|locker| locker.leases.has_pending_releases()));
     for locker in &lockers {

@@ -37,6 +37,7 @@ pub(crate) struct LockerInner {
     pub(crate) throttle: Throttle,
     pub(crate) contention: RemoteContention,
     pub(crate) closing: AtomicBool,
+    /// Notified when a shutdown begins, and when the process exits.
     pub(crate) closed: Notify,
     /// Set when a shutdown's grace period ends. Each elected leader stays subscribed until it has released its lease.
     pub(crate) grace_ended: watch::Sender<bool>,

@@ -32,13 +32,13 @@ impl ReleaseLimiter {
         self.task_count.load(Ordering::Relaxed)
     }
 
-    /// Waits until a check for a late grant may be sent. If `other_releases_are_pending`, the check takes all permits, so
-    /// that only one at a time competes with them.
+    /// Waits until a check for a late grant may be sent. If `other_releases_are_pending`, the check takes half of the permits,
+    /// so that only two at a time compete with them.
     pub(crate) async fn acquire_late_grant_check_permit(
         &self,
         other_releases_are_pending: bool,
     ) -> Option<SemaphorePermit<'_>> {
-        let permits = if other_releases_are_pending { MAX_CONCURRENT_CHECKS } else { 1 };
+        let permits = if other_releases_are_pending { MAX_CONCURRENT_CHECKS / 2 } else { 1 };
         self.check_permits.acquire_many(permits.into()).await.ok()
     }
 }

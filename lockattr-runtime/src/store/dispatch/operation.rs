@@ -1,6 +1,6 @@
 //! The state of the operation that the current task runs: its slot, its deadline and its caller.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub(super) struct Operation {
     is_admitted: Cell<bool>,
     has_started: Cell<bool>,
     /// A channel that closes when the caller is cancelled. `None` for a release, which runs regardless.
-    caller: Option<watch::Receiver<()>>,
+    caller: RefCell<Option<watch::Receiver<()>>>,
     /// When to reject the operation if it has not started.
     deadline: Option<Instant>,
 }
@@ -51,7 +51,7 @@ impl Operation {
             slot: Cell::new(None),
             is_admitted: Cell::new(false),
             has_started: Cell::new(false),
-            caller,
+            caller: RefCell::new(caller),
             deadline,
         }
     }
@@ -165,6 +165,13 @@ pub(crate) fn fail_if_caller_cancelled() -> Result<(), StoreError> {
     CallerCancellation::current().fail_if_cancelled()
 }
 
+/// Makes the current operation finish even if its caller is cancelled. Call it before retrying a request whose outcome is
+/// unknown: a later cancellation would report that the operation has had no effect.
+#[cfg(feature = "mongodb-core")]
+pub(crate) fn ignore_caller_cancellation() {
+    with_current_or_default(|operation| drop(operation.caller.take()));
+}
+
 /// A handle that detects whether an operation's caller was cancelled, for another task that sends a request on the
 /// operation's behalf.
 pub(crate) struct CallerCancellation(Option<watch::Receiver<()>>);
@@ -174,7 +181,7 @@ impl CallerCancellation {
         // A release is never cancelled, even inside another operation: a multi-key acquisition releases its earlier
         // keys when a later one is busy.
         let is_release = matches!(Priority::current(), Priority::Release(_));
-        Self(with_current_or_default(|operation| operation.caller.clone().filter(|_| !is_release)))
+        Self(with_current_or_default(|operation| operation.caller.borrow().clone().filter(|_| !is_release)))
     }
 
     pub(crate) fn fail_if_cancelled(&self) -> Result<(), StoreError> {

@@ -1,7 +1,10 @@
 //! The keeper's task for one pending release.
 
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::SemaphorePermit;
@@ -16,6 +19,7 @@ use crate::lock::state::retry::{
 };
 use crate::observe;
 use crate::rt::abandoned;
+use crate::rt::future::run_until_cancelled;
 use crate::time::Moment;
 
 /// How long to keep trying to record a success or to reopen a window. Both still matter after the lease has expired.
@@ -75,7 +79,20 @@ async fn finish_cancelled_attempt(shared: &LockerInner, pending: &mut PendingRel
     let Some(attempt) = pending.cancelled_attempt.take() else { return };
     let (leases, outstanding) = (&pending.leases, &mut pending.outstanding);
     let limit = shared.extend_timeout_for_slow_store(max_attempt_timeout(leases[0].ttl), leases);
-    let may_hold = match shared.with_timeout(limit, pin!(abandoned::scope(attempt))).await {
+    // A process that is about to end sends the release at once. Where the store keeps the order of requests, that frees
+    // the key even if no response arrives in time.
+    let stop_waiting = pin!(async {
+        let closed = shared.closed.notified();
+        if !shared.is_closing() {
+            shared.with_timeout(limit, pin!(closed)).await;
+        }
+    });
+    let mut attempt = pin!(abandoned::scope(attempt));
+    // A panic in the store or in a subscriber must not prevent the release.
+    let attempt = poll_fn(|cx| {
+        catch_unwind(AssertUnwindSafe(|| attempt.as_mut().poll(cx).map(Some))).unwrap_or(Poll::Ready(None))
+    });
+    let may_hold = match run_until_cancelled(stop_waiting, attempt).await.flatten() {
         Some(Ok(response)) => response.is_queued || matches!(response.acquired, AcquiredMany::Granted { .. }),
         Some(Err(error)) if !error.is_unknown() => {
             shared.acquires_keys_one_by_one(leases) && !error.proves_acquire_many_granted_no_key()

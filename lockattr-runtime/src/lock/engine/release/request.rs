@@ -74,20 +74,23 @@ fn finish_release_and_wake_waiters(
     held_for: Duration,
 ) -> Released {
     let (owner, store) = (pending.owner(), shared.store.name());
-    let (keep, success_matters_until) =
+    let (keep, record_success_until) =
         (pending.min_hold_for_store(), pending.success_needs_recording_until());
     // A lease that a delayed request acquires after this response was never used, so it gets no minimum hold.
     let hold = pending.hold.take();
     let was_found = response == Released::Released;
-    let is_overtaken = !was_found && hold.is_some() && shared.leases.was_release_also_sent_by_keeper(owner);
+    let is_overtaken = !was_found
+        && hold.as_ref().is_some_and(|hold| hold.may_be_released_by_other_sender(pending.sent_count == 1));
     let response = if is_overtaken { Released::Released } else { response };
     let was_ended_by_others = pending.sent_count == 1 && response != Released::Released;
     let is_unexpired = || hold.as_ref().is_some_and(|hold| hold.is_unexpired());
 
     // Warn before the lease leaves the table, because the process may exit as soon as it has.
-    if success_matters_until.is_some_and(|until| shared.env.now() < until) {
-        let lacks_min_hold = keep.is_some() && !shared.store.keeps_late_success() && !is_unexpired();
-        if was_ended_by_others || response == Released::NotHeld || lacks_min_hold {
+    if record_success_until.is_some_and(|until| shared.env.now() < until) {
+        // A forced release leaves the window used, but has no minimum hold.
+        let lacks_min_hold =
+            keep.is_some() && (was_ended_by_others || !shared.store.keeps_late_success() && !is_unexpired());
+        if response == Released::NotHeld || lacks_min_hold {
             observe::log_success_not_recorded(&pending.locked, store);
         }
     }

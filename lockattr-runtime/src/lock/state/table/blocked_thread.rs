@@ -6,7 +6,7 @@ use std::thread::ThreadId;
 use super::{LeaseEntry, LeaseStage, LeaseTable};
 use crate::error::Locked;
 use crate::held::HeldState;
-use crate::lease::{Lease, Owner};
+use crate::lease::Lease;
 
 impl LeaseTable {
     /// The holds of this locker that include any of `keys`.
@@ -53,35 +53,25 @@ impl LeaseTable {
         thread: ThreadId,
         keys: &[Arc<str>],
     ) -> Vec<Arc<HeldState>> {
-        let mut ended = Vec::new();
-        for entry in self.table().entries.values_mut().filter(|entry| entry.has_any_key(keys)) {
-            if let LeaseStage::Releasing { hold: Some(hold), is_repeated: is_repeated @ false } =
-                &mut entry.stage
-                && hold.guards.last_polling_thread() == thread
-            {
-                ended.push(Arc::clone(hold));
-                *is_repeated = true;
-            }
-        }
-        ended
+        let table = self.table();
+        let releasing = table.entries.values().filter_map(|entry| match &entry.stage {
+            LeaseStage::Releasing(Some(hold)) if entry.has_any_key(keys) => Some(hold),
+            _ => None,
+        });
+        releasing
+            .filter(|hold| hold.guards.last_polling_thread() == thread && hold.try_add_release_sender())
+            .cloned()
+            .collect()
     }
 
     /// The leases whose release the store has not confirmed: the name of each, and its hold if a task held it.
     pub(crate) fn unconfirmed_releases(&self) -> Vec<(Locked, Option<Arc<HeldState>>)> {
         let table = self.table();
         let unconfirmed = |entry: &LeaseEntry| match &entry.stage {
-            LeaseStage::Releasing { hold, .. } => Some((entry.locked.clone(), hold.clone())),
+            LeaseStage::Releasing(hold) => Some((entry.locked.clone(), hold.clone())),
             _ => None,
         };
         table.entries.values().filter_map(unconfirmed).collect()
-    }
-
-    /// Whether the lease of a hold has been released twice, by its task and by the keeper. If the lease has left the table,
-    /// the other release has already got its response.
-    pub(crate) fn was_release_also_sent_by_keeper(&self, owner: Owner) -> bool {
-        let is_repeated =
-            |entry: &LeaseEntry| matches!(entry.stage, LeaseStage::Releasing { is_repeated: true, .. });
-        self.table().entries.get(&owner).is_none_or(is_repeated)
     }
 }
 

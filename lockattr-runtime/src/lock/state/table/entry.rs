@@ -32,13 +32,8 @@ pub(super) enum LeaseStage {
     Offered(Box<Offer>, Moment),
     /// The lease is held by guards, or by the keeper for the rest of its minimum hold.
     Held(Arc<HeldState>),
-    /// The releaser owns the lease, until the store responds.
-    Releasing {
-        /// The last hold under the lease, if any.
-        hold: Option<Arc<HeldState>>,
-        /// Whether the keeper has sent the release too, because a blocked thread had stalled the task that was sending it.
-        is_repeated: bool,
-    },
+    /// The releaser owns the lease, until the store responds. Contains the last hold under the lease, if any.
+    Releasing(Option<Arc<HeldState>>),
     /// The lease has become a ticket. It stays in the table so that a late notification of its queue grant is ignored.
     Detached,
 }
@@ -59,7 +54,7 @@ impl LeaseEntry {
     }
 
     pub(super) fn is_releasing(&self) -> bool {
-        matches!(self.stage, LeaseStage::Releasing { .. })
+        matches!(self.stage, LeaseStage::Releasing(_))
     }
 
     pub(super) fn hold(&self) -> Option<&Arc<HeldState>> {

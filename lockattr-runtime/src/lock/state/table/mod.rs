@@ -185,7 +185,7 @@ impl LeaseTable {
         let must_release = match table.entries.get(&owner).map(|entry| &entry.stage) {
             Some(LeaseStage::Held(_) | LeaseStage::Detached) => return false,
             // Another release has been started, but only the task knew which of its requests may still arrive.
-            Some(LeaseStage::Releasing { .. }) | None => return may_hold,
+            Some(LeaseStage::Releasing(_)) | None => return may_hold,
             Some(LeaseStage::Requested | LeaseStage::Granted) => may_hold,
             Some(LeaseStage::Offered(..)) => true,
         };
@@ -255,10 +255,7 @@ impl LeaseTable {
             due.pop_first();
             let Some(entry) = entries.get_mut(&owner) else { continue };
             entry.next_check_at = Moment::NEVER;
-            match std::mem::replace(
-                &mut entry.stage,
-                LeaseStage::Releasing { hold: None, is_repeated: false },
-            ) {
+            match std::mem::replace(&mut entry.stage, LeaseStage::Releasing(None)) {
                 LeaseStage::Offered(offer, until) if until <= now => {
                     releasing.extend(entry.releasing_keys());
                     todo.push(DueWork::ReleaseOffer(entry.locked.clone(), offer));
@@ -322,7 +319,7 @@ impl Table {
     /// Moves the lease of `owner` to the `Releasing` stage, unless it is already there.
     fn mark_releasing(&mut self, owner: Owner) {
         let hold = match self.entries.get(&owner).map(|entry| &entry.stage) {
-            Some(LeaseStage::Releasing { .. }) | None => return,
+            Some(LeaseStage::Releasing(_)) | None => return,
             Some(LeaseStage::Held(hold)) => Some(Arc::clone(hold)),
             Some(LeaseStage::Offered(offer, _)) => match &**offer {
                 Offer::Handoff(hold, _) => Some(Arc::clone(hold)),
@@ -330,7 +327,7 @@ impl Table {
             },
             Some(LeaseStage::Requested | LeaseStage::Granted | LeaseStage::Detached) => None,
         };
-        self.set_stage(owner, LeaseStage::Releasing { hold, is_repeated: false });
+        self.set_stage(owner, LeaseStage::Releasing(hold));
     }
 
     fn remove(&mut self, owner: Owner) -> bool {

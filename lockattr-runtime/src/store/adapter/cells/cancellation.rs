@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::error::StoreError;
-use crate::rt::abandoned::{cancelled_error, run_until_abandoned};
+use crate::rt::abandoned::{cancelled_error, is_straggler, run_until_abandoned};
 
 tokio::task_local! {
     static WRITES: Arc<AcquisitionWrites>;
@@ -21,15 +21,18 @@ struct AcquisitionWrites {
     is_any_applied: AtomicBool,
 }
 
-/// Awaits `acquisition`, or drops it once it is abandoned.
+/// Awaits `acquisition`, or drops it once its caller is cancelled.
 pub(super) async fn drop_if_abandoned<T>(
     acquisition: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {
     // A multi-key acquisition calls this again for each key.
     let writes = WRITES.try_with(Arc::clone).unwrap_or_default();
-    let acquisition = pin!(WRITES.scope(Arc::clone(&writes), acquisition));
-    if let Some(response) = run_until_abandoned(acquisition).await {
+    let mut acquisition = pin!(WRITES.scope(Arc::clone(&writes), acquisition));
+    if let Some(response) = run_until_abandoned(&mut acquisition).await {
         return response;
+    }
+    if is_straggler() {
+        return acquisition.await;
     }
     Err(if writes.unresolved.load(Ordering::Relaxed) > 0 {
         StoreError::unknown("the request was cancelled before its response arrived")

@@ -140,7 +140,11 @@ async fn finish_abandoned_request_and_undo_grant<T>(
     flight: PendingNodeRequest<T>,
     undo: Option<(Lease, NeedsReleasePredicate<T>)>,
 ) {
-    let response = if undo.is_some() { abandoned::scope(flight.request).await } else { flight.request.await };
+    let response = if undo.is_some() {
+        abandoned::scope_for_straggler(flight.request).await
+    } else {
+        flight.request.await
+    };
     if let Some((lease, predicate)) = undo
         && predicate(&response)
         && let Err(error) = flight.node.release(&lease, None).await

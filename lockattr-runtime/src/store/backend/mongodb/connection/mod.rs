@@ -205,7 +205,10 @@ where
                     && error::is_caused_by_election(&error) =>
             {
                 attempts += 1;
-                unknown |= error.is_unknown();
+                if error.is_unknown() {
+                    unknown = true;
+                    dispatch::ignore_caller_cancellation();
+                }
             }
             Err(error) => return Err(if unknown { error::into_unknown_outcome(error) } else { error }),
         }
