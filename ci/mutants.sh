@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Mutation testing of the I/O-free rules, as configured in .cargo/mutants.toml. Fails if a mutant survives.
+# Mutation testing of the I/O-free rules and the releaser, as configured in .cargo/mutants.toml. Fails if a mutant survives.
 #
 # Arguments go to cargo-mutants: `--iterate` skips the mutants that are already caught. Results: target/mutants.out.
 
@@ -12,7 +12,7 @@ if ! has cargo-mutants; then cargo install --locked --root "$servers" cargo-muta
 
 # cargo-mutants succeeds if a pattern matches nothing, which would hide a renamed module.
 files=$(cargo mutants --package lockattr-runtime --list-files)
-for module in ops group validity cleanup retry; do
+for module in ops group validity cleanup retry engine/release release_limiter; do
     if ! grep -qE "/$module(/mod)?\.rs$" <<<"$files"; then
         echo "there is no module \`$module\`; update .cargo/mutants.toml and this script" >&2
         exit 1
