@@ -95,6 +95,22 @@ async fn a_leadership_dropped_before_an_exit_is_released() {
 }
 
 #[tokio::test]
+async fn a_leader_keeps_its_lock_while_the_exit_waits_for_another_release() {
+    let Some(directory) = child_directory() else {
+        assert!(
+            run_child("a_leader_keeps_its_lock_while_the_exit_waits_for_another_release").await.is_key_held
+        );
+        return;
+    };
+    let locker = locker_with_release_fault(open_store(&directory).await, SLOW_RELEASE);
+    let mut leadership = locker.lock("k").campaign().unwrap();
+    assert!(leadership.changed().await.unwrap().is_some());
+    drop(locker.lock("other").acquire().await.unwrap());
+    write_file(&directory, "exiting", "");
+    std::process::exit(0);
+}
+
+#[tokio::test]
 async fn a_held_lock_stays_held_and_does_not_delay_the_exit() {
     let Some(directory) = child_directory() else {
         let exit = run_child_without_delay("a_held_lock_stays_held_and_does_not_delay_the_exit").await;

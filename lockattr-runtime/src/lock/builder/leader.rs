@@ -209,8 +209,12 @@ async fn run_leader_term<T>(
 }
 
 async fn wait_until_shutdown_begins(shared: &LockerInner) {
-    let closed = shared.closed.notified();
-    if !shared.is_closing() {
+    // The exit hook notifies `closed` too, and must not end a leadership.
+    loop {
+        let closed = shared.closed.notified();
+        if shared.is_closing() {
+            return;
+        }
         closed.await;
     }
 }
