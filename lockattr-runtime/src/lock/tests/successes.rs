@@ -86,17 +86,22 @@ async fn a_success_that_was_overtaken_or_given_up_is_logged_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_success_is_not_retried_or_logged_once_its_minimum_hold_is_over() {
-    let log = Log::default();
-    let _log = tracing::subscriber::set_default(log.clone());
-    let (guard, store, ..) = succeed(|locker| locker.lock("k").min_hold(30 * SECOND)).await;
-    store.faults().always(Verb::Release, Fault::Refuse);
-    drop(guard);
-    tokio::time::sleep(31 * SECOND).await;
-    let releases = store.faults().calls(Verb::Release);
-    tokio::time::sleep(60 * SECOND).await;
-    assert_eq!(store.faults().calls(Verb::Release), releases);
-    assert!(!log.text().contains("may run again"), "{}", log.text());
+async fn a_success_is_given_up_with_its_minimum_hold_and_logged_if_its_lease_expired_before() {
+    for (min_hold, is_logged) in [(5 * SECOND, false), (30 * SECOND, true)] {
+        let log = Log::default();
+        let _log = tracing::subscriber::set_default(log.clone());
+        let store = FaultStore::new(store());
+        let job = Locker::simulated(store.clone(), &SimMachine::new(1)).lock("k").expires(10 * SECOND);
+        let guard = job.min_hold(min_hold).rerun_failed(true).acquire().await.expect("it is free");
+        guard.mark_success();
+        store.faults().always(Verb::Release, Fault::Refuse);
+        drop(guard);
+        tokio::time::sleep(31 * SECOND).await;
+        let releases = store.faults().calls(Verb::Release);
+        tokio::time::sleep(60 * SECOND).await;
+        assert_eq!(store.faults().calls(Verb::Release), releases);
+        assert_eq!(log.text().contains(NOT_RECORDED), is_logged, "{min_hold:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -69,7 +69,7 @@ pub(super) async fn release_until_clear(shared: Arc<LockerInner>, mut pending: P
             break;
         }
     }
-    if pending.success_needs_recording_until().is_some_and(|until| env.now() < until) {
+    if pending.is_success_at_stake(env.now()) {
         observe::log_success_not_recorded(&pending.locked, shared.store.name());
     }
 }

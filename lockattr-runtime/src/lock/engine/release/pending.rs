@@ -23,6 +23,8 @@ pub(crate) struct PendingRelease {
     pub(super) hold: Option<Arc<HeldState>>,
     /// How many releases have been sent.
     pub(super) sent_count: u32,
+    /// How many of those the store has rejected, so that they had no effect.
+    pub(super) rejected_count: u32,
 }
 
 impl PendingRelease {
@@ -72,7 +74,7 @@ impl PendingRelease {
             leases = leases.iter().map(|lease| Lease { is_unused, is_success, ..lease.clone() }).collect();
         }
         let cancelled_attempt = InFlightAttempt::default();
-        Self { leases, locked, outstanding, cancelled_attempt, hold, sent_count: 0 }
+        Self { leases, locked, outstanding, cancelled_attempt, hold, sent_count: 0, rejected_count: 0 }
     }
 
     fn with_renewal_stopped_at(mut self, now: Moment) -> Self {
@@ -96,6 +98,14 @@ impl PendingRelease {
     pub(super) fn success_needs_recording_until(&self) -> Option<Moment> {
         let hold = self.hold.as_ref().filter(|_| self.leases[0].is_success)?;
         Some(hold.acquired_at() + self.leases[0].once_per.max(self.min_hold_for_store())?)
+    }
+
+    /// Whether failing to record the success by `now` lets the job run again, or has done so since the lease expired.
+    pub(super) fn is_success_at_stake(&self, now: Moment) -> bool {
+        let (Some(hold), Some(until)) = (&self.hold, self.success_needs_recording_until()) else {
+            return false;
+        };
+        now.min(hold.update_validity(|validity| validity.deadline())) < until
     }
 
     /// The length of the `once_per` window that only this release can reopen. A provisional lease needs no release for

@@ -33,10 +33,12 @@ pub(super) async fn send_release(
     match response.unwrap_or_else(|| Err(StoreError::unknown(format!("no response within {limit:.0?}")))) {
         Ok(response) => Ok(finish_release_and_wake_waiters(shared, pending, response, held_for)),
         Err(error) => {
+            pending.rejected_count += u32::from(!error.is_unknown());
             let (locked, store) = (&pending.locked, shared.store.name());
             observe::report_release_failed(locked, store, &error);
             if pending.sent_count == 1 && pending.length_of_window_to_reopen().is_some() {
                 // A caller that was dropped or shut down gets no error that could carry this warning.
+                // Its target is that of earlier releases, for the sake of users' log filters.
                 tracing::warn!(
                     target: "lockattr_runtime::lock::engine::claim::release",
                     template = locked.template(),
@@ -74,8 +76,8 @@ fn finish_release_and_wake_waiters(
     held_for: Duration,
 ) -> Released {
     let (owner, store) = (pending.owner(), shared.store.name());
-    let (keep, record_success_until) =
-        (pending.min_hold_for_store(), pending.success_needs_recording_until());
+    let (keep, is_success_at_stake) =
+        (pending.min_hold_for_store(), pending.is_success_at_stake(shared.env.now()));
     // A lease that a delayed request acquires after this response was never used, so it gets no minimum hold.
     let hold = pending.hold.take();
     let was_found = response == Released::Released;
@@ -86,7 +88,10 @@ fn finish_release_and_wake_waiters(
     let is_unexpired = || hold.as_ref().is_some_and(|hold| hold.is_unexpired());
 
     // Warn before the lease leaves the table, because the process may exit as soon as it has.
-    if record_success_until.is_some_and(|until| shared.env.now() < until) {
+    if is_success_at_stake {
+        // Unless an earlier release may have been applied, a lease that is already gone was ended by someone else.
+        let was_ended_by_others =
+            response != Released::Released && pending.sent_count == pending.rejected_count + 1;
         // A forced release leaves the window used, but has no minimum hold.
         let lacks_min_hold =
             keep.is_some() && (was_ended_by_others || !shared.store.keeps_late_success() && !is_unexpired());
