@@ -218,7 +218,7 @@ impl Validity {
     }
 
     /// Until when the body may continue although the lease is lost, because a transaction has pinned it. `None` if the
-    /// lease is not lost or not pinned.
+    /// lease is not lost or not pinned, or if the cause of the loss allows no delay.
     pub(crate) fn pin_defers_cancellation_until(&self) -> Option<Moment> {
         let Status::Lost(cause) = self.status else { return None };
         let exclusive_until = match cause {

@@ -3,7 +3,7 @@
 //! **Real code:** the state machines [`Retry`](super::state::retry::Retry),
 //! [`Outstanding`](crate::held::validity::Outstanding) and [`Validity`](crate::held::validity::Validity), and the
 //! store's rules in `rules::ops`, including its queue. **Reimplemented:** the code between them, which drops a renewal
-//! before sending the release (`claim::release`) and keeps one renewal in flight at a time (`engine::renewal`).
+//! before sending the release (`engine::release`) and keeps one renewal in flight at a time (`engine::renewal`).
 //!
 //! Anything that waits for a timer or a response may continue at any moment. A delay between attempts may end at once
 //! (a wakeup) or never. A request may fail at once or never time out. A renewal is sent when it is due or much later.

@@ -5,7 +5,8 @@
 //! others are rejected unsent. Renewals, releases and everything else have separate slots.
 //!
 //! Invariants: a caller whose runtime is blocked delays no one else. A request that was sent runs to completion. An
-//! operation whose caller was cancelled sends no further requests, unless it is a release.
+//! operation whose caller was cancelled sends no further requests, unless it is a release, or retries a request
+//! whose outcome is unknown.
 
 mod operation;
 mod priority;
@@ -124,7 +125,7 @@ impl Dispatcher {
     }
 
     /// Runs `work` on the keeper as one operation, or inline if the task is already in one of this dispatcher's
-    /// operations. `work` must send its requests with [`send`](Self::send).
+    /// operations. `work` must send its requests with [`send_request_in_slot`](Self::send_request_in_slot).
     pub(crate) fn run_operation<T: Send + 'static, E: From<StoreError> + Send + 'static>(
         &self,
         priority: Priority,
@@ -154,7 +155,7 @@ impl Dispatcher {
         async move { self.run_operation(Priority::current(), admitted).await }
     }
 
-    /// Like [`run`](Self::run), for a multi-key acquisition. If it fails before any request was sent, the error is
+    /// Like [`run_operation`](Self::run_operation), for a multi-key acquisition. If it fails before any request was sent, the error is
     /// marked as applying to all keys, so that the caller knows that none was granted.
     pub(crate) async fn run_multi_key_acquisition(
         &self,

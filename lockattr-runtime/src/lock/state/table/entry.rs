@@ -32,7 +32,7 @@ pub(super) enum LeaseStage {
     Offered(Box<Offer>, Moment),
     /// The lease is held by guards, or by the keeper for the rest of its minimum hold.
     Held(Arc<HeldState>),
-    /// The releaser owns the lease, until the store responds. Contains the last hold under the lease, if any.
+    /// The releaser owns the lease, until the store responds. Contains the hold whose end began the release, if any.
     Releasing(Option<Arc<HeldState>>),
     /// The lease has become a ticket. It stays in the table so that a late notification of its queue grant is ignored.
     Detached,

@@ -1,6 +1,7 @@
 //! Ends an abandoned acquisition on custom cells, and reports whether it may have written anything.
 //!
-//! Invariant: the cells' futures are not polled after that. They may depend on the caller's runtime, which may be gone.
+//! Invariant: once the caller is cancelled, the cells' futures are not polled again. They may depend on its runtime,
+//! which may be gone. A quorum's straggler runs to its end.
 
 use std::pin::pin;
 use std::sync::Arc;
