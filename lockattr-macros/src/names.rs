@@ -116,7 +116,7 @@ pub(crate) fn arguments_used_by_keys_and_options(
         match key {
             KeySource::Template { names, .. } => used.extend(names.iter().cloned()),
             KeySource::Expr { expr, .. } | KeySource::Iterable { expr, .. } => {
-                collect_used_arguments(names, expr, &mut used)
+                collect_used_arguments(names, expr, &mut used);
             }
         }
     }

@@ -135,7 +135,7 @@ fn format_record_details(found: &Record) -> String {
     }
     match (&found.state, remaining_ttl_or_min_hold(&found.state)) {
         (RecordState::Kept { .. }, Some(left)) => {
-            line("free", &format!("in {}", format_rounded_duration(left)))
+            line("free", &format!("in {}", format_rounded_duration(left)));
         }
         (_, Some(left)) => line("expires", &format!("in {} unless renewed", format_rounded_duration(left))),
         _ => {}

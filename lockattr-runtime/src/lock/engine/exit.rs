@@ -59,7 +59,9 @@ fn wait_for_pending_releases(deadline: Instant) {
     first.env.spawn(Box::pin(async move { drop(sender) }));
     let _ = receiver.recv_timeout(READY_TASKS_TIMEOUT);
     // Releases that await the response to a cancelled attempt must be sent now.
-    lockers.iter().for_each(|locker| locker.closed.notify_waiters());
+    for locker in &lockers {
+        locker.closed.notify_waiters();
+    }
 
     poll_until(deadline, || !lockers.iter().any(|locker| locker.leases.has_pending_releases()));
     for locker in &lockers {

@@ -40,7 +40,7 @@ async fn a_success_is_recorded_after_an_outage_that_outlasts_its_lease() {
         let (guard, store, _, healthy) = succeed(job).await;
         store.faults().always(Verb::Release, Fault::Refuse);
         guard.release().await.expect_err("the store refuses");
-        tokio::time::sleep(HOUR - 10 * SECOND).await;
+        tokio::time::sleep(3_590 * SECOND).await;
         store.faults().heal();
         tokio::time::sleep(SECOND).await;
         assert!(attempt(job, &healthy).acquire().await.expect_err("the job has run").is_busy());

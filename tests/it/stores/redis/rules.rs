@@ -211,15 +211,9 @@ impl Sequence<'_> {
             _ => {
                 let token = other.inspect(&lease.key).await.unwrap().map_or(1, |record| record.token.get());
                 let token = FencingToken::new(token - self.rng.pick(&[0, 0, 1]));
-                let responses = (
-                    one.force_release(&lease.key, token).await,
-                    other.force_release(&lease.key, token).await,
-                );
-                self.assert_same(
-                    &format!("force {} {token}", lease.key),
-                    &responses.0.unwrap(),
-                    &responses.1.unwrap(),
-                );
+                let first = one.force_release(&lease.key, token).await.unwrap();
+                let second = other.force_release(&lease.key, token).await.unwrap();
+                self.assert_same(&format!("force {} {token}", lease.key), &first, &second);
             }
         }
         let records = (redis.records(&self.keys).await, memory.records(&self.keys).await);

@@ -44,7 +44,7 @@ async fn run_renewal_task(weak: Weak<LockerInner>) {
         for due in due {
             match due {
                 DueWork::CheckHold(hold) => {
-                    env.spawn(Box::pin(renew_if_due_and_reschedule(Arc::clone(&shared), hold)))
+                    env.spawn(Box::pin(renew_if_due_and_reschedule(Arc::clone(&shared), hold)));
                 }
                 DueWork::ReleaseOffer(locked, offer) => {
                     let shared = Arc::clone(&shared);

@@ -19,7 +19,7 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Revision {
     /// The revision in which the record was written; 0 if there is none.
-    record_revision: i64,
+    record_written_in: i64,
     has_marker: bool,
     /// The ID of the etcd lease that the marker is attached to; 0 if there is no marker, or if etcd did not report the
     /// ID.
@@ -57,7 +57,7 @@ impl EtcdCells {
         let mark =
             if change.frees() && seen.has_marker { 1 - seen.marker_suffix } else { seen.marker_suffix };
         let (record, name) = (self.codec.record_etcd_key(key), |mark| self.codec.marker_etcd_key(key, mark));
-        let is_seen = Compare::mod_revision(record.clone(), CompareOp::Equal, seen.record_revision);
+        let is_seen = Compare::mod_revision(record.clone(), CompareOp::Equal, seen.record_written_in);
         let mut changes = vec![if change.bytes().is_empty() {
             TxnOp::delete(record, None)
         } else {
@@ -82,7 +82,7 @@ impl EtcdCells {
         let revision = response.header().ok_or_else(unexpected_response)?.revision();
         let record = if change.bytes().is_empty() { 0 } else { revision };
         Ok(is_done.then_some(Revision {
-            record_revision: record,
+            record_written_in: record,
             has_marker: lease != 0,
             marker_lease_id: lease,
             marker_suffix: mark,
@@ -141,7 +141,7 @@ impl EtcdCells {
             let cell = Cell::new(
                 bytes,
                 Revision {
-                    record_revision: record.mod_revision(),
+                    record_written_in: record.mod_revision(),
                     has_marker: is_marked,
                     marker_lease_id: lease,
                     marker_suffix: mark,

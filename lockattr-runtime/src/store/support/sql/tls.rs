@@ -102,7 +102,7 @@ impl TlsParameters {
                 }
             }
             ("channelbinding", _) => {
-                self.requires_channel_binding = Some(!matches!(value, "disable" | "prefer"))
+                self.requires_channel_binding = Some(!matches!(value, "disable" | "prefer"));
             }
             ("sslaccept", "accept_invalid_certs")
             | ("sslfactory", "org.postgresql.ssl.nonvalidatingfactory") => self.skips_verification = true,

@@ -12,7 +12,7 @@ async fn start_and_abandon<T: std::fmt::Debug>(
 ) -> StoreError {
     let mut acquisition = pin!(acquisition);
     assert!(acquisition.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-    abandoned::scope(acquisition).await.unwrap_err()
+    abandoned::scope(acquisition).await.expect_err("the acquisition is abandoned")
 }
 
 fn store_stalling_after(requests: usize) -> CellStore<MockCells> {
