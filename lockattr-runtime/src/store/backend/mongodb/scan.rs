@@ -1,0 +1,93 @@
+//! The operations that search the collection: listing held locks, and deleting idle records.
+
+use std::time::Duration;
+
+use mongodb::IndexModel;
+use mongodb::bson::{Bson, doc};
+use mongodb::options::ReadConcern;
+
+use super::codec::LockDocument;
+use super::{MongoDbStore, error, queries};
+use crate::error::StoreError;
+use crate::lease::{Record, RecordState};
+
+/// How many records one request of `collect` deletes.
+const COLLECT_BATCH_SIZE: usize = 1000;
+
+impl MongoDbStore {
+    pub(super) async fn list_held(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<Vec<Record>, StoreError> {
+        let mut range = match after {
+            Some(after) if after >= prefix => doc! {"$gt": after},
+            _ => doc! {"$gte": prefix},
+        };
+        if let Some(end) = prefix_upper_bound(prefix) {
+            range.insert("$lt", end);
+        }
+        let pipeline = vec![
+            doc! {"$match": {"_id": range}},
+            doc! {"$sort": {"_id": 1}},
+            doc! {"$match": queries::held_filter()},
+            doc! {"$limit": i64::try_from(limit.max(1)).unwrap_or(i64::MAX)},
+            queries::server_time_stage(),
+        ];
+        let found = self.aggregate(pipeline, limit, ReadConcern::local()).await?;
+        let records = found.iter().filter_map(|document| {
+            let key = document.get_str("_id").ok()?;
+            let found = LockDocument::decode(key, document).ok()?;
+            Some(found.record.to_record(key.into(), found.server_time))
+        });
+        Ok(records.filter(|record| record.state != RecordState::Free).collect())
+    }
+
+    pub(super) async fn delete_idle(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
+        let by_age = IndexModel::builder().keys(doc! {"changed_at": 1}).build();
+        let indexed = self.connection.send_with_election_retry(|collection| async move {
+            collection.create_index(by_age).await.map_err(|error| error::read_only_request_error(&error))
+        });
+        // Ignore a failure: creating the index needs an extra privilege, and without it the server just scans.
+        indexed.await.ok();
+        let mut removed = 0;
+        while removed < limit {
+            let batch_size = COLLECT_BATCH_SIZE.min(limit - removed);
+            let pipeline = vec![
+                doc! {"$match": queries::idle_filter(&"$$NOW".into(), retention)},
+                doc! {"$limit": i64::try_from(batch_size).unwrap_or(i64::MAX)},
+                doc! {"$project": {"now": "$$NOW"}},
+            ];
+            let found = self.aggregate(pipeline, batch_size, ReadConcern::local()).await?;
+            let Some(now) = found.first().and_then(|found| found.get("now")).cloned() else { break };
+            let keys: Vec<Bson> = found.into_iter().filter_map(|mut found| found.remove("_id")).collect();
+            // The deletion checks again that each record is idle. MongoDB 4.4 has no `$$NOW` in a deletion, so this
+            // uses the time of the search above. Using that earlier time is safe: it can only delete fewer records.
+            let mut filter = queries::idle_filter(&now, retention);
+            filter.insert("_id", doc! {"$in": keys});
+            let deleted = self.connection.send_with_election_retry(|collection| async move {
+                collection.delete_many(filter).await.map_err(|error| error::request_error(&error))
+            });
+            let deleted = usize::try_from(deleted.await?.deleted_count).unwrap_or(usize::MAX);
+            if deleted == 0 {
+                break;
+            }
+            removed += deleted;
+        }
+        Ok(removed)
+    }
+}
+
+/// The exclusive upper bound of the strings that begin with `prefix`, if there is one.
+fn prefix_upper_bound(prefix: &str) -> Option<String> {
+    let mut end = prefix.to_owned();
+    while let Some(last) = end.pop() {
+        let next = if last == '\u{D7FF}' { Some('\u{E000}') } else { char::from_u32(u32::from(last) + 1) };
+        if let Some(next) = next {
+            end.push(next);
+            return Some(end);
+        }
+    }
+    None
+}
