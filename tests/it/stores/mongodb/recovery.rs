@@ -14,12 +14,13 @@ use mongodb::event::sdam::SdamEvent;
 use mongodb::options::ClientOptions;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::servers::mongodb::{MongoDb, REPLICA_SET};
 use crate::servers::{Server, proxy};
 use crate::stores::balancer::LoadBalancer;
-use crate::stores::common::{lease, must_acquire};
+use crate::stores::common::{fill_pool, lease, must_acquire};
 
 /// Longer than any silence that the store tolerates, and shorter than the server's limit for a request.
 const SLOW_RESPONSE_DELAY: Duration = Duration::from_millis(4500);
@@ -112,6 +113,33 @@ async fn dead_connections_are_replaced_after_the_credentials_have_changed() {
         run_admin_command(&server, doc! {"dropUser": "ann"}).await;
     };
     balancer.assert_renewal_survives_failover(store, rotate).await;
+}
+
+#[tokio::test]
+async fn a_stall_is_noticed_on_a_client_that_has_only_resent_a_renewal() {
+    let server = Server::start(MongoDb::default()).unwrap();
+    let balancer = LoadBalancer::start(server.endpoint.address()).await;
+    // The store pings the server whenever it notices a stall.
+    let (pings, mut ping_count) = watch::channel(0_u32);
+    let mut settings = ClientOptions::parse(server.url_at(balancer.address)).await.unwrap();
+    settings.command_event_handler = Some(EventHandler::callback(move |event| {
+        if matches!(event, CommandEvent::Started(command) if command.command_name == "ping") {
+            pings.send_modify(|count| *count += 1);
+        }
+    }));
+    let (store, job) = (MongoDbOptions::new().open(settings), lease("job"));
+    must_acquire(&store, &job).await;
+    fill_pool(&store).await;
+    balancer.fail_over();
+    store.renew(&job).await.unwrap();
+
+    ping_count.mark_unchanged();
+    balancer.fail_over();
+    tokio::select! {
+        biased;
+        pinged = ping_count.changed() => pinged.unwrap(),
+        response = store.renew(&job) => panic!("the second stall was not noticed: {response:?}"),
+    }
 }
 
 /// A store whose driver reports to the application's event handlers.

@@ -143,23 +143,27 @@ impl Connection {
                 Err(StoreError::unknown(format!("MongoDB did not respond within {RESPONSE_TIMEOUT:?}")))
             })
         };
-        let sent = Moment::now();
-        let cached = self.clients.get_or_create().await?;
-        dispatch::fail_if_caller_cancelled()?;
-        let request = with_timeout(work.clone()(self.collection_of(&cached.client)));
-        let response = {
-            let mut request = pin!(
-                cached.stall_detector.run_detecting_stall(request, || self.spawn_client_replacement(&cached))
-            );
-            match run_until_cancelled(pin!(cached.replaced.notified()), &mut request).await {
-                Some(response) => Some(response),
-                // The client was replaced while the request was waiting. Resend a renewal on the new client: waiting on
-                // a dead connection would use up one of the few attempts that fit into a short lease.
-                None if Priority::current() == Priority::Renewal => None,
-                None => Some(request.await),
-            }
+        let (sent, cached, response) = loop {
+            let sent = Moment::now();
+            let cached = self.clients.get_or_create().await?;
+            dispatch::fail_if_caller_cancelled()?;
+            let response = {
+                let request = with_timeout(work.clone()(self.collection_of(&cached.client)));
+                let mut request = pin!(
+                    cached
+                        .stall_detector
+                        .run_detecting_stall(request, || self.spawn_client_replacement(&cached))
+                );
+                match run_until_cancelled(pin!(cached.replaced.notified()), &mut request).await {
+                    Some(response) => response,
+                    // The client was replaced while the request was waiting. Resend a renewal on the new client:
+                    // waiting on a dead connection would use up one of the few attempts that fit into a short lease.
+                    None if Priority::current() == Priority::Renewal => continue,
+                    None => request.await,
+                }
+            };
+            break (sent, cached, response);
         };
-        let Some(response) = response else { return with_timeout(work(self.collection().await?)).await };
         match response.as_ref().err().and_then(error::auth_failure) {
             Some(why) if self.clients.try_replace_client_after_auth_failure(&cached, why, sent).await? => {
                 with_timeout(work(self.collection().await?)).await
