@@ -13,6 +13,7 @@ use mongodb::bson::{Document, doc};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
 
 use super::server::Server;
 use crate::servers::proxy;
@@ -222,6 +223,35 @@ async fn a_renewal_does_not_wait_for_acquisitions() {
     // The acquisitions take six seconds or more.
     assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
     session.abort_transaction().await.unwrap();
+}
+
+/// The server needs about a tenth of a second for each document, so one batch of all these renewals would exceed its
+/// time limit.
+#[tokio::test]
+async fn many_renewals_succeed_on_a_server_that_is_slow_for_each_document() {
+    let server = servers::Server::start(MongoDb::with_faults()).unwrap();
+    let store = MongoDbStore::connect(&server.url()).await.unwrap();
+    let leases: Vec<_> = (0..128).map(|key| lease(&key.to_string())).collect();
+    for lease in &leases {
+        common::must_acquire(&store, lease).await;
+    }
+    // Make a query yield after each of its steps, and sleep whenever it yields.
+    let admin = Client::with_uri_str(server.url()).await.unwrap().database("admin");
+    admin.run_command(doc! {"setParameter": 1, "internalQueryExecYieldIterations": 1}).await.unwrap();
+    let data = doc! {"waitForMillis": 30, "namespace": "lockattr.lockattr_lock"};
+    let sleep_on_yield =
+        doc! {"configureFailPoint": "setYieldAllLocksWait", "mode": "alwaysOn", "data": data};
+    admin.run_command(sleep_on_yield).await.unwrap();
+
+    let started = Instant::now();
+    let renewals = leases.into_iter().map(|lease| {
+        let store = store.clone();
+        async move { store.renew(&lease).await }
+    });
+    for response in renewals.collect::<JoinSet<_>>().join_all().await {
+        assert!(matches!(response, Ok(Renewed::Renewed { .. })), "{response:?}");
+    }
+    assert!(started.elapsed() > Duration::from_millis(500), "the failpoint had no effect");
 }
 
 #[tokio::test]

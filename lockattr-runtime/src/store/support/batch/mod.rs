@@ -104,13 +104,13 @@ pub(crate) struct Batcher {
 }
 
 impl Batcher {
-    /// Creates a batcher that batches a request if at least `threshold` other requests are in progress.
-    pub(crate) fn new(threshold: usize) -> Self {
+    /// Creates a batcher that batches a request if at least `connection_count` other requests are in progress.
+    pub(crate) fn new(connection_count: usize) -> Self {
         Self {
-            queues: Default::default(),
+            queues: std::array::from_fn(|_| Arc::new(BatchQueue::new(connection_count))),
             requests_in_progress: AtomicUsize::new(0),
-            batching_threshold: AtomicUsize::new(threshold),
-            skipped_release_permits: Semaphore::new(threshold.div_ceil(2)),
+            batching_threshold: AtomicUsize::new(connection_count),
+            skipped_release_permits: Semaphore::new(connection_count.div_ceil(2)),
         }
     }
 

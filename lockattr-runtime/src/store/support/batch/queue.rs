@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{AppliedRequest, BatchBackend, BatchKind};
 use crate::error::StoreError;
@@ -21,6 +21,9 @@ const MAX_WAIT_FOR_RESPONSE: Duration = Duration::from_millis(20);
 /// How long the next batch waits for the previous one to get a connection. After that it starts anyway, since it may
 /// get another connection sooner.
 const MAX_WAIT_FOR_CONNECTION: Duration = Duration::from_millis(250);
+/// How long a batch should take at most. A server works through a batch one key at a time, and no request gets its
+/// response before the last. On a slow server, a full batch would outlast the timeouts of all its callers.
+const TARGET_BATCH_DURATION: Duration = Duration::from_millis(500);
 
 /// The result of one request in a batch. `Ok(None)` means that the batch skipped the request, which must then be sent
 /// individually.
@@ -31,7 +34,6 @@ fn interrupted_error() -> StoreError {
     StoreError::unknown("the task that sent the request has ended without a response")
 }
 
-#[derive(Default)]
 pub(super) struct BatchQueue(Mutex<State>);
 
 #[derive(Default)]
@@ -40,9 +42,34 @@ struct State {
     /// position in the queue for each of its keys.
     requests: BTreeMap<u64, (Lease, CallerCancellation, Responder)>,
     is_draining: bool,
+    connection_count: usize,
+    requests_in_flight: usize,
+    /// How many requests fit into [`TARGET_BATCH_DURATION`] at the speed of the last batch.
+    measured_capacity: usize,
+}
+
+impl State {
+    /// How many requests the next batch may take.
+    fn batch_capacity(&self, max: usize) -> usize {
+        // Never less than one connection's share of the requests. If batches are slow whatever their size, as on a
+        // distant server, smaller ones would only wait for each other.
+        let share = (self.requests.len() + self.requests_in_flight).div_ceil(self.connection_count);
+        self.measured_capacity.max(share).clamp(1, max)
+    }
+
+    fn record_speed(&mut self, key_count: usize, elapsed: Duration) {
+        let per_request = elapsed.as_nanos().div_ceil(key_count.max(1) as u128).max(1);
+        self.measured_capacity =
+            usize::try_from(TARGET_BATCH_DURATION.as_nanos() / per_request).unwrap_or(usize::MAX);
+    }
 }
 
 impl BatchQueue {
+    /// Creates the queue of a store that can send `connection_count` batches at once.
+    pub(super) fn new(connection_count: usize) -> Self {
+        Self(Mutex::new(State { connection_count, ..State::default() }))
+    }
+
     pub(super) async fn enqueue_and_wait(
         self: &Arc<Self>,
         store: &impl BatchBackend,
@@ -71,18 +98,24 @@ impl BatchQueue {
         while self.keep_draining_unless_empty() {
             let batch = Arc::new(Batch {
                 kind,
-                capacity: B::MAX_BATCH_SIZE,
+                max_size: B::MAX_BATCH_SIZE,
                 queue: Arc::clone(&self),
                 leases: OnceLock::new(),
+                filled_at: OnceLock::new(),
                 responders: Mutex::default(),
                 filled_signal: Notify::new(),
             });
             let sending = tokio::spawn(Arc::clone(&batch).send_and_respond(store.clone()));
             let is_filled = timeout(MAX_WAIT_FOR_CONNECTION, batch.filled_signal.notified()).await.is_ok();
-            if is_filled && self.0.lock().requests.len() < B::MAX_BATCH_SIZE {
+            if is_filled && !self.has_full_batch(B::MAX_BATCH_SIZE) {
                 timeout(MAX_WAIT_FOR_RESPONSE, sending).await.ok();
             }
         }
+    }
+
+    fn has_full_batch(&self, max_size: usize) -> bool {
+        let state = self.0.lock();
+        state.requests.len() >= state.batch_capacity(max_size)
     }
 
     fn keep_draining_unless_empty(&self) -> bool {
@@ -95,9 +128,11 @@ impl BatchQueue {
 /// Requests of one kind that are sent together.
 pub(crate) struct Batch {
     pub(crate) kind: BatchKind,
-    capacity: usize,
+    max_size: usize,
     queue: Arc<BatchQueue>,
     leases: OnceLock<Vec<Lease>>,
+    /// When the batch took its requests. Unset if there were none.
+    filled_at: OnceLock<Instant>,
     /// Each request's reply channel, in arrival order, with the request's index in `leases`. A second request for the
     /// same key has no index, and is reported as skipped.
     responders: Mutex<Vec<(Option<usize>, Responder)>>,
@@ -121,10 +156,14 @@ impl Batch {
     /// The first call removes the requests from the queue, after which they cannot be cancelled. So call this only once
     /// there is a connection to send them on.
     pub(crate) fn get_or_take_leases(&self) -> &[Lease] {
+        self.get_or_take_leases_up_to(|state| state.batch_capacity(self.max_size))
+    }
+
+    fn get_or_take_leases_up_to(&self, capacity: impl FnOnce(&State) -> usize) -> &[Lease] {
         self.leases.get_or_init(|| {
             let (mut state, mut replies) = (self.queue.0.lock(), self.responders.lock());
-            let mut by_key = BTreeMap::new();
-            while by_key.len() < self.capacity
+            let (capacity, mut by_key) = (capacity(&state), BTreeMap::new());
+            while by_key.len() < capacity
                 && let Some((_, (lease, caller, responder))) = state.requests.pop_first()
             {
                 if let Err(cancelled) = caller.fail_if_cancelled() {
@@ -132,6 +171,8 @@ impl Batch {
                 } else {
                     by_key.entry(Arc::clone(&lease.key)).or_insert((replies.len(), lease));
                     replies.push((None, responder));
+                    state.requests_in_flight += 1;
+                    self.filled_at.get_or_init(Instant::now);
                 }
             }
             for (index, (arrival, _)) in by_key.values().enumerate() {
@@ -146,8 +187,17 @@ impl Batch {
         let response = self.priority().scope(store.send(Arc::clone(&self))).await.map(BTreeMap::from_iter);
         // If connecting failed, the batch has not taken any requests from the queue yet. Take them now, so that they
         // get the error.
-        self.get_or_take_leases();
-        for (index, responder) in self.responders.lock().drain(..) {
+        let key_count = self.get_or_take_leases_up_to(|_| self.max_size).len();
+        let responders = std::mem::take(&mut *self.responders.lock());
+        if let Some(elapsed) = self.filled_at.get().map(Instant::elapsed) {
+            let mut state = self.queue.0.lock();
+            state.requests_in_flight -= responders.len();
+            // A quick failure does not show that the server is fast.
+            if response.is_ok() || elapsed > TARGET_BATCH_DURATION {
+                state.record_speed(key_count, elapsed);
+            }
+        }
+        for (index, responder) in responders {
             let outcome = match (index, &response) {
                 (None, _) => Ok(None),
                 (Some(index), Ok(applied)) => Ok(applied.get(&index).copied()),
@@ -155,5 +205,13 @@ impl Batch {
             };
             responder.send(outcome).ok();
         }
+    }
+}
+
+impl Drop for Batch {
+    fn drop(&mut self) {
+        // Responders are only left if the batch's task panicked or was aborted.
+        let unanswered = self.responders.lock().len();
+        self.queue.0.lock().requests_in_flight -= unanswered;
     }
 }

@@ -208,3 +208,96 @@ fn requests_are_batched_only_while_others_are_in_progress() {
         assert_eq!(entered.map(|(_, is_batched)| is_batched), [false, false, true]);
     }
 }
+
+/// A server that needs a fixed time for each batch, and more for each of its keys.
+#[derive(Clone)]
+struct TimedBackend {
+    batcher: Arc<Batcher>,
+    connections: Arc<Semaphore>,
+    time_per_batch: Duration,
+    time_per_key: Duration,
+    batch_sizes: Arc<Mutex<Vec<usize>>>,
+    /// Ends each batch as soon as it has taken its requests.
+    fault: Option<fn() -> BatchResult>,
+}
+
+impl TimedBackend {
+    fn new(time_per_batch: Duration, time_per_key: Duration) -> Self {
+        let (batcher, connections) = (Arc::new(Batcher::new(8)), Arc::new(Semaphore::new(8)));
+        Self { batcher, connections, time_per_batch, time_per_key, batch_sizes: Arc::default(), fault: None }
+    }
+
+    /// Renews `count` keys at once, and returns how long that took.
+    async fn renew_burst(&self, count: u64) -> Duration {
+        let (dispatcher, started) = (Dispatcher::simulated(SlotLimits::MULTIPLEXED), Instant::now());
+        let mut renewals = JoinSet::new();
+        for key in 0..count {
+            let (store, dispatcher) = (self.clone(), dispatcher.clone());
+            let work = async move { send_in_batch(&store, BatchKind::Renew, &lease(key, 60)).await };
+            renewals.spawn(async move { dispatcher.run_operation(Priority::Renewal, work).await });
+        }
+        for outcome in renewals.join_all().await {
+            assert_eq!(matches!(outcome, Ok(Some(_))), self.fault.is_none());
+        }
+        started.elapsed()
+    }
+}
+
+impl BatchBackend for TimedBackend {
+    fn batcher(&self) -> &Batcher {
+        &self.batcher
+    }
+
+    async fn send(&self, batch: Arc<Batch>) -> BatchResult {
+        let _connection = self.connections.acquire().await.unwrap();
+        // Let the whole burst arrive.
+        sleep(Duration::from_millis(1)).await;
+        let size = batch.get_or_take_leases().len();
+        if let Some(fault) = self.fault {
+            return fault();
+        }
+        self.batch_sizes.lock().push(size);
+        sleep(self.time_per_batch + self.time_per_key * u32::try_from(size).unwrap()).await;
+        Ok((0..size).map(|index| (index, AppliedRequest::default())).collect())
+    }
+
+    async fn release_unbatched(&self, _: BatchKind, _: &Lease) -> Result<bool, StoreError> {
+        unreachable!("only renewals are sent")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_is_slow_for_each_key_gets_small_batches_on_all_connections() {
+    let store = TimedBackend::new(Duration::ZERO, Duration::from_millis(100));
+    for _ in 0..2 {
+        // One batch would take 25 seconds.
+        assert!(store.renew_burst(256).await < Duration::from_secs(4));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_distant_server_gets_a_burst_in_one_round_trip() {
+    let store = TimedBackend::new(Duration::from_secs(2), Duration::ZERO);
+    for _ in 0..2 {
+        assert!(store.renew_burst(2000).await < Duration::from_secs(3));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_that_fail_or_panic_do_not_enlarge_later_ones() {
+    let faults: [fn() -> BatchResult; 2] = [|| Err(StoreError::unknown("broken")), || panic!("broken")];
+    for fault in faults {
+        let store = TimedBackend::new(Duration::ZERO, Duration::from_millis(100));
+        let faulty = TimedBackend { fault: Some(fault), ..store.clone() };
+        faulty.renew_burst(256).await;
+        assert!(store.renew_burst(256).await < Duration::from_secs(4));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fast_server_gets_full_batches() {
+    let store = TimedBackend::new(Duration::from_millis(2), Duration::ZERO);
+    store.renew_burst(256).await;
+    store.renew_burst(256).await;
+    assert_eq!(store.batch_sizes.lock().last(), Some(&TimedBackend::MAX_BATCH_SIZE));
+}
