@@ -24,6 +24,11 @@ const MAX_WAIT_FOR_CONNECTION: Duration = Duration::from_millis(250);
 /// How long a batch should take at most. A server works through a batch one key at a time, and no request gets its
 /// response before the last. On a slow server, a full batch would outlast the timeouts of all its callers.
 const TARGET_BATCH_DURATION: Duration = Duration::from_millis(500);
+/// Batches of acquisitions that take longer than this get smaller, even if requests must then stay queued. Otherwise,
+/// with enough callers, every grant would come too late. Renewals need no such limit, because the locker has its own.
+const MAX_ACQUISITION_DURATION: Duration = Duration::from_secs(2);
+/// Keeps batching alive on a server that exceeds [`MAX_ACQUISITION_DURATION`] even for one key.
+const MIN_OVERLOAD_LIMIT: usize = 8;
 
 /// The result of one request in a batch. `Ok(None)` means that the batch skipped the request, which must then be sent
 /// individually.
@@ -46,21 +51,30 @@ struct State {
     requests_in_flight: usize,
     /// How many requests fit into [`TARGET_BATCH_DURATION`] at the speed of the last batch.
     measured_capacity: usize,
+    /// How many requests fit into [`MAX_ACQUISITION_DURATION`]. `None` until a batch of acquisitions has taken longer.
+    overload_limit: Option<usize>,
 }
 
 impl State {
     /// How many requests the next batch may take.
     fn batch_capacity(&self, max: usize) -> usize {
-        // Never less than one connection's share of the requests. If batches are slow whatever their size, as on a
-        // distant server, smaller ones would only wait for each other.
+        // Allow one connection's share of the requests even if that takes longer than the target. If batches are slow
+        // whatever their size, as on a distant server, smaller ones would only wait for each other.
         let share = (self.requests.len() + self.requests_in_flight).div_ceil(self.connection_count);
-        self.measured_capacity.max(share).clamp(1, max)
+        self.measured_capacity.max(share).min(self.overload_limit.unwrap_or(max)).clamp(1, max)
     }
 
-    fn record_speed(&mut self, key_count: usize, elapsed: Duration) {
+    fn record_speed(&mut self, kind: BatchKind, key_count: usize, elapsed: Duration) {
         let per_request = elapsed.as_nanos().div_ceil(key_count.max(1) as u128).max(1);
-        self.measured_capacity =
-            usize::try_from(TARGET_BATCH_DURATION.as_nanos() / per_request).unwrap_or(usize::MAX);
+        let capacity_in =
+            |time: Duration| usize::try_from(time.as_nanos() / per_request).unwrap_or(usize::MAX);
+        self.measured_capacity = capacity_in(TARGET_BATCH_DURATION);
+        let limit = capacity_in(MAX_ACQUISITION_DURATION).max(MIN_OVERLOAD_LIMIT);
+        self.overload_limit = if kind == BatchKind::Acquire && elapsed > MAX_ACQUISITION_DURATION {
+            Some(limit)
+        } else {
+            self.overload_limit.map(|previous| previous.max(limit))
+        };
     }
 }
 
@@ -194,7 +208,7 @@ impl Batch {
             state.requests_in_flight -= responders.len();
             // A quick failure does not show that the server is fast.
             if response.is_ok() || elapsed > TARGET_BATCH_DURATION {
-                state.record_speed(key_count, elapsed);
+                state.record_speed(self.kind, key_count, elapsed);
             }
         }
         for (index, responder) in responders {

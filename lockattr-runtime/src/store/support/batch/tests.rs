@@ -227,16 +227,16 @@ impl TimedBackend {
         Self { batcher, connections, time_per_batch, time_per_key, batch_sizes: Arc::default(), fault: None }
     }
 
-    /// Renews `count` keys at once, and returns how long that took.
-    async fn renew_burst(&self, count: u64) -> Duration {
+    /// Sends `count` requests at once, and returns how long that took.
+    async fn send_burst(&self, kind: BatchKind, count: u64) -> Duration {
         let (dispatcher, started) = (Dispatcher::simulated(SlotLimits::MULTIPLEXED), Instant::now());
-        let mut renewals = JoinSet::new();
+        let mut requests = JoinSet::new();
         for key in 0..count {
             let (store, dispatcher) = (self.clone(), dispatcher.clone());
-            let work = async move { send_in_batch(&store, BatchKind::Renew, &lease(key, 60)).await };
-            renewals.spawn(async move { dispatcher.run_operation(Priority::Renewal, work).await });
+            let work = async move { send_in_batch(&store, kind, &lease(key, 60)).await };
+            requests.spawn(async move { dispatcher.run_operation(Priority::Other, work).await });
         }
-        for outcome in renewals.join_all().await {
+        for outcome in requests.join_all().await {
             assert_eq!(matches!(outcome, Ok(Some(_))), self.fault.is_none());
         }
         started.elapsed()
@@ -262,7 +262,7 @@ impl BatchBackend for TimedBackend {
     }
 
     async fn release_unbatched(&self, _: BatchKind, _: &Lease) -> Result<bool, StoreError> {
-        unreachable!("only renewals are sent")
+        unreachable!("no releases are sent")
     }
 }
 
@@ -271,7 +271,7 @@ async fn a_server_that_is_slow_for_each_key_gets_small_batches_on_all_connection
     let store = TimedBackend::new(Duration::ZERO, Duration::from_millis(100));
     for _ in 0..2 {
         // One batch would take 25 seconds.
-        assert!(store.renew_burst(256).await < Duration::from_secs(4));
+        assert!(store.send_burst(BatchKind::Renew, 256).await < Duration::from_secs(4));
     }
 }
 
@@ -279,7 +279,7 @@ async fn a_server_that_is_slow_for_each_key_gets_small_batches_on_all_connection
 async fn a_distant_server_gets_a_burst_in_one_round_trip() {
     let store = TimedBackend::new(Duration::from_secs(2), Duration::ZERO);
     for _ in 0..2 {
-        assert!(store.renew_burst(2000).await < Duration::from_secs(3));
+        assert!(store.send_burst(BatchKind::Renew, 2000).await < Duration::from_secs(3));
     }
 }
 
@@ -289,15 +289,24 @@ async fn batches_that_fail_or_panic_do_not_enlarge_later_ones() {
     for fault in faults {
         let store = TimedBackend::new(Duration::ZERO, Duration::from_millis(100));
         let faulty = TimedBackend { fault: Some(fault), ..store.clone() };
-        faulty.renew_burst(256).await;
-        assert!(store.renew_burst(256).await < Duration::from_secs(4));
+        faulty.send_burst(BatchKind::Renew, 256).await;
+        assert!(store.send_burst(BatchKind::Renew, 256).await < Duration::from_secs(4));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_fast_server_gets_full_batches() {
     let store = TimedBackend::new(Duration::from_millis(2), Duration::ZERO);
-    store.renew_burst(256).await;
-    store.renew_burst(256).await;
+    store.send_burst(BatchKind::Renew, 256).await;
+    store.send_burst(BatchKind::Renew, 256).await;
     assert_eq!(store.batch_sizes.lock().last(), Some(&TimedBackend::MAX_BATCH_SIZE));
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_of_acquisitions_shrink_until_they_finish_in_time() {
+    let store = TimedBackend::new(Duration::ZERO, Duration::from_millis(200));
+    store.send_burst(BatchKind::Acquire, 256).await;
+    store.batch_sizes.lock().clear();
+    store.send_burst(BatchKind::Acquire, 256).await;
+    assert!(store.batch_sizes.lock().iter().all(|size| *size <= 10));
 }
