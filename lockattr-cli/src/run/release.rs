@@ -2,6 +2,7 @@
 //!
 //! The library retries a release in the background, but only while this process lives, so the run waits for it.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use lockattr::{Guard, LockError, Locker, Moment};
@@ -21,6 +22,8 @@ pub(super) const RELEASE_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the release that records a success is retried, even after the lease has expired. The library stops sooner
 /// if the window and the minimum hold end.
 const SUCCESS_RETRY_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long the retries for a success stay silent, so that a brief outage prints nothing.
+const SUCCESS_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 /// Releases the lock. If the release reveals that the lock was lost, returns the reason.
 pub(super) async fn release_and_get_loss_reason(
@@ -37,7 +40,8 @@ pub(super) async fn release_and_get_loss_reason(
     }
     let (held, expiry) = (guard.held(), Moment::now() + guard.remaining());
     let mut flush = async |limit| {
-        signals.run_until_signal(try_shutdown_and_flush_releases(locker, limit)).await == Ok(true)
+        signals.run_until_signal(try_flush_releases_with_notice(locker, limit, options, output)).await
+            == Ok(true)
     };
     let (is_finished, loss_reason) = match guard.release().await {
         Ok(()) => {
@@ -70,6 +74,27 @@ pub(super) async fn release_and_get_loss_reason(
         write_with_timeout(move || print_stderr(&warning));
     }
     loss_reason
+}
+
+/// Returns whether the releases finished within `limit`. Explains the long wait for a success, which looks like a hang.
+async fn try_flush_releases_with_notice(
+    locker: &Locker,
+    limit: Duration,
+    options: &RunArguments,
+    output: MessagePrinter,
+) -> bool {
+    let mut flush = pin!(try_shutdown_and_flush_releases(locker, limit));
+    if limit == SUCCESS_RETRY_TIMEOUT {
+        if let Ok(is_finished) = tokio::time::timeout(SUCCESS_NOTICE_DELAY, &mut flush).await {
+            return is_finished;
+        }
+        output.print_unless_json(&format!(
+            "waiting up to {} for the store to record the success of {}",
+            format_rounded_duration(limit.saturating_sub(SUCCESS_NOTICE_DELAY)),
+            quoted_keys(options)
+        ));
+    }
+    flush.await
 }
 
 /// How long to wait for the retries of a failed release, whose lease lasts for another `remaining`.

@@ -18,10 +18,10 @@ fn finish_command(user: &User) {
     fs::write(user.file("done"), "").unwrap();
 }
 
-/// Reads the output of a verbose `run` until it retries its release. It then prints nothing until that ends.
-fn wait_for_release_retry(run: &mut Child) -> String {
+/// Reads stderr up to a line that contains `words`. Output that follows it immediately may be lost.
+fn wait_for_stderr_line(run: &mut Child, words: &str) -> String {
     let mut lines = BufReader::new(run.stderr.as_mut().unwrap()).lines().map(Result::unwrap);
-    lines.find(|line| line.contains("retrying for up to")).unwrap()
+    lines.find(|line| line.contains(words)).unwrap()
 }
 
 fn code_and_warning_count(run: Child) -> (i32, usize) {
@@ -38,7 +38,7 @@ fn a_success_is_recorded_after_an_outage_that_outlasts_the_lease() {
         let mut run = user.start_holder(&format!("{job} -v --expires {}", EXPIRES.as_secs()), UNTIL_DONE);
         server.kill().unwrap();
         finish_command(&user);
-        wait_for_release_retry(&mut run);
+        wait_for_stderr_line(&mut run, "retrying for up to");
         // The store is down, so the expiry cannot be observed.
         std::thread::sleep(EXPIRES);
         server.restart().unwrap();
@@ -59,7 +59,7 @@ fn a_signal_ends_the_retries_and_only_a_success_causes_a_warning() {
         let mut run = user.start_holder(&options, &format!("{UNTIL_DONE}; exit {code}"));
         server.kill().unwrap();
         finish_command(&user);
-        let line = wait_for_release_retry(&mut run);
+        let line = wait_for_stderr_line(&mut run, "retrying for up to");
         assert!(line.contains(retry_limit), "{line}");
         signal_child(&run, Signal::TERM);
         assert_eq!(code_and_warning_count(run), (code, warning_count), "{options}");
@@ -81,4 +81,18 @@ fn a_success_after_a_takeover_causes_one_warning() {
     let text = output_text(&output);
     assert_eq!((exit_code(output.status), text.matches(WARNING).count()), (75, 1), "{text}");
     assert!(text.lines().last().unwrap().starts_with('{'), "{text}");
+}
+
+#[test]
+fn a_long_wait_to_record_a_success_is_announced_once_without_verbose() {
+    let mut server = Server::start(Redis::durable()).unwrap();
+    let user = User::with_url(&server.url());
+    let mut run = user.start_holder("-k job --once-per 366d --rerun-failed --expires 10m", UNTIL_DONE);
+    server.kill().unwrap();
+    finish_command(&user);
+    let notice = wait_for_stderr_line(&mut run, "waiting");
+    assert!(notice.contains("up to 4m 57s for the store to record the success of job"), "{notice}");
+    server.restart().unwrap();
+    let output = run.wait_with_output().unwrap();
+    assert_eq!((exit_code(output.status), &*output_text(&output)), (0, ""));
 }
