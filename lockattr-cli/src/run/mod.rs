@@ -24,7 +24,7 @@ use lockattr::{Guard, LockError, Locker, Moment};
 use rustix::process::Signal;
 
 use self::exec::check_executable;
-use self::release::release_and_get_loss_reason;
+use self::release::release_lock;
 use self::report::{MessagePrinter, RunOutcome, RunReport, RunStats, report_json};
 use self::signals::SignalListener;
 use self::supervise::{ChildExit, run_job};
@@ -84,7 +84,7 @@ async fn run_command_under_lock(
     let (held, acquired_at) = (guard.held(), Moment::now());
     let exit = run_job(&held, options, store, &mut signals, output).await;
     let is_success = exit.as_ref().is_ok_and(ChildExit::is_uninterrupted_success);
-    let lost = release_and_get_loss_reason(&locker, guard, is_success, options, &mut signals, output).await;
+    let release = release_lock(&locker, guard, is_success, options, &mut signals, output).await;
     stats.held = Some(Moment::now().since(acquired_at));
     let ChildExit { status, loss_reason: earlier_loss, was_terminated_on_loss: is_stopped, .. } = exit
         .map_err(|error| {
@@ -94,8 +94,9 @@ async fn run_command_under_lock(
             })
         })?;
     let mut report = RunReport::from_exit_status(status);
+    report.is_success_recorded = release.is_success_recorded;
     report.is_message_printed = earlier_loss.is_some();
-    if let Some(why) = earlier_loss.or(lost) {
+    if let Some(why) = earlier_loss.or(release.loss_reason) {
         report.outcome = RunOutcome::Lost;
         report.message = Some(format!(
             "lost the lock on {}: {why}; another holder may have run concurrently",

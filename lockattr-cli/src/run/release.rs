@@ -25,15 +25,21 @@ const SUCCESS_RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long the retries for a success stay silent, so that a brief outage prints nothing.
 const SUCCESS_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
-/// Releases the lock. If the release reveals that the lock was lost, returns the reason.
-pub(super) async fn release_and_get_loss_reason(
+pub(super) struct ReleaseOutcome {
+    /// Why the lock was lost, if the release revealed a loss.
+    pub(super) loss_reason: Option<String>,
+    /// `None` unless a `--rerun-failed` run succeeded.
+    pub(super) is_success_recorded: Option<bool>,
+}
+
+pub(super) async fn release_lock(
     locker: &Locker,
     guard: Guard,
     is_success: bool,
     options: &RunArguments,
     signals: &mut SignalListener,
     output: MessagePrinter,
-) -> Option<String> {
+) -> ReleaseOutcome {
     let records_success = is_success && options.rerun_failed;
     if records_success {
         guard.mark_success();
@@ -67,13 +73,14 @@ pub(super) async fn release_and_get_loss_reason(
             (is_finished, None)
         }
     };
-    if records_success && (!is_finished || has_failed_to_record_success()) {
+    let is_success_recorded = records_success.then(|| is_finished && !has_failed_to_record_success());
+    if is_success_recorded == Some(false) {
         let keys = quoted_keys(options);
         let warning = format!("warning: failed to record the success of {keys}; the job may run again");
         // Like other warnings, this is printed with `--json` too.
         write_with_timeout(move || print_stderr(&warning));
     }
-    loss_reason
+    ReleaseOutcome { loss_reason, is_success_recorded }
 }
 
 /// Returns whether the releases finished within `limit`. Explains the long wait for a success, which looks like a hang.

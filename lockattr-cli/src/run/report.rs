@@ -71,6 +71,8 @@ pub(super) struct RunReport {
     pub(super) message: Option<String>,
     /// Whether the message has already been printed.
     pub(super) is_message_printed: bool,
+    /// `None` unless a `--rerun-failed` run succeeded.
+    pub(super) is_success_recorded: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +103,15 @@ impl RunOutcome {
 
 impl RunReport {
     pub(super) fn new(outcome: RunOutcome, code: u8, message: Option<String>) -> Self {
-        Self { outcome, code, signal: None, holder: None, message, is_message_printed: false }
+        Self {
+            outcome,
+            code,
+            signal: None,
+            holder: None,
+            message,
+            is_message_printed: false,
+            is_success_recorded: None,
+        }
     }
 
     pub(super) fn from_exit_status(status: WaitStatus) -> Self {
@@ -145,6 +155,7 @@ pub(super) fn report_json(report: &RunReport, stats: &RunStats, keys: &[String])
         "held_ms": stats.held.map(duration_to_json_millis),
         "holder": report.holder.as_deref().map(holder_json),
         "message": report.message,
+        "success_recorded": report.is_success_recorded,
     })
     .to_string()
 }

@@ -6,6 +6,7 @@ use std::process::Child;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use serde_json::Value;
 
 use crate::servers::Server;
 use crate::servers::redis::Redis;
@@ -22,6 +23,11 @@ fn finish_command(user: &User) {
 fn wait_for_stderr_line(run: &mut Child, words: &str) -> String {
     let mut lines = BufReader::new(run.stderr.as_mut().unwrap()).lines().map(Result::unwrap);
     lines.find(|line| line.contains(words)).unwrap()
+}
+
+fn success_recorded_field(output: &str) -> Value {
+    let report: Value = serde_json::from_str(output.lines().last().unwrap()).expect(output);
+    report.get("success_recorded").expect(output).clone()
 }
 
 fn code_and_warning_count(run: Child) -> (i32, usize) {
@@ -80,7 +86,7 @@ fn a_success_after_a_takeover_causes_one_warning() {
     let output = run.wait_with_output().unwrap();
     let text = output_text(&output);
     assert_eq!((exit_code(output.status), text.matches(WARNING).count()), (75, 1), "{text}");
-    assert!(text.lines().last().unwrap().starts_with('{'), "{text}");
+    assert_eq!(success_recorded_field(&text), false, "{text}");
 }
 
 #[test]
@@ -95,4 +101,18 @@ fn a_long_wait_to_record_a_success_is_announced_once_without_verbose() {
     server.restart().unwrap();
     let output = run.wait_with_output().unwrap();
     assert_eq!((exit_code(output.status), &*output_text(&output)), (0, ""));
+}
+
+#[test]
+fn json_reports_a_recorded_success_only_for_a_successful_rerun_failed_run() {
+    for (options, script, expected) in [
+        ("--rerun-failed", "true", Value::Bool(true)),
+        ("--rerun-failed", "exit 3", Value::Null),
+        ("", "true", Value::Null),
+    ] {
+        let user = User::new();
+        let output =
+            user.run_script(&format!("-k job --once-per 366d --json {options}"), script).output().unwrap();
+        assert_eq!(success_recorded_field(&output_text(&output)), expected, "{options} {script}");
+    }
 }
