@@ -76,7 +76,11 @@ pub(super) async fn release_lock(
     let is_success_recorded = records_success.then(|| is_finished && !has_failed_to_record_success());
     if is_success_recorded == Some(false) {
         let keys = quoted_keys(options);
-        let warning = format!("warning: failed to record the success of {keys}; the job may run again");
+        let warning = format!(
+            "warning: failed to record the success of {keys}; the job may run again\n\
+             To prevent that, repeat this run with `true` as its command once the store is reachable, \
+             unless the window or minimum hold has ended."
+        );
         // Like other warnings, this is printed with `--json` too.
         write_with_timeout(move || print_stderr(&warning));
     }

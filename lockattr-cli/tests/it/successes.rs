@@ -87,6 +87,10 @@ fn a_success_after_a_takeover_causes_one_warning() {
     let text = output_text(&output);
     assert_eq!((exit_code(output.status), text.matches(WARNING).count()), (75, 1), "{text}");
     assert_eq!(success_recorded_field(&text), false, "{text}");
+
+    assert!(text.contains("repeat this run with `true` as its command"), "{text}");
+    assert_eq!(exit_code(user.run_script(job, "true").status().unwrap()), 0);
+    assert_eq!(exit_code(user.run_script(&format!("{job} -n -E 3"), "true").status().unwrap()), 3);
 }
 
 #[test]
