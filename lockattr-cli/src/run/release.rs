@@ -65,9 +65,15 @@ pub(super) async fn release_lock(
             output.print_verbose(&format!("{error}; retrying for up to {}", format_rounded_duration(limit)));
             let is_finished = flush(limit).await;
             if !is_finished {
+                // The guard's expiry precedes the store's by a safety margin.
+                let remaining = Moment::now().until(expiry + options.expires / 10);
+                let state = if remaining.is_zero() {
+                    "has expired".to_owned()
+                } else {
+                    format!("expires within {}", format_rounded_duration(remaining))
+                };
                 output.print_unless_json(&format!(
-                    "{error}\nIf the release did not reach the store, the lock expires within {}.",
-                    format_rounded_duration(Moment::now().until(expiry) + options.expires / 10)
+                    "{error}\nIf the release did not reach the store, the lock {state}."
                 ));
             }
             (is_finished, None)

@@ -120,3 +120,20 @@ fn json_reports_a_recorded_success_only_for_a_successful_rerun_failed_run() {
         assert_eq!(success_recorded_field(&output_text(&output)), expected, "{options} {script}");
     }
 }
+
+#[test]
+fn retries_that_outlast_the_lease_report_that_it_has_expired() {
+    const EXPIRES: Duration = Duration::from_secs(6);
+    let mut server = Server::start(Redis::default()).unwrap();
+    let user = User::with_url(&server.url());
+    let options = format!("-k job --once-per 366d --rerun-failed --expires {}", EXPIRES.as_secs());
+    let mut run = user.start_holder(&options, UNTIL_DONE);
+    server.kill().unwrap();
+    finish_command(&user);
+    wait_for_stderr_line(&mut run, "waiting up to");
+    // The store is down, so the expiry cannot be observed.
+    std::thread::sleep(EXPIRES);
+    signal_child(&run, Signal::TERM);
+    let text = output_text(&run.wait_with_output().unwrap());
+    assert!(text.contains("the lock has expired") && !text.contains("expires within"), "{text}");
+}
