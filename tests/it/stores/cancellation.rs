@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::common::TTL;
-use crate::servers::{Server, etcd::Etcd};
+use crate::servers::{Server, etcd::Etcd, sentinel::SentinelGroup};
 
 #[derive(Default)]
 struct Requests {
@@ -132,6 +132,26 @@ async fn a_cancellation_costs_at_most_one_release_on_sqlite() {
 async fn a_cancellation_costs_at_most_one_release_on_redis() {
     let server = super::redis::server::Server::start(&[]);
     assert_cancellation_costs_at_most_one_release(async || server.store().await).await;
+}
+
+#[tokio::test]
+async fn a_cancellation_costs_at_most_one_release_on_redis_cluster() {
+    let (server, _) = super::redis::cluster::node().await;
+    assert_cancellation_costs_at_most_one_release(async || server.store().await).await;
+}
+
+#[tokio::test]
+async fn a_cancellation_costs_at_most_one_release_on_redis_sentinel() {
+    let group = SentinelGroup::start(1).unwrap();
+    let url = format!("{}?replicas=1", group.url());
+    assert_cancellation_costs_at_most_one_release(async || RedisStore::connect(&url).await.unwrap()).await;
+}
+
+#[cfg(feature = "zookeeper")]
+#[tokio::test]
+async fn a_cancellation_costs_at_most_one_release_on_zookeeper() {
+    assert_cancellation_costs_at_most_one_release(async || super::zookeeper::store_at("cancellation").await)
+        .await;
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use crate::servers::free_port;
 use crate::stores::common::{TTL, lease, wait_for_wake};
 
 /// A node that has all slots.
-pub(super) async fn node() -> (Server, RedisStore) {
+pub(in crate::stores) async fn node() -> (Server, RedisStore) {
     let port = free_port().unwrap().to_string();
     let server = Server::start_with_port(&["--cluster-enabled", "yes", "--cluster-port", &port]);
     server.execute(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);

@@ -2,7 +2,7 @@
 
 mod access;
 mod batches;
-mod cluster;
+pub(super) mod cluster;
 mod data;
 mod faults;
 mod hosted;

@@ -30,7 +30,7 @@ fn shared_url() -> String {
     ZooKeeper::standalone().url(place.address())
 }
 
-async fn store_at(root: &str) -> ZooKeeperStore {
+pub(super) async fn store_at(root: &str) -> ZooKeeperStore {
     ZooKeeperOptions::new().root(root).connect(&shared_url()).await.unwrap()
 }
 
