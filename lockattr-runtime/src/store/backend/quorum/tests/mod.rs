@@ -11,6 +11,7 @@ mod building;
 mod failing;
 mod granting;
 mod lockers;
+mod stragglers;
 
 const NODES: usize = 5;
 const LONG_TTL: Duration = Duration::from_secs(60);
