@@ -23,11 +23,10 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
 use self::operation::Operation;
-#[cfg(feature = "mongodb-core")]
-pub(crate) use self::operation::ignore_caller_cancellation;
 pub(crate) use self::operation::{
     CallerCancellation, current_sequence_number, fail_if_caller_cancelled, has_ever_acquired_slot,
-    mark_may_have_had_effect, release_slot_early, wait_unless_cancelled_or_timed_out,
+    ignore_caller_cancellation, mark_may_have_had_effect, release_slot_early,
+    wait_unless_cancelled_or_timed_out,
 };
 use self::priority::InFlightAcquisitions;
 pub(crate) use self::priority::Priority;

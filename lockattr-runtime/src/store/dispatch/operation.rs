@@ -167,7 +167,6 @@ pub(crate) fn fail_if_caller_cancelled() -> Result<(), StoreError> {
 
 /// Makes the current operation finish even if its caller is cancelled. Call it before retrying a request whose outcome is
 /// unknown: a later cancellation would report that the operation has had no effect.
-#[cfg(feature = "mongodb-core")]
 pub(crate) fn ignore_caller_cancellation() {
     with_current_or_default(|operation| drop(operation.caller.take()));
 }
