@@ -22,6 +22,7 @@ use crate::time::Moment;
 
 pub(crate) struct Claim {
     shared: Arc<LockerInner>,
+    /// Empty once a hold has taken them over.
     leases: Arc<[Lease]>,
     locked: Locked,
     outstanding: Outstanding,
@@ -190,7 +191,7 @@ impl Claim {
 
     /// Starts a hold under this lease.
     pub(crate) fn into_hold(
-        self,
+        mut self,
         grant: Grant,
         names: Vec<Locked>,
         call_site: &'static Location<'static>,
@@ -209,11 +210,12 @@ impl Claim {
         let hold = Arc::new(HeldState::new(params, Arc::clone(&self.leases), self.outstanding, grant));
         let now = env.now();
         leases.start_hold(&hold, hold.next_check_at(now).unwrap_or(now));
+        // Do this last, so that the lease is still released if the application's subscriber panics above.
+        self.leases = Arc::default();
         hold
     }
 
-    /// Gives up the claim. Returns the release to send, or `None` if the store cannot have anything for this owner, or if
-    /// a hold has started under the lease.
+    /// Gives up the claim. Returns the release to send, or `None` if the store cannot have anything for this owner.
     pub(crate) fn abandon(&mut self) -> Option<ReleaseOnDrop> {
         // A future that has panicked must not be polled again.
         let can_finish = self.in_flight.is_some()
@@ -239,7 +241,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        if !self.shared.env.is_forked() {
+        if !self.leases.is_empty() && !self.shared.env.is_forked() {
             drop(self.abandon());
         }
     }

@@ -144,10 +144,7 @@ impl LeaseTable {
     /// Marks the lease of `owner` as being released, so that no hold can start under it. Returns `false` if the lease
     /// was already being released, or is not in the table.
     pub(crate) fn try_mark_releasing(&self, owner: Owner) -> bool {
-        let mut table = self.table();
-        let is_first = table.entries.get(&owner).is_some_and(|entry| !entry.is_releasing());
-        table.mark_releasing(owner);
-        drop(table);
+        let is_first = self.table().mark_releasing(owner);
         self.changed.notify_waiters();
         is_first
     }
@@ -316,10 +313,10 @@ impl Table {
         }
     }
 
-    /// Moves the lease of `owner` to the `Releasing` stage, unless it is already there.
-    fn mark_releasing(&mut self, owner: Owner) {
+    /// Moves the lease of `owner` to the `Releasing` stage, unless it is already there. Returns whether it has moved.
+    fn mark_releasing(&mut self, owner: Owner) -> bool {
         let hold = match self.entries.get(&owner).map(|entry| &entry.stage) {
-            Some(LeaseStage::Releasing(_)) | None => return,
+            Some(LeaseStage::Releasing(_)) | None => return false,
             Some(LeaseStage::Held(hold)) => Some(Arc::clone(hold)),
             Some(LeaseStage::Offered(offer, _)) => match &**offer {
                 Offer::Handoff(hold, _) => Some(Arc::clone(hold)),
@@ -328,6 +325,7 @@ impl Table {
             Some(LeaseStage::Requested | LeaseStage::Granted | LeaseStage::Detached) => None,
         };
         self.set_stage(owner, LeaseStage::Releasing(hold));
+        true
     }
 
     fn remove(&mut self, owner: Owner) -> bool {
