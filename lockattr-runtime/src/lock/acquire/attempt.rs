@@ -96,7 +96,6 @@ impl AttemptHistory {
         let is_queued = response.is_some_and(|response| response.is_queued);
         self.next_poll = response.and_then(|response| response.next_poll);
         let supports = |feature| shared.store.supports(feature);
-        let one_by_one = shared.acquires_keys_one_by_one(leases);
         // A store that acquires a lease in several steps, such as a quorum, may have completed some steps and then
         // rolled them back. The releases of that rollback may still be in flight.
         let is_multi_step = !supports(Feature::OneStep);
@@ -135,7 +134,7 @@ impl AttemptHistory {
             }
             Some(Ok(AcquiredMany::Spent { .. })) => AttemptOutcome::Spent,
             Some(Err(error)) => {
-                let rolled_back = one_by_one && !error.proves_acquire_many_granted_no_key()
+                let rolled_back = shared.failed_attempt_may_hold_keys(leases, &error)
                     || is_multi_step && error.is_unknown();
                 self.last_error = Some(Arc::new(error));
                 AttemptOutcome::Failed { rolled_back }
@@ -145,7 +144,7 @@ impl AttemptHistory {
                 let silence = round_down_to_tenths(shared.env.now().since(since));
                 self.last_error =
                     Some(Arc::new(StoreError::unknown(format!("no response within {silence:?}"))));
-                AttemptOutcome::Failed { rolled_back: one_by_one || is_multi_step }
+                AttemptOutcome::Failed { rolled_back: shared.acquires_keys_one_by_one(leases) || is_multi_step }
             }
         };
         (outcome, Vec::new())

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 use super::throttle::Throttle;
+use crate::error::StoreError;
 use crate::lease::{Holder, Lease, Mode};
 use crate::lock::state::contention::RemoteContention;
 use crate::lock::state::limiter::RenewalLimiters;
@@ -122,6 +123,18 @@ impl LockerInner {
     /// Whether the store needs several requests to acquire `leases`, so that a failed attempt may hold some of them.
     pub(crate) fn acquires_keys_one_by_one(&self, leases: &[Lease]) -> bool {
         leases.len() > 1 && !(self.store.supports(Feature::AtomicMany) && leases[0].mode == Mode::Exclusive)
+    }
+
+    /// Whether an attempt that failed with `error` may have acquired some of `leases` before it failed.
+    pub(crate) fn failed_attempt_may_hold_keys(&self, leases: &[Lease], error: &StoreError) -> bool {
+        self.acquires_keys_one_by_one(leases) && !error.proves_acquire_many_granted_no_key()
+    }
+
+    /// Wakes this locker's waiters for the keys of `leases`, which may have become free.
+    pub(crate) fn wake_local_waiters(&self, leases: &[Lease]) {
+        for lease in leases {
+            self.wait_queues.wake(&lease.key);
+        }
     }
 
     /// Runs `work` for at most `limit`. `None` if it took longer.

@@ -94,15 +94,13 @@ async fn finish_cancelled_attempt(shared: &LockerInner, pending: &mut PendingRel
     });
     let may_hold = match run_until_cancelled(stop_waiting, attempt).await.flatten() {
         Some(Ok(response)) => response.is_queued || matches!(response.acquired, AcquiredMany::Granted { .. }),
-        Some(Err(error)) if !error.is_unknown() => {
-            shared.acquires_keys_one_by_one(leases) && !error.proves_acquire_many_granted_no_key()
-        }
+        Some(Err(error)) if !error.is_unknown() => shared.failed_attempt_may_hold_keys(leases, &error),
         Some(Err(_)) | None => return outstanding.on_timeout(),
     };
     outstanding.on_response_after_cancel(may_hold.then(|| leases[0].available_again_at(shared.env.now())));
     if !may_hold && leases.len() > 1 {
         // The attempt may have held its first keys briefly, and so made local waiters sleep.
-        leases.iter().for_each(|lease| shared.wait_queues.wake(&lease.key));
+        shared.wake_local_waiters(leases);
     }
 }
 

@@ -46,8 +46,7 @@ impl ReleaseOnDrop {
 
 impl Drop for ReleaseOnDrop {
     fn drop(&mut self) {
-        let is_finished = |pending: &PendingRelease| pending.sent_count > 0 && pending.outstanding.is_clear();
-        if let Some(pending) = self.pending.take().filter(|pending| !is_finished(pending))
+        if let Some(pending) = self.pending.take().filter(|pending| !pending.outstanding.is_clear())
             && !self.shared.env.is_forked()
         {
             release_in_background(&self.shared, pending);

@@ -84,14 +84,13 @@ fn finish_release_and_wake_waiters(
     let is_overtaken = !was_found
         && hold.as_ref().is_some_and(|hold| hold.may_be_released_by_other_sender(pending.sent_count == 1));
     let response = if is_overtaken { Released::Released } else { response };
-    let was_ended_by_others = pending.sent_count == 1 && response != Released::Released;
+    // Unless an earlier release may have been applied, a lease that is already gone was ended by someone else.
+    let was_ended_by_others =
+        response != Released::Released && pending.sent_count == pending.rejected_count + 1;
     let is_unexpired = || hold.as_ref().is_some_and(|hold| hold.is_unexpired());
 
     // Warn before the lease leaves the table, because the process may exit as soon as it has.
     if is_success_at_stake {
-        // Unless an earlier release may have been applied, a lease that is already gone was ended by someone else.
-        let was_ended_by_others =
-            response != Released::Released && pending.sent_count == pending.rejected_count + 1;
         // A forced release leaves the window used, but has no minimum hold.
         let lacks_min_hold =
             keep.is_some() && (was_ended_by_others || !shared.store.keeps_late_success() && !is_unexpired());
@@ -104,12 +103,14 @@ fn finish_release_and_wake_waiters(
     // A failed attempt at several keys may have held some of them, although the worst response is `NotHeld`.
     let may_have_blocked = hold.is_some() || response != Released::NotHeld || pending.leases.len() > 1;
     if was_found || is_first_response && may_have_blocked {
-        pending.leases.iter().for_each(|lease| shared.wait_queues.wake(&lease.key));
+        shared.wake_local_waiters(&pending.leases);
     }
 
+    // A rejected release of several keys may have freed some, so only the first release proves a loss.
+    let is_loss_certain = was_ended_by_others && pending.sent_count == 1;
     // Log the rest last, because the application's subscriber may panic.
     match &hold {
-        Some(hold) if was_ended_by_others && hold.cached_status() == Status::Closed && is_unexpired() => {
+        Some(hold) if is_loss_certain && hold.cached_status() == Status::Closed && is_unexpired() => {
             hold.report_lost(LossCause::NotOurs);
         }
         Some(_) if is_first_response && response != Released::NotHeld => {
