@@ -62,8 +62,7 @@ impl Guard {
         if ticket.renew_and_get_remaining(shared, Step::Renew).await?.is_none() {
             hold.mark_lost(LossCause::NotOurs);
         }
-        self.is_released_or_detached = true;
-        if !hold.guards.remove_and_check_if_last(self.id) {
+        if !self.id.take().is_some_and(|id| hold.guards.remove_and_check_if_last(id)) {
             return Err(LockError::InvalidOptions {
                 locked,
                 reason: CANNOT_DETACH_REENTERED_MESSAGE.to_owned(),
@@ -82,7 +81,7 @@ impl Guard {
     }
 
     fn why_not_detachable(&self) -> Option<String> {
-        Some(if self.id != 0 || !self.reentered_guards.is_empty() {
+        Some(if self.id != Some(0) || !self.reentered_guards.is_empty() {
             CANNOT_DETACH_REENTERED_MESSAGE.to_owned()
         } else if self.hold.leases.len() > 1 {
             "a ticket covers one key; acquire and detach each key separately".to_owned()

@@ -67,12 +67,12 @@ pub struct Guard {
     hold: Arc<HeldState>,
     frame: Arc<Frame>,
     /// Identifies this guard among the guards that share its hold. The first has ID 0; the others come from reentry.
-    id: u32,
+    /// `None` once the guard has left the hold.
+    id: Option<u32>,
     /// If a reentrant request found some of its keys held by enclosing bodies, the guards that reentered those locks.
     reentered_guards: Vec<Self>,
     on_lost: OnLost,
     span: Span,
-    is_released_or_detached: bool,
     /// Whether the lease's TTL is shorter than the requested `expires`, because the store supports no longer one.
     is_ttl_capped: bool,
 }
@@ -103,11 +103,10 @@ impl Guard {
             shared,
             hold,
             frame,
-            id,
+            id: Some(id),
             reentered_guards: outer,
             on_lost,
             span: Span::none(),
-            is_released_or_detached: false,
             is_ttl_capped: is_shortened,
         };
         // Create the span after the guard, so that the lock is released if the application's subscriber panics.
@@ -193,7 +192,7 @@ impl Guard {
     ///
     /// This has no effect without [`rerun_failed`](crate::LockBuilder::rerun_failed), or on a reentered lock.
     pub fn mark_success(&self) {
-        if self.id == 0 {
+        if self.id == Some(0) {
             self.hold.mark_success();
         }
     }
@@ -225,7 +224,9 @@ impl Guard {
         if self.shared.env.is_forked() {
             return Err(LockError::Forked { locked: self.hold.first_key_name().clone() });
         }
-        self.hold.guards.record_poll(self.id, self.shared.env.now(), cx.waker());
+        if let Some(id) = self.id {
+            self.hold.guards.record_poll(id, self.shared.env.now(), cx.waker());
+        }
         match self.hold.status() {
             Status::Lost(cause)
                 if self.on_lost == OnLost::Cancel && self.hold.pin_defers_cancellation_until().is_none() =>
@@ -260,7 +261,6 @@ impl Guard {
             return Err(LockError::Forked { locked: self.hold.first_key_name().clone() });
         }
         let span = observe::release_span(self.hold.first_key_name(), self.shared.store.name());
-        self.is_released_or_detached = true;
         let mut last = Box::pin(self.release_own_hold()).instrument(span).await;
         let mut result = Ok(());
         for mut guard in std::mem::take(&mut self.reentered_guards) {
@@ -269,14 +269,13 @@ impl Guard {
             if let Err(LockError::Store { .. }) = last {
                 break;
             }
-            guard.is_released_or_detached = true;
             result = result.and(last);
             last = Box::pin(guard.release_own_hold()).await;
         }
         result.and(last)
     }
 
-    async fn release_own_hold(&self) -> Result<(), LockError> {
+    async fn release_own_hold(&mut self) -> Result<(), LockError> {
         let release = self.leave_hold_and_end_it_if_last();
         let release = match (self.hold.status(), release) {
             (Status::Lost(cause), release) => {
@@ -311,12 +310,12 @@ impl Guard {
         }
     }
 
-    /// Removes this guard from its hold. If it was the last guard and the lease is to be released, returns that
-    /// release.
-    fn leave_hold_and_end_it_if_last(&self) -> Option<ReleaseOnDrop> {
+    /// Removes this guard from its hold, unless it has left already. If it was the last guard and the lease is to be
+    /// released, returns that release.
+    fn leave_hold_and_end_it_if_last(&mut self) -> Option<ReleaseOnDrop> {
         self.hold
             .guards
-            .remove_and_check_if_last(self.id)
+            .remove_and_check_if_last(self.id.take()?)
             .then(|| handoff::hand_off_or_begin_release(&self.shared, &self.hold))
             .flatten()
     }
@@ -324,7 +323,7 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if !self.is_released_or_detached && !self.shared.env.is_forked() {
+        if !self.shared.env.is_forked() {
             drop(self.leave_hold_and_end_it_if_last());
         }
     }
