@@ -209,12 +209,8 @@ async fn run_leader_term<T>(
 }
 
 async fn wait_until_shutdown_begins(shared: &LockerInner) {
-    // The exit hook notifies `closed` too, and must not end a leadership.
-    loop {
-        let closed = shared.closed.notified();
-        if shared.is_closing() {
-            return;
-        }
+    let closed = shared.closed.notified();
+    if !shared.is_closing() {
         closed.await;
     }
 }

@@ -60,7 +60,7 @@ fn wait_for_pending_releases(deadline: Instant) {
     let _ = receiver.recv_timeout(READY_TASKS_TIMEOUT);
     // Releases that await the response to a cancelled attempt must be sent now.
     for locker in &lockers {
-        locker.closed.notify_waiters();
+        locker.exiting.notify_waiters();
     }
 
     poll_until(deadline, || !lockers.iter().any(|locker| locker.leases.has_pending_releases()));

@@ -38,8 +38,10 @@ pub(crate) struct LockerInner {
     pub(crate) throttle: Throttle,
     pub(crate) contention: RemoteContention,
     pub(crate) closing: AtomicBool,
-    /// Notified when a shutdown begins, and when the process exits.
+    /// Notified when a shutdown begins.
     pub(crate) closed: Notify,
+    /// Notified when the exit hook starts to wait for releases.
+    pub(crate) exiting: Notify,
     /// Set when a shutdown's grace period ends. Each elected leader stays subscribed until it has released its lease.
     pub(crate) grace_ended: watch::Sender<bool>,
     pub(crate) last_collected_at: AtomicU64,
@@ -69,6 +71,7 @@ impl LockerInner {
             contention: RemoteContention::default(),
             closing: AtomicBool::new(false),
             closed: Notify::new(),
+            exiting: Notify::new(),
             grace_ended: watch::Sender::new(false),
             last_collected_at: AtomicU64::new(0),
             successful_responses: AtomicU64::new(0),

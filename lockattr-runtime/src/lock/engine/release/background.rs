@@ -19,7 +19,7 @@ use crate::lock::state::retry::{
 };
 use crate::observe;
 use crate::rt::abandoned;
-use crate::rt::future::run_until_cancelled;
+use crate::rt::future::{run_until_cancelled, wait_for_either};
 use crate::time::Moment;
 
 /// How long to keep trying to record a success or to reopen a window. Both still matter after the lease has expired.
@@ -82,9 +82,9 @@ async fn finish_cancelled_attempt(shared: &LockerInner, pending: &mut PendingRel
     // A process that is about to end sends the release at once. Where the store keeps the order of requests, that frees
     // the key even if no response arrives in time.
     let stop_waiting = pin!(async {
-        let closed = shared.closed.notified();
+        let (closed, exiting) = (pin!(shared.closed.notified()), pin!(shared.exiting.notified()));
         if !shared.is_closing() {
-            shared.with_timeout(limit, pin!(closed)).await;
+            shared.with_timeout(limit, pin!(wait_for_either(closed, exiting))).await;
         }
     });
     let mut attempt = pin!(abandoned::scope(attempt));
