@@ -134,6 +134,36 @@ async fn an_unreachable_store_delays_the_exit_only_briefly() {
 }
 
 #[tokio::test]
+async fn a_release_that_a_shutdown_gave_up_on_does_not_delay_the_exit() {
+    let Some(directory) = child_directory() else {
+        run_child_without_delay("a_release_that_a_shutdown_gave_up_on_does_not_delay_the_exit").await;
+        return;
+    };
+    let locker = locker_with_release_fault(open_store(&directory).await, Fault::Hang);
+    drop(locker.lock("k").acquire().await.unwrap());
+    // The CLI cancels its shutdown like this.
+    assert!(tokio::time::timeout(3 * FULL_WAIT, locker.shutdown(Duration::ZERO)).await.is_err());
+    write_file(&directory, "exiting", "");
+}
+
+#[tokio::test]
+async fn a_guard_dropped_after_a_shutdown_gave_up_on_another_is_released() {
+    let Some(directory) = child_directory() else {
+        let exit = run_child("a_guard_dropped_after_a_shutdown_gave_up_on_another_is_released").await;
+        assert!(!exit.is_key_held);
+        return;
+    };
+    let store = FaultStore::new(open_store(&directory).await);
+    let locker = Locker::new(store.clone());
+    let _guard = locker.lock("k").acquire().await.unwrap();
+    store.faults().always(Verb::Release, Fault::Hang);
+    drop(locker.lock("other").acquire().await.unwrap());
+    assert_eq!(locker.shutdown(Duration::ZERO).await.len(), 2);
+    store.faults().always(Verb::Release, SLOW_RELEASE);
+    write_file(&directory, "exiting", "");
+}
+
+#[tokio::test]
 async fn a_simulated_locker_does_not_delay_the_exit() {
     let Some(directory) = child_directory() else {
         run_child_without_delay("a_simulated_locker_does_not_delay_the_exit").await;

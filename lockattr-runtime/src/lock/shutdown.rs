@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::engine::exit::EXIT_TIMEOUT;
 use super::engine::inner::LockerInner;
 use super::engine::release::{RELEASE_TIMEOUT, warn_of_unrecorded_successes};
 use super::locker::Locker;
@@ -77,7 +78,8 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
         |limit| -> Vec<_> { lockers.iter().map(|shared| (shared, shared.env.now() + limit)).collect() };
     let latest = after(grace.saturating_add(RELEASE_TIMEOUT));
     wait_for_lease_tables_until(&after(grace), |leases| leases.count_held_and_in_transition().0 == 0).await;
-    let releases = after(RELEASE_TIMEOUT);
+    let due_releases: Vec<_> = lockers.iter().map(|shared| shared.leases.releasing_owners()).collect();
+    let (exit_deadlines, releases) = (after(EXIT_TIMEOUT), after(RELEASE_TIMEOUT));
     for shared in lockers {
         shared.grace_ended.send_replace(true);
     }
@@ -90,6 +92,12 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
     for held in &still_held {
         held.holds()
             .for_each(|hold| hold.update_validity(|validity| validity.stop_renewing(LossCause::ShutDown)));
+    }
+    // Once a release has been awaited for as long as the exit hook would wait, the hook need not wait for it again.
+    // Record that before the longer waits, because the caller may cancel those.
+    wait_for_lease_tables_until(&exit_deadlines, |leases| !leases.has_pending_releases()).await;
+    for (shared, owners) in lockers.iter().zip(due_releases) {
+        shared.leases.stop_delaying_exit_for(&owners);
     }
     // Wait briefly for the leases that are being acquired or released, and then longer for the releases alone. An
     // acquisition that is not being polled never notices the shutdown, so waiting longer for it would not help.

@@ -144,7 +144,9 @@ impl AttemptHistory {
                 let silence = round_down_to_tenths(shared.env.now().since(since));
                 self.last_error =
                     Some(Arc::new(StoreError::unknown(format!("no response within {silence:?}"))));
-                AttemptOutcome::Failed { rolled_back: shared.acquires_keys_one_by_one(leases) || is_multi_step }
+                AttemptOutcome::Failed {
+                    rolled_back: shared.acquires_keys_one_by_one(leases) || is_multi_step,
+                }
             }
         };
         (outcome, Vec::new())

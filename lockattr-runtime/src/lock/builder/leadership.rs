@@ -10,6 +10,7 @@ use crate::error::LockError;
 use crate::held::Held;
 use crate::lease::FencingToken;
 use crate::lock::engine::renewal;
+use crate::lock::state::exit_delay::ExitDelay;
 use crate::observe;
 use crate::rt::future::run_until_cancelled;
 
@@ -127,7 +128,12 @@ impl LockBuilder {
         }
         renewal::start_renewal_task(&self.locker.shared)?;
         let (sender, state) = watch::channel(CampaignState::Following);
-        env.spawn(Box::pin(self.run_campaign(sender)));
+        // A dropped handle's release is due before the campaign has woken up to start it.
+        let exit_delay = ExitDelay::register();
+        env.spawn(Box::pin(async move {
+            self.run_campaign(sender).await;
+            drop(exit_delay);
+        }));
         Ok(Leadership { state, last_reported_token: None })
     }
 

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 
 use super::inner::LockerInner;
 use super::release::warn_of_unrecorded_successes;
+use crate::lock::state::exit_delay::ExitDelay;
 
 /// The longest delay of an exit.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for releases. The rest of `EXIT_TIMEOUT` is for logging.
 const PENDING_RELEASE_TIMEOUT: Duration = Duration::from_millis(900);
 /// How long to wait for the keeper to run the tasks that are ready. It cannot if it is the thread that exits.
@@ -39,7 +40,7 @@ pub(super) fn enable_exit_hook() {
 /// Runs on the exiting thread, which may hold any mutex and has lost its thread-locals. It must not lock, log or use
 /// tokio, so a new thread does the work.
 fn delay_exit_for_pending_releases() {
-    if ENABLED_PROCESS_ID.load(Ordering::Acquire) != std::process::id() {
+    if ENABLED_PROCESS_ID.load(Ordering::Acquire) != std::process::id() || !ExitDelay::is_any_registered() {
         return;
     }
     let started = Instant::now();
@@ -63,7 +64,7 @@ fn wait_for_pending_releases(deadline: Instant) {
         locker.exiting.notify_waiters();
     }
 
-    poll_until(deadline, || !lockers.iter().any(|locker| locker.leases.has_pending_releases()));
+    poll_until(deadline, || !lockers.iter().any(|locker| locker.leases.has_releases_delaying_exit()));
     for locker in &lockers {
         warn_of_unrecorded_successes(locker);
     }

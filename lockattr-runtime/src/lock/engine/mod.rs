@@ -1,7 +1,7 @@
 //! What the clones of a locker share, and its background work: renewal, release, handoff and wakeups.
 
 pub(crate) mod claim;
-mod exit;
+pub(crate) mod exit;
 pub(crate) mod handoff;
 pub(crate) mod inner;
 pub(crate) mod release;

@@ -1,6 +1,7 @@
 //! A locker's tables and decisions. No I/O.
 
 pub(crate) mod contention;
+pub(crate) mod exit_delay;
 pub(crate) mod handoff_budget;
 pub(crate) mod limiter;
 pub(crate) mod queue;

@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 use crate::error::Locked;
 use crate::held::{Grant, HeldState};
 use crate::lease::{Lease, Owner, Turn};
+use crate::lock::state::exit_delay::ExitDelay;
 use crate::time::Moment;
 
 pub(super) struct LeaseEntry {
@@ -20,6 +21,8 @@ pub(super) struct LeaseEntry {
     pub(super) stage: LeaseStage,
     /// The time of this lease's next check, as listed in `Table::scheduled_checks`, or `NEVER` if none is scheduled.
     pub(super) next_check_at: Moment,
+    /// Set while the lease is being released.
+    pub(super) exit_delay: Option<ExitDelay>,
 }
 
 /// The stage of a lease's life, which determines who is responsible for it.

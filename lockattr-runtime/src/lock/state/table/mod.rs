@@ -21,6 +21,7 @@ use uuid::Uuid;
 pub(crate) use self::entry::Offer;
 use self::entry::{LeaseEntry, LeaseStage};
 use self::totals::LeaseTotals;
+use super::exit_delay::ExitDelay;
 use super::limiter::RatePerHour;
 use crate::error::Locked;
 use crate::held::validity::Status;
@@ -76,9 +77,16 @@ impl LeaseTable {
     pub(crate) fn add(&self, leases: Arc<[Lease]>, locked: Locked, wake: Option<Arc<Notify>>) {
         let (owner, thread) = (leases[0].owner, executor::mark_thread_as_executor());
         let stage = LeaseStage::Requested;
-        self.table()
-            .entries
-            .insert(owner, LeaseEntry { leases, locked, wake, thread, stage, next_check_at: Moment::NEVER });
+        let entry = LeaseEntry {
+            leases,
+            locked,
+            wake,
+            thread,
+            stage,
+            next_check_at: Moment::NEVER,
+            exit_delay: None,
+        };
+        self.table().entries.insert(owner, entry);
     }
 
     /// Offers a queue grant to the task that requested it, or returns it in `Err` if the owner is unknown. That happens
@@ -220,6 +228,28 @@ impl LeaseTable {
         !self.table().releasing.is_empty()
     }
 
+    /// The owners whose leases are being released, each once per key.
+    pub(crate) fn releasing_owners(&self) -> Vec<Owner> {
+        self.table().releasing.iter().map(|(_, owner)| *owner).collect()
+    }
+
+    /// Whether any lease is being released for which no shutdown has waited in vain.
+    pub(crate) fn has_releases_delaying_exit(&self) -> bool {
+        let table = self.table();
+        let mut releasing = table.releasing.iter().filter_map(|(_, owner)| table.entries.get(owner));
+        releasing.any(|entry| entry.exit_delay.as_ref().is_some_and(|delay| delay.should_wait))
+    }
+
+    /// Lets the process exit without waiting for the releases of `owners`. The releaser still retries them.
+    pub(crate) fn stop_delaying_exit_for(&self, owners: &[Owner]) {
+        let mut table = self.table();
+        for owner in owners {
+            if let Some(delay) = table.entries.get_mut(owner).and_then(|entry| entry.exit_delay.as_mut()) {
+                delay.should_wait = false;
+            }
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.table().entries.is_empty()
     }
@@ -255,6 +285,7 @@ impl LeaseTable {
             match std::mem::replace(&mut entry.stage, LeaseStage::Releasing(None)) {
                 LeaseStage::Offered(offer, until) if until <= now => {
                     releasing.extend(entry.releasing_keys());
+                    entry.exit_delay = Some(ExitDelay::register());
                     todo.push(DueWork::ReleaseOffer(entry.locked.clone(), offer));
                     continue;
                 }
@@ -308,6 +339,7 @@ impl Table {
                 self.releasing.remove(&key);
             }
             entry.stage = stage;
+            entry.exit_delay = entry.is_releasing().then(ExitDelay::register);
             self.totals.add(entry);
             self.releasing.extend(entry.releasing_keys());
         }
