@@ -95,6 +95,7 @@ impl ProxyState {
 }
 
 async fn assert_requests_are_batched(store: &impl Store, proxy_state: &ProxyState, bad_key: &str) {
+    assert_eq!(proxy_state.assert_batched(count_released(store, &leases("never acquired", KEYS))).await, 0);
     for _new_then_existing in 0..2 {
         let all = leases("key", KEYS);
         assert_eq!(proxy_state.assert_batched(count_granted(store, &all)).await, KEYS);

@@ -3,6 +3,7 @@
 //! An `update` is atomic per document and returns only counts, so a separate read determines which requests were
 //! applied.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use mongodb::Collection;
@@ -114,7 +115,11 @@ fn release_expr_for(kind: BatchKind) -> fn(LeaseExpressions) -> Bson {
 /// holder may already have overwritten that information.
 async fn release(records: &LockCollection, kind: BatchKind, leases: &[Lease]) -> BatchResult {
     // Use the `local` read concern, because a grant that has not yet reached a majority must be released too.
-    let found = read_valid_records_with_lease_indexes(records, leases, ReadConcern::local()).await?;
+    let documents = read_documents(records, leases, ReadConcern::local()).await?;
+    let found = decode_valid_records_with_lease_indexes(&documents, leases);
+    // A cancelled call releases all of its keys, including those that it never got to request.
+    let existing: HashSet<_> = documents.iter().filter_map(|document| document.get_str("_id").ok()).collect();
+    let missing: Vec<_> = (0..leases.len()).filter(|index| !existing.contains(&*leases[*index].key)).collect();
     let (mut held, mut others): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|(index, found)| found.record.owner == Some(leases[*index].owner));
     others.retain(|(index, found)| found.record.last_owner != Some(leases[*index].owner));
@@ -133,7 +138,8 @@ async fn release(records: &LockCollection, kind: BatchKind, leases: &[Lease]) ->
             .map_err(error::into_unknown_keeping_election_cause)?;
         held.retain(|(index, _)| still_held.iter().all(|(other, _)| other != index));
     }
-    let not_held = others.into_iter().map(|(index, _)| (index, AppliedRequest::NOT_HELD));
+    let not_held = others.into_iter().map(|(index, _)| index).chain(missing);
+    let not_held = not_held.map(|index| (index, AppliedRequest::NOT_HELD));
     Ok(held.into_iter().map(|(index, _)| (index, AppliedRequest::default())).chain(not_held).collect())
 }
 
@@ -155,25 +161,30 @@ async fn read_owned_records_with_lease_indexes(
     records: &LockCollection,
     leases: &[Lease],
 ) -> Result<Vec<(usize, LockDocument)>, StoreError> {
-    let mut found = read_valid_records_with_lease_indexes(records, leases, ReadConcern::majority()).await?;
+    let documents = read_documents(records, leases, ReadConcern::majority()).await?;
+    let mut found = decode_valid_records_with_lease_indexes(&documents, leases);
     found.retain(|(index, found)| found.record.owner == Some(leases[*index].owner));
     Ok(found)
 }
 
-/// Reads the records of the keys of `leases`, each with the index of its lease. Skips documents that cannot be decoded.
-async fn read_valid_records_with_lease_indexes(
+async fn read_documents(
     records: &LockCollection,
     leases: &[Lease],
     concern: ReadConcern,
-) -> Result<Vec<(usize, LockDocument)>, StoreError> {
+) -> Result<Vec<Document>, StoreError> {
     let pipeline = vec![doc! {"$match": keys_filter(leases)}, queries::server_time_stage()];
     let found = run_aggregation(records, pipeline, leases.len(), concern).await;
+    found.map_err(|error| error::read_only_request_error(&error))
+}
+
+/// Decodes `documents`, each with the index of its lease. Skips those that are not lock records.
+fn decode_valid_records_with_lease_indexes(documents: &[Document], leases: &[Lease]) -> Vec<(usize, LockDocument)> {
     let valid = |document: &Document| {
         let key = document.get_str("_id").ok()?;
         let index = leases.binary_search_by_key(&key, |lease| &lease.key).ok()?;
         Some((index, LockDocument::decode(key, document).ok()?))
     };
-    Ok(found.map_err(|error| error::read_only_request_error(&error))?.iter().filter_map(valid).collect())
+    documents.iter().filter_map(valid).collect()
 }
 
 fn keys_filter(leases: &[Lease]) -> Document {
