@@ -7,4 +7,4 @@
 pub use lockattr_runtime::lease::{
     Acquired, AcquiredMany, FencingToken, Lease, Owner, Released, Remark, Renewed, Turn, Waiting,
 };
-pub use lockattr_runtime::lease::{Forced, Holder, InvalidToken, Mode, Record, RecordState, Reopened};
+pub use lockattr_runtime::lease::{Forced, Holder, InvalidToken, LastRun, Mode, Record, RecordState, Reopened, RunOutcome};

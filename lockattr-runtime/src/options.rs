@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 #[cfg(feature = "cron")]
-use crate::schedule::Schedule;
+use crate::schedule::{Schedule, Window};
 
 /// How long to wait for a busy lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -61,6 +61,8 @@ pub struct LockOptions {
     pub once_per_schedule: Option<Schedule>,
     /// Whether only a successful run uses the `once_per` window and starts `min_hold`. Defaults to `false`.
     pub rerun_failed: bool,
+    /// Whether a call with a schedule is late on purpose. Defaults to `false`.
+    pub catch_up: bool,
     /// Whether to acquire a shared read lock. Defaults to `false`.
     pub read: bool,
     /// The number of semaphore permits, at least 1. Defaults to `None`, an exclusive lock.
@@ -71,6 +73,9 @@ pub struct LockOptions {
     pub label: Option<String>,
     /// Set for leader election, where an indefinite wait is normal.
     pub(crate) is_campaign: bool,
+    /// The window of the schedule in which the call started. Boxed, because every call carries its options.
+    #[cfg(feature = "cron")]
+    pub(crate) schedule_window: Option<Box<Window>>,
 }
 
 impl Default for LockOptions {
@@ -87,19 +92,30 @@ impl Default for LockOptions {
             #[cfg(feature = "cron")]
             once_per_schedule: None,
             rerun_failed: false,
+            catch_up: false,
             read: false,
             permits: None,
             reentrant: false,
             label: None,
             is_campaign: false,
+            #[cfg(feature = "cron")]
+            schedule_window: None,
         }
     }
 }
 
-#[cfg(feature = "cron")]
 impl LockOptions {
+    #[cfg_attr(not(feature = "cron"), expect(clippy::unused_self))]
+    pub(crate) fn has_schedule(&self) -> bool {
+        #[cfg(feature = "cron")]
+        return self.once_per_schedule.is_some();
+        #[cfg(not(feature = "cron"))]
+        false
+    }
+
     /// Sets `once_per` and `window_offset` to the current window of the cron schedule, if there is one, and shortens
     /// `wait` so that it ends within that window.
+    #[cfg(feature = "cron")]
     pub(crate) fn apply_schedule_window_and_cap_wait(&mut self) -> Result<(), String> {
         let Some(schedule) = &self.once_per_schedule else { return Ok(()) };
         if self.once_per.is_some() || !self.window_offset.is_zero() {
@@ -114,6 +130,7 @@ impl LockOptions {
             Wait::AtMost(limit) => limit.min(window.max_wait),
             Wait::Forever => window.max_wait,
         });
+        self.schedule_window = Some(Box::new(window));
         Ok(())
     }
 }

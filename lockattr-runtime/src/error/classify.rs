@@ -37,6 +37,17 @@ impl LockError {
         matches!(self, Self::Busy { .. } | Self::WouldDeadlock { .. } | Self::QueueFull { .. })
     }
 
+    /// Returns `true` if the lock is [`Busy`](Self::Busy) because the work is already done: the store shows a used
+    /// `once_per` window or a minimum hold. A `rerun_failed` run is done only once its success is recorded.
+    ///
+    /// Returns `false` while a run is in progress, and after one has crashed, so that the work may yet be missed. If a
+    /// custom store attaches no [remark](crate::lease::Remark), a `once_per` or `min_hold` call infers one from a key
+    /// that has no holder and stays unavailable for longer than `expires`.
+    #[must_use]
+    pub const fn is_done(&self) -> bool {
+        matches!(self, Self::Busy { is_done: true, .. })
+    }
+
     /// Returns `true` if the lock was lost after it was acquired.
     #[must_use]
     pub const fn is_lost(&self) -> bool {

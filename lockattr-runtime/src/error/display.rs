@@ -13,13 +13,15 @@ pub(super) fn busy_message(
     waited: Duration,
     holder: Option<&Holder>,
     used: Option<&UsedWindow>,
+    is_done: bool,
 ) -> String {
     let Some(used) = used else {
         return format!("{}; retry later or increase `wait`", held_message(locked, waited, holder));
     };
     let by = used.last_holder.as_deref().map(|last| format!(", in {}", format_holder(last, locked)));
+    let (verb, caveat) = if is_done { ("run", "") } else { ("been acquired", ", but no success is recorded for this call") };
     format!(
-        "{locked} has already run in this {} window{}; the next one begins in {}",
+        "{locked} has already {verb} in this {} window{}{caveat}; the next one begins in {}",
         format_duration(used.length),
         by.unwrap_or_default(),
         format_duration(used.next_in)
@@ -34,7 +36,7 @@ fn format_holder(holder: &Holder, locked: &Locked) -> String {
 }
 
 /// Formats a duration in its two largest units.
-fn format_duration(time: Duration) -> String {
+pub(crate) fn format_duration(time: Duration) -> String {
     let seconds = time.as_secs();
     if seconds < 10 {
         return format!("{time:.1?}");

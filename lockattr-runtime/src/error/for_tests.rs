@@ -24,7 +24,18 @@ impl LockError {
     /// Creates a [`Busy`](Self::Busy) error for use in tests.
     #[must_use]
     pub fn busy(key: &str) -> Self {
-        Self::Busy { locked: Locked::from_key(key), waited: Duration::ZERO, holder: None, used_window: None }
+        Self::busy_or_done(key, false)
+    }
+
+    /// Creates a [`Busy`](Self::Busy) error that [`is_done`](Self::is_done), for use in tests.
+    #[must_use]
+    pub fn done(key: &str) -> Self {
+        Self::busy_or_done(key, true)
+    }
+
+    fn busy_or_done(key: &str, is_done: bool) -> Self {
+        let locked = Locked::from_key(key);
+        Self::Busy { locked, waited: Duration::ZERO, holder: None, used_window: None, is_done, had_wait: false }
     }
 
     /// Creates a [`Lost`](Self::Lost) error for use in tests.

@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use self::display::format_causes;
+#[cfg(feature = "cron")]
+pub(crate) use self::display::format_duration;
 pub use self::locked::Locked;
 pub use self::reasons::{LossCause, Step, UsedWindow};
 pub(crate) use self::store::Capability;
@@ -42,7 +44,7 @@ use crate::lease::Holder;
 pub enum LockError {
     /// The lock was busy until the wait timed out, or its `once_per` window is already used. Nothing was
     /// acquired.
-    #[error("{}", display::busy_message(locked, *waited, holder.as_deref(), used_window.as_deref()))]
+    #[error("{}", display::busy_message(locked, *waited, holder.as_deref(), used_window.as_deref(), *is_done))]
     #[non_exhaustive]
     Busy {
         /// The requested lock.
@@ -53,6 +55,12 @@ pub enum LockError {
         holder: Option<Arc<Holder>>,
         /// The used `once_per` window, if the key is otherwise free.
         used_window: Option<Arc<UsedWindow>>,
+        // See `LockError::is_done`.
+        #[doc(hidden)]
+        is_done: bool,
+        // Whether the caller had a `wait`. `waited` does not tell, because it includes the request.
+        #[doc(hidden)]
+        had_wait: bool,
     },
     /// The lock was lost after it was acquired. With `on_lost = cancel`, the body has already been cancelled.
     #[error(

@@ -38,6 +38,8 @@ fn messages_show_the_template_and_not_the_key() {
     let error = LockError::Busy {
         locked: Locked::new("user:{email}", "user:ann@example.org"),
         waited: Duration::from_secs(5),
+        is_done: false,
+        had_wait: true,
         holder: Some(Arc::new(Holder::new("web-1", 7, "user:{email}"))),
         used_window: None,
     };
@@ -57,6 +59,8 @@ fn a_used_window_message_names_the_last_holder_and_the_next_start() {
     let error = LockError::Busy {
         locked: Locked::new("bill:{month}", "bill:5"),
         waited: Duration::ZERO,
+        is_done: true,
+        had_wait: false,
         holder: None,
         used_window: Some(Arc::new(window)),
     };

@@ -9,15 +9,17 @@ use uuid::Uuid;
 
 use crate::time::Moment;
 
+mod last_run;
 mod records;
 mod remark;
 mod responses;
 mod sanitize;
 mod token;
 mod waiting;
+pub use last_run::{LastRun, RunOutcome};
 pub use records::{Record, RecordState};
 pub use remark::Remark;
-pub(crate) use remark::RemarkSlot;
+pub(crate) use remark::{BlockingRun, RemarkSlot};
 pub use responses::{Acquired, AcquiredMany, Forced, Released, Renewed, Reopened};
 pub(crate) use sanitize::Sanitized;
 pub use token::{FencingToken, InvalidToken};

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{FencingToken, Holder, Mode};
+use super::{FencingToken, Holder, LastRun, Mode};
 
 /// The stored state of a key, returned by [`Store::inspect`](crate::store::Store::inspect) and
 /// [`Store::list`](crate::store::Store::list). It never exposes the owner.
@@ -23,13 +23,15 @@ pub struct Record {
     /// `None` if that window has ended or was reopened, or if the store does not report windows. A grant that was
     /// rolled back after a failed acquisition is still reported here, although it does not block the next call.
     pub window_remaining: Option<Duration>,
+    /// The key's latest run. `None` if readers or permit holders had the key last, or if the store does not report runs.
+    pub last_run: Option<LastRun>,
 }
 
 impl Record {
     /// Creates a record.
     #[must_use]
     pub const fn new(key: Arc<str>, token: FencingToken, state: RecordState) -> Self {
-        Self { key, token, state, window_remaining: None }
+        Self { key, token, state, window_remaining: None, last_run: None }
     }
 }
 

@@ -1,9 +1,11 @@
 //! Diagnostic details that a store attaches to a response.
 //!
-//! Invariant: a remark never decides who gets a key. `WindowUsed` only ends a wait that could not succeed.
+//! Invariant: a remark never decides who gets a key. It only ends a wait that could not succeed, and tells the caller
+//! whether the work is done.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use super::{Holder, Lease};
 
@@ -15,14 +17,34 @@ pub enum Remark {
     TakenOver(Arc<Holder>),
     /// The key is free, but its [`Lease::once_per`] window is used. Contains the last holder, if known.
     WindowUsed(Option<Arc<Holder>>),
+    /// The key was released, and only its minimum hold keeps this request out. For a [`Lease::once_per`] request, attach
+    /// it only if the window is used too: the caller takes it to mean that [the work is done](crate::LockError::is_done).
+    MinHold,
+}
+
+/// What a built-in store knows about the run whose used window or minimum hold rejected a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BlockingRun {
+    /// Whether that run did the request's work.
+    pub(crate) is_done: bool,
+    /// The time since it started.
+    pub(crate) age: Duration,
+    /// The time until the last `once_per` window of any grant ends.
+    pub(crate) window_left: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Details {
+    remark: Option<Remark>,
+    blocking_run: Option<BlockingRun>,
 }
 
 /// Holds the latest remark that a store has attached to a `Lease`. Clones of the lease share the same remark.
 #[derive(Clone, Default)]
-pub(crate) struct RemarkSlot(Arc<Mutex<Option<Remark>>>);
+pub(crate) struct RemarkSlot(Arc<Mutex<Details>>);
 
 impl RemarkSlot {
-    fn lock(&self) -> MutexGuard<'_, Option<Remark>> {
+    fn lock(&self) -> MutexGuard<'_, Details> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -45,16 +67,25 @@ impl Eq for RemarkSlot {}
 impl Lease {
     /// Attaches diagnostic context to the response, replacing any earlier remark.
     pub fn remark(&self, remark: Remark) {
-        *self.remarks.lock() = Some(remark);
+        *self.remarks.lock() = Details { remark: Some(remark), blocking_run: None };
+    }
+
+    pub(crate) fn remark_with_blocking_run(&self, remark: Option<Remark>, run: BlockingRun) {
+        *self.remarks.lock() = Details { remark, blocking_run: Some(run) };
     }
 
     /// Removes and returns the latest remark, if any.
     #[must_use = "this call removes the remark"]
     pub fn take_remark(&self) -> Option<Remark> {
-        self.remarks.lock().take()
+        self.take_remark_and_blocking_run().0
+    }
+
+    pub(crate) fn take_remark_and_blocking_run(&self) -> (Option<Remark>, Option<BlockingRun>) {
+        let Details { remark, blocking_run } = std::mem::take(&mut *self.remarks.lock());
+        (remark, blocking_run)
     }
 
     pub(crate) fn has_window_used_remark(&self) -> bool {
-        matches!(*self.remarks.lock(), Some(Remark::WindowUsed(_)))
+        matches!(self.remarks.lock().remark, Some(Remark::WindowUsed(_)))
     }
 }

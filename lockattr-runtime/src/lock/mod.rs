@@ -27,7 +27,7 @@ pub use blocking::{Blocking, shutdown_blocking};
 pub use builder::{Leader, Leadership, LockBuilder};
 pub use guard::Guard;
 pub use locker::Locker;
-pub(crate) use on_busy::is_busy_and_warn_on_self_deadlock;
+pub(crate) use on_busy::{is_busy_and_warn_if_unfinished, is_busy_and_warn_on_self_deadlock};
 pub(crate) use scope::held_locks as held_by_body;
 pub use scope::{Scope, current, holds};
 pub use self_test::{Check, CheckOutcome, SelfTest};

@@ -1,7 +1,7 @@
 //! Support for calls that are skipped when the lock is busy.
 //!
-//! Invariant: a call that is skipped because an enclosing body holds the lock is logged, since it will always be
-//! skipped there and its caller sees no error.
+//! Invariant: a skip is silent only if the store shows that the work is done, or if the caller asked not to wait for a
+//! run in progress. Any other skip is logged, since its caller sees no error.
 
 use std::collections::BTreeSet;
 use std::panic::Location;
@@ -25,11 +25,23 @@ pub(crate) fn is_busy_and_warn_on_self_deadlock(error: &LockError) -> bool {
     error.is_busy()
 }
 
+/// Like [`is_busy_and_warn_on_self_deadlock`], for a call whose error is discarded. Also warns if its work may be missed.
+pub(crate) fn is_busy_and_warn_if_unfinished(error: &LockError) -> bool {
+    let is_unfinished = match error {
+        LockError::Busy { is_done, had_wait, used_window, .. } => !is_done && (*had_wait || used_window.is_some()),
+        error => matches!(error, LockError::QueueFull { .. }),
+    };
+    if is_unfinished {
+        observe::jobs::warn_of_skipped_unfinished_work(error);
+    }
+    is_busy_and_warn_on_self_deadlock(error)
+}
+
 /// Converts a busy error to `None`.
 pub(crate) fn none_if_busy<T>(result: Result<T, LockError>) -> Result<Option<T>, LockError> {
     match result {
         Ok(value) => Ok(Some(value)),
-        Err(error) if is_busy_and_warn_on_self_deadlock(&error) => Ok(None),
+        Err(error) if is_busy_and_warn_if_unfinished(&error) => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -6,6 +6,7 @@
 mod counters;
 #[cfg(feature = "metrics")]
 mod holds;
+pub(crate) mod jobs;
 pub(crate) mod why;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

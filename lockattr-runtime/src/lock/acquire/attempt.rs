@@ -8,10 +8,12 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
+use super::rejection::Rejection;
+use super::request::LockRequest;
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark};
 use crate::lock::engine::inner::LockerInner;
-use crate::lock::state::queue::{BusyReason, ExhaustedWindow, LastResponse};
+use crate::lock::state::queue::{BusyReason, LastResponse};
 use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout};
 use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
@@ -88,6 +90,7 @@ impl AttemptHistory {
     pub(super) fn record_result(
         &mut self,
         shared: &LockerInner,
+        request: &LockRequest<'_>,
         leases: &[Lease],
         sent: Moment,
         result: AttemptResult,
@@ -104,7 +107,12 @@ impl AttemptHistory {
             (false, true) => WakeupKind::Freed,
             (false, false) => WakeupKind::None,
         };
-        let remark = leases.iter().find_map(Lease::take_remark);
+        let blocked_at = response.and_then(|response| match response.acquired {
+            AcquiredMany::Taken { index, .. } => leases.get(index),
+            _ => None,
+        });
+        let (rejection_remark, run) = blocked_at.map(Lease::take_remark_and_blocking_run).unwrap_or_default();
+        let remark = leases.iter().filter_map(Lease::take_remark).reduce(|first, _| first);
         let silent_since = self.unresponsive_since.take();
         let outcome = match result.map(|result| result.map(|response| response.acquired)) {
             Some(Ok(AcquiredMany::Granted { tokens, remaining })) => {
@@ -114,14 +122,10 @@ impl AttemptHistory {
                 return (AttemptOutcome::Granted { remaining }, tokens);
             }
             Some(Ok(AcquiredMany::Taken { index, remaining, holder })) => {
-                let (window, wakeup) = match remark {
-                    Some(Remark::WindowUsed(last_holder)) => {
-                        let next = shared.env.now() + remaining;
-                        (Some(Arc::new(ExhaustedWindow { ends_at: next, last_holder })), WakeupKind::Window)
-                    }
-                    _ => (None, wakeup),
-                };
-                self.blocked_by = Some((index, BusyReason { holder, window }));
+                let rejection = Rejection { remaining, holder, remark: rejection_remark, run };
+                let reason = rejection.into_busy_reason(request, sent, shared.env.now());
+                let wakeup = if reason.window.is_some() { WakeupKind::Window } else { wakeup };
+                self.blocked_by = Some((index, reason));
                 AttemptOutcome::Held { remaining, rolled_back: index > 0 || is_multi_step, wakeup }
             }
             Some(Ok(AcquiredMany::OtherMode { index, mode, holder })) => {

@@ -4,12 +4,13 @@
 //! could miss it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::acquisition::Acquisition;
-use super::request::LockRequest;
+#[cfg(feature = "cron")]
+use super::scheduled::ScheduledCall;
 use crate::error::{LockError, Step, StoreError, add_window_may_be_used_warning};
 use crate::held::Grant;
-use crate::lease::Mode;
 use crate::lock::engine::claim::Claim;
 use crate::lock::engine::release::{PendingRelease, release_in_background};
 use crate::lock::guard::Guard;
@@ -17,7 +18,6 @@ use crate::lock::state::retry::GiveUpReason;
 use crate::observe;
 use crate::options::Wait;
 use crate::time::Moment;
-use std::time::Duration;
 
 impl Acquisition<'_> {
     /// Creates the guard for a lease that the store granted, or that another task handed off.
@@ -33,6 +33,10 @@ impl Acquisition<'_> {
                 self.history.blocked_by.is_some(),
                 now,
             );
+        }
+        #[cfg(feature = "cron")]
+        if let Some(call) = ScheduledCall::of(&request) {
+            call.warn_if_token_shows_skew(grant.tokens[0]);
         }
         let (options, locked) = (request.options, request.key_names[0].clone());
         let hold = claim.into_hold(grant, request.key_names, request.call_site, options);
@@ -100,20 +104,16 @@ impl Acquisition<'_> {
         }))
     }
 
-    /// Whether a `rerun_failed` call is blocked by the minimum hold of a successful run, and that hold, which lasts for
-    /// another `remaining`, ends after the call's `wait` does.
-    pub(super) fn successful_run_min_hold_outlasts_wait(&self, remaining: Duration, now: Moment) -> bool {
-        let LockRequest { options, mode, policy, started, .. } = &self.request;
-        // A key in its minimum hold has no holder. A custom store may omit the holder of a live lease too, but a live
-        // lease does not have more than a TTL left.
-        let is_min_hold = remaining > policy.ttl
-            && self.history.blocked_by.as_ref().is_some_and(|(_, blocker)| blocker.holder.is_none());
-        let outlasts = matches!(options.wait, Wait::AtMost(limit) if limit < now.since(*started) + remaining);
-        options.rerun_failed
-            && options.once_per.is_none()
-            && *mode == Mode::Exclusive
-            && is_min_hold
-            && outlasts
+    /// Whether to stop waiting because a finished run blocks the key, for another `remaining`.
+    pub(super) fn is_waiting_pointless(&self, remaining: Duration, now: Moment) -> bool {
+        let Some((_, blocker)) = &self.history.blocked_by else { return false };
+        // If the store's clock is off, its window can end before the wait does. The next grant would repeat the run.
+        #[cfg(feature = "cron")]
+        if let Some((call, used)) = ScheduledCall::of(&self.request).zip(blocker.window.as_deref()) {
+            return !call.is_for_earlier_time(used);
+        }
+        let is_success_kept = self.request.options.rerun_failed && blocker.is_done && blocker.window.is_none();
+        is_success_kept && self.retry.deadline() < now + remaining
     }
 
     /// Fails once the locker shuts down.

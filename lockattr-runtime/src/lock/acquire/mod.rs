@@ -6,7 +6,10 @@ mod admission;
 mod attempt;
 mod finish;
 mod reentry;
+mod rejection;
 pub(crate) mod request;
+#[cfg(feature = "cron")]
+mod scheduled;
 mod wait;
 
 use std::panic::Location;

@@ -5,12 +5,12 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::{LockError, Locked, UsedWindow};
+use crate::error::{LockError, Locked};
 use crate::held::validity::LeasePolicy;
 use crate::key;
 use crate::lease::{Holder, Lease, Mode, Owner};
 use crate::lock::locker::Locker;
-use crate::lock::state::queue::{BusyReason, HandoffRequirements, KeySet};
+use crate::lock::state::queue::{HandoffRequirements, KeySet};
 use crate::options::{LockOptions, Wait};
 use crate::store::contract::Feature;
 use crate::time::Moment;
@@ -34,7 +34,7 @@ pub(crate) struct LockRequest<'a> {
     pub(crate) policy: LeasePolicy,
     pub(crate) mode: Mode,
     pub(crate) call_site: &'static Location<'static>,
-    lock_delay: Duration,
+    pub(super) lock_delay: Duration,
     holder: Arc<Holder>,
 }
 
@@ -97,22 +97,6 @@ impl<'a> LockRequest<'a> {
         // mistake for the new leader's.
         (is_plain && !self.options.is_campaign && self.store_keys.len() == 1 && self.policy.renews)
             .then_some(requirements)
-    }
-
-    /// The `Busy` error for a request that gives up at `now`, because `blocker` still blocks the key at `index`.
-    pub(crate) fn busy_error(&self, index: usize, blocker: BusyReason, now: Moment) -> LockError {
-        let BusyReason { holder, window } = blocker;
-        let used_window = window.map(|window| {
-            let length = self.options.once_per.unwrap_or_default();
-            let last_holder = window.last_holder.clone();
-            Arc::new(UsedWindow { length, next_in: now.until(window.ends_at), last_holder })
-        });
-        LockError::Busy {
-            locked: self.key_names[index].clone(),
-            waited: now.since(self.started),
-            holder,
-            used_window,
-        }
     }
 
     /// The error for a request for a key that others share in another mode.
@@ -232,6 +216,9 @@ fn validate_once_per_options(
 ) -> Result<(), LockError> {
     let invalid = |reason: String| LockError::InvalidOptions { locked: name.clone(), reason };
     let offset = options.window_offset;
+    if options.catch_up && !options.has_schedule() {
+        return Err(invalid("`catch_up` requires a cron schedule in `once_per`".to_owned()));
+    }
     let Some(window) = options.once_per else {
         if options.rerun_failed && options.min_hold.is_none() {
             return Err(invalid(

@@ -189,6 +189,12 @@ impl Acquisition<'_> {
             .key_index_and_recent_response(&self.locker.shared.wait_queues, self.request.started, now)
         {
             (_, LastResponse::None) => Ok(()),
+            // The other waiter may have no `once_per`, and a minimum hold does not show that this window is used.
+            (_, LastResponse::Busy(BusyReason { is_done: true, window: None, .. }))
+                if self.request.options.once_per.is_some() =>
+            {
+                Ok(())
+            }
             (index, LastResponse::Busy(blocker)) => Err(self.request.busy_error(index, blocker, now)),
             (_, LastResponse::Failed(source)) => Err(self.store_error(source)),
         }

@@ -178,6 +178,17 @@ impl LockBuilder {
         self
     }
 
+    /// Marks a call with a [schedule](Self::once_per_schedule) as late on purpose, such as one at startup that makes up
+    /// for a missed run. Defaults to `false`.
+    ///
+    /// Any call runs the job if its latest scheduled time is unused. But one that is skipped more than 15 minutes after
+    /// that time logs a warning unless this is set, because the scheduler may read the schedule differently.
+    #[cfg(feature = "cron")]
+    pub fn catch_up(mut self, catch_up: bool) -> Self {
+        self.options.catch_up = catch_up;
+        self
+    }
+
     /// Shifts the [`once_per`](Self::once_per) windows later by `offset`, which must be less than one window.
     /// Defaults to zero.
     ///

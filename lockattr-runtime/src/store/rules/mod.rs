@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod group;
+mod last_run;
 pub(crate) mod ops;
 pub(crate) mod queue;
 pub(crate) mod record_data;

@@ -25,6 +25,7 @@ impl RecordData {
     /// Converts to the public [`Record`].
     pub(crate) fn to_record(&self, key: Arc<str>, at: ClockReading) -> Record {
         let mut record = Record::new(key, FencingToken::new(self.token), self.state(at.now));
+        record.last_run = self.last_run(at);
         // A zero `granted_wall` means that the window was reopened, which leaves a stale `window_end`.
         if record.state == RecordState::Free && !self.granted_wall.is_zero() {
             record.window_remaining = self.window_end.checked_sub(at.wall).filter(|left| !left.is_zero());

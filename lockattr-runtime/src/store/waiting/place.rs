@@ -93,7 +93,9 @@ impl WaitlistHandle {
             return None;
         }
         let status = self.add_or_refresh_entry(leases, params, arrival).await?;
-        if status.should_attempt {
+        // Only an attempt shows whether a minimum hold belongs to a run in the caller's `once_per` window.
+        let is_min_hold = matches!(status.key_state, KeyState::Held { holder: None, .. });
+        if status.should_attempt || is_min_hold && leases[self.key_index].once_per.is_some() {
             self.rejections += 1;
             return None;
         }

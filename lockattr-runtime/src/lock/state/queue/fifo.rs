@@ -30,12 +30,21 @@ pub(crate) struct BusyReason {
     pub(crate) holder: Option<Arc<Holder>>,
     /// Set if the key is blocked only by a used `once_per` window.
     pub(crate) window: Option<Arc<ExhaustedWindow>>,
+    /// Whether a finished run blocks the key, with its window or its minimum hold.
+    pub(crate) is_done: bool,
 }
 
 #[derive(Debug)]
+#[cfg_attr(not(feature = "cron"), expect(dead_code, reason = "only schedules are checked against the store"))]
 pub(crate) struct ExhaustedWindow {
     pub(crate) ends_at: Moment,
     pub(crate) last_holder: Option<Arc<Holder>>,
+    /// The round-trip time of the attempt. `ends_at` and `used_at` may be late by this much.
+    pub(crate) round_trip: Duration,
+    /// When the run that used the window started, if the store reports it.
+    pub(crate) used_at: Option<Moment>,
+    /// Whether that run had a window that ends earlier, or none.
+    pub(crate) was_used_with_other_period: bool,
 }
 
 /// The store's last response to a request for a queue's key. While it is recent, a waiter that times out in the queue

@@ -125,9 +125,6 @@ pub(super) fn decode_acquired(response: &Value, leases: &[Lease]) -> Result<Acqu
         }
         0 => {
             let holder = Some(string_at(items, 3)?).filter(|text| !text.is_empty());
-            if let (Some(lease), 6) = (leases.get(index(items)?), items.len()) {
-                lease.remark(Remark::WindowUsed(reported_holder_at(items, 5)?));
-            }
             Ok(AcquiredMany::Taken {
                 index: index(items)?,
                 remaining: duration_from_micros_at(items, 2)?,

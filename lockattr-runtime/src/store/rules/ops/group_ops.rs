@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::{Rule, WatchEvent};
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Lease};
+use crate::lease::{Acquired, FencingToken, Lease, Mode};
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::group::{Group, reserve_if_group_blocks_writer, reserve_lower_ranked_key};
+use crate::store::rules::group::{Group, has_only_min_holds, permits_in_use, reserve_if_group_blocks_writer, reserve_lower_ranked_key};
 use crate::store::rules::record_data::RecordData;
 
 /// Acquires a shared lease: adds its owner to the key's group, unless something blocks it. Call `clamp_expiry_to_one_ttl` on
@@ -21,7 +21,11 @@ pub(crate) fn acquire(
     }
     let group = Group::from_record(record, at.now);
     let response = match &group {
-        Some(group) => group.rejection_or_existing_grant(lease, at.now),
+        Some(group) => group.rejection_or_existing_grant(lease, at.now).inspect(|response| {
+            if matches!(response, Acquired::Taken { .. }) && are_all_permits_in_min_hold(record, lease, at) {
+                super::remark_on_min_hold_or_used_window(record, lease, at);
+            }
+        }),
         None => super::rejection_or_existing_grant(record, lease, at),
     };
     if let Some(response) = response {
@@ -33,6 +37,12 @@ pub(crate) fn acquire(
     (record.token, record.granted, record.granted_wall) = (last, at.now, at.wall);
     group.write_to_record(record, at);
     Ok(Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl })
+}
+
+fn are_all_permits_in_min_hold(record: &RecordData, lease: &Lease, at: ClockReading) -> bool {
+    let Mode::Permits(permits) = lease.mode else { return false };
+    let in_use = u32::try_from(permits_in_use(record, lease, at.now)).unwrap_or(u32::MAX);
+    has_only_min_holds(record) && in_use >= permits.get()
 }
 
 /// [`reserve_for_writer`] as a separate request, for stores that update one record at a time.

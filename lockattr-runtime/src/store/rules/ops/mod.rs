@@ -9,6 +9,7 @@ mod many;
 mod reopen;
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,8 @@ use std::time::Duration;
 pub(crate) use self::group_ops::{ReserveForWriter, ReserveLowerRankedKey};
 pub(crate) use self::many::{acquire_many, release_many};
 pub(crate) use self::reopen::Reopen;
+use self::window::time_left_in_used_window;
+pub(crate) use self::window::{MAX_CLOCK_SKEW, remark_on_min_hold_or_used_window};
 use super::clock::ClockReading;
 use super::group;
 use super::record_data::{MAX_TOKEN, RecordData};
@@ -109,9 +112,7 @@ impl Rule for Acquire<'_> {
         record.token = last;
         (record.expires, record.ttl) = (Some(at.now + lease.ttl), lease.ttl);
         (record.granted, record.granted_wall) = (at.now, at.wall);
-        if let Some(left) = time_left_in_used_window(lease, at.wall, at.wall) {
-            record.window_end = record.window_end.max(at.wall.saturating_add(left));
-        }
+        window::record_used_window(record, lease, at.wall);
         record.idle_since = at.wall.saturating_add(lease.ttl);
         record.holder = Arc::clone(&lease.holder);
         Ok((Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl }, None))
@@ -147,14 +148,18 @@ pub(crate) fn rejection_or_existing_grant(
     if record.owner == Some(lease.owner) || record.last_owner == Some(lease.owner) {
         return Some(Acquired::Spent);
     }
-    let (blocked, holder) = match (record.owner, record.expires) {
+    match (record.owner, record.expires) {
         (Some(_), Some(expires)) if !group::has_only_min_holds(record) => {
-            (at.now.until(expires + lease.lock_delay), group::reported_holder(&record.holder))
+            let remaining = at.now.until(expires + lease.lock_delay);
+            if !remaining.is_zero() {
+                return Some(Acquired::taken(remaining, group::reported_holder(&record.holder)));
+            }
         }
-        _ => (record.remaining(at.now), None),
-    };
-    if !blocked.is_zero() {
-        return Some(Acquired::Taken { remaining: blocked, holder, queued: false });
+        _ if !record.remaining(at.now).is_zero() => {
+            remark_on_min_hold_or_used_window(record, lease, at);
+            return Some(Acquired::taken(record.remaining(at.now), None));
+        }
+        _ => {}
     }
     // An expired provisional lease is a `rerun_failed` run that never reported success, so its window is unused.
     if lease.owner.is_provisional() && record.owner.is_some_and(|owner| owner.is_provisional()) {
@@ -163,31 +168,8 @@ pub(crate) fn rejection_or_existing_grant(
     // A key that was never granted has not used its window.
     let remaining =
         time_left_in_used_window(lease, record.granted_wall, at.wall).filter(|_| record.token > 0)?;
-    lease.remark(Remark::WindowUsed(group::reported_holder(&record.holder)));
+    remark_on_min_hold_or_used_window(record, lease, at);
     Some(Acquired::Taken { remaining, holder: None, queued: false })
-}
-
-/// An upper bound on clock skew between machines, and on clock adjustments. A timestamp that is further in the future
-/// than this is assumed to be wrong, and is not waited for.
-pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
-
-/// The time left in the `once_per` window that contains `wall`. `None` if `granted` is in another window, or `lease`
-/// has no `once_per`.
-fn time_left_in_used_window(lease: &Lease, granted: Duration, wall: Duration) -> Option<Duration> {
-    let length = lease.once_per?;
-    let window = length.as_nanos().max(1);
-    // A clock that was set back must not open a used window again.
-    let ahead = granted.saturating_sub(wall);
-    let ahead = if ahead < length.min(MAX_CLOCK_SKEW) { ahead } else { Duration::ZERO };
-    let wall = wall + ahead;
-    let offset = lease.window_offset.as_nanos() % window;
-    // Shift both times by the window offset. Adding one whole window avoids an underflow.
-    let [granted, wall] = [granted, wall].map(|time| time.as_nanos() + window - offset);
-    if granted / window != wall / window {
-        return None;
-    }
-    let left = window - wall % window;
-    Some(Duration::from_nanos(u64::try_from(left).unwrap_or(u64::MAX)).saturating_add(ahead))
 }
 
 /// The first and the last token of the block for a new grant.

@@ -7,10 +7,8 @@ use super::{Rule, WatchEvent, time_left_in_used_window};
 use crate::error::StoreError;
 use crate::lease::{FencingToken, Lease, Reopened};
 use crate::store::rules::clock::ClockReading;
+use crate::store::rules::last_run::MIN_BACKDATING;
 use crate::store::rules::record_data::RecordData;
-
-/// The coarsest resolution at which a store keeps times.
-const COARSEST_STORE_CLOCK_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// Reopens the `once_per` window that the grant of `lease` used, which must be the record's last grant.
 ///
@@ -22,7 +20,7 @@ pub(super) fn reopen_window(record: &mut RecordData, lease: &Lease) {
     if let Some((length, left)) = lease.once_per.zip(time_left_in_used_window(lease, granted, granted)) {
         backdate_last_grant(
             record,
-            length.saturating_sub(left).saturating_add(COARSEST_STORE_CLOCK_RESOLUTION),
+            length.saturating_sub(left).saturating_add(MIN_BACKDATING),
         );
     }
 }

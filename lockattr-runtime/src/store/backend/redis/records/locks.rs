@@ -19,7 +19,7 @@ use crate::store::backend::redis::queries::{
 };
 use crate::store::contract::Store;
 use crate::store::contract::store::release_one_by_one;
-use crate::store::rules::group;
+use crate::store::rules::{group, ops};
 
 /// How long releases stop granting a key to its queue after `suspend_queue_grants`. A waiter that is not in the queue
 /// polls once a second, so this must be longer, or that waiter would never find the key free.
@@ -201,6 +201,9 @@ async fn confirm_grant_or_reserve_for_writer(
     match &mut acquired {
         AcquiredMany::Granted { .. } => response.wait_for_replicas(leases[0].ttl).await?,
         AcquiredMany::Taken { index, holder, .. } => {
+            if let Some((record, at)) = super::decode_blocking_record(&response.value)? {
+                ops::remark_on_min_hold_or_used_window(&record, &leases[*index], at);
+            }
             if let Some(found) = holder.take() {
                 if group::is_group(&found) {
                     // Boxed, like all rare paths, so that the futures of common requests stay small.

@@ -51,13 +51,22 @@ fn decode_records_and_server_time(
     else {
         return Err(unexpected_response_error());
     };
-    let at = parse_u64(at)?;
-    let now = ClockReading { now: moment_from_micros(at), wall: Duration::from_micros(at) };
     let entries = records.iter().map(|record| match record {
         Value::Nil => Ok(None),
         record => decode_record(as_array(record)?).map(Some),
     });
-    Ok((entries.collect::<Result<_, _>>()?, now))
+    Ok((entries.collect::<Result<_, _>>()?, decode_server_time(at)?))
+}
+
+/// Decodes the record and the server's time from a rejected acquisition. It has them only if nobody holds the key.
+fn decode_blocking_record(response: &Value) -> Result<Option<(RecordData, ClockReading)>, StoreError> {
+    let [_, _, _, _, _, record, at] = as_array(response)? else { return Ok(None) };
+    Ok(Some((decode_record(as_array(record)?)?, decode_server_time(at)?)))
+}
+
+fn decode_server_time(value: &Value) -> Result<ClockReading, StoreError> {
+    let micros = parse_u64(value)?;
+    Ok(ClockReading { now: moment_from_micros(micros), wall: Duration::from_micros(micros) })
 }
 
 pub(crate) fn decode_record(fields: &[Value]) -> Result<RecordData, StoreError> {

@@ -2,9 +2,14 @@
 -- rules are lock delay, number of tokens, least token, window and its offset, which may be missing; or empty, for
 -- the defaults.
 -- Answers: the token alone, if one key is granted for its whole ttl · 1, shortest time left, tokens: granted, and if
--- leases had run out, the last holder of each key, or nothing · 0, index, time left, holder: taken, and if only the
--- window is used up, 0 and by whom · -1, index: spent · -2, index: not a lock · -3, index: no tokens left.
+-- leases had run out, the last holder of each key, or nothing · 0, index, time left, holder: taken, and if only a
+-- minimum hold or a used window is in the way, 0, the record as in look.lua, and the time · -1, index: spent · -2, index: not a lock · -3, index: no tokens left.
 local grants, answer, refusal, before = {}, {1, -1}, nil, {}
+
+local function refusal_with_record(i, left)
+  local record = call('HMGET', KEYS[i], 'lockattr', 'owner', 'previous', 'expires', 'ttl', 'granted', 'window', 'holder')
+  return {0, i, left, '', 0, record, at}
+end
 
 for i = 1, #KEYS do
   local key, a = KEYS[i], 4 * i - 1
@@ -42,7 +47,7 @@ for i = 1, #KEYS do
     local kept = holder and holder:find('\nlockattr group ' .. r[2], 1, true) and not holder:find('\n%x+ ')
     if holder and not kept then left = left + delay end
     if left > 0 then
-      refusal = {0, i, left, holder or ''}
+      refusal = holder and not kept and {0, i, left, holder} or refusal_with_record(i, left)
       break
     end
     local window
@@ -56,7 +61,7 @@ for i = 1, #KEYS do
       -- Both owners are provisional (UUID version 8), and the lease has expired: `refusal` in rules/ops.
       local rerun = expires > 0 and last[2] and r[2] and r[2]:sub(13, 13) == '8' and owner:sub(13, 13) == '8'
       if last[1] and not rerun and math.floor((last[1] - offset) / once) == math.floor((time - offset) / once) then
-        refusal = {0, i, rest, '', 0, last[2] or ''}
+        refusal = refusal_with_record(i, rest)
         break
       end
       window = math.max(r[5] or 0, now + rest)

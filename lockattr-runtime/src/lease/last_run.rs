@@ -1,0 +1,40 @@
+//! The latest run under a key, as far as its record can tell.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use super::Holder;
+
+/// The latest grant of an exclusive key, in [`Record::last_run`](super::Record::last_run).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LastRun {
+    /// Who was granted the key. Redis forgets this when a minimum hold starts.
+    pub holder: Option<Arc<Holder>>,
+    /// When the key was granted, on the store's clock.
+    pub started_at: SystemTime,
+    /// The time since the key was granted.
+    pub age: Duration,
+    /// How the run ended.
+    pub outcome: RunOutcome,
+    /// Whether the run had `once_per` and `rerun_failed`. A record shows the result of no other run.
+    pub is_provisional: bool,
+}
+
+/// How the [`LastRun`] ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum RunOutcome {
+    /// The lease is live.
+    Running,
+    /// A provisional run recorded its success.
+    Succeeded,
+    /// A provisional run failed or was cancelled, and left its window unused.
+    Failed,
+    /// The lease expired without a release: its holder crashed, or could not reach the store.
+    Expired,
+    /// A provisional run, or its minimum hold, was ended by force. Its window stays used.
+    ForceReleased,
+    /// The key was released or reopened, and the record does not show how the run went.
+    Unknown,
+}

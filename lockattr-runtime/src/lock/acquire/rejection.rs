@@ -1,0 +1,85 @@
+//! Why a key is unavailable: because someone holds it, or because the work is done.
+//!
+//! Invariant: if in doubt, the work is not done, since a caller that takes it for done skips it in silence.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::request::LockRequest;
+#[cfg(feature = "cron")]
+use super::scheduled::ScheduledCall;
+use crate::error::{LockError, UsedWindow};
+use crate::lease::{BlockingRun, Holder, Mode, Remark};
+use crate::lock::state::queue::{BusyReason, ExhaustedWindow};
+use crate::options::Wait;
+use crate::time::Moment;
+
+/// Stores round the end of a window by up to this much.
+const WINDOW_END_TOLERANCE: Duration = Duration::from_millis(2);
+
+/// Everything that the store has said about a key that is taken.
+pub(super) struct Rejection {
+    pub(super) remaining: Duration,
+    pub(super) holder: Option<Arc<Holder>>,
+    pub(super) remark: Option<Remark>,
+    pub(super) run: Option<BlockingRun>,
+}
+
+impl Rejection {
+    /// Interprets the response, received at `now`, to an attempt that was sent at `sent`.
+    pub(super) fn into_busy_reason(self, request: &LockRequest<'_>, sent: Moment, now: Moment) -> BusyReason {
+        let is_done = match (self.run, &self.remark) {
+            (Some(run), _) => run.is_done,
+            (None, Some(Remark::WindowUsed(_) | Remark::MinHold)) => true,
+            (None, _) => self.outlasts_any_lease(request),
+        };
+        let Self { remaining, holder, remark, run } = self;
+        let Some(Remark::WindowUsed(last_holder)) = remark else {
+            return BusyReason { holder, window: None, is_done };
+        };
+        let window = ExhaustedWindow {
+            ends_at: now + remaining,
+            last_holder,
+            round_trip: now.since(sent),
+            used_at: run.map(|run| now - run.age),
+            was_used_with_other_period: run.is_some_and(|run| run.window_left + WINDOW_END_TOLERANCE < remaining),
+        };
+        BusyReason { holder, window: Some(Arc::new(window)), is_done }
+    }
+
+    /// Infers a used window or a minimum hold for a store that attaches no remarks. Such a store may omit the holder of
+    /// a live lease too, but a lease like the caller's does not block a key for this long.
+    fn outlasts_any_lease(&self, request: &LockRequest<'_>) -> bool {
+        let is_job = request.options.once_per.is_some() || request.options.min_hold.is_some();
+        is_job
+            && request.mode == Mode::Exclusive
+            && self.holder.is_none()
+            && self.remaining > request.policy.ttl + request.lock_delay
+    }
+}
+
+impl LockRequest<'_> {
+    /// The `Busy` error for a request that gives up at `now`, because `blocker` still blocks the key at `index`.
+    pub(super) fn busy_error(&self, index: usize, blocker: BusyReason, now: Moment) -> LockError {
+        #[cfg_attr(not(feature = "cron"), expect(unused_mut))]
+        let BusyReason { holder, window, mut is_done } = blocker;
+        #[cfg(feature = "cron")]
+        if let Some(call) = ScheduledCall::of(self) {
+            is_done &= !window.as_deref().is_some_and(|used| call.is_for_earlier_time(used));
+            call.warn_if_skip_is_suspicious(window.as_deref());
+        }
+        let used_window = window.map(|window| {
+            let length = self.options.once_per.unwrap_or_default();
+            let last_holder = window.last_holder.clone();
+            Arc::new(UsedWindow { length, next_in: now.until(window.ends_at), last_holder })
+        });
+        LockError::Busy {
+            locked: self.key_names[index].clone(),
+            waited: now.since(self.started),
+            holder,
+            used_window,
+            is_done,
+            had_wait: self.options.wait != Wait::AtMost(Duration::ZERO),
+        }
+    }
+}

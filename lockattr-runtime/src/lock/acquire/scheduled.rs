@@ -1,0 +1,78 @@
+//! Checks a call with a cron schedule against its scheduler and the store's clock. If they disagree, the call looks like
+//! a duplicate of another run, and would be skipped in silence.
+
+use std::time::{Duration, SystemTime};
+
+use super::request::LockRequest;
+use crate::error::Locked;
+use crate::lease::FencingToken;
+use crate::lock::state::queue::ExhaustedWindow;
+use crate::observe::jobs;
+use crate::schedule::Window;
+use crate::time::Moment;
+
+/// A call that starts later than this after its scheduled time was probably meant for another time.
+const MAX_START_DELAY: Duration = Duration::from_secs(15 * 60);
+/// A token that is further from the time than this is not a time: a custom store may count its grants.
+const MAX_PLAUSIBLE_SKEW: Duration = Duration::from_secs(30 * 24 * 3600);
+/// How long the response to a grant can take. The token is that much older than it looks.
+const MAX_GRANT_LATENCY: Duration = Duration::from_secs(5);
+
+pub(super) struct ScheduledCall<'a> {
+    name: &'a Locked,
+    window: &'a Window,
+    started: Moment,
+    is_catch_up: bool,
+}
+
+impl<'a> ScheduledCall<'a> {
+    /// `None` if `request` has no schedule.
+    pub(super) fn of(request: &'a LockRequest<'_>) -> Option<Self> {
+        let window = request.options.schedule_window.as_deref()?;
+        let is_catch_up = request.options.catch_up;
+        Some(Self { name: &request.key_names[0], window, started: request.started, is_catch_up })
+    }
+
+    /// Whether `used` was used by the run for an earlier scheduled time.
+    pub(super) fn is_for_earlier_time(&self, used: &ExhaustedWindow) -> bool {
+        let Window { since_start, until_end, .. } = *self.window;
+        let (elapsed, length) = (since_start + self.started.until(used.ends_at), since_start + until_end);
+        let predates_window = used.used_at.is_none_or(|used_at| self.started.since(used_at) > since_start);
+        let is_store_behind = elapsed < length / 2;
+        // Just before a longer window, the store is asked about a period of that length, which reaches further back.
+        let reaches_back = until_end < since_start && length < self.window.length;
+        predates_window && (is_store_behind || reaches_back)
+    }
+
+    /// Warns of the likeliest mistake, if any, behind a call that did not get its key.
+    pub(super) fn warn_if_skip_is_suspicious(&self, used: Option<&ExhaustedWindow>) {
+        let skew = used.map(|used| self.skew_shown_by(used)).filter(|skew| *skew > self.window.allowance);
+        if let Some(skew) = skew {
+            jobs::warn_of_clock_skew(self.name, skew, self.window.allowance);
+        } else if let Some(used) = used.filter(|used| used.was_used_with_other_period && !self.window.is_near_boundary) {
+            jobs::warn_of_other_schedule(self.name, used.last_holder.as_deref());
+        } else if self.window.since_scheduled_time > MAX_START_DELAY && !self.is_catch_up {
+            jobs::warn_of_late_start(self.name, self.window.since_scheduled_time);
+        }
+    }
+
+    /// A new token is the store's time in microseconds, so a call that runs the job can detect skew too.
+    pub(super) fn warn_if_token_shows_skew(&self, token: FencingToken) {
+        let here = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let there = Duration::from_micros(token.get());
+        let skew = there.saturating_sub(here).max(here.saturating_sub(there + MAX_GRANT_LATENCY));
+        if self.window.allowance < skew && skew < MAX_PLAUSIBLE_SKEW {
+            jobs::warn_of_clock_skew(self.name, here.abs_diff(there), self.window.allowance);
+        }
+    }
+
+    /// The least difference between the clocks that explains when the store's window ends.
+    fn skew_shown_by(&self, used: &ExhaustedWindow) -> Duration {
+        let Window { length, since_start, until_end, .. } = *self.window;
+        // The store's windows repeat every `length` from the nearer end of this one.
+        let until_store_end = self.started.until(used.ends_at);
+        let distance = if since_start < until_end { since_start + until_store_end } else { until_end.abs_diff(until_store_end) };
+        let phase = u64::try_from(distance.as_nanos() % length.as_nanos().max(1)).map_or(Duration::ZERO, Duration::from_nanos);
+        phase.min(length.saturating_sub(phase)).saturating_sub(used.round_trip)
+    }
+}

@@ -1,0 +1,48 @@
+//! Warnings about calls that may have missed their work. Each names the likely cause.
+
+#[cfg(feature = "cron")]
+use std::time::Duration;
+
+use tracing::warn;
+
+use crate::error::{LockError, Locked};
+#[cfg(feature = "cron")]
+use crate::error::format_duration;
+#[cfg(feature = "cron")]
+use crate::lease::Holder;
+
+pub(crate) fn warn_of_skipped_unfinished_work(error: &LockError) {
+    let template = error.locked().map_or("", Locked::template);
+    warn!(template, %error, "skipped although the work may not be done; `on_busy = skip_done` returns this error");
+}
+
+#[cfg(feature = "cron")]
+pub(crate) fn warn_of_late_start(locked: &Locked, delay: Duration) {
+    warn!(
+        template = locked.template(),
+        "skipped a call that started {} after its scheduled time; the scheduler probably uses another time zone or cron \
+         dialect, so that runs are missed; if the call is late on purpose, set `catch_up` (`--catch-up`)",
+        format_duration(delay)
+    );
+}
+
+#[cfg(feature = "cron")]
+pub(crate) fn warn_of_other_schedule(locked: &Locked, last_holder: Option<&Holder>) {
+    warn!(
+        template = locked.template(),
+        last_holder = last_holder.map(tracing::field::display),
+        "skipped because a call with another schedule, or none, has used the window; give each job its own key, and \
+         every host the same schedule and time zone"
+    );
+}
+
+#[cfg(feature = "cron")]
+pub(crate) fn warn_of_clock_skew(locked: &Locked, skew: Duration, allowance: Duration) {
+    warn!(
+        template = locked.template(),
+        "the store's clock differs from this host's by about {}, but the schedule allows {}; synchronize the clocks, or \
+         runs may be skipped or repeated",
+        format_duration(skew),
+        format_duration(allowance)
+    );
+}

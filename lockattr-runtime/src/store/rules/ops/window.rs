@@ -1,0 +1,66 @@
+//! `once_per` windows: whether one is used, and whether the run that keeps a request out has done its work.
+
+use std::time::Duration;
+
+use crate::lease::{BlockingRun, Lease, Remark, RunOutcome};
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::group;
+use crate::store::rules::record_data::RecordData;
+
+/// An upper bound on clock skew between machines, and on clock adjustments. A timestamp that is further in the future
+/// than this is assumed to be wrong, and is not waited for.
+pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
+
+/// The time left in the `once_per` window that contains `wall`. `None` if `granted` is in another window, or `lease`
+/// has no `once_per`.
+pub(super) fn time_left_in_used_window(lease: &Lease, granted: Duration, wall: Duration) -> Option<Duration> {
+    let length = lease.once_per?;
+    let window = length.as_nanos().max(1);
+    // A clock that was set back must not open a used window again.
+    let ahead = granted.saturating_sub(wall);
+    let ahead = if ahead < length.min(MAX_CLOCK_SKEW) { ahead } else { Duration::ZERO };
+    let wall = wall + ahead;
+    let offset = lease.window_offset.as_nanos() % window;
+    // Shift both times by the window offset. Adding one whole window avoids an underflow.
+    let [granted, wall] = [granted, wall].map(|time| time.as_nanos() + window - offset);
+    if granted / window != wall / window {
+        return None;
+    }
+    let left = window - wall % window;
+    Some(Duration::from_nanos(u64::try_from(left).unwrap_or(u64::MAX)).saturating_add(ahead))
+}
+
+/// Records the window that a new grant to `lease` uses. The record must already have the grant's token.
+pub(super) fn record_used_window(record: &mut RecordData, lease: &Lease, wall: Duration) {
+    let Some(left) = time_left_in_used_window(lease, wall, wall) else { return };
+    let end = wall.saturating_add(left);
+    record.window_end = record.window_end.max(end);
+    // The token is ahead of the clock if the previous grant was made at the same instant, or by a machine with a faster
+    // clock. `last_run` needs the two to be equal.
+    let token_time = Duration::from_micros(record.token);
+    if lease.owner.is_provisional() && token_time < end {
+        record.granted_wall = record.granted_wall.max(token_time);
+    }
+}
+
+/// Attaches the remark for a request that was rejected although nobody holds the key: because of a minimum hold, or
+/// else because its window is used.
+pub(crate) fn remark_on_min_hold_or_used_window(record: &RecordData, lease: &Lease, at: ClockReading) {
+    let last_run = record.last_run(at);
+    let lacks_success = last_run.as_ref().is_some_and(|run| run.is_provisional && run.outcome != RunOutcome::Succeeded);
+    // A minimum hold may be left over from the run of an earlier window.
+    let is_for_this_window =
+        lease.once_per.is_none() || time_left_in_used_window(lease, record.granted_wall, at.wall).is_some();
+    let run = BlockingRun {
+        is_done: is_for_this_window && !lacks_success,
+        age: at.wall.saturating_sub(record.granted_wall),
+        window_left: record.window_end.saturating_sub(at.wall),
+    };
+    let remark = if record.remaining(at.now).is_zero() {
+        let holder = last_run.map_or_else(|| group::reported_holder(&record.holder), |run| run.holder);
+        Some(Remark::WindowUsed(holder))
+    } else {
+        run.is_done.then_some(Remark::MinHold)
+    };
+    lease.remark_with_blocking_run(remark, run);
+}
