@@ -1,10 +1,8 @@
 //! Cron schedules, and the `once_per` window of each scheduled time.
-//!
-//! A store only knows a window's length and offset. The client derives both from the two scheduled times between which
-//! the call falls.
 
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,16 +10,11 @@ use std::time::Duration;
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
+use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, ZonedDateTime};
 
-/// How early a run may start and still count for a scheduled time.
-const MAX_EARLY_START: Duration = Duration::from_secs(30);
-const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
-/// The longest allowed time between two runs: a leap year, plus two hours for daylight saving changes.
-const MAX_GAP_BETWEEN_RUNS: Duration = MAX_WINDOW.saturating_add(Duration::from_secs(2 * 3600));
-/// Weekdays and leap years repeat after this many years.
-const CALENDAR_CYCLE_YEARS: u32 = 28;
+pub(crate) use self::window::Window;
+
 const MAX_EXPRESSION_BYTES: usize = 1024;
 
 /// The cron schedule of a job, for [`LockBuilder::once_per_schedule`](crate::LockBuilder::once_per_schedule).
@@ -46,16 +39,6 @@ struct ZonedCrons {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidSchedule(String);
-
-/// The `once_per` window of one scheduled time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Window {
-    pub(crate) length: Duration,
-    pub(crate) offset: Duration,
-    /// How long a caller may wait for the lock without reaching the next window, even if the store's clock is slightly
-    /// ahead.
-    pub(crate) max_wait: Duration,
-}
 
 impl Schedule {
     /// Parses a cron expression in the system's time zone, as cron does.
@@ -119,15 +102,7 @@ impl Schedule {
         };
         let crons = [parse(FixedTimeRule::NoWildcard)?, parse(FixedTimeRule::All)?];
         let schedule = Self(Arc::new(ZonedCrons { crons, zone }));
-        let now = Timestamp::now();
-        let gap = |time| {
-            schedule
-                .next_run_after(time)
-                .and_then(|next| Some(duration_between(schedule.previous_run_before(next)?, next)))
-        };
-        if (0..CALENDAR_CYCLE_YEARS)
-            .all(|year| gap(now + MAX_WINDOW * year).is_some_and(|gap| gap <= MAX_GAP_BETWEEN_RUNS))
-        {
+        if schedule.runs_at_least_yearly(Timestamp::now()) {
             return Ok(schedule);
         }
         Err(schedule.too_rare_error())
@@ -149,54 +124,6 @@ impl Schedule {
             "the schedule `{self}` has more than 366 days between two runs, or never runs"
         ))
     }
-
-    fn window_at(&self, now: Timestamp) -> Option<Window> {
-        let next = self.next_run_after(now)?;
-        let latest = self.previous_run_before(next)?;
-        let (current, next) = if now < next - allowed_early_start(latest, next) {
-            (latest, next)
-        } else {
-            (next, self.next_run_after(next)?)
-        };
-        let start = current - allowed_early_start(self.previous_run_before(current)?, current);
-        let end = (next - allowed_early_start(current, next)).min(start + MAX_WINDOW);
-        let length = duration_between(start, end);
-        let offset = duration_between(Timestamp::UNIX_EPOCH, start).as_millis() % length.as_millis();
-        let offset = Duration::from_millis(offset.try_into().ok()?);
-        let max_wait = duration_between(now.min(end), end).saturating_sub(allowed_early_start(current, next));
-        (duration_between(current, next) <= MAX_GAP_BETWEEN_RUNS).then_some(Window {
-            length,
-            offset,
-            max_wait,
-        })
-    }
-
-    fn next_run_after(&self, time: Timestamp) -> Option<Timestamp> {
-        let time = self.to_schedule_time_zone(time)?;
-        let [one, other] = self.0.crons.each_ref().map(|cron| cron.find_next_occurrence(&time, false).ok());
-        Some(one?.timestamp().min(other?.timestamp()))
-    }
-
-    fn previous_run_before(&self, time: Timestamp) -> Option<Timestamp> {
-        let time = self.to_schedule_time_zone(time)?;
-        let [one, other] =
-            self.0.crons.each_ref().map(|cron| cron.find_previous_occurrence(&time, false).ok());
-        Some(one?.timestamp().max(other?.timestamp()))
-    }
-
-    fn to_schedule_time_zone(&self, time: Timestamp) -> Option<ZonedDateTime> {
-        Some(Timestamp::from_second(time.as_second()).ok()?.to_zoned_datetime(self.0.zone.clone()))
-    }
-}
-
-/// How long before the scheduled time `current` a run may start and still count for it. This is at most a quarter of
-/// the time since `previous`, so that late runs for `previous` keep most of it.
-fn allowed_early_start(previous: Timestamp, current: Timestamp) -> Duration {
-    (duration_between(previous, current) / 4).min(MAX_EARLY_START)
-}
-
-fn duration_between(earlier: Timestamp, later: Timestamp) -> Duration {
-    later.duration_since(earlier).unsigned_abs()
 }
 
 impl PartialEq for Schedule {

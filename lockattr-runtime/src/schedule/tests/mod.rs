@@ -1,3 +1,6 @@
+mod skew;
+
+use super::window::{MAX_EARLY_START, duration_between};
 use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -11,13 +14,21 @@ fn time(text: &str) -> Timestamp {
     text.parse().unwrap()
 }
 
-/// The start and end of the window that a store computes at `now`.
+/// The start and end of the window at `now`, after checking them against the period that a store computes.
 fn window_bounds(schedule: &Schedule, now: Timestamp) -> (Timestamp, Timestamp) {
-    let Window { length, offset, max_wait } = schedule.window_at(now).unwrap();
-    let elapsed = duration_between(Timestamp::UNIX_EPOCH + offset, now).as_millis() % length.as_millis();
-    let start = now - Duration::from_millis(elapsed.try_into().unwrap());
-    assert!(now + max_wait < start + length);
-    (start, start + length)
+    let window = schedule.window_at(now).unwrap();
+    let (start, end) = (now - window.since_start, now + window.until_end);
+    assert!(now + window.max_wait < end);
+    let elapsed =
+        duration_between(Timestamp::UNIX_EPOCH + window.offset, now).as_millis() % window.length.as_millis();
+    let period_start = now - Duration::from_millis(elapsed.try_into().unwrap());
+    let period_end = period_start + window.length;
+    if window.is_near_boundary {
+        assert!((period_start == start && period_end >= end) || (period_start <= start && period_end == end));
+    } else {
+        assert_eq!((period_start, period_end), (start, end));
+    }
+    (start, end)
 }
 
 /// The scheduled times that follow `from`, after checking that their windows neither overlap nor leave gaps.
