@@ -114,6 +114,22 @@ fn misuse_is_rejected_before_the_store_is_opened() {
     assert!(!user.file("lockattr").exists());
 }
 
+#[test]
+fn a_different_cron_tz_is_warned_about_unless_a_zone_is_given() {
+    for (cron_tz, options, warns) in [
+        ("Asia/Tokyo", &["--once-per", "@daily"][..], true),
+        ("Etc/UTC", &["--once-per", "@daily"], false),
+        ("Asia/Tokyo", &["--once-per", "@daily", "--time-zone", "UTC"], false),
+        ("Asia/Tokyo", &["--once-per", "CRON_TZ=UTC @daily"], false),
+    ] {
+        let user = User::new();
+        let (code, text) = code_and_output(
+            user.run_script("-k job -E 0", "true").args(options).env("TZ", "UTC").env("CRON_TZ", cron_tz),
+        );
+        assert_eq!((code, text.matches("--time-zone").count()), (0, usize::from(warns)), "{text}");
+    }
+}
+
 fn spawn_standby(user: &User) -> Child {
     user.run_script(&format!("{JOB_OPTIONS} -w 40s -E 0"), "echo >> runs")
         .stderr(Stdio::null())

@@ -123,6 +123,10 @@ async fn a_schedule_is_a_literal_or_a_value() {
     async fn literal(locker: &Locker, zone: &str) -> Result<(), LockError> {
         Ok(())
     }
+    #[distributed_lock(key = "job", once_per = "CRON_TZ=UTC @yearly", locker = locker)]
+    async fn prefixed(locker: &Locker) -> Result<(), LockError> {
+        Ok(())
+    }
     #[distributed_lock(key = "job", once_per = schedule, locker = locker)]
     async fn configured(locker: &Locker, schedule: &Schedule) -> Result<(), LockError> {
         Ok(())
@@ -131,6 +135,8 @@ async fn a_schedule_is_a_literal_or_a_value() {
     assert!(matches!(literal(&locker, "Mars/Olympus").await, Err(LockError::InvalidOptions { .. })));
     literal(&locker, "UTC").await.unwrap();
     assert!(literal(&locker, "UTC").await.unwrap_err().is_busy());
+    assert!(matches!(literal(&locker, "Mars/Olympus").await, Err(LockError::InvalidOptions { .. })));
+    assert!(prefixed(&locker).await.unwrap_err().is_busy());
     let schedule = Schedule::with_time_zone("@yearly", "UTC").unwrap();
     assert!(configured(&locker, &schedule).await.unwrap_err().is_busy());
 }

@@ -19,6 +19,17 @@ pub(super) fn is_cron_literal(expr: &Expr) -> bool {
     })
 }
 
+/// Whether `text` is an alias or has five or six fields, after any prefix that names a time zone.
+fn is_alias_or_has_cron_fields(text: &str) -> bool {
+    let mut words = text.split_whitespace().peekable();
+    words.next_if(|word| word.starts_with("CRON_TZ=") || word.starts_with("TZ="));
+    let fields: Vec<&str> = words.collect();
+    match fields[..] {
+        [name] => SCHEDULE_ALIASES.iter().any(|alias| alias.eq_ignore_ascii_case(name)),
+        _ => matches!(fields.len(), 5 | 6),
+    }
+}
+
 /// Returns the setter calls for a cron schedule in `once_per` and for its `time_zone`.
 ///
 /// This only checks that the schedule is an alias or has five or six fields. The fields are parsed at run time, so that
@@ -33,9 +44,9 @@ pub(super) fn parse_schedule_options(args: &Args, errors: &mut Errors) -> Vec<Op
         }
         return Vec::new();
     };
-    let text =
-        value::string_literal(schedule).map(syn::LitStr::value).unwrap_or_default().to_ascii_lowercase();
-    if !SCHEDULE_ALIASES.contains(&text.trim()) && !matches!(text.split_whitespace().count(), 5 | 6) {
+    if !is_alias_or_has_cron_fields(
+        &value::string_literal(schedule).map(syn::LitStr::value).unwrap_or_default(),
+    ) {
         let expected = "five or six fields such as `\"30 2 * * *\"`, or a name such as `\"@daily\"`";
         errors.push_spanned(schedule, format!("invalid schedule; expected {expected}"));
     }

@@ -4,10 +4,11 @@ use super::window::{MAX_EARLY_START, duration_between};
 use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
-
 /// Helsinki's rules, so that the tests need no time zone database.
+const HELSINKI: &str = "EET-2EEST,M3.5.0/3,M10.5.0/4";
+
 fn helsinki(expression: &str) -> Result<Schedule, InvalidSchedule> {
-    Schedule::parse(expression, TimeZone::posix("EET-2EEST,M3.5.0/3,M10.5.0/4").unwrap())
+    Schedule::parse(expression, TimeZone::posix(HELSINKI).unwrap(), ZoneSource::Argument)
 }
 
 fn time(text: &str) -> Timestamp {
@@ -107,7 +108,7 @@ fn bad_input_is_rejected() {
     for expression in
         ["", "daily", "@reboot", "@dayly", "* * * *", "61 * * * *", "*/0 * * * *", "0 0 0 1 1 * 2030", &long]
     {
-        assert!(helsinki(expression).is_err(), "{expression}");
+        assert!(Schedule::with_time_zone(expression, "UTC").is_err(), "{expression}");
     }
     for expression in ["0 0 29 2 *", "0 0 30 2 *", "0 0 12 13 * FRI"] {
         assert!(helsinki(expression).unwrap_err().to_string().contains("366 days"));
@@ -118,4 +119,73 @@ fn bad_input_is_rejected() {
             .to_string()
             .contains("unknown time zone")
     );
+}
+
+#[test]
+fn the_error_names_an_unsupported_form() {
+    for (cause, expressions) in [
+        (
+            "zone or command",
+            &["30 2 * * * UTC", "0 30 2 * * * Asia/Tokyo", "0 2 * * * /bin/job -v", "@daily job"][..],
+        ),
+        ("`cron(...)`", &["cron(0 12 * * ? *)"]),
+        ("`rate(...)`", &["rate(5 minutes)"]),
+        ("systemd", &["*-*-* 02:30:00", "Mon..Fri 09:00", "daily"]),
+        ("year field", &["0 0 0 1 1 * 2030", "0 0 1 1 * 2030", "0 12 * * ? *"]),
+        ("cannot wrap", &["0 22-5 * * *", "0 12,22-5/2 * * *", "0 0 * NOV-FEB *"]),
+        ("`@every`", &["@every 5m"]),
+        ("`@reboot`", &["@reboot"]),
+        ("`* * * * *`", &["@minutely"]),
+        ("five or six fields", &["@dayly", "* * * *", "CRON_TZ=UTC"]),
+    ] {
+        for expression in expressions {
+            let error = Schedule::with_time_zone(expression, "UTC").unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}
+
+#[test]
+fn a_prefix_names_the_time_zone() {
+    let tokyo = Schedule::with_time_zone("0 30 2 * * *", "Asia/Tokyo").unwrap();
+    for text in ["CRON_TZ=Asia/Tokyo 0 30 2 * * *", " TZ=Asia/Tokyo\t 0 30 2 * * *"] {
+        let schedule = Schedule::new(text).unwrap();
+        assert_eq!(schedule, tokyo);
+        assert_eq!(schedule.to_string(), "CRON_TZ=Asia/Tokyo 0 30 2 * * *");
+        assert_eq!(Schedule::with_time_zone(text, "Etc/GMT-9").unwrap(), tokyo);
+        assert!(Schedule::with_time_zone(text, "UTC").unwrap_err().to_string().contains("remove one"));
+    }
+    assert!(Schedule::new("TZ=Mars/Olympus @daily").unwrap_err().to_string().contains("unknown time zone"));
+}
+
+#[test]
+fn the_names_of_utc_need_no_database() {
+    for name in ["UTC", "utc", "Etc/UTC", "ETC/utc", "Zulu", "Etc/Universal", "GMT", "Etc/GMT+0"] {
+        // A zone from the database would keep its own name.
+        assert_eq!(
+            Schedule::with_time_zone("@daily", name).unwrap().0.zone.iana_name(),
+            Some("UTC"),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn cron_tz_differs_only_if_its_rules_do() {
+    let (helsinki, winter) = (TimeZone::posix(HELSINKI).unwrap(), time("2027-01-01T00:00:00Z"));
+    for same in ["", HELSINKI, "Europe/Helsinki", ":Europe/Athens"] {
+        assert!(!zone::cron_tz_differs(same, &helsinki, winter), "{same}");
+    }
+    // `EET-2` differs only in summer.
+    for different in ["UTC", "EET-2", "Mars/Olympus"] {
+        assert!(zone::cron_tz_differs(different, &helsinki, winter), "{different}");
+    }
+}
+
+#[test]
+fn a_parsed_schedule_is_reused_only_in_the_same_zone() {
+    let first = Schedule::with_time_zone("@daily", "UTC").unwrap();
+    let again = |zone| Schedule::parse_or_reuse("@daily", Some(zone), Some(&first)).unwrap();
+    assert!(Arc::ptr_eq(&again("UTC").0, &first.0));
+    assert_ne!(again("Asia/Tokyo"), first);
 }

@@ -1,0 +1,109 @@
+//! Chooses a schedule's time zone.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
+
+use super::InvalidSchedule;
+
+/// The IANA names of UTC. Each may also start with `Etc/`.
+const UTC_NAMES: [&str; 9] =
+    ["utc", "uct", "universal", "zulu", "gmt", "gmt0", "gmt+0", "gmt-0", "greenwich"];
+const LEAP_YEAR: Duration = Duration::from_secs(366 * 24 * 3600);
+
+/// Where a schedule's time zone comes from.
+pub(super) enum ZoneSource {
+    System,
+    Argument,
+    /// A `CRON_TZ=` or `TZ=` prefix with this name.
+    Prefix(Box<str>),
+}
+
+/// Returns the zone that the expression's prefix or the caller names, or else the system's.
+pub(super) fn choose(
+    prefix: Option<&str>,
+    argument: Option<&str>,
+) -> Result<(TimeZone, ZoneSource), InvalidSchedule> {
+    match (prefix, argument) {
+        (None, None) => Ok((system_zone()?, ZoneSource::System)),
+        (None, Some(name)) => Ok((named_zone(name)?, ZoneSource::Argument)),
+        (Some(name), _) => {
+            let zone = named_zone(name)?;
+            if let Some(other) = argument
+                && !have_same_offsets(&zone, &named_zone(other)?, Timestamp::now())
+            {
+                return Err(InvalidSchedule(format!(
+                    "the schedule's prefix names the time zone {name:?}, but {other:?} was also given; remove one of them"
+                )));
+            }
+            Ok((zone, ZoneSource::Prefix(name.into())))
+        }
+    }
+}
+
+fn named_zone(name: &str) -> Result<TimeZone, InvalidSchedule> {
+    find_zone(name).ok_or_else(|| {
+        InvalidSchedule(format!(
+            "unknown time zone {name:?}; use a name such as `Europe/Helsinki` or `UTC`, and check that tzdata is \
+             installed"
+        ))
+    })
+}
+
+fn system_zone() -> Result<TimeZone, InvalidSchedule> {
+    if let Ok(zone) = TimeZone::try_system() {
+        return Ok(zone);
+    }
+    // Default to UTC, as libc does in a container without `/etc/localtime`.
+    let Some(value) = std::env::var_os("TZ") else { return Ok(TimeZone::UTC) };
+    value.to_str().and_then(zone_of_variable).ok_or_else(|| {
+        InvalidSchedule("`TZ` names an unknown time zone; correct it, or install tzdata".into())
+    })
+}
+
+fn find_zone(name: &str) -> Option<TimeZone> {
+    let lowercase = name.to_ascii_lowercase();
+    if UTC_NAMES.contains(&lowercase.strip_prefix("etc/").unwrap_or(&lowercase)) {
+        return Some(TimeZone::UTC);
+    }
+    // jiff uses its bundled database only if the system has none, but the system's may lack just this name. The bundled
+    // one is empty unless the program enables it.
+    TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok()
+}
+
+/// The zone for a value of `TZ` or `CRON_TZ`: a name, which may follow a colon, or a POSIX rule.
+fn zone_of_variable(value: &str) -> Option<TimeZone> {
+    find_zone(value.strip_prefix(':').unwrap_or(value)).or_else(|| TimeZone::posix(value).ok())
+}
+
+/// Whether clocks in both zones show the same time throughout the year after `from`.
+fn have_same_offsets(one: &TimeZone, other: &TimeZone, from: Timestamp) -> bool {
+    let agree_at = |time| one.to_offset(time) == other.to_offset(time);
+    let agree_at_changes_of = |zone: &TimeZone| {
+        let changes = zone.following(from).map(|change| change.timestamp());
+        changes.take_while(|time| *time <= from + LEAP_YEAR).all(agree_at)
+    };
+    agree_at(from) && agree_at_changes_of(one) && agree_at_changes_of(other)
+}
+
+/// Whether a scheduler that obeys this value of `CRON_TZ` may run a job at other times than `zone` implies.
+pub(super) fn cron_tz_differs(cron_tz: &str, zone: &TimeZone, now: Timestamp) -> bool {
+    !cron_tz.is_empty() && zone_of_variable(cron_tz).is_none_or(|other| !have_same_offsets(zone, &other, now))
+}
+
+/// The variable does not choose the zone, because some crons pass it to the job without obeying it.
+pub(super) fn warn_once_if_cron_tz_differs(system_zone: &TimeZone) {
+    static IS_CHECKED: AtomicBool = AtomicBool::new(false);
+    if !IS_CHECKED.swap(true, Ordering::Relaxed)
+        && let Ok(cron_tz) = std::env::var("CRON_TZ")
+        && cron_tz_differs(&cron_tz, system_zone, Timestamp::now())
+    {
+        let name = system_zone.iana_name().map(|name| format!(" ({name})")).unwrap_or_default();
+        tracing::warn!(
+            "`CRON_TZ` is {cron_tz:?}, but the schedule uses the system's time zone{name}, so runs may be skipped; \
+             name the scheduler's zone with `--time-zone`, or with `time_zone` in Rust"
+        );
+    }
+}
