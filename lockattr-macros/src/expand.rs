@@ -362,6 +362,15 @@ fn set_option_statement(
         Some(OptionValue::Number(number)) => {
             quote_spanned!(span=> #private::#function(&mut __lockattr_options, &#number);)
         }
+        Some(OptionValue::Expr(expr)) if function == "schedule" => {
+            let borrowed = borrow_expr_tokens(expr);
+            quote_spanned! {span=>
+                {
+                    static __LOCKATTR_SCHEDULE: #private::ScheduleCache = #private::ScheduleCache::new();
+                    #private::#function(&mut __lockattr_options, #borrowed, &__LOCKATTR_SCHEDULE);
+                }
+            }
+        }
         Some(OptionValue::Expr(expr)) => {
             let borrowed = borrow_expr_tokens(expr);
             quote_spanned!(span=> #private::#function(&mut __lockattr_options, #borrowed);)

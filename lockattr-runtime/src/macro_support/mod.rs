@@ -34,5 +34,5 @@ pub mod private {
         mapped, panicked, skipped,
     };
     pub use super::probe::{HasFuture, NoFuture, Probe, ReturnsFuture, Value, probe, reject_future};
-    pub use super::schedule::{CronExpression, LockWindow, once_per, schedule, time_zone};
+    pub use super::schedule::{CronExpression, LockWindow, ScheduleCache, once_per, schedule, time_zone};
 }

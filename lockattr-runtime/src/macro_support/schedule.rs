@@ -41,6 +41,24 @@ pub fn once_per<W: LockWindow + ?Sized>(options: &mut Options, given: &W) {
     given.apply(options);
 }
 
+/// The parsed form of one call site's literal schedule.
+#[derive(Debug, Default)]
+pub struct ScheduleCache {
+    #[cfg(feature = "cron")]
+    parsed: std::sync::OnceLock<Schedule>,
+}
+
+impl ScheduleCache {
+    /// An empty cache.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self {
+            #[cfg(feature = "cron")]
+            parsed: std::sync::OnceLock::new(),
+        }
+    }
+}
+
 /// A literal cron expression. Without the feature, nothing implements this.
 #[diagnostic::on_unimplemented(
     message = "a schedule in `once_per` requires lockattr's `cron` feature",
@@ -49,26 +67,25 @@ pub fn once_per<W: LockWindow + ?Sized>(options: &mut Options, given: &W) {
 )]
 pub trait CronExpression {
     /// Sets the schedule.
-    fn apply(&self, options: &mut Options);
+    fn apply(&self, options: &mut Options, cache: &ScheduleCache);
 }
 
 #[cfg(feature = "cron")]
 impl CronExpression for &str {
-    fn apply(&self, options: &mut Options) {
-        let schedule = match &options.time_zone {
-            Some(zone) => Schedule::with_time_zone(self, zone),
-            None => Schedule::new(self),
-        };
-        match schedule {
-            Ok(schedule) => options.lock.once_per_schedule = Some(schedule),
+    fn apply(&self, options: &mut Options, cache: &ScheduleCache) {
+        match Schedule::parse_or_reuse(self, options.time_zone.as_deref(), cache.parsed.get()) {
+            Ok(schedule) => {
+                cache.parsed.get_or_init(|| schedule.clone());
+                options.lock.once_per_schedule = Some(schedule);
+            }
             Err(error) => options.invalid_reason = Some(error.to_string()),
         }
     }
 }
 
 /// Sets `once_per` to a literal schedule, after [`time_zone`].
-pub fn schedule(options: &mut Options, given: &impl CronExpression) {
-    given.apply(options);
+pub fn schedule(options: &mut Options, given: &impl CronExpression, cache: &ScheduleCache) {
+    given.apply(options, cache);
 }
 
 /// Sets `time_zone`.
