@@ -130,6 +130,24 @@ fn a_different_cron_tz_is_warned_about_unless_a_zone_is_given() {
     }
 }
 
+#[test]
+fn a_zone_that_the_system_lacks_comes_from_the_bundled_database() {
+    let user = User::new();
+    // An empty directory would be passed over in favor of the system's database.
+    let zones = user.file("zones");
+    fs::create_dir(&zones).unwrap();
+    fs::write(zones.join("Other"), "TZif").unwrap();
+    for (key, schedule) in [("variable", "@daily"), ("prefix", "CRON_TZ=Europe/Helsinki @daily")] {
+        let (code, text) = code_and_output(
+            user.run_script(&format!("-k {key}"), "true")
+                .args(["--once-per", schedule])
+                .env("TZDIR", &zones)
+                .env("TZ", "Asia/Tokyo"),
+        );
+        assert_eq!(code, 0, "{text}");
+    }
+}
+
 fn spawn_standby(user: &User) -> Child {
     user.run_script(&format!("{JOB_OPTIONS} -w 40s -E 0"), "echo >> runs")
         .stderr(Stdio::null())
