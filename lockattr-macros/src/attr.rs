@@ -57,7 +57,7 @@ arguments! {
     expires = "expires": EXPECTED_DURATION_HINT,
     wait = "wait": "seconds such as `5`, a string such as `\"500ms\"` or `\"forever\"`, or an expression",
     renew = "renew": EXPECTED_BOOL_HINT,
-    on_busy = "on_busy": "`error`, `skip` or `value(<expr>)`",
+    on_busy = "on_busy": "`error`, `skip`, `skip_done` or `value(<expr>)`",
     on_lost = "on_lost": "`cancel` or `continue`",
     on_error = "on_error": "`return`, `panic`, `map(<function>)` or `handle(<function>)`",
     release = "release": "`awaited` or `detached`",

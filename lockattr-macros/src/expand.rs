@@ -219,11 +219,12 @@ fn busy_match_arm(plan: &Plan, output: &TokenStream) -> TokenStream {
     let private = private_module_path(plan);
     let value = match &plan.on_busy {
         OnBusy::Error => return TokenStream::new(),
-        OnBusy::Skip => quote_spanned!(span=> #private::skipped::<#output>()),
+        OnBusy::Skip | OnBusy::SkipDone => quote_spanned!(span=> #private::skipped::<#output>()),
         OnBusy::Value(value) => value.to_token_stream(),
     };
+    let applies = if matches!(plan.on_busy, OnBusy::SkipDone) { quote!(is_done) } else { quote!(is_taken) };
     quote_spanned! {span=>
-        ::core::result::Result::Err(__lockattr_error) if #private::is_taken(&__lockattr_error) => return #value,
+        ::core::result::Result::Err(__lockattr_error) if #private::#applies(&__lockattr_error) => return #value,
     }
 }
 

@@ -44,6 +44,8 @@ pub(crate) struct OptionSetterCall {
 pub(crate) enum OnBusy {
     Error,
     Skip,
+    /// Skips the call only if the store shows that its work is done.
+    SkipDone,
     Value(Expr),
 }
 
@@ -75,7 +77,7 @@ impl Plan {
         let names = ArgumentScope::new(&item);
         let keys = keys::parse_keys(args, &names, errors);
         let settings = settings::parse_setter_calls(args, &keys, errors);
-        let on_busy = parse_on_busy(args.on_busy.as_ref(), errors);
+        let on_busy = parse_on_busy(args, errors);
         let on_error = parse_on_error(args.on_error.as_ref(), errors);
         let release = parse_keyword(args.release.as_ref(), ["awaited", "detached"], errors);
         let held_name = parse_held_variable_name(args, &names, errors);
@@ -190,11 +192,20 @@ fn argument_of_call_to<'a>(expr: &'a Expr, word: &str) -> Option<&'a Expr> {
     }
 }
 
-fn parse_on_busy(arg: Option<&Arg>, errors: &mut Errors) -> OnBusy {
-    let Some(expr) = arg_expr(arg) else { return OnBusy::Error };
+fn parse_on_busy(args: &Args, errors: &mut Errors) -> OnBusy {
+    let Some(expr) = arg_expr(args.on_busy.as_ref()) else { return OnBusy::Error };
     match (value::as_bare_keyword(expr).as_deref(), argument_of_call_to(expr, "value")) {
         (_, Some(value)) => return OnBusy::Value(value.clone()),
         (Some("skip"), _) => return OnBusy::Skip,
+        (Some("skip_done"), _) => {
+            if args.once_per.is_none() && args.min_hold.is_none() {
+                errors.push_spanned(
+                    expr,
+                    "`on_busy = skip_done` requires `once_per` or `min_hold`; add one, or use `on_busy = skip`",
+                );
+            }
+            return OnBusy::SkipDone;
+        }
         (Some("error"), _) => {}
         _ => report_invalid_keyword("on_busy", expr, errors),
     }

@@ -115,6 +115,12 @@ pub fn is_taken(error: &LockError) -> bool {
     lock::is_busy_and_warn_on_self_deadlock(error)
 }
 
+/// Whether `error` means that the work is done, so that `on_busy = skip_done` skips the call.
+#[must_use]
+pub const fn is_done(error: &LockError) -> bool {
+    error.is_done()
+}
+
 /// The handle that `lease = name` binds.
 #[must_use]
 pub fn held(guard: &Guard) -> Held {

@@ -1,4 +1,4 @@
-//! `rerun_failed`, and schedules in `once_per`.
+//! `rerun_failed`, `on_busy = skip_done`, and schedules in `once_per`.
 
 use std::future::pending;
 use std::time::Duration;
@@ -85,6 +85,58 @@ fn a_blocking_function_reports_its_outcome() {
     let locker = Locker::new(MemoryStore::new());
     assert!(job(&locker, Err("failed".into())).is_err());
     assert_eq!([(); 2].map(|()| job(&locker, Ok(Some(()))).unwrap()), [Some(()), None]);
+}
+
+#[tokio::test]
+async fn skip_done_skips_finished_work_but_not_a_run_in_progress() {
+    #[distributed_lock(key = "job", once_per = "366d", rerun_failed, on_busy = skip_done, locker = locker)]
+    async fn job(locker: &Locker, end: End) -> Outcome {
+        work(end).await
+    }
+    let locker = Locker::new(MemoryStore::new());
+    let yearly = locker.lock("job").once_per(Duration::from_secs(366 * 86_400));
+    let running = yearly.rerun_failed(true).acquire().await.unwrap();
+    let error = job(&locker, End::Succeed).await.unwrap_err();
+    assert!(matches!(error.downcast_ref::<LockError>(), Some(LockError::Busy { .. })), "{error}");
+    running.release().await.unwrap();
+    assert_eq!(job(&locker, End::Fail).await.unwrap_err().to_string(), "failed");
+    assert_eq!(job(&locker, End::Succeed).await.unwrap(), Some(()));
+    assert_eq!(job(&locker, End::Succeed).await.unwrap(), None);
+}
+
+#[test]
+fn skip_done_leaves_other_errors_to_on_error() {
+    #[distributed_lock(key = "job", min_hold = "1h", on_busy = skip_done, on_error = map(|e: LockError| e.http_status()), locker = locker)]
+    fn job(locker: &Locker) -> Result<Option<()>, u16> {
+        Ok(Some(()))
+    }
+    let locker = Locker::new(MemoryStore::new());
+    let running = locker.lock("job").acquire_blocking().unwrap();
+    assert_eq!(job(&locker), Err(409));
+    locker.blocking().release(running).unwrap();
+    assert_eq!([job(&locker), job(&locker)], [Ok(Some(())), Ok(None)]);
+}
+
+#[tokio::test]
+async fn skip_done_does_not_skip_a_call_that_would_deadlock() {
+    #[distributed_lock(key = "job", min_hold = "1h", on_busy = skip_done, locker = locker)]
+    async fn job(locker: &Locker) -> Result<(), LockError> {
+        Ok(())
+    }
+    let locker = Locker::new(MemoryStore::new());
+    let nested = locker.lock("job").run(async |_| job(&locker).await).await.unwrap();
+    assert!(matches!(nested, Err(LockError::WouldDeadlock { .. })), "{nested:?}");
+}
+
+#[tokio::test]
+async fn skip_done_is_an_ordinary_name_inside_value() {
+    #[distributed_lock(key = "job", on_busy = value(skip_done), on_error = panic, locker = locker)]
+    async fn job(locker: &Locker, skip_done: u8) -> u8 {
+        skip_done + 1
+    }
+    let locker = Locker::new(MemoryStore::new());
+    let _running = locker.lock("job").acquire().await.unwrap();
+    assert_eq!(job(&locker, 7).await, 7);
 }
 
 #[tokio::test]
