@@ -49,7 +49,7 @@ macro_rules! arguments {
 const EXPECTED_DURATION_HINT: &str = "seconds such as `60`, a string such as `\"500ms\"`, or an expression";
 const EXPECTED_VARIABLE_NAME_HINT: &str = "a variable name such as `lock`";
 const EXPECTED_BOOL_HINT: &str = "`true` or `false`";
-const FLAG_ARGUMENTS: [&str; 3] = ["renew", "reentrant", "rerun_failed"];
+const FLAG_ARGUMENTS: [&str; 4] = ["renew", "reentrant", "rerun_failed", "catch_up"];
 
 arguments! {
     key = "key": "a template such as `\"account:{id}\"`, or an expression",
@@ -67,6 +67,7 @@ arguments! {
     time_zone = "time_zone": "a name such as `\"Europe/Helsinki\"`, or an expression",
     window_offset = "window_offset": EXPECTED_DURATION_HINT,
     rerun_failed = "rerun_failed": EXPECTED_BOOL_HINT,
+    catch_up = "catch_up": EXPECTED_BOOL_HINT,
     mode = "mode": "`read` or `write`",
     permits = "permits": "an integer such as `5`, or an expression",
     reentrant = "reentrant": EXPECTED_BOOL_HINT,

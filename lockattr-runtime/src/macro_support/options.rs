@@ -87,6 +87,11 @@ pub fn rerun_failed(options: &mut Options) {
     options.lock.rerun_failed = true;
 }
 
+/// Sets `catch_up`.
+pub fn catch_up(options: &mut Options) {
+    options.lock.catch_up = true;
+}
+
 /// Sets `mode = read`.
 pub fn read(options: &mut Options) {
     options.lock.read = true;

@@ -210,3 +210,43 @@ async fn a_waiter_that_was_paused_past_its_interval_gives_up() {
     let error = waiter.await.unwrap().unwrap_err();
     assert!(error.is_busy(), "{error}");
 }
+
+#[cfg(feature = "cron")]
+#[tokio::test]
+async fn catch_up_accepts_a_literal_schedule_or_a_value() {
+    use lockattr::Schedule;
+
+    #[distributed_lock(key = "job", once_per = "@yearly", time_zone = "UTC", catch_up, on_busy = skip_done, locker = locker)]
+    async fn literal(locker: &Locker) -> Result<Option<()>, LockError> {
+        Ok(Some(()))
+    }
+    #[distributed_lock(key = "job", once_per = schedule, catch_up = true, on_busy = skip_done, locker = locker)]
+    async fn configured(locker: &Locker, schedule: &Schedule) -> Result<Option<()>, LockError> {
+        Ok(Some(()))
+    }
+    let locker = Locker::new(MemoryStore::new());
+    let schedule = Schedule::with_time_zone("@yearly", "UTC").unwrap();
+    assert_eq!(literal(&locker).await.unwrap(), Some(()));
+    let warnings = crate::support::WarningCounter::default();
+    let _subscriber = tracing::subscriber::set_default(warnings.clone());
+    assert_eq!(literal(&locker).await.unwrap(), None);
+    assert_eq!(configured(&locker, &schedule).await.unwrap(), None);
+    assert_eq!(warnings.count(), 0);
+}
+
+#[tokio::test]
+async fn catch_up_rejects_an_expression_that_is_not_a_schedule() {
+    #[distributed_lock(key = "job", once_per = window, catch_up, locker = locker)]
+    async fn enabled(locker: &Locker, window: Duration) -> Result<(), LockError> {
+        Ok(())
+    }
+    #[distributed_lock(key = "job", once_per = "1d", catch_up = false, locker = locker)]
+    async fn disabled(locker: &Locker) -> Result<(), LockError> {
+        Ok(())
+    }
+    let locker = Locker::new(MemoryStore::new());
+    let error = enabled(&locker, Duration::from_secs(60)).await.unwrap_err();
+    assert!(matches!(error, LockError::InvalidOptions { .. }), "{error}");
+    assert!(error.to_string().contains("`catch_up`"), "{error}");
+    disabled(&locker).await.unwrap();
+}

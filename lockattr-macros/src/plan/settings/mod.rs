@@ -84,6 +84,16 @@ pub(super) fn parse_setter_calls(
         }
         settings.push(OptionSetterCall { name: "rerun_failed", value: None });
     }
+    if let (Some(true), Some(arg)) = (parse_flag(args.catch_up.as_ref(), errors), &args.catch_up) {
+        // An expression in `once_per` may be a `Schedule`, so it is checked at run time.
+        if args.once_per.is_none() || known.iter().any(|(name, _)| *name == "once_per") {
+            errors.push_spanned(
+                &arg.name,
+                "`catch_up` requires a schedule, such as `once_per = \"30 2 * * *\"`",
+            );
+        }
+        settings.push(OptionSetterCall { name: "catch_up", value: None });
+    }
     if parse_keyword(args.on_lost.as_ref(), ["cancel", "continue"], errors) == Some("continue") {
         settings.push(OptionSetterCall { name: "continue_on_loss", value: None });
     }
