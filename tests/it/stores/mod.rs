@@ -30,6 +30,7 @@ mod etcd;
 mod file_cells;
 #[cfg(all(unix, feature = "kubernetes"))]
 mod kubernetes;
+mod last_run;
 #[cfg(any(feature = "etcd-tls", feature = "mongodb", feature = "zookeeper"))]
 mod latency;
 #[cfg(all(unix, any(feature = "etcd", feature = "zookeeper")))]

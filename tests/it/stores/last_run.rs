@@ -1,0 +1,356 @@
+//! What each store tells about the latest run of a job: `LockError::is_done` and `Record::last_run`.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use lockattr::lease::{
+    Acquired, Forced, LastRun, Lease, Record, RecordState, Released, Reopened, RunOutcome,
+};
+use lockattr::store::{MemoryStore, Store, StoreError};
+use lockattr::{Guard, LockBuilder, LockError, Locker};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+const YEAR: Duration = Duration::from_secs(366 * 86_400);
+/// A `wait` that no call should use up.
+const LONG_WAIT: Duration = Duration::from_secs(40);
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const CRASHED_RUN_TTL: Duration = Duration::from_secs(2);
+
+type Call = fn(&Locker) -> LockBuilder;
+
+/// Drops every release, so that the inner store sees a holder that has crashed.
+struct CrashingStore<S>(S);
+
+impl<S: Store> Store for CrashingStore<S> {
+    lockattr::__forward_store!(0: name default_prefix ttl_range supports offsets_windows supports_rerun_failed
+        acquire renew inspect list force_release collect audit);
+
+    async fn release(&self, _: &Lease, _: Option<Duration>) -> Result<Released, StoreError> {
+        Ok(Released::Released)
+    }
+}
+
+/// Lockers that share nothing but the store's records, like three processes.
+struct Lockers {
+    runner: Locker,
+    other: Locker,
+    crashing: Locker,
+}
+
+fn plain_job(locker: &Locker, key: &str) -> LockBuilder {
+    locker.lock(key).once_per(YEAR)
+}
+
+fn provisional_job(locker: &Locker, key: &str) -> LockBuilder {
+    plain_job(locker, key).rerun_failed(true)
+}
+
+async fn succeed(guard: Guard) {
+    guard.mark_success();
+    guard.release().await.unwrap();
+}
+
+/// Whether `call`, which must find the lock busy, is told that the work is done.
+async fn is_done(call: LockBuilder) -> bool {
+    let error = Box::pin(call.acquire()).await.unwrap_err();
+    assert!(matches!(error, LockError::Busy { .. }), "{error}");
+    error.is_done()
+}
+
+async fn record(locker: &Locker, key: &str) -> Record {
+    locker.inspect(key).await.unwrap().unwrap()
+}
+
+async fn last_run(locker: &Locker, key: &str) -> LastRun {
+    record(locker, key).await.last_run.unwrap()
+}
+
+fn holder_label(run: &LastRun) -> Option<&str> {
+    run.holder.as_ref().map(|holder| holder.label.as_str())
+}
+
+async fn wait_until_free(locker: &Locker, key: &str) {
+    let started = Instant::now();
+    while !matches!(record(locker, key).await.state, RecordState::Free) {
+        assert!(started.elapsed() < STEP_TIMEOUT, "`{key}` is still taken");
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn only_a_success_is_done_until_it_is_reopened(Lockers { runner, other, .. }: &Lockers) {
+    let key = "rerun";
+    let first = provisional_job(runner, key).label("first").acquire().await.unwrap();
+    assert!(!is_done(provisional_job(other, key)).await);
+    assert!(!is_done(provisional_job(runner, key)).await);
+    assert!(!is_done(provisional_job(other, key).wait(POLL_INTERVAL)).await);
+    let running = last_run(other, key).await;
+    assert!(matches!(running.outcome, RunOutcome::Running) && running.is_provisional, "{running:?}");
+    assert_eq!(holder_label(&running), Some("first"));
+    let now = SystemTime::now();
+    assert!((now - MINUTE..now + MINUTE).contains(&running.started_at), "{running:?}");
+    assert!(running.age < MINUTE, "{running:?}");
+
+    first.release().await.unwrap();
+    let failed = last_run(other, key).await;
+    assert!(matches!(failed.outcome, RunOutcome::Failed) && failed.is_provisional, "{failed:?}");
+    assert_eq!(holder_label(&failed), Some("first"));
+
+    let second = provisional_job(other, key).label("second").acquire().await.unwrap();
+    assert!(!is_done(provisional_job(runner, key)).await);
+    let rerun = last_run(runner, key).await;
+    assert!(matches!(rerun.outcome, RunOutcome::Running), "{rerun:?}");
+    assert_eq!(holder_label(&rerun), Some("second"));
+    assert!(rerun.started_at > running.started_at, "{rerun:?} after {running:?}");
+
+    succeed(second).await;
+    assert!(is_done(provisional_job(runner, key)).await);
+    assert!(is_done(provisional_job(other, key)).await);
+    assert!(is_done(plain_job(runner, key)).await);
+    let succeeded = last_run(runner, key).await;
+    assert!(matches!(succeeded.outcome, RunOutcome::Succeeded) && succeeded.is_provisional, "{succeeded:?}");
+    // Redis forgets the holder during a minimum hold.
+    assert!(holder_label(&succeeded).is_none_or(|label| label == "second"), "{succeeded:?}");
+    assert_eq!(succeeded.started_at, rerun.started_at);
+
+    wait_until_free(runner, key).await;
+    assert_eq!(runner.reopen(key).await.unwrap(), Reopened::Reopened);
+    let reopened = last_run(other, key).await;
+    assert!(matches!(reopened.outcome, RunOutcome::Unknown), "{reopened:?}");
+    succeed(provisional_job(other, key).acquire().await.unwrap()).await;
+}
+
+async fn a_crashed_provisional_run_is_not_done(Lockers { runner, other, crashing }: &Lockers) {
+    let key = "crashed";
+    let job = provisional_job(crashing, key).expires(CRASHED_RUN_TTL).label("crashed");
+    succeed(job.acquire().await.unwrap()).await;
+    wait_until_free(other, key).await;
+    let run = last_run(other, key).await;
+    assert!(matches!(run.outcome, RunOutcome::Expired) && run.is_provisional, "{run:?}");
+    assert_eq!(holder_label(&run), Some("crashed"));
+    assert!(run.age >= CRASHED_RUN_TTL / 2, "{run:?}");
+    // A caller without `rerun_failed` finds the window used, although nothing has succeeded.
+    assert!(!is_done(plain_job(other, key)).await);
+    succeed(provisional_job(runner, key).acquire().await.unwrap()).await;
+    assert!(is_done(provisional_job(other, key)).await);
+}
+
+async fn a_force_released_run_is_not_done(Lockers { runner, other, .. }: &Lockers) {
+    let key = "forced";
+    let _stuck = provisional_job(runner, key).acquire().await.unwrap();
+    let token = record(other, key).await.token;
+    assert_eq!(other.force_release(key, token).await.unwrap(), Forced::Released);
+    let run = last_run(other, key).await;
+    assert!(matches!(run.outcome, RunOutcome::ForceReleased), "{run:?}");
+    assert!(!is_done(provisional_job(other, key)).await);
+    assert!(!is_done(plain_job(other, key)).await);
+}
+
+async fn a_plain_run_is_done_however_it_ends(Lockers { runner, other, crashing }: &Lockers) {
+    let guard = plain_job(runner, "plain").acquire().await.unwrap();
+    assert!(!is_done(plain_job(other, "plain")).await);
+    let run = last_run(other, "plain").await;
+    assert!(matches!(run.outcome, RunOutcome::Running) && !run.is_provisional, "{run:?}");
+    succeed(guard).await;
+    assert!(is_done(plain_job(other, "plain")).await);
+    let run = last_run(other, "plain").await;
+    assert!(matches!(run.outcome, RunOutcome::Unknown) && !run.is_provisional, "{run:?}");
+
+    let key = "plain-crashed";
+    succeed(plain_job(crashing, key).expires(CRASHED_RUN_TTL).acquire().await.unwrap()).await;
+    wait_until_free(other, key).await;
+    assert!(is_done(plain_job(other, key)).await);
+    let run = last_run(other, key).await;
+    assert!(matches!(run.outcome, RunOutcome::Expired) && !run.is_provisional, "{run:?}");
+}
+
+async fn a_minimum_hold_is_done(Lockers { runner, other, .. }: &Lockers) {
+    for rerun_failed in [false, true] {
+        for kind in ["single", "pair", "permit", "reader"] {
+            let key = format!("hold:{kind}:{rerun_failed}");
+            let call = |locker: &Locker, is_duplicate: bool| {
+                let call = match kind {
+                    "pair" => locker.lock_many([key.clone(), format!("{key}:2")]),
+                    "permit" => locker.lock(&key).permits(1),
+                    // A reader keeps out only writers.
+                    "reader" => locker.lock(&key).read(!is_duplicate),
+                    _ => locker.lock(&key),
+                };
+                // The hold is shorter than `expires`, so the remaining time cannot tell it from a run.
+                call.expires(HOUR).min_hold(10 * MINUTE).rerun_failed(rerun_failed)
+            };
+            if rerun_failed {
+                call(other, false).acquire().await.unwrap().release().await.unwrap();
+            }
+            let guard = call(runner, false).acquire().await.unwrap();
+            assert!(!is_done(call(other, true)).await, "{key}");
+            if rerun_failed {
+                guard.mark_success();
+            }
+            guard.release().await.unwrap();
+            assert!(is_done(call(other, true)).await, "{key}");
+            assert!(is_done(call(runner, true)).await, "{key}");
+            let run = record(other, &key).await.last_run;
+            if matches!(kind, "permit" | "reader") {
+                assert!(run.is_none(), "{key}: {run:?}");
+            } else {
+                let run = run.unwrap();
+                assert!(matches!(run.outcome, RunOutcome::Unknown) && !run.is_provisional, "{key}: {run:?}");
+            }
+        }
+    }
+}
+
+async fn a_duplicate_does_not_wait_for_a_hold_that_outlasts_it(Lockers { runner, other, .. }: &Lockers) {
+    let call = |locker: &Locker| locker.lock("event").expires(HOUR).min_hold(10 * MINUTE).rerun_failed(true);
+    succeed(call(runner).acquire().await.unwrap()).await;
+    for locker in [runner, other] {
+        assert!(timeout(STEP_TIMEOUT, is_done(call(locker).wait(LONG_WAIT))).await.unwrap());
+    }
+}
+
+async fn a_hold_from_an_earlier_window_is_not_done(Lockers { runner, other, .. }: &Lockers) {
+    let (key, window) = ("earlier", Duration::from_millis(500));
+    succeed(runner.lock(key).once_per(window).min_hold(HOUR).acquire().await.unwrap()).await;
+    let started = Instant::now();
+    while is_done(other.lock(key).once_per(window).min_hold(HOUR)).await {
+        assert!(started.elapsed() < STEP_TIMEOUT, "a later window counts as done");
+        sleep(POLL_INTERVAL).await;
+    }
+    // The same hold is done for a call whose window contains the run, and for one without a window.
+    assert!(is_done(plain_job(other, key)).await);
+    assert!(is_done(other.lock(key).min_hold(HOUR)).await);
+}
+
+async fn a_full_queue_is_not_done(Lockers { runner, other, .. }: &Lockers) {
+    let _running = provisional_job(runner, "full").acquire().await.unwrap();
+    let limited = other.clone().max_waiters(0);
+    let mut calls: JoinSet<_> =
+        (0..2).map(|_| provisional_job(&limited, "full").wait(LONG_WAIT).acquire()).collect();
+    let error = calls.join_next().await.unwrap().unwrap().unwrap_err();
+    assert!(matches!(error, LockError::QueueFull { .. }) && !error.is_done(), "{error}");
+}
+
+async fn all_standbys_see_the_success(Lockers { runner, other, .. }: &Lockers) {
+    let calls: [Call; 2] = [
+        |locker| provisional_job(locker, "standby:window"),
+        |locker| locker.lock("standby:hold").min_hold(HOUR).rerun_failed(true),
+    ];
+    for call in calls {
+        let guard = call(runner).acquire().await.unwrap();
+        let lockers = [runner, other].repeat(3).into_iter();
+        let standbys: JoinSet<_> = lockers.map(|locker| is_done(call(locker).wait(LONG_WAIT))).collect();
+        let mut standbys = pin!(standbys.join_all());
+        assert!(timeout(Duration::from_millis(300), &mut standbys).await.is_err(), "no standby waits");
+        succeed(guard).await;
+        assert_eq!(timeout(STEP_TIMEOUT, standbys).await.unwrap(), [true; 6]);
+    }
+}
+
+async fn assert_reports_last_run<S: Store>(open: impl AsyncFn() -> S) {
+    let lockers = &Lockers {
+        runner: Locker::new(open().await),
+        other: Locker::new(open().await),
+        crashing: Locker::new(CrashingStore(open().await)),
+    };
+    // Each case has its own keys, so their waits for an expiry can overlap.
+    tokio::join!(
+        Box::pin(only_a_success_is_done_until_it_is_reopened(lockers)),
+        Box::pin(a_crashed_provisional_run_is_not_done(lockers)),
+        Box::pin(a_force_released_run_is_not_done(lockers)),
+        Box::pin(a_plain_run_is_done_however_it_ends(lockers)),
+        Box::pin(a_minimum_hold_is_done(lockers)),
+        Box::pin(a_duplicate_does_not_wait_for_a_hold_that_outlasts_it(lockers)),
+        Box::pin(a_hold_from_an_earlier_window_is_not_done(lockers)),
+        Box::pin(a_full_queue_is_not_done(lockers)),
+        Box::pin(all_standbys_see_the_success(lockers)),
+    );
+}
+
+#[tokio::test]
+async fn memory_reports_the_last_run() {
+    let store = MemoryStore::new();
+    assert_reports_last_run(async || store.clone()).await;
+}
+
+#[cfg(feature = "sqlite")]
+#[tokio::test]
+async fn sqlite_reports_the_last_run() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("locks.db");
+    assert_reports_last_run(async || lockattr::store::SqliteStore::open(&path).await.unwrap()).await;
+}
+
+#[cfg(all(unix, feature = "redis"))]
+#[tokio::test]
+async fn redis_reports_the_last_run() {
+    let server = super::redis::server::Server::start(&[]);
+    assert_reports_last_run(async || server.store().await).await;
+}
+
+#[cfg(all(unix, feature = "postgres"))]
+#[tokio::test]
+async fn postgres_reports_the_last_run() {
+    let server = super::postgres::server::Server::start(&["fsync=off"]);
+    assert_reports_last_run(async || server.store().await).await;
+}
+
+#[cfg(all(unix, feature = "mysql"))]
+#[tokio::test]
+async fn mysql_reports_the_last_run() {
+    let server = super::mysql::server::Server::start(&[]);
+    assert_reports_last_run(async || server.store().await).await;
+}
+
+#[cfg(all(unix, feature = "mongodb"))]
+#[tokio::test]
+async fn mongodb_reports_the_last_run() {
+    let server = super::mongodb::server::Server::start();
+    assert_reports_last_run(async || server.store().await).await;
+}
+
+#[cfg(all(unix, feature = "etcd"))]
+#[tokio::test]
+async fn etcd_reports_the_last_run() {
+    use crate::servers::{Server, etcd::Etcd};
+
+    let server = Server::start(Etcd::standalone().unwrap()).unwrap();
+    assert_reports_last_run(async || lockattr::store::EtcdStore::connect(&server.url()).await.unwrap()).await;
+}
+
+/// A custom store that attaches no remarks to its responses.
+struct StoreWithoutRemarks(MemoryStore);
+
+impl Store for StoreWithoutRemarks {
+    lockattr::__forward_store!(0: name supports renew release inspect list force_release collect audit);
+
+    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        // A clone would share its remarks with `lease`.
+        let mut copy = Lease::new(Arc::clone(&lease.key), lease.owner, lease.ttl);
+        copy.tokens = lease.tokens;
+        copy.once_per = lease.once_per;
+        self.0.acquire(&copy).await
+    }
+}
+
+#[tokio::test]
+async fn done_is_inferred_from_the_remaining_time_without_remarks() {
+    let store = MemoryStore::new();
+    let [runner, other] = [store.clone(), store].map(|store| Locker::new(StoreWithoutRemarks(store)));
+    let calls: [(Call, bool); 3] = [
+        (|locker| plain_job(locker, "window"), true),
+        (|locker| locker.lock("long-hold").min_hold(HOUR), true),
+        (|locker| locker.lock("short-hold").min_hold(MINUTE / 2), false),
+    ];
+    for (call, is_longer_than_expires) in calls {
+        let guard = call(&runner).expires(MINUTE).acquire().await.unwrap();
+        let key = guard.key().to_owned();
+        assert!(!is_done(call(&other).expires(MINUTE)).await, "{key}");
+        guard.release().await.unwrap();
+        assert_eq!(is_done(call(&other).expires(MINUTE)).await, is_longer_than_expires, "{key}");
+    }
+}
