@@ -100,6 +100,18 @@ impl Store for AnyStore {
         response
     }
 
+    async fn list_with_recent_runs(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        within: Duration,
+    ) -> Result<Option<Vec<Record>>, StoreError> {
+        let response = self.0.list_with_recent_runs(prefix, after, limit, within).await;
+        self.1.record("list with recent runs", &[], &(prefix, after, limit, within), &response);
+        response
+    }
+
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let response = self.0.force_release(key, token).await;
         self.1.record("force the release of", &[], &(key, token), &response);

@@ -55,9 +55,11 @@
 //! * `fresh_clients`: leases expire even if no client observes them, which is true of all stores except
 //!   [`Cells`](crate::store::Cells) with neither ages nor markers.
 //! * `waitlist`: the store is a wrapper that forwards [`Store::waitlist`](crate::store::Store::waitlist).
+//! * `recent_runs`: the store implements
+//!   [`Store::list_with_recent_runs`](crate::store::Store::list_with_recent_runs), as every `Cells` store does.
 //!
-//! `fresh_clients` and `waitlist` are optional and come last, in that order. The tests of an omitted row are
-//! ignored.
+//! `fresh_clients`, `waitlist` and `recent_runs` are optional and come last, in that order. Each requires those
+//! before it. The tests of an omitted row are ignored.
 //!
 //! # Running the suite
 //!
@@ -110,7 +112,7 @@ pub use table::check as check_table;
 suite! {
     ($)
     rows: shared permits atomic_many keep once_per token_blocks token_floor watch one_step queue any_executor processes;
-    optional: fresh_clients waitlist;
+    optional: fresh_clients waitlist recent_runs;
 
     exclusion {
         a_free_key_is_granted;
@@ -210,6 +212,7 @@ suite! {
     operators {
         inspect_shows_what_a_key_is;
         list_shows_what_is_not_free;
+        free_keys_with_recent_runs_are_listed needs recent_runs;
         force_needs_the_observed_token;
         a_forced_attempt_is_over_for_good;
         an_expired_lease_can_be_forced;

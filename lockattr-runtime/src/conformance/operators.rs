@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::bench::{Bench, eventually, is_held, must_acquire, rival, state, wait_until_free};
-use crate::lease::{Acquired, FencingToken, Forced, Lease, RecordState, Released, Renewed};
+use crate::lease::{Acquired, FencingToken, Forced, Lease, Owner, RecordState, Released, Renewed};
 use crate::store::Store;
 
 pub(super) async fn inspect_shows_what_a_key_is<S: Store>(bench: &Bench<S>) {
@@ -41,6 +41,38 @@ pub(super) async fn list_shows_what_is_not_free<S: Store>(bench: &Bench<S>) {
     assert_eq!(store.list(&bench.prefix, None, 0).await.unwrap(), []);
     // The empty prefix is everything in the storage.
     assert!(store.list("", None, 100_000).await.unwrap().iter().any(|record| record.key == held.key));
+}
+
+pub(super) async fn free_keys_with_recent_runs_are_listed<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let list = async |after: Option<&str>, limit: usize, within: Duration| {
+        let page = store.list_with_recent_runs(&bench.prefix, after, limit, within).await.unwrap();
+        let page = page.expect("the `recent_runs` row requires `list_with_recent_runs`");
+        page.into_iter().map(|record| record.key).collect::<Vec<_>>()
+    };
+    let hour = Duration::from_secs(3600);
+    let [freed, mut failed, held] = ["a", "b", "c"].map(|name| bench.lease(name));
+    if store.supports_rerun_failed() {
+        // A failed run gives its window back, which must not make it look old.
+        (failed.owner, failed.once_per) = (Owner::random().into_provisional(), Some(24 * hour));
+    }
+    for lease in [&freed, &failed, &held] {
+        must_acquire(store, lease).await;
+    }
+    store.release(&freed, None).await.unwrap();
+    store.release(&failed.clone_with_window_unused(), None).await.unwrap();
+
+    let keys = [freed.key, failed.key, held.key];
+    for within in [hour, Duration::MAX] {
+        assert_eq!(list(None, 10, within).await, keys);
+    }
+    assert_eq!(list(None, 2, hour).await, keys[..2]);
+    assert_eq!(list(Some(&*keys[0]), 1, hour).await, keys[1..2]);
+    assert_eq!(list(None, 0, hour).await, keys[..0]);
+    eventually("a page that skips the old runs and has the held key", async || {
+        (list(None, 1, Duration::ZERO).await == keys[2..]).then_some(())
+    })
+    .await;
 }
 
 pub(super) async fn force_needs_the_observed_token<S: Store>(bench: &Bench<S>) {

@@ -4,7 +4,7 @@ macro_rules! suite {
     (
         ($d:tt)
         rows: $($row:ident)*;
-        optional: $optional:ident $last:ident;
+        optional: $first:ident $second:ident $last:ident;
         $($theme:ident { $($case:ident $(needs $($need:ident)+)?;)* })*
     ) => {
         /// The cases, by theme. [`conformance!`](crate::conformance!) calls them.
@@ -35,24 +35,42 @@ macro_rules! suite {
                 $crate::conformance! {
                     name: $d name,
                     open: $d open,
-                    supports: { $($row: $d $row,)* $optional: "`supports` has no row for this" }
+                    supports: { $($row: $d $row,)* $first: "`supports` has no row for this" }
                 }
             };
             (
                 name: $d name:ident,
                 open: $d open:expr,
-                supports: { $($row: $d $row:tt,)* $optional: $d $optional:tt $d (,)? } $d (,)?
+                supports: { $($row: $d $row:tt,)* $first: $d $first:tt $d (,)? } $d (,)?
             ) => {
                 $crate::conformance! {
                     name: $d name,
                     open: $d open,
-                    supports: { $($row: $d $row,)* $optional: $d $optional, $last: "`supports` has no row for this" }
+                    supports: {
+                        $($row: $d $row,)* $first: $d $first, $second: "`supports` has no row for this"
+                    }
                 }
             };
             (
                 name: $d name:ident,
                 open: $d open:expr,
-                supports: { $($row: $d $row:tt,)* $optional: $d $optional:tt, $last: $d $last:tt $d (,)? } $d (,)?
+                supports: { $($row: $d $row:tt,)* $first: $d $first:tt, $second: $d $second:tt $d (,)? } $d (,)?
+            ) => {
+                $crate::conformance! {
+                    name: $d name,
+                    open: $d open,
+                    supports: {
+                        $($row: $d $row,)* $first: $d $first, $second: $d $second, $last: "`supports` has no row for this"
+                    }
+                }
+            };
+            (
+                name: $d name:ident,
+                open: $d open:expr,
+                supports: {
+                    $($row: $d $row:tt,)*
+                    $first: $d $first:tt, $second: $d $second:tt, $last: $d $last:tt $d (,)?
+                } $d (,)?
             ) => {
                 mod $d name {
                     #[allow(unused_imports)]

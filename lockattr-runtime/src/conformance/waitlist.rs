@@ -64,6 +64,8 @@ pub(super) async fn a_waitlist_is_not_listed_and_is_collected<S: Store>(bench: &
     join(store, &held).await;
     wait_for_entries(store, &held, 1).await;
     assert!(listed().await <= before, "the waitlist is listed");
+    let recent = store.list_with_recent_runs("", None, 1_000, Duration::MAX).await.unwrap();
+    assert!(recent.iter().flatten().all(|record| record.token.get() > 0), "the waitlist is listed as a run");
     // Lets a clock that counts milliseconds advance.
     tokio::time::sleep(Duration::from_millis(2)).await;
     store.collect(Duration::ZERO, 100_000).await.unwrap();

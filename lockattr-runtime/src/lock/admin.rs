@@ -1,6 +1,7 @@
 //! Operator commands: inspecting records, force-releasing leases and reopening windows.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::locker::Locker;
 use super::state::retry::Backoff;
@@ -49,6 +50,37 @@ impl Locker {
         let records =
             self.retry_while_throttled(|| self.shared.store.list(&full, after.as_deref(), limit)).await;
         let records = records.map_err(|error| self.store_error(prefix, Step::List, error))?;
+        Ok(records.into_iter().map(|record| self.strip_key_prefix(record)).collect())
+    }
+
+    /// Like [`list`](Self::list), but also returns the free keys whose [`last_run`](Record::last_run) started at most
+    /// `within` ago.
+    ///
+    /// A key whose record the store has already deleted does not appear.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LockError::Store`] if the store fails, or [`LockError::Unsupported`] if it cannot list free keys, as
+    /// with a [`Quorum`](crate::store::Quorum).
+    pub async fn list_with_recent_runs(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        within: Duration,
+    ) -> Result<Vec<Record>, LockError> {
+        let store = &self.shared.store;
+        let full = format!("{}{prefix}", self.prefix);
+        let after = after.map(|after| format!("{}{after}", self.prefix));
+        let records = self
+            .retry_while_throttled(|| store.list_with_recent_runs(&full, after.as_deref(), limit, within))
+            .await
+            .map_err(|error| self.store_error(prefix, Step::List, error))?
+            .ok_or_else(|| LockError::Unsupported {
+                locked: Locked::from_key(prefix),
+                feature: "listing recent runs",
+                store: store.name(),
+            })?;
         Ok(records.into_iter().map(|record| self.strip_key_prefix(record)).collect())
     }
 

@@ -156,5 +156,7 @@ lockattr::conformance! {
         any_executor: "tokio has the threads that may block",
         processes: yes,
         fresh_clients: yes,
+        waitlist: "it has no waitlist",
+        recent_runs: yes,
     }
 }

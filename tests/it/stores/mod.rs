@@ -97,6 +97,8 @@ lockattr::conformance! {
         any_executor: yes,
         processes: "its records are in the memory of one process",
         fresh_clients: yes,
+        waitlist: "its waiters use the queue",
+        recent_runs: yes,
     }
 }
 

@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use crate::error::StoreError;
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
-    Waiting,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
 };
 use crate::rt::sync::Mutex;
 use crate::store::adapter::waitlist;
@@ -122,6 +121,27 @@ impl MemoryStore {
             }
         }
     }
+
+    fn list_records(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        recent: Option<Duration>,
+    ) -> Vec<Record> {
+        let (records, at) = (self.lock_records(), self.clock.read());
+        let start = match after {
+            Some(after) if after >= prefix => Bound::Excluded(after),
+            _ => Bound::Included(prefix),
+        };
+        records
+            .range::<str, _>((start, Bound::Unbounded))
+            .take_while(|(key, _)| key.starts_with(prefix))
+            .map(|(key, record)| record.to_record(Arc::clone(key), at))
+            .filter(|record| record.is_listed(recent))
+            .take(limit)
+            .collect()
+    }
 }
 
 /// Applies `request` to the record of `key`. If the key has no record and the request writes nothing, none is created.
@@ -228,18 +248,17 @@ impl Store for MemoryStore {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        let (records, at) = (self.lock_records(), self.clock.read());
-        let start = match after {
-            Some(after) if after >= prefix => Bound::Excluded(after),
-            _ => Bound::Included(prefix),
-        };
-        Ok(records
-            .range::<str, _>((start, Bound::Unbounded))
-            .take_while(|(key, _)| key.starts_with(prefix))
-            .map(|(key, record)| record.to_record(Arc::clone(key), at))
-            .filter(|record| record.state != RecordState::Free)
-            .take(limit)
-            .collect())
+        Ok(self.list_records(prefix, after, limit, None))
+    }
+
+    async fn list_with_recent_runs(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        within: Duration,
+    ) -> Result<Option<Vec<Record>>, StoreError> {
+        Ok(Some(self.list_records(prefix, after, limit, Some(within))))
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {

@@ -57,6 +57,13 @@ pub(crate) trait ErasedStore: Send + Sync {
         after: Option<&'a str>,
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<Record>, StoreError>>;
+    fn list_with_recent_runs<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Option<Vec<Record>>, StoreError>>;
     fn force_release<'a>(
         &'a self,
         key: &'a str,
@@ -143,6 +150,15 @@ impl<S: Store> ErasedStore for Erased<S> {
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<Record>, StoreError>> {
         Box::pin(self.store.list(prefix, after, limit))
+    }
+    fn list_with_recent_runs<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Option<Vec<Record>>, StoreError>> {
+        Box::pin(self.store.list_with_recent_runs(prefix, after, limit, within))
     }
     fn force_release<'a>(
         &'a self,

@@ -7,7 +7,8 @@ macro_rules! __forward_store {
     ($field:tt: *) => {
         $crate::__forward_store!($field: name location default_prefix ttl_range supports offsets_windows
             supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch
-            acquire join waitlist renew release acquire_many release_many inspect list force_release reopen collect audit);
+            acquire join waitlist renew release acquire_many release_many inspect list list_with_recent_runs
+            force_release reopen collect audit);
     };
     ($field:tt: $($method:ident)+) => { $($crate::__forward_store!(@ $field $method);)+ };
     (@sync $field:tt $method:ident($($name:ident: $type:ty),*) -> $output:ty) => {
@@ -88,6 +89,11 @@ macro_rules! __forward_store {
     (@ $field:tt list) => {
         $crate::__forward_store!(@async $field list(prefix: &str, after: Option<&str>, limit: usize)
             -> Vec<$crate::lease::Record>);
+    };
+    (@ $field:tt list_with_recent_runs) => {
+        $crate::__forward_store!(@async $field list_with_recent_runs(
+            prefix: &str, after: Option<&str>, limit: usize, within: ::std::time::Duration
+        ) -> Option<Vec<$crate::lease::Record>>);
     };
     (@ $field:tt force_release) => {
         $crate::__forward_store!(@async $field force_release(key: &str, token: $crate::lease::FencingToken)

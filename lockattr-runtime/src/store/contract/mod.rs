@@ -4,13 +4,16 @@ mod audit;
 pub(crate) mod erased;
 mod forward;
 pub(crate) mod health;
+mod listing;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 pub(crate) mod pin;
 pub(crate) mod store;
+mod ttl_range;
 pub(crate) mod waitlist;
 pub(crate) mod watch;
 
 pub use self::audit::{Audit, Finding, Level};
-pub use self::store::{Feature, Store, TtlRange};
+pub use self::store::{Feature, Store};
+pub use self::ttl_range::TtlRange;
 pub use self::waitlist::{WaitlistRequest, WaitlistStatus};
 pub use self::watch::{Wake, Watch};

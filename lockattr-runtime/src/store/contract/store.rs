@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use super::{Audit, WaitlistRequest, WaitlistStatus, Watch};
+use super::{Audit, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
 use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
@@ -220,6 +220,18 @@ pub trait Store: Send + Sync + 'static {
         limit: usize,
     ) -> impl Future<Output = Result<Vec<Record>, StoreError>> + Send;
 
+    /// Like [`list`](Self::list), but also returns the free records whose [`last_run`](Record::last_run) started at
+    /// most `within` ago. Returns `None` if the store cannot list them, which is the default.
+    fn list_with_recent_runs(
+        &self,
+        _prefix: &str,
+        _after: Option<&str>,
+        _limit: usize,
+        _within: Duration,
+    ) -> impl Future<Output = Result<Option<Vec<Record>>, StoreError>> + Send {
+        async { Ok(None) }
+    }
+
     /// Ends the lease or minimum hold that has `token`, regardless of its owner.
     ///
     /// The token is incremented and the former owner becomes [spent](Acquired::Spent). This also applies to
@@ -366,30 +378,5 @@ impl Feature {
                 | Self::TokenFloor
                 | Self::OneStep
         )
-    }
-}
-
-/// The range of lease durations that a store supports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct TtlRange {
-    /// The minimum TTL. A shorter one is rejected.
-    pub min: Duration,
-    /// The maximum TTL. A longer one is clamped.
-    pub max: Duration,
-}
-
-impl TtlRange {
-    /// Creates an inclusive range.
-    #[must_use]
-    pub const fn new(min: Duration, max: Duration) -> Self {
-        Self { min, max }
-    }
-}
-
-impl Default for TtlRange {
-    /// 100 milliseconds to 24 hours, which is also the most that the core allows.
-    fn default() -> Self {
-        Self::new(Duration::from_millis(100), Duration::from_secs(24 * 60 * 60))
     }
 }

@@ -231,6 +231,21 @@ impl<S: Store> Store for FaultStore<S> {
         .await
     }
 
+    async fn list_with_recent_runs(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        within: Duration,
+    ) -> Result<Option<Vec<Record>>, StoreError> {
+        let (prefix, after): (Arc<str>, Option<Arc<str>>) = (prefix.into(), after.map(Arc::from));
+        self.send_with_fault(Verb::List, move |inner| {
+            let (prefix, after) = (Arc::clone(&prefix), after.clone());
+            async move { inner.list_with_recent_runs(&prefix, after.as_deref(), limit, within).await }
+        })
+        .await
+    }
+
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key: Arc<str> = key.into();
         self.send_with_fault(Verb::ForceRelease, move |inner| {

@@ -21,7 +21,7 @@ pub enum Verb {
     Release,
     /// `inspect`.
     Inspect,
-    /// `list`.
+    /// `list` and `list_with_recent_runs`.
     List,
     /// `force_release`.
     ForceRelease,

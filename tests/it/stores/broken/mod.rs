@@ -187,6 +187,8 @@ impl Store for Broken {
         self.0.list(prefix, after, limit).await
     }
 
+    lockattr::__forward_store!(0: list_with_recent_runs);
+
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         if self.1 == Fault::CannotForceExpired && self.is_free(key).await {
             return Ok(Forced::Changed);

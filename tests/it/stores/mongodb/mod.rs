@@ -25,5 +25,6 @@ lockattr::conformance! {
         processes: yes,
         fresh_clients: yes,
         waitlist: yes,
+        recent_runs: yes,
     }
 }

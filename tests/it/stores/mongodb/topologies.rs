@@ -33,6 +33,7 @@ lockattr::conformance! {
         processes: yes,
         fresh_clients: yes,
         waitlist: yes,
+        recent_runs: yes,
     }
 }
 

@@ -28,5 +28,6 @@ lockattr::conformance! {
         processes: yes,
         fresh_clients: yes,
         waitlist: yes,
+        recent_runs: yes,
     }
 }

@@ -27,5 +27,6 @@ lockattr::conformance! {
         processes: yes,
         fresh_clients: yes,
         waitlist: yes,
+        recent_runs: yes,
     }
 }

@@ -36,6 +36,7 @@ macro_rules! suite {
                 processes: yes,
                 fresh_clients: yes,
                 waitlist: yes,
+                recent_runs: yes,
             }
         }
     };

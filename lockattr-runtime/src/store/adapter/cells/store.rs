@@ -10,8 +10,7 @@ use super::records::CellStoreInner;
 use super::{Cells, ScanPage};
 use crate::error::StoreError;
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Record, RecordState, Released, Renewed,
-    Reopened,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Record, Released, Renewed, Reopened,
 };
 use crate::store::adapter::cas::CasBackend;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
@@ -108,6 +107,41 @@ impl<C: Cells> CellStore<C> {
         page.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         Ok((page, true))
     }
+
+    async fn list_records(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        recent: Option<Duration>,
+    ) -> Result<Vec<Record>, StoreError> {
+        let is_first_page = after.is_none();
+        let (mut found, mut after, mut unreadable) = (Vec::new(), after.map(str::to_owned), None);
+        while found.len() < limit {
+            let (page, is_last) = self.scan_page_and_is_last(prefix, after.as_deref()).await?;
+            after = page.last().map(|(key, _)| key.clone());
+            for (key, cell) in page {
+                match self.inner.snapshot_from_scan(&key, cell) {
+                    Ok(snapshot) => found.push(snapshot.record.to_record(key.into(), snapshot.at)),
+                    Err(error) => {
+                        let why = error.source().map(tracing::field::display);
+                        tracing::warn!(store = self.name(), why, "skipping a key with an unreadable record");
+                        unreadable.get_or_insert(error);
+                    }
+                }
+            }
+            found.retain(|record| record.is_listed(recent));
+            if is_last {
+                break;
+            }
+        }
+        found.truncate(limit);
+        match unreadable {
+            // An empty list would wrongly suggest that nothing is locked.
+            Some(error) if is_first_page && found.is_empty() => Err(error),
+            _ => Ok(found),
+        }
+    }
 }
 
 impl<C: Cells> DispatchedStore for CellStore<C> {
@@ -199,32 +233,17 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        let is_first_page = after.is_none();
-        let (mut found, mut after, mut unreadable) = (Vec::new(), after.map(str::to_owned), None);
-        while found.len() < limit {
-            let (page, is_last) = self.scan_page_and_is_last(prefix, after.as_deref()).await?;
-            after = page.last().map(|(key, _)| key.clone());
-            for (key, cell) in page {
-                match self.inner.snapshot_from_scan(&key, cell) {
-                    Ok(snapshot) => found.push(snapshot.record.to_record(key.into(), snapshot.at)),
-                    Err(error) => {
-                        let why = error.source().map(tracing::field::display);
-                        tracing::warn!(store = self.name(), why, "skipping a key with an unreadable record");
-                        unreadable.get_or_insert(error);
-                    }
-                }
-            }
-            found.retain(|record| record.state != RecordState::Free);
-            if is_last {
-                break;
-            }
-        }
-        found.truncate(limit);
-        match unreadable {
-            // An empty list would wrongly suggest that nothing is locked.
-            Some(error) if is_first_page && found.is_empty() => Err(error),
-            _ => Ok(found),
-        }
+        self.list_records(prefix, after, limit, None).await
+    }
+
+    async fn list_with_recent_runs(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        within: Duration,
+    ) -> Result<Option<Vec<Record>>, StoreError> {
+        self.list_records(prefix, after, limit, Some(within)).await.map(Some)
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {

@@ -205,7 +205,17 @@ impl Store for MongoDbStore {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.list_held(prefix, after, limit).await
+        self.list_records(prefix, after, limit, None).await
+    }
+
+    async fn list_with_recent_runs(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        within: Duration,
+    ) -> Result<Option<Vec<Record>>, StoreError> {
+        self.list_records(prefix, after, limit, Some(within)).await.map(Some)
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {

@@ -146,9 +146,15 @@ pub(super) fn server_time_stage() -> Document {
     doc! {"$set": {"now": "$$NOW"}}
 }
 
-/// A filter that matches lock records whose expiry is still in the future.
-pub(super) fn held_filter() -> Document {
-    doc! {"$expr": {"$and": [is_lock_document_expr(), {"$gt": ["$expires_at", "$$NOW"]}]}}
+/// Matches records that are held, or that may have been granted at most `recent` ago.
+pub(super) fn list_filter(recent: Option<Duration>) -> Document {
+    let mut conditions = vec![bson!({"$gt": ["$expires_at", "$$NOW"]})];
+    // A token is at least the time of its grant in microseconds. Unlike `granted_at`, a failed run keeps it.
+    conditions.extend(recent.map(|recent| {
+        let since = bson!({"$subtract": [{"$toLong": "$$NOW"}, millis_rounded_up(recent)]});
+        bson!({"$gte": ["$token", {"$multiply": [{"$max": [since, 0_i64]}, 1000_i64]}]})
+    }));
+    doc! {"$expr": {"$and": [is_lock_document_expr(), {"$or": conditions}]}}
 }
 
 /// Matches records that nobody holds at `now` and that were not used for `retention`.

@@ -1,4 +1,4 @@
-//! The operations that search the collection: listing held locks, and deleting idle records.
+//! The operations that search the collection: listing locks, and deleting idle records.
 
 use std::time::Duration;
 
@@ -9,39 +9,51 @@ use mongodb::options::ReadConcern;
 use super::codec::LockDocument;
 use super::{MongoDbStore, error, queries};
 use crate::error::StoreError;
-use crate::lease::{Record, RecordState};
+use crate::lease::Record;
 
 /// How many records one request of `collect` deletes.
 const COLLECT_BATCH_SIZE: usize = 1000;
 
 impl MongoDbStore {
-    pub(super) async fn list_held(
+    pub(super) async fn list_records(
         &self,
         prefix: &str,
         after: Option<&str>,
         limit: usize,
+        recent: Option<Duration>,
     ) -> Result<Vec<Record>, StoreError> {
-        let mut range = match after {
-            Some(after) if after >= prefix => doc! {"$gt": after},
-            _ => doc! {"$gte": prefix},
-        };
-        if let Some(end) = prefix_upper_bound(prefix) {
-            range.insert("$lt", end);
+        // The server only preselects recent runs, so a small `limit` must not cause a request per rejected document.
+        let page_size = if recent.is_some() { limit.max(1000) } else { limit };
+        let (mut records, mut after) = (Vec::new(), after.map(str::to_owned));
+        while records.len() < limit {
+            let mut range = match after.as_deref() {
+                Some(after) if after >= prefix => doc! {"$gt": after},
+                _ => doc! {"$gte": prefix},
+            };
+            if let Some(end) = prefix_upper_bound(prefix) {
+                range.insert("$lt", end);
+            }
+            let pipeline = vec![
+                doc! {"$match": {"_id": range}},
+                doc! {"$sort": {"_id": 1}},
+                doc! {"$match": queries::list_filter(recent)},
+                doc! {"$limit": i64::try_from(page_size).unwrap_or(i64::MAX)},
+                queries::server_time_stage(),
+            ];
+            let found = self.aggregate(pipeline, page_size, ReadConcern::local()).await?;
+            let page = found.iter().filter_map(|document| {
+                let key = document.get_str("_id").ok()?;
+                let found = LockDocument::decode(key, document).ok()?;
+                Some(found.record.to_record(key.into(), found.server_time))
+            });
+            records.extend(page.filter(|record| record.is_listed(recent)));
+            after = found.last().and_then(|document| document.get_str("_id").ok()).map(str::to_owned);
+            if found.len() < page_size || after.is_none() {
+                break;
+            }
         }
-        let pipeline = vec![
-            doc! {"$match": {"_id": range}},
-            doc! {"$sort": {"_id": 1}},
-            doc! {"$match": queries::held_filter()},
-            doc! {"$limit": i64::try_from(limit.max(1)).unwrap_or(i64::MAX)},
-            queries::server_time_stage(),
-        ];
-        let found = self.aggregate(pipeline, limit, ReadConcern::local()).await?;
-        let records = found.iter().filter_map(|document| {
-            let key = document.get_str("_id").ok()?;
-            let found = LockDocument::decode(key, document).ok()?;
-            Some(found.record.to_record(key.into(), found.server_time))
-        });
-        Ok(records.filter(|record| record.state != RecordState::Free).collect())
+        records.truncate(limit);
+        Ok(records)
     }
 
     pub(super) async fn delete_idle(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

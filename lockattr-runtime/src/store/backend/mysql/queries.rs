@@ -244,14 +244,23 @@ pub(super) fn insert_free_record_if_absent_sql(table: &TableName, key: &str, con
     )
 }
 
-pub(super) fn list_page_sql(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
+pub(super) fn list_page_sql(
+    table: &TableName,
+    prefix: &str,
+    after: Option<&str>,
+    limit: usize,
+    recent: Option<Duration>,
+) -> String {
+    let or_recent = recent.map_or(String::new(), |recent| {
+        format!(" or token >= {} - {}", unix_micros_sql(CLOCK), capped_micros(recent))
+    });
     let after = after.map_or(String::new(), |after| format!(" and lock_key > {}", bytes_literal(after)));
     // UTF-8 never contains the byte 0xFF, so the range from `prefix` to `end` has exactly the keys that begin with the
     // prefix.
     let end = hex_encode(&[prefix.as_bytes(), &[0xFF]].concat());
     format!(
-        "select {} from {} where lock_key >= {} and lock_key < x'{end}'{after} and expires_at > {CLOCK} \
-         order by {table}.lock_key limit {limit}",
+        "select {} from {} where lock_key >= {} and lock_key < x'{end}'{after} \
+         and (expires_at > {CLOCK}{or_recent}) order by {table}.lock_key limit {limit}",
         record_columns_sql(),
         table.quoted(),
         bytes_literal(prefix),

@@ -290,13 +290,24 @@ pub(super) fn is_pinned_sql(table: &TableName, leases: &[Lease]) -> String {
     )
 }
 
-/// Builds a query for one page of the held records. Index scans are disabled because they would fetch a table page for
+/// Builds a query for one page of a listing. Index scans are disabled because they would fetch a table page for
 /// every free record, whereas other scans read each page once.
-pub(super) fn list_page_sql(table: &TableName, prefix: &str, after: Option<&str>, limit: usize) -> String {
+pub(super) fn list_page_sql(
+    table: &TableName,
+    prefix: &str,
+    after: Option<&str>,
+    limit: usize,
+    recent: Option<Duration>,
+) -> String {
+    // The subquery reads the clock once instead of once per row.
+    let or_recent = recent.map_or(String::new(), |recent| {
+        format!(" or l.token >= (select {NOW_US} - {})", capped_micros(recent))
+    });
     let after = after.map_or(String::new(), |after| format!(" and l.lock_key > {}", text_literal(after)));
     format!(
-        "{BEGIN}set local enable_indexscan = off; select {COLUMNS} from {} l where l.expires_at is not null \
-         and l.lock_key >= {prefix} and starts_with(l.lock_key, {prefix}){after} and l.expires_at > {CLOCK} \
+        "{BEGIN}set local enable_indexscan = off; select {COLUMNS} from {} l \
+         where (l.expires_at is not null and l.expires_at > {CLOCK}{or_recent}) \
+         and l.lock_key >= {prefix} and starts_with(l.lock_key, {prefix}){after} \
          order by l.lock_key limit {limit}",
         table.quoted(),
         prefix = text_literal(prefix),

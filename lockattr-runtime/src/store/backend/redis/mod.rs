@@ -188,8 +188,19 @@ impl Store for RedisStore {
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
         self.0
-            .retry_if_sharding_detected(move || scan::list_unavailable_records(&self.0, prefix, after, limit))
+            .retry_if_sharding_detected(move || scan::list_records(&self.0, prefix, after, limit, None))
             .await
+    }
+
+    async fn list_with_recent_runs(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        within: Duration,
+    ) -> Result<Option<Vec<Record>>, StoreError> {
+        let list = move || scan::list_records(&self.0, prefix, after, limit, Some(within));
+        self.0.retry_if_sharding_detected(list).await.map(Some)
     }
 
     fn force_release(

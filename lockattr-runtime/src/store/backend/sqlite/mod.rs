@@ -28,7 +28,7 @@ pub use self::options::SqliteOptions;
 pub(crate) use self::url::parse_options_and_path as read_url;
 use crate::error::{LockError, StoreError};
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
 };
 use crate::store::adapter::dispatched::common_owner;
 use crate::store::adapter::waitlist;
@@ -121,6 +121,41 @@ impl SqliteStore {
             priority,
             |connection| async move { connection.apply_rule(&keys, durable, rule).await },
         )
+        .await
+    }
+
+    async fn list_records(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        recent: Option<Duration>,
+    ) -> Result<Vec<Record>, StoreError> {
+        let (prefix, mut after) = (prefix.to_owned(), after.map(str::to_owned));
+        self.run_on_keeper(Priority::Other, |connection| async move {
+            let (mut slot, mut handle) = connection.take_or_reopen_database().await?;
+            let mut records = Vec::new();
+            while records.len() < limit {
+                let since = recent.map(|recent| connection.clock.read().wall.saturating_sub(recent));
+                let rows = records::list_page(&mut handle.sqlite, &prefix, after.as_deref(), since).await?;
+                let clock = connection.read_boot_clock();
+                let entries = rows.decode_records(&clock)?;
+                let was_last = entries.len() < records::LIST_PAGE_SIZE;
+                after = entries.last_key_value().map(|(key, _)| key.to_string());
+                records.extend(
+                    entries
+                        .into_iter()
+                        .map(|(key, entry)| entry.to_record(key, clock.time))
+                        .filter(|record| record.is_listed(recent)),
+                );
+                if was_last {
+                    break;
+                }
+            }
+            connection.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
+            records.truncate(limit);
+            Ok(records)
+        })
         .await
     }
 }
@@ -266,33 +301,17 @@ impl Store for SqliteStore {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        let (prefix, mut after) = (prefix.to_owned(), after.map(str::to_owned));
-        self.run_on_keeper(Priority::Other, |connection| async move {
-            let (mut slot, mut handle) = connection.take_or_reopen_database().await?;
-            let mut records = Vec::new();
-            while records.len() < limit {
-                let wanted = limit - records.len();
-                let rows =
-                    records::list_unreleased_rows(&mut handle.sqlite, &prefix, after.as_deref(), wanted)
-                        .await?;
-                let clock = connection.read_boot_clock();
-                let entries = rows.decode_records(&clock)?;
-                let was_last = entries.len() < wanted;
-                after = entries.last_key_value().map(|(key, _)| key.to_string());
-                records.extend(
-                    entries
-                        .into_iter()
-                        .map(|(key, entry)| entry.to_record(key, clock.time))
-                        .filter(|record| record.state != RecordState::Free),
-                );
-                if was_last {
-                    break;
-                }
-            }
-            connection.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
-            Ok(records)
-        })
-        .await
+        self.list_records(prefix, after, limit, None).await
+    }
+
+    async fn list_with_recent_runs(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        within: Duration,
+    ) -> Result<Option<Vec<Record>>, StoreError> {
+        self.list_records(prefix, after, limit, Some(within)).await.map(Some)
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {

@@ -16,6 +16,10 @@ use crate::store::support::batch::{Batch, BatchKind, BatchResult};
 /// A row's version, which a conditional write compares in addition to the row's fields. `None` if the key has no row.
 pub(crate) type Version = Option<String>;
 pub(crate) type StoreResult<T> = Result<T, StoreError>;
+/// Builds the query for a page of held records from the table, a prefix, the preceding key and a limit. With a duration,
+/// the page also has the records that may have been granted that recently. Their token tells: it is at least the time
+/// of the grant in microseconds, and unlike `granted_at`, a failed run keeps it.
+pub(crate) type ListQuery = fn(&TableName, &str, Option<&str>, usize, Option<Duration>) -> String;
 
 /// The statements and record operations that differ between PostgreSQL and MySQL.
 pub(crate) trait Dialect: SqlDriver {
@@ -25,7 +29,7 @@ pub(crate) trait Dialect: SqlDriver {
     const CREATE_TABLE_SQL: fn(&TableName) -> String;
     /// A statement that fails if the table is missing, incompatible or not readable.
     const CHECK_TABLE_QUERY: fn(&TableName) -> String;
-    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String;
+    const LIST_QUERY: ListQuery;
     /// Whether a query failed because another transaction has locked the row or the table.
     const IS_ROW_LOCK_ERROR: fn(&QueryError) -> bool;
     /// Whether the server has aborted the statement in favour of a concurrent one.

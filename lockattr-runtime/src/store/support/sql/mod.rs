@@ -18,7 +18,7 @@ mod table;
 mod tls;
 pub(crate) mod url;
 
-pub(crate) use self::dialect::{Dialect, StoreResult, Version};
+pub(crate) use self::dialect::{Dialect, ListQuery, StoreResult, Version};
 pub(crate) use self::driver::{QueryError, SqlDriver};
 pub(crate) use self::login::{ParsedUrl, SettingsSource};
 pub(crate) use self::options::SqlOptions;

@@ -154,6 +154,32 @@ impl<D: Dialect> SqlStore<D> {
         let decoded = D::decode_record_row(row)?;
         Ok(Snapshot { version: D::row_version(row, &decoded)?, record: decoded.record, at: decoded.read_at })
     }
+
+    async fn list_records(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        recent: Option<Duration>,
+    ) -> StoreResult<Vec<Record>> {
+        // The server only preselects recent runs, so a small `limit` must not cause a request per rejected row.
+        let page_size = if recent.is_some() { limit.max(1000) } else { limit };
+        let (mut records, mut after) = (Vec::new(), after.map(Arc::<str>::from));
+        while records.len() < limit {
+            let query = D::LIST_QUERY(&self.table, prefix, after.as_deref(), page_size, recent);
+            let rows = self.query_or_store_error(query).await?;
+            for row in &rows {
+                let record = D::decode_record_row(row).map(RecordRow::into_record)?;
+                after = Some(Arc::clone(&record.key));
+                records.extend(record.is_listed(recent).then_some(record));
+            }
+            if rows.len() < page_size {
+                break;
+            }
+        }
+        records.truncate(limit);
+        Ok(records)
+    }
 }
 
 impl<D: Dialect> CasBackend for SqlStore<D> {
@@ -308,8 +334,17 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> StoreResult<Vec<Record>> {
-        let rows = self.query_or_store_error(D::LIST_QUERY(&self.table, prefix, after, limit)).await?;
-        rows.iter().map(|row| D::decode_record_row(row).map(RecordRow::into_record)).collect()
+        self.list_records(prefix, after, limit, None).await
+    }
+
+    async fn list_with_recent_runs(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        within: Duration,
+    ) -> StoreResult<Option<Vec<Record>>> {
+        self.list_records(prefix, after, limit, Some(within)).await.map(Some)
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> StoreResult<Forced> {

@@ -66,6 +66,8 @@ lockattr::conformance! {
         any_executor: yes,
         processes: yes,
         fresh_clients: yes,
+        waitlist: "it has no waitlist",
+        recent_runs: yes,
     }
 }
 

@@ -21,8 +21,8 @@ use crate::store::rules::ops::WatchEvent;
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{
-    Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, capped_micros,
-    to_unix_micros,
+    Dialect, ListQuery, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version,
+    capped_micros, to_unix_micros,
 };
 
 impl Dialect for MySql {
@@ -30,7 +30,7 @@ impl Dialect for MySql {
     const MAX_BATCH_SIZE: usize = batch::MAX_BATCH_SIZE;
     const CREATE_TABLE_SQL: fn(&TableName) -> String = queries::create_table_sql;
     const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check_table_sql;
-    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::list_page_sql;
+    const LIST_QUERY: ListQuery = queries::list_page_sql;
     const IS_ROW_LOCK_ERROR: fn(&QueryError) -> bool = error::is_row_lock_error;
     const IS_CONFLICT_ERROR: fn(&QueryError) -> bool = error::is_deadlock;
     const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError = error::create_table_error;

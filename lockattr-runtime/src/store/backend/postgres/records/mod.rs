@@ -27,15 +27,15 @@ use crate::store::rules::ops::{self, WatchEvent};
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
 use crate::store::support::sql::{
-    Dialect, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version, capped_micros,
-    to_unix_micros,
+    Dialect, ListQuery, QueryError, RecordRow, SqlDriver as _, SqlStore, StoreResult, TableName, Version,
+    capped_micros, to_unix_micros,
 };
 
 impl Dialect for Postgres {
     const STORE_NAME: &'static str = "postgres";
     const CREATE_TABLE_SQL: fn(&TableName) -> String = queries::create_schema_and_table_sql;
     const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check_table_sql;
-    const LIST_QUERY: fn(&TableName, &str, Option<&str>, usize) -> String = queries::list_page_sql;
+    const LIST_QUERY: ListQuery = queries::list_page_sql;
     const IS_ROW_LOCK_ERROR: fn(&QueryError) -> bool = error::is_row_lock_error;
     const IS_CONFLICT_ERROR: fn(&QueryError) -> bool = error::is_multi_key_write_conflict;
     const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError = error::create_table_error;

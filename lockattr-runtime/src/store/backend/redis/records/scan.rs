@@ -2,7 +2,7 @@
 //!
 //! Invariant: no request reads all keys at once, which would block the server's other clients.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use redis::Cmd;
 
 use super::read_records;
 use crate::error::StoreError;
-use crate::lease::{Record, RecordState};
+use crate::lease::Record;
 use crate::store::backend::redis::codec::{self, DEFAULT_PREFIX, append_key_count_and_keys};
 use crate::store::backend::redis::connection::StoreConnection;
 use crate::store::backend::redis::connection::transport::config::MAX_RECORD_RETENTION;
@@ -24,36 +24,48 @@ const KEYS_PER_REQUEST: usize = 512;
 /// The `SCAN` cursor before the first page, and after the last.
 const START_CURSOR: &[u8] = b"0";
 
-/// The records that are not free, whose keys begin with `prefix` and come after `after`, in byte order.
-pub(crate) async fn list_unavailable_records(
+/// The first `limit` [listed](Record::is_listed) records whose keys begin with `prefix` and come after `after`, in byte
+/// order.
+pub(crate) async fn list_records(
     connection: &Arc<StoreConnection>,
     prefix: &str,
     after: Option<&str>,
     limit: usize,
+    recent: Option<Duration>,
 ) -> Result<Vec<Record>, StoreError> {
-    let mut keys = BTreeSet::new();
+    let (mut records, mut keys) = (BTreeMap::<Arc<str>, Record>::new(), Vec::new());
     for (node, _) in connection.primaries_with_replica_counts().await? {
         let mut cursor = START_CURSOR.to_vec();
         loop {
             let (next, found) = scan_next_cursor_and_keys(&node, &cursor, prefix).await?;
-            let wanted = |key: &Arc<str>| key.starts_with(prefix) && after.is_none_or(|after| &**key > after);
-            keys.extend(found.into_iter().filter(wanted));
-            if next == START_CURSOR {
+            // `SCAN` has no order. Once the page is full, only a key before its last one can still be part of it.
+            let end = records.keys().next_back().filter(|_| records.len() >= limit);
+            keys.extend(found.into_iter().filter(|key| {
+                key.starts_with(prefix)
+                    && after.is_none_or(|after| &**key > after)
+                    && end.is_none_or(|end| key < end)
+            }));
+            let is_last = next == START_CURSOR;
+            if is_last || keys.len() >= KEYS_PER_REQUEST {
+                for batch in keys.chunks(KEYS_PER_REQUEST) {
+                    for record in read_records(connection, batch).await? {
+                        if record.is_listed(recent) {
+                            records.insert(Arc::clone(&record.key), record);
+                        }
+                        if records.len() > limit {
+                            records.pop_last();
+                        }
+                    }
+                }
+                keys.clear();
+            }
+            if is_last {
                 break;
             }
             cursor = next;
         }
     }
-    let (keys, mut records): (Vec<_>, Vec<_>) = (keys.into_iter().collect(), Vec::new());
-    for batch in keys.chunks(KEYS_PER_REQUEST) {
-        if records.len() >= limit {
-            break;
-        }
-        let batch_records = read_records(connection, batch).await?;
-        records.extend(batch_records.into_iter().filter(|record| record.state != RecordState::Free));
-    }
-    records.truncate(limit);
-    Ok(records)
+    Ok(records.into_values().collect())
 }
 
 /// Removes up to `limit` records that nobody has used for `retention`, and returns how many.
