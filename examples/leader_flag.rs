@@ -8,7 +8,7 @@
 use std::error::Error;
 use std::time::{Duration, UNIX_EPOCH};
 
-use lockattr::{Locker, Wait};
+use lockattr::{LockError, Locker, Wait};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -23,7 +23,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let now = UNIX_EPOCH.elapsed()?.as_micros();
         if let Some(token) = leadership.token() {
             println!("{} leads with token {token} at {now}", std::process::id());
-        } else if let Some(error) = leadership.error() {
+        } else if let Some(error) = leadership.error()
+            // The campaign outlives a store error.
+            && !matches!(error, LockError::Store { .. })
+        {
             return Err(error.into());
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

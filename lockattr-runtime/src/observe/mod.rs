@@ -141,6 +141,16 @@ pub(crate) fn log_campaign_failure(locked: &Locked, store: &'static str, error: 
     tracing::error!(template = locked.template(), store, %error, "leader election stopped");
 }
 
+/// A background campaign has met a permanent store error, and retries slowly from now on.
+pub(crate) fn log_campaign_suspended(locked: &Locked, store: &'static str, error: &LockError) {
+    error!(template = locked.template(), store, %error, "leader election suspended until the store recovers");
+}
+
+/// The store works again, `after` a background campaign was suspended.
+pub(crate) fn log_campaign_resumed(locked: &Locked, store: &'static str, after: Duration) {
+    warn!(template = locked.template(), store, ?after, "leader election resumed");
+}
+
 /// An acquisition's future was dropped before it ended.
 pub(crate) fn report_acquire_cancelled(locked: &Locked, store: &'static str, waited: Duration) {
     debug!(template = locked.template(), store, ?waited, "acquisition cancelled");

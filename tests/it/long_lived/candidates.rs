@@ -134,7 +134,7 @@ fn a_rolling_restart_does_not_wait_for_expiry() {
 }
 
 #[tokio::test]
-async fn a_rejected_login_ends_the_campaign() {
+async fn a_rejected_login_is_reported_by_lead_and_campaign() {
     let server = Server::start(Redis::durable()).unwrap();
     let send = |command: &[&str]| Redis::send(server.endpoint.address(), command).unwrap();
     send(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all"]);

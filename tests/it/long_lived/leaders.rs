@@ -129,7 +129,7 @@ async fn an_established_campaign_survives_brief_permission_errors() {
 }
 
 /// Denies acquisitions while its flag is set.
-struct DenyingStore(MemoryStore, Arc<AtomicBool>);
+pub(super) struct DenyingStore(pub(super) MemoryStore, pub(super) Arc<AtomicBool>);
 
 impl Store for DenyingStore {
     lockattr::__forward_store!(0: ttl_range renew release inspect list force_release collect audit);

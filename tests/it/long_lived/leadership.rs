@@ -1,9 +1,14 @@
 //! The handle of a background campaign.
 
-use lockattr::store::Verb;
-use lockattr::{LockError, Locker, SimMachine};
-use tokio::time::{Instant, sleep};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use lockattr::store::{FaultStore, Faults, MemoryStore, Verb};
+use lockattr::{LockError, Locker, SimMachine};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::leaders::DenyingStore;
 use super::{SECOND, lockers, store};
 
 #[tokio::test(start_paused = true)]
@@ -69,4 +74,70 @@ async fn reaching_max_hold_causes_no_backoff() {
         terms += u32::from(leadership.changed().await.unwrap().is_some());
     }
     assert!(started.elapsed() < SECOND * 30, "{:?}", started.elapsed());
+}
+
+/// A locker whose acquisitions are denied until the flag is cleared, and the counts of its requests.
+fn denied_locker(store: MemoryStore) -> (Locker, Arc<AtomicBool>, Faults) {
+    let is_denied = Arc::new(AtomicBool::new(true));
+    let store = FaultStore::new(DenyingStore(store, Arc::clone(&is_denied)));
+    let faults = store.faults();
+    (Locker::simulated(store, &SimMachine::new(1)), is_denied, faults)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_campaign_retries_a_permanent_store_error_slowly_and_leads_after_the_repair() {
+    let (locker, is_denied, faults) = denied_locker(store());
+    let mut leadership = locker.lock("k").campaign().unwrap();
+    assert!(matches!(leadership.changed().await, Err(LockError::Store { .. })));
+    sleep(SECOND * 600).await;
+    let attempts = faults.calls(Verb::Acquire);
+    assert!((60..=121).contains(&attempts) && leadership.error().is_some(), "{attempts}");
+
+    is_denied.store(false, Ordering::Relaxed);
+    sleep(SECOND * 11).await;
+    assert!(leadership.changed().await.unwrap().is_some() && leadership.error().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_clears_its_error_after_the_repair() {
+    let store = store();
+    let (locker, is_denied, _) = denied_locker(store.clone());
+    let leader = Locker::simulated(store, &SimMachine::new(2)).lock("k").acquire().await.unwrap();
+    let mut leadership = locker.lock("k").campaign().unwrap();
+    leadership.changed().await.unwrap_err();
+    is_denied.store(false, Ordering::Relaxed);
+    sleep(SECOND * 11).await;
+    assert!(leadership.error().is_none() && !leadership.is_leader());
+
+    leader.release().await.unwrap();
+    assert!(timeout(SECOND * 5, leadership.changed()).await.unwrap().unwrap().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_that_ignores_errors_does_not_spin() {
+    let (locker, ..) = denied_locker(store());
+    for key in ["retried", ""] {
+        let mut leadership = locker.lock(key).campaign().unwrap();
+        let started = Instant::now();
+        for _ in 0..30 {
+            leadership.changed().await.unwrap_err();
+        }
+        assert!((20..=30).contains(&started.elapsed().as_secs()), "{key}: {:?}", started.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_or_a_drop_ends_the_slow_retries_at_once() {
+    let (locker, _, faults) = denied_locker(store());
+    locker.lock("dropped").campaign().unwrap().changed().await.unwrap_err();
+    let attempts = faults.calls(Verb::Acquire);
+    sleep(SECOND * 60).await;
+    assert_eq!(faults.calls(Verb::Acquire), attempts);
+
+    let mut leadership = locker.lock("k").campaign().unwrap();
+    leadership.changed().await.unwrap_err();
+    let started = Instant::now();
+    assert!(locker.shutdown(SECOND * 60).await.is_empty());
+    assert!(matches!(leadership.changed().await, Err(LockError::ShuttingDown { .. })));
+    assert!(started.elapsed() < Duration::from_millis(500), "{:?}", started.elapsed());
 }

@@ -103,18 +103,31 @@ impl LockBuilder {
     /// Same as [`run`](Self::run).
     #[doc(alias = "elect", alias = "leader_election")]
     // With `AsyncFnMut`, the compiler cannot prove that the future is `Send` if the closure borrows.
-    pub async fn lead<T>(
+    pub async fn lead<T>(self, body: impl AsyncFnOnce(Leader) -> T + Clone) -> Result<Option<T>, LockError> {
+        self.validate_election_options()?;
+        let started = self.locker.shared.env.now();
+        self.run_election(started, None, body).await
+    }
+
+    /// Runs the loop of [`lead`](Self::lead) for a campaign that began at `started`. `first_term` is the lock, if the
+    /// caller has already acquired it.
+    pub(super) async fn run_election<T>(
         mut self,
+        started: Moment,
+        mut first_term: Option<Guard>,
         body: impl AsyncFnOnce(Leader) -> T + Clone,
     ) -> Result<Option<T>, LockError> {
-        self.validate_election_options()?;
         (self.options.wait, self.options.is_campaign) = (Wait::Forever, true);
         let shared = &self.locker.shared;
-        let (started, mut failures) = (shared.env.now(), 0_u32);
+        let mut failures = 0_u32;
         let mut give_up_at: Option<Moment> = None;
         loop {
             let attempted = shared.env.now();
-            match self.clone().acquire().await {
+            let acquired = match first_term.take() {
+                Some(guard) => Ok(guard),
+                None => self.clone().acquire().await,
+            };
+            match acquired {
                 Ok(guard) => {
                     give_up_at = None;
                     let elected = shared.env.now();
@@ -208,7 +221,7 @@ async fn run_leader_term<T>(
     }
 }
 
-async fn wait_until_shutdown_begins(shared: &LockerInner) {
+pub(super) async fn wait_until_shutdown_begins(shared: &LockerInner) {
     let closed = shared.closed.notified();
     if !shared.is_closing() {
         closed.await;

@@ -2,17 +2,28 @@
 
 use std::future::pending;
 use std::pin::pin;
+use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::leader::wait_until_shutdown_begins;
 use super::{Leader, LockBuilder};
 use crate::error::LockError;
 use crate::held::Held;
 use crate::lease::FencingToken;
 use crate::lock::engine::renewal;
+use crate::lock::guard::Guard;
 use crate::lock::state::exit_delay::ExitDelay;
+use crate::lock::state::retry::random_duration_up_to;
 use crate::observe;
+use crate::rt::env::Env;
 use crate::rt::future::run_until_cancelled;
+use crate::time::Moment;
+
+/// After a permanent store error, a campaign waits between one and two times this long before each attempt.
+const MIN_RECOVERY_DELAY: Duration = Duration::from_secs(5);
+/// How often `changed` repeats an error, so that a loop that ignores errors does not spin.
+const ERROR_REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A handle to a background leader election, created by [`LockBuilder::campaign`].
 ///
@@ -24,22 +35,30 @@ pub struct Leadership {
     state: watch::Receiver<CampaignState>,
     /// The last value that `changed` returned.
     last_reported_token: Option<FencingToken>,
+    /// When `changed` may return the current error again. `None` if it has not returned it yet.
+    repeat_error_at: Option<Moment>,
+    env: Env,
 }
 
 #[derive(Debug)]
 enum CampaignState {
     Following,
     Leading(Held),
-    Ended(LockError),
+    /// The campaign has ended, or is waiting for the store to recover if this is a store error.
+    Failed(LockError),
 }
 
 impl Clone for Leadership {
     fn clone(&self) -> Self {
-        Self { state: self.state.clone(), last_reported_token: None }
+        Self::new(self.state.clone(), self.env.clone())
     }
 }
 
 impl Leadership {
+    fn new(state: watch::Receiver<CampaignState>, env: Env) -> Self {
+        Self { state, last_reported_token: None, repeat_error_at: None, env }
+    }
+
     /// Returns `true` if this process leads.
     ///
     /// This checks the lease's deadline, so it is `false` right after a long pause. A pause can also follow the
@@ -58,11 +77,14 @@ impl Leadership {
         }
     }
 
-    /// Returns the error that has ended the campaign, if any. See [`changed`](Self::changed).
+    /// Returns the error that keeps this process from campaigning, if any. Use it in a health check.
+    ///
+    /// A [store error](LockError::Store) is cleared once a retry finds the store working, whoever leads then. Any other
+    /// error has ended the campaign.
     #[must_use]
     pub fn error(&self) -> Option<LockError> {
         match &*self.state.borrow() {
-            CampaignState::Ended(error) => Some(error.clone()),
+            CampaignState::Failed(error) => Some(error.clone()),
             _ => None,
         }
     }
@@ -73,29 +95,46 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// Once the campaign has ended, returns the permanent error of [`lead`](LockBuilder::lead), or
-    /// [`LockError::ShuttingDown`].
+    /// Returns the current [`error`](Self::error): a permanent error of [`lead`](LockBuilder::lead), or
+    /// [`LockError::ShuttingDown`]. After a [store error](LockError::Store) the campaign continues, so call this method
+    /// again to learn of later terms. While an error lasts, further calls repeat it about once a second.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe.
     pub async fn changed(&mut self) -> Result<Option<FencingToken>, LockError> {
-        let mut is_running = true;
         loop {
+            let is_running = self.state.has_changed().is_ok();
+            if self.state.borrow_and_update().has_changed() {
+                self.repeat_error_at = None;
+            }
             let token = self.token();
             if std::mem::replace(&mut self.last_reported_token, token) != token {
                 return Ok(token);
             }
-            if let Some(error) = self.error() {
-                return Err(error);
+            let panicked = || LockError::Setup { reason: "the campaign has panicked; check the log".to_owned() };
+            let now = self.env.now();
+            match (self.error().or_else(|| (!is_running).then(panicked)), self.repeat_error_at) {
+                (None, _) => self.state.changed().await.unwrap_or_default(),
+                // A forked child has no keeper to run the timer.
+                (Some(_), Some(at)) if now < at && !self.env.is_forked() => self.wait_for_change_until(at).await,
+                (Some(error), _) => {
+                    self.repeat_error_at = Some(now + ERROR_REPEAT_INTERVAL);
+                    return Err(error);
+                }
             }
-            if !is_running {
-                return Err(LockError::Setup {
-                    reason: "the campaign has panicked; check the log".to_owned(),
-                });
-            }
-            is_running = self.state.changed().await.is_ok();
+            self.repeat_error_at = None;
         }
+    }
+
+    async fn wait_for_change_until(&mut self, deadline: Moment) {
+        let timeout = self.env.sleep_until(deadline);
+        let changed = pin!(async {
+            if self.state.changed().await.is_err() {
+                pending::<()>().await;
+            }
+        });
+        run_until_cancelled(timeout, changed).await;
     }
 }
 
@@ -104,6 +143,9 @@ impl LockBuilder {
     ///
     /// The campaign follows the rules of [`lead`](Self::lead), and needs no runtime. As with a guard, the lease is renewed
     /// even while the application is stuck.
+    ///
+    /// Unlike `lead`, it outlives every store error. Where `lead` would return one, the campaign reports it through
+    /// [`Leadership::error`], and retries every 5 to 10 seconds until the store works again.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -134,25 +176,72 @@ impl LockBuilder {
             self.run_campaign(sender).await;
             drop(exit_delay);
         }));
-        Ok(Leadership { state, last_reported_token: None })
+        Ok(Leadership::new(state, env))
     }
 
     async fn run_campaign(self, state: watch::Sender<CampaignState>) {
-        let (locked, store, sender) = (self.first_key_name(), self.locker.shared.store.name(), state.clone());
-        let campaign = pin!(self.lead(async move |leader: Leader| {
-            sender.send_replace(CampaignState::Leading(Held::clone(&leader)));
-            let _term = StepDownOnDrop(sender);
-            pending::<()>().await;
-        }));
-        let error = match run_until_cancelled(pin!(state.closed()), campaign).await {
-            None => return,
-            Some(Ok(_)) => LockError::ShuttingDown { locked },
-            Some(Err(error)) => {
-                observe::log_campaign_failure(&locked, store, &error);
-                error
+        let campaign = pin!(self.campaign_until_fatal_error(&state));
+        let Some(error) = run_until_cancelled(pin!(state.closed()), campaign).await else { return };
+        if !matches!(error, LockError::ShuttingDown { .. }) {
+            observe::log_campaign_failure(&self.first_key_name(), self.locker.shared.store.name(), &error);
+        }
+        state.send_replace(CampaignState::Failed(error));
+    }
+
+    /// Runs the election, and resumes it after each store error. Returns the first error of another kind.
+    async fn campaign_until_fatal_error(&self, state: &watch::Sender<CampaignState>) -> LockError {
+        let (locked, shared) = (self.first_key_name(), &self.locker.shared);
+        let (started, mut first_term) = (shared.env.now(), None);
+        loop {
+            let sender = state.clone();
+            let election = self.clone().run_election(started, first_term, async move |leader: Leader| {
+                sender.send_replace(CampaignState::Leading(Held::clone(&leader)));
+                let _term = StepDownOnDrop(sender);
+                pending::<()>().await;
+            });
+            let error = match election.await {
+                Ok(_) => return LockError::ShuttingDown { locked },
+                Err(error @ LockError::Store { .. }) => error,
+                Err(error) => return error,
+            };
+            let failed_at = shared.env.now();
+            observe::log_campaign_suspended(&locked, shared.store.name(), &error);
+            state.send_replace(CampaignState::Failed(error));
+            first_term = match self.retry_until_store_recovers(state).await {
+                Ok(guard) => guard,
+                Err(error) => return error,
+            };
+            observe::log_campaign_resumed(&locked, shared.store.name(), shared.env.now().since(failed_at));
+            state.send_replace(CampaignState::Following);
+        }
+    }
+
+    /// Attempts to acquire the lock at long intervals, until the store grants it or reports it as busy (`None`).
+    ///
+    /// The attempts do not wait for the lock, or a follower would not notice the recovery until it is elected. A read would
+    /// not do either, since it may succeed while writes are denied.
+    async fn retry_until_store_recovers(
+        &self,
+        state: &watch::Sender<CampaignState>,
+    ) -> Result<Option<Guard>, LockError> {
+        let shared = &self.locker.shared;
+        let mut attempt = self.clone();
+        attempt.options.is_campaign = true;
+        loop {
+            let delay = MIN_RECOVERY_DELAY + random_duration_up_to(MIN_RECOVERY_DELAY, shared.env.random());
+            if shared.with_timeout(delay, pin!(wait_until_shutdown_begins(shared))).await.is_some() {
+                return Err(LockError::ShuttingDown { locked: self.first_key_name() });
             }
-        };
-        state.send_replace(CampaignState::Ended(error));
+            match attempt.clone().try_acquire().await {
+                Err(error @ LockError::Store { .. }) => {
+                    // An outage does not replace the permanent error, which tells the operator what to repair.
+                    if !error.is_retryable() {
+                        state.send_replace(CampaignState::Failed(error));
+                    }
+                }
+                result => return result,
+            }
+        }
     }
 }
 

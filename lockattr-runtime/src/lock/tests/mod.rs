@@ -12,6 +12,7 @@ use crate::{LockError, Locker, LossCause, Moment, SimMachine, Wait};
 mod again;
 mod blocking;
 mod burst;
+mod campaign;
 mod cancel;
 mod connecting;
 mod forked;

@@ -1,6 +1,7 @@
 //! The PostgreSQL store: the conformance suite, and what is specific to it.
 
 mod access;
+mod campaign;
 mod faults;
 mod hosted;
 pub(crate) mod server;

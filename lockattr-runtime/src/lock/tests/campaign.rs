@@ -1,0 +1,41 @@
+//! What a background campaign logs about a permanent store error.
+
+use std::sync::atomic::AtomicBool;
+
+use super::log::Log;
+use super::*;
+use crate::store::Store;
+
+/// Denies acquisitions while its flag is set.
+struct DenyingStore(MemoryStore, Arc<AtomicBool>);
+
+impl Store for DenyingStore {
+    crate::__forward_store!(0: name ttl_range renew release inspect list force_release collect audit);
+
+    fn supports(&self, _: Feature) -> bool {
+        false
+    }
+
+    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        if self.1.load(Ordering::Relaxed) {
+            return Err(StoreError::refused("permission denied").lasting());
+        }
+        self.0.acquire(lease).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_campaign_logs_its_suspension_and_its_recovery_once_each() {
+    let log = Log::default();
+    let _default = tracing::subscriber::set_default(log.clone());
+    let is_denied = Arc::new(AtomicBool::new(true));
+    let locker = Locker::simulated(DenyingStore(store(), Arc::clone(&is_denied)), &SimMachine::new(1));
+    let leadership = locker.lock("k").campaign().expect("the options are valid");
+    tokio::time::sleep(100 * SECOND).await;
+    is_denied.store(false, Ordering::Relaxed);
+    tokio::time::sleep(100 * SECOND).await;
+    assert!(leadership.is_leader());
+    let text = log.text();
+    let count = |event: &str| text.matches(&format!("leader election {event}")).count();
+    assert_eq!(["suspended", "resumed", "stopped"].map(count), [1, 1, 0], "{text}");
+}
