@@ -12,7 +12,7 @@ pub(super) use self::nothing::*;
 mod facade {
     use std::collections::btree_map::Entry;
     use std::sync::Once;
-    use std::time::Duration;
+    use std::time::{Duration, UNIX_EPOCH};
 
     use metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 
@@ -27,6 +27,7 @@ mod facade {
     const RENEWAL_COUNTER: &str = "lockattr_renew_total";
     const LOST_LOCKS_COUNTER: &str = "lockattr_lost_total";
     const RELEASE_ERRORS_COUNTER: &str = "lockattr_release_errors_total";
+    const LAST_SUCCESS_GAUGE: &str = "lockattr_last_success_timestamp_seconds";
     const HELD_LOCKS_GAUGE: &str = "lockattr_held";
     const WAITING_TASKS_GAUGE: &str = "lockattr_waiting";
 
@@ -45,6 +46,7 @@ mod facade {
             describe_counter!(RENEWAL_COUNTER, "Number of lease renewals, by outcome");
             describe_counter!(LOST_LOCKS_COUNTER, "Number of locks lost while held, by cause");
             describe_counter!(RELEASE_ERRORS_COUNTER, "Number of failed release attempts");
+            describe_gauge!(LAST_SUCCESS_GAUGE, Unit::Seconds, "Unix time at which this process last recorded a successful run");
             describe_gauge!(HELD_LOCKS_GAUGE, "Number of locks held by this process");
             describe_gauge!(WAITING_TASKS_GAUGE, "Number of tasks waiting for a lock in this process");
         });
@@ -141,6 +143,11 @@ mod facade {
         holds::update_and_report_oldest(template, store, change, report);
     }
 
+    pub(in crate::observe) fn record_success(template: &str, store: &'static str) {
+        gauge!(LAST_SUCCESS_GAUGE, "template" => template.to_owned(), "store" => store)
+            .set(UNIX_EPOCH.elapsed().unwrap_or_default());
+    }
+
     pub(in crate::observe) fn record_release_error(template: &str, store: &'static str) {
         count_release_errors(template, store, 1);
     }
@@ -167,6 +174,7 @@ mod nothing {
     pub(in crate::observe) fn record_renewal(_: &str, _: &'static str, _: &'static str, _: Moment) {}
     pub(in crate::observe) fn record_loss(_: &str, _: &'static str, _: LossCause) {}
     pub(in crate::observe) fn record_hold_time(_: &str, _: &'static str, _: Duration) {}
+    pub(in crate::observe) fn record_success(_: &str, _: &'static str) {}
     pub(in crate::observe) fn record_release_error(_: &str, _: &'static str) {}
     pub(in crate::observe) fn record_hold_started(_: &str, _: &'static str, _: Moment) {}
     pub(in crate::observe) fn record_hold_ended(_: &str, _: &'static str, _: Moment, _: Moment) {}

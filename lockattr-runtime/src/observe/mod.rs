@@ -292,6 +292,11 @@ pub(crate) fn report_release_failed(locked: &Locked, store: &'static str, error:
     counters::record_release_error(locked.metric_label(), store);
 }
 
+/// The store has recorded the success of a `rerun_failed` run.
+pub(crate) fn report_success_recorded(locked: &Locked, store: &'static str) {
+    counters::record_success(locked.metric_label(), store);
+}
+
 /// The release of a successful `rerun_failed` run has ended without recording the success. The CLI matches this target.
 pub(crate) fn log_success_not_recorded(locked: &Locked, store: &'static str) {
     warn!(

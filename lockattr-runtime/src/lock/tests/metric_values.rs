@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
+use std::time::UNIX_EPOCH;
 
 use metrics::{Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 
 use super::observed::{TEMPLATE, faulty_locker, options, trigger_every_event, user_key};
 use super::*;
 use crate::error::Locked;
+use crate::options::LockOptions;
+use crate::store::{Fault, Verb};
 
 /// The recorded values, by name and by outcome or cause.
 #[derive(Default)]
@@ -183,5 +186,39 @@ fn gauges_track_current_holders_and_waiters() {
         assert_eq!(population(), (1.0, 0.0));
         drop(guard);
         assert_eq!(population(), (0.0, 0.0));
+    });
+}
+
+#[test]
+fn the_last_success_gauge_is_set_only_once_the_store_has_recorded_a_success() {
+    const NAME: &str = "lockattr_last_success_timestamp_seconds";
+    with_recorder(async |sums| {
+        let (locker, store) = faulty_locker();
+        let start = async |key: &str, rerun_failed: bool| {
+            let options = LockOptions { once_per: Some(3600 * SECOND), rerun_failed, ..LockOptions::default() };
+            let keys = vec![Locked::new("job:{name}", key)];
+            locker.acquire(keys, options, caller_location()).await.expect("it is free")
+        };
+        let is_set = || sums.templates.lock().expect("no panic").contains(&(NAME.to_owned(), "job:{name}".to_owned()));
+        start("job:failed", true).await.release().await.expect("it was ours");
+        let plain = start("job:plain", false).await;
+        plain.mark_success();
+        plain.release().await.expect("it was ours");
+        let broken = start("job:broken", true).await;
+        locker.force_release("job:broken", broken.token()).await.expect("it is held");
+        broken.mark_success();
+        drop(broken);
+
+        let before = UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs_f64();
+        tokio::time::sleep(SECOND).await;
+        let succeeded = start("job:succeeded", true).await;
+        succeeded.mark_success();
+        store.faults().always(Verb::Release, Fault::Refuse);
+        drop(succeeded);
+        tokio::time::sleep(SECOND).await;
+        assert!(!is_set());
+        store.faults().heal();
+        tokio::time::sleep(30 * SECOND).await;
+        assert!(is_set() && (before..before + 600.0).contains(&sums.gauge(NAME)), "{}", sums.gauge(NAME));
     });
 }

@@ -88,15 +88,14 @@ fn finish_release_and_wake_waiters(
     let was_ended_by_others =
         response != Released::Released && pending.sent_count == pending.rejected_count + 1;
     let is_unexpired = || hold.as_ref().is_some_and(|hold| hold.is_unexpired());
+    // A forced release leaves the window used, but has no minimum hold.
+    let lacks_min_hold = || keep.is_some() && (was_ended_by_others || !shared.store.keeps_late_success() && !is_unexpired());
+    let is_success = hold.is_some() && pending.leases[0].is_success;
+    let may_run_again = is_success && (response == Released::NotHeld || lacks_min_hold());
 
     // Warn before the lease leaves the table, because the process may exit as soon as it has.
-    if is_success_at_stake {
-        // A forced release leaves the window used, but has no minimum hold.
-        let lacks_min_hold =
-            keep.is_some() && (was_ended_by_others || !shared.store.keeps_late_success() && !is_unexpired());
-        if response == Released::NotHeld || lacks_min_hold {
-            observe::log_success_not_recorded(&pending.locked, store);
-        }
+    if is_success_at_stake && may_run_again {
+        observe::log_success_not_recorded(&pending.locked, store);
     }
     pending.outstanding.on_released(was_found);
     let is_first_response = shared.leases.remove_released_if_present(owner);
@@ -118,6 +117,9 @@ fn finish_release_and_wake_waiters(
             observe::report_released(&pending.locked, store, held_for, kept);
         }
         _ => {}
+    }
+    if is_success && !may_run_again && !was_ended_by_others {
+        observe::report_success_recorded(&pending.locked, store);
     }
     response
 }
