@@ -46,7 +46,11 @@ mod facade {
             describe_counter!(RENEWAL_COUNTER, "Number of lease renewals, by outcome");
             describe_counter!(LOST_LOCKS_COUNTER, "Number of locks lost while held, by cause");
             describe_counter!(RELEASE_ERRORS_COUNTER, "Number of failed release attempts");
-            describe_gauge!(LAST_SUCCESS_GAUGE, Unit::Seconds, "Unix time at which this process last recorded a successful run");
+            describe_gauge!(
+                LAST_SUCCESS_GAUGE,
+                Unit::Seconds,
+                "Unix time at which this process last recorded a successful run"
+            );
             describe_gauge!(HELD_LOCKS_GAUGE, "Number of locks held by this process");
             describe_gauge!(WAITING_TASKS_GAUGE, "Number of tasks waiting for a lock in this process");
         });

@@ -112,12 +112,15 @@ impl Leadership {
             if std::mem::replace(&mut self.last_reported_token, token) != token {
                 return Ok(token);
             }
-            let panicked = || LockError::Setup { reason: "the campaign has panicked; check the log".to_owned() };
+            let panicked =
+                || LockError::Setup { reason: "the campaign has panicked; check the log".to_owned() };
             let now = self.env.now();
             match (self.error().or_else(|| (!is_running).then(panicked)), self.repeat_error_at) {
                 (None, _) => self.state.changed().await.unwrap_or_default(),
                 // A forked child has no keeper to run the timer.
-                (Some(_), Some(at)) if now < at && !self.env.is_forked() => self.wait_for_change_until(at).await,
+                (Some(_), Some(at)) if now < at && !self.env.is_forked() => {
+                    self.wait_for_change_until(at).await
+                }
                 (Some(error), _) => {
                     self.repeat_error_at = Some(now + ERROR_REPEAT_INTERVAL);
                     return Err(error);

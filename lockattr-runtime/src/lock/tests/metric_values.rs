@@ -195,11 +195,13 @@ fn the_last_success_gauge_is_set_only_once_the_store_has_recorded_a_success() {
     with_recorder(async |sums| {
         let (locker, store) = faulty_locker();
         let start = async |key: &str, rerun_failed: bool| {
-            let options = LockOptions { once_per: Some(3600 * SECOND), rerun_failed, ..LockOptions::default() };
+            let options =
+                LockOptions { once_per: Some(3600 * SECOND), rerun_failed, ..LockOptions::default() };
             let keys = vec![Locked::new("job:{name}", key)];
             locker.acquire(keys, options, caller_location()).await.expect("it is free")
         };
-        let is_set = || sums.templates.lock().expect("no panic").contains(&(NAME.to_owned(), "job:{name}".to_owned()));
+        let is_set =
+            || sums.templates.lock().expect("no panic").contains(&(NAME.to_owned(), "job:{name}".to_owned()));
         start("job:failed", true).await.release().await.expect("it was ours");
         let plain = start("job:plain", false).await;
         plain.mark_success();
