@@ -1,6 +1,6 @@
-//! Runs a scheduled job on one of several hosts, with `on_busy = skip` and `min_hold`.
+//! Runs a scheduled job on one of several hosts, with `on_busy = skip_done` and `min_hold`.
 //!
-//! Two processes simulate two hosts, one with a late clock. With `skip` alone, that host would repeat a short job.
+//! Two processes simulate two hosts, one with a late clock. With a plain lock, that host would repeat a short job.
 //! `min_hold` keeps the key locked for longer than the clock skew.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
@@ -17,8 +17,8 @@ const HOSTS: [(&str, Duration); 2] = [("first", Duration::ZERO), ("second", Dura
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// Returns `None` if another host ran this tick. A store failure is an error, never a skip.
-#[distributed_lock(key = "report", expires = 10, on_busy = skip, min_hold = 2)]
+/// Returns `None` if another host has finished this tick. An unfinished run or a store failure is an error.
+#[distributed_lock(key = "report", expires = 10, wait = 1, min_hold = 2, rerun_failed, on_busy = skip_done)]
 async fn report() -> Outcome<Option<()>> {
     tokio::time::sleep(Duration::from_millis(20)).await;
     Ok(Some(()))

@@ -1,29 +1,42 @@
 //! Run this in several terminals: one process writes the report every ten seconds.
 
-use lockattr::{Locker, distributed_lock};
+use std::time::Duration;
+
+use lockattr::{Held, Locker, Schedule};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio_cron_scheduler::{Job, JobScheduler};
 
-#[distributed_lock(
-    key = "report", once_per = "*/10 * * * * *", time_zone = "UTC", expires = 3, rerun_failed, wait = 8, on_busy = skip
-)]
-async fn report() -> anyhow::Result<()> {
+const SCHEDULE: &str = "*/10 * * * * *";
+
+async fn report(_held: Held) -> anyhow::Result<()> {
     println!("writing the report");
     Ok(())
 }
 
+async fn run_report(locker: Locker, schedule: Schedule, is_startup: bool) {
+    let job = locker.lock("report").once_per_schedule(schedule).rerun_failed(true).catch_up(is_startup);
+    let job = job.expires(Duration::from_secs(3)).wait(Duration::from_secs(8));
+    match job.run_fallible(report).await {
+        Ok(Err(error)) => eprintln!("the report failed: {error:#}"),
+        Err(error) if !error.is_done() => eprintln!("the report is not done: {error}"),
+        _ => {}
+    }
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    lockattr::install(Locker::connect("sqlite:locks.db").await?);
-    let job = Job::new_async("*/10 * * * * *", |_, _| {
-        Box::pin(async {
-            // The scheduler takes no result, so report a failure here.
-            if let Err(error) = report().await {
-                eprintln!("the report failed: {error:#}");
-            }
-        })
-    })?;
-    let scheduler = JobScheduler::new().await?;
-    scheduler.add(job).await?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let locker = Locker::connect("sqlite:locks.db").await?;
+    let schedule = Schedule::with_time_zone(SCHEDULE, "UTC")?;
+    let run = move |is_startup| run_report(locker.clone(), schedule.clone(), is_startup);
+    tokio::spawn(run(true));
+    let mut scheduler = JobScheduler::new().await?;
+    scheduler.add(Job::new_async(SCHEDULE, move |_, _| Box::pin(run(false)))?).await?;
     scheduler.start().await?;
-    Ok(tokio::signal::ctrl_c().await?)
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
+    lockattr::shutdown(Duration::from_secs(20)).await;
+    Ok(scheduler.shutdown().await?)
 }
