@@ -217,12 +217,13 @@ fn error_handler_let_statement(plan: &Plan, output: &TokenStream) -> TokenStream
 fn busy_match_arm(plan: &Plan, output: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
     let private = private_module_path(plan);
-    let value = match &plan.on_busy {
+    let skipped = quote_spanned!(span=> #private::skipped::<#output>());
+    let (applies, value) = match &plan.on_busy {
         OnBusy::Error => return TokenStream::new(),
-        OnBusy::Skip | OnBusy::SkipDone => quote_spanned!(span=> #private::skipped::<#output>()),
-        OnBusy::Value(value) => value.to_token_stream(),
+        OnBusy::Skip => (quote!(is_skipped), skipped),
+        OnBusy::SkipDone => (quote!(is_done), skipped),
+        OnBusy::Value(value) => (quote!(is_taken), value.to_token_stream()),
     };
-    let applies = if matches!(plan.on_busy, OnBusy::SkipDone) { quote!(is_done) } else { quote!(is_taken) };
     quote_spanned! {span=>
         ::core::result::Result::Err(__lockattr_error) if #private::#applies(&__lockattr_error) => return #value,
     }

@@ -95,9 +95,13 @@ pub(super) fn held_for_clause(held_for: Duration) -> String {
     if held_for.is_zero() { String::new() } else { format!(" after {held_for:.1?}") }
 }
 
+/// The feature name in the `Unsupported` error of a store that cannot list free keys.
+pub(crate) const LIST_RECENT_RUNS_FEATURE_NAME: &str = "listing recent runs";
+
 pub(super) fn unsupported_message(locked: &Locked, feature: &str, store: &str) -> String {
     let (verb, remedy) = match feature {
         REOPEN_FEATURE_NAME => ("reopened", "run the job once without `once_per`"),
+        LIST_RECENT_RUNS_FEATURE_NAME => ("listed", "inspect each key instead"),
         _ => ("locked", "use a store that does"),
     };
     format!("{locked} cannot be {verb}: the {store} store does not support {feature}; {remedy}")

@@ -18,7 +18,7 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::display::format_causes;
+pub(crate) use self::display::{LIST_RECENT_RUNS_FEATURE_NAME, format_causes};
 #[cfg(feature = "cron")]
 pub(crate) use self::display::format_duration;
 pub use self::locked::Locked;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::locker::Locker;
 use super::state::retry::Backoff;
-use crate::error::{LockError, Locked, REOPEN_FEATURE_NAME, Step, StoreError};
+use crate::error::{LIST_RECENT_RUNS_FEATURE_NAME, LockError, Locked, REOPEN_FEATURE_NAME, Step, StoreError};
 use crate::key;
 use crate::lease::{FencingToken, Forced, Record, RecordState, Reopened};
 use crate::observe;
@@ -78,7 +78,7 @@ impl Locker {
             .map_err(|error| self.store_error(prefix, Step::List, error))?
             .ok_or_else(|| LockError::Unsupported {
                 locked: Locked::from_key(prefix),
-                feature: "listing recent runs",
+                feature: LIST_RECENT_RUNS_FEATURE_NAME,
                 store: store.name(),
             })?;
         Ok(records.into_iter().map(|record| self.strip_key_prefix(record)).collect())

@@ -115,6 +115,12 @@ pub fn is_taken(error: &LockError) -> bool {
     lock::is_busy_and_warn_on_self_deadlock(error)
 }
 
+/// Like [`is_taken`], for `on_busy = skip`, which discards the error.
+#[must_use]
+pub fn is_skipped(error: &LockError) -> bool {
+    lock::is_busy_and_warn_if_unfinished(error)
+}
+
 /// Whether `error` means that the work is done, so that `on_busy = skip_done` skips the call.
 #[must_use]
 pub const fn is_done(error: &LockError) -> bool {
