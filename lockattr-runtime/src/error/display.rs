@@ -19,7 +19,8 @@ pub(super) fn busy_message(
         return format!("{}; retry later or increase `wait`", held_message(locked, waited, holder));
     };
     let by = used.last_holder.as_deref().map(|last| format!(", in {}", format_holder(last, locked)));
-    let (verb, caveat) = if is_done { ("run", "") } else { ("been acquired", ", but no success is recorded for this call") };
+    let (verb, caveat) =
+        if is_done { ("run", "") } else { ("been acquired", ", but no success is recorded for this call") };
     format!(
         "{locked} has already {verb} in this {} window{}{caveat}; the next one begins in {}",
         format_duration(used.length),

@@ -35,7 +35,14 @@ impl LockError {
 
     fn busy_or_done(key: &str, is_done: bool) -> Self {
         let locked = Locked::from_key(key);
-        Self::Busy { locked, waited: Duration::ZERO, holder: None, used_window: None, is_done, had_wait: false }
+        Self::Busy {
+            locked,
+            waited: Duration::ZERO,
+            holder: None,
+            used_window: None,
+            is_done,
+            had_wait: false,
+        }
     }
 
     /// Creates a [`Lost`](Self::Lost) error for use in tests.

@@ -18,9 +18,9 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::display::{LIST_RECENT_RUNS_FEATURE_NAME, format_causes};
 #[cfg(feature = "cron")]
 pub(crate) use self::display::format_duration;
+pub(crate) use self::display::{LIST_RECENT_RUNS_FEATURE_NAME, format_causes};
 pub use self::locked::Locked;
 pub use self::reasons::{LossCause, Step, UsedWindow};
 pub(crate) use self::store::Capability;

@@ -28,7 +28,9 @@ pub(crate) fn is_busy_and_warn_on_self_deadlock(error: &LockError) -> bool {
 /// Like [`is_busy_and_warn_on_self_deadlock`], for a call whose error is discarded. Also warns if its work may be missed.
 pub(crate) fn is_busy_and_warn_if_unfinished(error: &LockError) -> bool {
     let is_unfinished = match error {
-        LockError::Busy { is_done, had_wait, used_window, .. } => !is_done && (*had_wait || used_window.is_some()),
+        LockError::Busy { is_done, had_wait, used_window, .. } => {
+            !is_done && (*had_wait || used_window.is_some())
+        }
         error => matches!(error, LockError::QueueFull { .. }),
     };
     if is_unfinished {

@@ -18,8 +18,8 @@ mod sync_wrapper;
 pub mod private {
     pub use super::assert::assert_locked;
     pub use super::body::{
-        Body, Site, body, detach, enter, enter_blocking, held, is_done, is_skipped, is_taken, release, report,
-        run_blocking, run_blocking_job,
+        Body, Site, body, detach, enter, enter_blocking, held, is_done, is_skipped, is_taken, release,
+        report, run_blocking, run_blocking_job,
     };
     pub use super::keys::{
         KeyList, KeyPlace, Keys, LockKey, LockValue, each, each_of, expression, rendered, shown, template,

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::error::{LockError, Locked};
 #[cfg(feature = "cron")]
 use crate::error::format_duration;
+use crate::error::{LockError, Locked};
 #[cfg(feature = "cron")]
 use crate::lease::Holder;
 

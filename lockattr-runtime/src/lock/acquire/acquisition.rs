@@ -172,7 +172,8 @@ impl<'a> Acquisition<'a> {
             run_until_cancelled(granted, request).await?
         };
         let has_timed_out = result.is_none();
-        let (outcome, tokens) = self.history.record_result(shared, &self.request, claim.leases(), sent, result);
+        let (outcome, tokens) =
+            self.history.record_result(shared, &self.request, claim.leases(), sent, result);
         if has_timed_out {
             claim.drop_unanswered_attempt();
             self.attribute_timeout_to_overload(shared.env.now());
@@ -268,9 +269,7 @@ impl<'a> Acquisition<'a> {
             {
                 Ok(self.retry.on_throttled(now, failure, rolled_back, self.locker.shared.env.random()))
             }
-            (AttemptOutcome::Held { remaining, .. }, _)
-                if self.is_waiting_pointless(remaining, now) =>
-            {
+            (AttemptOutcome::Held { remaining, .. }, _) if self.is_waiting_pointless(remaining, now) => {
                 Ok(RetryDecision::GiveUp(GiveUpReason::Busy))
             }
             _ => Ok(self.retry.on_outcome(sent, now, outcome, self.locker.shared.env.random())),

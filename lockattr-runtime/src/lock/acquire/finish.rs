@@ -112,7 +112,8 @@ impl Acquisition<'_> {
         if let Some((call, used)) = ScheduledCall::of(&self.request).zip(blocker.window.as_deref()) {
             return !call.is_for_earlier_time(used);
         }
-        let is_success_kept = self.request.options.rerun_failed && blocker.is_done && blocker.window.is_none();
+        let is_success_kept =
+            self.request.options.rerun_failed && blocker.is_done && blocker.window.is_none();
         is_success_kept && self.retry.deadline() < now + remaining
     }
 

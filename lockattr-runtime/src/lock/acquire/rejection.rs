@@ -42,7 +42,8 @@ impl Rejection {
             last_holder,
             round_trip: now.since(sent),
             used_at: run.map(|run| now - run.age),
-            was_used_with_other_period: run.is_some_and(|run| run.window_left + WINDOW_END_TOLERANCE < remaining),
+            was_used_with_other_period: run
+                .is_some_and(|run| run.window_left + WINDOW_END_TOLERANCE < remaining),
         };
         BusyReason { holder, window: Some(Arc::new(window)), is_done }
     }

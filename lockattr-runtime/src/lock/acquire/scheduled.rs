@@ -49,7 +49,9 @@ impl<'a> ScheduledCall<'a> {
         let skew = used.map(|used| self.skew_shown_by(used)).filter(|skew| *skew > self.window.allowance);
         if let Some(skew) = skew {
             jobs::warn_of_clock_skew(self.name, skew, self.window.allowance);
-        } else if let Some(used) = used.filter(|used| used.was_used_with_other_period && !self.window.is_near_boundary) {
+        } else if let Some(used) =
+            used.filter(|used| used.was_used_with_other_period && !self.window.is_near_boundary)
+        {
             jobs::warn_of_other_schedule(self.name, used.last_holder.as_deref());
         } else if self.window.since_scheduled_time > MAX_START_DELAY && !self.is_catch_up {
             jobs::warn_of_late_start(self.name, self.window.since_scheduled_time);
@@ -71,8 +73,13 @@ impl<'a> ScheduledCall<'a> {
         let Window { length, since_start, until_end, .. } = *self.window;
         // The store's windows repeat every `length` from the nearer end of this one.
         let until_store_end = self.started.until(used.ends_at);
-        let distance = if since_start < until_end { since_start + until_store_end } else { until_end.abs_diff(until_store_end) };
-        let phase = u64::try_from(distance.as_nanos() % length.as_nanos().max(1)).map_or(Duration::ZERO, Duration::from_nanos);
+        let distance = if since_start < until_end {
+            since_start + until_store_end
+        } else {
+            until_end.abs_diff(until_store_end)
+        };
+        let phase = u64::try_from(distance.as_nanos() % length.as_nanos().max(1))
+            .map_or(Duration::ZERO, Duration::from_nanos);
         phase.min(length.saturating_sub(phase)).saturating_sub(used.round_trip)
     }
 }

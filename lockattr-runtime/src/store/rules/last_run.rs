@@ -22,7 +22,8 @@ impl RecordData {
     pub(crate) fn last_run(&self, at: ClockReading) -> Option<LastRun> {
         let owner = self.owner.or(self.last_owner).filter(|_| !group::is_group(&self.holder))?;
         let token_time = Duration::from_micros(self.token);
-        let is_backdated = self.granted_wall + MIN_BACKDATING <= token_time && token_time <= at.wall + MIN_BACKDATING;
+        let is_backdated =
+            self.granted_wall + MIN_BACKDATING <= token_time && token_time <= at.wall + MIN_BACKDATING;
         let outcome = match u128::from(self.token).checked_sub(self.granted_wall.as_micros()) {
             _ if self.is_live_for(owner, at.now) => RunOutcome::Running,
             // A zero `granted_wall` means that an operator has reopened the window.

@@ -265,8 +265,10 @@ impl Waiter {
             if self.mode != Mode::Exclusive {
                 fifo.add_sharer_admission_credits(self.mode, had_to_wait);
             } else if stop >= self.route.window_queue_count() {
-                fifo.response =
-                    LastResponse::Busy(BusyReason { holder: Some(Arc::clone(holder)), ..BusyReason::default() });
+                fifo.response = LastResponse::Busy(BusyReason {
+                    holder: Some(Arc::clone(holder)),
+                    ..BusyReason::default()
+                });
                 fifo.is_held_locally = true;
                 fifo.stop_admitting_sharers();
             }

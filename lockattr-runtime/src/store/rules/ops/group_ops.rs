@@ -6,7 +6,9 @@ use super::{Rule, WatchEvent};
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Lease, Mode};
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::group::{Group, has_only_min_holds, permits_in_use, reserve_if_group_blocks_writer, reserve_lower_ranked_key};
+use crate::store::rules::group::{
+    Group, has_only_min_holds, permits_in_use, reserve_if_group_blocks_writer, reserve_lower_ranked_key,
+};
 use crate::store::rules::record_data::RecordData;
 
 /// Acquires a shared lease: adds its owner to the key's group, unless something blocks it. Call `clamp_expiry_to_one_ttl` on

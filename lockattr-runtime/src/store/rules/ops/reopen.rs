@@ -18,10 +18,7 @@ use crate::store::rules::record_data::RecordData;
 pub(super) fn reopen_window(record: &mut RecordData, lease: &Lease) {
     let granted = record.granted_wall;
     if let Some((length, left)) = lease.once_per.zip(time_left_in_used_window(lease, granted, granted)) {
-        backdate_last_grant(
-            record,
-            length.saturating_sub(left).saturating_add(MIN_BACKDATING),
-        );
+        backdate_last_grant(record, length.saturating_sub(left).saturating_add(MIN_BACKDATING));
     }
 }
 

@@ -47,7 +47,8 @@ pub(super) fn record_used_window(record: &mut RecordData, lease: &Lease, wall: D
 /// else because its window is used.
 pub(crate) fn remark_on_min_hold_or_used_window(record: &RecordData, lease: &Lease, at: ClockReading) {
     let last_run = record.last_run(at);
-    let lacks_success = last_run.as_ref().is_some_and(|run| run.is_provisional && run.outcome != RunOutcome::Succeeded);
+    let lacks_success =
+        last_run.as_ref().is_some_and(|run| run.is_provisional && run.outcome != RunOutcome::Succeeded);
     // A minimum hold may be left over from the run of an earlier window.
     let is_for_this_window =
         lease.once_per.is_none() || time_left_in_used_window(lease, record.granted_wall, at.wall).is_some();

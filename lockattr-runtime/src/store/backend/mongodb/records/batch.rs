@@ -119,7 +119,8 @@ async fn release(records: &LockCollection, kind: BatchKind, leases: &[Lease]) ->
     let found = decode_valid_records_with_lease_indexes(&documents, leases);
     // A cancelled call releases all of its keys, including those that it never got to request.
     let existing: HashSet<_> = documents.iter().filter_map(|document| document.get_str("_id").ok()).collect();
-    let missing: Vec<_> = (0..leases.len()).filter(|index| !existing.contains(&*leases[*index].key)).collect();
+    let missing: Vec<_> =
+        (0..leases.len()).filter(|index| !existing.contains(&*leases[*index].key)).collect();
     let (mut held, mut others): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|(index, found)| found.record.owner == Some(leases[*index].owner));
     others.retain(|(index, found)| found.record.last_owner != Some(leases[*index].owner));
@@ -178,7 +179,10 @@ async fn read_documents(
 }
 
 /// Decodes `documents`, each with the index of its lease. Skips those that are not lock records.
-fn decode_valid_records_with_lease_indexes(documents: &[Document], leases: &[Lease]) -> Vec<(usize, LockDocument)> {
+fn decode_valid_records_with_lease_indexes(
+    documents: &[Document],
+    leases: &[Lease],
+) -> Vec<(usize, LockDocument)> {
     let valid = |document: &Document| {
         let key = document.get_str("_id").ok()?;
         let index = leases.binary_search_by_key(&key, |lease| &lease.key).ok()?;
