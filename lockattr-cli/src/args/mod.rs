@@ -38,7 +38,7 @@ Exit codes (otherwise the command's own):
   64     Usage error
   69     The store is unreachable or failed
   70     Internal or operating system error
-  75     The lock was lost
+  75     The lock was lost, or --max-hold was reached
   126    The command could not be executed
   127    The command was not found
   128+N  Terminated by signal N
@@ -219,6 +219,10 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) min_hold: Option<Duration>,
 
+    /// Terminate the command if it still runs after this time, and exit with 75
+    #[arg(long, value_name = "TIME", value_parser = parse_positive_duration)]
+    pub(crate) max_hold: Option<Duration>,
+
     /// Run once across all hosts: per time of the job's cron schedule, such as '30 2 * * *' or @daily, or per time window.
     /// A 1d window starts at midnight UTC
     #[arg(long, value_name = "SCHEDULE|TIME", value_parser = once_per::parse)]
@@ -322,6 +326,12 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     })
 }
 
+fn parse_positive_duration(text: &str) -> Result<Duration, String> {
+    Some(parse_duration(text)?)
+        .filter(|time| !time.is_zero())
+        .ok_or_else(|| "must be greater than zero".to_owned())
+}
+
 fn parse_wait(text: &str) -> Result<Wait, String> {
     match text {
         "forever" => Ok(Wait::Forever),
@@ -344,7 +354,7 @@ mod tests {
             let words = ["lockattr", "run", "-k", "5M", "--label=5M", option, "--", "true"];
             Arguments::parse_and_validate(&words.map(OsString::from)).unwrap().warnings
         };
-        for option in ["wait", "expires", "lock-delay", "min-hold", "once-per", "kill-after"] {
+        for option in ["wait", "expires", "lock-delay", "min-hold", "max-hold", "once-per", "kill-after"] {
             assert_eq!(warnings(&format!("--{option}=5m")), [""; 0]);
             for time in ["5M", "5 M", "1h5M30s", "0.5M"] {
                 let warnings = warnings(&format!("--{option}={time}"));

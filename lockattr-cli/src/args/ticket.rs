@@ -81,6 +81,7 @@ impl From<AcquireArguments> for RunArguments {
             expires,
             lock_delay,
             min_hold: None,
+            max_hold: None,
             once_per: None,
             time_zone: None,
             window_offset: None,

@@ -27,7 +27,7 @@ use self::exec::check_executable;
 use self::release::release_lock;
 use self::report::{MessagePrinter, RunOutcome, RunReport, RunStats, report_json};
 use self::signals::SignalListener;
-use self::supervise::{ChildExit, run_job};
+use self::supervise::{ChildExit, max_hold_message, run_job};
 use self::terminal::Terminal;
 use self::wait::{AcquireError, acquire, connect};
 use crate::args::{OncePer, RunArguments, StoreArguments};
@@ -86,17 +86,29 @@ async fn run_command_under_lock(
     let is_success = exit.as_ref().is_ok_and(ChildExit::is_uninterrupted_success);
     let release = release_lock(&locker, guard, is_success, options, &mut signals, output).await;
     stats.held = Some(Moment::now().since(acquired_at));
-    let ChildExit { status, loss_reason: earlier_loss, was_terminated_on_loss: is_stopped, .. } = exit
-        .map_err(|error| {
-            RunReport::from(Failure {
-                code: NOT_EXECUTABLE,
-                message: format!("failed to start the command: {error}"),
-            })
-        })?;
+    let ChildExit {
+        status,
+        loss_reason: earlier_loss,
+        was_terminated_on_loss: is_stopped,
+        has_reached_max_hold,
+        ..
+    } = exit.map_err(|error| {
+        RunReport::from(Failure {
+            code: NOT_EXECUTABLE,
+            message: format!("failed to start the command: {error}"),
+        })
+    })?;
     let mut report = RunReport::from_exit_status(status);
     report.is_success_recorded = release.is_success_recorded;
-    report.is_message_printed = earlier_loss.is_some();
+    if has_reached_max_hold {
+        report.outcome = RunOutcome::Lost;
+        report.code = LOST;
+        report.message = Some(max_hold_message(options));
+        report.is_message_printed = true;
+    }
+    let is_loss_printed = earlier_loss.is_some();
     if let Some(why) = earlier_loss.or(release.loss_reason) {
+        report.is_message_printed = is_loss_printed;
         report.outcome = RunOutcome::Lost;
         report.message = Some(format!(
             "lost the lock on {}: {why}; another holder may have run concurrently",

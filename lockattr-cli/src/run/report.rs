@@ -81,7 +81,7 @@ pub(super) enum RunOutcome {
     Exited,
     /// Another holder has the lock; the command was not started.
     Busy,
-    /// The lock was lost while the command ran.
+    /// The lock was lost, or reached `--max-hold`, while the command ran.
     Lost,
     /// A signal interrupted the wait; the command was not started.
     Interrupted,

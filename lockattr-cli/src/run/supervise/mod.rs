@@ -1,4 +1,5 @@
-//! Supervises the running command: forwards signals, hands over the terminal, and terminates it if the lock is lost.
+//! Supervises the running command: forwards signals, hands over the terminal, and terminates it if the lock is lost
+//! or `--max-hold` is reached.
 //!
 //! Invariant: with `--on-lost kill`, no process of the job outlives the lease.
 
@@ -19,7 +20,7 @@ use super::terminal::Terminal;
 use super::watchdog::Watchdog;
 use super::{nested, quoted_keys};
 use crate::args::{OnLost, RunArguments, StoreArguments};
-use crate::format::format_rounded_duration;
+use crate::format::{format_exact_duration, format_rounded_duration};
 use crate::store_url::current_executable;
 
 /// How often to check whether the process groups that the command left behind have exited.
@@ -39,6 +40,8 @@ pub(super) struct ChildExit {
     pub(super) loss_reason: Option<String>,
     /// Whether the command was terminated because of the loss.
     pub(super) was_terminated_on_loss: bool,
+    /// Whether the command was terminated for running longer than `--max-hold`.
+    pub(super) has_reached_max_hold: bool,
     was_cancelled_by_signal: bool,
 }
 
@@ -46,7 +49,10 @@ impl ChildExit {
     /// Whether the command exited with 0 without being asked to stop. A command that was asked to stop may exit with 0
     /// although its work is unfinished.
     pub(super) fn is_uninterrupted_success(&self) -> bool {
-        self.status.exit_status() == Some(0) && !self.was_terminated_on_loss && !self.was_cancelled_by_signal
+        self.status.exit_status() == Some(0)
+            && !self.was_terminated_on_loss
+            && !self.has_reached_max_hold
+            && !self.was_cancelled_by_signal
     }
 }
 
@@ -79,6 +85,8 @@ pub(super) async fn run_job(
         watchdog,
         effective_ttl: Duration::ZERO,
         loss_reason: None,
+        max_hold_deadline: options.max_hold.map_or(Moment::NEVER, |limit| Moment::now() + limit),
+        has_reached_max_hold: false,
         was_cancelled_by_signal: false,
         stage: TerminationStage::Running,
         next_proc_scan: Moment::now(),
@@ -88,6 +96,7 @@ pub(super) async fn run_job(
         status,
         loss_reason: supervisor.loss_reason,
         was_terminated_on_loss: is_stopped,
+        has_reached_max_hold: supervisor.has_reached_max_hold,
         was_cancelled_by_signal: supervisor.was_cancelled_by_signal,
     })
 }
@@ -136,6 +145,10 @@ struct Supervisor<'a> {
     /// `--expires`, because ZooKeeper caps the TTL.
     effective_ttl: Duration,
     loss_reason: Option<String>,
+    /// When `--max-hold` is reached. The library's `max_hold` is not used, because it stops renewing the lease, which
+    /// must last until the job's processes have exited.
+    max_hold_deadline: Moment,
+    has_reached_max_hold: bool,
     was_cancelled_by_signal: bool,
     stage: TerminationStage,
     next_proc_scan: Moment,
@@ -255,6 +268,11 @@ impl Supervisor<'_> {
     fn advance_termination(&mut self) {
         let now = Moment::now();
         match self.stage {
+            TerminationStage::Running if self.max_hold_deadline <= now => {
+                self.has_reached_max_hold = true;
+                self.start_termination(self.sigterm_grace_period());
+                self.output.print_unless_json(&max_hold_message(self.options));
+            }
             TerminationStage::AwaitingBackgroundProcesses(at) if at <= now => {
                 self.start_termination(self.sigterm_grace_period());
                 self.output.print_unless_json(
@@ -291,19 +309,23 @@ impl Supervisor<'_> {
 
     /// How long to sleep until the next check, unless an event arrives first.
     fn time_to_next_check(&self) -> Duration {
+        let until_max_hold = time_until(self.max_hold_deadline);
         match self.stage {
             TerminationStage::Terminating(at) => time_until(at),
             TerminationStage::Killed(_) => EXIT_AFTER_SIGKILL_TIMEOUT,
             TerminationStage::Running | TerminationStage::AwaitingBackgroundProcesses(_)
                 if self.loss_reason.is_some() || self.options.on_lost == OnLost::Warn =>
             {
-                Duration::MAX
+                until_max_hold
             }
             // Wake when only the grace period is left, and at least every quarter of the TTL, so that the watchdog's
             // deadline is extended in time after each renewal.
-            TerminationStage::Running | TerminationStage::AwaitingBackgroundProcesses(_) => {
-                self.held.remaining().saturating_sub(self.sigterm_grace_period()).min(self.effective_ttl / 4)
-            }
+            TerminationStage::Running | TerminationStage::AwaitingBackgroundProcesses(_) => self
+                .held
+                .remaining()
+                .saturating_sub(self.sigterm_grace_period())
+                .min(self.effective_ttl / 4)
+                .min(until_max_hold),
         }
     }
 
@@ -336,6 +358,11 @@ impl Supervisor<'_> {
             let _ = send(&mut self.job, Signal::CONT);
         }
     }
+}
+
+pub(super) fn max_hold_message(options: &RunArguments) -> String {
+    let limit = format_exact_duration(options.max_hold.unwrap_or_default());
+    format!("the lock on {} reached --max-hold {limit}; stopping the command", quoted_keys(options))
 }
 
 /// Adds the last renewal error to the `cause` of a loss.
