@@ -6,11 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Metadata, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::exit::print_stderr;
 
 const OPERATOR_WARNING_TARGET: &str = "lockattr_runtime::store::operator";
+/// The start of the targets that warn about a schedule, or about a call that disagrees with its schedule.
+const SCHEDULE_TARGET_PREFIXES: [&str; 2] = ["lockattr_runtime::schedule", "lockattr_runtime::lock::acquire"];
 const UNRECORDED_SUCCESS_TARGET: &str = "lockattr_runtime::unrecorded_success";
 
 static IS_SUCCESS_UNRECORDED: AtomicBool = AtomicBool::new(false);
@@ -30,7 +32,10 @@ struct WarningSubscriber;
 
 impl Subscriber for WarningSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        matches!(metadata.target(), OPERATOR_WARNING_TARGET | UNRECORDED_SUCCESS_TARGET)
+        let target = metadata.target();
+        let is_schedule_warning = *metadata.level() == Level::WARN
+            && SCHEDULE_TARGET_PREFIXES.iter().any(|prefix| target.starts_with(prefix));
+        is_schedule_warning || matches!(target, OPERATOR_WARNING_TARGET | UNRECORDED_SUCCESS_TARGET)
     }
 
     fn event(&self, event: &Event<'_>) {

@@ -32,12 +32,16 @@ fn main() -> ExitCode {
         Ok(HiddenCommand::Watchdog) => return run::watchdog::run(),
         Err(_) => {}
     }
-    let arguments = match Arguments::parse_and_validate(&args) {
+    let mut arguments = match Arguments::parse_and_validate(&args) {
         Ok(arguments) => arguments,
         Err(error) => return exit::print_clap_help_or_error(&error),
     };
     if let Err(failure) = store_url::reexec_to_hide_url_argument(&args, &arguments) {
         return failure.print_to_exit_code();
+    }
+    log::install_warning_subscriber();
+    if let Err(error) = arguments.parse_schedule() {
+        return exit::print_clap_help_or_error(&error);
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -54,7 +58,6 @@ fn main() -> ExitCode {
 
 async fn run_subcommand(arguments: Arguments) -> ExitCode {
     let Arguments { store, json, command, warnings } = arguments;
-    log::install_warning_subscriber();
     for warning in warnings {
         exit::print_stderr(&format!("warning: {warning}"));
     }

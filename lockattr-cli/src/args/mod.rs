@@ -81,11 +81,16 @@ impl Arguments {
         arguments.warnings =
             matches.subcommand().map(|(_, options)| month_unit_warnings(options)).unwrap_or_default();
         if let Command::Run(run) = &mut arguments.command {
-            once_per::parse_schedule_and_cap_wait(run)
-                .map_err(|reason| clap::Error::raw(ErrorKind::ValueValidation, reason + "\n"))?;
             arguments.warnings.extend(run.once_per.as_ref().and_then(OncePer::month_window_warning));
         }
         Ok(arguments)
+    }
+
+    /// Parses the schedule in `--once-per`. This is a separate step because the library may log a warning, which needs
+    /// a subscriber, and must not be repeated when the program re-executes itself to hide `--url`.
+    pub(crate) fn parse_schedule(&mut self) -> Result<(), clap::Error> {
+        let Command::Run(run) = &mut self.command else { return Ok(()) };
+        once_per::parse_schedule_and_cap_wait(run).map_err(|reason| invalid_value(&reason))
     }
 }
 
@@ -232,6 +237,10 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "ZONE", requires = "once_per")]
     pub(crate) time_zone: Option<String>,
 
+    /// This run is late on purpose, as at boot: do not warn if it is skipped long after its scheduled time
+    #[arg(long, requires = "once_per")]
+    pub(crate) catch_up: bool,
+
     /// Shift the --once-per windows, for jobs scheduled on a window boundary. With 12h, a 1d window starts at noon
     /// UTC
     #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "once_per")]
@@ -294,6 +303,10 @@ pub(crate) struct ChildArguments {
     pub(crate) terminal: bool,
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
+}
+
+fn invalid_value(reason: &str) -> clap::Error {
+    clap::Error::raw(ErrorKind::ValueValidation, format!("{reason}\n"))
 }
 
 /// Returns a warning for each duration option that uses the unit `M`. It means months, but most people who type it mean

@@ -31,7 +31,8 @@ impl OncePer {
 pub(super) fn parse(text: &str) -> Result<OncePer, String> {
     match parse_duration(text) {
         Ok(length) => Ok(OncePer::Window(length)),
-        Err(_) if text.contains(['@', '*']) || text.split_whitespace().count() >= 4 => {
+        // Include the forms of other schedulers, such as `rate(5 minutes)`, so that `Schedule` can explain them.
+        Err(_) if text.contains(['@', '*', '=', '(', ':']) || text.split_whitespace().count() >= 4 => {
             Ok(OncePer::UnparsedSchedule(text.to_owned()))
         }
         Err(expected) => Err(expected + ", or a quoted cron schedule such as '30 2 * * *'"),
@@ -39,7 +40,7 @@ pub(super) fn parse(text: &str) -> Result<OncePer, String> {
 }
 
 /// Parses a cron expression in `--once-per` with its `--time-zone`, and caps `--wait` at the schedule's maximum wait.
-/// It runs with argument parsing, so that a mistake is reported before the store is contacted.
+/// It runs right after argument parsing, so that a mistake is reported before the store is contacted.
 pub(super) fn parse_schedule_and_cap_wait(run: &mut RunArguments) -> Result<(), String> {
     let schedule = match (&run.once_per, &run.time_zone) {
         (Some(OncePer::UnparsedSchedule(_)), _) if run.window_offset.is_some() => {
@@ -49,6 +50,9 @@ pub(super) fn parse_schedule_and_cap_wait(run: &mut RunArguments) -> Result<(), 
         (Some(OncePer::UnparsedSchedule(text)), None) => Schedule::new(text),
         (_, Some(_)) => {
             return Err("--time-zone requires a schedule, such as --once-per '30 2 * * *'".to_owned());
+        }
+        (_, None) if run.catch_up => {
+            return Err("--catch-up requires a schedule, such as --once-per '30 2 * * *'".to_owned());
         }
         (_, None) => return Ok(()),
     };

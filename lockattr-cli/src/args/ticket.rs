@@ -84,6 +84,7 @@ impl From<AcquireArguments> for RunArguments {
             max_hold: None,
             once_per: None,
             time_zone: None,
+            catch_up: false,
             window_offset: None,
             rerun_failed: false,
             permits,

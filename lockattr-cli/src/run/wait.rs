@@ -129,7 +129,9 @@ fn lock_request(locker: &Locker, options: &RunArguments) -> lockattr::LockBuilde
     }
     request = match &options.once_per {
         Some(OncePer::Window(length)) => request.once_per(*length),
-        Some(OncePer::Schedule(schedule)) => request.once_per_schedule(schedule.clone()),
+        Some(OncePer::Schedule(schedule)) => {
+            request.once_per_schedule(schedule.clone()).catch_up(options.catch_up)
+        }
         Some(OncePer::UnparsedSchedule(_)) | None => request,
     };
     if let Some(offset) = options.window_offset {
