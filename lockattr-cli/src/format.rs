@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use anstyle::Style;
-use lockattr::lease::{Holder, Mode, Record, RecordState};
+use lockattr::lease::{Holder, LastRun, Mode, Record, RecordState, RunOutcome};
 use serde_json::{Value, json};
 
 pub(crate) const BOLD: Style = Style::new().bold();
@@ -69,6 +69,18 @@ pub(crate) fn describe_state_unless_free(record: &Record, key: &str) -> Option<S
             Some(format!("reserved by a minimum hold for another {}", format_rounded_duration(*remaining)))
         }
         _ => None,
+    }
+}
+
+/// Describes how a run ended, as a phrase that follows "the run".
+pub(crate) fn describe_run_outcome(run: &LastRun) -> &'static str {
+    match run.outcome {
+        RunOutcome::Running => "is still running",
+        RunOutcome::Succeeded => "succeeded",
+        RunOutcome::Failed => "failed or was cancelled",
+        RunOutcome::Expired => "crashed or was cut off from the store",
+        RunOutcome::ForceReleased => "was broken by force",
+        _ => "ended with an unknown outcome",
     }
 }
 

@@ -81,6 +81,13 @@ impl Arguments {
         arguments.warnings =
             matches.subcommand().map(|(_, options)| month_unit_warnings(options)).unwrap_or_default();
         if let Command::Run(run) = &mut arguments.command {
+            if run.skip_done && run.conflict_exit_code == 0 {
+                return Err(invalid_value(
+                    "--skip-done skips only finished work, but -E 0 skips any busy lock; remove -E 0",
+                ));
+            }
+            // Decide this before a schedule caps the wait, possibly to zero.
+            run.nonblock |= run.wait == Wait::AtMost(Duration::ZERO);
             arguments.warnings.extend(run.once_per.as_ref().and_then(OncePer::month_window_warning));
         }
         Ok(arguments)
@@ -251,6 +258,10 @@ pub(crate) struct RunArguments {
     #[arg(long, requires = "limits")]
     pub(crate) rerun_failed: bool,
 
+    /// Exit with 0, silently, if --once-per or --min-hold shows that the work is done. Any other busy lock is an error
+    #[arg(long, requires = "limits")]
+    pub(crate) skip_done: bool,
+
     /// Use the key as a semaphore with N permits. All callers must use the same count
     #[arg(long, value_name = "N")]
     pub(crate) permits: Option<u32>,
@@ -267,7 +278,7 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration)]
     pub(crate) kill_after: Duration,
 
-    /// Exit code if the lock is busy; use 0 to skip silently
+    /// Exit code if the lock is busy; use 0 to skip, or see --skip-done
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = crate::exit::BUSY)]
     pub(crate) conflict_exit_code: u8,
 

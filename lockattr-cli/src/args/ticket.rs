@@ -87,6 +87,7 @@ impl From<AcquireArguments> for RunArguments {
             catch_up: false,
             window_offset: None,
             rerun_failed: false,
+            skip_done: false,
             permits,
             label,
             on_lost: OnLost::Kill,

@@ -1,29 +1,90 @@
 //! Explains why a run did not get its lock.
+//!
+//! Invariant: a `--rerun-failed` run is skipped silently only if its work is done, or it was asked not to wait for a run
+//! in progress.
 
 use std::time::Duration;
 
-use lockattr::lease::{Holder, RecordState};
-use lockattr::{Locker, UsedWindow};
+use lockattr::lease::{Holder, Record, RecordState};
+use lockattr::{LockError, Locker, UsedWindow};
 
+use super::report::{MessagePrinter, RunOutcome, RunReport, write_with_timeout};
+use crate::args::{OncePer, RunArguments};
+use crate::exit::{Failure, print_stderr};
 use crate::format::{
-    describe_holder, describe_state_unless_free, format_exact_duration, format_rounded_duration, shell_quote,
+    describe_holder, describe_run_outcome, describe_state_unless_free, format_exact_duration,
+    format_rounded_duration, shell_quote,
 };
 
 /// The timeout for reading a busy key's record. The record only adds detail to the error message, so an unresponsive
 /// store must not delay the exit for long.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) const NEAR_BOUNDARY_WARNING: &str = "warning: this run was skipped close to a --once-per window boundary, where the job \
+const NEAR_BOUNDARY_WARNING: &str = "warning: this run was skipped close to a --once-per window boundary, where the job \
     can run twice and then miss a run; pass its cron schedule to --once-per, or set --window-offset";
+
+/// Builds the report of a failed acquisition, and prints its warnings.
+pub(super) async fn report_acquire_error(
+    error: LockError,
+    locker: &Locker,
+    options: &RunArguments,
+    waited: Duration,
+    output: MessagePrinter,
+) -> RunReport {
+    let is_done = error.is_done();
+    let LockError::Busy { locked, holder, used_window, .. } = error else {
+        return Failure::from(error).into();
+    };
+    let key = locked.key();
+    let record = if is_done && used_window.is_some() { None } else { inspect_briefly(locker, key).await };
+    let code = if options.skip_done && is_done { 0 } else { options.conflict_exit_code };
+    let was_asked_to_stand_by = options.rerun_failed && !options.nonblock;
+    // With any other exit code, the report itself is the alarm.
+    let needs_warning = code == 0 && !is_done && (used_window.is_some() || was_asked_to_stand_by);
+
+    let message = if let Some(used) = &used_window {
+        let is_scheduled = matches!(options.once_per, Some(OncePer::Schedule(_)));
+        if !is_scheduled && is_near_window_boundary(used) {
+            output.print_unless_json(NEAR_BOUNDARY_WARNING);
+        }
+        let advice = if is_done { String::new() } else { unfinished_run_advice(key, record.as_ref()) };
+        used_window_message(key, used, is_scheduled) + &advice
+    } else {
+        // Behind a run that may hang, it matters since when that run has held the key.
+        let shows_age = needs_warning || options.skip_done;
+        let reason = record
+            .and_then(|record| {
+                describe_busy_record(&record, key, holder.as_deref(), options.lock_delay, shows_age)
+            })
+            .unwrap_or_else(|| format!("held{}", format_by_holder_suffix(holder.as_deref(), key)));
+        format!("{} is {reason}; waited {}", shell_quote(key), format_rounded_duration(waited))
+    };
+    if needs_warning {
+        let warning = format!("warning: skipped although no run has succeeded: {message}");
+        // Like other warnings, this is printed with `--json` too.
+        write_with_timeout(move || print_stderr(&warning));
+    }
+    RunReport {
+        holder,
+        is_done,
+        is_message_printed: needs_warning,
+        ..RunReport::new(RunOutcome::Busy, code, Some(message))
+    }
+}
+
+/// Reads the key's record, which has more details than a busy error.
+async fn inspect_briefly(locker: &Locker, key: &str) -> Option<Record> {
+    tokio::time::timeout(INSPECT_TIMEOUT, locker.inspect(key)).await.ok()?.ok()?
+}
 
 /// Whether the current time is close to the start or the end of the `--once-per` window. Always `false` for a window
 /// shorter than a minute, where a job is often near a boundary by chance.
-pub(super) fn is_near_window_boundary(used: &UsedWindow) -> bool {
+fn is_near_window_boundary(used: &UsedWindow) -> bool {
     let distance = used.next_in.min(used.length.saturating_sub(used.next_in));
     used.length >= Duration::from_secs(60) && distance < (used.length / 20).min(Duration::from_secs(30))
 }
 
-pub(super) fn used_window_message(key: &str, used: &UsedWindow, is_scheduled: bool) -> String {
+fn used_window_message(key: &str, used: &UsedWindow, is_scheduled: bool) -> String {
     let when = if is_scheduled {
         "for this scheduled time".to_owned()
     } else {
@@ -37,27 +98,40 @@ pub(super) fn used_window_message(key: &str, used: &UsedWindow, is_scheduled: bo
     )
 }
 
-/// Describes why `key` is busy, as a phrase such as "held by process 7 on web1". A busy error only names a holder, so
-/// this reads further details from the key's record.
-pub(super) async fn describe_busy_reason(
-    locker: &Locker,
+/// The end of the message about a window that was used by a run without a recorded success.
+fn unfinished_run_advice(key: &str, record: Option<&Record>) -> String {
+    let last_run = record.and_then(|record| record.last_run.as_ref()).map(|run| {
+        format!(
+            " That run started {} ago, and {}.",
+            format_rounded_duration(run.age),
+            describe_run_outcome(run)
+        )
+    });
+    format!(
+        ".{} To allow another run, use `lockattr reopen {}`.",
+        last_run.unwrap_or_default(),
+        shell_quote(key)
+    )
+}
+
+/// Describes why `key` is busy, as a phrase such as "held for 3s by process 7 on web1". `None` if the record adds
+/// nothing to the name of the `blocker`.
+fn describe_busy_record(
+    record: &Record,
     key: &str,
     blocker: Option<&Holder>,
-    delay: Duration,
-) -> String {
-    let by = format_by_holder_suffix(blocker, key);
-    let detail = match tokio::time::timeout(INSPECT_TIMEOUT, locker.inspect(key)).await {
-        Ok(Ok(Some(record))) => match record.state {
-            RecordState::Free if !delay.is_zero() => Some(format!(
-                "blocked by --lock-delay {} after a lease held{by} expired",
-                format_exact_duration(delay)
-            )),
-            RecordState::Shared { .. } | RecordState::Kept { .. } => describe_state_unless_free(&record, key),
-            _ => None,
-        },
-        _ => None,
-    };
-    detail.unwrap_or_else(|| format!("held{by}"))
+    lock_delay: Duration,
+    shows_age: bool,
+) -> Option<String> {
+    match record.state {
+        RecordState::Free if !lock_delay.is_zero() => Some(format!(
+            "blocked by --lock-delay {} after a lease held{} expired",
+            format_exact_duration(lock_delay),
+            format_by_holder_suffix(blocker, key)
+        )),
+        RecordState::Held { .. } if !shows_age => None,
+        _ => describe_state_unless_free(record, key),
+    }
 }
 
 fn format_by_holder_suffix(who: Option<&Holder>, key: &str) -> String {

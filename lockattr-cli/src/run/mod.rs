@@ -20,7 +20,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use lockattr::lease::FencingToken;
-use lockattr::{Guard, LockError, Locker, Moment};
+use lockattr::{Guard, Locker, Moment};
 use rustix::process::Signal;
 
 use self::exec::check_executable;
@@ -30,7 +30,7 @@ use self::signals::SignalListener;
 use self::supervise::{ChildExit, max_hold_message, run_job};
 use self::terminal::Terminal;
 use self::wait::{AcquireError, acquire, connect};
-use crate::args::{OncePer, RunArguments, StoreArguments};
+use crate::args::{RunArguments, StoreArguments};
 use crate::exit::{Failure, LOST, NOT_EXECUTABLE};
 use crate::format::{format_rounded_duration, shell_quote};
 use crate::store::describe_store;
@@ -50,7 +50,7 @@ pub(crate) async fn run(options: &RunArguments, store: &StoreArguments, json: bo
 fn print_report_to_exit_code(report: &RunReport, output: MessagePrinter) -> ExitCode {
     if let Some(message) = &report.message
         && !report.is_message_printed
-        // With `-E 0`, a busy lock skips the run silently.
+        // A skip that exits with 0 is silent, apart from its warnings.
         && (report.outcome != RunOutcome::Busy || report.code != 0 || output.verbose)
     {
         output.print_unless_json(message);
@@ -142,7 +142,10 @@ async fn connect_and_acquire(
     stats.waited = Moment::now().since(started);
     let guard = match acquired {
         Ok(guard) => guard,
-        Err(failure) => return Err(acquire_failure_report(failure, &locker, options, stats, output).await),
+        Err(AcquireError::Signal(signal)) => return Err(RunReport::interrupted(signal)),
+        Err(AcquireError::Error(error)) => {
+            return Err(busy::report_acquire_error(error, &locker, options, stats.waited, output).await);
+        }
     };
     let held = guard.held();
     stats.tokens = options.keys.iter().filter_map(|key| held.token_of(key)).map(FencingToken::get).collect();
@@ -154,36 +157,6 @@ async fn connect_and_acquire(
         held.token()
     ));
     Ok((locker, guard))
-}
-
-async fn acquire_failure_report(
-    failure: AcquireError,
-    locker: &Locker,
-    options: &RunArguments,
-    stats: &RunStats,
-    output: MessagePrinter,
-) -> RunReport {
-    match failure {
-        AcquireError::Signal(signal) => RunReport::interrupted(signal),
-        AcquireError::Error(LockError::Busy { locked, holder: by, used_window, .. }) => {
-            let key = locked.key();
-            let text = if let Some(used) = used_window {
-                let is_scheduled = matches!(options.once_per, Some(OncePer::Schedule(_)));
-                if !is_scheduled && busy::is_near_window_boundary(&used) {
-                    output.print_unless_json(busy::NEAR_BOUNDARY_WARNING);
-                }
-                busy::used_window_message(key, &used, is_scheduled)
-            } else {
-                let reason = busy::describe_busy_reason(locker, key, by.as_deref(), options.lock_delay).await;
-                format!("{} is {reason}; waited {}", shell_quote(key), format_rounded_duration(stats.waited))
-            };
-            RunReport {
-                holder: by,
-                ..RunReport::new(RunOutcome::Busy, options.conflict_exit_code, Some(text))
-            }
-        }
-        AcquireError::Error(error) => Failure::from(error).into(),
-    }
 }
 
 fn quoted_keys(options: &RunArguments) -> String {

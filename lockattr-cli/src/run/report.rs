@@ -68,6 +68,8 @@ pub(super) struct RunReport {
     pub(super) signal: Option<i32>,
     /// The holder that blocked this run.
     pub(super) holder: Option<Arc<Holder>>,
+    /// Whether the run was skipped because the store shows that its work is done.
+    pub(super) is_done: bool,
     pub(super) message: Option<String>,
     /// Whether the message has already been printed.
     pub(super) is_message_printed: bool,
@@ -108,6 +110,7 @@ impl RunReport {
             code,
             signal: None,
             holder: None,
+            is_done: false,
             message,
             is_message_printed: false,
             is_success_recorded: None,
@@ -154,6 +157,7 @@ pub(super) fn report_json(report: &RunReport, stats: &RunStats, keys: &[String])
         "waited_ms": duration_to_json_millis(stats.waited),
         "held_ms": stats.held.map(duration_to_json_millis),
         "holder": report.holder.as_deref().map(holder_json),
+        "done": report.is_done,
         "message": report.message,
         "success_recorded": report.is_success_recorded,
     })

@@ -46,8 +46,9 @@ fn effective_wait_limit(options: &RunArguments) -> Wait {
 }
 
 fn should_show_progress(options: &RunArguments, output: MessagePrinter) -> bool {
-    // `-E 0` asks to skip a busy lock silently, so show progress then only on a terminal or with `--verbose`.
-    let has_reader = options.conflict_exit_code != 0 || options.verbose || stderr().is_terminal();
+    // A wait that may end in a silent skip shows its progress only on a terminal or with `--verbose`.
+    let may_skip = options.conflict_exit_code == 0 || options.skip_done;
+    let has_reader = !may_skip || options.verbose || stderr().is_terminal();
     output.is_human_readable() && has_reader && effective_wait_limit(options) != NO_WAIT
 }
 
