@@ -1,7 +1,7 @@
 //! Formats locks, durations and holders, as text and as JSON.
 
 use std::borrow::Cow;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anstyle::Style;
 use lockattr::lease::{Holder, LastRun, Mode, Record, RecordState, RunOutcome};
@@ -27,6 +27,13 @@ pub(crate) fn format_rounded_duration(time: Duration) -> String {
 /// Formats a duration without rounding, in the syntax that options accept.
 pub(crate) fn format_exact_duration(time: Duration) -> String {
     humantime::format_duration(time).to_string().replace("days", "d").replace("day", "d")
+}
+
+/// Formats a time as RFC 3339, in UTC and whole seconds.
+pub(crate) fn format_timestamp(time: SystemTime) -> String {
+    // The time comes from the store, and `humantime` panics outside the years 1970 to 9999.
+    let end_of_year_9999 = UNIX_EPOCH + Duration::from_secs(253_402_300_799);
+    humantime::format_rfc3339_seconds(time.clamp(UNIX_EPOCH, end_of_year_9999)).to_string()
 }
 
 /// A duration as JSON milliseconds, with microsecond precision.
@@ -135,7 +142,29 @@ pub(crate) fn record_json(record: &Record) -> Value {
         "held_ms": time_since_acquired(&record.state).map(duration_to_json_millis),
         "expires_in_ms": remaining_ttl_or_min_hold(&record.state).map(duration_to_json_millis),
         "token": record.token.get(),
+        "last_run": record.last_run.as_ref().map(last_run_json),
     })
+}
+
+fn last_run_json(run: &LastRun) -> Value {
+    json!({
+        "outcome": run_outcome_name(run),
+        "holder": run.holder.as_deref().map(holder_json),
+        "started_at": format_timestamp(run.started_at),
+        "age_ms": duration_to_json_millis(run.age),
+    })
+}
+
+/// The name of a run's outcome in JSON and in tables.
+pub(crate) fn run_outcome_name(run: &LastRun) -> &'static str {
+    match run.outcome {
+        RunOutcome::Running => "running",
+        RunOutcome::Succeeded => "succeeded",
+        RunOutcome::Failed => "failed",
+        RunOutcome::Expired => "expired",
+        RunOutcome::ForceReleased => "force_released",
+        _ => "unknown",
+    }
 }
 
 pub(crate) fn holder_json(holder: &Holder) -> Value {

@@ -5,16 +5,26 @@ use comfy_table::{Attribute, Cell, CellAlignment, ContentArrangement, Table};
 use lockattr::lease::{Record, RecordState};
 
 use crate::format::{
-    escape_control_chars, format_rounded_duration, holders, remaining_ttl_or_min_hold, time_since_acquired,
+    escape_control_chars, format_rounded_duration, holders, remaining_ttl_or_min_hold, run_outcome_name,
+    time_since_acquired,
 };
 
 const COLUMNS: [&str; 6] = ["KEY", "HOST", "PID", "HELD", "EXPIRES", "TOKEN"];
+const LAST_RUN_COLUMNS: [&str; 2] = ["STARTED", "OUTCOME"];
 
 /// Formats one row per record, with one line per holder.
-pub(super) fn format_records(records: &[Record]) -> String {
+pub(super) fn format_records(records: &[Record], shows_last_run: bool) -> String {
     let mut table = new_table();
-    table.set_header(COLUMNS.map(|name| Cell::new(name).add_attribute(Attribute::Dim)));
-    table.add_rows(records.iter().map(record_row));
+    let names = COLUMNS.into_iter().chain(shows_last_run.then_some(LAST_RUN_COLUMNS).into_iter().flatten());
+    table.set_header(names.map(|name| Cell::new(name).add_attribute(Attribute::Dim)).collect::<Vec<_>>());
+    for record in records {
+        let mut row = Vec::from(record_row(record));
+        if let Some(run) = record.last_run.as_ref().filter(|_| shows_last_run) {
+            row.push(Cell::new(format!("{} ago", format_rounded_duration(run.age))));
+            row.push(Cell::new(run_outcome_name(run)));
+        }
+        table.add_row(row);
+    }
     // Right-align the numbers and durations. The first two columns are names.
     for column in table.column_iter_mut().skip(2) {
         column.set_cell_alignment(CellAlignment::Right);
@@ -50,12 +60,15 @@ fn render(mut table: Table) -> String {
 
 fn record_row(record: &Record) -> [Cell; 6] {
     let state = &record.state;
-    let current_holders = holders(state);
+    let shown_holders = match state {
+        RecordState::Free => record.last_run.iter().filter_map(|run| run.holder.as_deref()).collect(),
+        _ => holders(state),
+    };
     let hosts: Vec<_> = match state {
         RecordState::Kept { .. } => vec!["(kept)".into()],
-        _ => current_holders.iter().map(|holder| escape_control_chars(&holder.host)).collect(),
+        _ => shown_holders.iter().map(|holder| escape_control_chars(&holder.host)).collect(),
     };
-    let pids: Vec<_> = current_holders.iter().map(|holder| holder.pid.to_string()).collect();
+    let pids: Vec<_> = shown_holders.iter().map(|holder| holder.pid.to_string()).collect();
     [
         Cell::new(&record.key).add_attribute(Attribute::Bold),
         Cell::new(hosts.join("\n")),

@@ -17,7 +17,8 @@ use nix::sys::signal::{SigSet, Signal, raise};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::task::spawn_blocking;
 
-use super::{format_lock_list, list_held_or_reserved_records, warn_if_default_store};
+use super::list::{format_lock_list, list_records};
+use super::warn_if_default_store;
 use crate::args::StoreArguments;
 use crate::exit::{CommandOutput, Failure, print_stderr, print_stdout};
 use crate::format::{DIM, holders, styled};
@@ -80,7 +81,7 @@ async fn print_locks_on_change(locker: &Locker, prefix: &str, json: bool) -> Res
     let mut before = None;
     let mut is_unreachable = false;
     while stdout_has_reader() {
-        let records = match list_held_or_reserved_records(locker, prefix).await {
+        let records = match list_records(locker, prefix, None).await {
             Ok(records) => records,
             // An earlier poll succeeded, so the outage may be temporary: report it once and keep polling.
             Err(failure) if before.is_some() => {
@@ -96,7 +97,7 @@ async fn print_locks_on_change(locker: &Locker, prefix: &str, json: bool) -> Res
         is_unreachable = false;
         let locks: Vec<_> = records.iter().map(change_fingerprint).collect();
         if before.as_ref() != Some(&locks) {
-            print_stdout(&format_lock_list(locker, prefix, &records, json))?;
+            print_stdout(&format_lock_list(locker, prefix, None, &records, json))?;
             before = Some(locks);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -131,8 +132,8 @@ impl AlternateScreen {
 
     async fn redraw_locks_forever(&self, locker: &Locker, prefix: &str) -> Result<(), Failure> {
         loop {
-            let text = match list_held_or_reserved_records(locker, prefix).await {
-                Ok(records) => format_lock_list(locker, prefix, &records, false),
+            let text = match list_records(locker, prefix, None).await {
+                Ok(records) => format_lock_list(locker, prefix, None, &records, false),
                 // Show the error and keep polling, because the outage may be temporary.
                 Err(failure) => failure.message,
             };

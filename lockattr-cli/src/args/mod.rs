@@ -147,11 +147,18 @@ pub(crate) enum Command {
         /// Only include keys that start with this prefix
         #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
         beginning: String,
+        /// Also include free keys whose last run started within this time, and show how each run ended
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+        recent: Option<Duration>,
     },
-    /// Show a lock's holder, expiry and fencing token
+    /// Show a lock's holder, expiry, fencing token and last run
     Show {
         /// Lock key, in full or as printed by `list`
         key: String,
+        /// Exit with 1 unless the last run started within this time, and has succeeded or is still running. Only a run
+        /// with --once-per and --rerun-failed records a success
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+        succeeded_within: Option<Duration>,
     },
     /// Force-release a lock held by another process
     Break {

@@ -54,7 +54,10 @@ fn a_lock_is_listed_and_shown() {
     assert!(shown["expires_in_ms"].as_f64().unwrap() <= 60_000.0 && shown["held_ms"].is_number(), "{shown}");
     let mut members: Vec<_> = shown.as_object().unwrap().keys().collect();
     members.sort();
-    assert_eq!(members, ["expires_in_ms", "held_ms", "holders", "key", "permits", "state", "token"]);
+    assert_eq!(
+        members,
+        ["expires_in_ms", "held_ms", "holders", "key", "last_run", "permits", "state", "token"]
+    );
     assert_eq!(json_output(&user, "list --json re")[0]["token"], shown["token"]);
     assert_eq!(json_output(&user, "list --json x"), json!([]));
 

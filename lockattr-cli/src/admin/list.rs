@@ -1,0 +1,72 @@
+//! `lockattr list`: the held locks, and optionally the free keys with a recent run.
+
+use std::time::Duration;
+
+use lockattr::Locker;
+use lockattr::lease::Record;
+use serde_json::Value;
+
+use super::{table, warn_if_default_store};
+use crate::args::StoreArguments;
+use crate::exit::{CommandOutput, Failure};
+use crate::format::{format_exact_duration, record_json};
+use crate::store::{describe_store, open_existing};
+
+/// The number of records to read per request.
+const PAGE_SIZE: usize = 1000;
+
+pub(crate) async fn list(
+    store: &StoreArguments,
+    prefix: &str,
+    recent: Option<Duration>,
+    json: bool,
+) -> Result<CommandOutput, Failure> {
+    let locker = open_existing(store).await?;
+    let records = list_records(&locker, prefix, recent).await?;
+    if records.is_empty() {
+        warn_if_default_store(store, &locker, json);
+    }
+    Ok(format_lock_list(&locker, prefix, recent, &records, json).into())
+}
+
+pub(super) fn format_lock_list(
+    locker: &Locker,
+    prefix: &str,
+    recent: Option<Duration>,
+    records: &[Record],
+    json: bool,
+) -> String {
+    if json {
+        records.iter().map(record_json).collect::<Value>().to_string()
+    } else if records.is_empty() {
+        // The message does not quote the prefix, which may be a URL with a password that the user passed by mistake.
+        let which = if prefix.is_empty() { "" } else { " with that prefix" };
+        let or_recent = recent
+            .map(|time| format!(" or were acquired within {}", format_exact_duration(time)))
+            .unwrap_or_default();
+        format!("No locks{which} are held{or_recent} in {}.", describe_store(locker))
+    } else {
+        table::format_records(records, recent.is_some())
+    }
+}
+
+/// Lists every record whose key starts with `prefix`, and that is not free or whose last run started within `recent`.
+pub(super) async fn list_records(
+    locker: &Locker,
+    prefix: &str,
+    recent: Option<Duration>,
+) -> Result<Vec<Record>, Failure> {
+    let mut records: Vec<Record> = Vec::new();
+    loop {
+        let after = records.last().map(|last| last.key.to_string());
+        let page = match recent {
+            Some(within) => locker.list_with_recent_runs(prefix, after.as_deref(), PAGE_SIZE, within).await?,
+            None => locker.list(prefix, after.as_deref(), PAGE_SIZE).await?,
+        };
+        let is_last = page.len() < PAGE_SIZE;
+        records.extend(page);
+        if is_last {
+            return Ok(records);
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! `lockattr show`: one key's state and last run.
+
+use std::time::Duration;
+
+use lockattr::Locker;
+use lockattr::lease::{LastRun, Record, RecordState, RunOutcome};
+use serde_json::json;
+
+use super::warn_if_default_store;
+use crate::args::StoreArguments;
+use crate::exit::{BUSY, CommandOutput, Failure};
+use crate::format::{
+    BOLD, DIM, describe_holder, describe_run_outcome, escape_control_chars, format_exact_duration,
+    format_rounded_duration, format_timestamp, holders, record_json, remaining_ttl_or_min_hold, shell_quote,
+    styled, time_since_acquired, total_permits,
+};
+use crate::store::open_existing;
+use crate::store_url::redact_and_escape_key;
+
+pub(crate) async fn show(
+    store: &StoreArguments,
+    key: &str,
+    succeeded_within: Option<Duration>,
+    json: bool,
+) -> Result<CommandOutput, Failure> {
+    let locker = open_existing(store).await?;
+    let found = locker.inspect(key).await?;
+    if found.as_ref().is_none_or(|found| found.state == RecordState::Free && found.window_remaining.is_none())
+    {
+        warn_if_default_store(store, &locker, json);
+    }
+    let last_run = found.as_ref().and_then(|found| found.last_run.as_ref());
+    let missed_limit =
+        succeeded_within.filter(|&limit| !last_run.is_some_and(|run| is_recent_and_healthy(run, limit)));
+    let code = if missed_limit.is_some() { BUSY } else { 0 };
+    if json {
+        let free = json!({
+            "key": redact_and_escape_key(key), "state": "free", "holders": [], "permits": null, "held_ms": null,
+            "expires_in_ms": null, "token": null, "last_run": null,
+        });
+        return Ok(CommandOutput { text: found.as_ref().map_or(free, record_json).to_string(), code });
+    }
+    let mut lines = match &found {
+        Some(found) if found.state != RecordState::Free => held_or_reserved_lines(found),
+        _ => {
+            let window_remaining = found.as_ref().and_then(|found| found.window_remaining);
+            free_lines(&locker, key, window_remaining, last_run).await?
+        }
+    };
+    lines.extend(missed_limit.map(|limit| {
+        format!(
+            "The last run is not a recorded success that started within {}.",
+            format_exact_duration(limit)
+        )
+    }));
+    Ok(CommandOutput { text: lines.join("\n"), code })
+}
+
+/// Whether the run started within `limit`, and has succeeded or may still succeed.
+fn is_recent_and_healthy(run: &LastRun, limit: Duration) -> bool {
+    matches!(run.outcome, RunOutcome::Succeeded | RunOutcome::Running) && run.age <= limit
+}
+
+async fn free_lines(
+    locker: &Locker,
+    key: &str,
+    window_remaining: Option<Duration>,
+    last_run: Option<&LastRun>,
+) -> Result<Vec<String>, Failure> {
+    let printed_key = redact_and_escape_key(key);
+    let name = styled(BOLD, &printed_key);
+    let will_be_rerun = last_run.is_some_and(|run| {
+        run.is_provisional && matches!(run.outcome, RunOutcome::Failed | RunOutcome::Expired)
+    });
+    let used_window_remaining = window_remaining.filter(|_| !will_be_rerun);
+    let summary = if let Some(left) = used_window_remaining {
+        format!(
+            "{name} is not held, but was already acquired in the current --once-per window, which ends in {}.",
+            format_rounded_duration(left)
+        )
+    } else if let Some(other) = locker.taken_without_prefix(key).await? {
+        format!("{name} is free, but {} is held; omit the locker's prefix.", styled(BOLD, other.key))
+    } else {
+        format!("{name} is free.")
+    };
+    let mut lines = vec![summary];
+    lines.extend(last_run.into_iter().flat_map(|run| last_run_lines(run, key)));
+    if will_be_rerun {
+        lines.push("The next call with --rerun-failed runs the job again.".to_owned());
+    } else if used_window_remaining.is_some()
+        && last_run.is_none_or(|run| run.outcome != RunOutcome::Succeeded)
+    {
+        lines
+            .push(format!("If the job must run again, use `lockattr reopen {}`.", shell_quote(&printed_key)));
+    }
+    Ok(lines)
+}
+
+fn held_or_reserved_lines(found: &Record) -> Vec<String> {
+    let name = styled(BOLD, &found.key);
+    let is_reserved = matches!(found.state, RecordState::Kept { .. });
+    let mut lines = Vec::new();
+    if is_reserved {
+        lines.push(format!("{name} was released, but is reserved by a minimum hold."));
+        lines.extend(found.last_run.iter().flat_map(|run| last_run_lines(run, &found.key)));
+    } else {
+        lines.push(format!("{name} is held."));
+    }
+    for by in holders(&found.state) {
+        lines.push(field_line("holder", &describe_holder(by, &by.label)));
+        if !by.label.is_empty() && *by.label != *found.key {
+            lines.push(field_line("label", &escape_control_chars(&by.label)));
+        }
+    }
+    if let Some(age) = time_since_acquired(&found.state) {
+        lines.push(field_line("acquired", &format!("{} ago", format_rounded_duration(age))));
+    }
+    if let Some(permits) = total_permits(&found.state) {
+        lines.push(field_line("permits", &permits.to_string()));
+    }
+    if let Some(left) = remaining_ttl_or_min_hold(&found.state).map(format_rounded_duration) {
+        lines.push(if is_reserved {
+            field_line("free", &format!("in {left}"))
+        } else {
+            field_line("expires", &format!("in {left} unless renewed"))
+        });
+    }
+    lines.push(field_line("token", &found.token.to_string()));
+    lines.push(field_line(
+        "to break",
+        &format!("lockattr break {} --token {}", shell_quote(&found.key), found.token),
+    ));
+    lines
+}
+
+fn last_run_lines(run: &LastRun, key: &str) -> Vec<String> {
+    let started =
+        format!("{} ago, at {}", format_rounded_duration(run.age), format_timestamp(run.started_at));
+    let mut lines = vec![field_line("last run", describe_run_outcome(run)), field_line("started", &started)];
+    lines.extend(run.holder.as_deref().map(|holder| field_line("holder", &describe_holder(holder, key))));
+    lines
+}
+
+fn field_line(name: &str, value: &str) -> String {
+    format!("  {} {value}", styled(DIM, format!("{name:<8}")))
+}
