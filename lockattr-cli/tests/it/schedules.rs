@@ -17,13 +17,13 @@ fn run_count(user: &User) -> usize {
     fs::read_to_string(user.file("runs")).unwrap_or_default().lines().count()
 }
 
-fn code_and_output(command: &mut Command) -> (i32, String) {
+pub(crate) fn code_and_output(command: &mut Command) -> (i32, String) {
     let output = command.output().unwrap();
     (exit_code(output.status), output_text(&output))
 }
 
 /// Sets the fake clock, which commands wrapped in `preload` read, to `time`.
-fn set_clock(user: &User, time: &str) {
+pub(crate) fn set_clock(user: &User, time: &str) {
     let time = humantime::parse_rfc3339(time).unwrap().duration_since(UNIX_EPOCH).unwrap();
     let (mut clock, now) = (Clock::new(&user.file("")).unwrap(), UNIX_EPOCH.elapsed().unwrap());
     clock.forward(time).unwrap();
@@ -107,6 +107,11 @@ fn misuse_is_rejected_before_the_store_is_opened() {
         (&["--once-per", "@daily", "--window-offset", "1h"], "remove --window-offset"),
         (&["--once-per", "1d", "--time-zone", "UTC"], "requires a schedule"),
         (&["--rerun-failed"], "--once-per"),
+        (&["--skip-done"], "--once-per"),
+        (&["--once-per", "1d", "--skip-done", "-E", "0"], "remove -E 0"),
+        (&["--once-per", "1d", "--catch-up"], "--catch-up requires a schedule"),
+        (&["--once-per", "rate(5 minutes)"], "invalid schedule"),
+        (&["--max-hold", "0"], "greater than zero"),
     ] {
         let (code, text) = code_and_output(user.run_script("-k job", "true").args(options));
         assert!(code == 64 && text.contains(expected), "{text}");
