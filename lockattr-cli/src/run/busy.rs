@@ -60,7 +60,7 @@ pub(super) async fn report_acquire_error(
         format!("{} is {reason}; waited {}", shell_quote(key), format_rounded_duration(waited))
     };
     if needs_warning {
-        let warning = format!("warning: skipped although no run has succeeded: {message}");
+        let warning = format!("warning: skipped without a recorded success: {message}");
         // Like other warnings, this is printed with `--json` too.
         write_with_timeout(move || print_stderr(&warning));
     }
