@@ -12,7 +12,7 @@ use crate::exit::print_stderr;
 
 const OPERATOR_WARNING_TARGET: &str = "lockattr_runtime::store::operator";
 /// The start of the targets that warn about a schedule, or about a call that disagrees with its schedule.
-const SCHEDULE_TARGET_PREFIXES: [&str; 2] = ["lockattr_runtime::schedule", "lockattr_runtime::lock::acquire"];
+const SCHEDULE_TARGET_PREFIXES: [&str; 2] = ["lockattr_runtime::schedule", "lockattr_runtime::observe::jobs"];
 const UNRECORDED_SUCCESS_TARGET: &str = "lockattr_runtime::unrecorded_success";
 
 static IS_SUCCESS_UNRECORDED: AtomicBool = AtomicBool::new(false);
