@@ -38,9 +38,8 @@ pub(super) async fn report_acquire_error(
     let key = locked.key();
     let record = if is_done && used_window.is_some() { None } else { inspect_briefly(locker, key).await };
     let code = if options.skip_done && is_done { 0 } else { options.conflict_exit_code };
-    let was_asked_to_stand_by = options.rerun_failed && !options.nonblock;
     // With any other exit code, the report itself is the alarm.
-    let needs_warning = code == 0 && !is_done && (used_window.is_some() || was_asked_to_stand_by);
+    let needs_warning = code == 0 && !is_done && (used_window.is_some() || !options.nonblock);
 
     let message = if let Some(used) = &used_window {
         let is_scheduled = matches!(options.once_per, Some(OncePer::Schedule(_)));

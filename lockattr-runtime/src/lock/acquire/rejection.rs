@@ -40,8 +40,9 @@ impl Rejection {
         let window = ExhaustedWindow {
             ends_at: now + remaining,
             last_holder,
+            reported_at: now,
             round_trip: now.since(sent),
-            used_at: run.map(|run| now - run.age),
+            run_age: run.map(|run| run.age),
             was_used_with_other_period: run
                 .is_some_and(|run| run.window_left + WINDOW_END_TOLERANCE < remaining),
         };

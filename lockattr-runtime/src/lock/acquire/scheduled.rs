@@ -37,7 +37,8 @@ impl<'a> ScheduledCall<'a> {
     pub(super) fn is_for_earlier_time(&self, used: &ExhaustedWindow) -> bool {
         let Window { since_start, until_end, .. } = *self.window;
         let (elapsed, length) = (since_start + self.started.until(used.ends_at), since_start + until_end);
-        let predates_window = used.used_at.is_none_or(|used_at| self.started.since(used_at) > since_start);
+        let predates_window =
+            used.run_age.is_none_or(|age| age > since_start + self.started.until(used.reported_at));
         let is_store_behind = elapsed < length / 2;
         // Just before a longer window, the store is asked about a period of that length, which reaches further back.
         let reaches_back = until_end < since_start && length < self.window.length;

@@ -31,6 +31,8 @@ mod releaser;
 mod sharing;
 mod shutdown;
 mod sizes;
+#[cfg(feature = "cron")]
+mod skew;
 mod store_queue;
 mod successes;
 mod threads;

@@ -39,10 +39,12 @@ pub(crate) struct BusyReason {
 pub(crate) struct ExhaustedWindow {
     pub(crate) ends_at: Moment,
     pub(crate) last_holder: Option<Arc<Holder>>,
-    /// The round-trip time of the attempt. `ends_at` and `used_at` may be late by this much.
+    /// When the store's response arrived.
+    pub(crate) reported_at: Moment,
+    /// The round-trip time of the attempt. `ends_at` may be late by this much.
     pub(crate) round_trip: Duration,
-    /// When the run that used the window started, if the store reports it.
-    pub(crate) used_at: Option<Moment>,
+    /// The time since the run that used the window started, if the store reports it.
+    pub(crate) run_age: Option<Duration>,
     /// Whether that run had a window that ends earlier, or none.
     pub(crate) was_used_with_other_period: bool,
 }
