@@ -50,12 +50,21 @@ pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> BatchRe
     }
     let not_held: Option<&str> = row.try_get("not_held").map_err(MySql::undecodable_response_error)?;
     let entries = log.split_terminator(',').chain(not_held.unwrap_or_default().split_terminator(','));
+    let existing: Option<&str> = row.try_get("existing").map_err(MySql::undecodable_response_error)?;
+    let leases = batch.get_or_take_leases();
+    let missing = existing.into_iter().flat_map(|existing| missing_indexes(existing, leases.len()));
     entries
         .map(|entry| {
-            decode_index_and_applied_request(entry, batch.get_or_take_leases())
-                .ok_or_else(MySql::unexpected_response_error)
+            decode_index_and_applied_request(entry, leases).ok_or_else(MySql::unexpected_response_error)
         })
+        .chain(missing.map(|index| Ok((index, AppliedRequest::NOT_HELD))))
         .collect()
+}
+
+/// The indexes below `count` whose positions, which start at 1, are not in the list `existing`.
+fn missing_indexes(existing: &str, count: usize) -> impl Iterator<Item = usize> {
+    let positions: Vec<usize> = existing.split(',').filter_map(|position| position.parse().ok()).collect();
+    (0..count).filter(move |index| !positions.contains(&(index + 1)))
 }
 
 fn decode_index_and_applied_request(entry: &str, leases: &[Lease]) -> Option<(usize, AppliedRequest)> {
@@ -67,7 +76,8 @@ fn decode_index_and_applied_request(entry: &str, leases: &[Lease]) -> Option<(us
 }
 
 /// Builds the batched form of an acquisition, a renewal or a release in `queries`. The SQL returns
-/// `position:token,` for each changed row, and the positions of the releases whose owner is not in the record.
+/// `position:token,` for each changed row, and the positions of the releases whose owner is not in the record. If a
+/// release could not lock all of its rows, it also returns the positions of those that exist.
 fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
     let keys: Vec<_> = leases.iter().map(|lease| bytes_literal(&lease.key)).collect();
     let each_key = |between: &str, text: &dyn Fn(usize, &str) -> String| {
@@ -131,10 +141,16 @@ fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
             (format!("owner = {owner}"), min_hold_assignments_sql(&ttl, &is_success))
         }
     };
-    let not_held = if kind.is_release() {
-        format!("group_concat(if({owner} in (owner, last_owner), null, {position}))")
+    let (not_held, existing) = if kind.is_release() {
+        (
+            format!("group_concat(if({owner} in (owner, last_owner), null, {position}))"),
+            // A locking read cannot tell a missing row from one that it skipped.
+            format!(
+                "if(@lockattr_all, null, (select coalesce(group_concat({position}), '') from {rows} where lock_key in ({all})))"
+            ),
+        )
     } else {
-        "null".to_owned()
+        ("null".to_owned(), "null".to_owned())
     };
     // `max(token)` is selected only to read a column outside the primary key. Otherwise MySQL scans a small table's
     // whole index and locks every row.
@@ -149,7 +165,7 @@ fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
          where @lockattr_ready is not null and lock_key in ({ready}) and {condition}; \
          set @lockattr_changed = row_count(); commit and no chain no release; \
          select cast(@lockattr_log as char) as applied, cast(@lockattr_not_held as char) as not_held, \
-           cast(@lockattr_changed as signed) as changed",
+           cast({existing} as char) as existing, cast(@lockattr_changed as signed) as changed",
         ready = each_key(",", &|n, key| format!(
             "if(@lockattr_all or find_in_set('{n}',@lockattr_ready),{key},null)"
         )),
