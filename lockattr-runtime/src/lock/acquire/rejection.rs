@@ -39,7 +39,8 @@ impl Rejection {
         };
         let window = ExhaustedWindow {
             ends_at: now + remaining,
-            last_holder,
+            // Redis forgets the holder when a minimum hold starts.
+            last_holder: last_holder.filter(|holder| **holder != Holder::default()),
             reported_at: now,
             round_trip: now.since(sent),
             run_age: run.map(|run| run.age),

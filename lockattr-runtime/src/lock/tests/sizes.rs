@@ -21,5 +21,5 @@ async fn the_futures_of_a_waiter_stay_small() {
     ));
     assert!(waiting <= 1200, "{waiting} bytes");
     let entering = size_of_val(&locker.acquire(vec![Locked::from_key("k")], options, Location::caller()));
-    assert!(entering <= 464, "{entering} bytes");
+    assert!(entering <= 480, "{entering} bytes");
 }

@@ -157,7 +157,8 @@ impl Sequence<'_> {
                 }
                 self.assert_same(&format!("{lease:?}, {entry_ttl:?}"), &responses.0, &responses.1);
                 match lease.take_remark() {
-                    Some(Remark::WindowUsed(_)) if redis_remark == Some(Remark::WindowUsed(None)) => {}
+                    Some(Remark::WindowUsed(_))
+                        if redis_remark == Some(Remark::WindowUsed(Some(Arc::default()))) => {}
                     remark => self.assert_same("remark", &redis_remark, &remark),
                 }
                 if matches!(responses.1, Acquired::Granted { .. }) {

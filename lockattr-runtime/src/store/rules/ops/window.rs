@@ -58,8 +58,7 @@ pub(crate) fn remark_on_min_hold_or_used_window(record: &RecordData, lease: &Lea
         window_left: record.window_end.saturating_sub(at.wall),
     };
     let remark = if record.remaining(at.now).is_zero() {
-        let holder = last_run.map_or_else(|| group::reported_holder(&record.holder), |run| run.holder);
-        Some(Remark::WindowUsed(holder))
+        Some(Remark::WindowUsed(group::reported_holder(&record.holder)))
     } else {
         run.is_done.then_some(Remark::MinHold)
     };
