@@ -7,6 +7,7 @@ pub mod conformance;
 mod error;
 mod fence;
 mod held;
+mod journal;
 mod key;
 pub mod lease;
 mod lock;
@@ -27,6 +28,9 @@ mod time;
 pub use error::{LockError, Locked, LossCause, Step, UsedWindow};
 pub use fence::{FenceGate, StaleToken};
 pub use held::Held;
+#[cfg(all(target_os = "linux", fuzzing))]
+#[doc(hidden)]
+pub use journal::fuzzing::fuzz_journal;
 pub use lock::{
     Blocking, Check, CheckOutcome, Guard, Leader, Leadership, LockBuilder, Locker, Scope, SelfTest, Ticket,
     current, holds, shutdown, shutdown_blocking, unit,
