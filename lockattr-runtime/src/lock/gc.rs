@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::engine::takeover;
 use super::locker::Locker;
 use crate::error::LockError;
 use crate::time::Moment;
@@ -63,7 +64,9 @@ impl Locker {
         if claimed.is_err() {
             return;
         }
-        if last == 0 && !shared.env.random().is_multiple_of(GC_AT_STARTUP_ONE_IN_N_LOCKERS) {
+        if last != 0 {
+            takeover::sweep_in_background(shared);
+        } else if !shared.env.random().is_multiple_of(GC_AT_STARTUP_ONE_IN_N_LOCKERS) {
             return;
         }
         // `lock_delay` may have been set after `retention` was validated.

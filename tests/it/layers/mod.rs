@@ -14,6 +14,7 @@ const VALUE_MODULES: [&str; 7] = ["time", "key", "schedule", "options", "lease",
 /// Each layer, and the other layers that it may import. A module belongs to the layer with the longest matching prefix.
 const LAYERS: &[(&str, &[&str])] = &[
     ("rt", &[]),
+    ("journal", &["rt"]),
     ("store::contract", &["rt"]),
     ("store::rules", &[]),
     ("store::dispatch", &["rt"]),
@@ -30,8 +31,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("held", &["rt", "store::contract", "observe"]),
     ("pin", &["store::contract", "store::backend", "held"]),
     ("lock::state", &["rt", "held"]),
-    ("lock::engine", &["rt", "store::contract", "store::waiting", "observe", "held", "lock::state"]),
-    ("lock::locker", &["rt", "store::contract", "store::connect", "held", "lock::state", "lock::engine"]),
+    ("lock::engine", &["rt", "journal", "store::contract", "store::waiting", "observe", "held", "lock::state"]),
+    ("lock::locker", &["rt", "journal", "store::contract", "store::connect", "held", "lock::state", "lock::engine"]),
     (
         "lock",
         &[

@@ -45,6 +45,8 @@ pub(super) struct Acquisition<'a> {
     /// accepted it, since the task may be polled too rarely to accept the next one in time.
     accepts_queue_grants: bool,
     pub(super) has_waited_for_own_release: bool,
+    /// How many attempts the call has made, instead of failing as busy, because a dead holder was being released.
+    pub(super) attempts_after_takeover: u8,
     long_wait_logged: bool,
     /// Whether the release of one of this call's earlier owners has failed, so that its unused grant may have used up
     /// the `once_per` window.
@@ -63,6 +65,7 @@ impl<'a> Acquisition<'a> {
             next_attempt: NextAttempt { at: request.started, wakeable_from: request.started },
             accepts_queue_grants: request.store_keys.len() == 1,
             has_waited_for_own_release: false,
+            attempts_after_takeover: 0,
             long_wait_logged: false,
             may_have_wasted_window: false,
             request,
@@ -213,12 +216,14 @@ impl<'a> Acquisition<'a> {
             .filter(|claim| !claim.has_nothing_outstanding() || claim.requests_at_least_n_tokens(tokens));
         let mut claim = same.unwrap_or_else(|| {
             let wake = self.queue_handle.as_ref().map(|queued| Arc::clone(&queued.waiter.notify));
-            Claim::new(
+            let claim = Claim::new(
                 shared,
                 self.request.build_leases(shared.env.generate_owner(), tokens),
                 &self.request.key_names[0],
                 wake,
-            )
+            );
+            self.list_for_takeover(claim.leases());
+            claim
         });
         if let Some(queued) = self.queue_handle.as_ref().filter(|_| self.request.store_keys.len() > 1) {
             let now = shared.env.now();

@@ -10,6 +10,7 @@ mod rejection;
 pub(crate) mod request;
 #[cfg(feature = "cron")]
 mod scheduled;
+mod takeover;
 mod wait;
 
 use std::panic::Location;
@@ -99,6 +100,7 @@ impl Locker {
                 break accepted;
             }
             acquisition.record_attempt_in_wait_queue(outcome, sent, now);
+            let is_taking_over = acquisition.take_over_if_holder_is_dead(outcome, sent);
             match next {
                 RetryDecision::Acquired(_) => {}
                 RetryDecision::Retry { at, new_owner } => {
@@ -107,6 +109,9 @@ impl Locker {
                         acquisition.discard_claim().await;
                     }
                     acquisition.schedule_retry(outcome, at);
+                }
+                RetryDecision::GiveUp(GiveUpReason::Busy) if is_taking_over => {
+                    Box::pin(acquisition.wait_for_takeover_or_fail_busy(outcome)).await?;
                 }
                 RetryDecision::GiveUp(GiveUpReason::Busy) if !acquisition.has_waited_for_own_release => {
                     Box::pin(acquisition.wait_for_own_release_or_fail_busy(outcome, releases_before)).await?;

@@ -45,7 +45,11 @@ fn delay_exit_for_pending_releases() {
     }
     let started = Instant::now();
     let builder = thread::Builder::new().name("lockattr-exit".to_owned());
-    if let Ok(waiter) = builder.spawn(move || wait_for_pending_releases(started + PENDING_RELEASE_TIMEOUT)) {
+    let finish = move || {
+        wait_for_pending_releases(started + PENDING_RELEASE_TIMEOUT);
+        remove_empty_journals();
+    };
+    if let Ok(waiter) = builder.spawn(finish) {
         poll_until(started + EXIT_TIMEOUT, || waiter.is_finished());
     }
 }
@@ -67,6 +71,15 @@ fn wait_for_pending_releases(deadline: Instant) {
     poll_until(deadline, || !lockers.iter().any(|locker| locker.leases.has_releases_delaying_exit()));
     for locker in &lockers {
         warn_of_unrecorded_successes(locker);
+    }
+}
+
+/// An installed locker is never dropped, so each short-lived process would otherwise leave a file behind.
+fn remove_empty_journals() {
+    for locker in LockerInner::all_in_process() {
+        if let Some(journal) = locker.journaling.journal() {
+            journal.remove_file_if_empty();
+        }
     }
 }
 

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
+use super::journaling::Journaling;
 use super::throttle::Throttle;
 use crate::error::StoreError;
-use crate::lease::{Holder, Lease, Mode};
+use crate::lease::{Holder, Lease, Mode, Owner};
 use crate::lock::state::contention::RemoteContention;
 use crate::lock::state::limiter::RenewalLimiters;
 use crate::lock::state::queue::WaitQueues;
@@ -33,6 +34,7 @@ pub(crate) struct LockerInner {
     pub(crate) wait_queues: WaitQueues,
     pub(crate) wait_client: Arc<WaitClient>,
     pub(crate) leases: LeaseTable,
+    pub(crate) journaling: Journaling,
     pub(crate) renewal_limiters: RenewalLimiters,
     pub(crate) release_limiter: ReleaseLimiter,
     pub(crate) throttle: Throttle,
@@ -65,6 +67,7 @@ impl LockerInner {
             host: Arc::new(Holder::new(host_name(), std::process::id(), "")),
             wait_queues: WaitQueues::default(),
             leases: LeaseTable::default(),
+            journaling: Journaling::default(),
             renewal_limiters: RenewalLimiters::default(),
             release_limiter: ReleaseLimiter::default(),
             throttle: Throttle::default(),
@@ -131,6 +134,13 @@ impl LockerInner {
     /// Whether an attempt that failed with `error` may have acquired some of `leases` before it failed.
     pub(crate) fn failed_attempt_may_hold_keys(&self, leases: &[Lease], error: &StoreError) -> bool {
         self.acquires_keys_one_by_one(leases) && !error.proves_acquire_many_granted_no_key()
+    }
+
+    /// Removes the lease of `owner` from the journal and the lease table. Returns whether it was still in the table.
+    pub(super) fn remove_released_lease(&self, owner: Owner) -> bool {
+        // The journal comes first, because the process may exit as soon as the lease has left the table.
+        self.journaling.unlist(owner, &self.env);
+        self.leases.remove_released_if_present(owner)
     }
 
     /// Wakes this locker's waiters for the keys of `leases`, which may have become free.

@@ -1,10 +1,12 @@
-//! What the clones of a locker share, and its background work: renewal, release, handoff and wakeups.
+//! What the clones of a locker share, and its background work: renewal, release, handoff, takeover and wakeups.
 
 pub(crate) mod claim;
 pub(crate) mod exit;
 pub(crate) mod handoff;
 pub(crate) mod inner;
+pub(crate) mod journaling;
 pub(crate) mod release;
 pub(crate) mod renewal;
+pub(crate) mod takeover;
 pub(crate) mod throttle;
 pub(crate) mod wakeups;

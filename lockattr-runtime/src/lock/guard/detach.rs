@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Guard;
-use crate::error::{LockError, LossCause, Step};
+use crate::error::{LockError, LossCause, Step, StoreError};
 use crate::held::validity::Status;
 use crate::lock::engine::handoff;
 use crate::lock::ticket::Ticket;
@@ -43,7 +43,8 @@ impl Guard {
     /// - [`LockError::InvalidOptions`] if the lock has multiple keys, `min_hold`, `max_hold` or `rerun_failed`, is
     ///   reentered, or has a longer `expires` than the store can keep without renewal.
     /// - [`LockError::Lost`] if the lock was already lost.
-    /// - [`LockError::Store`] if the store fails.
+    /// - [`LockError::Store`] if the store fails, or the lease cannot be exempted from
+    ///   [takeover](crate::Locker::takeover_dir).
     ///
     /// # Cancel safety
     ///
@@ -61,6 +62,11 @@ impl Guard {
         // Renew the lease to its full TTL, since only part of it is left after a handoff or a long hold.
         if ticket.renew_and_get_remaining(shared, Step::Renew).await?.is_none() {
             hold.mark_lost(LossCause::NotOurs);
+        }
+        if let Err(error) = shared.journaling.unlist_for_ticket(hold.owner()) {
+            let source = StoreError::refused(format!("failed to erase the lease from the takeover directory: {error}"));
+            let (store, retryable) = (shared.store.name(), source.is_retryable());
+            return Err(LockError::Store { locked, step: Step::Renew, store, retryable, source: Arc::new(source) });
         }
         if !self.id.take().is_some_and(|id| hold.guards.remove_and_check_if_last(id)) {
             return Err(LockError::InvalidOptions {

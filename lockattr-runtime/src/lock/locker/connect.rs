@@ -53,8 +53,8 @@ impl Locker {
 
     async fn connect_once(url: &str) -> Result<Self, LockError> {
         let started = Moment::now();
-        let locker =
-            Self::from_parts(connect(url).await?, Arc::new(SystemEnv::new())).run_startup_audit().await?;
+        let locker = Self::from_parts(connect(url).await?, Arc::new(SystemEnv::new()));
+        let locker = locker.with_takeover_from_environment().run_startup_audit().await?;
         locker.shared.record_connect_time(Moment::now().since(started));
         Ok(locker)
     }

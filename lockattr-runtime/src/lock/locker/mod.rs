@@ -1,6 +1,7 @@
 //! The `Locker` type: one store and its settings.
 
 mod connect;
+mod takeover;
 
 use std::fmt;
 use std::sync::Arc;
@@ -63,7 +64,7 @@ impl Locker {
     /// Creates a locker for `store` without sending any request.
     #[must_use]
     pub fn new(store: impl Store) -> Self {
-        Self::from_parts(erase(store), Arc::new(SystemEnv::new()))
+        Self::from_parts(erase(store), Arc::new(SystemEnv::new())).with_takeover_from_environment()
     }
 
     /// Returns configuration problems that may break mutual exclusion, such as a quoted prefix, a second
@@ -91,6 +92,7 @@ impl Locker {
             max_waiters: DEFAULT_MAX_WAITERS,
             urgent_findings: None,
         }
+        .with_takeover_from_store_options()
     }
 
     /// Sets the prefix for all keys, replacing the store's default. It may be empty.
@@ -126,7 +128,7 @@ impl Locker {
     /// Defaults to zero.
     ///
     /// Use 250 ms if a failover can change the store's clock, or longer if a crashed holder's writes may
-    /// still be in flight.
+    /// still be in flight. A delay also exempts this locker from [takeover](Self::takeover_dir).
     #[must_use]
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = delay;

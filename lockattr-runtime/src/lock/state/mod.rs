@@ -5,6 +5,7 @@ pub(crate) mod exit_delay;
 pub(crate) mod handoff_budget;
 pub(crate) mod limiter;
 pub(crate) mod queue;
+pub(crate) mod recovered;
 pub(crate) mod release_limiter;
 pub(crate) mod retry;
 pub(crate) mod table;

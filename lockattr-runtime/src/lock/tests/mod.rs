@@ -35,6 +35,8 @@ mod sizes;
 mod skew;
 mod store_queue;
 mod successes;
+#[cfg(target_os = "linux")]
+mod takeover;
 mod threads;
 mod throttle;
 mod units;

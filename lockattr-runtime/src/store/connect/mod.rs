@@ -30,7 +30,7 @@ use crate::rt::future::BoxFuture;
 /// * `sqlite:locks.db`, `sqlite://locks.db` and `sqlite:///var/lib/app/locks.db` name a file by a relative or an
 ///   absolute path. In the path, `%3F` stands for `?`, `%23` for `#`, and `%25` for `%`. After a `?`,
 ///   `allow_network_file_system=true` allows a file on a network file system, and `busy_timeout=10` waits ten seconds
-///   while another process has the file locked.
+///   while another process has the file locked. `takeover=true` frees the locks of a dead process at once.
 ///
 /// * `zookeeper:` is as in `ZooKeeperStore::connect`.
 ///

@@ -3,6 +3,7 @@
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 use std::any::Any;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,7 @@ pub(crate) trait ErasedStore: Send + Sync {
     fn health(&self) -> &Health;
     fn name(&self) -> &'static str;
     fn location(&self) -> Option<String>;
+    fn takeover_directory(&self) -> Option<(PathBuf, bool)>;
     fn default_prefix(&self) -> &'static str;
     fn ttl_range(&self) -> TtlRange;
     fn supports(&self, feature: Feature) -> bool;
@@ -90,7 +92,8 @@ struct Erased<S> {
 
 impl<S: Store> ErasedStore for Erased<S> {
     crate::__forward_store!(store: name location default_prefix ttl_range supports offsets_windows
-            supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch);
+            supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch
+            takeover_directory);
 
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any {

@@ -1,6 +1,7 @@
 //! The trait every store implements.
 
 use std::future::Future;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{Audit, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
@@ -39,6 +40,12 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// Report the values in effect, including defaults, and never credentials.
     fn location(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns the store's own directory for takeover, if it has one, and whether its options turn takeover on.
+    #[doc(hidden)]
+    fn takeover_directory(&self) -> Option<(PathBuf, bool)> {
         None
     }
 

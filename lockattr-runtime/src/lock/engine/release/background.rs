@@ -28,7 +28,7 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_TASKS_REOPENING_WINDOWS: u32 = 10_000;
 
 /// Repeats the release until the store can no longer have anything for its owner.
-pub(super) async fn release_until_clear(shared: Arc<LockerInner>, mut pending: PendingRelease) {
+pub(crate) async fn release_until_clear(shared: Arc<LockerInner>, mut pending: PendingRelease) {
     let _task = ReleaseTaskGuard::start(&shared, pending.owner());
     finish_cancelled_attempt(&shared, &mut pending).await;
     wait_for_min_hold_then_close_hold(&shared, &mut pending).await;
@@ -142,6 +142,6 @@ impl<'a> ReleaseTaskGuard<'a> {
 impl Drop for ReleaseTaskGuard<'_> {
     fn drop(&mut self) {
         self.shared.release_limiter.on_task_ended();
-        self.shared.leases.remove_released_if_present(self.owner);
+        self.shared.remove_released_lease(self.owner);
     }
 }

@@ -12,6 +12,7 @@ mod request;
 
 use std::sync::Arc;
 
+pub(super) use self::background::release_until_clear;
 pub(crate) use self::pending::PendingRelease;
 pub(crate) use self::request::RELEASE_TIMEOUT;
 use super::inner::LockerInner;
@@ -21,7 +22,7 @@ use crate::observe;
 
 /// Hands `pending` to the keeper. Never blocks.
 pub(crate) fn release_in_background(shared: &Arc<LockerInner>, pending: PendingRelease) {
-    shared.env.spawn(Box::pin(background::release_until_clear(Arc::clone(shared), pending)));
+    shared.env.spawn(Box::pin(release_until_clear(Arc::clone(shared), pending)));
 }
 
 /// Lets the task that ended a lease send its first release, and see the response. Whatever remains to be done when this

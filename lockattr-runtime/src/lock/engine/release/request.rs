@@ -99,7 +99,7 @@ fn finish_release_and_wake_waiters(
         observe::log_success_not_recorded(&pending.locked, store);
     }
     pending.outstanding.on_released(was_found);
-    let is_first_response = shared.leases.remove_released_if_present(owner);
+    let is_first_response = shared.remove_released_lease(owner);
     // A failed attempt at several keys may have held some of them, although the worst response is `NotHeld`.
     let may_have_blocked = hold.is_some() || response != Released::NotHeld || pending.leases.len() > 1;
     if was_found || is_first_response && may_have_blocked {

@@ -17,7 +17,7 @@ mod url;
 mod watch;
 
 use std::future::Future;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -171,6 +171,10 @@ impl Store for SqliteStore {
 
     fn location(&self) -> Option<String> {
         Some(format!("sqlite:{}", self.0.file.path.display()))
+    }
+
+    fn takeover_directory(&self) -> Option<(PathBuf, bool)> {
+        self.0.takeover_directory.clone().map(|directory| (directory, self.0.is_takeover_requested))
     }
 
     fn supports(&self, feature: Feature) -> bool {

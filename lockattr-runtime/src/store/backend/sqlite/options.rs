@@ -1,6 +1,6 @@
 //! The options of a SQLite store, and the checks before it is opened.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -44,6 +44,8 @@ static FIRST_OPENER_PID: AtomicU32 = AtomicU32::new(0);
 pub struct SqliteOptions {
     busy_timeout: Duration,
     allow_network_file_system: bool,
+    /// `None` leaves the choice to the locker.
+    takeover: Option<bool>,
     clock: Clock,
     boot_id_override: Option<Box<str>>,
 }
@@ -53,6 +55,7 @@ impl Default for SqliteOptions {
         Self {
             busy_timeout: Duration::from_secs(5),
             allow_network_file_system: false,
+            takeover: None,
             clock: if cfg!(target_os = "linux") { Clock::BootTime } else { Clock::Wall },
             boot_id_override: None,
         }
@@ -80,6 +83,13 @@ impl SqliteOptions {
     /// [`Level::None`](crate::store::Level::None).
     pub fn allow_network_file_system(mut self, allow: bool) -> Self {
         self.allow_network_file_system = allow;
+        self
+    }
+
+    /// Frees the locks of a dead process at once, using a directory named like the database with `-takeover` appended.
+    /// Defaults to `false`. See [`Locker::takeover_dir`](crate::Locker::takeover_dir), which also describes the risks.
+    pub fn takeover(mut self, enable: bool) -> Self {
+        self.takeover = Some(enable);
         self
     }
 
@@ -161,6 +171,8 @@ impl SqliteOptions {
             .map_err(|error| format!("opening the database was interrupted: {error}"))??;
         warn_if_mount_point(&file.path);
         Ok(SqliteStore(Arc::new(SharedStoreState {
+            takeover_directory: (self.takeover != Some(false)).then(|| takeover_directory_beside(&file.path)),
+            is_takeover_requested: self.takeover == Some(true),
             file,
             clock: self.clock,
             boot_id: boot,
@@ -171,6 +183,12 @@ impl SqliteOptions {
             listener: Listener::default(),
         })))
     }
+}
+
+fn takeover_directory_beside(database: &Path) -> PathBuf {
+    let mut path = database.canonicalize().unwrap_or_else(|_| database.to_owned()).into_os_string();
+    path.push("-takeover");
+    path.into()
 }
 
 /// Records `pid` in `first_used_in` on the first call, and fails if a later call comes from another process, which must

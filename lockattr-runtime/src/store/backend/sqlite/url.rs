@@ -40,6 +40,8 @@ pub(crate) fn parse_options_and_path(rest: &str) -> Result<(SqliteOptions, Strin
         options = match (name, value, value.parse()) {
             ("allow_network_file_system", "true", _) => options.allow_network_file_system(true),
             ("allow_network_file_system", "false", _) => options.allow_network_file_system(false),
+            ("takeover", "true", _) => options.takeover(true),
+            ("takeover", "false", _) => options.takeover(false),
             ("busy_timeout", _, Ok(seconds)) => options.busy_timeout(Duration::from_secs(seconds)),
             _ if path.starts_with(":memory:") => options,
             _ if APPLICATION_DB_PARAMETERS.contains(&name) => {
@@ -52,7 +54,7 @@ pub(crate) fn parse_options_and_path(rest: &str) -> Result<(SqliteOptions, Strin
                 return Err(unknown_or_invalid_parameter_error(
                     rest,
                     name,
-                    "`allow_network_file_system=true` or `=false`, and `busy_timeout=` in seconds",
+                    "`allow_network_file_system=true` or `=false`, `takeover=true` or `=false`, and `busy_timeout=` in seconds",
                 ));
             }
         };

@@ -9,6 +9,7 @@ pub(crate) mod path;
 
 use std::fmt;
 use std::future::Future;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,9 @@ const MIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The state shared by the clones of a store.
 pub(super) struct SharedStoreState {
     pub(super) file: DatabasePath,
+    /// `None` if the options turn takeover off.
+    pub(super) takeover_directory: Option<PathBuf>,
+    pub(super) is_takeover_requested: bool,
     pub(super) clock: Clock,
     pub(super) boot_id: Box<str>,
     pub(super) busy_timeout: Duration,

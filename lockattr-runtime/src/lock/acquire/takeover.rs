@@ -1,0 +1,80 @@
+//! A call's part in a takeover: listing its lease, and attempting again once a dead holder's lease is released.
+
+use std::pin::pin;
+
+use super::acquisition::Acquisition;
+use crate::error::LockError;
+use crate::lease::{Lease, Mode};
+use crate::lock::engine::claim::Claim;
+use crate::lock::engine::takeover;
+use crate::lock::state::retry::{AttemptOutcome, GiveUpReason};
+use crate::rt::future::wait_for_either;
+use crate::store::contract::Feature;
+use crate::time::Moment;
+
+/// Each dead holder of a call's keys may cost one more attempt. The limit ends a call that keeps finding a file which
+/// cannot be removed.
+const MAX_ATTEMPTS_AFTER_TAKEOVER: u8 = 64;
+
+impl Acquisition<'_> {
+    /// Lists `leases` in the journal, unless they may be meant to block others after this process has ended.
+    pub(super) fn list_for_takeover(&self, leases: &[Lease]) {
+        let shared = &self.locker.shared;
+        if !shared.journaling.is_enabled() {
+            return;
+        }
+        // On such a store, the lease itself is the minimum hold of a finished run.
+        let is_min_hold = self.request.options.min_hold.is_some() && !shared.store.supports(Feature::Keep);
+        if self.request.policy.renews && self.request.lock_delay.is_zero() && !is_min_hold {
+            takeover::list_in_journal(shared, leases);
+        }
+    }
+
+    /// Starts a takeover if a dead process has blocked the attempt that was sent at `sent`. Returns whether another
+    /// attempt may succeed because of a takeover. A call that goes on waiting is woken by the release.
+    pub(super) fn take_over_if_holder_is_dead(&self, outcome: AttemptOutcome, sent: Moment) -> bool {
+        let shared = &self.locker.shared;
+        if !shared.journaling.is_enabled() || !self.request.lock_delay.is_zero() {
+            return false;
+        }
+        let (AttemptOutcome::Held { .. }, Some((_, blocker))) = (outcome, &self.history.blocked_by) else {
+            return false;
+        };
+        let pid = blocker.holder.as_ref().map(|holder| holder.pid);
+        let needs_any_permit = matches!(self.request.mode, Mode::Permits(_));
+        if pid.is_none() && !needs_any_permit {
+            return false;
+        }
+        if takeover::release_leases_of_dead_holders(shared, &self.request.store_keys, pid, needs_any_permit) {
+            return self.attempts_after_takeover < MAX_ATTEMPTS_AFTER_TAKEOVER;
+        }
+        // Another call's takeover may have freed the key while the response was on its way.
+        self.attempts_after_takeover == 0 && takeover::has_any_release_ended_since(shared, sent)
+    }
+
+    /// Waits until the dead holders' leases on this call's keys are released, so that it makes another attempt. Returns
+    /// the `Busy` error if that takes too long, as it does for a pinned key or in an outage.
+    pub(super) async fn wait_for_takeover_or_fail_busy(
+        &mut self,
+        outcome: AttemptOutcome,
+    ) -> Result<(), LockError> {
+        self.attempts_after_takeover += 1;
+        let shared = &self.locker.shared;
+        loop {
+            let changed = shared.leases.changed.notified();
+            let leases = self.claim.as_ref().map(Claim::leases);
+            let Some(limit) = takeover::wait_deadline(shared, &self.request.store_keys, leases) else {
+                break;
+            };
+            if shared.env.now() >= limit {
+                return Err(self.give_up_error(GiveUpReason::Busy));
+            }
+            wait_for_either(pin!(changed), shared.env.sleep_until(limit)).await;
+        }
+        if matches!(outcome, AttemptOutcome::Held { rolled_back: true, .. }) {
+            // The rollback of the last attempt may still be releasing this owner, so the next attempt needs a new one.
+            self.claim = None;
+        }
+        self.check_not_shutting_down()
+    }
+}

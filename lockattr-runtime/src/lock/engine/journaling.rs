@@ -1,0 +1,134 @@
+//! A locker's journal: whether it has one and where, and its entries. `takeover` acts on the journals of others.
+//!
+//! Invariants: only a lease that must end with its process is listed. A missing entry only makes others wait for expiry.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::journal::{DeadJournal, Journal};
+use crate::lease::{Lease, Owner};
+use crate::lock::state::exit_delay::ExitDelay;
+use crate::lock::state::recovered::RecoveredLeases;
+use crate::observe;
+use crate::rt::env::Env;
+use crate::rt::sync::Mutex;
+use crate::store::contract::erased::ErasedStore;
+
+#[derive(Default)]
+pub(crate) struct Journaling {
+    /// Whether `setting` names a directory, so that a call need not lock it.
+    is_enabled: AtomicBool,
+    setting: Mutex<TakeoverSetting>,
+    /// Contains `None` if the journal could not be created.
+    journal: OnceLock<Option<OpenJournal>>,
+    has_warned: AtomicBool,
+    /// Held from the search for dead journals until their leases are in `recovered`. A file is found only once, so a
+    /// concurrent caller would otherwise see it in neither place.
+    pub(super) search: Mutex<()>,
+    pub(super) recovered: Mutex<RecoveredLeases<DeadJournal>>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) enum TakeoverSetting {
+    #[default]
+    Unset,
+    Off,
+    /// The user has asked for takeover, so a failure is a warning.
+    Requested(PathBuf),
+    ByDefault(PathBuf),
+}
+
+struct OpenJournal {
+    journal: Journal,
+    /// Makes the exit hook run, which removes the file if it is empty.
+    _exit_delay: ExitDelay,
+}
+
+impl Journaling {
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_unset(&self) -> bool {
+        matches!(*self.setting.lock(), TakeoverSetting::Unset)
+    }
+
+    /// A journal that has already been created stays in its directory.
+    pub(crate) fn configure(&self, setting: TakeoverSetting) {
+        let mut current = self.setting.lock();
+        let is_enabled = matches!(setting, TakeoverSetting::Requested(_) | TakeoverSetting::ByDefault(_));
+        *current = setting;
+        self.is_enabled.store(is_enabled, Ordering::Release);
+    }
+
+    /// The journal, if it has been created.
+    pub(crate) fn journal(&self) -> Option<&Journal> {
+        self.journal.get()?.as_ref().map(|open| &open.journal)
+    }
+
+    /// Creates the journal, unless that has been tried before. Returns whether this call has created it.
+    pub(super) fn create_once(&self, store: &dyn ErasedStore) -> bool {
+        if self.journal.get().is_some() {
+            return false;
+        }
+        let setting = self.setting.lock().clone();
+        let (TakeoverSetting::Requested(directory) | TakeoverSetting::ByDefault(directory)) = setting else {
+            return false;
+        };
+        let mut outcome = None;
+        self.journal.get_or_init(|| {
+            let store_id = format!("{} {}", store.name(), store.location().unwrap_or_default());
+            match Journal::create(&directory, &store_id) {
+                Ok(journal) => {
+                    outcome = Some(Ok(()));
+                    Some(OpenJournal { journal, _exit_delay: ExitDelay::register() })
+                }
+                Err(error) => {
+                    outcome = Some(Err(error));
+                    None
+                }
+            }
+        });
+        if let Some(Err(error)) = &outcome {
+            self.report_failure(store.name(), error);
+        }
+        matches!(outcome, Some(Ok(())))
+    }
+
+    pub(super) fn list(&self, leases: &[Lease], store: &'static str) {
+        if let Some(Err(error)) = self.journal().map(|journal| journal.add(leases)) {
+            self.report_failure(store, &error);
+        }
+    }
+
+    /// Erases the entry of `owner`, whose lease has ended. If that was the last lease of a dead journal, removes that
+    /// file.
+    pub(super) fn unlist(&self, owner: Owner, env: &Env) {
+        let Some(journal) = self.journal() else { return };
+        journal.remove(owner);
+        let finished = self.recovered.lock().remove(owner, env.now());
+        if let Some(file) = finished {
+            file.remove_file();
+        }
+    }
+
+    /// Erases the entry of `owner`, whose lease is to outlive the process. Fails if it could still be taken over.
+    pub(crate) fn unlist_for_ticket(&self, owner: Owner) -> io::Result<()> {
+        self.journal().map_or(Ok(()), |journal| journal.remove_or_invalidate(owner))
+    }
+
+    fn report_failure(&self, store: &'static str, error: &io::Error) {
+        if self.has_warned.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let setting = self.setting.lock().clone();
+        match setting {
+            TakeoverSetting::Requested(directory) => {
+                observe::log_takeover_unavailable(store, &directory, error)
+            }
+            _ => tracing::debug!(store, %error, "the default takeover directory is unusable"),
+        }
+    }
+}

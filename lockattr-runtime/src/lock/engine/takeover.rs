@@ -1,0 +1,130 @@
+//! Takeover: releasing the leases of a process that has died on this machine, so that nobody waits for their expiry.
+//!
+//! Invariants: only `Journal::find_dead` decides that a process is dead. A takeover starts no minimum hold, and reopens
+//! only the window of a provisional owner, as expiry does.
+
+use std::mem::take;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use super::inner::LockerInner;
+use super::release::{PendingRelease, release_until_clear};
+use crate::error::Locked;
+use crate::journal::Journal;
+use crate::lease::Lease;
+use crate::lock::state::recovered::RecoveredLease;
+use crate::observe;
+use crate::time::Moment;
+
+/// How many of a dead process's leases are released at once if no call is waiting for them. Thousands of concurrent
+/// releases would delay the attempt that follows the takeover.
+const CONCURRENT_BACKLOG_RELEASES: usize = 16;
+/// How long after a recovered lease's release has started a call still waits for it, instead of failing as busy.
+const RELEASE_WAIT: Duration = Duration::from_millis(500);
+
+/// Returns the locker's journal, and creates it on first use. `None` if takeover is off or unavailable.
+pub(crate) fn get_or_create_journal(shared: &Arc<LockerInner>) -> Option<&Journal> {
+    if shared.env.is_forked() {
+        return None;
+    }
+    if shared.journaling.create_once(&*shared.store) {
+        sweep_in_background(shared);
+    }
+    shared.journaling.journal()
+}
+
+/// Lists `leases`, which are about to be requested, so that they can be taken over if this process dies.
+pub(crate) fn list_in_journal(shared: &Arc<LockerInner>, leases: &[Lease]) {
+    if get_or_create_journal(shared).is_some() {
+        shared.journaling.list(leases, shared.store.name());
+    }
+}
+
+/// Removes stale files from the takeover directory, if the locker has a journal.
+pub(crate) fn sweep_in_background(shared: &Arc<LockerInner>) {
+    if shared.journaling.journal().is_none() {
+        return;
+    }
+    let weak = Arc::downgrade(shared);
+    // On the keeper, a slow disk would delay renewals. If the thread cannot start, a later sweep does the work.
+    drop(thread::Builder::new().name("lockattr-sweep".to_owned()).spawn(move || {
+        let Some(shared) = weak.upgrade() else { return };
+        if let Some(journal) = shared.journaling.journal() {
+            journal.sweep();
+        }
+    }));
+}
+
+/// Starts releasing the leases of dead processes, those on `wanted` first. Returns whether a wanted key has one.
+///
+/// `holder_pid` says where to look. `search_all` is for a key with further holders, which the store does not name.
+pub(crate) fn release_leases_of_dead_holders(
+    shared: &Arc<LockerInner>,
+    wanted: &[Arc<str>],
+    holder_pid: Option<u32>,
+    search_all: bool,
+) -> bool {
+    let Some(journal) = get_or_create_journal(shared) else { return false };
+    let search = shared.journaling.search.lock();
+    let mut files = holder_pid.map_or_else(Vec::new, |pid| journal.find_dead(Some(pid)));
+    if search_all {
+        files.extend(journal.find_dead(None));
+    }
+    let now = shared.env.now();
+    let mut recovered = shared.journaling.recovered.lock();
+    let mut found = 0;
+    for mut file in files {
+        let owners = take(&mut file.leases);
+        found += owners.len();
+        recovered.add(file, owners, now);
+    }
+    let mut due = recovered.take_due_for_keys(wanted, now);
+    due.extend((0..found.min(CONCURRENT_BACKLOG_RELEASES)).map_while(|_| recovered.take_from_backlog(now)));
+    let blocks_wanted_key = recovered.latest_release_start(wanted).is_some();
+    drop((recovered, search));
+    for lease in due {
+        start_release(shared, lease);
+    }
+    // Log last, because the application's subscriber may panic.
+    if found > 0 {
+        observe::log_takeover_from_dead_process(shared.store.name(), found);
+    }
+    blocks_wanted_key
+}
+
+/// Whether the release of any recovered lease has ended at or after `since`.
+pub(crate) fn has_any_release_ended_since(shared: &LockerInner, since: Moment) -> bool {
+    shared.journaling.recovered.lock().has_any_release_ended_since(since)
+}
+
+/// Until when a call that requests `leases` on `keys` should wait for the release of recovered leases. `None` if none remain.
+pub(crate) fn wait_deadline(
+    shared: &LockerInner,
+    keys: &[Arc<str>],
+    leases: Option<&[Lease]>,
+) -> Option<Moment> {
+    let started = shared.journaling.recovered.lock().latest_release_start(keys)?;
+    Some(
+        started
+            + leases
+                .map_or(RELEASE_WAIT, |leases| shared.extend_timeout_for_slow_store(RELEASE_WAIT, leases)),
+    )
+}
+
+/// Hands a recovered lease to the releaser. When that is done, the next one in the backlog follows.
+fn start_release(shared: &Arc<LockerInner>, RecoveredLease { leases, found_at }: RecoveredLease) {
+    let locked = Locked::new("a key of a dead process", &*leases[0].key);
+    shared.leases.add(Arc::clone(&leases), locked.clone(), None);
+    shared.leases.try_mark_releasing(leases[0].owner);
+    // This releases a `once_per` lease as unused. A journal keeps `once_per` only for a provisional owner.
+    let pending = PendingRelease::for_stray_grant(leases, locked, found_at);
+    let locker = Arc::clone(shared);
+    shared.env.spawn(Box::pin(async move {
+        release_until_clear(Arc::clone(&locker), pending).await;
+        let next = locker.journaling.recovered.lock().take_from_backlog(locker.env.now());
+        if let Some(next) = next {
+            start_release(&locker, next);
+        }
+    }));
+}
