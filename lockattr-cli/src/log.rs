@@ -1,5 +1,6 @@
-//! Prints the library's warnings about a skipped or repeated job. The library's other tracing events are dropped,
-//! because they would repeat the CLI's own messages. An unrecorded success is only noted, for `run` to report.
+//! Prints the library's warnings about a skipped or repeated job or an unusable takeover directory, and with
+//! `--verbose` its takeovers. Its other tracing events are dropped, because they would repeat the CLI's own messages.
+//! An unrecorded success is only noted, for `run` to report.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +15,8 @@ const OPERATOR_WARNING_TARGET: &str = "lockattr_runtime::store::operator";
 /// The start of the targets that warn about a schedule, or about a call that disagrees with its schedule.
 const SCHEDULE_TARGET_PREFIXES: [&str; 2] = ["lockattr_runtime::schedule", "lockattr_runtime::observe::jobs"];
 const UNRECORDED_SUCCESS_TARGET: &str = "lockattr_runtime::unrecorded_success";
+/// The end of the targets that report a takeover at `INFO`, and an unusable directory at `WARN`.
+const TAKEOVER_TARGET_SUFFIX: &str = "::takeover";
 
 static IS_SUCCESS_UNRECORDED: AtomicBool = AtomicBool::new(false);
 
@@ -23,16 +26,22 @@ pub(crate) fn has_failed_to_record_success() -> bool {
     IS_SUCCESS_UNRECORDED.load(Ordering::Acquire)
 }
 
-pub(crate) fn install_warning_subscriber() {
+pub(crate) fn install_warning_subscriber(prints_takeovers: bool) {
     // This fails only if there is a subscriber already.
-    let _ = tracing::subscriber::set_global_default(WarningSubscriber);
+    let _ = tracing::subscriber::set_global_default(WarningSubscriber { prints_takeovers });
 }
 
-struct WarningSubscriber;
+struct WarningSubscriber {
+    prints_takeovers: bool,
+}
 
 impl Subscriber for WarningSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let target = metadata.target();
+        if target.ends_with(TAKEOVER_TARGET_SUFFIX) {
+            return *metadata.level() == Level::WARN
+                || (self.prints_takeovers && *metadata.level() == Level::INFO);
+        }
         let is_schedule_warning = *metadata.level() == Level::WARN
             && SCHEDULE_TARGET_PREFIXES.iter().any(|prefix| target.starts_with(prefix));
         is_schedule_warning || matches!(target, OPERATOR_WARNING_TARGET | UNRECORDED_SUCCESS_TARGET)
@@ -41,6 +50,12 @@ impl Subscriber for WarningSubscriber {
     fn event(&self, event: &Event<'_>) {
         if event.metadata().target() == UNRECORDED_SUCCESS_TARGET {
             IS_SUCCESS_UNRECORDED.store(true, Ordering::Release);
+            return;
+        }
+        if event.metadata().target().ends_with(TAKEOVER_TARGET_SUFFIX)
+            && *event.metadata().level() == Level::INFO
+        {
+            print_stderr("taking over the locks of a dead process");
             return;
         }
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {

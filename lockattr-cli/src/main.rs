@@ -39,7 +39,8 @@ fn main() -> ExitCode {
     if let Err(failure) = store_url::reexec_to_hide_url_argument(&args, &arguments) {
         return failure.print_to_exit_code();
     }
-    log::install_warning_subscriber();
+    let is_verbose_run = matches!(&arguments.command, Command::Run(options) if options.verbose);
+    log::install_warning_subscriber(is_verbose_run && !arguments.json);
     if let Err(error) = arguments.parse_schedule() {
         return exit::print_clap_help_or_error(&error);
     }

@@ -35,11 +35,12 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
         ..failure
     };
     let started = Moment::now();
-    let locker = open_without_warnings(store, NO_WAIT).await.map_err(not_run)?;
+    let open = async || open_without_warnings(store, NO_WAIT).await.map(Locker::without_takeover);
+    let locker = open().await.map_err(not_run)?;
     let connected = Moment::now().since(started);
     let round_trips =
         sample_sorted_latencies(async || inspect_probe_key(&locker).await).await.map_err(not_run)?;
-    let report = locker.self_test(&open_without_warnings(store, NO_WAIT).await.map_err(not_run)?).await?;
+    let report = locker.self_test(&open().await.map_err(not_run)?).await?;
     let mut audit = locker.audit().await.unwrap_or_else(|error| {
         // Without an audit, report only level P1: the self-test shows that grants are exclusive, but not whether they
         // survive a server crash.

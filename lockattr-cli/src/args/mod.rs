@@ -6,6 +6,7 @@ mod once_per;
 mod ticket;
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::error::ErrorKind;
@@ -233,6 +234,15 @@ pub(crate) struct RunArguments {
     /// needs one
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     pub(crate) lock_delay: Duration,
+
+    /// Directory through which the next run on this machine takes over the lock of a killed run, without waiting for
+    /// it to expire. Defaults to LOCKATTR_TAKEOVER_DIR, or on SQLite to a directory beside the database. Linux only
+    #[arg(long, value_name = "DIR")]
+    pub(crate) takeover_dir: Option<PathBuf>,
+
+    /// Let the lock expire if this run is killed, and do not take over the lock of a killed run
+    #[arg(long, conflicts_with = "takeover_dir")]
+    pub(crate) no_takeover: bool,
 
     /// Hold the lock for at least this long, even if the command exits earlier
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]

@@ -80,6 +80,9 @@ impl From<AcquireArguments> for RunArguments {
             wait,
             expires,
             lock_delay,
+            takeover_dir: None,
+            // A ticket outlives its process.
+            no_takeover: true,
             min_hold: None,
             max_hold: None,
             once_per: None,

@@ -31,6 +31,13 @@ impl Job {
         Self { main_group: group, marker_env_var: tag, members: Vec::new() }
     }
 
+    /// Finds a job whose command's group is unknown. The group of any marked process takes its place.
+    pub(super) fn find_by_marker(marker_env_var: String) -> Option<Self> {
+        let member = session_processes_outside_own_group()?
+            .find(|process| process.has_env_variable(&marker_env_var))?;
+        Some(Self::new(ProcessGroup(Pid::from_raw(member.group)?), marker_env_var))
+    }
+
     /// Signals every group of the job.
     pub(super) fn signal_all_groups(&mut self, signal: Signal) -> io::Result<()> {
         // Send SIGKILL to the command's own group right away: scanning `/proc` for the other groups takes time, and the

@@ -11,6 +11,7 @@ mod release;
 mod report;
 pub(crate) mod signals;
 mod supervise;
+mod takeover;
 pub(crate) mod terminal;
 pub(crate) mod ticket;
 mod wait;
@@ -28,6 +29,7 @@ use self::release::release_lock;
 use self::report::{MessagePrinter, RunOutcome, RunReport, RunStats, report_json};
 use self::signals::SignalListener;
 use self::supervise::{ChildExit, max_hold_message, run_job};
+use self::takeover::configure_takeover;
 use self::terminal::Terminal;
 use self::wait::{AcquireError, acquire, connect};
 use crate::args::{RunArguments, StoreArguments};
@@ -82,7 +84,7 @@ async fn run_command_under_lock(
     let mut signals = SignalListener::listen()?;
     let (locker, guard) = connect_and_acquire(options, store, &mut signals, output, stats).await?;
     let (held, acquired_at) = (guard.held(), Moment::now());
-    let exit = run_job(&held, options, store, &mut signals, output).await;
+    let exit = run_job(&locker, &held, options, store, &mut signals, output).await;
     let is_success = exit.as_ref().is_ok_and(ChildExit::is_uninterrupted_success);
     let release = release_lock(&locker, guard, is_success, options, &mut signals, output).await;
     stats.held = Some(Moment::now().since(acquired_at));
@@ -133,6 +135,7 @@ async fn connect_and_acquire(
     let connected = signals.run_until_signal(connect(store, options, output)).await;
     stats.waited = Moment::now().since(started);
     let locker = connected.map_err(RunReport::interrupted)??.lock_delay(options.lock_delay);
+    let locker = configure_takeover(locker, options);
     signals
         .run_until_signal(nested::check_not_held_by_enclosing_run(&locker, &options.keys))
         .await

@@ -2,7 +2,8 @@
 //! its lease.
 //!
 //! Invariant: the watchdog is notified of each renewal, and kills only after `lockattr run` should have done so. It
-//! survives attempts to terminate `lockattr run` by name, or by signalling all processes of a service.
+//! survives attempts to terminate `lockattr run` by name, or by signalling all processes of a service. It exits
+//! only after the job, because the takeover lock that it inherits keeps the key from being taken over.
 
 use std::io::{BufRead as _, Write as _, stdin};
 use std::os::unix::process::CommandExt as _;
@@ -22,6 +23,10 @@ use crate::store_url::current_executable;
 /// How often the watchdog compares the clock with its deadline. One long sleep would end late, because timers pause
 /// while the machine is suspended.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The first pause between checks whether a killed job has exited. It doubles, because the processes of another user
+/// cannot be killed.
+const MIN_EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_EXIT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The process name, chosen so that `pkill -9 lockattr` does not match it. Linux keeps 15 bytes.
 const PROCESS_NAME: &str = "lock-watchdog";
 
@@ -30,21 +35,27 @@ const PROCESS_NAME: &str = "lock-watchdog";
 pub(crate) struct Watchdog(Child);
 
 impl Watchdog {
-    pub(crate) fn start() -> io::Result<Self> {
+    /// Starts the watchdog of the job whose processes will have the variable `marker_env_var`.
+    pub(crate) fn start(marker_env_var: &str) -> io::Result<Self> {
         let mut command =
             Command::new(current_executable().map_err(|failure| io::Error::other(failure.message))?);
         command.arg0(PROCESS_NAME).arg("watchdog").process_group(0);
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        let mut watchdog = Self(command.spawn()?);
+        watchdog.send_line(marker_env_var);
+        Ok(watchdog)
     }
 
     /// Instructs the watchdog to kill `job` at `at`, unless a later call moves the deadline.
     pub(super) fn set_kill_deadline(&mut self, job: &Job, at: Moment) {
+        let group = job.main_group.0.as_raw_pid();
+        self.send_line(&format!("{group} {} {}", job.marker_env_var, at.as_nanos()));
+    }
+
+    fn send_line(&mut self, line: &str) {
         if let Some(orders) = &mut self.0.stdin {
             // Ignore a write error, which means that the watchdog was killed. This process still supervises the job.
-            let _ = orders.write_all(
-                format!("{} {} {}\n", job.main_group.0.as_raw_pid(), job.marker_env_var, at.as_nanos())
-                    .as_bytes(),
-            );
+            let _ = orders.write_all(format!("{line}\n").as_bytes());
         }
     }
 }
@@ -65,6 +76,7 @@ pub(crate) fn run() -> ExitCode {
     thread::spawn(move || {
         stdin().lock().lines().map_while(Result::ok).try_for_each(|order| sender.send(order))
     });
+    let Ok(marker_env_var) = orders.recv() else { return ExitCode::SUCCESS };
     let mut order = None;
     loop {
         let wait =
@@ -80,17 +92,30 @@ pub(crate) fn run() -> ExitCode {
         };
         let Some((job, at)) = &mut order else {
             if is_orphaned {
+                // `lockattr run` may have died between starting the command and reporting its group.
+                if let Some(mut job) = Job::find_by_marker(marker_env_var) {
+                    kill_and_wait_for_exit(&mut job);
+                }
                 return ExitCode::SUCCESS;
             }
             continue;
         };
         if is_orphaned || time_until(*at).is_zero() {
-            // Kill twice, because one pass misses a process that changes its group while `/proc` is being scanned.
-            for _ in 0..2 {
-                let _ = job.signal_all_groups(Signal::KILL);
-            }
+            kill_and_wait_for_exit(job);
             return ExitCode::SUCCESS;
         }
+    }
+}
+
+fn kill_and_wait_for_exit(job: &mut Job) {
+    // Kill twice, because one pass misses a process that changes its group while `/proc` is being scanned.
+    for _ in 0..2 {
+        let _ = job.signal_all_groups(Signal::KILL);
+    }
+    let mut pause = MIN_EXIT_CHECK_INTERVAL;
+    while !job.has_exited() {
+        thread::sleep(pause);
+        pause = (pause * 2).min(MAX_EXIT_CHECK_INTERVAL);
     }
 }
 

@@ -105,7 +105,7 @@ fn the_watchdog_kills_the_command_of_a_run_stopped_past_its_lease() {
 #[test]
 fn an_expired_lock_stays_blocked_during_the_lock_delay() {
     let user = User::new();
-    let holder = user.start_holder("-k k --expires 0.5", "started; exec sleep 1000");
+    let holder = user.start_holder("-k k --expires 0.5 --no-takeover", "started; exec sleep 1000");
     signal_child(&holder, Signal::KILL);
     assert_eq!(wait_for_exit(holder).0, 137);
     let run = |words| exit_code(user.lockattr(&format!("run -k k {words} -- true")).status().unwrap());

@@ -25,6 +25,7 @@ mod secrets;
 mod signals;
 mod successes;
 mod support;
+mod takeover;
 mod terminal;
 mod tickets;
 mod tls;

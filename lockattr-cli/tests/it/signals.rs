@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::servers::Server;
 use crate::servers::redis::Redis;
-use crate::support::{User, eventually, exit_code, is_running, signal_child, signal_pid};
+use crate::support::{User, eventually, exit_code, is_running, signal_child, signal_pid, watchdog_pid};
 
 /// Shorter than any wait in these tests, but long enough for a busy machine.
 const MAX_EXIT_TIME: Duration = Duration::from_secs(15);
@@ -108,23 +108,11 @@ const SCRIPT_WITH_CHILD: &str = "started; sh -c 'echo $$ > made; mv made inner; 
 #[test]
 fn killing_a_run_kills_its_job_and_the_lock_expires() {
     let user = User::new();
-    let running = user.start_holder("-k k --expires 2", SCRIPT_WITH_CHILD);
+    let running = user.start_holder("-k k --expires 2 --no-takeover", SCRIPT_WITH_CHILD);
     let family = command_and_child_pids(&user);
     assert_eq!(signal_and_wait(running, Signal::KILL), 137);
     eventually("all of them end", || !family.into_iter().any(is_running));
     assert!(user.lockattr("run -k k -w 60 -- true").status().unwrap().success());
-}
-
-/// The watchdog's process ID. It is the run's only child apart from the command.
-fn watchdog_pid(run: &Child, command: i32) -> i32 {
-    let parent = run.id().to_string();
-    let is_child = |pid: &i32| {
-        let status = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        status.rsplit_once(") ").is_some_and(|(_, fields)| fields.split(' ').nth(1) == Some(&parent))
-    };
-    let processes = fs::read_dir("/proc").unwrap().flatten();
-    let mut pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
-    pids.find(|pid| *pid != command && is_child(pid)).unwrap()
 }
 
 #[test]

@@ -148,6 +148,18 @@ pub(crate) fn is_stopped(pid: i32) -> bool {
     process_state(pid) == Some('T')
 }
 
+/// The watchdog's process ID. It is the run's only child apart from the command.
+pub(crate) fn watchdog_pid(run: &Child, command: i32) -> i32 {
+    let parent = run.id().to_string();
+    let is_child = |pid: &i32| {
+        let status = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        status.rsplit_once(") ").is_some_and(|(_, fields)| fields.split(' ').nth(1) == Some(&parent))
+    };
+    let processes = fs::read_dir("/proc").unwrap().flatten();
+    let mut pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
+    pids.find(|pid| *pid != command && is_child(pid)).unwrap()
+}
+
 pub(crate) fn eventually(what: &str, condition: impl Fn() -> bool) {
     let started = Instant::now();
     while !condition() {

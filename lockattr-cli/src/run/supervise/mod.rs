@@ -9,13 +9,14 @@ use std::io::{self, IsTerminal as _, stdin, stdout};
 use std::process::Command;
 use std::time::Duration;
 
-use lockattr::{Held, LockError, LossCause, Moment};
+use lockattr::{Held, LockError, Locker, LossCause, Moment};
 use rustix::process::{Signal, WaitStatus};
 
 use super::child::{Child, ChildEvent, time_until};
 use super::job::{Job, unique_marker_env_var_name};
 use super::report::MessagePrinter;
 use super::signals::SignalListener;
+use super::takeover::inheritable_takeover_lock;
 use super::terminal::Terminal;
 use super::watchdog::Watchdog;
 use super::{nested, quoted_keys};
@@ -58,6 +59,7 @@ impl ChildExit {
 
 /// Runs the command until all processes of its job have exited.
 pub(super) async fn run_job(
+    locker: &Locker,
     held: &Held,
     options: &RunArguments,
     store: &StoreArguments,
@@ -65,17 +67,19 @@ pub(super) async fn run_job(
     output: MessagePrinter,
 ) -> io::Result<ChildExit> {
     let terminal = Terminal::open();
-    let watchdog = Watchdog::start()?;
+    let takeover_lock = inheritable_takeover_lock(locker)?;
+    let tag = unique_marker_env_var_name();
+    let watchdog = Watchdog::start(&tag)?;
     // Move the command to the terminal's foreground only if both stdin and stdout are the terminal. In a pipeline,
     // another process such as `less` may need to read keys, and so may a script that runs `lockattr` in the background
     // with stdin redirected. The command still gets the terminal later if it tries to read from it.
     let is_interactive = stdin().is_terminal() && stdout().is_terminal();
     let takes_terminal =
         is_interactive && terminal.as_ref().is_some_and(Terminal::is_own_group_in_foreground);
-    let (mut command, tag) =
-        (child_command(held, options, store, takes_terminal)?, unique_marker_env_var_name());
+    let mut command = child_command(held, options, store, takes_terminal)?;
     command.env(&tag, "1");
     let child = Child::start(command).await?;
+    drop(takeover_lock);
     let mut supervisor = Supervisor {
         held,
         options,
