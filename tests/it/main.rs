@@ -32,3 +32,5 @@ mod simulation;
 #[cfg(feature = "testing")]
 mod stores;
 mod support;
+#[cfg(all(target_os = "linux", feature = "sqlite", feature = "testing"))]
+mod takeover;

@@ -1,0 +1,105 @@
+//! The ways to turn takeover on and off.
+
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+
+use super::fixture::{Call, Fixture, Settings, journals_of};
+use super::holder::Holder;
+
+const SQLITE_DIR: &str = "locks.db-takeover";
+
+/// Asserts that a process with these settings keeps its journal in `directory`, and takes over after a restart.
+async fn assert_enabled(fixture: &Fixture, settings: &Settings, directory: &str) {
+    for _ in 0..2 {
+        let mut holder = Holder::start(settings, &[Call::Exclusive]).await;
+        assert_eq!(journals_of(&fixture.path(directory), holder.pid()).len(), 1);
+        holder.kill();
+    }
+}
+
+/// Settings that name a different directory in each of the three ways.
+fn all_settings(fixture: &Fixture) -> Settings {
+    Settings {
+        directory: Some(fixture.path("method")),
+        variable: Some(fixture.path("variable")),
+        has_sqlite_option: true,
+        ..fixture.settings.clone()
+    }
+}
+
+fn created_directories(fixture: &Fixture) -> Vec<&'static str> {
+    ["method", "variable", SQLITE_DIR].into_iter().filter(|name| fixture.path(name).exists()).collect()
+}
+
+#[tokio::test]
+async fn it_is_off_by_default() {
+    let fixture = Fixture::sqlite();
+    let settings = fixture.settings.without_directory();
+    Holder::start(&settings, &[Call::Exclusive]).await.kill();
+    settings.assert_busy(Call::Exclusive).await;
+    assert!(settings.connect().await.share_takeover_lock().unwrap().is_none());
+    assert!(created_directories(&fixture).is_empty());
+}
+
+#[tokio::test]
+async fn the_method_overrides_the_variable() {
+    let fixture = Fixture::sqlite();
+    assert_enabled(&fixture, &all_settings(&fixture), "method").await;
+    assert_eq!(created_directories(&fixture), ["method"]);
+}
+
+#[tokio::test]
+async fn the_variable_overrides_the_sqlite_option() {
+    let fixture = Fixture::sqlite();
+    assert_enabled(&fixture, &all_settings(&fixture).without_directory(), "variable").await;
+    assert_eq!(created_directories(&fixture), ["variable"]);
+}
+
+#[tokio::test]
+async fn the_variable_alone_enables_it() {
+    let fixture = Fixture::sqlite();
+    let settings = Settings { directory: None, has_sqlite_option: false, ..all_settings(&fixture) };
+    assert_enabled(&fixture, &settings, "variable").await;
+}
+
+#[tokio::test]
+async fn the_sqlite_option_applies_if_the_variable_is_empty() {
+    let fixture = Fixture::sqlite();
+    let settings = Settings { directory: None, variable: Some(PathBuf::new()), ..all_settings(&fixture) };
+    assert_enabled(&fixture, &settings, SQLITE_DIR).await;
+}
+
+#[tokio::test]
+async fn the_url_parameter_uses_the_directory_beside_the_real_database() {
+    let fixture = Fixture::sqlite();
+    let with_parameter = |name: &str| Settings {
+        url: format!("sqlite:{}?takeover=true", fixture.path(name).display()),
+        ..fixture.settings.without_directory()
+    };
+    assert_enabled(&fixture, &with_parameter("locks.db"), SQLITE_DIR).await;
+    symlink(fixture.path("locks.db"), fixture.path("link.db")).unwrap();
+    assert_enabled(&fixture, &with_parameter("link.db"), SQLITE_DIR).await;
+}
+
+#[tokio::test]
+async fn without_takeover_overrides_everything() {
+    let fixture = Fixture::sqlite();
+    let disabled = Settings { is_disabled: true, ..all_settings(&fixture) };
+    Holder::start(&disabled, &[Call::OtherKey]).await.kill();
+    assert!(created_directories(&fixture).is_empty());
+
+    Holder::start(&all_settings(&fixture), &[Call::Exclusive]).await.kill();
+    disabled.assert_busy(Call::Exclusive).await;
+}
+
+#[tokio::test]
+async fn the_memory_store_ignores_the_variable() {
+    let fixture = Fixture::sqlite();
+    let settings = Settings {
+        url: "memory:".to_owned(),
+        variable: Some(fixture.path("variable")),
+        ..fixture.settings.without_directory()
+    };
+    let _holder = Holder::start(&settings, &[Call::Exclusive]).await;
+    assert!(created_directories(&fixture).is_empty());
+}
