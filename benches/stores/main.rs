@@ -5,6 +5,7 @@
 //! `cargo bench --all-features --bench stores` measures everything, `-- redis sqlite` only these stores, and `-- growth` the cost of
 //! many keys and many waiting tasks. The program starts the servers on loopback with their default durability, and
 //! ends them. `-- burst` or `-- burst etcd` measures overload instead, and `-- peak` the recovery from it.
+//! `-- takeover` measures what takeover costs on SQLite, and how soon it frees a key.
 //! `-- redis 1000` only runs that many cycles of the API, for a profiler; see `benches/instructions.sh`.
 
 #![allow(clippy::print_stdout, reason = "the program prints a report")]
@@ -16,6 +17,7 @@ mod peak;
 mod servers;
 mod store;
 mod table;
+mod takeover;
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +33,8 @@ use store::{Baseline, NoopBaseline, OffThread};
 use table::Table;
 use tokio::runtime::{Builder, Handle};
 
-const BENCHMARKS: [&str; 7] = ["memory", "sqlite", "redis", "postgres", "mysql", "mongodb", "growth"];
+const BENCHMARKS: [&str; 8] =
+    ["memory", "sqlite", "redis", "postgres", "mysql", "mongodb", "growth", "takeover"];
 /// The number of rounds of each variant. Rounds are short and many, so that other load on the machine affects all
 /// variants alike.
 const ROUNDS: usize = 301;
@@ -221,6 +224,7 @@ async fn measure(name: &str) -> Result<(), Failure> {
             growth::measure_keys(&url).await?;
             growth::measure_waiters().await?;
         }
+        "takeover" => takeover::measure().await?,
         other => return Err(format!("`{other}` is unknown; there are {}", BENCHMARKS.join(", ")).into()),
     }
     Ok(())
@@ -242,6 +246,9 @@ async fn main() -> Result<(), Failure> {
     // Cargo adds its own options.
     let words: Vec<_> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
     let words: Vec<_> = words.iter().map(String::as_str).collect();
+    if let [takeover::HOLDER_ARGUMENT, database] = words[..] {
+        return takeover::hold(database.as_ref()).await;
+    }
     if let [name, cycles] = words[..]
         && let Ok(cycles) = cycles.parse()
     {
