@@ -42,6 +42,8 @@ pub(crate) struct ClientConfig {
     pub(crate) job_window_offset: Option<Duration>,
     pub(crate) seed: u64,
     pub(crate) ttl: Duration,
+    /// See `Row::time_scale`.
+    pub(crate) time_scale: Duration,
     pub(crate) lock_delay: Duration,
     pub(crate) until: u64,
     pub(crate) keys: usize,
@@ -60,10 +62,14 @@ pub(crate) fn run(config: &str) -> Result<(), Failure> {
         return Ok(());
     }
     silence_injected_panics();
-    let lockers = tokio::runtime::Builder::new_current_thread()
+    let mut lockers = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?
         .block_on(stores::open_lockers(&config.store, config.lockers, config.lock_delay))?;
+    if config.nemesis == Nemesis::KillTakeover {
+        let directory = config.directory.join("takeover");
+        lockers = lockers.into_iter().map(|locker| locker.takeover_dir(&directory)).collect();
+    }
     // The coordinator injects no faults before this file exists.
     let recorder = Recorder::start(&config.directory.join(format!("client-{}.jsonl", config.name)))?;
     let monitored = monitor::is_in_process(&config.store).then(|| {
@@ -198,7 +204,9 @@ impl Worker {
                 random.fraction_of(ttl, 5..20)
             }
             Nemesis::ClockForwardDelay if random.percent(30) => random.fraction_of(ttl, 5..60),
-            Nemesis::Kill if random.percent(30) && !blocking => random.fraction_of(ttl, 5..60),
+            Nemesis::Kill | Nemesis::KillTakeover if random.percent(30) && !blocking => {
+                random.fraction_of(self.config.time_scale, 5..60)
+            }
             // Hold the lock across a few renewals. Some of the broken stores only fail there.
             Nemesis::Calm | Nemesis::Kill if random.percent(long_hold_percent) && !blocking => {
                 random.fraction_of(ttl, 100..130)

@@ -68,7 +68,7 @@ impl<'a> Coordinator<'a> {
         self.wait_for_clients();
         while now() < self.config.until {
             match self.config.nemesis {
-                Nemesis::Kill => self.kill_client()?,
+                Nemesis::Kill | Nemesis::KillTakeover => self.kill_client()?,
                 Nemesis::Pause => self.pause_client()?,
                 Nemesis::FileDelete => self.delete_database()?,
                 Nemesis::Force => self.force_release_all()?,
@@ -127,7 +127,7 @@ impl<'a> Coordinator<'a> {
     }
 
     fn kill_client(&mut self) -> Result<(), Failure> {
-        let pause = self.random.fraction_of(self.config.ttl, 15..60);
+        let pause = self.random.fraction_of(self.config.time_scale, 15..60);
         self.sleep(pause)?;
         let index = if self.random.percent(80) { self.pick_victim(false) } else { None };
         let index = index.unwrap_or_else(|| self.random.below(self.clients.len()));

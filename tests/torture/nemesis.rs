@@ -8,6 +8,8 @@ pub(crate) enum Nemesis {
     Calm,
     /// Clients are killed and started again.
     Kill,
+    /// The same with a takeover directory, and with leases so long that their expiry comes too late.
+    KillTakeover,
     /// Clients are stopped, for a fifth of a lease up to three leases, and then continue.
     Pause,
     /// Calls are dropped at any moment.
@@ -53,9 +55,10 @@ pub(crate) enum Nemesis {
 }
 
 impl Nemesis {
-    pub(crate) const ALL: [(Self, &str); 24] = [
+    pub(crate) const ALL: [(Self, &str); 25] = [
         (Self::Calm, "calm"),
         (Self::Kill, "kill"),
+        (Self::KillTakeover, "kill-takeover"),
         (Self::Pause, "pause"),
         (Self::Cancel, "cancel"),
         (Self::NoRuntime, "no-runtime"),
@@ -89,6 +92,7 @@ impl Nemesis {
         match self {
             Self::Calm => "nothing",
             Self::Kill => "clients are killed",
+            Self::KillTakeover => "clients are killed, with takeover on",
             Self::Pause => "clients are paused for 0.2 to 3 leases",
             Self::Cancel => "calls are dropped at any moment",
             Self::Panic => "bodies panic",
@@ -146,7 +150,7 @@ impl Nemesis {
 
     /// Whether it needs clients that are separate processes.
     pub(crate) fn needs_processes(self) -> bool {
-        matches!(self, Self::Kill | Self::Pause)
+        matches!(self, Self::Kill | Self::KillTakeover | Self::Pause)
     }
 
     /// Whether keys are granted to others before their holders can detect the loss.

@@ -17,9 +17,9 @@ pub(crate) enum Rule {
     StaleApplied,
     /// The register that does not check tokens loses no update either.
     LostUpdate,
-    /// Nobody gets a dead holder's key before its lease is over.
+    /// Without a takeover directory, nobody gets a dead holder's key before its lease is over.
     EarlyTakeover,
-    /// A waiter gets a dead holder's key soon after its lease expires.
+    /// A waiter gets a dead holder's key soon after its lease expires, or with a takeover directory after its death.
     LateTakeover,
     /// No lease stays in the store after its holder has gone.
     Orphan,
@@ -125,6 +125,9 @@ impl Row {
     /// The duration of every lease. A shorter one would be lost when a loaded machine stalls briefly. It is longer in
     /// the rows that test releasing, so that an unreleased lease can be distinguished from an expired one.
     pub(crate) fn ttl(self) -> Duration {
+        if self.nemesis == Nemesis::KillTakeover {
+            return Duration::from_secs(10);
+        }
         let tests_release =
             matches!(self.nemesis, Nemesis::Cancel | Nemesis::NoRuntime | Nemesis::Panic | Nemesis::Fork);
         // These stores have a minimum of two seconds.
@@ -135,6 +138,12 @@ impl Row {
             1
         };
         Duration::from_secs(if tests_release { 4 } else { shortest })
+    }
+
+    /// The duration that holds and the pauses between kills are fractions of. It is one lease, unless leases are not
+    /// meant to expire.
+    pub(crate) fn time_scale(self) -> Duration {
+        if self.nemesis == Nemesis::KillTakeover { Duration::from_secs(1) } else { self.ttl() }
     }
 
     /// The lock delay of every locker.
@@ -194,9 +203,10 @@ impl Row {
 }
 
 /// The faults that every store with a server must withstand, each with its seconds.
-const SERVER_FAULTS: [(Nemesis, u64); 20] = [
+const SERVER_FAULTS: [(Nemesis, u64); 21] = [
     (Nemesis::Calm, 3),
     (Nemesis::Kill, 6),
+    (Nemesis::KillTakeover, 6),
     (Nemesis::Pause, 8),
     (Nemesis::Cancel, 3),
     (Nemesis::Panic, 2),
@@ -218,9 +228,10 @@ const SERVER_FAULTS: [(Nemesis, u64); 20] = [
 ];
 
 /// The faults that a quorum must withstand. Most of them affect one of its servers.
-const QUORUM_FAULTS: [(Nemesis, u64); 13] = [
+const QUORUM_FAULTS: [(Nemesis, u64); 14] = [
     (Nemesis::Calm, 3),
     (Nemesis::Kill, 6),
+    (Nemesis::KillTakeover, 6),
     (Nemesis::Pause, 8),
     (Nemesis::Cancel, 3),
     (Nemesis::Force, 6),
@@ -236,9 +247,10 @@ const QUORUM_FAULTS: [(Nemesis, u64); 13] = [
 
 /// Runs in which clients share keys. Several holders have their leases in one record, which has to survive crashes and
 /// lost responses.
-const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 7] = [
+const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 8] = [
     (StoreKind::Memory, Nemesis::Cancel, 3),
     (StoreKind::Sqlite, Nemesis::Kill, 8),
+    (StoreKind::Sqlite, Nemesis::KillTakeover, 6),
     (StoreKind::Redis, Nemesis::ReplyLost, 6),
     (StoreKind::Postgres, Nemesis::Kill, 8),
     (StoreKind::Mysql, Nemesis::ReplyLost, 6),
@@ -267,13 +279,13 @@ const JOB_ROWS: [(StoreKind, Nemesis, u64); 12] = [
 ];
 
 /// The rows of the default run, by their names.
-const SAMPLE: [&str; 26] = [
+const SAMPLE: [&str; 27] = [
     "memory panic", "memory no-runtime", "memory busy", "sqlite fork", "sqlite file-delete",
     "sqlite kill, shared", "redis cancel", "redis pause", "redis server-forgets", "redis server-evicts",
     "redis calm", "postgres reply-lost, batched", "postgres clock-forward", "postgres force", "mysql late",
     "mysql clock-back", "mongodb half-open", "mongodb clock-forward-delay", "etcd kill", "etcd delay",
     "zookeeper reset", "sentinel server-pause", "cluster server-restart", "quorum black-hole",
-    "sqlite cancel, jobs", "redis outage, jobs",
+    "sqlite cancel, jobs", "redis outage, jobs", "sqlite kill-takeover",
 ];
 
 /// Each store and each kind of fault at least once, and the broken stores that test the checker.
@@ -315,6 +327,7 @@ pub(crate) fn all() -> Vec<Row> {
     for (nemesis, seconds) in [
         (Nemesis::Calm, 4),
         (Nemesis::Kill, 10),
+        (Nemesis::KillTakeover, 6),
         (Nemesis::Pause, 10),
         (Nemesis::Cancel, 4),
         (Nemesis::Panic, 3),
@@ -337,9 +350,10 @@ pub(crate) fn all() -> Vec<Row> {
             rows.push(row(kind, nemesis, seconds * 3 / 2));
         }
     }
-    // One or two failovers each.
     for kind in [StoreKind::Sentinel, StoreKind::Cluster] {
+        // One or two failovers each.
         rows.extend([Nemesis::ServerPause, Nemesis::ServerRestart].map(|nemesis| row(kind, nemesis, 10)));
+        rows.push(row(kind, Nemesis::KillTakeover, 6));
     }
     for nemesis in [Nemesis::ServerForgets, Nemesis::ServerEvicts] {
         rows.push(row(StoreKind::Redis, nemesis, 6));

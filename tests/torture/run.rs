@@ -78,6 +78,7 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         job_window_offset,
         seed: 0,
         ttl: row.ttl(),
+        time_scale: row.time_scale(),
         lock_delay: row.lock_delay(),
         until: (Moment::now() + Duration::from_secs(seconds)).as_nanos(),
         keys,

@@ -111,9 +111,12 @@ impl Report {
             && !self.row.is_broken()
             && !self.row.runs_jobs
             && self.takeovers.is_empty();
+        let lacks_prompt_takeover = self.row.nemesis == Nemesis::KillTakeover
+            && self.takeovers.iter().all(|time| *time > takeover::MAX_RECOVERY_TIME);
         let lacks_late_success = self.row.nemesis == Nemesis::Outage && self.late_successes == 0;
         rules
             .chain(lacks_takeover.then(|| "a takeover".to_owned()))
+            .chain(lacks_prompt_takeover.then(|| "a takeover before the expiry".to_owned()))
             .chain(lacks_late_success.then(|| "a success during an outage".to_owned()))
             .chain((self.grants < MIN_GRANTS).then(|| format!("{MIN_GRANTS} grants")))
             .collect()

@@ -22,7 +22,10 @@ pub(super) fn check(timeline: &Timeline, report: &mut Report, ttl: Duration) {
     // If the clients or the store are unreachable, a key only becomes free when its lease expires. The same is true for
     // a grant whose caller's thread is blocked, because the caller is not polled.
     let reachable = !report.row.allowed_violations().contains(&Rule::Failure)
-        && !matches!(report.row.nemesis, Nemesis::Kill | Nemesis::Pause | Nemesis::Busy);
+        && !matches!(
+            report.row.nemesis,
+            Nemesis::Kill | Nemesis::KillTakeover | Nemesis::Pause | Nemesis::Busy
+        );
     let lease =
         ttl + if report.row.kind == StoreKind::Kubernetes { KUBERNETES_EXPIRY_SLACK } else { EXPIRY_SLACK };
     check_shared_keys(timeline, report, if reachable { RELEASE_GRACE } else { lease }, lease);

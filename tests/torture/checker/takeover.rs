@@ -1,18 +1,33 @@
-//! After a crash, others must get the key when its lease is over: not before, and not much later.
+//! After a crash, others must get the key when its lease is over: not before, and not much later. With a
+//! takeover directory, the lease is over when its process dies.
 
 use std::time::Duration;
 
 use super::Report;
 use super::grants::{Grant, Timeline};
 use crate::mode::LockMode;
+use crate::nemesis::Nemesis;
 use crate::rows::{Rule, StoreKind};
 
 /// The longest pause between two attempts of a waiter.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay that a loaded machine may add.
 const SCHEDULING_SLACK: Duration = Duration::from_millis(500);
+/// How long a dead holder's key may stay held with a takeover directory. Its successor may be killed too, before it
+/// has recorded its grant. A renewed lease has two thirds of its duration left, so an expiry takes far longer.
+pub(super) const MAX_RECOVERY_TIME: Duration = Duration::from_secs(2);
 
 pub(super) fn check(timeline: &Timeline, report: &mut Report, ttl: Duration) {
+    if report.row.nemesis == Nemesis::KillTakeover {
+        // A grant before the holder's death is an overlap, which is checked in every run.
+        check_not_late(timeline, report, MAX_RECOVERY_TIME);
+    } else {
+        check_not_early(timeline, report);
+        check_not_late(timeline, report, ttl);
+    }
+}
+
+fn check_not_early(timeline: &Timeline, report: &mut Report) {
     let is_dead = |grant: &Grant| grant.left_at.is_none() && timeline.killed.contains_key(&grant.pid);
     // A dead holder's lease lasts until it expires.
     let end = |grant: &Grant| if is_dead(grant) { grant.valid_until } else { timeline.hold_end(grant) };
@@ -32,6 +47,10 @@ pub(super) fn check(timeline: &Timeline, report: &mut Report, ttl: Duration) {
             });
         }
     }
+}
+
+/// `free_after` is how long a key may stay held after its holder's death.
+fn check_not_late(timeline: &Timeline, report: &mut Report, free_after: Duration) {
     for mut grants in timeline.grants_by_key().into_values() {
         grants.sort_by_key(|grant| grant.checked_from);
         for dead in grants.iter().filter(|grant| grant.left_at.is_none() && grant.held) {
@@ -48,7 +67,7 @@ pub(super) fn check(timeline: &Timeline, report: &mut Report, ttl: Duration) {
                 continue;
             }
             let next = next.map(|next| next.checked_from);
-            if let Some(who) = find_late_waiter(timeline, dead, *gone, next, ttl, report.row.kind) {
+            if let Some(who) = find_late_waiter(timeline, dead, *gone, next, free_after, report.row.kind) {
                 report.add_violation(Rule::LateTakeover, || format!("{who} after {}", dead.describe()));
             }
         }
@@ -62,20 +81,20 @@ fn find_late_waiter(
     dead: &Grant,
     gone: u64,
     next: Option<u64>,
-    ttl: Duration,
+    free_after: Duration,
     kind: StoreKind,
 ) -> Option<String> {
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
     let waiting = timeline.calls.values().find(|call| {
         // On ZooKeeper a later call times the lease itself, because the holder's session outlasts it by seconds.
         let since = if kind == StoreKind::ZooKeeper { gone.max(call.requested_at) } else { gone };
-        let bound = since + nanos(ttl + MAX_POLL_INTERVAL + SCHEDULING_SLACK);
+        let bound = since + nanos(free_after + MAX_POLL_INTERVAL + SCHEDULING_SLACK);
         call.keys == [dead.key.as_str()]
             && next.is_none_or(|next| next > bound)
-            && call.requested_at <= gone + nanos(ttl)
+            && call.requested_at <= gone + nanos(free_after)
             && call.ended_at.is_some_and(|ended| ended > bound)
             && call.acquired_at.is_none_or(|got| got > bound)
-            && !timeline.stalled_during(call, ttl / 4)
+            && !timeline.stalled_during(call, free_after / 4)
     });
     waiting.map(super::grants::Call::describe)
 }
