@@ -15,8 +15,8 @@ const OPERATOR_WARNING_TARGET: &str = "lockattr_runtime::store::operator";
 /// The start of the targets that warn about a schedule, or about a call that disagrees with its schedule.
 const SCHEDULE_TARGET_PREFIXES: [&str; 2] = ["lockattr_runtime::schedule", "lockattr_runtime::observe::jobs"];
 const UNRECORDED_SUCCESS_TARGET: &str = "lockattr_runtime::unrecorded_success";
-/// The end of the targets that report a takeover at `INFO`, and an unusable directory at `WARN`.
-const TAKEOVER_TARGET_SUFFIX: &str = "::takeover";
+const TAKEOVER_TARGET: &str = "lockattr_runtime::observe::takeover";
+const TAKEOVER_DIRECTORY_TARGET: &str = "lockattr_runtime::observe::takeover::directory";
 
 static IS_SUCCESS_UNRECORDED: AtomicBool = AtomicBool::new(false);
 
@@ -38,13 +38,16 @@ struct WarningSubscriber {
 impl Subscriber for WarningSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let target = metadata.target();
-        if target.ends_with(TAKEOVER_TARGET_SUFFIX) {
-            return *metadata.level() == Level::WARN
-                || (self.prints_takeovers && *metadata.level() == Level::INFO);
+        if target == TAKEOVER_TARGET {
+            return self.prints_takeovers;
         }
         let is_schedule_warning = *metadata.level() == Level::WARN
             && SCHEDULE_TARGET_PREFIXES.iter().any(|prefix| target.starts_with(prefix));
-        is_schedule_warning || matches!(target, OPERATOR_WARNING_TARGET | UNRECORDED_SUCCESS_TARGET)
+        is_schedule_warning
+            || matches!(
+                target,
+                OPERATOR_WARNING_TARGET | TAKEOVER_DIRECTORY_TARGET | UNRECORDED_SUCCESS_TARGET
+            )
     }
 
     fn event(&self, event: &Event<'_>) {
@@ -52,15 +55,10 @@ impl Subscriber for WarningSubscriber {
             IS_SUCCESS_UNRECORDED.store(true, Ordering::Release);
             return;
         }
-        if event.metadata().target().ends_with(TAKEOVER_TARGET_SUFFIX)
-            && *event.metadata().level() == Level::INFO
-        {
-            print_stderr("taking over the locks of a dead process");
-            return;
-        }
+        let prefix = if event.metadata().target() == TAKEOVER_TARGET { "" } else { "warning: " };
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
             if field.name() == "message" {
-                print_stderr(&format!("warning: {value:?}"));
+                print_stderr(&format!("{prefix}{value:?}"));
             }
         });
     }

@@ -7,11 +7,10 @@ mod counters;
 #[cfg(feature = "metrics")]
 mod holds;
 pub(crate) mod jobs;
+pub(crate) mod takeover;
 pub(crate) mod why;
 
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -80,17 +79,6 @@ pub(crate) fn log_long_wait(locked: &Locked, store: &'static str, waited: Durati
 pub(crate) fn log_takeover(locked: &Locked, store: &'static str, before: &Holder) {
     let template = locked.template();
     warn!(template, store, %before, "lock taken over: the previous holder did not release it");
-}
-
-/// Logs that `locks` leases are being released because their process has died.
-pub(crate) fn log_takeover_from_dead_process(store: &'static str, locks: usize) {
-    warn!(store, locks, "taking over the locks of a dead process");
-}
-
-/// Logs that the journal could not be created or written.
-pub(crate) fn log_takeover_unavailable(store: &'static str, directory: &Path, error: &io::Error) {
-    let directory = directory.display();
-    warn!(store, %directory, %error, "the takeover directory is unusable; after a crash, locks are held until they expire");
 }
 
 /// A body reentered a lock that it holds, without contacting the store.

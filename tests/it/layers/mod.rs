@@ -31,8 +31,14 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("held", &["rt", "store::contract", "observe"]),
     ("pin", &["store::contract", "store::backend", "held"]),
     ("lock::state", &["rt", "held"]),
-    ("lock::engine", &["rt", "journal", "store::contract", "store::waiting", "observe", "held", "lock::state"]),
-    ("lock::locker", &["rt", "journal", "store::contract", "store::connect", "held", "lock::state", "lock::engine"]),
+    (
+        "lock::engine",
+        &["rt", "journal", "store::contract", "store::waiting", "observe", "held", "lock::state"],
+    ),
+    (
+        "lock::locker",
+        &["rt", "journal", "store::contract", "store::connect", "held", "lock::state", "lock::engine"],
+    ),
     (
         "lock",
         &[

@@ -126,7 +126,7 @@ impl Journaling {
         let setting = self.setting.lock().clone();
         match setting {
             TakeoverSetting::Requested(directory) => {
-                observe::log_takeover_unavailable(store, &directory, error)
+                observe::takeover::warn_of_unusable_directory(store, &directory, error)
             }
             _ => tracing::debug!(store, %error, "the default takeover directory is unusable"),
         }

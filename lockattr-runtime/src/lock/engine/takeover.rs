@@ -88,7 +88,7 @@ pub(crate) fn release_leases_of_dead_holders(
     }
     // Log last, because the application's subscriber may panic.
     if found > 0 {
-        observe::log_takeover_from_dead_process(shared.store.name(), found);
+        observe::takeover::warn_of_dead_process(shared.store.name(), found);
     }
     blocks_wanted_key
 }

@@ -64,9 +64,17 @@ impl Guard {
             hold.mark_lost(LossCause::NotOurs);
         }
         if let Err(error) = shared.journaling.unlist_for_ticket(hold.owner()) {
-            let source = StoreError::refused(format!("failed to erase the lease from the takeover directory: {error}"));
+            let source = StoreError::refused(format!(
+                "failed to erase the lease from the takeover directory: {error}"
+            ));
             let (store, retryable) = (shared.store.name(), source.is_retryable());
-            return Err(LockError::Store { locked, step: Step::Renew, store, retryable, source: Arc::new(source) });
+            return Err(LockError::Store {
+                locked,
+                step: Step::Renew,
+                store,
+                retryable,
+                source: Arc::new(source),
+            });
         }
         if !self.id.take().is_some_and(|id| hold.guards.remove_and_check_if_last(id)) {
             return Err(LockError::InvalidOptions {
