@@ -2,6 +2,8 @@
 //! second round writes the largest fencing token to the granting nodes, or releases the grants of a failed attempt.
 
 use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use super::Quorum;
@@ -9,7 +11,7 @@ use super::fanout::{cause_message, release_on_node, renew_on_node};
 use super::round::{AbandonedRequestPolicy, RequestRound};
 use super::votes::{self, AcquireVerdict, NodeResponses};
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Lease, Mode, RemarkSlot, Renewed};
+use crate::lease::{Acquired, FencingToken, Lease, Mode, Remark, RemarkSlot, Renewed};
 use crate::rt::abandoned::{cancelled_error, fail_if_abandoned, is_abandoned, run_until_abandoned};
 
 impl Quorum {
@@ -19,9 +21,7 @@ impl Quorum {
                 .not_retryable());
         }
         fail_if_abandoned()?;
-        // Gives the nodes a separate remark slot, so that their remarks never reach the caller. A node that missed the
-        // previous holder's release would wrongly report a takeover of an expired lease.
-        let lease = &Lease { remarks: RemarkSlot::default(), ..lease.clone() };
+        let min_hold_count = Arc::new(AtomicUsize::new(0));
         let sent = self.env.now();
         let on_abandon = AbandonedRequestPolicy::FinishAndRelease {
             until: sent + lease.ttl,
@@ -30,8 +30,17 @@ impl Quorum {
         };
         let responses = self
             .send_to_all(self.timeouts_for_lease(lease.ttl), on_abandon, |node| {
-                let lease = lease.clone();
-                Box::pin(async move { node.acquire(&lease).await })
+                // Each node has its own remark slot, so that its remarks never reach the caller. A node that missed the
+                // previous holder's release would wrongly report a takeover of an expired lease.
+                let lease = Lease { remarks: RemarkSlot::default(), ..lease.clone() };
+                let min_hold_count = Arc::clone(&min_hold_count);
+                Box::pin(async move {
+                    let response = node.acquire(&lease).await;
+                    if matches!(lease.take_remark(), Some(Remark::MinHold)) {
+                        min_hold_count.fetch_add(1, Ordering::Relaxed);
+                    }
+                    response
+                })
             })
             .await?;
         let outcome = match votes::tally_acquire(&responses) {
@@ -50,6 +59,9 @@ impl Quorum {
                 }
             }
             AcquireVerdict::Held { remaining, holder } => {
+                if min_hold_count.load(Ordering::Relaxed) >= self.majority_size() {
+                    lease.remark(Remark::MinHold);
+                }
                 Ok(Acquired::Taken { remaining, holder, queued: false })
             }
             AcquireVerdict::Spent => Ok(Acquired::Spent),

@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use super::*;
+use crate::lease::Remark;
 use crate::rt::abandoned;
 
 #[tokio::test(start_paused = true)]
@@ -152,4 +153,18 @@ async fn a_quorum_finishes_cancelled_requests_only_if_all_its_nodes_do() {
     assert!(
         !two_nodes().store(FaultStore::new(MemoryStore::new())).open().unwrap().finishes_cancelled_requests()
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_minimum_hold_is_reported_only_if_a_majority_shows_it() {
+    for (nodes_missing_release, expected) in [(2, Some(Remark::MinHold)), (3, None)] {
+        let five = FiveNodes::new();
+        let (quorum, first, second) = (five.quorum(), lease("k"), lease("k"));
+        expect_grant(&quorum, &first).await;
+        for node in &five.nodes[nodes_missing_release..] {
+            node.inner().release(&first, Some(LONG_TTL / 2)).await.expect("it answers");
+        }
+        assert!(matches!(quorum.acquire(&second).await, Ok(Acquired::Taken { .. })));
+        assert_eq!(second.take_remark(), expected);
+    }
 }
