@@ -106,3 +106,12 @@ fn utc_needs_no_zone_file() {
         }
     }
 }
+
+#[test]
+fn an_early_call_after_a_long_gap_is_told_when_its_own_window_ends() {
+    let user = User::new();
+    let call = |options| output(&mut call_at(&user, "2027-03-02T08:59:45Z", "0 9,10 * * *", options));
+    assert_eq!(call(""), "ran\n");
+    let text = call("-v");
+    assert!(text.contains("the next window starts in 59m"), "{text}");
+}

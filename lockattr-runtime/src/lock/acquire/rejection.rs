@@ -72,9 +72,12 @@ impl LockRequest<'_> {
             call.warn_if_skip_is_suspicious(window.as_deref());
         }
         let used_window = window.map(|window| {
-            let length = self.options.once_per.unwrap_or_default();
+            let (length, ends_at) = (self.options.once_per.unwrap_or_default(), window.ends_at);
+            #[cfg(feature = "cron")]
+            let (length, ends_at) =
+                ScheduledCall::of(self).map_or((length, ends_at), |call| call.window_length_and_end(&window));
             let last_holder = window.last_holder.clone();
-            Arc::new(UsedWindow { length, next_in: now.until(window.ends_at), last_holder })
+            Arc::new(UsedWindow { length, next_in: now.until(ends_at), last_holder })
         });
         LockError::Busy {
             locked: self.key_names[index].clone(),

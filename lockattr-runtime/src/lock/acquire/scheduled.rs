@@ -45,6 +45,14 @@ impl<'a> ScheduledCall<'a> {
         predates_window && (is_store_behind || reaches_back)
     }
 
+    /// The length and the end of this call's window. Near a boundary, the store may be asked about a longer period.
+    pub(super) fn window_length_and_end(&self, used: &ExhaustedWindow) -> (Duration, Moment) {
+        let Window { length: period, since_start, until_end, .. } = *self.window;
+        let length = period.min(since_start + until_end);
+        let reaches_ahead = since_start < until_end && length < period;
+        (length, if reaches_ahead { used.ends_at.min(self.started + until_end) } else { used.ends_at })
+    }
+
     /// Warns of the likeliest mistake, if any, behind a call that did not get its key.
     pub(super) fn warn_if_skip_is_suspicious(&self, used: Option<&ExhaustedWindow>) {
         let skew = used.map(|used| self.skew_shown_by(used)).filter(|skew| *skew > self.window.allowance);
