@@ -40,8 +40,10 @@ impl LockError {
     /// Returns `true` if the lock is [`Busy`](Self::Busy) because the work is already done: the store shows a used
     /// `once_per` window or a minimum hold. A `rerun_failed` run is done only once its success is recorded.
     ///
-    /// Returns `false` while a run is in progress, and after one has crashed, so that the work may yet be missed. If a
-    /// custom store attaches no [remark](crate::lease::Remark), a `once_per` or `min_hold` call infers one from a key
+    /// Returns `false` while the key is held, even by a run that has crashed. Without `rerun_failed`, a run uses its
+    /// window however it ends, so a crashed one counts as done once its lease expires.
+    ///
+    /// If a custom store attaches no [remark](crate::lease::Remark), a `once_per` or `min_hold` call infers one from a key
     /// that has no holder and stays unavailable for longer than `expires`.
     #[must_use]
     pub const fn is_done(&self) -> bool {
