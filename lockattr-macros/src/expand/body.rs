@@ -1,0 +1,119 @@
+//! Generates the code that runs the user's body under the lock and then releases it.
+
+use proc_macro2::{Span, TokenStream};
+use quote::{quote, quote_spanned};
+use syn::ReturnType;
+
+use super::{hygienic_span_at, private_module_path};
+use crate::item::FnKind;
+use crate::plan::Plan;
+use crate::{output, params};
+
+/// The user's body as a future or closure that owns the arguments: they are dropped with it, in the usual order.
+pub(super) fn body_capturing_arguments(plan: &Plan, output: &TokenStream) -> TokenStream {
+    let span = Span::mixed_site();
+    let own = plan.item.receiver.as_ref().map(|own| quote_spanned!(span=> let _ = &#own;));
+    let rebound = plan
+        .item
+        .bindings
+        .iter()
+        .map(|binding| params::move_argument_into_body_statement(binding, &plan.used_arguments));
+    // Start the block with a `return` of the declared type that never runs. The compiler infers the block's type from
+    // it, so coercions, inference and error locations are the same as without the attribute.
+    let declared = (!plan.never_returns()).then(|| {
+        quote_spanned! {span=>
+            if let ::core::option::Option::Some(__lockattr_out) = ::core::option::Option::None::<#output> {
+                return __lockattr_out;
+            }
+        }
+    });
+    let body = output::suppress_unused_braces(&plan.item.body);
+    let head = if let FnKind::Blocking = plan.item.kind {
+        quote_spanned!(span=> move ||)
+    } else {
+        quote_spanned!(span=> async move)
+    };
+    quote_spanned! {span=>
+        #head {
+            #own
+            #(#rebound)*
+            #declared
+            #body
+        }
+    }
+}
+
+/// The statements that poll the body, release the lock and return.
+pub(super) fn async_run_and_release_statements(
+    plan: &Plan,
+    body: &TokenStream,
+    fail: &TokenStream,
+) -> TokenStream {
+    let span = Span::mixed_site();
+    let (private, bind_held) = (private_module_path(plan), held_let_statement(plan));
+    let release = if plan.is_release_detached {
+        quote_spanned!(span=> #private::detach(__lockattr_guard);)
+    } else {
+        quote_spanned!(span=> #private::release(__lockattr_guard).await;)
+    };
+    let report = has_rerun_failed_option(plan).then(
+        || quote_spanned!(hygienic_span_at(&plan.item.sig.output)=> #private::report(&__lockattr_guard, &__lockattr_out);),
+    );
+    // A locked function may return a future, which clippy would report as a forgotten await.
+    let allow =
+        (!plan.must_return_result()).then(|| quote_spanned!(span=> #[allow(clippy::async_yields_async)]));
+    let end = if plan.never_returns() {
+        quote_spanned!(span=> #private::finished(__lockattr_out))
+    } else {
+        quote_spanned! {span=>
+            match __lockattr_out {
+                ::core::result::Result::Ok(__lockattr_out) => return __lockattr_out,
+                ::core::result::Result::Err(__lockattr_error) => #fail,
+            }
+        }
+    };
+    quote_spanned! {span=>
+        #allow
+        let __lockattr_out = {
+            #bind_held
+            let __lockattr_body = ::core::pin::pin!(#body);
+            let __lockattr_out = #private::body(&mut __lockattr_guard, __lockattr_body).await;
+            __lockattr_out
+        };
+        #report
+        #release
+        #end
+    }
+}
+
+/// The statements that call the body, release the lock and return.
+pub(super) fn blocking_run_and_release_statements(plan: &Plan, body: &TokenStream) -> TokenStream {
+    let span = Span::mixed_site();
+    let (private, bind_held, detached) =
+        (private_module_path(plan), held_let_statement(plan), plan.is_release_detached);
+    let function =
+        if has_rerun_failed_option(plan) { quote!(run_blocking_job) } else { quote!(run_blocking) };
+    let run = quote_spanned!(span=> #private::#function(__lockattr_guard, #detached, #body));
+    let check = match &plan.item.sig.output {
+        ReturnType::Type(_, ty) if !plan.never_returns() => {
+            quote_spanned!(hygienic_span_at(ty)=> #private::reject_future(#private::probe(&__lockattr_out).__lockattr_kind());)
+        }
+        _ => return quote!(#bind_held #run),
+    };
+    quote_spanned! {span=>
+        #bind_held
+        let __lockattr_out = #run;
+        #check
+        return __lockattr_out;
+    }
+}
+
+fn has_rerun_failed_option(plan: &Plan) -> bool {
+    plan.settings.iter().any(|setting| setting.name == "rerun_failed")
+}
+
+/// The statement that binds `held = name`.
+fn held_let_statement(plan: &Plan) -> Option<TokenStream> {
+    let (private, held_name) = (private_module_path(plan), plan.held_name.as_ref()?);
+    Some(quote_spanned!(Span::mixed_site()=> let #held_name = #private::held(&__lockattr_guard);))
+}
