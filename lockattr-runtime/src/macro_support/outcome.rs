@@ -61,7 +61,7 @@ impl<T, E> ErrorOutput<E> for Result<T, E> {
 
 /// A return type with a value that means "the lock was busy, so the body was skipped".
 #[diagnostic::on_unimplemented(
-    message = "`on_busy = skip` cannot produce a value of type `{Self}`",
+    message = "`on_busy = skip` or `skip_done` cannot produce a value of type `{Self}`",
     label = "a skipped call returns `()`, `None`, `Ok(())` or `Ok(None)`",
     note = "return `Result<Option<_>, E>`, or provide a value with `on_busy = value(..)`"
 )]
