@@ -42,10 +42,8 @@ pub(crate) async fn show(
     }
     let mut lines = match &found {
         Some(found) if found.state != RecordState::Free => held_or_reserved_lines(found),
-        _ => {
-            let window_remaining = found.as_ref().and_then(|found| found.window_remaining);
-            free_lines(&locker, key, window_remaining, last_run).await?
-        }
+        Some(found) => free_lines(&locker, key, found.window_remaining, last_run).await?,
+        None => free_lines(&locker, key, None, None).await?,
     };
     lines.extend(missed_limit.map(|limit| {
         format!(

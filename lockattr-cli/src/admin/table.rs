@@ -15,11 +15,14 @@ const LAST_RUN_COLUMNS: [&str; 2] = ["STARTED", "OUTCOME"];
 /// Formats one row per record, with one line per holder.
 pub(super) fn format_records(records: &[Record], shows_last_run: bool) -> String {
     let mut table = new_table();
-    let names = COLUMNS.into_iter().chain(shows_last_run.then_some(LAST_RUN_COLUMNS).into_iter().flatten());
-    table.set_header(names.map(|name| Cell::new(name).add_attribute(Attribute::Dim)).collect::<Vec<_>>());
+    let mut names = Vec::from(COLUMNS);
+    if shows_last_run {
+        names.extend(LAST_RUN_COLUMNS);
+    }
+    table.set_header(names.into_iter().map(|name| Cell::new(name).add_attribute(Attribute::Dim)));
     for record in records {
         let mut row = Vec::from(record_row(record));
-        if let Some(run) = record.last_run.as_ref().filter(|_| shows_last_run) {
+        if shows_last_run && let Some(run) = &record.last_run {
             row.push(Cell::new(format!("{} ago", format_rounded_duration(run.age))));
             row.push(Cell::new(run_outcome_name(run)));
         }
