@@ -58,16 +58,18 @@ impl Schedule {
         let end_allowance = allowed_early_start(current, next);
 
         // A period that is shorter than the window which the store's clock is in could miss that window's run.
-        let boundary_and_far_end_of_neighbor = if now < current {
-            Some((start, window_start(self.previous_run_before(previous)?, previous)))
-        } else if now >= next_start - end_allowance {
-            Some((next_start, window_start(next, self.next_run_after(next)?)))
+        let (is_near_start, is_near_end) = (now < current, now >= next_start - end_allowance);
+        let (boundary, neighbor_length) = if is_near_start {
+            let previous_start = window_start(self.previous_run_before(previous)?, previous);
+            (start, duration_between(previous_start, start))
+        } else if is_near_end {
+            let next_end = window_start(next, self.next_run_after(next)?);
+            (next_start, duration_between(next_start, next_end))
         } else {
-            None
+            (start, Duration::ZERO)
         };
-        let (anchor, far_end) = boundary_and_far_end_of_neighbor.unwrap_or((start, start));
-        let length = duration_between(start, end).max(duration_between(anchor, far_end)).min(MAX_WINDOW);
-        let offset = duration_between(Timestamp::UNIX_EPOCH, anchor).as_millis() % length.as_millis();
+        let length = duration_between(start, end).max(neighbor_length).min(MAX_WINDOW);
+        let offset = duration_between(Timestamp::UNIX_EPOCH, boundary).as_millis() % length.as_millis();
         let until_end = duration_between(now.min(end), end);
         Some(Window {
             length,
@@ -77,7 +79,7 @@ impl Schedule {
             until_end,
             since_scheduled_time: duration_between(current.min(now), now),
             allowance: allowed_early_start(previous, current).min(end_allowance),
-            is_near_boundary: boundary_and_far_end_of_neighbor.is_some(),
+            is_near_boundary: is_near_start || is_near_end,
         })
     }
 
