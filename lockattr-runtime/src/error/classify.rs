@@ -40,8 +40,8 @@ impl LockError {
     /// Returns `true` if the lock is [`Busy`](Self::Busy) because the work is already done: the store shows a used
     /// `once_per` window or a minimum hold. A `rerun_failed` run is done only once its success is recorded.
     ///
-    /// Returns `false` while the key is held, even by a run that has crashed. Without `rerun_failed`, a run uses its
-    /// window however it ends, so a crashed one counts as done once its lease expires.
+    /// Returns `false` while the key is held, and for a window whose run let its lease expire. Without `rerun_failed`, a
+    /// run that released the key counts as done even if it failed.
     ///
     /// If a custom store attaches no [remark](crate::lease::Remark), a `once_per` or `min_hold` call infers one from a key
     /// that has no holder and stays unavailable for longer than `expires`.

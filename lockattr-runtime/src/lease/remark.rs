@@ -29,7 +29,7 @@ pub(crate) struct BlockingRun {
     pub(crate) is_done: bool,
     /// The time since it started.
     pub(crate) age: Duration,
-    /// The time until the last `once_per` window of any grant ends.
+    /// The time until the window of the last `once_per` grant ends, or zero.
     pub(crate) window_left: Duration,
 }
 

@@ -31,6 +31,7 @@ pub(crate) struct Window {
     /// A window starts shortly before its scheduled time.
     pub(crate) since_start: Duration,
     pub(crate) until_end: Duration,
+    pub(crate) previous_length: Duration,
     /// Zero if the call is early.
     pub(crate) since_scheduled_time: Duration,
     /// How far the store's clock may be from this host's: the smaller of the early starts allowed at the two ends.
@@ -59,9 +60,10 @@ impl Schedule {
 
         // A period that is shorter than the window which the store's clock is in could miss that window's run.
         let (is_near_start, is_near_end) = (now < current, now >= next_start - end_allowance);
+        let previous_start = window_start(self.previous_run_before(previous)?, previous);
+        let previous_length = duration_between(previous_start, start).min(MAX_WINDOW);
         let (boundary, neighbor_length) = if is_near_start {
-            let previous_start = window_start(self.previous_run_before(previous)?, previous);
-            (start, duration_between(previous_start, start))
+            (start, previous_length)
         } else if is_near_end {
             let next_end = window_start(next, self.next_run_after(next)?);
             (next_start, duration_between(next_start, next_end))
@@ -77,6 +79,7 @@ impl Schedule {
             max_wait: until_end.saturating_sub(end_allowance),
             since_start: duration_between(start, now),
             until_end,
+            previous_length,
             since_scheduled_time: duration_between(current.min(now), now),
             allowance: allowed_early_start(previous, current).min(end_allowance),
             is_near_boundary: is_near_start || is_near_end,

@@ -150,20 +150,21 @@ async fn a_force_released_run_is_not_done(Lockers { runner, other, .. }: &Locker
     assert!(!is_done(plain_job(other, key)).await);
 }
 
-async fn a_plain_run_is_done_however_it_ends(Lockers { runner, other, crashing }: &Lockers) {
+async fn a_plain_run_is_done_unless_it_has_crashed(Lockers { runner, other, crashing }: &Lockers) {
     let guard = plain_job(runner, "plain").acquire().await.unwrap();
     assert!(!is_done(plain_job(other, "plain")).await);
     let run = last_run(other, "plain").await;
     assert!(matches!(run.outcome, RunOutcome::Running) && !run.is_provisional, "{run:?}");
     succeed(guard).await;
     assert!(is_done(plain_job(other, "plain")).await);
+    assert!(!is_done(provisional_job(other, "plain")).await);
     let run = last_run(other, "plain").await;
     assert!(matches!(run.outcome, RunOutcome::Unknown) && !run.is_provisional, "{run:?}");
 
     let key = "plain-crashed";
     succeed(plain_job(crashing, key).expires(CRASHED_RUN_TTL).acquire().await.unwrap()).await;
     wait_until_free(other, key).await;
-    assert!(is_done(plain_job(other, key)).await);
+    assert!(!is_done(plain_job(other, key)).await);
     let run = last_run(other, key).await;
     assert!(matches!(run.outcome, RunOutcome::Expired) && !run.is_provisional, "{run:?}");
 }
@@ -262,7 +263,7 @@ async fn assert_reports_last_run<S: Store>(open: impl AsyncFn() -> S) {
         Box::pin(only_a_success_is_done_until_it_is_reopened(lockers)),
         Box::pin(a_crashed_provisional_run_is_not_done(lockers)),
         Box::pin(a_force_released_run_is_not_done(lockers)),
-        Box::pin(a_plain_run_is_done_however_it_ends(lockers)),
+        Box::pin(a_plain_run_is_done_unless_it_has_crashed(lockers)),
         Box::pin(a_minimum_hold_is_done(lockers)),
         Box::pin(a_duplicate_does_not_wait_for_a_hold_that_outlasts_it(lockers)),
         Box::pin(a_hold_from_an_earlier_window_is_not_done(lockers)),

@@ -14,9 +14,6 @@ use crate::lock::state::queue::{BusyReason, ExhaustedWindow};
 use crate::options::Wait;
 use crate::time::Moment;
 
-/// Stores round the end of a window by up to this much.
-const WINDOW_END_TOLERANCE: Duration = Duration::from_millis(2);
-
 /// Everything that the store has said about a key that is taken.
 pub(super) struct Rejection {
     pub(super) remaining: Duration,
@@ -44,8 +41,7 @@ impl Rejection {
             reported_at: now,
             round_trip: now.since(sent),
             run_age: run.map(|run| run.age),
-            was_used_with_other_period: run
-                .is_some_and(|run| run.window_left + WINDOW_END_TOLERANCE < remaining),
+            run_window_ends_at: run.map(|run| now + run.window_left),
         };
         BusyReason { holder, window: Some(Arc::new(window)), is_done }
     }

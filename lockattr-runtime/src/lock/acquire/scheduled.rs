@@ -17,6 +17,8 @@ const MAX_START_DELAY: Duration = Duration::from_secs(15 * 60);
 const MAX_PLAUSIBLE_SKEW: Duration = Duration::from_secs(30 * 24 * 3600);
 /// How long the response to a grant can take. The token is that much older than it looks.
 const MAX_GRANT_LATENCY: Duration = Duration::from_secs(5);
+/// Stores round the end of a window by up to this much.
+const WINDOW_END_TOLERANCE: Duration = Duration::from_millis(2);
 
 pub(super) struct ScheduledCall<'a> {
     name: &'a Locked,
@@ -58,13 +60,21 @@ impl<'a> ScheduledCall<'a> {
         let skew = used.map(|used| self.skew_shown_by(used)).filter(|skew| *skew > self.window.allowance);
         if let Some(skew) = skew {
             jobs::warn_of_clock_skew(self.name, skew, self.window.allowance);
-        } else if let Some(used) =
-            used.filter(|used| used.was_used_with_other_period && !self.window.is_near_boundary)
-        {
+        } else if let Some(used) = used.filter(|used| self.was_used_with_other_schedule(used)) {
             jobs::warn_of_other_schedule(self.name, used.last_holder.as_deref());
         } else if self.window.since_scheduled_time > MAX_START_DELAY && !self.is_catch_up {
             jobs::warn_of_late_start(self.name, self.window.since_scheduled_time);
         }
+    }
+
+    fn was_used_with_other_schedule(&self, used: &ExhaustedWindow) -> bool {
+        let Some(theirs) = used.run_window_ends_at.filter(|_| !self.window.is_near_boundary) else {
+            return false;
+        };
+        // A run that started early has requested the previous window's length, if that is longer.
+        let after_early_start = used.ends_at + self.window.previous_length.saturating_sub(self.window.length);
+        let differs = |ours: Moment| theirs.since(ours).max(ours.since(theirs)) > WINDOW_END_TOLERANCE;
+        differs(used.ends_at) && differs(after_early_start)
     }
 
     /// A new token is the store's time in microseconds, so a call that runs the job can detect skew too.

@@ -64,3 +64,16 @@ async fn skew_within_the_allowance_is_silent() {
     assert!(succeed(&job).await.is_err_and(|error| error.is_done()));
     assert!(!log.text().contains("WARN"), "{}", log.text());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_window_used_with_a_longer_or_shorter_period_is_warned_of() {
+    for period in [120 * SECOND, 366 * 86_400 * SECOND] {
+        let log = Log::default();
+        let _default = tracing::subscriber::set_default(log.clone());
+        let (job, _) = job_due_now();
+        let other = job.clone().options(crate::LockOptions::default()).once_per(period).rerun_failed(true);
+        succeed(&other).await.expect("the window is unused");
+        succeed(&job).await.expect_err("the window is used");
+        assert_eq!(log.text().matches("another schedule").count(), 1, "{}", log.text());
+    }
+}

@@ -24,7 +24,7 @@ pub(crate) struct RecordData {
     pub(crate) ttl: Duration,
     pub(crate) granted: Moment,
     pub(crate) granted_wall: Duration,
-    /// The wall-clock time until which earlier `once_per` grants forbid another grant.
+    /// The wall-clock time at which the window of the last `once_per` grant ends.
     pub(crate) window_end: Duration,
     /// The wall-clock time from which the record is neither held nor in a minimum hold.
     pub(crate) idle_since: Duration,

@@ -117,14 +117,14 @@ impl Model {
         }
         let record = self.records.get(&request.key).cloned().unwrap_or_default();
         let (first, last) = record.tokens(request, wall);
-        let window_end = window_end(request, wall).unwrap_or(0);
+        let window_end = window_end(request, wall).unwrap_or(record.window_end);
         let granted = ModelRecord {
             holder: Some(HolderId::One(request.owner)),
             previous_holder: record.holder.or(record.previous_holder),
             token: last,
             expires_at: Some(now + request.ttl),
             granted_at: now,
-            window_end: record.window_end.max(window_end),
+            window_end,
             idle_from: wall + request.ttl,
             group: None,
         };

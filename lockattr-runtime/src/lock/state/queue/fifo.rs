@@ -45,8 +45,8 @@ pub(crate) struct ExhaustedWindow {
     pub(crate) round_trip: Duration,
     /// The time since the run that used the window started, if the store reports it.
     pub(crate) run_age: Option<Duration>,
-    /// Whether that run had a window that ends earlier, or none.
-    pub(crate) was_used_with_other_period: bool,
+    /// When the window that the last `once_per` grant requested ends, if the store reports it.
+    pub(crate) run_window_ends_at: Option<Moment>,
 }
 
 /// The store's last response to a request for a queue's key. While it is recent, a waiter that times out in the queue

@@ -34,7 +34,7 @@ pub(super) fn time_left_in_used_window(lease: &Lease, granted: Duration, wall: D
 pub(super) fn record_used_window(record: &mut RecordData, lease: &Lease, wall: Duration) {
     let Some(left) = time_left_in_used_window(lease, wall, wall) else { return };
     let end = wall.saturating_add(left);
-    record.window_end = record.window_end.max(end);
+    record.window_end = end;
     // The token is ahead of the clock if the previous grant was made at the same instant, or by a machine with a faster
     // clock. `last_run` needs the two to be equal.
     let token_time = Duration::from_micros(record.token);
@@ -46,9 +46,14 @@ pub(super) fn record_used_window(record: &mut RecordData, lease: &Lease, wall: D
 /// Attaches the remark for a request that was rejected although nobody holds the key: because of a minimum hold, or
 /// else because its window is used.
 pub(crate) fn remark_on_min_hold_or_used_window(record: &RecordData, lease: &Lease, at: ClockReading) {
-    let last_run = record.last_run(at);
-    let lacks_success =
-        last_run.as_ref().is_some_and(|run| run.is_provisional && run.outcome != RunOutcome::Succeeded);
+    // Without `rerun_failed` on either side, any run that has ended in order counts, whatever its result.
+    let lacks_success = record.last_run(at).is_some_and(|run| {
+        if run.is_provisional || lease.owner.is_provisional() {
+            run.outcome != RunOutcome::Succeeded
+        } else {
+            run.outcome == RunOutcome::Expired
+        }
+    });
     // A minimum hold may be left over from the run of an earlier window.
     let is_for_this_window =
         lease.once_per.is_none() || time_left_in_used_window(lease, record.granted_wall, at.wall).is_some();

@@ -64,7 +64,7 @@ for i = 1, #KEYS do
         refusal = refusal_with_record(i, rest)
         break
       end
-      window = math.max(r[5] or 0, now + rest)
+      window = now + rest
     end
     if expires > 0 then
       -- Its last holder has not given it back.
