@@ -98,7 +98,7 @@ async fn an_unusable_directory_fails_no_call() {
     let file = machine.directory.join("file");
     fs::write(&file, "").expect("the directory is writable");
     let locker = machine.locker().takeover_dir(file);
-    locker.lock("k").acquire().await.expect("it is free").detach().await.expect("it was ours");
+    drop(locker.lock("k").acquire().await.expect("it is free").detach().await.expect("it was ours"));
     assert!(locker.lock("k").acquire().await.expect_err("the ticket holds it").is_busy());
     assert!(locker.share_takeover_lock().expect("there is nothing to duplicate").is_none());
 }
