@@ -45,18 +45,26 @@ pub(crate) async fn show(
         Some(found) => free_lines(&locker, key, found.window_remaining, last_run).await?,
         None => free_lines(&locker, key, None, None).await?,
     };
-    lines.extend(missed_limit.map(|limit| {
-        format!(
-            "The last run is not a recorded success that started within {}.",
-            format_exact_duration(limit)
-        )
-    }));
+    lines.extend(missed_limit.map(|limit| explain_missed_limit(last_run, limit)));
     Ok(CommandOutput { text: lines.join("\n"), code })
 }
 
 /// Whether the run started within `limit`, and has succeeded or may still succeed.
 fn is_recent_and_healthy(run: &LastRun, limit: Duration) -> bool {
     matches!(run.outcome, RunOutcome::Succeeded | RunOutcome::Running) && run.age <= limit
+}
+
+fn explain_missed_limit(last_run: Option<&LastRun>, limit: Duration) -> String {
+    match last_run {
+        None => "No run is recorded for this key.".to_owned(),
+        Some(run) if !run.is_provisional => {
+            "No success is recorded: outcomes are recorded only with --once-per and --rerun-failed.".to_owned()
+        }
+        Some(_) => format!(
+            "The last run is not a recorded success that started within {}.",
+            format_exact_duration(limit)
+        ),
+    }
 }
 
 async fn free_lines(

@@ -194,3 +194,18 @@ fn a_minimum_hold_is_done() {
     };
     assert_eq!(["exit 3", "true", "exit 4"].map(deliver), [(3, String::new()), SILENT_SKIP, SILENT_SKIP]);
 }
+
+#[test]
+fn a_failed_health_check_names_its_cause() {
+    let user = User::new();
+    assert!(user.run_script("-k webhook", "true").status().unwrap().success());
+    assert_eq!(call(&user, "bad", "").0, 9);
+    for (key, cause) in [
+        ("never", "No run is recorded"),
+        ("webhook", "only with --once-per and --rerun-failed"),
+        ("bad", "not a recorded success"),
+    ] {
+        let (code, text) = code_and_output(&mut user.lockattr(&format!("show {key} --succeeded-within 1h")));
+        assert!(code == 1 && text.contains(cause), "{code}: {text}");
+    }
+}
