@@ -69,6 +69,12 @@ fn unsupported_form(fields: &[&str]) -> Option<&'static str> {
         [_, _, _, _, _, ref rest @ ..] if rest.iter().any(|word| !could_be_weekday_or_year(word)) => {
             TRAILING_TEXT
         }
+        _ if fields.iter().any(|field| field.split([',', '/', '(']).any(|part| part == "h")) => {
+            "Jenkins's `H` is a hash of the job's name, so its time is unknown; use a fixed time in both places"
+        }
+        _ if fields.iter().any(|field| field.contains('~')) => {
+            "OpenBSD's `~` picks a random time, which differs between hosts; use a fixed time in both places"
+        }
         _ if has_year_field(fields) => "a year field is not supported; remove it",
         _ if fields.iter().flat_map(|field| field.split(',')).any(is_wrapping_range) => {
             "a range cannot wrap around; split it in two, such as `22-23,0-5` for the hours `22-5`"

@@ -133,6 +133,8 @@ fn the_error_names_an_unsupported_form() {
         ("systemd", &["*-*-* 02:30:00", "Mon..Fri 09:00", "daily"]),
         ("year field", &["0 0 0 1 1 * 2030", "0 0 1 1 * 2030", "0 12 * * ? *"]),
         ("cannot wrap", &["0 22-5 * * *", "0 12,22-5/2 * * *", "0 0 * NOV-FEB *"]),
+        ("Jenkins", &["H 2 * * *", "H/15 * * * *", "H(0-29) 2 * * THU"]),
+        ("OpenBSD", &["0~30 2 * * *", "~ 2 * * *"]),
         ("`@every`", &["@every 5m"]),
         ("`@reboot`", &["@reboot"]),
         ("`* * * * *`", &["@minutely"]),
