@@ -19,7 +19,7 @@ const MAX_LATENCY_SAMPLES: usize = 15;
 /// Sampling stops after this long, once there are at least three samples.
 const SAMPLING_TIME_LIMIT: Duration = Duration::from_secs(2);
 /// A dedicated key for the latency measurements.
-const PROBE_KEY: &str = "lockattr doctor";
+pub(super) const PROBE_KEY: &str = "lockattr doctor";
 
 const GUARANTEE_DESCRIPTIONS: [(Level, &str); 2] = [
     (Level::P1, "P1 exclusive grant: one holder at a time, by the store's clock"),

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::lease::Record;
+use lockattr::lease::{Record, RecordState};
 use serde_json::Value;
 
+use super::doctor::PROBE_KEY;
 use super::{table, warn_if_default_store};
 use crate::args::StoreArguments;
 use crate::exit::{CommandOutput, Failure};
@@ -22,11 +23,19 @@ pub(crate) async fn list(
     json: bool,
 ) -> Result<CommandOutput, Failure> {
     let locker = open_existing(store).await?;
-    let records = list_records(&locker, prefix, recent).await?;
+    let mut records = list_records(&locker, prefix, recent).await?;
+    if !prefix.starts_with("lockattr") {
+        records.retain(|record| !is_left_by_doctor(record));
+    }
     if records.is_empty() {
         warn_if_default_store(store, &locker, json);
     }
     Ok(format_lock_list(&locker, prefix, recent, &records, json).into())
+}
+
+fn is_left_by_doctor(record: &Record) -> bool {
+    record.state == RecordState::Free
+        && (&*record.key == PROBE_KEY || record.key.starts_with("lockattr-self-test:"))
 }
 
 pub(super) fn format_lock_list(

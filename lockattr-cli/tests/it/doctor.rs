@@ -22,6 +22,18 @@ fn passes_on_sqlite() {
     assert_passes(&User::new());
 }
 
+#[test]
+fn its_keys_are_listed_as_recent_only_on_request() {
+    let user = User::new();
+    assert!(user.lockattr("doctor").output().unwrap().status.success());
+    let list = |prefix: &str| {
+        output_text(&user.lockattr(&format!("list {prefix} --recent 1h --json")).output().unwrap())
+    };
+    assert_eq!(list(""), "[]\n");
+    let text = list("lockattr");
+    assert!(text.contains("lockattr doctor") && text.contains("lockattr-self-test:"), "{text}");
+}
+
 macro_rules! passes_on {
     ($($name:ident, $feature:literal: $program:expr;)*) => {$(
         #[cfg(feature = $feature)]
