@@ -122,7 +122,8 @@ pub(crate) fn print_stdout(text: &str) -> Result<(), Failure> {
 
 /// Writes a line to stderr, prefixed with the program's name.
 pub(crate) fn print_stderr(text: &str) {
-    let _ = writeln!(anstream::stderr(), "lockattr: {text}");
+    // Stderr is unbuffered, so `writeln!` would write in pieces, between which another process can write.
+    let _ = anstream::stderr().write_all(format!("lockattr: {text}\n").as_bytes());
 }
 
 /// Prints what clap returned instead of arguments: help, the version, or an error.

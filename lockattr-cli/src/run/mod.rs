@@ -44,7 +44,9 @@ pub(crate) async fn run(options: &RunArguments, store: &StoreArguments, json: bo
         Ok(report) | Err(report) => report,
     };
     if json {
-        let _ = writeln!(std::io::stderr(), "{}", report_json(&report, &stats, &options.keys));
+        // Use one write, so that another process on the same pipe cannot split the line.
+        let line = format!("{}\n", report_json(&report, &stats, &options.keys));
+        let _ = std::io::stderr().write_all(line.as_bytes());
     }
     print_report_to_exit_code(&report, output)
 }

@@ -1,5 +1,7 @@
 //! Setups that split one set of locks in two get a warning on stderr, and keep their locks where they are.
 
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use crate::support::{User, output_text, terminate};
@@ -55,4 +57,20 @@ fn separate_tables_per_postgres_role_warn() {
         assert!(warning.contains(&format!("schema `{other}`")), "{warning}");
     }
     assert_eq!(run("cron", "lockattr_table=cron.lockattr_lock"), "");
+}
+
+#[test]
+fn a_line_on_stderr_is_written_with_one_call() {
+    for options in ["-k k -v", "-k k --json"] {
+        // Each write is a datagram of its own. A full queue must not block the run.
+        let (reader, writer) = UnixDatagram::pair().unwrap();
+        writer.set_nonblocking(true).unwrap();
+        reader.set_nonblocking(true).unwrap();
+        let user = User::new();
+        assert!(user.run_script(options, "true").stderr(OwnedFd::from(writer)).status().unwrap().success());
+        let mut buffer = [0; 4096];
+        let length = reader.recv(&mut buffer).unwrap();
+        let first_write = String::from_utf8_lossy(&buffer[..length]);
+        assert!(first_write.ends_with('\n'), "{options}: {first_write}");
+    }
 }
