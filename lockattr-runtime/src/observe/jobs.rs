@@ -28,11 +28,11 @@ pub(crate) fn warn_of_late_start(locked: &Locked, delay: Duration) {
 
 #[cfg(feature = "cron")]
 pub(crate) fn warn_of_other_schedule(locked: &Locked, last_holder: Option<&Holder>) {
+    let by = last_holder.map(|holder| format!(", in {holder}")).unwrap_or_default();
     warn!(
         template = locked.template(),
-        last_holder = last_holder.map(tracing::field::display),
-        "skipped because a call with another schedule, or none, has used the window; give each job its own key, and \
-         every host the same schedule and time zone"
+        "skipped because a call with another schedule, or none, has used the window{by}; give each job its own key, \
+         and every host the same schedule and time zone"
     );
 }
 
@@ -40,8 +40,8 @@ pub(crate) fn warn_of_other_schedule(locked: &Locked, last_holder: Option<&Holde
 pub(crate) fn warn_of_clock_skew(locked: &Locked, skew: Duration, allowance: Duration) {
     warn!(
         template = locked.template(),
-        "the store's clock differs from this host's by about {}, but the schedule allows {}; synchronize the clocks, or \
-         runs may be skipped or repeated",
+        "the store's clock differs from this host's by about {}, but the schedule allows {}; synchronize the clocks (on \
+         etcd and ZooKeeper, those of all hosts), or runs may be skipped or repeated",
         format_duration(skew),
         format_duration(allowance)
     );

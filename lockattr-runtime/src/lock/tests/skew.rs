@@ -75,5 +75,7 @@ async fn a_window_used_with_a_longer_or_shorter_period_is_warned_of() {
         succeed(&other).await.expect("the window is unused");
         succeed(&job).await.expect_err("the window is used");
         assert_eq!(log.text().matches("another schedule").count(), 1, "{}", log.text());
+        let holder = format!("has used the window, in process {} on", std::process::id());
+        assert!(log.text().contains(&holder), "{}", log.text());
     }
 }
