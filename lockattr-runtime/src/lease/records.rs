@@ -22,6 +22,7 @@ pub struct Record {
     ///
     /// `None` if that window has ended or was reopened, or if the store does not report windows. A grant that was
     /// rolled back after a failed acquisition is still reported here, although it does not block the next call.
+    /// After a run that started early on an uneven schedule, the time can be too long.
     pub window_remaining: Option<Duration>,
     /// The key's latest run. `None` if readers or permit holders had the key last, or if the store does not report runs.
     pub last_run: Option<LastRun>,
