@@ -21,6 +21,14 @@ pub struct LastRun {
     pub is_provisional: bool,
 }
 
+impl LastRun {
+    /// Creates a run that has no holder and is not provisional. Set those fields afterwards if the store knows them.
+    #[must_use]
+    pub const fn new(started_at: SystemTime, age: Duration, outcome: RunOutcome) -> Self {
+        Self { holder: None, started_at, age, outcome, is_provisional: false }
+    }
+}
+
 /// How the [`LastRun`] ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]

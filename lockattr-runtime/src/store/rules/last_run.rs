@@ -42,10 +42,8 @@ impl RecordData {
         };
         Some(LastRun {
             holder: Some(Arc::clone(&self.holder)).filter(|holder| **holder != Holder::default()),
-            started_at: SystemTime::UNIX_EPOCH.checked_add(started)?,
-            age: at.wall.saturating_sub(started),
-            outcome,
             is_provisional: owner.is_provisional(),
+            ..LastRun::new(SystemTime::UNIX_EPOCH.checked_add(started)?, at.wall.saturating_sub(started), outcome)
         })
     }
 }
