@@ -1,4 +1,4 @@
-//! Diagnostic details that a store attaches to a response.
+//! Details that a store attaches to a response.
 //!
 //! Invariant: a remark never decides who gets a key. It only ends a wait that could not succeed, and tells the caller
 //! whether the work is done.
@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use super::{Holder, Lease};
 
-/// Diagnostic context for errors and logs that a store can attach with [`Lease::remark`].
+/// A detail that a store can attach to a response with [`Lease::remark`]. It appears in errors and logs, can end a
+/// wait, and tells the caller whether [the work is done](crate::LockError::is_done).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Remark {
@@ -65,7 +66,7 @@ impl PartialEq for RemarkSlot {
 impl Eq for RemarkSlot {}
 
 impl Lease {
-    /// Attaches diagnostic context to the response, replacing any earlier remark.
+    /// Attaches a remark to the response, replacing any earlier one.
     pub fn remark(&self, remark: Remark) {
         *self.remarks.lock() = Details { remark: Some(remark), blocking_run: None };
     }
