@@ -58,7 +58,8 @@ fn explain_missed_limit(last_run: Option<&LastRun>, limit: Duration) -> String {
     match last_run {
         None => "No run is recorded for this key.".to_owned(),
         Some(run) if !run.is_provisional => {
-            "No success is recorded: outcomes are recorded only with --once-per and --rerun-failed.".to_owned()
+            "No success is recorded: outcomes are recorded only with --once-per and --rerun-failed."
+                .to_owned()
         }
         Some(_) => format!(
             "The last run is not a recorded success that started within {}.",

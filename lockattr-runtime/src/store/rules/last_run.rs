@@ -43,7 +43,11 @@ impl RecordData {
         Some(LastRun {
             holder: Some(Arc::clone(&self.holder)).filter(|holder| **holder != Holder::default()),
             is_provisional: owner.is_provisional(),
-            ..LastRun::new(SystemTime::UNIX_EPOCH.checked_add(started)?, at.wall.saturating_sub(started), outcome)
+            ..LastRun::new(
+                SystemTime::UNIX_EPOCH.checked_add(started)?,
+                at.wall.saturating_sub(started),
+                outcome,
+            )
         })
     }
 }
