@@ -82,14 +82,14 @@ impl Journal {
         leases.iter().try_for_each(|lease| writer.add(lease))
     }
 
-    /// Unlists an owner whose leases are over, so that it does no harm if they remain listed.
+    /// Removes an owner whose leases are over, so that it does no harm if they remain listed.
     pub(crate) fn remove(&self, owner: Owner) {
         if !self.fork_guard.is_forked() {
             let _ = self.writer.lock().remove(owner);
         }
     }
 
-    /// Unlists an owner whose leases outlive the process, if necessary by giving up the whole journal.
+    /// Removes an owner whose leases outlive the process, if necessary by giving up the whole journal.
     ///
     /// After an error, the leases may still be taken over.
     pub(crate) fn remove_or_invalidate(&self, owner: Owner) -> io::Result<()> {

@@ -222,7 +222,7 @@ impl<'a> Acquisition<'a> {
                 &self.request.key_names[0],
                 wake,
             );
-            self.list_for_takeover(claim.leases());
+            self.add_to_journal_if_eligible(claim.leases());
             claim
         });
         if let Some(queued) = self.queue_handle.as_ref().filter(|_| self.request.store_keys.len() > 1) {

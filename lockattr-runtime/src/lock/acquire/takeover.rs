@@ -18,7 +18,7 @@ const MAX_ATTEMPTS_AFTER_TAKEOVER: u8 = 64;
 
 impl Acquisition<'_> {
     /// Lists `leases` in the journal, unless they may be meant to block others after this process has ended.
-    pub(super) fn list_for_takeover(&self, leases: &[Lease]) {
+    pub(super) fn add_to_journal_if_eligible(&self, leases: &[Lease]) {
         let shared = &self.locker.shared;
         if !shared.journaling.is_enabled() {
             return;
@@ -26,7 +26,7 @@ impl Acquisition<'_> {
         // On such a store, the lease itself is the minimum hold of a finished run.
         let is_min_hold = self.request.options.min_hold.is_some() && !shared.store.supports(Feature::Keep);
         if self.request.policy.renews && self.request.lock_delay.is_zero() && !is_min_hold {
-            takeover::list_in_journal(shared, leases);
+            takeover::add_to_journal(shared, leases);
         }
     }
 

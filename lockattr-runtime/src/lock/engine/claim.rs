@@ -227,7 +227,7 @@ impl Claim {
         let (mut outstanding, in_flight) = (take(&mut self.outstanding), take(&mut self.in_flight));
         let lease = &self.leases[0];
         if !self.shared.leases.abandon_and_check_if_release_needed(lease.owner, !outstanding.is_clear()) {
-            self.shared.journaling.unlist(lease.owner, &self.shared.env);
+            self.shared.journaling.remove_entry(lease.owner, &self.shared.env);
             return None;
         }
         if outstanding.is_clear() {

@@ -139,7 +139,7 @@ impl LockerInner {
     /// Removes the lease of `owner` from the journal and the lease table. Returns whether it was still in the table.
     pub(super) fn remove_released_lease(&self, owner: Owner) -> bool {
         // The journal comes first, because the process may exit as soon as the lease has left the table.
-        self.journaling.unlist(owner, &self.env);
+        self.journaling.remove_entry(owner, &self.env);
         self.leases.remove_released_if_present(owner)
     }
 

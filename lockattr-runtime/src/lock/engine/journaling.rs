@@ -97,7 +97,7 @@ impl Journaling {
         matches!(outcome, Some(Ok(())))
     }
 
-    pub(super) fn list(&self, leases: &[Lease], store: &'static str) {
+    pub(super) fn add_entry(&self, leases: &[Lease], store: &'static str) {
         if let Some(Err(error)) = self.journal().map(|journal| journal.add(leases)) {
             self.report_failure(store, &error);
         }
@@ -105,7 +105,7 @@ impl Journaling {
 
     /// Erases the entry of `owner`, whose lease has ended. If that was the last lease of a dead journal, removes that
     /// file.
-    pub(super) fn unlist(&self, owner: Owner, env: &Env) {
+    pub(super) fn remove_entry(&self, owner: Owner, env: &Env) {
         let Some(journal) = self.journal() else { return };
         journal.remove(owner);
         let finished = self.recovered.lock().remove(owner, env.now());
@@ -115,7 +115,7 @@ impl Journaling {
     }
 
     /// Erases the entry of `owner`, whose lease is to outlive the process. Fails if it could still be taken over.
-    pub(crate) fn unlist_for_ticket(&self, owner: Owner) -> io::Result<()> {
+    pub(crate) fn remove_entry_for_ticket(&self, owner: Owner) -> io::Result<()> {
         self.journal().map_or(Ok(()), |journal| journal.remove_or_invalidate(owner))
     }
 

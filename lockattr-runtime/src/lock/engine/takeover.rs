@@ -35,9 +35,9 @@ pub(crate) fn get_or_create_journal(shared: &Arc<LockerInner>) -> Option<&Journa
 }
 
 /// Lists `leases`, which are about to be requested, so that they can be taken over if this process dies.
-pub(crate) fn list_in_journal(shared: &Arc<LockerInner>, leases: &[Lease]) {
+pub(crate) fn add_to_journal(shared: &Arc<LockerInner>, leases: &[Lease]) {
     if get_or_create_journal(shared).is_some() {
-        shared.journaling.list(leases, shared.store.name());
+        shared.journaling.add_entry(leases, shared.store.name());
     }
 }
 

@@ -63,7 +63,7 @@ impl Guard {
         if ticket.renew_and_get_remaining(shared, Step::Renew).await?.is_none() {
             hold.mark_lost(LossCause::NotOurs);
         }
-        if let Err(error) = shared.journaling.unlist_for_ticket(hold.owner()) {
+        if let Err(error) = shared.journaling.remove_entry_for_ticket(hold.owner()) {
             let source = StoreError::refused(format!(
                 "failed to erase the lease from the takeover directory: {error}"
             ));
