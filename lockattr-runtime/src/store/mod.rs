@@ -44,6 +44,8 @@ pub use backend::sqlite::{SqliteOptions, SqliteStore};
 pub use backend::zookeeper::{ZooKeeper, ZooKeeperOptions, ZooKeeperStore};
 #[doc(hidden)]
 pub use connect::scheme::normalize_url;
+#[doc(hidden)]
+pub use contract::TakeoverInfo;
 pub use contract::{
     Audit, Feature, Finding, Level, Store, TtlRange, WaitlistRequest, WaitlistStatus, Wake, Watch,
 };

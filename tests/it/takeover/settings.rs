@@ -82,6 +82,19 @@ async fn the_url_parameter_uses_the_directory_beside_the_real_database() {
 }
 
 #[tokio::test]
+async fn another_path_to_the_database_takes_over() {
+    let fixture = Fixture::sqlite();
+    symlink(fixture.path("locks.db"), fixture.path("link.db")).unwrap();
+    std::fs::create_dir(fixture.path("child")).unwrap();
+    for name in ["link.db", "child/../locks.db"] {
+        Holder::start(&fixture.settings, &[Call::Exclusive]).await.kill();
+        let url = format!("sqlite:{}", fixture.path(name).display());
+        let settings = Settings { url, ..fixture.settings.clone() };
+        settings.acquire(Call::Exclusive).await.release().await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn without_takeover_overrides_everything() {
     let fixture = Fixture::sqlite();
     let disabled = Settings { is_disabled: true, ..all_settings(&fixture) };

@@ -79,7 +79,8 @@ impl Journaling {
         };
         let mut outcome = None;
         self.journal.get_or_init(|| {
-            let store_id = format!("{} {}", store.name(), store.location().unwrap_or_default());
+            let location = store.takeover_info().stable_location.or_else(|| store.location());
+            let store_id = format!("{} {}", store.name(), location.unwrap_or_default());
             match Journal::create(&directory, &store_id) {
                 Ok(journal) => {
                     outcome = Some(Ok(()));

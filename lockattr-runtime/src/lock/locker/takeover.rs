@@ -58,7 +58,7 @@ impl Locker {
     #[must_use]
     pub fn takeover_by_default(self) -> Self {
         if self.shared.journaling.is_unset()
-            && let Some((directory, _)) = self.shared.store.takeover_directory()
+            && let Some(directory) = self.shared.store.takeover_info().directory
         {
             self.shared.journaling.configure(TakeoverSetting::ByDefault(directory));
         }
@@ -79,8 +79,9 @@ impl Locker {
     }
 
     pub(super) fn with_takeover_from_store_options(self) -> Self {
-        match self.shared.store.takeover_directory() {
-            Some((directory, true)) => self.takeover_dir(directory),
+        let info = self.shared.store.takeover_info();
+        match info.directory {
+            Some(directory) if info.is_requested => self.takeover_dir(directory),
             _ => self,
         }
     }

@@ -3,13 +3,12 @@
 
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 use std::any::Any;
-use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::health::Health;
-use super::{Audit, Feature, Store, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
+use super::{Audit, Feature, Store, TakeoverInfo, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
 use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
@@ -23,7 +22,7 @@ pub(crate) trait ErasedStore: Send + Sync {
     fn health(&self) -> &Health;
     fn name(&self) -> &'static str;
     fn location(&self) -> Option<String>;
-    fn takeover_directory(&self) -> Option<(PathBuf, bool)>;
+    fn takeover_info(&self) -> TakeoverInfo;
     fn default_prefix(&self) -> &'static str;
     fn ttl_range(&self) -> TtlRange;
     fn supports(&self, feature: Feature) -> bool;
@@ -93,7 +92,7 @@ struct Erased<S> {
 impl<S: Store> ErasedStore for Erased<S> {
     crate::__forward_store!(store: name location default_prefix ttl_range supports offsets_windows
             supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch
-            takeover_directory);
+            takeover_info);
 
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any {

@@ -8,7 +8,7 @@ macro_rules! __forward_store {
         $crate::__forward_store!($field: name location default_prefix ttl_range supports offsets_windows
             supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch
             acquire join waitlist renew release acquire_many release_many inspect list list_with_recent_runs
-            force_release reopen collect audit takeover_directory);
+            force_release reopen collect audit takeover_info);
     };
     ($field:tt: $($method:ident)+) => { $($crate::__forward_store!(@ $field $method);)+ };
     (@sync $field:tt $method:ident($($name:ident: $type:ty),*) -> $output:ty) => {
@@ -27,8 +27,8 @@ macro_rules! __forward_store {
     (@ $field:tt location) => {
         $crate::__forward_store!(@sync $field location() -> Option<String>);
     };
-    (@ $field:tt takeover_directory) => {
-        $crate::__forward_store!(@sync $field takeover_directory() -> Option<(::std::path::PathBuf, bool)>);
+    (@ $field:tt takeover_info) => {
+        $crate::__forward_store!(@sync $field takeover_info() -> $crate::store::TakeoverInfo);
     };
     (@ $field:tt default_prefix) => {
         $crate::__forward_store!(@sync $field default_prefix() -> &'static str);

@@ -8,12 +8,14 @@ mod listing;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 pub(crate) mod pin;
 pub(crate) mod store;
+mod takeover;
 mod ttl_range;
 pub(crate) mod waitlist;
 pub(crate) mod watch;
 
 pub use self::audit::{Audit, Finding, Level};
 pub use self::store::{Feature, Store};
+pub use self::takeover::TakeoverInfo;
 pub use self::ttl_range::TtlRange;
 pub use self::waitlist::{WaitlistRequest, WaitlistStatus};
 pub use self::watch::{Wake, Watch};

@@ -1,10 +1,9 @@
 //! The trait every store implements.
 
 use std::future::Future;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{Audit, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
+use super::{Audit, TakeoverInfo, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
 use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
@@ -43,10 +42,10 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Returns the store's own directory for takeover, if it has one, and whether its options turn takeover on.
+    /// Returns what takeover needs to know about the store.
     #[doc(hidden)]
-    fn takeover_directory(&self) -> Option<(PathBuf, bool)> {
-        None
+    fn takeover_info(&self) -> TakeoverInfo {
+        TakeoverInfo::default()
     }
 
     /// Returns the key prefix to use unless the locker sets one. Empty by default.

@@ -17,7 +17,7 @@ mod url;
 mod watch;
 
 use std::future::Future;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ use crate::lease::{
 };
 use crate::store::adapter::dispatched::common_owner;
 use crate::store::adapter::waitlist;
-use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
+use crate::store::contract::{Audit, Feature, Store, TakeoverInfo, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::{Priority, SlotLimits};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::{self, Acquire, ForceRelease, Release, Renew, Reopen, WatchEvent, step};
@@ -173,8 +173,8 @@ impl Store for SqliteStore {
         Some(format!("sqlite:{}", self.0.file.path.display()))
     }
 
-    fn takeover_directory(&self) -> Option<(PathBuf, bool)> {
-        self.0.takeover_directory.clone().map(|directory| (directory, self.0.is_takeover_requested))
+    fn takeover_info(&self) -> TakeoverInfo {
+        self.0.takeover.clone()
     }
 
     fn supports(&self, feature: Feature) -> bool {

@@ -14,6 +14,7 @@ use super::watch::WatchedKeys;
 use super::{DISPATCH_LIMITS, SharedStoreState, SqliteStore};
 use crate::error::{LockError, Step};
 use crate::rt::keeper::Keeper;
+use crate::store::contract::TakeoverInfo;
 use crate::store::dispatch::Dispatcher;
 use crate::store::rules::clock::Clock;
 use crate::store::support::listener::Listener;
@@ -171,8 +172,7 @@ impl SqliteOptions {
             .map_err(|error| format!("opening the database was interrupted: {error}"))??;
         warn_if_mount_point(&file.path);
         Ok(SqliteStore(Arc::new(SharedStoreState {
-            takeover_directory: (self.takeover != Some(false)).then(|| takeover_directory_beside(&file.path)),
-            is_takeover_requested: self.takeover == Some(true),
+            takeover: takeover_info(&file.path, self.takeover),
             file,
             clock: self.clock,
             boot_id: boot,
@@ -185,10 +185,17 @@ impl SqliteOptions {
     }
 }
 
-fn takeover_directory_beside(database: &Path) -> PathBuf {
-    let mut path = database.canonicalize().unwrap_or_else(|_| database.to_owned()).into_os_string();
-    path.push("-takeover");
-    path.into()
+/// Uses the canonical path, so that processes agree even if they reach the database through a symbolic link or `..`.
+fn takeover_info(database: &Path, takeover_option: Option<bool>) -> TakeoverInfo {
+    let database = database.canonicalize().unwrap_or_else(|_| database.to_owned());
+    let stable_location = Some(format!("sqlite:{}", database.display()));
+    let mut directory = database.into_os_string();
+    directory.push("-takeover");
+    TakeoverInfo {
+        stable_location,
+        directory: (takeover_option != Some(false)).then(|| PathBuf::from(directory)),
+        is_requested: takeover_option == Some(true),
+    }
 }
 
 /// Records `pid` in `first_used_in` on the first call, and fails if a later call comes from another process, which must

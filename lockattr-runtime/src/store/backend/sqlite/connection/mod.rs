@@ -9,7 +9,6 @@ pub(crate) mod path;
 
 use std::fmt;
 use std::future::Future;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use super::error;
 use super::records::{self, BootClockReading};
 use super::watch::{WatchedKeys, notifier};
 use crate::error::StoreError;
+use crate::store::contract::TakeoverInfo;
 use crate::store::dispatch::{self, Dispatcher};
 use crate::store::rules::clock::{Clock, ClockReading};
 use crate::store::rules::group;
@@ -35,9 +35,7 @@ const MIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The state shared by the clones of a store.
 pub(super) struct SharedStoreState {
     pub(super) file: DatabasePath,
-    /// `None` if the options turn takeover off.
-    pub(super) takeover_directory: Option<PathBuf>,
-    pub(super) is_takeover_requested: bool,
+    pub(super) takeover: TakeoverInfo,
     pub(super) clock: Clock,
     pub(super) boot_id: Box<str>,
     pub(super) busy_timeout: Duration,

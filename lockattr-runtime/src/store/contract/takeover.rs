@@ -1,0 +1,15 @@
+//! What a store tells a locker about takeover.
+
+use std::path::PathBuf;
+
+/// What a store tells a locker about takeover. Not part of the public API.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct TakeoverInfo {
+    /// Identifies the store in journals, if its `location` can differ between processes that share its locks.
+    pub(crate) stable_location: Option<String>,
+    /// The store's own directory for journals. `None` if it has none, or its options turn takeover off.
+    pub(crate) directory: Option<PathBuf>,
+    /// Whether the store's options turn takeover on.
+    pub(crate) is_requested: bool,
+}
