@@ -94,6 +94,18 @@ async fn another_path_to_the_database_takes_over() {
     }
 }
 
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_postgres_store_that_has_not_checked_its_table_takes_over() {
+    let Fixture { settings, .. } = &Fixture::postgres();
+    Holder::start(settings, &[Call::Exclusive]).await.kill();
+    let options = crate::stores::postgres::server::shared_url().parse().unwrap();
+    let store = lockattr::store::PostgresOptions::new().table("takeover").unwrap().open(options);
+    let locker = settings.apply(lockattr::Locker::new(store));
+    let request = Call::Exclusive.request(&locker).wait(lockattr::Wait::Forever);
+    super::fixture::before_expiry(request.acquire()).await.unwrap().release().await.unwrap();
+}
+
 #[tokio::test]
 async fn without_takeover_overrides_everything() {
     let fixture = Fixture::sqlite();

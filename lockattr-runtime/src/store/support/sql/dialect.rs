@@ -48,6 +48,10 @@ pub(crate) trait Dialect: SqlDriver {
     fn check_server_and_table(store: &SqlStore<Self>) -> impl Future<Output = StoreResult<()>> + Send;
     fn audit(store: &SqlStore<Self>) -> impl Future<Output = StoreResult<Audit>> + Send;
     fn describe_table_location(store: &SqlStore<Self>) -> Option<String>;
+    /// The table's location without anything that the server has reported, so that it never changes.
+    fn describe_configured_table_location(store: &SqlStore<Self>) -> Option<String> {
+        Self::describe_table_location(store)
+    }
     fn delete_unused_records(
         store: &SqlStore<Self>,
         retention: Duration,

@@ -18,7 +18,7 @@ use crate::lease::{
 use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, StripedMutex};
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
-use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
+use crate::store::contract::{Audit, Feature, Store, TakeoverInfo, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Dispatcher;
 use crate::store::rules::ops::{ResponseDependsOn, WatchEvent};
 use crate::store::rules::record_data::RecordData;
@@ -278,6 +278,10 @@ impl<D: Dialect> Store for SqlStore<D> {
 
     fn location(&self) -> Option<String> {
         D::describe_table_location(self)
+    }
+
+    fn takeover_info(&self) -> TakeoverInfo {
+        TakeoverInfo { stable_location: D::describe_configured_table_location(self), ..Default::default() }
     }
 
     fn supports(&self, feature: Feature) -> bool {

@@ -31,6 +31,14 @@ use crate::store::support::sql::{
     capped_micros, to_unix_micros,
 };
 
+fn describe_location(store: &SqlStore<Postgres>, schema_prefix: &str) -> Option<String> {
+    let login = &store.pool.connector;
+    let options = login.host_options().pop()?;
+    let database = options.get_database().unwrap_or(options.get_username());
+    let addresses = login.comma_separated_addresses();
+    Some(format!("postgres://{addresses}/{database} (table {schema_prefix}{})", store.table.unquoted()))
+}
+
 impl Dialect for Postgres {
     const STORE_NAME: &'static str = "postgres";
     const CREATE_TABLE_SQL: fn(&TableName) -> String = queries::create_schema_and_table_sql;
@@ -80,15 +88,12 @@ impl Dialect for Postgres {
     }
 
     fn describe_table_location(store: &SqlStore<Self>) -> Option<String> {
-        let login = &store.pool.connector;
-        let options = login.host_options().pop()?;
-        let database = options.get_database().unwrap_or(options.get_username());
         let schema = store.state.schema.get().map_or(String::new(), |schema| format!("{schema}."));
-        Some(format!(
-            "postgres://{}/{database} (table {schema}{})",
-            login.comma_separated_addresses(),
-            store.table.unquoted()
-        ))
+        describe_location(store, &schema)
+    }
+
+    fn describe_configured_table_location(store: &SqlStore<Self>) -> Option<String> {
+        describe_location(store, "")
     }
 
     async fn delete_unused_records(
