@@ -23,6 +23,7 @@ macro_rules! store_tests {
             several_keys_are_freed
             only_a_dead_reader_is_removed
             only_a_dead_holders_permit_returns
+            only_a_live_holder_causes_a_mode_conflict
             no_minimum_hold_starts
             a_crashed_webhook_reruns
             a_plain_window_stays_used

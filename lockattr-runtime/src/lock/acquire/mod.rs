@@ -92,6 +92,11 @@ impl Locker {
                 outcome =
                     Box::pin(acquisition.reject_grant_if_trial_renewal_fails()).await.unwrap_or(outcome);
             }
+            if acquisition.history.mode_conflict.is_some()
+                && Box::pin(acquisition.clear_mode_conflict_if_holder_is_dead(outcome, sent)).await
+            {
+                continue;
+            }
             let now = shared.env.now();
             let next = acquisition.next_step(outcome, sent, now)?;
             if let RetryDecision::Acquired(validity) = &next

@@ -37,10 +37,12 @@ impl Acquisition<'_> {
         if !shared.journaling.is_enabled() || !self.request.lock_delay.is_zero() {
             return false;
         }
-        let (AttemptOutcome::Held { .. }, Some((_, blocker))) = (outcome, &self.history.blocked_by) else {
-            return false;
+        let holder = match (outcome, &self.history.mode_conflict, &self.history.blocked_by) {
+            (_, Some((_, _, holder)), _) => holder,
+            (AttemptOutcome::Held { .. }, None, Some((_, blocker))) => &blocker.holder,
+            _ => return false,
         };
-        let pid = blocker.holder.as_ref().map(|holder| holder.pid);
+        let pid = holder.as_ref().map(|holder| holder.pid);
         let needs_any_permit = matches!(self.request.mode, Mode::Permits(_));
         if pid.is_none() && !needs_any_permit {
             return false;
@@ -50,6 +52,24 @@ impl Acquisition<'_> {
         }
         // Another call's takeover may have freed the key while the response was on its way.
         self.attempts_after_takeover == 0 && takeover::has_any_release_ended_since(shared, sent)
+    }
+
+    /// Takes over if a dead process shares the key in another mode, as after a restart with a new permit count. Returns
+    /// whether the mode conflict is cleared, so that the call makes another attempt.
+    pub(super) async fn clear_mode_conflict_if_holder_is_dead(
+        &mut self,
+        outcome: AttemptOutcome,
+        sent: Moment,
+    ) -> bool {
+        if !self.take_over_if_holder_is_dead(outcome, sent) {
+            return false;
+        }
+        self.record_attempt_in_wait_queue(outcome, sent, self.locker.shared.env.now());
+        let is_released = self.wait_for_takeover_or_fail_busy(outcome).await.is_ok();
+        if is_released {
+            self.history.mode_conflict = None;
+        }
+        is_released
     }
 
     /// Waits until the dead holders' leases on this call's keys are released, so that it makes another attempt. Returns
