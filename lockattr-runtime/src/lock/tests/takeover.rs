@@ -1,5 +1,6 @@
 //! Takeover from a journal whose process is simulated to have died.
 
+use std::cell::Cell;
 use std::fs;
 use std::path::PathBuf;
 
@@ -12,16 +13,20 @@ use crate::store::Store;
 struct Machine {
     store: MemoryStore,
     directory: PathBuf,
+    locker_count: Cell<u64>,
 }
 
 impl Machine {
     fn new() -> Self {
         let name = format!("lockattr-takeover-{}", Owner::random().as_uuid());
-        Self { store: store(), directory: std::env::temp_dir().join(name) }
+        Self { store: store(), directory: std::env::temp_dir().join(name), locker_count: Cell::new(0) }
     }
 
     fn locker(&self) -> Locker {
-        Locker::simulated(self.store.clone(), &SimMachine::new(1)).takeover_dir(&self.directory)
+        // Lockers with one seed would generate the same owners.
+        self.locker_count.set(self.locker_count.get() + 1);
+        Locker::simulated(self.store.clone(), &SimMachine::new(self.locker_count.get()))
+            .takeover_dir(&self.directory)
     }
 
     /// Acquires each of `keys` and leaves an unlocked journal of them, as a killed process does. Returns its path.
@@ -38,10 +43,12 @@ impl Machine {
         };
         let subdirectory = only_entry(&self.directory);
         let (file, link) = (only_entry(&subdirectory), self.directory.join("link"));
-        // Dropping the journal unlinks its file, so a second link preserves that.
+        // Dropping the journal empties and unlinks its file. A second link preserves the inode, which the header names.
         fs::hard_link(&file, &link).expect("links are supported");
         let permissions = fs::metadata(&subdirectory).expect("it exists").permissions();
+        let contents = fs::read(&file).expect("it is ours");
         drop(journal);
+        fs::write(&link, contents).expect("it is ours");
         fs::create_dir_all(&subdirectory).expect("the directory is writable");
         fs::set_permissions(&subdirectory, permissions).expect("it is ours");
         fs::rename(&link, &file).expect("the directory is writable");
