@@ -108,16 +108,25 @@ impl Job {
     }
 }
 
+/// Whether any process has the variable `marker_env_var`, including one that has left its job with `setsid`.
+pub(super) fn is_any_marked_process_running(marker_env_var: &str) -> bool {
+    all_processes().into_iter().flatten().any(|process| process.has_env_variable(marker_env_var))
+}
+
+fn all_processes() -> Option<impl Iterator<Item = ProcessStat>> {
+    let entries = fs::read_dir("/proc").ok()?.flatten();
+    Some(entries.filter_map(|entry| ProcessStat::read_if_alive(entry.file_name().to_str()?)))
+}
+
 /// The live processes of this session, other than those of this process's group.
 fn session_processes_outside_own_group() -> Option<impl Iterator<Item = ProcessStat>> {
     // Give up if `/proc` belongs to another PID namespace, because its process IDs are meaningless in this one.
     let this = ProcessStat::read_if_alive("self")
         .filter(|this| u32::try_from(this.pid) == Ok(std::process::id()))?;
-    let all = fs::read_dir("/proc")
-        .ok()?
-        .flatten()
-        .filter_map(|entry| ProcessStat::read_if_alive(entry.file_name().to_str()?));
-    Some(all.filter(move |process| process.session == this.session && process.group != this.group))
+    Some(
+        all_processes()?
+            .filter(move |process| process.session == this.session && process.group != this.group),
+    )
 }
 
 struct ProcessStat {

@@ -17,7 +17,7 @@ use nix::sys::signal::SigSet;
 use rustix::process::{Pid, Signal};
 
 use super::child::{ProcessGroup, time_until};
-use super::job::Job;
+use super::job::{Job, is_any_marked_process_running};
 use crate::store_url::current_executable;
 
 /// How often the watchdog compares the clock with its deadline. One long sleep would end late, because timers pause
@@ -102,6 +102,9 @@ pub(crate) fn run() -> ExitCode {
         };
         if is_orphaned || time_until(*at).is_zero() {
             kill_and_wait_for_exit(job);
+            // A process in a session of its own is not killed, but it may be doing the job's work, and may have closed
+            // its copy of the takeover lock. It keeps the time that is left of the lease.
+            poll_until(|| time_until(*at).is_zero() || !is_any_marked_process_running(&job.marker_env_var));
             return ExitCode::SUCCESS;
         }
     }
@@ -112,8 +115,12 @@ fn kill_and_wait_for_exit(job: &mut Job) {
     for _ in 0..2 {
         let _ = job.signal_all_groups(Signal::KILL);
     }
+    poll_until(|| job.has_exited());
+}
+
+fn poll_until(mut has_exited: impl FnMut() -> bool) {
     let mut pause = MIN_EXIT_CHECK_INTERVAL;
-    while !job.has_exited() {
+    while !has_exited() {
         thread::sleep(pause);
         pause = (pause * 2).min(MAX_EXIT_CHECK_INTERVAL);
     }

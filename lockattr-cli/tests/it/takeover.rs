@@ -93,6 +93,22 @@ fn a_waiting_run_starts_only_after_the_job_is_gone() {
 }
 
 #[test]
+fn a_process_in_its_own_session_keeps_the_key_without_the_descriptor() {
+    let user = User::new();
+    let job = "for fd in /proc/$$/fd/??; do fd=${fd##*/}; exec {fd}<&-; done; echo $$ > job; exec sleep 1000";
+    fs::write(user.file("job.sh"), job).unwrap();
+    let mut holder = Holder::start(&user, "", "started; setsid bash job.sh & wait");
+    let job = user.wait_for_number("job");
+    holder.kill_run();
+    wait_until_closed(holder.command);
+    let while_running = code_and_output(&mut user.lockattr("run -w 1 -k k -- true"));
+    signal_pid(job, Signal::KILL);
+    assert_eq!(while_running.0, 1, "{}", while_running.1);
+    wait_until_closed(holder.watchdog);
+    assert_runs_silently(&user, "");
+}
+
+#[test]
 fn a_job_that_survives_the_run_and_the_watchdog_keeps_the_key() {
     let user = User::new();
     // A script may use all descriptors up to 9.
