@@ -12,6 +12,7 @@ use rustix::fs::{AtFlags, Dir, Mode, OFlags};
 use uuid::Uuid;
 
 const DIRECTORY_MODE: u32 = 0o700;
+const WRITABLE_BY_OTHERS: u32 = 0o022;
 const FILE_MODE: u32 = 0o600;
 /// Without `NONBLOCK`, opening a FIFO would wait for a writer.
 const OPEN_FLAGS: OFlags =
@@ -36,7 +37,17 @@ impl Directory {
     pub(super) fn create(path: &Path) -> io::Result<Self> {
         // The process may change its working directory later.
         let path = std::path::absolute(path)?;
+        let is_new = !path.exists();
         DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&path)?;
+        // Users who share a database share the directory beside it. Each one's subdirectories stay private.
+        let parent_mode =
+            path.parent().and_then(|parent| fs::metadata(parent).ok()).map_or(0, |parent| parent.mode());
+        if is_new && parent_mode & WRITABLE_BY_OTHERS != 0 {
+            let flags = OPEN_FLAGS | OFlags::RDONLY | OFlags::DIRECTORY;
+            let handle = rustix::fs::open(&path, flags, Mode::empty())?;
+            // This fails if another user has just created the directory, who then does the same.
+            let _ = rustix::fs::fchmod(handle, Mode::from_raw_mode(parent_mode) | Mode::SVTX);
+        }
         Ok(Self { path, uid: rustix::process::geteuid().as_raw() })
     }
 

@@ -39,6 +39,17 @@ fn files_are_private_and_the_shared_lock_cannot_write() {
 }
 
 #[test]
+fn a_new_directory_is_shared_only_if_its_parent_is() {
+    for (parent_mode, expected) in [(0o755, 0o700), (0o770, 0o1770), (0o777, 0o1777)] {
+        let parent = tempfile::tempdir().unwrap();
+        fs::set_permissions(parent.path(), Permissions::from_mode(parent_mode)).unwrap();
+        let directory = parent.path().join("takeover");
+        let _journal = Journal::create(&directory, STORE).unwrap();
+        assert_eq!(fs::metadata(&directory).unwrap().mode() & 0o7777, expected);
+    }
+}
+
+#[test]
 fn a_subdirectory_that_others_can_read_is_refused() {
     let fixture = Fixture::new();
     let path = fixture.directory.subdirectory_path(process::id());
