@@ -76,7 +76,7 @@ impl Directory {
             match self.try_create_file(pid, name) {
                 // Anyone may remove the subdirectory while it is empty.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && attempts < CREATE_ATTEMPTS => {
-                    attempts += 1
+                    attempts += 1;
                 }
                 result => return result,
             }

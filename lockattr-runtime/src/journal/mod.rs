@@ -23,7 +23,8 @@ mod live;
 mod scan;
 #[cfg(target_os = "linux")]
 mod sweep;
-#[cfg(all(target_os = "linux", test))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests;
 #[cfg(not(target_os = "linux"))]
 mod unsupported;

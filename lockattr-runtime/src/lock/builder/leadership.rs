@@ -119,7 +119,7 @@ impl Leadership {
                 (None, _) => self.state.changed().await.unwrap_or_default(),
                 // A forked child has no keeper to run the timer.
                 (Some(_), Some(at)) if now < at && !self.env.is_forked() => {
-                    self.wait_for_change_until(at).await
+                    self.wait_for_change_until(at).await;
                 }
                 (Some(error), _) => {
                     self.repeat_error_at = Some(now + ERROR_REPEAT_INTERVAL);

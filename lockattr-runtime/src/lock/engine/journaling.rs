@@ -125,11 +125,10 @@ impl Journaling {
             return;
         }
         let setting = self.setting.lock().clone();
-        match setting {
-            TakeoverSetting::Requested(directory) => {
-                observe::takeover::warn_of_unusable_directory(store, &directory, error)
-            }
-            _ => tracing::debug!(store, %error, "the default takeover directory is unusable"),
+        if let TakeoverSetting::Requested(directory) = setting {
+            observe::takeover::warn_of_unusable_directory(store, &directory, error);
+        } else {
+            tracing::debug!(store, %error, "the default takeover directory is unusable");
         }
     }
 }

@@ -119,12 +119,12 @@ fn start_release(shared: &Arc<LockerInner>, RecoveredLease { leases, found_at }:
     shared.leases.try_mark_releasing(leases[0].owner);
     // This releases a `once_per` lease as unused. A journal keeps `once_per` only for a provisional owner.
     let pending = PendingRelease::for_stray_grant(leases, locked, found_at);
-    let locker = Arc::clone(shared);
+    let inner = Arc::clone(shared);
     shared.env.spawn(Box::pin(async move {
-        release_until_clear(Arc::clone(&locker), pending).await;
-        let next = locker.journaling.recovered.lock().take_from_backlog(locker.env.now());
+        release_until_clear(Arc::clone(&inner), pending).await;
+        let next = inner.journaling.recovered.lock().take_from_backlog(inner.env.now());
         if let Some(next) = next {
-            start_release(&locker, next);
+            start_release(&inner, next);
         }
     }));
 }

@@ -19,7 +19,7 @@ fn job_due_now() -> (LockBuilder, Arc<AtomicU64>) {
         let wall = now.duration_since(Timestamp::UNIX_EPOCH).unsigned_abs() + started.elapsed();
         (
             Moment::from_nanos(1) + started.elapsed(),
-            wall - Duration::from_secs(store_lag.load(Ordering::Relaxed)),
+            wall.saturating_sub(Duration::from_secs(store_lag.load(Ordering::Relaxed))),
         )
     });
     let schedule = Schedule::with_time_zone(&expression, "UTC").expect("it is valid");

@@ -288,8 +288,8 @@ async fn batches_that_fail_or_panic_do_not_enlarge_later_ones() {
     let faults: [fn() -> BatchResult; 2] = [|| Err(StoreError::unknown("broken")), || panic!("broken")];
     for fault in faults {
         let store = TimedBackend::new(Duration::ZERO, Duration::from_millis(100));
-        let faulty = TimedBackend { fault: Some(fault), ..store.clone() };
-        faulty.send_burst(BatchKind::Renew, 256).await;
+        let broken = TimedBackend { fault: Some(fault), ..store.clone() };
+        broken.send_burst(BatchKind::Renew, 256).await;
         assert!(store.send_burst(BatchKind::Renew, 256).await < Duration::from_secs(4));
     }
 }
