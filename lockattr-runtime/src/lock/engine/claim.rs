@@ -22,7 +22,7 @@ use crate::time::Moment;
 
 pub(crate) struct Claim {
     shared: Arc<LockerInner>,
-    /// Empty once a hold has taken them over.
+    /// Empty once a hold has taken them over, or the claim is abandoned.
     leases: Arc<[Lease]>,
     locked: Locked,
     outstanding: Outstanding,
@@ -225,7 +225,8 @@ impl Claim {
             self.drop_unanswered_attempt();
         }
         let (mut outstanding, in_flight) = (take(&mut self.outstanding), take(&mut self.in_flight));
-        let lease = &self.leases[0];
+        let leases = take(&mut self.leases);
+        let lease = &leases[0];
         if !self.shared.leases.abandon_and_check_if_release_needed(lease.owner, !outstanding.is_clear()) {
             self.shared.journaling.remove_entry(lease.owner, &self.shared.env);
             return None;
@@ -234,8 +235,8 @@ impl Claim {
             // The store's queue has granted the lease meanwhile.
             outstanding.on_renewal_stopped(lease.available_again_at(self.shared.env.now()));
         }
-        let (leases, locked) = (Arc::clone(&self.leases), self.locked.clone());
-        let pending = PendingRelease::for_abandoned_request(leases, locked, outstanding, in_flight);
+        let pending =
+            PendingRelease::for_abandoned_request(leases, self.locked.clone(), outstanding, in_flight);
         Some(ReleaseOnDrop::new(&self.shared, pending))
     }
 }
