@@ -10,8 +10,6 @@ mod error;
 mod options;
 mod queries;
 mod records;
-mod requests;
-mod scan;
 mod url;
 mod watch;
 

@@ -10,12 +10,12 @@ use mongodb::Collection;
 use mongodb::bson::{Bson, DateTime, Document, doc};
 use mongodb::options::{ReadConcern, ReadPreference, ReturnDocument};
 
+use super::requests::run_aggregation;
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::store::backend::mongodb::codec::LockDocument;
 use crate::store::backend::mongodb::connection::retry_in_election_and_flag_unknown_attempts;
 use crate::store::backend::mongodb::queries::{self, LeaseExpressions};
-use crate::store::backend::mongodb::requests::run_aggregation;
 use crate::store::backend::mongodb::{COMMAND_TIMEOUT, MongoDbStore, error};
 use crate::store::support::batch::{
     self, AppliedRequest, Batch, BatchAttempt, BatchBackend, BatchKind, BatchResult, Batcher,

@@ -1,6 +1,8 @@
 //! Reads and conditionally replaces documents, so that the rules in `rules::ops` can be applied to them.
 
 mod batch;
+mod requests;
+mod scan;
 
 use std::time::Duration;
 

@@ -5,10 +5,10 @@ use mongodb::bson::{Document, doc, oid::ObjectId};
 use mongodb::error::Error;
 use mongodb::options::{ReadConcern, ReturnDocument, WriteConcern};
 
-use super::codec::LockDocument;
-use super::{COMMAND_TIMEOUT, MongoDbStore, error, queries};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
+use crate::store::backend::mongodb::codec::LockDocument;
+use crate::store::backend::mongodb::{COMMAND_TIMEOUT, MongoDbStore, error, queries};
 use crate::store::dispatch::Priority;
 
 /// Attempts per update if concurrent writes to the document conflict with it.
@@ -16,7 +16,7 @@ const MAX_CONFLICT_ATTEMPTS: usize = 8;
 
 impl MongoDbStore {
     /// Sends requests that match no document, to find out whether the user may read and change the collection.
-    pub(super) async fn check_permissions(&self) -> Result<(), StoreError> {
+    pub(in crate::store::backend::mongodb) async fn check_permissions(&self) -> Result<(), StoreError> {
         self.connection
             .send_with_election_retry(|collection| async move {
                 // Retrying after a broken connection is safe, because the requests change nothing.
@@ -33,7 +33,7 @@ impl MongoDbStore {
 
     /// Runs one `findAndModify`, and retries it after a write conflict. `pipeline` is a closure because pipelines are
     /// large, and should not take up memory while the request is queued.
-    pub(super) async fn find_and_modify_upserting_if_acquiring(
+    pub(in crate::store::backend::mongodb) async fn find_and_modify_upserting_if_acquiring(
         &self,
         key: &str,
         pipeline: impl Fn() -> Vec<Document> + Clone + Send + 'static,
@@ -63,7 +63,7 @@ impl MongoDbStore {
     }
 
     /// Reads the record and the server's time.
-    pub(super) async fn read_document(
+    pub(in crate::store::backend::mongodb) async fn read_document(
         &self,
         key: &str,
         concern: ReadConcern,
@@ -73,7 +73,7 @@ impl MongoDbStore {
         found.first().map(|document| LockDocument::decode(key, document)).transpose()
     }
 
-    pub(super) async fn aggregate(
+    pub(in crate::store::backend::mongodb) async fn aggregate(
         &self,
         pipeline: Vec<Document>,
         limit: usize,

@@ -6,16 +6,16 @@ use mongodb::IndexModel;
 use mongodb::bson::{Bson, doc};
 use mongodb::options::ReadConcern;
 
-use super::codec::LockDocument;
-use super::{MongoDbStore, error, queries};
 use crate::error::StoreError;
 use crate::lease::Record;
+use crate::store::backend::mongodb::codec::LockDocument;
+use crate::store::backend::mongodb::{MongoDbStore, error, queries};
 
 /// How many records one request of `collect` deletes.
 const COLLECT_BATCH_SIZE: usize = 1000;
 
 impl MongoDbStore {
-    pub(super) async fn list_records(
+    pub(in crate::store::backend::mongodb) async fn list_records(
         &self,
         prefix: &str,
         after: Option<&str>,
@@ -56,7 +56,11 @@ impl MongoDbStore {
         Ok(records)
     }
 
-    pub(super) async fn delete_idle(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
+    pub(in crate::store::backend::mongodb) async fn delete_idle(
+        &self,
+        retention: Duration,
+        limit: usize,
+    ) -> Result<usize, StoreError> {
         let by_age = IndexModel::builder().keys(doc! {"changed_at": 1}).build();
         let indexed = self.connection.send_with_election_retry(|collection| async move {
             collection.create_index(by_age).await.map_err(|error| error::read_only_request_error(&error))
