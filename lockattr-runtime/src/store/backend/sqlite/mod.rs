@@ -136,11 +136,13 @@ impl SqliteStore {
             let (mut slot, mut handle) = connection.take_or_reopen_database().await?;
             let mut records = Vec::new();
             while records.len() < limit {
+                let wanted = limit - records.len();
                 let since = recent.map(|recent| connection.clock.read().wall.saturating_sub(recent));
-                let rows = records::list_page(&mut handle.sqlite, &prefix, after.as_deref(), since).await?;
+                let rows =
+                    records::list_page(&mut handle.sqlite, &prefix, after.as_deref(), since, wanted).await?;
                 let clock = connection.read_boot_clock();
                 let entries = rows.decode_records(&clock)?;
-                let was_last = entries.len() < records::LIST_PAGE_SIZE;
+                let was_last = entries.len() < wanted;
                 after = entries.last_key_value().map(|(key, _)| key.to_string());
                 records.extend(
                     entries
@@ -153,7 +155,6 @@ impl SqliteStore {
                 }
             }
             connection.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
-            records.truncate(limit);
             Ok(records)
         })
         .await

@@ -35,7 +35,6 @@ const SAVE_AND_COMMIT: &str =
 const LIST_PAGE: &str = "\
 select * from lockattr_lock where lock_key >= ? and lock_key < ? and (expires is not null or token >= ?)
 order by lock_key limit ?";
-pub(super) const LIST_PAGE_SIZE: usize = 1000;
 const SELECT_ANY_IDLE: &str = "\
 select 1 from lockattr_lock
 where idle_since <= ? and window_end <= ? and (expires is null or boot <> ? or expires <= ?) limit 1";
@@ -170,13 +169,14 @@ pub(super) async fn has_writes_from_other_kernel(
     sqlite.fetch_optional(row).await.map(|row| row.is_some()).map_err(pre_commit_error)
 }
 
-/// Reads at most [`LIST_PAGE_SIZE`] rows, ordered by key, that are not released or may have been granted since the
+/// Reads at most `page_size` rows, ordered by key, that are not released or may have been granted since the
 /// wall-clock time `since`.
 pub(super) async fn list_page(
     sqlite: &mut SqliteConnection,
     prefix: &str,
     after: Option<&str>,
     since: Option<Duration>,
+    page_size: usize,
 ) -> Result<UndecodedRows, StoreError> {
     let start = match after {
         // Appending a zero byte gives the smallest key that sorts after `after`.
@@ -187,7 +187,7 @@ pub(super) async fn list_page(
     let end = [prefix.as_bytes(), &[0xFF]].concat();
     // A token is at least the time of its grant in microseconds. Unlike `granted_wall`, a failed run keeps it.
     let min_token = since.map(|since| saturating_nanos(since) / 1000);
-    let limit = i64::try_from(LIST_PAGE_SIZE).unwrap_or(i64::MAX);
+    let limit = i64::try_from(page_size).unwrap_or(i64::MAX);
     let query = sqlx::query(LIST_PAGE).bind(start).bind(end).bind(min_token).bind(limit);
     sqlite.fetch_all(query).await.map(UndecodedRows).map_err(pre_commit_error)
 }
