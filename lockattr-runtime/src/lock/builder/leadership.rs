@@ -1,6 +1,7 @@
 //! Leadership as a value: a background campaign, and the handle that observes it.
 
 use std::future::pending;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -39,6 +40,10 @@ pub struct Leadership {
     repeat_error_at: Option<Moment>,
     env: Env,
 }
+
+// The handle only reads the time from `env`, so a panic cannot leave that in a broken state.
+impl UnwindSafe for Leadership {}
+impl RefUnwindSafe for Leadership {}
 
 #[derive(Debug)]
 enum CampaignState {
