@@ -8,7 +8,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 source ci/tools.sh
 
 say_what_is_missing
-echo "Then runs the tests: about 15 minutes on two cores, half of it to compile them."
+echo "Then runs the tests: about 20 minutes on two cores, a third of it to compile them."
 
 no_incremental_if_cold
 step "tools" 600 tools
