@@ -128,7 +128,8 @@ async fn a_crashed_provisional_run_is_not_done(Lockers { runner, other, crashing
     let key = "crashed";
     let job = provisional_job(crashing, key).expires(CRASHED_RUN_TTL).label("crashed");
     succeed(job.acquire().await.unwrap()).await;
-    wait_until_free(other, key).await;
+    // On a store without a clock, each client measures the expiry for itself.
+    tokio::join!(wait_until_free(other, key), wait_until_free(runner, key));
     let run = last_run(other, key).await;
     assert!(matches!(run.outcome, RunOutcome::Expired) && run.is_provisional, "{run:?}");
     assert_eq!(holder_label(&run), Some("crashed"));
