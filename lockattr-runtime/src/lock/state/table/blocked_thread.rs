@@ -55,7 +55,7 @@ impl LeaseTable {
     ) -> Vec<Arc<HeldState>> {
         let table = self.table();
         let releasing = table.entries.values().filter_map(|entry| match &entry.stage {
-            LeaseStage::Releasing(Some(hold)) if entry.has_any_key(keys) => Some(hold),
+            LeaseStage::Releasing(Some(hold), _) if entry.has_any_key(keys) => Some(hold),
             _ => None,
         });
         releasing
@@ -68,7 +68,7 @@ impl LeaseTable {
     pub(crate) fn unconfirmed_releases(&self) -> Vec<(Locked, Option<Arc<HeldState>>)> {
         let table = self.table();
         let unconfirmed = |entry: &LeaseEntry| match &entry.stage {
-            LeaseStage::Releasing(hold) => Some((entry.locked.clone(), hold.clone())),
+            LeaseStage::Releasing(hold, _) => Some((entry.locked.clone(), hold.clone())),
             _ => None,
         };
         table.entries.values().filter_map(unconfirmed).collect()

@@ -21,8 +21,6 @@ pub(super) struct LeaseEntry {
     pub(super) stage: LeaseStage,
     /// The time of this lease's next check, as listed in `Table::scheduled_checks`, or `NEVER` if none is scheduled.
     pub(super) next_check_at: Moment,
-    /// Set while the lease is being released.
-    pub(super) exit_delay: Option<ExitDelay>,
 }
 
 /// The stage of a lease's life, which determines who is responsible for it.
@@ -36,7 +34,7 @@ pub(super) enum LeaseStage {
     /// The lease is held by guards, or by the keeper for the rest of its minimum hold.
     Held(Arc<HeldState>),
     /// The releaser owns the lease, until the store responds. Contains the hold whose end began the release, if any.
-    Releasing(Option<Arc<HeldState>>),
+    Releasing(Option<Arc<HeldState>>, ExitDelay),
     /// The lease has become a ticket. It stays in the table so that a late notification of its queue grant is ignored.
     Detached,
 }
@@ -57,7 +55,7 @@ impl LeaseEntry {
     }
 
     pub(super) fn is_releasing(&self) -> bool {
-        matches!(self.stage, LeaseStage::Releasing(_))
+        matches!(self.stage, LeaseStage::Releasing(..))
     }
 
     pub(super) fn hold(&self) -> Option<&Arc<HeldState>> {

@@ -77,15 +77,7 @@ impl LeaseTable {
     pub(crate) fn add(&self, leases: Arc<[Lease]>, locked: Locked, wake: Option<Arc<Notify>>) {
         let (owner, thread) = (leases[0].owner, executor::mark_thread_as_executor());
         let stage = LeaseStage::Requested;
-        let entry = LeaseEntry {
-            leases,
-            locked,
-            wake,
-            thread,
-            stage,
-            next_check_at: Moment::NEVER,
-            exit_delay: None,
-        };
+        let entry = LeaseEntry { leases, locked, wake, thread, stage, next_check_at: Moment::NEVER };
         self.table().entries.insert(owner, entry);
     }
 
@@ -190,7 +182,7 @@ impl LeaseTable {
         let must_release = match table.entries.get(&owner).map(|entry| &entry.stage) {
             Some(LeaseStage::Held(_) | LeaseStage::Detached) => return false,
             // Another release has been started, but only the task knew which of its requests may still arrive.
-            Some(LeaseStage::Releasing(_)) | None => return may_hold,
+            Some(LeaseStage::Releasing(..)) | None => return may_hold,
             Some(LeaseStage::Requested | LeaseStage::Granted) => may_hold,
             Some(LeaseStage::Offered(..)) => true,
         };
@@ -237,14 +229,16 @@ impl LeaseTable {
     pub(crate) fn has_releases_delaying_exit(&self) -> bool {
         let table = self.table();
         let mut releasing = table.releasing.iter().filter_map(|(_, owner)| table.entries.get(owner));
-        releasing.any(|entry| entry.exit_delay.as_ref().is_some_and(|delay| delay.should_wait))
+        releasing.any(|entry| matches!(&entry.stage, LeaseStage::Releasing(_, delay) if delay.should_wait))
     }
 
     /// Lets the process exit without waiting for the releases of `owners`. The releaser still retries them.
     pub(crate) fn stop_delaying_exit_for(&self, owners: &[Owner]) {
         let mut table = self.table();
         for owner in owners {
-            if let Some(delay) = table.entries.get_mut(owner).and_then(|entry| entry.exit_delay.as_mut()) {
+            if let Some(LeaseEntry { stage: LeaseStage::Releasing(_, delay), .. }) =
+                table.entries.get_mut(owner)
+            {
                 delay.should_wait = false;
             }
         }
@@ -282,10 +276,10 @@ impl LeaseTable {
             due.pop_first();
             let Some(entry) = entries.get_mut(&owner) else { continue };
             entry.next_check_at = Moment::NEVER;
-            match std::mem::replace(&mut entry.stage, LeaseStage::Releasing(None)) {
+            match std::mem::replace(&mut entry.stage, LeaseStage::Granted) {
                 LeaseStage::Offered(offer, until) if until <= now => {
+                    entry.stage = LeaseStage::Releasing(None, ExitDelay::register());
                     releasing.extend(entry.releasing_keys());
-                    entry.exit_delay = Some(ExitDelay::register());
                     todo.push(DueWork::ReleaseOffer(entry.locked.clone(), offer));
                     continue;
                 }
@@ -339,7 +333,6 @@ impl Table {
                 self.releasing.remove(&key);
             }
             entry.stage = stage;
-            entry.exit_delay = entry.is_releasing().then(ExitDelay::register);
             self.totals.add(entry);
             self.releasing.extend(entry.releasing_keys());
         }
@@ -348,7 +341,7 @@ impl Table {
     /// Moves the lease of `owner` to the `Releasing` stage, unless it is already there. Returns whether it has moved.
     fn mark_releasing(&mut self, owner: Owner) -> bool {
         let hold = match self.entries.get(&owner).map(|entry| &entry.stage) {
-            Some(LeaseStage::Releasing(_)) | None => return false,
+            Some(LeaseStage::Releasing(..)) | None => return false,
             Some(LeaseStage::Held(hold)) => Some(Arc::clone(hold)),
             Some(LeaseStage::Offered(offer, _)) => match &**offer {
                 Offer::Handoff(hold, _) => Some(Arc::clone(hold)),
@@ -356,7 +349,7 @@ impl Table {
             },
             Some(LeaseStage::Requested | LeaseStage::Granted | LeaseStage::Detached) => None,
         };
-        self.set_stage(owner, LeaseStage::Releasing(hold));
+        self.set_stage(owner, LeaseStage::Releasing(hold, ExitDelay::register()));
         true
     }
 
