@@ -66,7 +66,8 @@ impl GrantQueue {
             return None;
         }
         while let Some(entry) = self.entries.pop_front() {
-            if now < entry.expires {
+            // An entry with more time left than it asked for also dates from before then, and its waiter may be long gone.
+            if now < entry.expires && now.until(entry.expires) <= entry.waiting.stays {
                 return Some(entry);
             }
         }

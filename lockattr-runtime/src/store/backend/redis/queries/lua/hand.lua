@@ -12,9 +12,11 @@ local function hand(key, owner, queue)
     local next, till, size, rest = queue:match('^(%x+) (%d+) (%d+) ()')
     local place = queue:sub(rest, rest + size - 1)
     queue = queue:sub(rest + size)
-    if tonumber(till) > now and next ~= owner and next ~= r[2] then
-      local channel, watch, asked, ttl, block, least, holder =
-        place:match('^(%S+) (%d+) (%d+) (%d+) %d+ (%d+) (%d+) %d+ (.*)$')
+    local channel, watch, asked, ttl, block, least, stays, holder =
+      place:match('^(%S+) (%d+) (%d+) (%d+) %d+ (%d+) (%d+) (%d+) (.*)$')
+    -- A place with more time left than it asked for dates from before the clock went back. Its waiter may be long gone.
+    local left = till - now
+    if left > 0 and (stays == '0' or left <= tonumber(stays)) and next ~= owner and next ~= r[2] then
       local first = math.max(r[1] + 1, now, tonumber(least))
       local last = first + block - 1
       if last > 9007199254740991 then return queue end

@@ -7,7 +7,7 @@ end
 -- The queue is one text. A place is its owner, the time until which it is kept, the length of the rest, and the rest:
 -- channel, watch, time of asking, ttl, rules and holder. '!' and a time in front of all places say until when a
 -- waiter without a place is there (open.lua). `told` is the watch of a holder that shares its lease: it hears of new
--- waiters.
+-- waiters. The last rule is for how long the place is kept, or 0 from a release before 0.1.4.
 local answer = acquire()
 local key, owner, channel, rules = KEYS[1], ARGV[3], ARGV[7], ARGV[6]
 local taken = type(answer) == 'table' and answer[1] == 0
@@ -45,7 +45,7 @@ if stays == 0 or not before and #queue > 65536 then
   end
   return answer
 end
-if rules == '' then rules = '0 1 0 0' end
+rules = (rules:match('^%d+ %d+ %d+ ') or '0 1 0 ') .. ARGV[9]
 local rest = table.concat({channel, ARGV[8], ARGV[4], rules, ARGV[5]}, ' ')
 local place = owner .. ' ' .. format('%.0f', now + stays) .. ' ' .. #rest .. ' ' .. rest
 put(key, 'queue', (before or queue) .. place .. (after or ''))
