@@ -57,7 +57,7 @@ struct Totals {
 /// Runs every seed, then fails with all violations found. If `LOCKATTR_SIM_SEED` is set, shows that seed's trace
 /// instead.
 #[track_caller]
-fn check_seeds(seeds: Range<u64>, adjust: impl Fn(u64, &mut Scenario)) -> Totals {
+fn check_seeds(seeds: impl IntoIterator<Item = u64>, adjust: impl Fn(u64, &mut Scenario)) -> Totals {
     if let Some(seed) = env_number("LOCKATTR_SIM_SEED") {
         let report = run(seed, true, |scenario| adjust(seed, scenario));
         panic!("seed {seed}\n{}\n{} locks taken\n{:#?}", report.trace, report.acquired, report.violations);
@@ -82,7 +82,9 @@ fn check_seeds(seeds: Range<u64>, adjust: impl Fn(u64, &mut Scenario)) -> Totals
 
 #[test]
 fn the_guarantees_hold_in_random_scenarios() {
-    assert!(check_seeds(seeds(SEEDS), |_, _| ()).acquired > seeds(SEEDS).end);
+    // A long reservation of a key that was never busy, and a queue entry from before the store's clock went back.
+    let rare = [44_948, 83_778];
+    assert!(check_seeds(seeds(SEEDS).chain(rare), |_, _| ()).acquired > seeds(SEEDS).end);
 }
 
 /// A failed attempt is rolled back by a separate request, which may arrive late, when a later attempt holds the keys.
@@ -138,7 +140,9 @@ fn readers_and_permit_holders_share_keys_safely_under_faults() {
         scenario.tasks += 2;
         scenario.max_delay = scenario.max_delay.min(MAX_ONE_BY_ONE_DELAY);
     };
-    let Totals { shared_grants, .. } = check_seeds(seeds(900), adjust);
+    // A writer of two keys that has hardly waited keeps readers off the one that is free.
+    let rare = [2_274, 5_454, 15_846, 35_850];
+    let Totals { shared_grants, .. } = check_seeds(seeds(900).chain(rare), adjust);
     assert!(shared_grants > seeds(900).end, "{shared_grants}");
 }
 

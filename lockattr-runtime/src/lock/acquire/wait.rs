@@ -159,7 +159,7 @@ impl Acquisition<'_> {
                     }
                     self.next_attempt.at
                 }
-                WaiterStatus::Behind { will_be_rejected: true, .. } if !self.retry.has_attempted() => now,
+                WaiterStatus::Behind { may_attempt_once: true, .. } if !self.retry.has_attempted() => now,
                 WaiterStatus::Behind { reads_with_front, .. } => {
                     queued.store_entries.leave();
                     if deadline <= now && !self.retry.has_attempted() {

@@ -248,7 +248,7 @@ async fn a_writer_of_two_keys_lets_the_reader_that_it_waits_for_read_the_other()
     for seed in 0..10 {
         let mut database = StoreKind::Unordered.database(seed, &mut Rng::new(seed));
         let ((reader, _), (writer, _)) = (database.new_process(), database.new_process());
-        let read = |key| reader.lock(key).read(true).wait(SHARER_RESERVATION + SECOND * 2).acquire();
+        let read = |key| reader.lock(key).read(true).wait(WRITER_RESERVATION + SECOND * 2).acquire();
         read("a").await.unwrap().release().await.unwrap();
         let outer = read("b").await.unwrap();
         let both = tokio::spawn(writer.lock_many(["a", "b"]).wait(LONG_WAIT).acquire());
@@ -267,7 +267,7 @@ async fn a_lost_response_does_not_make_a_two_key_writer_block_a_nested_reader_fo
     let faulty = FaultStore::new(store.clone());
     faulty.faults().once(Verb::Acquire, Fault::LoseAnswer);
     let (reader, writer) = (Locker::simulated(store, &machine), Locker::simulated(faulty, &machine));
-    let read = |key| reader.lock(key).read(true).wait(SHARER_RESERVATION + SECOND * 2).acquire();
+    let read = |key| reader.lock(key).read(true).wait(WRITER_RESERVATION + SECOND * 2).acquire();
     read("a").await.unwrap().release().await.unwrap();
     let outer = read("b").await.unwrap();
     let both = tokio::spawn(writer.lock_many(["a", "b"]).wait(Wait::Forever).acquire());

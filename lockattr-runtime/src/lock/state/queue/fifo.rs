@@ -16,6 +16,8 @@ use crate::time::Moment;
 
 /// How many writers at the front of a queue may make a last attempt when they time out.
 const MAX_FINAL_ATTEMPTS: usize = 4;
+/// How long a call for several keys may keep the next waiter off a key that it has never had to wait for.
+pub(super) const UNUSED_RESERVATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The settings that a lease must have for a waiter to accept it in a handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,6 +154,24 @@ impl KeyQueue {
 
     pub(super) fn may_contact_store(&self, arrival: u64) -> bool {
         arrival <= self.admitted_up_to || self.is_front(arrival)
+    }
+
+    /// Whether a call in `mode` cannot get the key by `deadline`, because the window is used or the front shares the key
+    /// in another mode.
+    pub(super) fn would_store_reject(&self, mode: Mode, deadline: Moment) -> bool {
+        let is_window_used = matches!(&self.response,
+            LastResponse::Busy(BusyReason { window: Some(window), .. }) if deadline < window.ends_at);
+        let conflicts =
+            |front: &WaiterEntry| front.mode != mode && ![front.mode, mode].contains(&Mode::Exclusive);
+        is_window_used || self.front().is_some_and(conflicts)
+    }
+
+    /// When this waiter may pass a front that reserves the key only because its other keys are busy, or `NEVER`. The
+    /// attempt makes the key contended, so the front is passed once and cannot starve.
+    pub(super) fn time_to_pass_unused_reservation(&self, arrival: u64) -> Moment {
+        self.reserved_since
+            .filter(|_| !self.is_contended && self.entries.keys().nth(1) == Some(&arrival))
+            .map_or(Moment::NEVER, |since| since + UNUSED_RESERVATION_TIMEOUT)
     }
 
     /// Whether any waiter in this queue runs inside a locked body that holds `key`.

@@ -9,8 +9,9 @@ pub(crate) enum WaiterStatus {
     /// The call is at the front, or admitted to share the key with the front.
     Ready { is_woken: bool, is_held_locally: bool },
     Behind {
-        /// The store would reject the call anyway, so the call can make its attempt without waiting for its turn.
-        will_be_rejected: bool,
+        /// The call can make its first attempt out of turn: the store would reject it anyway, or the front leaves the key
+        /// unused.
+        may_attempt_once: bool,
         /// This call and the front are both readers, so a grant to this call cannot block the front.
         reads_with_front: bool,
     },

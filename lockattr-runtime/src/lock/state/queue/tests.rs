@@ -1,6 +1,7 @@
 use std::num::NonZeroU32;
 
-use super::waiter::{INITIAL_RESERVATION_TIMEOUT, MIN_SHARER_EXCLUSION, UNPOLLED_FRONT_TIMEOUT};
+use super::fifo::UNUSED_RESERVATION_TIMEOUT;
+use super::waiter::{INITIAL_RESERVATION_TIMEOUT, UNPOLLED_FRONT_TIMEOUT};
 use super::*;
 use crate::lease::Mode;
 use crate::time::Moment;
@@ -99,9 +100,37 @@ fn an_expired_reservation_doubles_and_moves_to_the_other_key() {
         assert!(singles.iter_mut().all(|single| !may_attempt(&queues, single, now)));
         now = now + INITIAL_RESERVATION_TIMEOUT * factor;
         assert!(may_attempt(&queues, &mut both, now) && may_attempt(&queues, &mut singles[1 - busy], now));
-        let excludes_sharers = |at| both.key_rank(1 - busy, at) < both.key_rank(busy, at);
-        assert!(excludes_sharers(now) && !excludes_sharers(now + MIN_SHARER_EXCLUSION));
+        assert!(both.key_rank(busy, now) < both.key_rank(1 - busy, now));
     }
+}
+
+#[test]
+fn a_writer_keeps_sharers_off_its_earlier_key_for_as_long_as_it_has_waited() {
+    let (queues, waited) = (WaitQueues::default(), Duration::from_secs(4));
+    let (mut both, since) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW + waited);
+    reject(&queues, &mut both, 0, NOW);
+    reject(&queues, &mut both, 1, since);
+    for now in [since, since + INITIAL_RESERVATION_TIMEOUT] {
+        assert!(may_attempt(&queues, &mut both, now));
+    }
+    let excludes_sharers = |at| both.key_rank(0, at) < both.key_rank(1, at);
+    assert!(!both.is_queued_for_key(0));
+    assert!(excludes_sharers(since + waited * 9 / 10) && !excludes_sharers(since + waited));
+}
+
+#[test]
+fn one_waiter_passes_the_reservation_of_a_key_that_was_never_busy() {
+    let (queues, later) = (WaitQueues::default(), NOW + UNUSED_RESERVATION_TIMEOUT);
+    let _both = join(&queues, &["a", "b"], Mode::Exclusive);
+    let [mut first, mut second] = [(); 2].map(|()| join(&queues, &["a"], Mode::Exclusive));
+    assert_eq!(first.poll_status_and_next_poll_time(&queues, NOW, Moment::NEVER).1, later);
+    let passes = |waiter: &mut Waiter, now| {
+        let (status, _) = waiter.poll_status_and_next_poll_time(&queues, now, Moment::NEVER);
+        matches!(status, WaiterStatus::Behind { may_attempt_once: true, .. })
+    };
+    assert!(!passes(&mut first, NOW) && passes(&mut first, later) && !passes(&mut second, later));
+    grant(&queues, &first);
+    assert!(!passes(&mut second, later));
 }
 
 #[test]

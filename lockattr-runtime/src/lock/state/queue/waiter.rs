@@ -30,10 +30,6 @@ pub(super) const UNPOLLED_FRONT_TIMEOUT: Duration = Duration::from_secs(10);
 /// are rarely all free at once, so the time grows whenever it runs out. The call also reorders its keys then, so a
 /// cycle of calls that wait for each other cannot alone keep the time growing.
 pub(super) const INITIAL_RESERVATION_TIMEOUT: Duration = Duration::from_millis(250);
-/// The minimum time for which a multi-key writer keeps new readers and permit holders out of its earlier keys. If they
-/// were admitted, the writer would have to wait for their holds to end all over again. The time therefore grows to
-/// however long the writer has already waited.
-pub(super) const MIN_SHARER_EXCLUSION: Duration = Duration::from_secs(10);
 /// How long the store's last response to a queue counts as recent: the front's usual poll interval, plus jitter. If the
 /// response is older when a call begins, the store may be down.
 const MAX_RESPONSE_AGE: Duration = retry::FALLBACK_POLL_INTERVAL.saturating_add(Duration::from_millis(100));
@@ -124,23 +120,19 @@ impl Waiter {
             fifo.evict_waiters_ahead_of(self.arrival, now);
         }
         if !fifo.may_contact_store(self.arrival) {
-            let is_window_used = matches!(&fifo.response,
-                LastResponse::Busy(BusyReason { window: Some(window), .. }) if deadline < window.ends_at);
-            let conflicts = |front: &WaiterEntry| {
-                front.mode != self.mode && ![front.mode, self.mode].contains(&Mode::Exclusive)
+            let passes_at = fifo.time_to_pass_unused_reservation(self.arrival);
+            let status = WaiterStatus::Behind {
+                may_attempt_once: passes_at <= now || fifo.would_store_reject(self.mode, deadline),
+                reads_with_front: self.mode == Mode::Shared
+                    && fifo.front().is_some_and(|front| front.mode == Mode::Shared),
             };
-            let is_futile = is_window_used || fifo.front().is_some_and(conflicts);
-            let reads_with_front =
-                self.mode == Mode::Shared && fifo.front().is_some_and(|front| front.mode == Mode::Shared);
             let period = if self.first_stop < self.current_stop {
                 UNPOLLED_FRONT_TIMEOUT / 2
             } else {
                 UNPOLLED_FRONT_TIMEOUT
             };
-            return (
-                WaiterStatus::Behind { will_be_rejected: is_futile, reads_with_front },
-                reserved_until.min(now + period),
-            );
+            let poll_at = reserved_until.min(now + period);
+            return (status, if now < passes_at { poll_at.min(passes_at) } else { poll_at });
         }
         let is_front = fifo.is_front(self.arrival);
         if is_front {
@@ -349,7 +341,9 @@ impl Waiter {
             .is_some_and(|fifo| matches!(fifo.response, LastResponse::Busy(_)));
         self.expired_reservations = (self.expired_reservations + u8::from(is_held && !is_cycle)).min(20);
         self.needs_reroute |= is_held || is_cycle;
-        self.excludes_sharers_until = if is_cycle { now } else { since + waited.max(MIN_SHARER_EXCLUSION) };
+        // If readers or permit holders were admitted, the call would have to wait for their holds all over again. So it
+        // keeps them out for as long as it has waited.
+        self.excludes_sharers_until = if is_cycle { now } else { since + waited };
         for stop in std::mem::replace(&mut self.first_stop, self.current_stop)..self.current_stop {
             self.leave_queue_and_take_orphaned_handoff(state, stop, now);
         }
