@@ -83,7 +83,7 @@ fn boot_nanos() -> u64 {
 // On Darwin, CLOCK_MONOTONIC advances while the system sleeps (see clock_gettime(3)). The BSDs have nothing better.
 #[cfg(all(unix, not(any(target_os = "linux", target_os = "android"))))]
 fn boot_nanos() -> u64 {
-    nanos(rustix::time::clock_gettime(rustix::time::ClockId::Monotonic))
+    timespec_to_nanos(rustix::time::clock_gettime(rustix::time::ClockId::Monotonic))
 }
 
 #[cfg(unix)]
