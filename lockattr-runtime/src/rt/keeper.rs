@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::future::Future;
 use std::io;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -23,6 +24,8 @@ use crate::time::Moment;
 /// How often the keeper checks whether the machine was suspended, and the clock difference that counts as a suspend.
 const SUSPEND_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SUSPEND_THRESHOLD: Duration = Duration::from_millis(50);
+/// How late tokio's timers fire on an idle runtime.
+const TIMER_SLACK: Duration = Duration::from_millis(2);
 
 static CURRENT: ProcessLocal<Mutex<Option<Arc<Keeper>>>> = ProcessLocal::new();
 
@@ -39,7 +42,18 @@ pub(crate) fn is_keeper_thread() -> bool {
 #[derive(Debug)]
 pub(crate) struct Keeper {
     handle: Handle,
-    resumed: Arc<Notify>,
+    ticks: Arc<Ticks>,
+}
+
+/// The keeper's periodic checks for a suspend.
+#[derive(Debug, Default)]
+struct Ticks {
+    /// The `Moment`, in nanoseconds, by which the next check is due.
+    next_at: AtomicU64,
+    /// Notified at each check.
+    ticked: Notify,
+    /// Notified at a check that has found a suspend.
+    resumed: Notify,
 }
 
 impl Keeper {
@@ -57,7 +71,7 @@ impl Keeper {
     /// A keeper on the test's own runtime, whose time can be paused.
     #[cfg(test)]
     pub(crate) fn on_current_runtime() -> Self {
-        Self { handle: Handle::current(), resumed: Arc::default() }
+        Self { handle: Handle::current(), ticks: Arc::default() }
     }
 
     fn start(thread: thread::Builder) -> io::Result<Self> {
@@ -75,11 +89,11 @@ impl Keeper {
         // than in the dispatcher's.
         let runtime = Builder::new_current_thread().global_queue_interval(2).enable_all().build()?;
         let handle = runtime.handle().clone();
-        let resumed = Arc::new(Notify::new());
-        handle.spawn(watch_for_suspend(Arc::clone(&resumed)));
+        let ticks = Arc::<Ticks>::default();
+        handle.spawn(watch_for_suspend(Arc::clone(&ticks)));
         // The thread is waiting to receive, so this cannot fail.
         let _ = sender.send(runtime);
-        Ok(Self { handle, resumed })
+        Ok(Self { handle, ticks })
     }
 
     /// Runs `work` on the keeper. Dropping the handle does not stop it.
@@ -99,12 +113,19 @@ impl Keeper {
 
     /// Waits until the machine's clock reaches `at`, including any time spent suspended. Works under any executor.
     pub(crate) async fn sleep_until(&self, at: Moment) {
+        // Most sleeps are timeouts, which are dropped within milliseconds. So only one that outlives a tick gets a timer.
+        {
+            let ticked = self.ticks.ticked.notified();
+            if (Moment::now()..at).contains(&Moment::from_nanos(self.ticks.next_at.load(Ordering::Acquire))) {
+                ticked.await;
+            }
+        }
         loop {
             let remaining = Moment::now().until(at);
             if remaining.is_zero() {
                 return;
             }
-            let resumed = pin!(self.resumed.notified());
+            let resumed = pin!(self.ticks.resumed.notified());
             let sleep = {
                 let _context = self.handle.enter();
                 tokio::time::sleep(remaining)
@@ -116,13 +137,15 @@ impl Keeper {
 
 /// Timers use a clock that stops while the machine is suspended. This task detects a suspend, and wakes all sleepers to
 /// check the boot-time clock.
-async fn watch_for_suspend(resumed: Arc<Notify>) {
+async fn watch_for_suspend(ticks: Arc<Ticks>) {
     let (mut steady, mut boot) = (Instant::now(), Moment::now());
     loop {
-        tokio::time::sleep(SUSPEND_CHECK_INTERVAL).await;
+        ticks.next_at.store((boot + SUSPEND_CHECK_INTERVAL + TIMER_SLACK).as_nanos(), Ordering::Release);
+        ticks.ticked.notify_waiters();
+        tokio::time::sleep_until((steady + SUSPEND_CHECK_INTERVAL).into()).await;
         let (steady_now, boot_now) = (Instant::now(), Moment::now());
         if boot_now.since(boot) > steady_now.duration_since(steady) + SUSPEND_THRESHOLD {
-            resumed.notify_waiters();
+            ticks.resumed.notify_waiters();
         }
         (steady, boot) = (steady_now, boot_now);
     }
@@ -131,6 +154,22 @@ async fn watch_for_suspend(resumed: Arc<Notify>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn sleeps_end_in_order_on_both_sides_of_a_tick() {
+        let (keeper, mut sleeps) = (Keeper::get_or_start().unwrap(), tokio::task::JoinSet::new());
+        keeper.spawn(async {}).await.unwrap();
+        let tick = Moment::from_nanos(keeper.ticks.next_at.load(Ordering::Acquire));
+        let times = [tick - SUSPEND_CHECK_INTERVAL / 2, tick + SUSPEND_CHECK_INTERVAL / 2];
+        for at in times {
+            let keeper = Arc::clone(&keeper);
+            sleeps.spawn(async move {
+                keeper.sleep_until(at).await;
+                Moment::now().min(at)
+            });
+        }
+        assert_eq!(sleeps.join_all().await, times);
+    }
 
     #[tokio::test]
     async fn start_fails_if_the_thread_cannot_be_spawned() {
