@@ -19,8 +19,10 @@ pub(super) struct LeaseEntry {
     /// The thread on which the lease was requested.
     pub(super) thread: ThreadId,
     pub(super) stage: LeaseStage,
-    /// The time of this lease's next check, as listed in `Table::scheduled_checks`, or `NEVER` if none is scheduled.
+    /// The time of this lease's next check, as listed in `Indexes::scheduled_checks`, or `NEVER` if none is scheduled.
     pub(super) next_check_at: Moment,
+    /// Whether the table's indexes list this entry.
+    pub(super) is_indexed: bool,
 }
 
 /// The stage of a lease's life, which determines who is responsible for it.
@@ -47,7 +49,29 @@ pub(crate) enum Offer {
     Handoff(Arc<HeldState>, Grant),
 }
 
+/// Work that the renewal task must do for a lease.
+pub(crate) enum DueWork {
+    CheckHold(Arc<HeldState>),
+    /// The offer was not taken in time.
+    ReleaseOffer(Locked, Box<Offer>),
+}
+
 impl LeaseEntry {
+    /// Performs the check that was scheduled for `now`, and returns what the renewal task must do.
+    pub(super) fn take_due_work(&mut self, now: Moment) -> Option<DueWork> {
+        self.next_check_at = Moment::NEVER;
+        match std::mem::replace(&mut self.stage, LeaseStage::Granted) {
+            LeaseStage::Offered(offer, until) if until <= now => {
+                self.stage = LeaseStage::Releasing(None, ExitDelay::register());
+                return Some(DueWork::ReleaseOffer(self.locked.clone(), offer));
+            }
+            // This check was scheduled before the offer was made. Check again at its deadline.
+            stage @ LeaseStage::Offered(_, until) => (self.stage, self.next_check_at) = (stage, until),
+            stage => self.stage = stage,
+        }
+        self.hold().cloned().map(DueWork::CheckHold)
+    }
+
     /// The entry's keys, each with the owner, if the entry is being released. Empty otherwise.
     pub(super) fn releasing_keys(&self) -> impl Iterator<Item = (Arc<str>, Owner)> {
         let leases = if self.is_releasing() { &*self.leases } else { &[] };

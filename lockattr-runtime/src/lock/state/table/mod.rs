@@ -6,11 +6,11 @@
 
 mod blocked_thread;
 mod entry;
+mod indexed;
 #[cfg(test)]
 mod tests;
 mod totals;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -18,10 +18,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-pub(crate) use self::entry::Offer;
+pub(crate) use self::entry::{DueWork, Offer};
 use self::entry::{LeaseEntry, LeaseStage};
-use self::totals::LeaseTotals;
-use super::exit_delay::ExitDelay;
+use self::indexed::Table;
 use super::limiter::RatePerHour;
 use crate::error::Locked;
 use crate::held::validity::Status;
@@ -48,26 +47,6 @@ pub(crate) struct LeaseTable {
     pub(crate) changed: Notify,
 }
 
-struct Table {
-    entries: BTreeMap<Owner, LeaseEntry>,
-    /// How many releases have finished.
-    finished_releases: u64,
-    totals: LeaseTotals,
-    /// The keys being released, each with its owner.
-    releasing: BTreeSet<(Arc<str>, Owner)>,
-    /// When each lease must next be checked.
-    scheduled_checks: BTreeSet<(Moment, Owner)>,
-    /// When the renewal task's timer next fires. Only work that is due earlier needs to wake the task.
-    next_timer_at: Moment,
-}
-
-/// Work that the renewal task must do for a lease.
-pub(crate) enum DueWork {
-    CheckHold(Arc<HeldState>),
-    /// The offer was not taken in time.
-    ReleaseOffer(Locked, Box<Offer>),
-}
-
 /// The offer was not taken in time, so its lease is being released.
 #[derive(Debug)]
 pub(crate) struct OfferExpired;
@@ -75,10 +54,15 @@ pub(crate) struct OfferExpired;
 impl LeaseTable {
     /// Registers `leases`, which a task is about to request.
     pub(crate) fn add(&self, leases: Arc<[Lease]>, locked: Locked, wake: Option<Arc<Notify>>) {
-        let (owner, thread) = (leases[0].owner, executor::mark_thread_as_executor());
-        let stage = LeaseStage::Requested;
-        let entry = LeaseEntry { leases, locked, wake, thread, stage, next_check_at: Moment::NEVER };
-        self.table().entries.insert(owner, entry);
+        self.table().insert(LeaseEntry {
+            leases,
+            locked,
+            wake,
+            thread: executor::mark_thread_as_executor(),
+            stage: LeaseStage::Requested,
+            next_check_at: Moment::NEVER,
+            is_indexed: false,
+        });
     }
 
     /// Offers a queue grant to the task that requested it, or returns it in `Err` if the owner is unknown. That happens
@@ -163,8 +147,8 @@ impl LeaseTable {
     /// The owners whose leases on `key` are being released.
     pub(crate) fn owners_releasing_key(&self, key: &Arc<str>) -> Vec<Owner> {
         let first = (Arc::clone(key), Owner::from_uuid(Uuid::nil()));
-        let table = self.table();
-        let of_key = table.releasing.range(first..).take_while(|(other, _)| other == key);
+        let mut table = self.table();
+        let of_key = table.indexes().releasing.range(first..).take_while(|(other, _)| other == key);
         of_key.map(|(_, owner)| *owner).collect()
     }
 
@@ -217,18 +201,18 @@ impl LeaseTable {
 
     /// Whether any lease is being released.
     pub(crate) fn has_pending_releases(&self) -> bool {
-        !self.table().releasing.is_empty()
+        !self.table().indexes().releasing.is_empty()
     }
 
     /// The owners whose leases are being released, each once per key.
     pub(crate) fn releasing_owners(&self) -> Vec<Owner> {
-        self.table().releasing.iter().map(|(_, owner)| *owner).collect()
+        self.table().indexes().releasing.iter().map(|(_, owner)| *owner).collect()
     }
 
     /// Whether any lease is being released for which no shutdown has waited in vain.
     pub(crate) fn has_releases_delaying_exit(&self) -> bool {
-        let table = self.table();
-        let mut releasing = table.releasing.iter().filter_map(|(_, owner)| table.entries.get(owner));
+        let (owners, table) = (self.releasing_owners(), self.table());
+        let mut releasing = owners.iter().filter_map(|owner| table.entries.get(owner));
         releasing.any(|entry| matches!(&entry.stage, LeaseStage::Releasing(_, delay) if delay.should_wait))
     }
 
@@ -268,36 +252,16 @@ impl LeaseTable {
     /// Removes and returns the work due at `now`, and the time at which more is due.
     pub(crate) fn take_due_work_and_next_due_time(&self, now: Moment) -> (Vec<DueWork>, Moment) {
         let mut table = self.table();
-        let Table { entries, releasing, scheduled_checks: due, next_timer_at, .. } = &mut *table;
-        let mut todo = Vec::new();
-        while let Some((at, owner)) = due.first().copied()
-            && at <= now
-        {
-            due.pop_first();
-            let Some(entry) = entries.get_mut(&owner) else { continue };
-            entry.next_check_at = Moment::NEVER;
-            match std::mem::replace(&mut entry.stage, LeaseStage::Granted) {
-                LeaseStage::Offered(offer, until) if until <= now => {
-                    entry.stage = LeaseStage::Releasing(None, ExitDelay::register());
-                    releasing.extend(entry.releasing_keys());
-                    todo.push(DueWork::ReleaseOffer(entry.locked.clone(), offer));
-                    continue;
-                }
-                LeaseStage::Offered(offer, until) => {
-                    // The offer has not expired: this check was scheduled before the offer was made. Check again at its
-                    // deadline.
-                    due.insert((until, owner));
-                    (entry.stage, entry.next_check_at) = (LeaseStage::Offered(offer, until), until);
-                }
-                LeaseStage::Held(hold) => {
-                    todo.push(DueWork::CheckHold(Arc::clone(&hold)));
-                    entry.stage = LeaseStage::Held(hold);
-                }
-                other => entry.stage = other,
-            }
-        }
-        *next_timer_at = due.first().map_or(Moment::NEVER, |(at, _)| *at);
-        (todo, *next_timer_at)
+        table.shrink();
+        let checks = table.indexes().scheduled_checks.iter();
+        let owners: Vec<_> = checks.take_while(|(at, _)| *at <= now).map(|(_, owner)| *owner).collect();
+        let take_work = |owner| table.update(owner, |entry| entry.take_due_work(now)).flatten();
+        let work = owners.into_iter().filter_map(take_work).collect();
+        // Keep the timer even if its lease has ended. Otherwise each new lock would wake the task.
+        let planned = if now < table.next_timer_at { table.next_timer_at } else { Moment::NEVER };
+        table.next_timer_at =
+            table.indexes().scheduled_checks.first().map_or(planned, |(at, _)| planned.min(*at));
+        (work, table.next_timer_at)
     }
 
     fn insert_offer(&self, table: &mut Table, owner: Owner, offer: Offer, now: Moment) {
@@ -307,72 +271,16 @@ impl LeaseTable {
     }
 
     fn schedule_check_locked(&self, table: &mut Table, owner: Owner, at: Moment) {
-        let Table { entries, scheduled_checks: due, next_timer_at, .. } = table;
         // Only ever bring a check forward. If an earlier one is already scheduled, it will schedule the next when it
         // runs.
-        if let Some(entry) = entries.get_mut(&owner).filter(|entry| at < entry.next_check_at) {
-            due.remove(&(entry.next_check_at, owner));
-            due.insert((at, owner));
-            entry.next_check_at = at;
-            if at < *next_timer_at {
-                self.schedule_changed.notify_one();
-            }
+        table.update(owner, |entry| entry.next_check_at = entry.next_check_at.min(at));
+        if at < table.next_timer_at {
+            table.next_timer_at = at;
+            self.schedule_changed.notify_one();
         }
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock()
-    }
-}
-
-impl Table {
-    fn set_stage(&mut self, owner: Owner, stage: LeaseStage) {
-        if let Some(entry) = self.entries.get_mut(&owner) {
-            self.totals.remove(entry);
-            for key in entry.releasing_keys() {
-                self.releasing.remove(&key);
-            }
-            entry.stage = stage;
-            self.totals.add(entry);
-            self.releasing.extend(entry.releasing_keys());
-        }
-    }
-
-    /// Moves the lease of `owner` to the `Releasing` stage, unless it is already there. Returns whether it has moved.
-    fn mark_releasing(&mut self, owner: Owner) -> bool {
-        let hold = match self.entries.get(&owner).map(|entry| &entry.stage) {
-            Some(LeaseStage::Releasing(..)) | None => return false,
-            Some(LeaseStage::Held(hold)) => Some(Arc::clone(hold)),
-            Some(LeaseStage::Offered(offer, _)) => match &**offer {
-                Offer::Handoff(hold, _) => Some(Arc::clone(hold)),
-                Offer::QueueGrant(_) => None,
-            },
-            Some(LeaseStage::Requested | LeaseStage::Granted | LeaseStage::Detached) => None,
-        };
-        self.set_stage(owner, LeaseStage::Releasing(hold, ExitDelay::register()));
-        true
-    }
-
-    fn remove(&mut self, owner: Owner) -> bool {
-        let Some(removed) = self.entries.remove(&owner) else { return false };
-        self.totals.remove(&removed);
-        for key in removed.releasing_keys() {
-            self.releasing.remove(&key);
-        }
-        self.scheduled_checks.remove(&(removed.next_check_at, owner));
-        true
-    }
-}
-
-impl Default for Table {
-    fn default() -> Self {
-        Self {
-            entries: BTreeMap::new(),
-            finished_releases: 0,
-            totals: LeaseTotals::default(),
-            releasing: BTreeSet::new(),
-            scheduled_checks: BTreeSet::new(),
-            next_timer_at: Moment::NEVER,
-        }
     }
 }

@@ -22,5 +22,5 @@ fn releasing_lists_only_leases_being_released_without_scanning_the_rest() {
     leases.try_mark_releasing(owners[7]);
     assert_eq!(leases.owners_releasing_key(&key), [owners[7]]);
     leases.remove_released_if_present(owners[7]);
-    assert!(leases.owners_releasing_key(&key).is_empty() && leases.table().releasing.len() == 1);
+    assert!(leases.owners_releasing_key(&key).is_empty() && leases.table().indexes().releasing.len() == 1);
 }
