@@ -58,6 +58,8 @@ pub(super) enum Violation {
 /// A situation that a search must reach, or else its checks prove nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Situation {
+    /// A call arrived while the only other call of its process for that key still awaited its first response.
+    JoinedLoneCall,
     SkippedInUsedWindow,
     SkippedInMinHold,
     /// A window was granted again after a grant that no body used, without `rerun_failed`.
@@ -112,6 +114,15 @@ impl History {
         let started = self.clock.elapsed();
         let mut state = self.state();
         let op = u64::try_from(state.ops.len()).unwrap_or_default() + 1;
+        let is_waiting = |other: &&CallState| other.machine == machine && other.wait_ended_at.is_none();
+        let mut rivals =
+            state.ops.values().filter(is_waiting).filter(|other| other.spec.keys.contains(&spec.keys[0]));
+        if let (Some(first), None) = (rivals.next(), rivals.next())
+            && first.started_at == started
+            && [&first.spec, spec].iter().all(|call| call.waits_only_for(&spec.keys[0]))
+        {
+            state.situations.push(Situation::JoinedLoneCall);
+        }
         let entry = CallState {
             machine,
             spec: spec.clone(),

@@ -125,8 +125,9 @@ fn short_critical_sections_hand_off_leases_safely_under_faults() {
         scenario.tasks = 6;
         scenario.rounds = 4;
     };
-    let Totals { acquired, handoffs, .. } = check_seeds(seeds(600), adjust);
+    let Totals { acquired, handoffs, situations, .. } = check_seeds(seeds(600), adjust);
     assert!(handoffs > acquired / 10, "{handoffs} of {acquired}");
+    assert!(situations.get(&Situation::JoinedLoneCall) > Some(&(seeds(600).end / 10)), "{situations:?}");
 }
 
 /// Readers compete with writers, and holders of permits with requests for the whole key.

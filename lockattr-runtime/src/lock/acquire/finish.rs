@@ -21,12 +21,12 @@ use crate::time::Moment;
 
 impl Acquisition<'_> {
     /// Creates the guard for a lease that the store granted, or that another task handed off.
-    pub(super) fn into_guard(self, claim: Claim, grant: Grant) -> Result<Guard, LockError> {
+    pub(super) fn into_guard(mut self, claim: Claim, grant: Grant) -> Result<Guard, LockError> {
         // No body has run under this lease yet, so if this check fails, the lease is released without a minimum hold.
         self.check_not_shutting_down()?;
         let (shared, request) = (&self.locker.shared, self.request);
         let now = shared.env.now();
-        if let Some(queued) = &self.queue_handle {
+        if let Some(queued) = &mut self.queue_handle {
             queued.waiter.on_granted(
                 &shared.wait_queues,
                 &claim.leases()[0].holder,

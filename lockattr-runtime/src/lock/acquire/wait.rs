@@ -98,6 +98,13 @@ impl Acquisition<'_> {
         if self.request.mode == Mode::Exclusive {
             self.count_toward_max_waiters()?;
         }
+        let is_due = match &mut self.queue_handle {
+            Some(queued) => queued.waiter.arrive_if_alone(&shared.wait_queues, self.request.started),
+            None => !self.retry.has_attempted(),
+        };
+        if is_due {
+            return self.check_not_shutting_down();
+        }
         loop {
             let closed = shared.closed.notified();
             self.check_not_shutting_down()?;

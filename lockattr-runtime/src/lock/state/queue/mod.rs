@@ -13,12 +13,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::fifo::KeyQueue;
 pub(crate) use self::fifo::{BusyReason, ExhaustedWindow, HandoffRequirements, LastResponse};
+use self::fifo::{KeyQueue, WaiterEntry};
 pub(crate) use self::status::{QueuePosition, WaiterStatus};
 pub(crate) use self::waiter::Waiter;
 use crate::lease::Owner;
 use crate::rt::sync::Mutex;
+use crate::time::Moment;
 
 /// The store keys of one request, in byte order.
 pub(crate) type KeySet = Arc<[Arc<str>]>;
@@ -39,20 +40,47 @@ pub(crate) struct WaitQueues(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    by_key: HashMap<Arc<str>, Vec<(QueueClass, KeyQueue)>>,
+    by_key: HashMap<Arc<str>, KeyWaiters>,
     waiter_count: usize,
     last_arrival: u64,
+}
+
+/// The calls that want one key.
+#[derive(Default)]
+struct KeyWaiters {
+    /// The only such call, during its first attempt, with its arrival number and time. Most calls never meet another,
+    /// and so never need a queue.
+    lone: Option<(u64, Moment, WaiterEntry)>,
+    queues: Vec<(QueueClass, KeyQueue)>,
+}
+
+impl KeyWaiters {
+    /// The key's queues. A lone call becomes the front of the main queue.
+    fn queues(&mut self) -> &mut Vec<(QueueClass, KeyQueue)> {
+        if let Some((arrival, arrived_at, entry)) = self.lone.take() {
+            let mut fifo = KeyQueue::default();
+            fifo.insert(arrival, entry, None, arrived_at);
+            self.queues = vec![(QueueClass::default(), fifo)];
+        }
+        &mut self.queues
+    }
 }
 
 impl WaitQueues {
     /// Wakes the front of `key`'s queues, because the key may have been released.
     pub(crate) fn wake(&self, key: &str) {
-        self.0.lock().by_key.get_mut(key).into_iter().flatten().for_each(wake_front_on_release);
+        self.0
+            .lock()
+            .by_key
+            .get_mut(key)
+            .into_iter()
+            .flat_map(KeyWaiters::queues)
+            .for_each(wake_front_on_release);
     }
 
     pub(crate) fn wake_all(&self) {
         let mut state = self.0.lock();
-        let mut all: Vec<_> = state.by_key.values_mut().flatten().collect();
+        let mut all: Vec<_> = state.by_key.values_mut().flat_map(KeyWaiters::queues).collect();
         // Wake in arrival order. The hash map's random order would make simulations unrepeatable.
         all.sort_by_key(|(_, fifo)| fifo.entries.keys().next().copied());
         all.into_iter().for_each(wake_front_on_release);
@@ -94,12 +122,13 @@ fn wake_front_on_release((class, fifo): &mut (QueueClass, KeyQueue)) {
 
 impl State {
     fn get(&mut self, key: &str, class: QueueClass) -> Option<&mut KeyQueue> {
-        self.by_key.get_mut(key)?.iter_mut().find(|(other, _)| *other == class).map(|(_, fifo)| fifo)
+        self.by_key.get_mut(key)?.queues().iter_mut().find(|(other, _)| *other == class).map(|(_, fifo)| fifo)
     }
 
     fn get_or_insert(&mut self, key: &Arc<str>, class: QueueClass) -> &mut KeyQueue {
-        let queues = self.by_key.entry(Arc::clone(key)).or_insert_with(|| Vec::with_capacity(1));
+        let queues = self.by_key.entry(Arc::clone(key)).or_default().queues();
         let index = queues.iter().position(|(other, _)| *other == class).unwrap_or_else(|| {
+            queues.reserve_exact(1);
             queues.push((class, KeyQueue::default()));
             queues.len() - 1
         });
@@ -107,7 +136,7 @@ impl State {
     }
 
     fn remove(&mut self, key: &str, class: QueueClass) {
-        let Some(queues) = self.by_key.get_mut(key) else { return };
+        let Some(queues) = self.by_key.get_mut(key).map(KeyWaiters::queues) else { return };
         queues.retain(|(other, _)| *other != class);
         if queues.is_empty() {
             self.by_key.remove(key);

@@ -48,9 +48,29 @@ fn reject(queues: &WaitQueues, waiter: &mut Waiter, index: usize, now: Moment) {
     waiter.end_unsuccessful_attempt(queues, Some(index), LastResponse::Busy(BusyReason::default()), now, now);
 }
 
-fn grant(queues: &WaitQueues, waiter: &Waiter) {
+fn grant(queues: &WaitQueues, waiter: &mut Waiter) {
     waiter.on_granted(queues, &Arc::default(), true, NOW);
     assert_eq!(waiter.leave_queues_and_take_orphaned_handoff(queues, NOW), None);
+}
+
+#[test]
+fn a_lone_call_gets_a_queue_only_when_another_arrives() {
+    for is_joined in [false, true] {
+        let queues = WaitQueues::default();
+        let new =
+            || Waiter::new(["k".into()].into(), Vec::new(), QueueClass::default(), Mode::Exclusive, None);
+        let (mut first, mut second) = (new(), new());
+        assert_eq!(first.try_count_as_waiting_once(&queues, 1), Ok(true));
+        assert!(first.arrive_if_alone(&queues, NOW) && first.begin_attempt(&queues).is_front);
+        assert!(queues.0.lock().by_key["k"].queues.is_empty());
+        if is_joined {
+            assert!(!second.arrive_if_alone(&queues, NOW) && !may_attempt(&queues, &mut second, NOW));
+        }
+        grant(&queues, &mut first);
+        assert_eq!((queues.waiter_count(), queues.0.lock().by_key.len()), (0, is_joined.into()));
+        let (status, _) = second.poll_status_and_next_poll_time(&queues, NOW, Moment::NEVER);
+        assert_eq!(status, WaiterStatus::Ready { is_woken: true, is_held_locally: is_joined });
+    }
 }
 
 #[test]
@@ -63,7 +83,7 @@ fn waiters_are_served_in_arrival_order_across_modes_and_key_sets() {
     while !waiters.is_empty() {
         assert!(may_attempt(&queues, &mut waiters[0], NOW));
         assert_eq!(count_attempting(&queues, &mut waiters), 1);
-        grant(&queues, &waiters.remove(0));
+        grant(&queues, &mut waiters.remove(0));
     }
     assert!(queues.0.lock().by_key.is_empty());
 }
@@ -79,7 +99,7 @@ fn readers_and_permit_holders_attempt_together_until_one_is_rejected() {
         assert_eq!(count_attempting(&queues, &mut waiters), at_first);
         reject(&queues, &mut waiters[1], 0, NOW);
         assert_eq!(count_attempting(&queues, &mut waiters), 1);
-        grant(&queues, &waiters.remove(0));
+        grant(&queues, &mut waiters.remove(0));
         assert_eq!(count_attempting(&queues, &mut waiters), after_a_grant);
     }
 }
@@ -129,7 +149,7 @@ fn one_waiter_passes_the_reservation_of_a_key_that_was_never_busy() {
         matches!(status, WaiterStatus::Behind { may_attempt_once: true, .. })
     };
     assert!(!passes(&mut first, NOW) && passes(&mut first, later) && !passes(&mut second, later));
-    grant(&queues, &first);
+    grant(&queues, &mut first);
     assert!(!passes(&mut second, later));
 }
 

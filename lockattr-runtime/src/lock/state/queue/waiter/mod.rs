@@ -4,12 +4,10 @@
 //! has reached the front of them all, it waits at whichever key the store reports as busy. It has the same arrival
 //! number in every queue, so waiters never form a cycle.
 //!
-//! While it waits at one stop, the call *reserves* the earlier stops by staying in their queues. The holder of the busy
-//! key may need one of those keys, so a reservation ends when that holder's body requests the reserved key, or else
-//! after a timeout. The busy key then moves to the start of the route. Over time, the route therefore matches the order
-//! in which the application nests its locks.
-//!
 //! Invariant: a call is in no queue after the one where it waits.
+
+mod lone;
+mod reservation;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +32,19 @@ pub(super) const INITIAL_RESERVATION_TIMEOUT: Duration = Duration::from_millis(2
 /// response is older when a call begins, the store may be down.
 const MAX_RESPONSE_AGE: Duration = retry::FALLBACK_POLL_INTERVAL.saturating_add(Duration::from_millis(100));
 
+/// How far a call has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    /// It has not yet reached the front of every queue of its route.
+    EnRoute,
+    /// It has, and now waits at whichever key is busy.
+    PassedAllStops,
+    /// It is making its first attempt, and found no other call for its key. Another may have queued behind it since.
+    Alone,
+    /// It was granted its key while it was still alone, and is in no queue.
+    Left,
+}
+
 pub(crate) struct Waiter {
     pub(crate) notify: Arc<Notify>,
     arrival: u64,
@@ -53,7 +64,7 @@ pub(crate) struct Waiter {
     needs_reroute: bool,
     /// Until when the call keeps new readers and permit holders out of the keys that it no longer reserves.
     excludes_sharers_until: Moment,
-    has_passed_all_stops: bool,
+    progress: Progress,
     is_counted: bool,
 }
 
@@ -78,7 +89,7 @@ impl Waiter {
             expired_reservations: 0,
             needs_reroute: false,
             excludes_sharers_until: Moment::default(),
-            has_passed_all_stops: false,
+            progress: Progress::EnRoute,
             is_counted: false,
         }
     }
@@ -153,9 +164,13 @@ impl Waiter {
     /// Moves a [`Ready`](WaiterStatus::Ready) call to the next queue of its route. Returns `false` if it has passed
     /// them all.
     pub(crate) fn advance_to_next_queue(&mut self) -> bool {
-        self.has_passed_all_stops |= self.current_stop + 1 == self.route.queue_count();
-        self.current_stop += u8::from(!self.has_passed_all_stops);
-        !self.has_passed_all_stops
+        let advances = self.progress == Progress::EnRoute && self.current_stop + 1 < self.route.queue_count();
+        if advances {
+            self.current_stop += 1;
+        } else {
+            self.progress = Progress::PassedAllStops;
+        }
+        advances
     }
 
     /// Whether the call is in the queue of the key with this index, either waiting there or reserving the key.
@@ -174,6 +189,9 @@ impl Waiter {
     }
 
     pub(crate) fn take_handoff(&self, queues: &WaitQueues) -> Option<Owner> {
+        if self.progress == Progress::Alone {
+            return None;
+        }
         let mut state = queues.0.lock();
         let fifo = self
             .queue_at_position(&mut state, self.current_stop)
@@ -184,9 +202,13 @@ impl Waiter {
     }
 
     pub(crate) fn begin_attempt(&self, queues: &WaitQueues) -> QueuePosition {
-        let mut state = queues.0.lock();
+        let is_alone = self.progress == Progress::Alone;
         let mut attempt =
-            QueuePosition { is_front: false, waiters_behind: 0, last_handoff_span: Duration::ZERO };
+            QueuePosition { is_front: is_alone, waiters_behind: 0, last_handoff_span: Duration::ZERO };
+        if is_alone {
+            return attempt;
+        }
+        let mut state = queues.0.lock();
         for stop in self.first_stop..=self.current_stop {
             let Some(fifo) = self.queue_at_position(&mut state, stop) else { continue };
             if let Some(entry) = fifo.entries.get_mut(&self.arrival) {
@@ -229,9 +251,12 @@ impl Waiter {
         }
         // Move to the queue of the key that blocked the attempt, but only if the call had reached the front of every
         // queue of its route. An attempt that was made out of turn does not move the call.
-        if self.has_passed_all_stops && stop != self.current_stop {
+        if self.progress == Progress::PassedAllStops && stop != self.current_stop {
             self.move_to_queue(&mut state, stop, now);
-            (stop, self.has_passed_all_stops) = (self.current_stop, !awaits_window);
+            stop = self.current_stop;
+            if awaits_window {
+                self.progress = Progress::EnRoute;
+            }
         }
         if let Some(fifo) = self.queue_at_position(&mut state, stop) {
             (fifo.response, fifo.response_at, fifo.reserved_since) = (response, sent, None);
@@ -243,13 +268,16 @@ impl Waiter {
     /// Records in each key's queue that this call has acquired the key. The waiters behind it are woken later, when it
     /// [leaves](Self::leave_queues_and_take_orphaned_handoff).
     pub(crate) fn on_granted(
-        &self,
+        &mut self,
         queues: &WaitQueues,
         holder: &Arc<Holder>,
         had_to_wait: bool,
         now: Moment,
     ) {
         let mut state = queues.0.lock();
+        if self.leave_if_still_alone(&mut state) {
+            return;
+        }
         for stop in 0..self.route.queue_count() {
             let Some(fifo) = self.queue_at_position(&mut state, stop) else { continue };
             (fifo.response, fifo.reserved_since, fifo.is_contended) = (LastResponse::None, None, true);
@@ -301,77 +329,14 @@ impl Waiter {
         queues: &WaitQueues,
         now: Moment,
     ) -> Option<Owner> {
+        if self.progress == Progress::Left {
+            return None;
+        }
         let mut state = queues.0.lock();
         state.waiter_count -= usize::from(self.is_counted);
         (self.first_stop..=self.current_stop).fold(None, |unused, stop| {
             self.leave_queue_and_take_orphaned_handoff(&mut state, stop, now).or(unused)
         })
-    }
-
-    /// Keeps the call in the queues of its earlier keys, or leaves them if its reservation has expired or blocks the
-    /// holder of the key that it waits for. Returns when the reservation expires, or `NEVER` if there is none.
-    fn update_reservation_and_get_expiry(&mut self, state: &mut State, now: Moment) -> Moment {
-        let (mut since, mut is_cycle) = (now, false);
-        for stop in 0..self.current_stop {
-            let Some(fifo) = self.queue_at_position(state, stop) else { continue };
-            is_cycle |= fifo.has_waiter_that_holds_key(self.route.queue_at(self.current_stop).0);
-            if fifo.is_front(self.arrival) {
-                fifo.front_polled_at = now;
-                since = since.min(*fifo.reserved_since.get_or_insert(now));
-            }
-        }
-        if is_cycle {
-            self.excludes_sharers_until = now;
-        }
-        if self.route.window_queue_count() > 0 || self.first_stop == self.current_stop {
-            return Moment::NEVER;
-        }
-        // The reservation time at least doubles after each expiry. It grows faster if the call has already waited for
-        // long, which shows that the keys are held for long.
-        let (waited, factor) = (since.since(self.arrived_at), 1 << self.expired_reservations);
-        let doubled = INITIAL_RESERVATION_TIMEOUT * factor;
-        let until = since + waited.clamp(doubled, doubled * factor);
-        if now < until && !is_cycle {
-            return until;
-        }
-        // Count the expiry only if the awaited key is really held. If it is free, another call is merely reserving it,
-        // and counting that would let such calls prolong each other's reservations.
-        let is_held = self
-            .queue_at_position(state, self.current_stop)
-            .is_some_and(|fifo| matches!(fifo.response, LastResponse::Busy(_)));
-        self.expired_reservations = (self.expired_reservations + u8::from(is_held && !is_cycle)).min(20);
-        self.needs_reroute |= is_held || is_cycle;
-        // If readers or permit holders were admitted, the call would have to wait for their holds all over again. So it
-        // keeps them out for as long as it has waited.
-        self.excludes_sharers_until = if is_cycle { now } else { since + waited };
-        for stop in std::mem::replace(&mut self.first_stop, self.current_stop)..self.current_stop {
-            self.leave_queue_and_take_orphaned_handoff(state, stop, now);
-        }
-        Moment::NEVER
-    }
-
-    fn move_to_queue(&mut self, state: &mut State, mut stop: u8, now: Moment) {
-        let index = self.route.key_index_at(stop);
-        // The store reports the first busy key in byte order. If the current key precedes that one, it must be free, so
-        // forget its last response.
-        if let Some(fifo) = self
-            .queue_at_position(state, self.current_stop)
-            .filter(|_| self.route.key_index_at(self.current_stop) < index)
-        {
-            fifo.response = LastResponse::None;
-        }
-        if std::mem::take(&mut self.needs_reroute) {
-            self.route.move_to_start(self.first_stop..=self.current_stop);
-            (self.first_stop, self.current_stop, stop) =
-                (0, self.current_stop - self.first_stop, self.route.position_of_key(index));
-        }
-        for later in self.first_stop.max(stop + 1)..=self.current_stop {
-            self.leave_queue_and_take_orphaned_handoff(state, later, now);
-        }
-        for earlier in 0..=stop {
-            self.join_queue(state, earlier, now);
-        }
-        (self.first_stop, self.current_stop) = (0, stop);
     }
 
     /// Joins the queue at `stop`, unless the call is already in it, and returns the queue. A new entry counts as woken,
@@ -380,13 +345,20 @@ impl Waiter {
         let (key, class) = self.route.queue_at(stop);
         let fifo = state.get_or_insert(key, class);
         if !fifo.entries.contains_key(&self.arrival) {
-            let (notify, mode, handoff_requirements) =
-                (Arc::clone(&self.notify), self.mode, self.handoff_requirements);
-            let entry =
-                WaiterEntry { notify, mode, handoff_requirements, is_woken: true, is_in_flight: false };
-            fifo.insert(self.arrival, entry, self.outer_keys.as_deref(), now);
+            fifo.insert(self.arrival, self.new_entry(), self.outer_keys.as_deref(), now);
         }
         fifo
+    }
+
+    fn new_entry(&self) -> WaiterEntry {
+        let Self { mode, handoff_requirements, .. } = *self;
+        WaiterEntry {
+            notify: Arc::clone(&self.notify),
+            mode,
+            handoff_requirements,
+            is_woken: true,
+            is_in_flight: false,
+        }
     }
 
     fn leave_queue_and_take_orphaned_handoff(

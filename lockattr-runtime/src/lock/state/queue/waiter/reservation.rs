@@ -1,0 +1,78 @@
+//! How a call for several keys keeps its position at some while it waits for another.
+//!
+//! While it waits at one stop, the call *reserves* the earlier stops by staying in their queues. The holder of the busy
+//! key may need one of those keys, so a reservation ends when that holder's body requests the reserved key, or else
+//! after a timeout. The busy key then moves to the start of the route. Over time, the route therefore matches the order
+//! in which the application nests its locks.
+
+use super::{INITIAL_RESERVATION_TIMEOUT, Waiter};
+use crate::lock::state::queue::{LastResponse, State};
+use crate::time::Moment;
+
+impl Waiter {
+    /// Keeps the call in the queues of its earlier keys, or leaves them if its reservation has expired or blocks the
+    /// holder of the key that it waits for. Returns when the reservation expires, or `NEVER` if there is none.
+    pub(super) fn update_reservation_and_get_expiry(&mut self, state: &mut State, now: Moment) -> Moment {
+        let (mut since, mut is_cycle) = (now, false);
+        for stop in 0..self.current_stop {
+            let Some(fifo) = self.queue_at_position(state, stop) else { continue };
+            is_cycle |= fifo.has_waiter_that_holds_key(self.route.queue_at(self.current_stop).0);
+            if fifo.is_front(self.arrival) {
+                fifo.front_polled_at = now;
+                since = since.min(*fifo.reserved_since.get_or_insert(now));
+            }
+        }
+        if is_cycle {
+            self.excludes_sharers_until = now;
+        }
+        if self.route.window_queue_count() > 0 || self.first_stop == self.current_stop {
+            return Moment::NEVER;
+        }
+        // The reservation time at least doubles after each expiry. It grows faster if the call has already waited for
+        // long, which shows that the keys are held for long.
+        let (waited, factor) = (since.since(self.arrived_at), 1 << self.expired_reservations);
+        let doubled = INITIAL_RESERVATION_TIMEOUT * factor;
+        let until = since + waited.clamp(doubled, doubled * factor);
+        if now < until && !is_cycle {
+            return until;
+        }
+        // Count the expiry only if the awaited key is really held. If it is free, another call is merely reserving it,
+        // and counting that would let such calls prolong each other's reservations.
+        let is_held = self
+            .queue_at_position(state, self.current_stop)
+            .is_some_and(|fifo| matches!(fifo.response, LastResponse::Busy(_)));
+        self.expired_reservations = (self.expired_reservations + u8::from(is_held && !is_cycle)).min(20);
+        self.needs_reroute |= is_held || is_cycle;
+        // If readers or permit holders were admitted, the call would have to wait for their holds all over again. So it
+        // keeps them out for as long as it has waited.
+        self.excludes_sharers_until = if is_cycle { now } else { since + waited };
+        for stop in std::mem::replace(&mut self.first_stop, self.current_stop)..self.current_stop {
+            self.leave_queue_and_take_orphaned_handoff(state, stop, now);
+        }
+        Moment::NEVER
+    }
+
+    pub(super) fn move_to_queue(&mut self, state: &mut State, mut stop: u8, now: Moment) {
+        let index = self.route.key_index_at(stop);
+        // The store reports the first busy key in byte order. If the current key precedes that one, it must be free, so
+        // forget its last response.
+        if let Some(fifo) = self
+            .queue_at_position(state, self.current_stop)
+            .filter(|_| self.route.key_index_at(self.current_stop) < index)
+        {
+            fifo.response = LastResponse::None;
+        }
+        if std::mem::take(&mut self.needs_reroute) {
+            self.route.move_to_start(self.first_stop..=self.current_stop);
+            (self.first_stop, self.current_stop, stop) =
+                (0, self.current_stop - self.first_stop, self.route.position_of_key(index));
+        }
+        for later in self.first_stop.max(stop + 1)..=self.current_stop {
+            self.leave_queue_and_take_orphaned_handoff(state, later, now);
+        }
+        for earlier in 0..=stop {
+            self.join_queue(state, earlier, now);
+        }
+        (self.first_stop, self.current_stop) = (0, stop);
+    }
+}
