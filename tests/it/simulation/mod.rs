@@ -125,9 +125,26 @@ fn short_critical_sections_hand_off_leases_safely_under_faults() {
         scenario.tasks = 6;
         scenario.rounds = 4;
     };
-    let Totals { acquired, handoffs, situations, .. } = check_seeds(seeds(600), adjust);
+    let Totals { acquired, handoffs, .. } = check_seeds(seeds(600), adjust);
     assert!(handoffs > acquired / 10, "{handoffs} of {acquired}");
-    assert!(situations.get(&Situation::JoinedLoneCall) > Some(&(seeds(600).end / 10)), "{situations:?}");
+}
+
+/// A call that finds no other for its key has no wait queue. Here others arrive during its first attempt.
+#[test]
+fn a_lone_call_that_is_joined_by_others_keeps_the_guarantees() {
+    let adjust = |seed: u64, scenario: &mut Scenario| {
+        scenario.short_sections = seed.is_multiple_of(2);
+        scenario.sharing = match seed % 5 {
+            0 => Sharing::Readers,
+            1 => Sharing::Permits(2),
+            _ => Sharing::Exclusive,
+        };
+        // Tasks pause for up to a quarter of this, so they often start in the same millisecond.
+        scenario.ttls = const { &[Duration::from_millis(100)] };
+        (scenario.keys, scenario.tasks, scenario.max_delay) = (2, 6, Duration::from_millis(1));
+    };
+    let reached = check_seeds(seeds(300), adjust).situations;
+    assert!(reached.get(&Situation::JoinedLoneCall) > Some(&(seeds(300).end / 20)), "{reached:?}");
 }
 
 /// Readers compete with writers, and holders of permits with requests for the whole key.
