@@ -23,6 +23,10 @@ const DIGEST_LEN: usize = 52;
 /// `%`, `:`, `/`, braces, control characters and every character of `separators` (the first characters of
 /// the texts between the template's placeholders) are percent-encoded as UTF-8 in upper-case hexadecimal.
 pub(crate) fn push_escaped_value(key: &mut String, value: &str, separators: &str) {
+    if value.bytes().all(|byte| byte.is_ascii_alphanumeric() && separators.bytes().all(|other| other != byte))
+    {
+        return key.push_str(value);
+    }
     for c in value.chars() {
         if matches!(c, '%' | ':' | '/' | '{' | '}') || c.is_control() || separators.contains(c) {
             for byte in c.encode_utf8(&mut [0; 4]).bytes() {
@@ -41,11 +45,16 @@ pub(crate) fn validate(key: &str) -> Result<(), &'static str> {
         Err("is empty")
     } else if key.len() > MAX_KEY_BYTES {
         Err("is longer than 64 KiB")
-    } else if key.chars().any(char::is_control) {
+    } else if has_control_character(key) {
         Err("contains a control character; encode it")
     } else {
         Ok(())
     }
+}
+
+pub(crate) fn has_control_character(text: &str) -> bool {
+    // Printable ASCII needs no decoding.
+    !text.bytes().all(|byte| matches!(byte, b' '..=b'~')) && text.chars().any(char::is_control)
 }
 
 /// Returns the stored form of a key. Up to 255 bytes it is unchanged. A longer key becomes its longest prefix of at

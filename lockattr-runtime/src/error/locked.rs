@@ -18,11 +18,11 @@ pub struct Locked(Arc<LockedInner>);
 struct LockedInner {
     /// `None` if the lock has no template, in which case the key is printed.
     template: Option<Cow<'static, str>>,
-    key: Box<str>,
+    key: String,
 }
 
 impl Locked {
-    pub(crate) fn new(template: impl Into<Cow<'static, str>>, key: impl Into<Box<str>>) -> Self {
+    pub(crate) fn new(template: impl Into<Cow<'static, str>>, key: impl Into<String>) -> Self {
         Self(Arc::new(LockedInner { template: Some(template.into()), key: key.into() }))
     }
 

@@ -172,8 +172,12 @@ impl Lease {
     /// Creates an exclusive lease with defaults for all other fields.
     #[must_use]
     pub fn new(key: impl Into<Arc<str>>, owner: Owner, ttl: Duration) -> Self {
+        Self::with_holder(key.into(), owner, ttl, Arc::default())
+    }
+
+    pub(crate) fn with_holder(key: Arc<str>, owner: Owner, ttl: Duration, holder: Arc<Holder>) -> Self {
         Self {
-            key: key.into(),
+            key,
             owner,
             mode: Mode::Exclusive,
             ttl,
@@ -185,7 +189,7 @@ impl Lease {
             is_unused: false,
             is_success: false,
             waits: Duration::ZERO,
-            holder: Arc::new(Holder::default()),
+            holder,
             rank: 0,
             remarks: RemarkSlot::default(),
         }

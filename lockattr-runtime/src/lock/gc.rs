@@ -48,9 +48,8 @@ impl Locker {
 
     /// Starts deleting old records in the background, unless this locker has done so within `COLLECT_INTERVAL`. Called
     /// after each grant.
-    pub(crate) fn spawn_gc_if_due(&self) {
+    pub(crate) fn spawn_gc_if_due(&self, now: Moment) {
         let shared = &self.shared;
-        let now = shared.env.now();
         let last = shared.last_collected_at.load(Ordering::Relaxed);
         if last != 0 && now.since(Moment::from_nanos(last)) < COLLECT_INTERVAL {
             return;

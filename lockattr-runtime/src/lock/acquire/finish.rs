@@ -39,7 +39,7 @@ impl Acquisition<'_> {
             call.warn_if_token_shows_skew(grant.tokens[0]);
         }
         let (options, locked) = (request.options, request.key_names[0].clone());
-        let hold = claim.into_hold(grant, request.key_names, request.call_site, options);
+        let hold = claim.into_hold(grant, request.key_names, request.call_site, options, now);
         // The lock is in the lease table by this point. So a concurrent shutdown either finds the lock there, or is
         // noticed by this check.
         if shared.is_closing() {
@@ -62,7 +62,7 @@ impl Acquisition<'_> {
         let previous_holder =
             self.history.blocked_by.as_ref().and_then(|(_, blocker)| blocker.holder.as_deref());
         observe::report_acquired(&locked, store, waited, limit, previous_holder);
-        self.locker.spawn_gc_if_due();
+        self.locker.spawn_gc_if_due(now);
         // A task that was woken before a fork continues in both processes, and only the parent has the lease.
         if shared.env.is_forked() {
             return Err(LockError::Forked { locked });

@@ -16,8 +16,6 @@ use crate::store::contract::Feature;
 use crate::time::Moment;
 
 const MAX_KEYS: usize = 64;
-/// The label is stored in the record and sent with every attempt, so it is capped well below the length of a key.
-const MAX_LABEL_BYTES: usize = 255;
 const MIN_TTL: Duration = Duration::from_millis(100);
 const MAX_TTL: Duration = Duration::from_secs(24 * 3600);
 /// The shortest `once_per` window. Some stores measure time in whole milliseconds.
@@ -67,11 +65,7 @@ impl<'a> LockRequest<'a> {
         let ttl = validate_durations_and_resolve_ttl(locker, &first, options)?;
         let mode = resolve_mode(locker, &first, options)?;
         validate_once_per_options(locker, &first, options, names.len())?;
-        // Some stores reject control characters, and a terminal that prints the record would interpret them.
-        let mut label = options.label.as_deref().unwrap_or(first.template()).replace(char::is_control, " ");
-        label.truncate(key::truncate(&label, MAX_LABEL_BYTES).len());
         let keys = names.iter().map(|name| locker.store_key(name.key())).collect();
-        let host = &locker.shared.host;
         Ok(Self {
             options,
             started,
@@ -81,7 +75,7 @@ impl<'a> LockRequest<'a> {
             mode,
             call_site,
             lock_delay: locker.lock_delay,
-            holder: Arc::new(Holder::new(host.host.clone(), host.pid, label)),
+            holder: locker.shared.holders.for_call(&locker.shared.host, &first, options.label.as_deref()),
         })
     }
 
@@ -123,19 +117,17 @@ impl<'a> LockRequest<'a> {
         let owner = if is_provisional { owner.into_provisional() } else { owner };
         self.store_keys
             .iter()
-            .map(|key| {
-                let mut lease = Lease::new(Arc::clone(key), owner, self.policy.ttl);
-                lease.mode = self.mode;
-                lease.lock_delay = self.lock_delay;
-                lease.tokens = tokens;
-                lease.once_per = self.options.once_per;
-                lease.window_offset = self.options.window_offset;
-                lease.waits = match self.options.wait {
+            .map(|key| Lease {
+                mode: self.mode,
+                lock_delay: self.lock_delay,
+                tokens,
+                once_per: self.options.once_per,
+                window_offset: self.options.window_offset,
+                waits: match self.options.wait {
                     Wait::AtMost(limit) => limit,
                     Wait::Forever => Duration::MAX,
-                };
-                lease.holder = Arc::clone(&self.holder);
-                lease
+                },
+                ..Lease::with_holder(Arc::clone(key), owner, self.policy.ttl, Arc::clone(&self.holder))
             })
             .collect()
     }

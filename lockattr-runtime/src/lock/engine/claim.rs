@@ -196,6 +196,7 @@ impl Claim {
         names: Vec<Locked>,
         call_site: &'static Location<'static>,
         options: &LockOptions,
+        now: Moment,
     ) -> Arc<HeldState> {
         let LockOptions { min_hold, rerun_failed, .. } = *options;
         let LockerInner { store, env, leases, .. } = &*self.shared;
@@ -208,7 +209,6 @@ impl Claim {
             rerun_failed,
         };
         let hold = Arc::new(HeldState::new(params, Arc::clone(&self.leases), self.outstanding, grant));
-        let now = env.now();
         leases.start_hold(&hold, hold.next_check_at(now).unwrap_or(now));
         // Do this last, so that the lease is still released if the application's subscriber panics above.
         self.leases = Arc::default();

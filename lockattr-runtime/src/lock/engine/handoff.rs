@@ -12,6 +12,7 @@ use crate::held::{Grant, HeldState};
 use crate::lock::state::queue::HandoffRequirements;
 use crate::observe;
 use crate::store::contract::Feature;
+use crate::time::Moment;
 
 /// Ends `hold` after its last guard has ended. Returns the release that the caller may send, or `None` if the lease
 /// was handed off or is already being released.
@@ -20,7 +21,7 @@ pub(crate) fn hand_off_or_begin_release(
     hold: &Arc<HeldState>,
 ) -> Option<ReleaseOnDrop> {
     let (now, lease) = (shared.env.now(), &hold.leases[0]);
-    if let Some(grant) = close_hold_for_handoff(shared, hold) {
+    if let Some(grant) = close_hold_for_handoff(shared, hold, now) {
         shared.leases.offer_to_next_task(hold, grant, now);
         let requirements = HandoffRequirements { ttl: lease.ttl, lock_delay: lease.lock_delay };
         if shared.wait_queues.try_hand_off(&lease.key, requirements, lease.owner) {
@@ -48,10 +49,9 @@ pub(crate) fn hand_off_or_begin_release(
 
 /// If the lease of `hold` may be handed off, closes the hold and returns the grant for the next task. Returns `None` if
 /// the lease must be released instead, in which case the hold may have been closed too.
-fn close_hold_for_handoff(shared: &LockerInner, hold: &HeldState) -> Option<Grant> {
+fn close_hold_for_handoff(shared: &LockerInner, hold: &HeldState, now: Moment) -> Option<Grant> {
     let may_hand_off =
         hold.min_hold().is_none() && !hold.pinned.load(Ordering::Acquire) && !shared.is_closing();
-    let now = shared.env.now();
     let budget = hold
         .handoff_budget
         .filter(|_| may_hand_off)?

@@ -11,6 +11,7 @@ use super::throttle::Throttle;
 use crate::error::StoreError;
 use crate::lease::{Holder, Lease, Mode, Owner};
 use crate::lock::state::contention::RemoteContention;
+use crate::lock::state::holders::HolderCache;
 use crate::lock::state::limiter::RenewalLimiters;
 use crate::lock::state::queue::WaitQueues;
 use crate::lock::state::release_limiter::ReleaseLimiter;
@@ -31,6 +32,7 @@ pub(crate) struct LockerInner {
     pub(crate) store: Arc<dyn ErasedStore>,
     pub(crate) env: Env,
     pub(crate) host: Arc<Holder>,
+    pub(crate) holders: HolderCache,
     pub(crate) wait_queues: WaitQueues,
     pub(crate) wait_client: Arc<WaitClient>,
     pub(crate) leases: LeaseTable,
@@ -65,6 +67,7 @@ impl LockerInner {
             store,
             env,
             host: Arc::new(Holder::new(host_name(), std::process::id(), "")),
+            holders: HolderCache::default(),
             wait_queues: WaitQueues::default(),
             leases: LeaseTable::default(),
             journaling: Journaling::default(),

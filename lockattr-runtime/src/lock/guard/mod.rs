@@ -224,10 +224,11 @@ impl Guard {
         if self.shared.env.is_forked() {
             return Err(LockError::Forked { locked: self.hold.first_key_name().clone() });
         }
+        let now = self.shared.env.now();
         if let Some(id) = self.id {
-            self.hold.guards.record_poll(id, self.shared.env.now(), cx.waker());
+            self.hold.guards.record_poll(id, now, cx.waker());
         }
-        match self.hold.status() {
+        match self.hold.update_validity(|validity| validity.refresh_status(now)) {
             Status::Lost(cause)
                 if self.on_lost == OnLost::Cancel && self.hold.pin_defers_cancellation_until().is_none() =>
             {

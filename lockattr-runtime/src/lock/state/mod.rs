@@ -3,6 +3,7 @@
 pub(crate) mod contention;
 pub(crate) mod exit_delay;
 pub(crate) mod handoff_budget;
+pub(crate) mod holders;
 pub(crate) mod limiter;
 pub(crate) mod queue;
 pub(crate) mod recovered;
