@@ -284,5 +284,6 @@ async fn compare(pending: usize) -> bool {
     }
     assert!(chosen.is_some() || requests > SEQUENCES * REQUESTS / 2, "only {requests} were compared");
     let log: redis::Value = redis::cmd("SLOWLOG").arg(&["GET", "-1"]).query(&mut admin).unwrap();
-    format!("{log:?}").contains("\"acquire\"")
+    // Only a batch has both channels in one argument.
+    format!("{log:?}").contains(",lockattr:turn:")
 }

@@ -82,11 +82,8 @@ pub(super) fn append_min_hold_and_success_flag(command: &mut Cmd, micros: u64, i
 /// contain line breaks.
 pub(super) fn append_holder(command: &mut Cmd, holder: &Holder) {
     let Holder { host, pid, label } = holder;
-    if host.contains('\n') {
-        command.write_arg_fmt(format_args!("{}\n{pid}\n{label}", host.replace('\n', " ")));
-    } else {
-        command.write_arg_fmt(format_args!("{host}\n{pid}\n{label}"));
-    }
+    let host = if host.contains('\n') { &host.replace('\n', " ") } else { host };
+    command.arg([host, "\n", itoa::Buffer::new().format(*pid), "\n", label].concat());
 }
 
 pub(super) fn parse_holder(text: &str) -> Arc<Holder> {

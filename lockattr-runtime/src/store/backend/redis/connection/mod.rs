@@ -60,7 +60,7 @@ impl StoreConnection {
             .map_err(|error| error::to_store_error(&error, Some(script)))
     }
 
-    /// Like [`run_script`](Self::run_script), but under load a request for a single lease is sent as part of a batch.
+    /// Like [`run_script`](Self::run_script), but a concurrent request for a single lease is sent as part of a batch.
     /// In that case it is encoded from `operation`, and `fill` is called only to resend it after a failure.
     pub(super) async fn run_script_or_batch(
         &self,

@@ -65,14 +65,16 @@ scripts! {
 pub(super) static REPLACE_TO_GRANT: LazyLock<Script> = LazyLock::new(|| Script::new(REPLACE.text.clone()));
 
 /// The script that runs a batch of acquisitions and releases. It handles the common cases inline, and calls the
-/// single-request scripts, which it embeds as Lua functions, for all other cases.
+/// single-request scripts, which it embeds in a Lua function, for all other cases.
 pub(super) static BATCH_SCRIPT: LazyLock<Script> = LazyLock::new(|| {
-    let (now, keep) = (include_str!("lua/now.lua"), include_str!("lua/keep.lua"));
-    let functions = [("acquire", &ACQUIRE), ("join", &JOIN), ("release", &RELEASE)].map(|(name, script)| {
-        format!("{name} = function(KEYS, ARGV)\n{}end,\n", script.text.replace(now, ""))
-    });
-    let (functions, batch) = (functions.concat(), include_str!("lua/batch.lua"));
-    Script::new(format!("{now}{keep}local scripts = {{\n{functions}}}\n{batch}"))
+    let now = include_str!("lua/now.lua");
+    let branches = [("acquire", &ACQUIRE), ("join", &JOIN), ("release", &RELEASE)]
+        .map(|(name, script)| format!("if name == '{name}' then\n{}end\n", script.text.replace(now, "")));
+    let (branches, batch) = (branches.concat(), include_str!("lua/batch.lua"));
+    // One function without upvalues, because each function and each upvalue costs an allocation in every batch.
+    Script::new(format!(
+        "local function script(name, call, format, at, now, KEYS, ARGV)\n{branches}end\n{now}{batch}"
+    ))
 });
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
-//! Under load, combines many requests into one script call, which saves the server and this process most of the
+//! Combines concurrent requests into one script call, which saves the server and this process most of the
 //! per-message cost.
 //!
 //! Invariant: a request that the server rejects in a batch is resent alone, which is safe since each names its owner. A
 //! request that got no response is not resent.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,7 +11,7 @@ use redis::{Cmd, RedisError, RedisWrite as _, Value};
 use tokio::sync::oneshot;
 
 use super::batch_queue::{BatchGroupKey, BatchOp, MAX_BATCH_SIZE, QueuedRequest};
-use super::link::{NodeConnection, no_response_error};
+use super::link::{InFlightGuard, NodeConnection, no_response_error};
 use super::node::Node;
 use crate::error::StoreError;
 use crate::lease::{Lease, Waiting};
@@ -20,19 +19,18 @@ use crate::rt::abandoned::{cancelled_error, run_until_abandoned};
 use crate::store::backend::redis::codec;
 use crate::store::backend::redis::queries::BATCH_SCRIPT;
 
-/// Once this many requests are in flight on a connection, further ones are batched. Only a busy or distant server
-/// reaches this number: at a latency of one millisecond it takes 32,000 requests a second.
-const MIN_IN_FLIGHT_FOR_BATCHING: usize = 32;
-/// Once this many batches are in flight, an additional one is started only when enough requests are queued to fill it.
+/// With fewer requests than this in flight, a batch is sent as soon as the keeper runs, so that no request waits for
+/// another's response. At a latency of one millisecond, it takes 32,000 requests a second to reach this number.
+const BUSY_REQUESTS_IN_FLIGHT: usize = 32;
+/// Once a busy connection has this many batches in flight, another is started only when it would be full.
 const MAX_PARTIAL_BATCHES_IN_FLIGHT: usize = 2;
 /// The maximum number of batches in flight. Further requests stay in the queue, where they can still be cancelled.
 const MAX_BATCHES_IN_FLIGHT: usize = 256;
 
-/// Whether the next request should be batched. That is so if the connection is busy, and also while any request is
+/// Whether the next request should be batched. That is so if another is in flight, and also while any request is
 /// still queued for a batch, because a release sent alone could overtake its own queued acquisition.
 pub(super) fn should_batch(connection: &NodeConnection) -> bool {
-    connection.requests_in_flight() >= MIN_IN_FLIGHT_FOR_BATCHING
-        && !connection.is_sharded.load(Ordering::Relaxed)
+    connection.requests_in_flight() > 0 && !connection.is_sharded.load(Ordering::Relaxed)
         || !connection.batch_queue.lock().queued_requests.is_empty()
 }
 
@@ -45,26 +43,31 @@ pub(super) async fn try_send_in_batch(
     operation: BatchOp,
 ) -> Result<Option<Result<Value, RedisError>>, StoreError> {
     let keeper = node.get_or_start_keeper().map_err(StoreError::refused)?;
-    let (responder, receiver) = oneshot::channel();
+    let (responder, mut receiver) = oneshot::channel();
     let (sequence, is_sender_due) = {
         let mut queue = connection.batch_queue.lock();
         let sequence = queue.push_and_assign_sequence(QueuedRequest::new(lease, operation, responder))?;
-        let is_due = queue.sender_task_count < MAX_PARTIAL_BATCHES_IN_FLIGHT
-            || queue.sender_task_count < MAX_BATCHES_IN_FLIGHT
-                && queue.queued_requests.len().is_multiple_of(MAX_BATCH_SIZE);
+        let (queued, senders) = (queue.queued_requests.len(), queue.sender_task_count);
+        let starts_batch = queued == 1
+            && (senders < MAX_PARTIAL_BATCHES_IN_FLIGHT
+                || connection.requests_in_flight() < BUSY_REQUESTS_IN_FLIGHT + senders);
+        let is_due =
+            (starts_batch || queued.is_multiple_of(MAX_BATCH_SIZE)) && senders < MAX_BATCHES_IN_FLIGHT;
         queue.sender_task_count += usize::from(is_due);
         (sequence, is_due)
     };
     if is_sender_due {
         keeper.spawn(send_queued_batches(Arc::clone(node), Arc::clone(connection)));
     }
-    let response = pin!(async { receiver.await.unwrap_or_else(|_| Err(no_response_error())) });
-    let mut response = pin!(connection.await_response_unless_closed(response));
-    if let Some(response) = run_until_abandoned(response.as_mut()).await {
-        return Ok(response.transpose());
-    }
-    let is_cancelled = connection.batch_queue.lock().try_cancel(sequence);
-    if is_cancelled { Err(cancelled_error()) } else { Ok(response.await.transpose()) }
+    // If the connection closes, the sender fails every queued request.
+    let in_flight = InFlightGuard::new(connection);
+    let response = match run_until_abandoned(&mut receiver).await {
+        Some(response) => response,
+        None if connection.batch_queue.lock().try_cancel(sequence) => return Err(cancelled_error()),
+        None => receiver.await,
+    };
+    in_flight.complete();
+    Ok(response.unwrap_or_else(|_| Err(no_response_error())).transpose())
 }
 
 /// Sends batches until the queue is empty.
@@ -82,6 +85,7 @@ async fn send_queued_batches(node: Arc<Node>, connection: Arc<NodeConnection>) {
         requests.sort_by_key(|request| request.group_key);
         let command = |name: &str, script: &str| encode_batch_command(&node, name, script, &requests);
         match connection.run_script(&BATCH_SCRIPT, false, &command).await {
+            Ok(token @ Value::Int(_)) => distribute_batch_response(requests, vec![token]),
             Ok(Value::Array(response)) => distribute_batch_response(requests, response),
             Err(error) if error.is_io_error() => {
                 for request in requests {
@@ -97,46 +101,48 @@ fn encode_batch_command(node: &Node, name: &str, script: &str, requests: &[Queue
     let mut command = Cmd::with_capacity(16 + 4 * requests.len(), 256 + 192 * requests.len());
     command.arg(name).arg(script);
     codec::append_key_count_and_keys(&mut command, requests.iter().map(|request| &*request.key));
-    node.append_retention_and_release_channel(&mut command);
-    command.arg(node.queue_grant_channel());
-    let mut holder = None;
+    command.arg(node.retention_millis_negated_if_evictable());
+    append_owners_and_details(&mut command, node, requests);
     for group in requests.chunk_by(|one, next| one.group_key == next.group_key) {
         match group[0].group_key {
             BatchGroupKey::Acquire { ttl, args: rules } => {
-                codec::append_lease_options(command.arg("acquire").arg(group.len()).arg(ttl), rules);
+                codec::append_lease_options(command.arg(group.len()).arg(ttl), rules);
+                if group.iter().all(|request| request.holder == group[0].holder) {
+                    codec::append_holder(&mut command, &group[0].holder);
+                } else {
+                    command.arg("");
+                    for request in group {
+                        codec::append_holder(&mut command, &request.holder);
+                    }
+                }
             }
             BatchGroupKey::Release { min_hold, is_success } => {
-                codec::append_min_hold_and_success_flag(
-                    command.arg("release").arg(group.len()),
-                    min_hold,
-                    is_success,
-                );
-                command.arg("");
-            }
-        }
-        for request in group {
-            codec::append_owner(&mut command, request.owner);
-            if request.is_release() {
-                continue;
-            }
-            if holder.replace(&request.holder) == Some(&request.holder) {
-                command.arg("");
-            } else {
-                codec::append_holder(&mut command, &request.holder);
-            }
-            match request.waiting {
-                Some(Waiting { watch, asked, stays, .. }) => {
-                    command.write_arg_fmt(format_args!(
-                        "{watch} {} {}",
-                        asked.as_nanos(),
-                        codec::saturating_micros(stays)
-                    ));
-                }
-                None => _ = command.arg(""),
+                command.arg(-group.len().cast_signed());
+                codec::append_min_hold_and_success_flag(&mut command, min_hold, is_success);
             }
         }
     }
     command
+}
+
+/// Appends all owners, and what the script needs only for a busy key, as one argument. Each argument costs the server
+/// half as much as reading a field.
+fn append_owners_and_details(command: &mut Cmd, node: &Node, requests: &[QueuedRequest]) {
+    let mut text = String::with_capacity(128 + 64 * requests.len());
+    for request in requests {
+        text.push_str(request.owner.as_uuid().simple().encode_lower(&mut [0; 32]));
+    }
+    text.extend([node.release_channel(), ",", node.queue_grant_channel(), ","]);
+    for request in requests {
+        if let Some(Waiting { watch, asked, stays, .. }) = request.waiting {
+            for number in [watch, asked.as_nanos(), codec::saturating_micros(stays)] {
+                text.push_str(itoa::Buffer::new().format(number));
+                text.push(' ');
+            }
+        }
+        text.push(',');
+    }
+    command.write_arg(text.as_bytes());
 }
 
 /// Splits the batch script's response, and sends each caller what the single-request script would have returned.

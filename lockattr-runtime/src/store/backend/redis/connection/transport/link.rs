@@ -45,15 +45,19 @@ pub(crate) struct NodeConnection {
 }
 
 /// Counts a request as in flight until it is dropped.
-struct InFlightGuard<'a> {
+pub(super) struct InFlightGuard<'a> {
     link: &'a NodeConnection,
     completed: bool,
 }
 
 impl<'a> InFlightGuard<'a> {
-    fn new(link: &'a NodeConnection) -> Self {
+    pub(super) fn new(link: &'a NodeConnection) -> Self {
         link.in_flight.fetch_add(1, Ordering::Relaxed);
         Self { link, completed: false }
+    }
+
+    pub(super) fn complete(mut self) {
+        self.completed = true;
     }
 }
 
@@ -128,7 +132,7 @@ impl NodeConnection {
         response
     }
 
-    pub(super) async fn await_response_unless_closed<T>(
+    async fn await_response_unless_closed<T>(
         &self,
         mut request: Pin<&mut impl Future<Output = Result<T, RedisError>>>,
     ) -> Result<T, RedisError> {
@@ -136,10 +140,10 @@ impl NodeConnection {
         if self.is_closed.load(Ordering::Acquire) {
             return Err(no_response_error());
         }
-        let mut guard = InFlightGuard::new(self);
+        let guard = InFlightGuard::new(self);
         let response =
             run_until_cancelled(&mut ended, &mut request).await.unwrap_or_else(|| Err(no_response_error()));
-        guard.completed = true;
+        guard.complete();
         response
     }
 

@@ -273,6 +273,10 @@ impl Node {
         matches!(&*self.lock_state(), ConnectionState::Up(connection) if connection.subscription_confirmed.load(Ordering::Acquire))
     }
 
+    pub(super) fn release_channel(&self) -> &str {
+        &self.release_channel
+    }
+
     /// The channel on which this process receives queue grants.
     pub(crate) fn queue_grant_channel(&self) -> &str {
         &self.queue_grant_channel

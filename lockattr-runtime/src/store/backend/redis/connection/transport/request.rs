@@ -44,7 +44,7 @@ pub(crate) async fn send_script(
     Ok(ScriptReply::new(connection.run_script(script, is_asking, &command).await, node, connection, sent))
 }
 
-/// If the connection is busy, sends the request as part of a batch instead of running `script` for it. Returns `None`
+/// If another request is in flight, sends the request as part of a batch instead of running `script` for it. Returns `None`
 /// if the caller has to send the request alone.
 pub(crate) async fn send_in_batch_if_busy(
     node: &Arc<Node>,

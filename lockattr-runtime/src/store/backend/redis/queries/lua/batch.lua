@@ -1,66 +1,78 @@
--- Requests about one key each. ARGV: retention, channel, the channel for turns; then groups of similar requests, each as
--- its verb, its size, two parameters and the arguments of its requests:
---   'acquire', size, ttl, rules; for each its owner, its holder unless that repeats the previous one, and the last two
---     arguments of join.lua as one, or nothing
---   'release', size, minimum hold, nothing; for each its owner
--- Responds with the token of the usual grant, and then the position and response of each request that was not the usual
--- grant or release. That response is nil if the request failed, and has to be sent alone.
-local type, try, byte, sub, KEYS, ARGV = type, redis.pcall, string.byte, string.sub, KEYS, ARGV
-local retention, channel, era, digits = ARGV[1], ARGV[2], sub(at, 1, 7), #at
-local evicts, responses, none, first, a, holder = byte(retention) == 45, {now}, {}, 1, 4, nil
-
-local function in_full(script, i, ...)
-  local done, response = pcall(script, {KEYS[i]}, {retention, channel, ...})
-  responses[#responses + 1] = i
-  responses[#responses + 1] = done and response
-end
+-- Requests about one key each. ARGV: retention; one text; then groups of similar requests:
+--   acquisitions: their number, ttl, rules, and their holder; or an empty holder, followed by that of each request
+--   releases: their number with a minus, and their minimum hold
+-- The text has the 32 digits of each owner. Then follow, each ended by a comma: the channels for releases and for queue
+-- grants, and for each request the last two arguments of join.lua, or nothing.
+-- Responds with the token of the usual grant. If some requests were not the usual grant or release, it responds with a
+-- list of that token and the position and response of each. That response is nil if the request has to be sent alone.
+local try, sub, KEYS, ARGV = redis.pcall, string.sub, KEYS, ARGV
+local retention, text, freed = ARGV[1], ARGV[2], '-' .. at
+local evicts, first, a, new_in_a_row, responses, details = sub(retention, 1, 1) == '-', 1, 3, 0
 
 while ARGV[a] do
-  local verb, last, span, rules = ARGV[a], first + ARGV[a + 1] - 1, ARGV[a + 2], ARGV[a + 3]
-  a = a + 4
-  if verb == 'acquire' then
-    -- As in quick_acquire.lua. Each field that is read costs as much as a short command.
-    local expires = format('%d', now + span)
-    local is_usual, key_ttl = rules == '' and #expires == digits, nil
-    for i = first, last do
-      local key, owner = KEYS[i], ARGV[a]
-      if ARGV[a + 1] ~= '' then holder = ARGV[a + 1] end
-      local r = is_usual and try('HMGET', key, 'lockattr', 'owner', 'previous', 'expires', 'queue', 'granted') or none
-      local token, before, queue = r[1], r[2], r[5]
-      if (token and token < at and #token == digits and byte(r[4]) == 45 and (not queue or queue == '')
-          and before ~= owner and r[3] ~= owner or token == false and #call('HGETALL', key) == 0)
-        and type(try('HSET', key, 'lockattr', at, 'owner', owner, 'previous', before or '', 'expires', expires,
-          'ttl', span, 'granted', at, 'holder', holder)) == 'number' then
-        if evicts then
-          call('PERSIST', key)
-        elseif not token then
-          key_ttl = key_ttl or format('%.0f', math.ceil(retention + span / 1000 + 3000000))
-          call('PEXPIRE', key, key_ttl)
-        elseif #span > 9 or sub(r[6], 1, 7) ~= era then
-          keep(key, span, call('HMGET', key, 'window')[1])
-        end
-      elseif ARGV[a + 2] == '' then
-        in_full(scripts.acquire, i, owner, span, holder, rules)
-      else
-        in_full(scripts.join, i, owner, span, holder, rules, ARGV[3], ARGV[a + 2]:match('^(.*) (%d+)$'))
-      end
-      a = a + 3
-    end
+  local size, span, rules, common_holder = ARGV[a] + 0, ARGV[a + 1]
+  local expires, era, freed_in_era, is_usual, key_ttl
+  if size > 0 then
+    rules, common_holder, a = ARGV[a + 2], ARGV[a + 3], a + 4
+    -- An era is 1,000 seconds.
+    expires, era, freed_in_era = format('%d', now + span), sub(at, 1, 7), sub(freed, 1, 8)
+    is_usual = rules == '' and #expires == #at
   else
-    -- As in quick_release.lua. Nothing here may raise an error: a repeated release would find the lease gone.
-    for i = first, last do
-      local key, owner = KEYS[i], ARGV[a]
-      local r = span == '0' and try('HMGET', key, 'owner', 'expires', 'holder', 'queue') or none
+    size, is_usual, a = -size, span == '0', a + 2
+  end
+  for i = first, first + size - 1 do
+    local key, owner, holder, is_done = KEYS[i], sub(text, 32 * i - 31, 32 * i), common_holder
+    if holder == '' then holder, a = ARGV[a], a + 1 end
+    if is_usual and holder then
+      -- As in quick_acquire.lua. After two new keys the next is probably new too, and then one read is enough.
+      local is_new, is_free, is_recent, before = new_in_a_row > 1 and next(try('HGETALL', key)) == nil
+      if not is_new then
+        local r = try('HMGET', key, 'lockattr', 'owner', 'previous', 'expires', 'queue')
+        local token = r[1]
+        if token then
+          -- A key that was granted and freed in this era got its key ttl then (see hand.lua).
+          before, is_recent = r[2], sub(r[4], 1, 8) == freed_in_era and token > era
+          is_free = (is_recent or sub(r[4], 1, 1) == '-') and token < at and #token == #at and (r[5] or '') == ''
+            and before ~= owner and r[3] ~= owner
+        else
+          is_new = token == false and #call('HGETALL', key) == 0
+        end
+      end
+      new_in_a_row = is_new and new_in_a_row + 1 or 0
+      local added = (is_new or is_free) and try('HSET', key, 'lockattr', at, 'owner', owner, 'previous', before or '',
+        'expires', expires, 'ttl', span, 'granted', at, 'holder', holder)
+      is_done = added == 0 or added == 7 or type(added) == 'number'
+      -- As in keep.lua.
+      if is_done and evicts then
+        call('PERSIST', key)
+      elseif is_done and (not is_recent or #span > 9) then
+        local window = is_free and call('HMGET', key, 'window')[1]
+        key_ttl = key_ttl or format('%.0f', math.ceil(retention + span / 1000 + 3000000))
+        call('PEXPIRE', key, window and math.ceil(key_ttl + math.max(window - now - span, 0) / 1000) or key_ttl)
+      end
+    elseif is_usual then
+      -- As in quick_release.lua. Nothing here may raise an error: a repeated release would find the lease gone.
+      local r = try('HMGET', key, 'owner', 'expires', 'holder', 'queue')
       local queue = r[4]
-      if not (r[1] == owner and r[3] and byte(r[2]) ~= 45
+      is_done = r[1] == owner and r[3] and sub(r[2], 1, 1) ~= '-'
         and (not (evicts or queue) or (queue or '') == '' and try('HMGET', key, 'window')[1] == false
           and try('PEXPIRE', key, math.abs(retention) + 3000000) == 1)
-        and try('HSET', key, 'expires', '-' .. r[2]) == 0) then
-        in_full(scripts.release, i, span, owner)
+        and try('HSET', key, 'expires', freed) == 0
+    end
+    if not is_done then
+      if not responses then
+        responses, details = {now}, {}
+        for detail in sub(text, 32 * #KEYS + 1):gmatch('([^,]*),') do details[#details + 1] = detail end
       end
-      a = a + 1
+      local watch, stays = details[i + 2]:match('^(%d+ %d+) (%d+)')
+      local arguments = holder and {retention, details[1], owner, span, holder, rules, details[2], watch, stays}
+        or {retention, details[1], span, owner}
+      local name = watch and 'join' or holder and 'acquire' or 'release'
+      local has_run, response = pcall(script, name, call, format, at, now, {key}, arguments)
+      responses[#responses + 1] = i
+      responses[#responses + 1] = has_run and response
     end
   end
-  first = last + 1
+  first = first + size
 end
-return responses
+return responses or now
