@@ -205,7 +205,9 @@ async fn run_workload(
 }
 
 fn check_progress(store: StoreKind) {
-    for seed in seeds(80) {
+    let mut failures = Vec::new();
+    // In these, several writers in a row keep nested readers out.
+    for seed in seeds(80).chain([24, 30]) {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let _context = runtime.enter();
         let mut rng = Rng::new(seed);
@@ -222,9 +224,14 @@ fn check_progress(store: StoreKind) {
         let run = Arc::new(Run { workload, activity: Mutex::new(activity) });
         let (stall, is_served) = runtime.block_on(run_workload(Arc::clone(&run), lockers, max_wait, rng));
         let workload = &run.workload;
-        assert!(stall <= workload.allowed_stall(), "seed {seed}: no work for {stall:?} in {workload:?}");
-        assert!(is_served || !is_ordered, "seed {seed}: a call for all keys has starved in {workload:?}");
+        if stall > workload.allowed_stall() {
+            failures.push(format!("seed {seed}: no work for {stall:?} in {workload:?}"));
+        }
+        if is_ordered && !is_served {
+            failures.push(format!("seed {seed}: a call for all keys has starved in {workload:?}"));
+        }
     }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]

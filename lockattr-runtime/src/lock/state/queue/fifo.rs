@@ -89,6 +89,8 @@ pub(super) struct KeyQueue {
     pub(super) is_held_locally: bool,
     /// Since when the front of this queue has been a multi-key call that reserves this key while it waits for another.
     pub(super) reserved_since: Option<Moment>,
+    /// Since when the store has kept telling the front that the key is held.
+    pub(super) busy_since: Option<Moment>,
     /// When the front was last polled, or became the front.
     pub(super) front_polled_at: Moment,
     /// The lease that the last holder has handed off to the front. If nobody accepts it, the keeper releases it.
@@ -128,7 +130,7 @@ impl KeyQueue {
         let was_front = self.is_front(arrival);
         self.entries.remove(&arrival);
         if was_front {
-            self.front_polled_at = now;
+            (self.front_polled_at, self.busy_since) = (now, None);
             self.wake_front();
         }
         self.admit_sharers();

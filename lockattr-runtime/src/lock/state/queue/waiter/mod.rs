@@ -259,6 +259,8 @@ impl Waiter {
             }
         }
         if let Some(fifo) = self.queue_at_position(&mut state, stop) {
+            let busy_since = fifo.busy_since.filter(|_| fifo.reserved_since.is_none()).unwrap_or(now);
+            fifo.busy_since = matches!(response, LastResponse::Busy(_)).then_some(busy_since);
             (fifo.response, fifo.response_at, fifo.reserved_since) = (response, sent, None);
             fifo.is_contended |= blocked_at.is_some();
             fifo.stop_admitting_sharers();

@@ -5,6 +5,8 @@
 //! after a timeout. The busy key then moves to the start of the route. Over time, the route therefore matches the order
 //! in which the application nests its locks.
 
+use std::time::Duration;
+
 use super::{INITIAL_RESERVATION_TIMEOUT, Waiter};
 use crate::lock::state::queue::{LastResponse, State};
 use crate::time::Moment;
@@ -13,13 +15,16 @@ impl Waiter {
     /// Keeps the call in the queues of its earlier keys, or leaves them if its reservation has expired or blocks the
     /// holder of the key that it waits for. Returns when the reservation expires, or `NEVER` if there is none.
     pub(super) fn update_reservation_and_get_expiry(&mut self, state: &mut State, now: Moment) -> Moment {
-        let (mut since, mut is_cycle) = (now, false);
+        let (mut since, mut waited_for_holders, mut is_cycle) = (now, Duration::ZERO, false);
         for stop in 0..self.current_stop {
             let Some(fifo) = self.queue_at_position(state, stop) else { continue };
             is_cycle |= fifo.has_waiter_that_holds_key(self.route.queue_at(self.current_stop).0);
             if fifo.is_front(self.arrival) {
                 fifo.front_polled_at = now;
-                since = since.min(*fifo.reserved_since.get_or_insert(now));
+                let reserved_since = *fifo.reserved_since.get_or_insert(now);
+                since = since.min(reserved_since);
+                waited_for_holders =
+                    waited_for_holders.max(reserved_since.since(fifo.busy_since.unwrap_or(now)));
             }
         }
         if is_cycle {
@@ -44,8 +49,8 @@ impl Waiter {
         self.expired_reservations = (self.expired_reservations + u8::from(is_held && !is_cycle)).min(20);
         self.needs_reroute |= is_held || is_cycle;
         // If readers or permit holders were admitted, the call would have to wait for their holds all over again. So it
-        // keeps them out for as long as it has waited.
-        self.excludes_sharers_until = if is_cycle { now } else { since + waited };
+        // keeps them out for as long as that took. Time spent behind other calls does not count, or each would prolong the next.
+        self.excludes_sharers_until = if is_cycle { now } else { since + waited_for_holders };
         for stop in std::mem::replace(&mut self.first_stop, self.current_stop)..self.current_stop {
             self.leave_queue_and_take_orphaned_handoff(state, stop, now);
         }
