@@ -10,17 +10,17 @@ use plotters::prelude::{DrawingArea, IntoDrawingArea as _, RGBColor, Rectangle, 
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 use plotters::style::{Color as _, IntoFont as _};
 
+use crate::figure::Figure;
 use crate::libraries::OURS;
 use crate::measure::Measure;
-use crate::report::shown;
 use crate::results::Row;
 
 const COLUMNS: usize = 2;
 const WIDTH: u32 = 460;
 const LINE: i32 = 19;
 /// The position where bars begin, and the length of the longest.
-const BARS: i32 = 160;
-const LONGEST: f64 = 220.0;
+const BARS: i32 = 200;
+const LONGEST: f64 = 180.0;
 
 // Both greys are as far from white as from the background of dark pages.
 const TEXT: RGBColor = RGBColor(118, 124, 134);
@@ -37,13 +37,13 @@ pub(crate) struct Panel {
 
 pub(crate) struct Bar {
     label: String,
-    pub(crate) figure: f64,
+    pub(crate) figure: Figure,
     is_ours: bool,
 }
 
 impl Bar {
     pub(crate) fn of(label: String, row: &Row, measure: Measure) -> Option<Self> {
-        Some(Self { label, figure: *row.figures.get(&measure)?, is_ours: row.library == OURS })
+        Some(Self { label, figure: row.figure(measure)?, is_ours: row.library == OURS })
     }
 }
 
@@ -73,15 +73,15 @@ fn draw(area: &Area<'_>, panel: &Panel) -> Result<(), Failure> {
     let better = if measure.more_is_better() { "longer" } else { "shorter" };
     text((10, LINE), 18, HPos::Left, panel.title.clone())?;
     text((10, LINE * 2), 15, HPos::Left, format!("{}; {better} is better", measure.title()))?;
-    let longest = panel.bars.iter().map(|bar| bar.figure).fold(0.0, f64::max);
+    let longest = panel.bars.iter().map(|bar| bar.figure.median).fold(0.0, f64::max);
     for (line, bar) in (3..).zip(&panel.bars) {
         let y = line * LINE;
         #[expect(clippy::cast_possible_truncation, reason = "a bar is a few hundred points long")]
-        let end = BARS + (LONGEST * bar.figure / longest) as i32;
+        let end = BARS + (LONGEST * bar.figure.median / longest) as i32;
         let colour = if bar.is_ours { OWN } else { OTHERS };
         area.draw(&Rectangle::new([(BARS, y - 6), (end.max(BARS + 1), y + 6)], colour.filled()))?;
         text((BARS - 6, y), 15, HPos::Right, bar.label.clone())?;
-        text((end + 5, y), 15, HPos::Left, shown(measure, bar.figure))?;
+        text((end + 5, y), 15, HPos::Left, bar.figure.rounded())?;
     }
     Ok(())
 }

@@ -27,16 +27,21 @@ type Progress = Result<(String, Vec<Round>), Failure>;
 impl Comparison<'_> {
     /// A library that fails is skipped in the remaining rounds.
     pub(crate) async fn run(&self, workload: &Workload) -> Result<Vec<Row>, Failure> {
-        let libraries = self.libraries.iter().filter(|library| library.waits || workload.is_alone());
+        let libraries = self
+            .libraries
+            .iter()
+            .filter(|library| library.waits || workload.is_alone())
+            .filter(|library| workload.crews.iter().all(|crew| crew.tasks <= library.max_tasks));
         let mut all: Vec<(&Library, Progress)> =
             libraries.map(|library| (library, Ok(Default::default()))).collect();
-        if workload.together {
-            join_all(
-                all.iter_mut().map(|(library, progress)| self.add_round(library, workload, None, progress)),
-            )
-            .await;
-        } else {
-            for _ in 0..workload.rounds {
+        for _ in 0..workload.rounds {
+            if workload.together {
+                join_all(
+                    all.iter_mut()
+                        .map(|(library, progress)| self.add_round(library, workload, None, progress)),
+                )
+                .await;
+            } else {
                 for (library, progress) in &mut all {
                     self.add_round(library, workload, None, progress).await;
                 }

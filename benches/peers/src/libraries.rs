@@ -16,10 +16,12 @@ pub(crate) struct Library {
     pub(crate) language: Language,
     /// Whether the library can wait for a lock that another caller holds.
     pub(crate) waits: bool,
+    /// With more tasks in one process, a workload would measure the connection pool that the harness has configured.
+    pub(crate) max_tasks: u64,
 }
 
 pub(crate) const fn of(language: Language, name: &'static str) -> Library {
-    Library { name, language, waits: true }
+    Library { name, language, waits: true, max_tasks: u64::MAX }
 }
 
 pub(crate) const ALL: [Library; 12] = [
@@ -29,7 +31,7 @@ pub(crate) const ALL: [Library; 12] = [
     of(Language::Rust, "async-redis-lock"),
     of(Language::Rust, "distkit"),
     of(Language::Rust, "distributed-lock-redis"),
-    of(Language::Rust, "redisson"),
+    Library { max_tasks: 8, ..of(Language::Rust, "redisson") },
     of(Language::Rust, "rslock"),
     of(Language::Python, "python-redis-lock"),
     of(Language::Python, "redis-py"),

@@ -3,6 +3,7 @@
 mod chart;
 mod compare;
 mod databases;
+mod figure;
 mod foreign;
 mod libraries;
 mod measure;
@@ -15,6 +16,7 @@ mod runner;
 mod servers;
 mod workload;
 
+use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -46,7 +48,7 @@ struct Options {
     /// Length of a round after its warm-up, for workloads that have no fixed length
     #[arg(long, global = true, value_parser = seconds)]
     seconds: Option<Duration>,
-    /// Number of rounds, for workloads in which the libraries take turns
+    /// Number of rounds
     #[arg(long, global = true)]
     rounds: Option<NonZeroUsize>,
     /// Directory of the results; by default `peers` or `databases` in `docs/measurements`
@@ -127,10 +129,13 @@ fn measure(options: &Options) -> Result<(), Failure> {
     let workloads = chosen(workload::ALL, |workload| workload.name, &options.workloads)?;
     let languages: Vec<_> = libraries.iter().map(|library| library.language).collect();
     let foreign = Foreign::install(&libraries::target_directory()?.join("peers"), &languages);
-    let (server, proxy) = start_apart(|| {
+    let (server, proxies) = start_apart(|| {
         let server = Server::start(Redis::default())?;
-        let proxy = network::start(server.endpoint.address())?;
-        Ok((server, proxy))
+        let mut proxies = BTreeMap::new();
+        for delay in [network::NEAR, network::FAR] {
+            proxies.insert(delay, network::start(server.endpoint.address(), delay)?);
+        }
+        Ok((server, proxies))
     })?;
     let setting = setting(&format!("Redis {}", redis_version(&server)?))?;
     let directory = options.directory("peers");
@@ -141,7 +146,7 @@ fn measure(options: &Options) -> Result<(), Failure> {
             libraries: &libraries,
             worker: &|library| library.worker(&foreign),
             redis: Some(server.endpoint.address()),
-            url: &if workload.delayed { server.url_at(proxy) } else { server.url() },
+            url: &proxies.get(&workload.delay).map_or_else(|| server.url(), |proxy| server.url_at(*proxy)),
         };
         let rows = runtime.block_on(comparison.run(&options.resize(workload)))?;
         let measured = Measured { setting: setting.clone(), rows };
@@ -201,10 +206,11 @@ fn setting(server: &str) -> Result<String, Failure> {
     let kernel: Vec<&str> = kernel.split(['.', '-']).take(2).collect();
     let processors = output_of("nproc", &["--all"])?;
     Ok(format!(
-        "on {}, on a machine of {processors} cores, with {server} and {} {}; the idle proxy added {:.1} ms",
+        "on {}, on a machine of {processors} cores, with {server} and {} {}; the idle proxies added {:.1} and {:.1} ms",
         output_of("date", &["+%F"])?,
         output_of("uname", &["-s"])?,
         kernel.join("."),
-        network::added_delay()?.as_secs_f64() * 1e3
+        network::added_delay(network::NEAR)?.as_secs_f64() * 1e3,
+        network::added_delay(network::FAR)?.as_secs_f64() * 1e3
     ))
 }

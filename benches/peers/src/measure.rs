@@ -33,17 +33,18 @@ pub(crate) enum Measure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unit {
     Seconds,
+    Quotient,
     Count,
 }
 
 impl Measure {
     pub(crate) fn title(self) -> &'static str {
         match self {
-            Self::Cycle => "a cycle, median",
-            Self::Rate => "sections per second",
+            Self::Cycle => "lock and unlock, median",
+            Self::Rate => "calls per second",
             Self::Gap => "from a release to the next holder, median",
             Self::LongGap => "99th percentile",
-            Self::Commands => "commands per section",
+            Self::Commands => "commands per call",
             Self::CommandRate => "commands per second",
             Self::Fairness => "fairness",
             Self::LongestWait => "longest wait",
@@ -51,7 +52,7 @@ impl Measure {
             Self::Inside => "holders at once",
             Self::Lost | Self::Expired => "locks lost",
             Self::Busy => "calls that timed out, %",
-            Self::Overtaken => "most sections begun during one wait",
+            Self::Overtaken => "most grants during one wait",
             Self::Kept => "locks held to the end",
             Self::Memory => "peak memory, MiB",
             Self::Untold => "of these, not reported at release",
@@ -65,6 +66,7 @@ impl Measure {
     pub(crate) fn unit(self) -> Unit {
         match self {
             Self::Cycle | Self::Gap | Self::LongGap | Self::LongestWait | Self::AfterExpiry => Unit::Seconds,
+            Self::Rate | Self::Commands | Self::CommandRate | Self::Fairness | Self::Busy => Unit::Quotient,
             _ => Unit::Count,
         }
     }
@@ -120,6 +122,12 @@ impl Round {
     /// The calls that ended in a store failure or a lost lock.
     pub(crate) fn failures(&self) -> usize {
         self.calls().filter(|call| call.told > 0).count()
+    }
+
+    /// Whether the longest wait had not ended when the round did.
+    pub(crate) fn is_longest_wait_cut_off(&self) -> bool {
+        let longest = self.calls().max_by_key(|call| self.wait_end(call) - call.asked);
+        longest.is_some_and(|call| self.wait_end(call) >= self.until)
     }
 
     /// `None` if the round has nothing to measure.
@@ -273,6 +281,7 @@ mod tests {
         let starving = round(&[(0, 1, 10, 20), (1, 400, 0, 0)], None);
         assert_eq!(starving.sections(), 1);
         assert_eq!(starving.figure(Measure::LongestWait), Some(600e-9));
+        assert!(starving.is_longest_wait_cut_off());
         assert_eq!(starving.figure(Measure::Fairness), Some(1.0 / 8.0));
     }
 

@@ -17,24 +17,28 @@ use tokio::sync::mpsc;
 
 use crate::servers::proxy;
 
-const ROUND_TRIP: Duration = Duration::from_millis(2);
+/// The round trip within a data centre.
+pub(crate) const NEAR: Duration = Duration::from_micros(200);
+/// The round trip between the zones of a region.
+pub(crate) const FAR: Duration = Duration::from_millis(2);
 
 /// Starts a proxy on its own thread, where it runs until the process exits.
-pub(crate) fn start(upstream: SocketAddr) -> io::Result<SocketAddr> {
+pub(crate) fn start(upstream: SocketAddr, delay: Duration) -> io::Result<SocketAddr> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-    let address = runtime.block_on(proxy::start(upstream, forward))?;
+    let address =
+        runtime.block_on(proxy::start(upstream, move |client, server| forward(client, server, delay)))?;
     thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
     Ok(address)
 }
 
 /// Keeps reading while requests are delayed, so that the delays of pipelined requests overlap.
-async fn forward(mut client: TcpStream, mut server: TcpStream) -> Result<(), Failure> {
+async fn forward(mut client: TcpStream, mut server: TcpStream, delay: Duration) -> Result<(), Failure> {
     let ((mut requests, mut to_client), (mut responses, mut to_server)) = (client.split(), server.split());
     let (sender, mut in_flight) = mpsc::unbounded_channel();
     let receive = async move {
         let mut buffer = vec![0; 1 << 16];
         while let length @ 1.. = requests.read(&mut buffer).await? {
-            sender.send((Duration::from_nanos(now()) + ROUND_TRIP, buffer[..length].to_vec()))?;
+            sender.send((Duration::from_nanos(now()) + delay, buffer[..length].to_vec()))?;
         }
         Ok::<_, Failure>(())
     };
@@ -63,7 +67,7 @@ async fn forward(mut client: TcpStream, mut server: TcpStream) -> Result<(), Fai
 }
 
 /// Measures how much an idle proxy adds to the median round trip to an echo server.
-pub(crate) fn added_delay() -> io::Result<Duration> {
+pub(crate) fn added_delay(delay: Duration) -> io::Result<Duration> {
     let listener = net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let echo = listener.local_addr()?;
     thread::spawn(move || {
@@ -71,7 +75,7 @@ pub(crate) fn added_delay() -> io::Result<Duration> {
             io::copy(&mut &stream, &mut &stream).ok();
         }
     });
-    Ok(round_trip(start(echo)?)?.saturating_sub(round_trip(echo)?))
+    Ok(round_trip(start(echo, delay)?)?.saturating_sub(round_trip(echo)?))
 }
 
 fn round_trip(echo: SocketAddr) -> io::Result<Duration> {

@@ -7,8 +7,8 @@ use std::path::Path;
 use lockattr_peers::Failure;
 
 use crate::chart::{self, Bar, Panel};
-use crate::libraries;
-use crate::measure::{Measure, Unit};
+use crate::figure::{LEGEND, grouped};
+use crate::libraries::{self, Library, OURS};
 use crate::results::{Measured, Results, Row};
 use crate::workload::{self, Workload};
 
@@ -17,14 +17,15 @@ const HEAD: &str = "# Comparison with other lock libraries
 `cargo run --release --manifest-path benches/peers/Cargo.toml --features redisson` measures everything again and writes this file.
 
 Every library does the same work on one Redis server, with the same expiry. It runs in separate processes, and is used
-as its documentation recommends. The libraries alternate, and the figures are medians of the rounds.
-If the machine has more than one core, the server gets a dedicated one. Ratios are to the first line. Workloads run on
-loopback unless their title names a round trip. The best lock library of each column is in bold.
+as its documentation recommends. distributed-lock-redis cannot wait, so the harness retries it every 10 ms, and it restarts
+redlock whenever that gives up. redisson, a crate unrelated to the Java library, is left out where tasks would exhaust its pool.
+The server has one core, and all clients share the others. Workloads run on loopback unless their title names a round trip.
+Ratios divide a figure by lockattr's. The `redis-rs` rows use no lock library, and do not compete.
 
 ";
 
 const CHARTED: [&str; 8] =
-    ["keys-2ms", "both-2ms", "cycle", "keys", "processes", "both", "hand-over", "idle"];
+    ["processes-2ms", "both-2ms", "cycle", "keys", "processes", "both", "hand-over", "idle"];
 
 pub(crate) fn write(results: &Results, directory: &Path) -> Result<(), Failure> {
     fs::create_dir_all(directory)?;
@@ -38,18 +39,21 @@ pub(crate) fn write(results: &Results, directory: &Path) -> Result<(), Failure> 
 /// The first measure of a workload, best library first.
 fn panel(workload: &Workload, measured: &Measured) -> Panel {
     let measure = workload.measures[0];
-    let mut bars: Vec<_> =
-        measured.rows.iter().filter_map(|row| Bar::of(row.library.clone(), row, measure)).collect();
-    bars.sort_by(|one, other| one.figure.total_cmp(&other.figure));
+    let mut bars: Vec<_> = measured
+        .rows
+        .iter()
+        .filter_map(|row| Bar::of(format!("{} ({})", row.library, language(row)), row, measure))
+        .collect();
+    bars.sort_by(|one, other| one.figure.median.total_cmp(&other.figure.median));
     if measure.more_is_better() {
         bars.reverse();
     }
     Panel { title: workload.title.to_owned(), measure, bars }
 }
 
-/// When and where the results were measured, and the chart.
+/// How to read the tables, when and where the results were measured, and the chart.
 pub(crate) fn overview(results: &Results) -> String {
-    let mut text = String::new();
+    let mut text = format!("{LEGEND}\n\n");
     let mut settings: Vec<&str> = results.workloads.values().map(|measured| &*measured.setting).collect();
     settings.sort_unstable();
     settings.dedup();
@@ -72,60 +76,56 @@ fn text(results: &Results) -> String {
 
 /// The table of one workload.
 pub(crate) fn table(workload: &Workload, measured: &Measured) -> String {
-    let mut text = format!("\n## {}\n\n{}\n\n| |", workload.title, workload.text);
-    let is_timed = !workload.together;
-    for (number, measure) in workload.measures.iter().enumerate() {
-        write!(text, " {} |", measure.title()).ok();
-        if number == 0 && is_timed {
-            text += " ratio |";
-        }
-    }
-    text += "\n|---|";
-    text += &"--:|".repeat(workload.measures.len() + usize::from(is_timed));
-    let first = measured.rows.iter().find_map(|row| row.figures.get(&workload.measures[0]));
-    let best: Vec<Option<String>> =
-        workload.measures.iter().map(|measure| best(*measure, &measured.rows)).collect();
+    let mut text = table_head(workload, "library | language");
+    let competes = |row: &Row| library(row).is_some_and(|library| library.waits);
     for row in &measured.rows {
-        write!(text, "\n| {} |", format!("{} {}", row.library, row.version).trim_end()).ok();
+        write!(text, "| {} | {} |", format!("{} {}", row.library, row.version).trim_end(), language(row))
+            .ok();
         if let Some(reason) = &row.skip_reason {
-            write!(text, " skipped: {reason} |").ok();
+            writeln!(text, " skipped: {reason} |").ok();
             continue;
         }
-        for (number, measure) in workload.measures.iter().enumerate() {
-            let figure = row.figures.get(measure);
-            let shown = figure.map_or("–".to_owned(), |figure| shown(*measure, *figure));
-            let is_best = best[number].as_ref() == Some(&shown) && waits(row);
-            write!(text, " {} |", if is_best { format!("**{shown}**") } else { shown }).ok();
-            if number == 0 && is_timed {
-                let ratio = figure.zip(first).map(|(figure, first)| quotient(figure / first));
-                write!(text, " {} |", ratio.as_deref().unwrap_or("–")).ok();
-            }
+        let others = || measured.rows.iter().filter(|other| other.library != row.library);
+        for &measure in workload.measures {
+            let Some(figure) = row.figure(measure) else {
+                text += " – |";
+                continue;
+            };
+            let rivals = others().filter(|other| competes(row) && competes(other));
+            let rivals: Vec<_> = rivals.filter_map(|other| other.figure(measure)).collect();
+            let ours = others().find(|other| other.library == OURS).and_then(|ours| ours.figure(measure));
+            let ratio = ours.map(|ours| figure.ratio_to(ours)).unwrap_or_default();
+            write!(text, " {}{ratio} |", figure.cell(&rivals)).ok();
         }
+        text += "\n";
     }
-    text + "\n"
+    text
 }
 
-/// Whether the row is a lock library, rather than the baseline that uses the driver directly.
-fn waits(row: &Row) -> bool {
-    libraries::ALL.iter().any(|library| library.name == row.library && library.waits)
+/// A workload's heading, and the head of its table, whose first two columns are `labels`.
+pub(crate) fn table_head(workload: &Workload, labels: &str) -> String {
+    let Workload { title, text, measures, .. } = workload;
+    let titles: Vec<_> = measures.iter().map(|measure| measure.title()).collect();
+    format!(
+        "\n## {title}\n\n{text}\n\n| {labels} | {} |\n|---|---|{}\n",
+        titles.join(" | "),
+        "--:|".repeat(titles.len())
+    )
 }
 
-/// The best figure of all lock libraries, as text.
-fn best(measure: Measure, rows: &[Row]) -> Option<String> {
-    let figures = rows.iter().filter(|row| waits(row)).filter_map(|row| row.figures.get(&measure).copied());
-    let best = if measure.more_is_better() { figures.reduce(f64::max) } else { figures.reduce(f64::min) };
-    best.map(|figure| shown(measure, figure))
+fn library(row: &Row) -> Option<&'static Library> {
+    libraries::ALL.iter().find(|library| library.name == row.library)
 }
 
-pub(crate) fn quotient(ratio: f64) -> String {
-    if ratio < 10.0 { format!("{ratio:.2}") } else { grouped(&format!("{ratio:.0}")) }
+fn language(row: &Row) -> String {
+    library(row).map(|library| format!("{:?}", library.language)).unwrap_or_default()
 }
 
 /// Counts how often two tasks were inside at once in rounds where nobody held the lock beyond its expiry.
 fn overlaps(results: &Results) -> String {
     let mut text =
         "\n## Two holders at once\n\nCounted in all rounds above in which nobody held the lock for longer \
-        than its expiry.\n\n| | sections | entered while another task had the lock |\n|---|--:|--:|\n"
+        than its expiry.\n\n| | calls | entered while another task had the lock |\n|---|--:|--:|\n"
             .to_owned();
     let contended = workload::ALL.iter().filter(|workload| !workload.outlives() && !workload.is_alone());
     let rows: Vec<&Row> = contended
@@ -149,29 +149,6 @@ fn overlaps(results: &Results) -> String {
             grouped(&overlaps.to_string())
         )
         .ok();
-    }
-    text
-}
-
-/// Formats a figure for readers.
-pub(crate) fn shown(measure: Measure, figure: f64) -> String {
-    match measure.unit() {
-        Unit::Seconds if figure.abs() < 0.000_01 => format!("{:.2} µs", figure * 1e6),
-        Unit::Seconds if figure.abs() < 0.01 => format!("{} µs", grouped(&format!("{:.0}", figure * 1e6))),
-        Unit::Seconds => format!("{} ms", grouped(&format!("{:.0}", figure * 1e3))),
-        Unit::Count if figure < 100.0 && figure.fract() != 0.0 => format!("{figure:.2}"),
-        Unit::Count => grouped(&format!("{figure:.0}")),
-    }
-}
-
-/// Puts a comma before each group of three digits, except at the start.
-fn grouped(digits: &str) -> String {
-    let mut text = String::new();
-    for (number, digit) in digits.chars().enumerate() {
-        if number > 0 && (digits.len() - number).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
     }
     text
 }

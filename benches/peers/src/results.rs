@@ -7,6 +7,7 @@ use std::path::Path;
 use lockattr_peers::Failure;
 use serde::{Deserialize, Serialize};
 
+use crate::figure::Figure;
 use crate::measure::{Measure, Round};
 
 const FILE: &str = "results.json";
@@ -30,6 +31,11 @@ pub(crate) struct Row {
     pub(crate) version: String,
     /// Medians of the rounds.
     pub(crate) figures: BTreeMap<Measure, f64>,
+    #[serde(default)]
+    pub(crate) spreads: BTreeMap<Measure, f64>,
+    /// Whether the longest wait would have a higher median if the rounds were longer.
+    #[serde(default)]
+    pub(crate) is_wait_cut_off: bool,
     /// Counted over all rounds, like the overlaps.
     pub(crate) sections: usize,
     pub(crate) overlaps: usize,
@@ -58,19 +64,37 @@ impl Results {
 
 impl Row {
     pub(crate) fn new(library: &str, version: String, measures: &[Measure], rounds: &[Round]) -> Self {
-        let median = |measure: &Measure| {
-            let mut figures: Vec<f64> = rounds.iter().filter_map(|round| round.figure(*measure)).collect();
-            figures.sort_by(f64::total_cmp);
-            Some((*measure, *figures.get(figures.len() / 2)?))
-        };
+        let (mut figures, mut spreads) = (BTreeMap::new(), BTreeMap::new());
+        for &measure in measures {
+            let values = rounds.iter().filter_map(|round| round.figure(measure)).collect();
+            if let Some((median, spread)) = Figure::median_and_spread(values) {
+                figures.insert(measure, median);
+                spreads.extend(spread.map(|spread| (measure, spread)));
+            }
+        }
+        let is_wait_cut_off = rounds.iter().any(|round| {
+            let waits = round.figure(Measure::LongestWait).zip(figures.get(&Measure::LongestWait));
+            waits.is_some_and(|(wait, median)| wait <= *median) && round.is_longest_wait_cut_off()
+        });
         Self {
             library: library.to_owned(),
             version,
-            figures: measures.iter().filter_map(median).collect(),
+            figures,
+            spreads,
+            is_wait_cut_off,
             sections: rounds.iter().map(Round::sections).sum(),
             overlaps: rounds.iter().map(Round::overlaps).sum(),
             failures: rounds.iter().map(Round::failures).sum(),
             skip_reason: None,
         }
+    }
+
+    pub(crate) fn figure(&self, measure: Measure) -> Option<Figure> {
+        Some(Figure {
+            measure,
+            median: *self.figures.get(&measure)?,
+            spread: self.spreads.get(&measure).copied(),
+            is_lower_bound: self.is_wait_cut_off && measure == Measure::LongestWait,
+        })
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::measure::Measure;
+use crate::network::{FAR, NEAR};
 
 /// A group of identically configured worker processes.
 #[derive(Clone, Copy, Debug)]
@@ -44,8 +45,8 @@ pub(crate) struct Workload {
     pub(crate) warm_up: Duration,
     /// The wait limit of each call.
     pub(crate) wait: Option<Duration>,
-    /// Whether workers connect through the [delaying proxy](crate::network).
-    pub(crate) delayed: bool,
+    /// The round trip that a [proxy](crate::network) adds, or zero for a direct connection.
+    pub(crate) delay: Duration,
     pub(crate) rounds: usize,
     /// Whether all libraries run at the same time. That needs a workload that leaves the machine mostly idle.
     pub(crate) together: bool,
@@ -113,7 +114,7 @@ pub(crate) const CONTENDED: Workload = Workload {
     lasts: ms(1000),
     warm_up: Duration::ZERO,
     wait: None,
-    delayed: false,
+    delay: Duration::ZERO,
     rounds: 3,
     together: false,
     counted: Some(ms(0)),
@@ -121,7 +122,7 @@ pub(crate) const CONTENDED: Workload = Workload {
 };
 
 /// No task waits for a lock.
-const ALONE: Workload = Workload { lasts: ms(500), rounds: 5, counted: None, ..CONTENDED };
+const ALONE: Workload = Workload { lasts: ms(400), warm_up: ms(50), rounds: 5, counted: None, ..CONTENDED };
 
 /// Events at fixed times.
 const SCENARIO: Workload = Workload { counted: None, ..CONTENDED };
@@ -130,13 +131,12 @@ const SCENARIO: Workload = Workload { counted: None, ..CONTENDED };
 const REALISTIC: Workload = Workload {
     measures: &[Measure::Rate, Measure::Fairness, Measure::LongestWait],
     lasts: ms(1500),
-    rounds: 1,
-    delayed: true,
+    delay: FAR,
     counted: None,
     ..CONTENDED
 };
 
-pub(crate) const ALL: [Workload; 15] = [
+pub(crate) const ALL: [Workload; 19] = [
     Workload {
         name: "keys-2ms",
         title: "64 tasks with a key each, 5 ms of work, 2 ms round trip",
@@ -172,6 +172,14 @@ pub(crate) const ALL: [Workload; 15] = [
         ..ALONE
     },
     Workload {
+        name: "few-keys",
+        title: "8 tasks with a key each",
+        text: "One process.",
+        measures: &[Measure::Rate],
+        crews: &[Crew { tasks: 8, own_keys: true, ..CREW }],
+        ..ALONE
+    },
+    Workload {
         name: "keys",
         title: "64 tasks with a key each",
         text: "One process.",
@@ -185,6 +193,33 @@ pub(crate) const ALL: [Workload; 15] = [
         text: "The same, with keys that the server has never seen, as for `order:{id}`.",
         measures: &[Measure::Rate],
         crews: &[Crew { tasks: 64, own_keys: true, new_keys: true, ..CREW }],
+        ..ALONE
+    },
+    Workload {
+        name: "cycle-0.2ms",
+        title: "Lock and unlock without contention, 0.2 ms round trip",
+        text: "One task.",
+        measures: &[Measure::Cycle],
+        crews: &[Crew { own_keys: true, ..CREW }],
+        delay: NEAR,
+        ..ALONE
+    },
+    Workload {
+        name: "few-keys-0.2ms",
+        title: "8 tasks with a key each, 0.2 ms round trip",
+        text: "One process.",
+        measures: &[Measure::Rate],
+        crews: &[Crew { tasks: 8, own_keys: true, ..CREW }],
+        delay: NEAR,
+        ..ALONE
+    },
+    Workload {
+        name: "keys-0.2ms",
+        title: "64 tasks with a key each, 0.2 ms round trip",
+        text: "One process.",
+        measures: &[Measure::Rate],
+        crews: &[Crew { tasks: 64, own_keys: true, ..CREW }],
+        delay: NEAR,
         ..ALONE
     },
     Workload {
@@ -212,7 +247,7 @@ pub(crate) const ALL: [Workload; 15] = [
     Workload {
         name: "hand-over",
         title: "One key, 8 processes, 5 ms of work, then a pause",
-        text: "Each process pauses for 2.5 to 7.5 ms after a section, so that the next holder is one that waited.",
+        text: "Each process pauses for 2.5 to 7.5 ms after a release, so that the next holder is one that waited.",
         measures: &[Measure::Gap, Measure::LongGap, Measure::Fairness, Measure::LongestWait],
         crews: &[Crew {
             processes: 8,
@@ -265,7 +300,7 @@ pub(crate) const ALL: [Workload; 15] = [
     },
     Workload {
         name: "long-section",
-        title: "Sections of 2.5 s under a lock that expires after 1 s",
+        title: "2.5 s of work under a lock that expires after 1 s",
         text: "Three processes use each library's plain lock and unlock.",
         measures: &[Measure::Inside, Measure::Lost, Measure::Untold],
         crews: &[Crew { processes: 3, times: 1, section: ms(2500), ..CREW }],

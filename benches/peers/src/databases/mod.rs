@@ -17,7 +17,7 @@ use crate::results::{Measured, Results};
 use crate::workload::Workload;
 
 const NATIVE: &str = "native";
-const LIBRARIES: [Library; 2] = [of(Rust, OURS), of(Rust, NATIVE)];
+const LIBRARIES: [Library; 2] = [of(Rust, OURS), Library { max_tasks: 64, ..of(Rust, NATIVE) }];
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -55,8 +55,7 @@ pub(crate) fn run(common: &crate::Options, options: &Options) -> Result<(), Fail
         println!("Measuring {setting}");
         for (_, case, link) in runs {
             let mut libraries = libraries.clone();
-            libraries
-                .retain(|library| library.name != NATIVE || store.has_native_locks() && !case.holds_many());
+            libraries.retain(|library| library.name != NATIVE || store.has_native_locks());
             let url = running.url(*link);
             let comparison = Comparison { libraries: &libraries, worker: &worker, redis: None, url: &url };
             let rows = runtime.block_on(comparison.run(&common.resize(case.workload)))?;

@@ -14,7 +14,6 @@ use crate::servers::Server;
 use crate::servers::mariadb::MariaDb;
 use crate::servers::mongodb::MongoDb;
 use crate::servers::postgres::Postgres;
-use crate::servers::redis::Redis;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Store {
@@ -23,7 +22,6 @@ pub(super) enum Store {
     Mariadb,
     Mongodb,
     Sqlite,
-    Redis,
 }
 
 pub(super) enum Running {
@@ -38,7 +36,6 @@ impl Store {
             Self::Mariadb => "MariaDB",
             Self::Mongodb => "MongoDB",
             Self::Sqlite => "SQLite",
-            Self::Redis => "Redis",
         }
     }
 
@@ -56,10 +53,9 @@ impl Store {
                 Server::start(MariaDb::with(&settings).migrating())
             }
             Self::Mongodb => Server::start(MongoDb::standalone(&[])),
-            Self::Redis => Server::start(Redis::default()),
             Self::Sqlite => return Ok(Running::File(tempfile::tempdir()?)),
         }?;
-        Ok(Running::Server { proxy: network::start(server.endpoint.address())?, server })
+        Ok(Running::Server { proxy: network::start(server.endpoint.address(), network::FAR)?, server })
     }
 }
 
@@ -89,7 +85,7 @@ impl Running {
                 let admin = mongodb::Client::with_uri_str(url).await?.database("admin");
                 admin.run_command(doc! {"buildInfo": 1}).await?.get_str("version")?.to_owned()
             }
-            _ => crate::redis_version(server)?,
+            Store::Sqlite => String::new(),
         };
         Ok(format!("{} {}", store.title(), version.split([' ', '-']).next().unwrap_or_default()))
     }

@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-use super::store::Store::{self, Mariadb, Mongodb, Postgres, Redis, Sqlite};
+use super::store::Store::{self, Mariadb, Mongodb, Postgres, Sqlite};
 use crate::measure::Measure;
 use crate::workload::{CONTENDED, CREW, Crew, Workload, ms};
 
@@ -33,7 +33,7 @@ pub(super) struct Case {
 }
 
 impl Case {
-    /// Such a workload takes minutes, and has no native equivalent.
+    /// Such a workload takes minutes.
     pub(super) fn holds_many(&self) -> bool {
         self.workload.crews[0].locks > 0
     }
@@ -59,7 +59,7 @@ const HOLDERS: Crew =
 const PAIRED: Crew = Crew { tasks: 31, own_keys: true, times: 1, stagger: ms(19), ..CREW };
 
 const WAITING: &[Store] = &[Postgres, Mariadb, Mongodb, Sqlite];
-const THROUGHPUT: &[Store] = &[Postgres, Mariadb, Mongodb, Redis];
+const THROUGHPUT: &[Store] = &[Postgres, Mariadb, Mongodb];
 
 pub(super) const ALL: [Case; 9] = [
     Case {
@@ -70,6 +70,7 @@ pub(super) const ALL: [Case; 9] = [
             measures: &[Measure::LongestWait, Measure::Busy, Measure::Rate],
             crews: &[Crew { processes: 8, tasks: 4, section: ms(50), ..CREW }],
             lasts: ms(6500),
+            rounds: 3,
             together: true,
             ..BASE
         },
@@ -80,7 +81,7 @@ pub(super) const ALL: [Case; 9] = [
         workload: Workload {
             name: "order",
             title: "One key, 8 processes, 5 ms of work",
-            text: "In strict arrival order, at most seven sections begin while a caller waits.",
+            text: "In strict arrival order, the lock is granted at most seven times while a caller waits.",
             measures: &[Measure::Overtaken, Measure::Rate],
             crews: &[Crew { processes: 8, section: ms(5), ..CREW }],
             lasts: ms(1500),
@@ -98,6 +99,7 @@ pub(super) const ALL: [Case; 9] = [
             measures: &[Measure::Gap],
             crews: &[Crew { section: ms(3000), ..PAIRED }, Crew { from: ms(300), ..PAIRED }],
             lasts: ms(6000),
+            rounds: 3,
             together: true,
             ..BASE
         },
@@ -136,7 +138,7 @@ pub(super) const ALL: [Case; 9] = [
         workload: Workload {
             name: "tasks-640",
             title: "640 tasks with a key each",
-            text: "The same. Native locks still use 64 connections.",
+            text: "The same. Native locks would need more connections than the servers allow.",
             crews: &[Crew { tasks: 640, own_keys: true, ..CREW }],
             lasts: ms(3000),
             warm_up: ms(1500),
