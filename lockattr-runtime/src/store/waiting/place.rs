@@ -32,7 +32,7 @@ pub(super) struct WaitlistHandle {
     permit: Option<OwnedSemaphorePermit>,
     id: WaiterId,
     lease: Lease,
-    /// When the caller began to wait.
+    /// When the caller began to wait, or was last overtaken as the first waiter. It polls less often as this recedes.
     started: Moment,
     is_contended: bool,
     entry_may_exist: bool,
@@ -142,6 +142,14 @@ impl WaitlistHandle {
             now,
         );
         self.update_suspected_dead_waiter(&status, now);
+        // Calls without an entry take the key between its polls, so polling less often would starve the first waiter.
+        if self
+            .status
+            .as_ref()
+            .is_some_and(|(before, _)| before.waiters_ahead == 0 && before.token != status.token)
+        {
+            self.started = now;
+        }
         self.status = Some((status.clone(), now));
         Some(status)
     }
