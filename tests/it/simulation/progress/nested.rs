@@ -13,10 +13,14 @@ use tokio::time::{Instant, sleep};
 use super::{LONG_WAIT, MS, SECOND, StoreKind, WRITER_RESERVATION};
 use crate::simulation::history::INITIAL_RESERVATION;
 use crate::simulation::rng::Rng;
-use crate::simulation::seeds;
+use crate::simulation::{env_number, seeds};
 
 /// How long a writer of several keys may block readers and permit holders of one while it waits for another.
 const SHARER_RESERVATION: Duration = Duration::from_secs(10).saturating_add(WRITER_RESERVATION);
+
+/// 24, 30: several writers in a row keep nested readers out. 65, 244: a nested call waits in its window queue.
+/// 188: last attempts keep overtaking the first waiter. 374: cycles among three keys must not prolong a reservation.
+const REGRESSION_SEEDS: [u64; 6] = [24, 30, 65, 188, 244, 374];
 
 /// How the outer lock is held while the inner one is requested. The locker can only detect nesting in a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,8 +210,8 @@ async fn run_workload(
 
 fn check_progress(store: StoreKind) {
     let mut failures = Vec::new();
-    // In these, several writers in a row keep nested readers out.
-    for seed in seeds(80).chain([24, 30]) {
+    let all = seeds(80).chain(REGRESSION_SEEDS).collect();
+    for seed in env_number("LOCKATTR_SIM_SEED").map_or(all, |seed| vec![seed]) {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let _context = runtime.enter();
         let mut rng = Rng::new(seed);

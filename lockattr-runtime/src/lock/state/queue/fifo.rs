@@ -108,11 +108,6 @@ impl KeyQueue {
         now: Moment,
     ) {
         self.outer_keys.extend(outer_keys.map(|keys| (arrival, Arc::clone(keys))));
-        // Wake the front so that it can detect a deadlock: it may be reserving this key while it waits for one of the
-        // keys that the new waiter holds.
-        if let Some(front) = self.front().filter(|_| outer_keys.is_some()) {
-            front.notify.notify_one();
-        }
         if self.entries.is_empty() {
             self.admission_credits = max_holders(entry.mode) - 1;
         } else if arrival < self.admitted_up_to {

@@ -105,13 +105,13 @@ fn readers_and_permit_holders_attempt_together_until_one_is_rejected() {
 }
 
 #[test]
-fn an_expired_reservation_doubles_and_moves_to_the_other_key() {
+fn an_expired_reservation_grows_with_its_overrun_and_moves_to_the_other_key() {
     let queues = WaitQueues::default();
     let (mut both, mut now) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW);
     let mut singles = ["a", "b"].map(|key| join(&queues, &[key], Mode::Exclusive));
     reject(&queues, &mut both, 0, now);
     assert!(may_attempt(&queues, &mut singles[1], now), "a later key is not reserved");
-    for (busy, factor) in [(1, 1), (0, 2), (1, 4), (0, 8)] {
+    for (busy, factor, overrun) in [(1, 1, 1), (0, 3, 0), (1, 3, 100), (0, 12, 0)] {
         reject(&queues, &mut both, busy, now);
         assert_eq!(
             both.poll_status_and_next_poll_time(&queues, now, Moment::NEVER).1,
@@ -121,6 +121,7 @@ fn an_expired_reservation_doubles_and_moves_to_the_other_key() {
         now = now + INITIAL_RESERVATION_TIMEOUT * factor;
         assert!(may_attempt(&queues, &mut both, now) && may_attempt(&queues, &mut singles[1 - busy], now));
         assert!(both.key_rank(busy, now) < both.key_rank(1 - busy, now));
+        now = now + INITIAL_RESERVATION_TIMEOUT * overrun;
     }
 }
 
@@ -154,7 +155,7 @@ fn one_waiter_passes_the_reservation_of_a_key_that_was_never_busy() {
 }
 
 #[test]
-fn a_reservation_that_expires_while_the_awaited_key_is_free_does_not_double_or_reroute() {
+fn a_reservation_that_expires_while_the_awaited_key_is_free_does_not_grow_or_reroute() {
     let queues = WaitQueues::default();
     let (mut both, later) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW + INITIAL_RESERVATION_TIMEOUT);
     both.end_unsuccessful_attempt(&queues, Some(1), LastResponse::None, NOW, NOW);

@@ -25,8 +25,7 @@ use crate::time::Moment;
 /// If the task at the front of a queue is not polled for this long, the waiters behind it skip it.
 pub(super) const UNPOLLED_FRONT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a multi-key call at first stays in the queues of its earlier keys while it waits at a later key. Busy keys
-/// are rarely all free at once, so the time grows whenever it runs out. The call also reorders its keys then, so a
-/// cycle of calls that wait for each other cannot alone keep the time growing.
+/// are rarely all free at once, so the time grows whenever it runs out.
 pub(super) const INITIAL_RESERVATION_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long the store's last response to a queue counts as recent: the front's usual poll interval, plus jitter. If the
 /// response is older when a call begins, the store may be down.
@@ -48,7 +47,6 @@ enum Progress {
 pub(crate) struct Waiter {
     pub(crate) notify: Arc<Notify>,
     arrival: u64,
-    arrived_at: Moment,
     route: QueueRoute,
     /// The keys already held by the locked bodies that enclose this call. Boxed to keep each waiting future small.
     outer_keys: Option<Box<KeySet>>,
@@ -57,11 +55,11 @@ pub(crate) struct Waiter {
     /// The call is in the queues at positions `first_stop..=current_stop` of its route, and waits in the last of them.
     first_stop: u8,
     current_stop: u8,
-    /// How often the call has left the queues of its earlier keys because a later key stayed held for too long.
-    expired_reservations: u8,
-    /// Set when the call gives up its earlier keys because the key that it waits for is held. The next time that it
-    /// changes queues, that key moves to the start of its route.
-    needs_reroute: bool,
+    /// Zero until a reservation has run out. In milliseconds, to keep each waiting future small.
+    reservation_timeout_millis: u32,
+    /// When the call gave up its earlier keys because the key that it waits for is held, or `NEVER`. The next time that
+    /// it changes queues, that key moves to the start of its route.
+    gave_way_at: Moment,
     /// Until when the call keeps new readers and permit holders out of the keys that it no longer reserves.
     excludes_sharers_until: Moment,
     progress: Progress,
@@ -79,15 +77,14 @@ impl Waiter {
         Self {
             notify: Arc::default(),
             arrival: 0,
-            arrived_at: Moment::default(),
             route: QueueRoute::new(keys, class),
             outer_keys: (!outer_keys.is_empty()).then(|| Box::new(outer_keys.into())),
             mode,
             handoff_requirements: handoff_requirements.filter(|_| class == QueueClass::default()),
             first_stop: 0,
             current_stop: 0,
-            expired_reservations: 0,
-            needs_reroute: false,
+            reservation_timeout_millis: 0,
+            gave_way_at: Moment::NEVER,
             excludes_sharers_until: Moment::default(),
             progress: Progress::EnRoute,
             is_counted: false,
@@ -122,7 +119,7 @@ impl Waiter {
         let mut state = queues.0.lock();
         if self.arrival == 0 {
             state.last_arrival += 1;
-            (self.arrival, self.arrived_at) = (state.last_arrival, now);
+            self.arrival = state.last_arrival;
         }
         let reserved_until = self.update_reservation_and_get_expiry(&mut state, now);
         let fifo = self.join_queue(&mut state, self.current_stop, now);
@@ -345,6 +342,15 @@ impl Waiter {
     /// because it may have missed a release.
     fn join_queue<'a>(&self, state: &'a mut State, stop: u8, now: Moment) -> &'a mut KeyQueue {
         let (key, class) = self.route.queue_at(stop);
+        // Wake the front so that it can detect a deadlock: it may be reserving this key while it waits for one of the
+        // keys that the new waiter holds.
+        if self.outer_keys.is_some()
+            && state.get(key, class).is_none_or(|fifo| !fifo.entries.contains_key(&self.arrival))
+            && let Some(front) =
+                state.get(key, QueueClass { window: None, ..class }).and_then(|fifo| fifo.front())
+        {
+            front.notify.notify_one();
+        }
         let fifo = state.get_or_insert(key, class);
         if !fifo.entries.contains_key(&self.arrival) {
             fifo.insert(self.arrival, self.new_entry(), self.outer_keys.as_deref(), now);

@@ -17,8 +17,12 @@ impl Waiter {
     pub(super) fn update_reservation_and_get_expiry(&mut self, state: &mut State, now: Moment) -> Moment {
         let (mut since, mut waited_for_holders, mut is_cycle) = (now, Duration::ZERO, false);
         for stop in 0..self.current_stop {
+            let ((reserved, class), (awaited, _)) =
+                (self.route.queue_at(stop), self.route.queue_at(self.current_stop));
+            is_cycle |= state
+                .main_and_window_queues(reserved, class)
+                .any(|fifo| fifo.has_waiter_that_holds_key(awaited));
             let Some(fifo) = self.queue_at_position(state, stop) else { continue };
-            is_cycle |= fifo.has_waiter_that_holds_key(self.route.queue_at(self.current_stop).0);
             if fifo.is_front(self.arrival) {
                 fifo.front_polled_at = now;
                 let reserved_since = *fifo.reserved_since.get_or_insert(now);
@@ -33,11 +37,7 @@ impl Waiter {
         if self.route.window_queue_count() > 0 || self.first_stop == self.current_stop {
             return Moment::NEVER;
         }
-        // The reservation time at least doubles after each expiry. It grows faster if the call has already waited for
-        // long, which shows that the keys are held for long.
-        let (waited, factor) = (since.since(self.arrived_at), 1 << self.expired_reservations);
-        let doubled = INITIAL_RESERVATION_TIMEOUT * factor;
-        let until = since + waited.clamp(doubled, doubled * factor);
+        let until = since + self.reservation_timeout();
         if now < until && !is_cycle {
             return until;
         }
@@ -46,8 +46,9 @@ impl Waiter {
         let is_held = self
             .queue_at_position(state, self.current_stop)
             .is_some_and(|fifo| matches!(fifo.response, LastResponse::Busy(_)));
-        self.expired_reservations = (self.expired_reservations + u8::from(is_held && !is_cycle)).min(20);
-        self.needs_reroute |= is_held || is_cycle;
+        if is_held || is_cycle {
+            self.gave_way_at = self.gave_way_at.min(now);
+        }
         // If readers or permit holders were admitted, the call would have to wait for their holds all over again. So it
         // keeps them out for as long as that took. Time spent behind other calls does not count, or each would prolong the next.
         self.excludes_sharers_until = if is_cycle { now } else { since + waited_for_holders };
@@ -55,6 +56,18 @@ impl Waiter {
             self.leave_queue_and_take_orphaned_handoff(state, stop, now);
         }
         Moment::NEVER
+    }
+
+    fn reservation_timeout(&self) -> Duration {
+        Duration::from_millis(self.reservation_timeout_millis.into()).max(INITIAL_RESERVATION_TIMEOUT)
+    }
+
+    /// The awaited key stayed held for `overrun` after the reservation had ended. Only that time shows how long its holds
+    /// are, because until then its holder may have been waiting for a reserved key.
+    fn extend_reservation_timeout(&mut self, overrun: Duration) {
+        let timeout = self.reservation_timeout();
+        let extended = timeout + (overrun * 2).min(timeout * 3);
+        self.reservation_timeout_millis = extended.as_millis().try_into().unwrap_or(u32::MAX);
     }
 
     pub(super) fn move_to_queue(&mut self, state: &mut State, mut stop: u8, now: Moment) {
@@ -67,7 +80,9 @@ impl Waiter {
         {
             fifo.response = LastResponse::None;
         }
-        if std::mem::take(&mut self.needs_reroute) {
+        let gave_way_at = std::mem::replace(&mut self.gave_way_at, Moment::NEVER);
+        if gave_way_at != Moment::NEVER {
+            self.extend_reservation_timeout(now.since(gave_way_at));
             self.route.move_to_start(self.first_stop..=self.current_stop);
             (self.first_stop, self.current_stop, stop) =
                 (0, self.current_stop - self.first_stop, self.route.position_of_key(index));
