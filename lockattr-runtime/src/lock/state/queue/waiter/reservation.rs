@@ -66,7 +66,7 @@ impl Waiter {
     /// are, because until then its holder may have been waiting for a reserved key.
     fn extend_reservation_timeout(&mut self, overrun: Duration) {
         let timeout = self.reservation_timeout();
-        let extended = timeout + (overrun * 2).min(timeout * 3);
+        let extended = timeout + (overrun * 5 / 4).min(timeout * 3);
         self.reservation_timeout_millis = extended.as_millis().try_into().unwrap_or(u32::MAX);
     }
 
