@@ -1,5 +1,4 @@
-//! The reconnecting client of one server. A request that finds no open connection has the keeper open one. The node
-//! also tracks the pub/sub subscriptions, which each new connection has to repeat.
+//! The reconnecting client of one server. A request that finds no open connection has the keeper open one.
 //!
 //! Invariant: a request whose response was lost is not resent on the same connection. Without a connection, a request
 //! starts a connection attempt or joins the current one; shortly after a failed attempt it is rejected at once.
@@ -7,16 +6,19 @@
 //! The driver's `ConnectionManager` is not used: it swaps connections invisibly, whereas `WAIT` must use the connection
 //! that wrote, and it may reconnect on the caller's runtime, which can be blocked.
 
+mod subscription;
+
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
-use redis::{Cmd, PushInfo, PushKind, RedisError, Value};
+use redis::{Cmd, RedisError};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
+use self::subscription::handle_push_message;
 use super::config::Config;
 use super::connect_error::ConnectError;
 use super::dial::Dialer;
@@ -30,9 +32,8 @@ use crate::rt::abandoned::{fail_if_abandoned, run_until_abandoned};
 use crate::rt::fork::ForkGuard;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
-use crate::store::backend::redis::codec::{self, DEFAULT_PREFIX};
+use crate::store::backend::redis::codec::DEFAULT_PREFIX;
 use crate::store::backend::redis::error;
-use crate::store::contract::Wake;
 use crate::store::dispatch::fail_if_forked;
 use crate::store::support::broadcast::Broadcast;
 use crate::time::Moment;
@@ -257,82 +258,6 @@ impl Node {
         }
     }
 
-    /// Subscribes to the server's notifications, now and after each reconnection. Only the first call has an effect.
-    pub(crate) fn enable_subscriptions(
-        self: &Arc<Self>,
-        keeper: &Keeper,
-        releaser: Weak<dyn UnclaimedGrantReleaser>,
-    ) {
-        if self.grant_releaser.set(releaser).is_ok() {
-            keeper.spawn(reconnect_and_subscribe(Arc::downgrade(self)));
-        }
-    }
-
-    /// Whether the subscription is active, so that this process receives its queue grants.
-    pub(crate) fn is_subscribed(&self) -> bool {
-        matches!(&*self.lock_state(), ConnectionState::Up(connection) if connection.subscription_confirmed.load(Ordering::Acquire))
-    }
-
-    pub(super) fn release_channel(&self) -> &str {
-        &self.release_channel
-    }
-
-    /// The channel on which this process receives queue grants.
-    pub(crate) fn queue_grant_channel(&self) -> &str {
-        &self.queue_grant_channel
-    }
-
-    /// Whether the server rejected the last attempt to subscribe.
-    pub(crate) fn is_subscription_rejected(&self) -> bool {
-        self.is_subscription_rejected.load(Ordering::Relaxed)
-    }
-
-    async fn subscribe_on_connection(self: &Arc<Self>, connection: &NodeConnection) {
-        if connection.subscription_requested.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        match connection.subscribe(&[&self.release_channel, &self.queue_grant_channel]).await {
-            Ok(()) => self.is_subscription_rejected.store(false, Ordering::Relaxed),
-            // Reconnects here, because the disconnection may have been reported before this became the node's current
-            // connection, in which case it was ignored.
-            Err(error) if error.is_io_error() => {
-                return self.discard_connection_and_resubscribe(connection.id);
-            }
-            Err(error) => {
-                let why = error::connect_error_message(&error);
-                self.is_subscription_rejected.store(true, Ordering::Relaxed);
-                tracing::debug!(
-                    store = "redis",
-                    why,
-                    "cannot subscribe to release notifications; waiters will poll"
-                );
-            }
-        }
-        // Notifications that were published before the subscription started are lost, so every waiter is woken to poll
-        // once.
-        self.wakeups.notify_missed_wakeups();
-    }
-
-    /// Discards the connection with this ID and, if the store is watched, reconnects and resubscribes in the
-    /// background. A process that is only waiting would otherwise miss all notifications until its next request.
-    pub(crate) fn discard_connection_and_resubscribe(self: &Arc<Self>, link_id: u64) {
-        self.discard_connection_if_current(link_id);
-        if self.grant_releaser.get().is_some()
-            && let Ok(keeper) = self.get_or_start_keeper()
-        {
-            keeper.spawn(reconnect_and_subscribe(Arc::downgrade(self)));
-        }
-    }
-
-    /// Delivers a wakeup to the watch with this ID. A queue grant that cannot be delivered is released.
-    pub(crate) fn deliver_wakeup_or_release_grant(&self, watch: u64, wake: Wake) {
-        if let Err(Wake::Granted(queue_grant)) = self.wakeups.deliver_inline_or_notify_watcher(watch, wake)
-            && let Some(releaser) = self.grant_releaser.get().and_then(Weak::upgrade)
-        {
-            releaser.release_unclaimed(queue_grant);
-        }
-    }
-
     pub(crate) fn get_or_start_keeper(&self) -> io::Result<&Arc<Keeper>> {
         if let Some(keeper) = self.keeper.get() {
             return Ok(keeper);
@@ -375,35 +300,4 @@ async fn recheck_eviction_and_subscription_loop(node: Weak<Node>, connection: We
             node.subscribe_on_connection(&connection).await;
         }
     }
-}
-
-/// Reconnects, retrying until it succeeds, and then subscribes. This needs its own task because a process that only
-/// waits for notifications sends no request that would trigger a reconnection.
-async fn reconnect_and_subscribe(node: Weak<Node>) {
-    while let Some(node) = node.upgrade() {
-        if let Ok(connection) = node.get_or_connect().await {
-            node.subscribe_on_connection(&connection).await;
-            return;
-        }
-        drop(node);
-        tokio::time::sleep(MAX_RECONNECT_BACKOFF).await;
-    }
-}
-
-/// Handles a push message from the server. The connection's task calls it, so it must not block.
-fn handle_push_message(node: &Weak<Node>, link_id: u64, push: &PushInfo) -> Result<(), ()> {
-    let node = node.upgrade().ok_or(())?;
-    match (&push.kind, &push.data[..]) {
-        (PushKind::Disconnection, _) => node.discard_connection_and_resubscribe(link_id),
-        (PushKind::Message, [Value::BulkString(channel), Value::BulkString(message)]) => {
-            let Ok(message) = std::str::from_utf8(message) else { return Ok(()) };
-            if *channel != node.queue_grant_channel.as_bytes() {
-                node.wakeups.notify_freed(&Arc::from(message));
-            } else if let Some((watch, wake)) = codec::decode_watch_id_and_wakeup(message) {
-                node.deliver_wakeup_or_release_grant(watch, wake);
-            }
-        }
-        _ => {}
-    }
-    Ok(())
 }
