@@ -52,7 +52,7 @@ async fn acquire_with_call_site(
     let options = options.into_result(&keys)?;
     let locker = given_or_installed_locker(locker, &keys)?;
     let span = tracing::debug_span!("lock", function = site.function);
-    SyncWrapper::new(async move { locker.acquire(keys, options, call_site).await }.instrument(span)).await
+    SyncWrapper::new(locker.acquire(keys, options, call_site)).instrument(span).await
 }
 
 /// Like [`enter`], for a plain `fn`.
@@ -160,9 +160,9 @@ impl<F: Future> Future for Body<'_, F> {
 }
 
 /// Releases the locks and waits for the store's response.
-pub async fn release(guard: Guard) {
+pub async fn release(mut guard: Guard) {
     // The body already has its result. The locker logs a failed release, and the lease then expires.
-    let _ = SyncWrapper::new(guard.release()).await;
+    let _ = SyncWrapper::new(guard.release_all_holds()).await;
 }
 
 /// Releases the locks in the background.

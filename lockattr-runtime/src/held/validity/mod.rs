@@ -284,7 +284,7 @@ impl Validity {
 }
 
 fn percent_of(whole: Duration, percent: u64) -> Duration {
-    whole * u32::try_from(percent).unwrap_or(100) / 100
+    Duration::from_nanos(u64::try_from(whole.as_nanos()).unwrap_or(u64::MAX).saturating_mul(percent) / 100)
 }
 
 #[cfg(test)]

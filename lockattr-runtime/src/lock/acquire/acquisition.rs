@@ -72,15 +72,10 @@ impl<'a> Acquisition<'a> {
         }
     }
 
-    /// Starts the renewal task if necessary. Fails where no lease would be renewed: in a forked child, and during
-    /// shutdown.
+    /// Starts the renewal task if necessary. Fails during shutdown, when no lease would be renewed.
     pub(super) fn check_usable_and_start_renewal_task(&self) -> Result<(), LockError> {
-        let shared = &self.locker.shared;
-        if shared.env.is_forked() {
-            return Err(LockError::Forked { locked: self.request.key_names[0].clone() });
-        }
         self.check_not_shutting_down()?;
-        renewal::start_renewal_task(shared)
+        renewal::start_renewal_task(&self.locker.shared)
     }
 
     /// Fails if the running body already holds one of the keys, since the call would then wait for its own caller.
@@ -162,6 +157,7 @@ impl<'a> Acquisition<'a> {
                 leases,
                 in_flight,
                 entries.zip(join),
+                sent,
                 limit,
                 self.retry.queue_timeout(sent)
             ));

@@ -30,6 +30,7 @@ pub(super) fn send_acquire_request<'a>(
     leases: &'a Arc<[Lease]>,
     in_flight: &'a mut InFlightAttempt,
     join: Option<(&'a mut WaitlistEntries, WaitParams)>,
+    sent: Moment,
     limit: Duration,
     max_queued: Duration,
 ) -> impl Future<Output = AttemptResult> {
@@ -38,7 +39,7 @@ pub(super) fn send_acquire_request<'a>(
         None => Box::pin(shared.wait_client.attempt_ignoring_waiters(leases, in_flight)),
     };
     let request = shared.throttle.limit_request(&shared.env, limit, request);
-    await_with_extendable_timeout(shared, leases, limit, queue_timeout::scope(max_queued, request))
+    await_with_extendable_timeout(shared, leases, sent, limit, queue_timeout::scope(max_queued, request))
 }
 
 /// Awaits `request`, and returns `None` if it times out. The timeout is `limit`, but is extended once if the store has
@@ -47,23 +48,25 @@ pub(super) fn send_acquire_request<'a>(
 fn await_with_extendable_timeout<'a, T>(
     shared: &'a LockerInner,
     leases: &'a [Lease],
+    sent: Moment,
     limit: Duration,
     mut request: impl Future<Output = Result<T, StoreError>> + Unpin,
 ) -> impl Future<Output = Option<Result<T, StoreError>>> {
-    let (sent, before) = (shared.env.now(), shared.successful_responses.load(Ordering::Relaxed));
-    let (mut timer, mut is_extended) = (shared.env.sleep_until(sent + limit), false);
+    let before = shared.successful_responses.load(Ordering::Relaxed);
+    let (mut timer, mut is_extended, deadline) = (None, false, sent + limit);
     poll_fn(move |cx| {
         if let Poll::Ready(response) = Pin::new(&mut request).poll(cx) {
             shared.successful_responses.fetch_add(response.is_ok().into(), Ordering::Relaxed);
             return Poll::Ready(Some(response));
         }
+        let timer = timer.get_or_insert_with(|| shared.env.sleep_until(deadline));
         while timer.as_mut().poll(cx).is_ready() {
             if std::mem::replace(&mut is_extended, true)
                 || shared.successful_responses.load(Ordering::Relaxed) == before
             {
                 return Poll::Ready(None);
             }
-            timer = shared.env.sleep_until(sent + max_attempt_timeout(leases[0].ttl));
+            *timer = shared.env.sleep_until(sent + max_attempt_timeout(leases[0].ttl));
         }
         Poll::Pending
     })

@@ -20,11 +20,11 @@ use crate::options::Wait;
 use crate::time::Moment;
 
 impl Acquisition<'_> {
-    /// Creates the guard for a lease that the store granted, or that another task handed off.
-    pub(super) fn into_guard(mut self, claim: Claim, grant: Grant) -> Result<Guard, LockError> {
+    /// Creates the guard for a lease that the store granted, or that another task handed off. This ends the acquisition.
+    pub(super) fn start_hold(&mut self, claim: Claim, grant: Grant) -> Result<Guard, LockError> {
         // No body has run under this lease yet, so if this check fails, the lease is released without a minimum hold.
         self.check_not_shutting_down()?;
-        let (shared, request) = (&self.locker.shared, self.request);
+        let (shared, request) = (&self.locker.shared, &mut self.request);
         let now = shared.env.now();
         if let Some(queued) = &mut self.queue_handle {
             queued.waiter.on_granted(
@@ -35,11 +35,12 @@ impl Acquisition<'_> {
             );
         }
         #[cfg(feature = "cron")]
-        if let Some(call) = ScheduledCall::of(&request) {
+        if let Some(call) = ScheduledCall::of(request) {
             call.warn_if_token_shows_skew(grant.tokens[0]);
         }
         let (options, locked) = (request.options, request.key_names[0].clone());
-        let hold = claim.into_hold(grant, request.key_names, request.call_site, options, now);
+        let hold =
+            claim.into_hold(grant, std::mem::take(&mut request.key_names), request.call_site, options, now);
         // The lock is in the lease table by this point. So a concurrent shutdown either finds the lock there, or is
         // noticed by this check.
         if shared.is_closing() {
@@ -74,11 +75,11 @@ impl Acquisition<'_> {
     pub(super) async fn discard_claim(&mut self) {
         // If the store may hold an unused grant for this owner, wait for its release. Otherwise the next attempt could
         // find the `once_per` window used by that grant.
-        if let Some(release) =
+        if let Some(mut release) =
             self.claim.take().filter(Claim::may_waste_window).and_then(|mut claim| claim.abandon())
         {
             // A failure is logged, and retried in the background.
-            self.may_have_wasted_window |= Box::pin(release.send()).await.is_err();
+            self.may_have_wasted_window |= Box::pin(async move { release.send().await }).await.is_err();
         }
     }
 

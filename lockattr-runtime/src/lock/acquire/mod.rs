@@ -124,7 +124,7 @@ impl Locker {
                 RetryDecision::GiveUp(reason) => return Err(acquisition.give_up_error(reason)),
             }
         };
-        acquisition.into_guard(claim, grant)
+        acquisition.start_hold(claim, grant)
     }
 }
 

@@ -1,5 +1,6 @@
 //! What the clones of a locker share: its store, its waiters, and its leases.
 
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -159,7 +160,12 @@ impl LockerInner {
         limit: Duration,
         work: impl Future<Output = T> + Unpin,
     ) -> impl Future<Output = Option<T>> + Unpin {
-        run_until_cancelled(self.env.sleep_until(self.env.now() + limit), work)
+        // Work that is ready at once needs no timer.
+        let (env, mut timer) = (&self.env, None);
+        let timeout = poll_fn(move |cx| {
+            timer.get_or_insert_with(|| env.sleep_until(env.now() + limit)).as_mut().poll(cx)
+        });
+        run_until_cancelled(timeout, work)
     }
 }
 

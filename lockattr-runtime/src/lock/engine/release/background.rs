@@ -69,7 +69,7 @@ pub(crate) async fn release_until_clear(shared: Arc<LockerInner>, mut pending: P
             break;
         }
     }
-    if pending.is_success_at_stake(env.now()) {
+    if pending.is_success_at_stake() {
         observe::log_success_not_recorded(&pending.locked, shared.store.name());
     }
 }

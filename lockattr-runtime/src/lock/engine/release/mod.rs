@@ -39,7 +39,7 @@ impl ReleaseOnDrop {
     }
 
     /// Sends one release from the current task.
-    pub(crate) async fn send(mut self) -> Result<Released, StoreError> {
+    pub(crate) async fn send(&mut self) -> Result<Released, StoreError> {
         let Some(pending) = &mut self.pending else { return Ok(Released::NotHeld) };
         request::send_release(&self.shared, pending).await
     }
@@ -47,7 +47,7 @@ impl ReleaseOnDrop {
 
 impl Drop for ReleaseOnDrop {
     fn drop(&mut self) {
-        if let Some(pending) = self.pending.take().filter(|pending| !pending.outstanding.is_clear())
+        if let Some(pending) = self.pending.take_if(|pending| !pending.outstanding.is_clear())
             && !self.shared.env.is_forked()
         {
             release_in_background(&self.shared, pending);

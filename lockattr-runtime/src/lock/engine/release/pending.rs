@@ -100,12 +100,12 @@ impl PendingRelease {
         Some(hold.acquired_at() + self.leases[0].once_per.max(self.min_hold_for_store())?)
     }
 
-    /// Whether failing to record the success by `now` lets the job run again, or has done so since the lease expired.
-    pub(super) fn is_success_at_stake(&self, now: Moment) -> bool {
+    /// Whether failing to record the success by now lets the job run again, or has done so since the lease expired.
+    pub(super) fn is_success_at_stake(&self) -> bool {
         let (Some(hold), Some(until)) = (&self.hold, self.success_needs_recording_until()) else {
             return false;
         };
-        now.min(hold.update_validity(|validity| validity.deadline())) < until
+        hold.env.now().min(hold.update_validity(|validity| validity.deadline())) < until
     }
 
     /// The length of the `once_per` window that only this release can reopen. A provisional lease needs no release for

@@ -19,7 +19,7 @@ pub(super) async fn send_release(
     shared: &LockerInner,
     pending: &mut PendingRelease,
 ) -> Result<Released, StoreError> {
-    if let Some(hold) = &pending.hold {
+    if let Some(hold) = pending.hold.as_ref().filter(|hold| hold.renewing.try_lock().is_err()) {
         drop(hold.renewing.lock().await);
     }
     pending.sent_count = pending.sent_count.saturating_add(1);
@@ -76,8 +76,7 @@ fn finish_release_and_wake_waiters(
     held_for: Duration,
 ) -> Released {
     let (owner, store) = (pending.owner(), shared.store.name());
-    let (keep, is_success_at_stake) =
-        (pending.min_hold_for_store(), pending.is_success_at_stake(shared.env.now()));
+    let (keep, is_success_at_stake) = (pending.min_hold_for_store(), pending.is_success_at_stake());
     // A lease that a delayed request acquires after this response was never used, so it gets no minimum hold.
     let hold = pending.hold.take();
     let was_found = response == Released::Released;

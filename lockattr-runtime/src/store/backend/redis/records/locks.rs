@@ -37,8 +37,7 @@ pub(crate) async fn acquire(
         // Checks the replicas with a read first. A grant that they fail to acknowledge would use up the `once_per`
         // window and have to be undone. From Redis 7.2, this check detects only disconnected replicas.
         let read_args = |command: &mut Cmd, _: &Node| append_key_count_and_keys(command, [&*lease.key]);
-        connection
-            .run_script(&lease.key, &READ_RECORDS, read_args)
+        Box::pin(connection.run_script(&lease.key, &READ_RECORDS, read_args))
             .await?
             .wait_for_replicas(lease.ttl)
             .await?;
@@ -61,7 +60,7 @@ pub(crate) async fn acquire_or_join_queue(
         let may_queue_later =
             connection.node.is_cluster() || supports_granting_queue(connection) && can_queue;
         if !may_queue_later && matches!(response, Acquired::Taken { .. }) && !waiting.stays.is_zero() {
-            suspend_queue_grants(connection, &lease.key).await;
+            Box::pin(suspend_queue_grants(connection, &lease.key)).await;
         }
         return Ok(response);
     }
@@ -69,7 +68,7 @@ pub(crate) async fn acquire_or_join_queue(
     if matches!(response, Acquired::Taken { queued: false, .. }) && !waiting.stays.is_zero() {
         // The queue is full, so this waiter has to poll. Suspending the queue's grants gives it a chance to get the
         // key.
-        suspend_queue_grants(connection, &lease.key).await;
+        Box::pin(suspend_queue_grants(connection, &lease.key)).await;
     }
     Ok(response)
 }
