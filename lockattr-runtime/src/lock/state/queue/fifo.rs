@@ -1,6 +1,6 @@
 //! The tasks of this process that wait for one key, in arrival order.
 //!
-//! Invariant: only the front is woken, along with the *sharers* (readers or permit holders) that are admitted with it.
+//! Invariant: a release wakes only the front, along with the *sharers* (readers or permit holders) that are admitted with it.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -78,6 +78,8 @@ pub(super) struct KeyQueue {
     outer_keys: BTreeMap<u64, KeySet>,
     /// Readers and permit holders up to this arrival number may contact the store at the same time as the front.
     admitted_up_to: u64,
+    /// The highest arrival number of a front that an earlier call has displaced. It may still be in the store's queue.
+    displaced_up_to: u64,
     /// How many more readers or permit holders may be allowed to contact the store at the same time as the front.
     admission_credits: u32,
     pub(super) response: LastResponse,
@@ -116,6 +118,7 @@ impl KeyQueue {
         self.entries.insert(arrival, entry);
         if self.is_front(arrival) {
             self.front_polled_at = now;
+            self.displaced_up_to = self.displaced_up_to.max(self.entries.keys().nth(1).copied().unwrap_or(0));
         }
         self.admit_sharers();
     }
@@ -194,6 +197,14 @@ impl KeyQueue {
 
     pub(super) fn wake_front(&mut self) {
         self.entries.values_mut().take(1).for_each(WaiterEntry::wake);
+    }
+
+    pub(super) fn wake_displaced_fronts(&mut self) {
+        self.entries.range_mut(..=self.displaced_up_to).for_each(|(_, entry)| entry.wake());
+    }
+
+    pub(super) fn take_wakeup(&mut self, arrival: u64) -> bool {
+        self.entries.get_mut(&arrival).is_some_and(|entry| std::mem::take(&mut entry.is_woken))
     }
 
     pub(super) fn stop_admitting_sharers(&mut self) {

@@ -9,6 +9,8 @@ pub(crate) enum WaiterStatus {
     /// The call is at the front, or admitted to share the key with the front.
     Ready { is_woken: bool, is_held_locally: bool },
     Behind {
+        /// Whether the call may have missed a queue grant.
+        is_woken: bool,
         /// The call can make its first attempt out of turn: the store would reject it anyway, or the front leaves the key
         /// unused.
         may_attempt_once: bool,

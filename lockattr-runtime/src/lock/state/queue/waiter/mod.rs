@@ -130,6 +130,7 @@ impl Waiter {
         if !fifo.may_contact_store(self.arrival) {
             let passes_at = fifo.time_to_pass_unused_reservation(self.arrival);
             let status = WaiterStatus::Behind {
+                is_woken: fifo.take_wakeup(self.arrival),
                 may_attempt_once: passes_at <= now || fifo.would_store_reject(self.mode, deadline),
                 reads_with_front: self.mode == Mode::Shared
                     && fifo.front().is_some_and(|front| front.mode == Mode::Shared),
@@ -151,9 +152,10 @@ impl Waiter {
         {
             WaiterStatus::Handoff
         } else {
-            let entry = fifo.entries.get_mut(&self.arrival);
-            let is_woken = entry.is_some_and(|entry| std::mem::take(&mut entry.is_woken));
-            WaiterStatus::Ready { is_woken, is_held_locally: fifo.is_held_locally }
+            WaiterStatus::Ready {
+                is_woken: fifo.take_wakeup(self.arrival),
+                is_held_locally: fifo.is_held_locally,
+            }
         };
         (status, reserved_until.min(now + UNPOLLED_FRONT_TIMEOUT / 2))
     }
