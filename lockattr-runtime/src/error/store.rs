@@ -89,9 +89,11 @@ impl StoreError {
         }
     }
 
-    /// Marks the error as one that may be gone if the request is retried after `delay`, which is capped at about a
-    /// minute.
-    pub(crate) fn with_retry_after(self, delay: Duration) -> Self {
+    /// Reports that the server is throttling requests, and that a retry may succeed after `delay`, which is
+    /// capped at about a minute. A call retries for five seconds even if it has no `wait`.
+    #[doc(alias = "throttled")]
+    #[must_use]
+    pub fn with_retry_after(self, delay: Duration) -> Self {
         Self { retry_after: Some(u16::try_from(delay.as_millis()).unwrap_or(u16::MAX)), ..self }
     }
 
@@ -106,8 +108,9 @@ impl StoreError {
         self.is_for_all_keys && !self.unknown
     }
 
-    /// The delay before a retry that the store requested.
-    pub(crate) fn retry_after(&self) -> Option<Duration> {
+    /// Returns the delay that was set with [`with_retry_after`](Self::with_retry_after).
+    #[must_use]
+    pub fn retry_after(&self) -> Option<Duration> {
         self.retry_after.map(|millis| Duration::from_millis(millis.into()))
     }
 

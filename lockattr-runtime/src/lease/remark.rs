@@ -38,6 +38,7 @@ pub(crate) struct BlockingRun {
 struct Details {
     remark: Option<Remark>,
     blocking_run: Option<BlockingRun>,
+    max_poll_interval: Option<Duration>,
 }
 
 /// Holds the latest remark that a store has attached to a `Lease`. Clones of the lease share the same remark.
@@ -68,11 +69,11 @@ impl Eq for RemarkSlot {}
 impl Lease {
     /// Attaches a remark to the response, replacing any earlier one.
     pub fn remark(&self, remark: Remark) {
-        *self.remarks.lock() = Details { remark: Some(remark), blocking_run: None };
+        *self.remarks.lock() = Details { remark: Some(remark), ..Details::default() };
     }
 
     pub(crate) fn remark_with_blocking_run(&self, remark: Option<Remark>, run: BlockingRun) {
-        *self.remarks.lock() = Details { remark, blocking_run: Some(run) };
+        *self.remarks.lock() = Details { remark, blocking_run: Some(run), ..Details::default() };
     }
 
     /// Removes and returns the latest remark, if any.
@@ -82,8 +83,17 @@ impl Lease {
     }
 
     pub(crate) fn take_remark_and_blocking_run(&self) -> (Option<Remark>, Option<BlockingRun>) {
-        let Details { remark, blocking_run } = std::mem::take(&mut *self.remarks.lock());
+        let Details { remark, blocking_run, .. } = std::mem::take(&mut *self.remarks.lock());
         (remark, blocking_run)
+    }
+
+    /// Lets a caller that has waited for long poll as rarely as `interval`. Setting or taking the remark clears it.
+    pub(crate) fn suggest_max_poll_interval(&self, interval: Duration) {
+        self.remarks.lock().max_poll_interval = Some(interval);
+    }
+
+    pub(crate) fn suggested_max_poll_interval(&self) -> Option<Duration> {
+        self.remarks.lock().max_poll_interval
     }
 
     pub(crate) fn has_window_used_remark(&self) -> bool {

@@ -51,5 +51,6 @@ pub use contract::{
 };
 #[cfg(feature = "testing")]
 pub use fault::{Fault, FaultStore, Faults, Verb};
+pub use rules::server_clock::ServerClock;
 #[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub use support::credentials::Credentials;

@@ -14,7 +14,7 @@ use crate::error::StoreError;
 use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark};
 use crate::lock::engine::inner::LockerInner;
 use crate::lock::state::queue::{BusyReason, LastResponse};
-use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout};
+use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout, slow_poll_interval};
 use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
@@ -114,6 +114,13 @@ impl AttemptHistory {
             AcquiredMany::Taken { index, .. } => leases.get(index),
             _ => None,
         });
+        if let Some(max) = blocked_at
+            .filter(|lease| !lease.has_window_used_remark())
+            .and_then(Lease::suggested_max_poll_interval)
+        {
+            let interval = slow_poll_interval(sent.since(request.started), max, shared.env.random());
+            self.next_poll = interval.map(|after| NextPoll { after, wakes_on_release: true });
+        }
         let (rejection_remark, run) = blocked_at.map(Lease::take_remark_and_blocking_run).unwrap_or_default();
         let remark = leases.iter().filter_map(Lease::take_remark).reduce(|first, _| first);
         let silent_since = self.unresponsive_since.take();

@@ -89,8 +89,8 @@ const REQUEST_KINDS: [RequestKind; 6] = [
 
 fn slow_locker() -> Locker {
     let dispatcher = Dispatcher::simulated(SlotLimits { renewals: 4, releases: 3, others: 3 });
-    let store = CellStore::new(SlowCells { dispatcher: dispatcher.clone(), values: Arc::default() });
-    Locker::simulated(store.with_dispatcher(dispatcher), &SimMachine::new(1))
+    let cells = SlowCells { dispatcher: dispatcher.clone(), values: Arc::default() };
+    Locker::simulated(CellStore::with_dispatcher(cells, dispatcher), &SimMachine::new(1))
 }
 
 /// Returns how many calls of a tenfold burst complete, and how many a steady load would.

@@ -114,6 +114,15 @@ pub(crate) trait CasBackend: Sync {
 
     fn read(&self, key: &str) -> impl Future<Output = Result<Snapshot<Self::Version>, StoreError>> + Send;
 
+    /// Reads the record again, because a write that expected the `rejected` version has hit a conflict.
+    fn read_after_conflict(
+        &self,
+        key: &str,
+        _rejected: &Self::Version,
+    ) -> impl Future<Output = Result<Snapshot<Self::Version>, StoreError>> + Send {
+        self.read(key)
+    }
+
     /// Replaces the record with `after` if it is unchanged since `snapshot`, and publishes `event`.
     fn compare_and_swap(
         &self,
@@ -169,10 +178,12 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
     request: R,
     mut first: Option<Snapshot<S::Version>>,
 ) -> Result<R::Response, StoreError> {
+    let mut rejected = None;
     for _ in 0..max_tries {
-        let snapshot = match first.take() {
-            Some(snapshot) => snapshot,
-            None => backend.read(key).await?,
+        let snapshot = match (first.take(), &rejected) {
+            (Some(snapshot), _) => snapshot,
+            (None, Some(rejected)) => backend.read_after_conflict(key, rejected).await?,
+            (None, None) => backend.read(key).await?,
         };
         let mut after = snapshot.record.clone();
         let (response, event) = ops::step(&mut after, request, snapshot.at)?;
@@ -183,7 +194,7 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
         }
         match backend.compare_and_swap(key, &snapshot, &after, event.as_ref()).await? {
             CasResult::Written => return Ok(response),
-            CasResult::Conflict => {}
+            CasResult::Conflict => rejected = Some(snapshot.version),
             CasResult::Pinned(error) => return request.response_while_pinned(&snapshot.record).ok_or(error),
         }
     }

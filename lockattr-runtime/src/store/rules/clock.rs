@@ -4,7 +4,6 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-#[cfg(feature = "kubernetes-core")]
 use super::server_clock::ServerClock;
 use crate::time::Moment;
 
@@ -28,8 +27,7 @@ pub(crate) enum Clock {
     #[cfg(feature = "sqlite-system")]
     Wall,
     /// The boot-time clock, and a server's wall clock.
-    #[cfg(feature = "kubernetes-core")]
-    Server(std::sync::Arc<ServerClock>),
+    Server(ServerClock),
     #[cfg(feature = "testing")]
     Custom(ClockFn),
 }
@@ -44,7 +42,6 @@ impl Clock {
                 let wall = wall();
                 ClockReading { now: Moment::default() + wall, wall }
             }
-            #[cfg(feature = "kubernetes-core")]
             Self::Server(server) => ClockReading { now: Moment::now(), wall: server.now() },
             #[cfg(feature = "testing")]
             Self::Custom(read) => {

@@ -6,6 +6,5 @@ mod last_run;
 pub(crate) mod ops;
 pub(crate) mod queue;
 pub(crate) mod record_data;
-#[cfg(feature = "kubernetes-core")]
 pub(crate) mod server_clock;
 pub(crate) mod view;

@@ -1,5 +1,6 @@
 //! The wall clock of a server that reports its time in whole seconds, as HTTP does.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
@@ -7,15 +8,17 @@ const MICROS_PER_SECOND: i64 = 1_000_000;
 
 /// An estimate of a server's wall clock: the local wall clock, plus an offset that is adjusted only as far as the
 /// server's responses require.
-#[derive(Debug, Default)]
-pub(crate) struct ServerClock {
-    offset_micros: AtomicI64,
+///
+/// Clones share the estimate. See [`Cells::server_clock`](crate::store::Cells::server_clock).
+#[derive(Clone, Debug, Default)]
+pub struct ServerClock {
+    offset_micros: Arc<AtomicI64>,
 }
 
 impl ServerClock {
     /// Adjusts the offset to agree with a response. `date` is the server's time in whole seconds, read at some point
     /// between the local times `sent` and `received`.
-    pub(crate) fn adjust_to_response_date(&self, date: SystemTime, sent: SystemTime, received: SystemTime) {
+    pub fn adjust_to_response_date(&self, date: SystemTime, sent: SystemTime, received: SystemTime) {
         let (min, max) = (
             unix_micros(date) - unix_micros(received),
             unix_micros(date) + MICROS_PER_SECOND - unix_micros(sent),
@@ -47,7 +50,7 @@ mod tests {
         for (date, offset_millis) in [(10_000, 0), (70_000, 59_400), (2_000, -7_500)] {
             let clock = ServerClock::default();
             clock.adjust_to_response_date(at(date), at(10_500), at(10_600));
-            assert_eq!(clock.offset_micros.into_inner(), offset_millis * 1000, "{date}");
+            assert_eq!(clock.offset_micros.load(Ordering::Relaxed), offset_millis * 1000, "{date}");
         }
     }
 }

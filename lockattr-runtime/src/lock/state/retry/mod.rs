@@ -351,6 +351,13 @@ pub(crate) fn poll_delay_while_held_locally(reports_waiters: bool, random: u64) 
     }
 }
 
+/// The delay between polls on a store that allows up to `max`, or `None` while the usual backoff is slower.
+pub(crate) fn slow_poll_interval(waited: Duration, max: Duration, random: u64) -> Option<Duration> {
+    let interval = (waited / 16).min(max);
+    (interval >= MAX_BACKOFF / 2)
+        .then(|| interval.saturating_sub(random_duration_up_to(interval / 10, random)))
+}
+
 /// About a second, with jitter: the delay between polls of a waiter that relies on wakeups.
 fn fallback_poll_interval(random: u64) -> Duration {
     FALLBACK_POLL_INTERVAL * 19 / 20 + random_duration_up_to(FALLBACK_POLL_INTERVAL / 10, random)

@@ -347,3 +347,13 @@ fn only_a_long_wait_with_many_attempts_polls_once_a_second() {
         assert_eq!(retry.on_outcome(at(now), at(now), HELD, 0), retry_at(now + pause));
     }
 }
+
+#[test]
+fn slow_polling_grows_with_the_wait_up_to_the_stores_limit() {
+    let interval = |waited, random| {
+        slow_poll_interval(Duration::from_secs(waited), Duration::from_secs(4), random)
+            .map(|after| after.as_millis())
+    };
+    assert_eq!([7, 8, 60, 3600].map(|waited| interval(waited, 0)), [None, Some(500), Some(3750), Some(4000)]);
+    assert_eq!([400_000_000, 400_000_001].map(|random| interval(3600, random)), [Some(3600), Some(4000)]);
+}

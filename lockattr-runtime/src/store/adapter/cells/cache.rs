@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use super::format::StoredRecord;
 use crate::rt::sync::Mutex;
+use crate::store::rules::group;
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
@@ -63,6 +64,10 @@ struct CacheEntry<V> {
     /// Whether, at the last read, another process had written the key after this one.
     is_contended: bool,
     last_timer_check: Option<Moment>,
+    /// Whether readers or permit holders had the key at the last read.
+    is_shared: bool,
+    /// The wall-clock time before which a collection need not read the record.
+    uncollectable_until: Duration,
 }
 
 impl<V> Default for CacheEntry<V> {
@@ -73,6 +78,8 @@ impl<V> Default for CacheEntry<V> {
             last_written: None,
             is_contended: false,
             last_timer_check: None,
+            is_shared: false,
+            uncollectable_until: Duration::ZERO,
         }
     }
 }
@@ -143,6 +150,7 @@ impl<V: Clone> RecordCache<V> {
             // A pending write can take effect only while the record that it replaces is current.
             entry.pending_writes.retain(|pending| pending.replaces == stamp);
             entry.observation = Some(observation);
+            entry.is_shared = group::is_group(&stored.record.holder);
             observation
         })
     }
@@ -169,6 +177,19 @@ impl<V: Clone> RecordCache<V> {
             }
             is_due
         })
+    }
+
+    pub(super) fn was_shared_at_last_read(&self, key: &str) -> bool {
+        self.with_entry(key, |entry| entry.is_shared)
+    }
+
+    pub(super) fn uncollectable_until(&self, key: &str) -> Duration {
+        let keys = self.0.lock();
+        keys.young.get(key).or(keys.old.get(key)).map_or(Duration::ZERO, |entry| entry.uncollectable_until)
+    }
+
+    pub(super) fn set_uncollectable_until(&self, key: &str, wall: Duration) {
+        self.with_entry(key, |entry| entry.uncollectable_until = wall);
     }
 
     /// Registers `write` as in flight. Call this before sending it.

@@ -26,8 +26,7 @@ struct AcquisitionWrites {
 pub(super) async fn drop_if_abandoned<T>(
     acquisition: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {
-    // A multi-key acquisition calls this again for each key.
-    let writes = WRITES.try_with(Arc::clone).unwrap_or_default();
+    let writes = Arc::<AcquisitionWrites>::default();
     let mut acquisition = pin!(WRITES.scope(Arc::clone(&writes), acquisition));
     if let Some(response) = run_until_abandoned(&mut acquisition).await {
         return response;

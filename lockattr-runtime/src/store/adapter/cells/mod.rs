@@ -3,12 +3,15 @@
 //!
 //! Invariant: later versions extend the trait only by methods with safe defaults.
 
+mod admission;
 mod background;
 mod cache;
 mod cancellation;
 pub(crate) mod format;
 mod records;
+mod recovery;
 mod restored;
+mod scan;
 mod store;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
@@ -24,6 +27,7 @@ pub use self::store::CellStore;
 use crate::error::StoreError;
 use crate::lease::{Holder, RecordState};
 use crate::store::contract::{Audit, TtlRange, Watch};
+use crate::store::rules::server_clock::ServerClock;
 
 /// The tracing target of warnings that explain a skipped or repeated job. The CLI prints them.
 const OPERATOR_LOG_TARGET: &str = "lockattr_runtime::store::operator";
@@ -64,8 +68,8 @@ pub trait Cells: Send + Sync + 'static {
     /// Atomically applies `change` if the key still has the version `seen`. Returns the new version, or
     /// `None` on a conflict.
     ///
-    /// Do not retry after a lost response. Return [`StoreError::unknown`], and the caller reads the key
-    /// again.
+    /// Do not retry after a lost response. Return [`StoreError::unknown`], and [`CellStore`] reads the key
+    /// to find out what happened.
     fn replace(
         &self,
         key: &str,
@@ -89,6 +93,40 @@ pub trait Cells: Send + Sync + 'static {
     /// It may include other keys. The caller filters and sorts them.
     fn scans_in_order(&self) -> bool {
         true
+    }
+
+    /// Returns the keys that have a value and were last written at least `age` ago. It may include others.
+    ///
+    /// Implement this if listing keys is cheaper than reading them. Garbage collection then reads only these.
+    /// With `None`, the default, it [scans](Self::scan) all keys.
+    fn keys_unwritten_for(
+        &self,
+        _age: Duration,
+    ) -> impl Future<Output = Result<Option<Vec<String>>, StoreError>> + Send {
+        async { Ok(None) }
+    }
+
+    /// Returns the server's wall clock, which then replaces this machine's for tokens, `once_per` windows and
+    /// retention. It is called once, so return a clone of the clock that your responses update.
+    fn server_clock(&self) -> Option<ServerClock> {
+        None
+    }
+
+    /// Returns the longest time between a waiter's polls, for a server that charges for requests. With `None`,
+    /// the default, that is about a second.
+    ///
+    /// The interval grows as a sixteenth of the time waited. A writer behind readers or permit holders keeps
+    /// the default.
+    fn max_poll_interval(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Returns the most acquisitions that should run at once, and as many releases. The excess is queued.
+    ///
+    /// The limit starts at 32 and grows while the server responds quickly, by default without a bound. Renewals
+    /// do not count, and neither does an operation that has hung for several times the usual latency.
+    fn max_concurrency(&self) -> usize {
+        usize::MAX
     }
 
     /// Checks the server's configuration and returns the guarantee that it provides.

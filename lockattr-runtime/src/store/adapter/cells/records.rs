@@ -11,10 +11,11 @@ use uuid::Uuid;
 
 use super::cache::{PendingWrite, RecordCache, RecordClock};
 use super::format::{self, StoredRecord};
-use super::{Cell, Cells, Change, OPERATOR_LOG_TARGET, cancellation, timer};
+use super::{Cell, Cells, Change, OPERATOR_LOG_TARGET, cancellation, recovery, timer};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Released, Renewed};
 use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, StripedMutex};
+use crate::store::dispatch::Dispatcher;
 use crate::store::rules::clock::{self, ClockReading};
 use crate::store::rules::group::{self, aging};
 use crate::store::rules::ops::{
@@ -37,6 +38,8 @@ const MAX_ASSUMED_TIME_SINCE_EXPIRY: Duration = Duration::from_secs(30 * 24 * 60
 pub(super) struct CellStoreInner<C: Cells> {
     pub(super) cells: C,
     pub(super) clock: clock::Clock,
+    /// Runs the store's operations on the keeper. Custom cells have none.
+    pub(super) dispatcher: Option<Dispatcher>,
     pub(super) cache: RecordCache<C::Version>,
     key_locks: StripedMutex,
     pub(super) restored_warning: Once,
@@ -45,7 +48,7 @@ pub(super) struct CellStoreInner<C: Cells> {
 /// A cell's version, with the timing of the read that returned it.
 #[derive(Clone, Debug)]
 pub(super) struct RecordVersion<V> {
-    cell_version: V,
+    pub(super) cell_version: V,
     pub(super) stamp: Uuid,
     /// The time of the last write, on the record's own clock.
     pub(super) written_at: Moment,
@@ -56,6 +59,8 @@ pub(super) struct RecordVersion<V> {
     pub(super) is_timed_from_write: bool,
     /// Whether expired minimum holds were removed after the read. The stored record still has them.
     has_pruned_holds: bool,
+    /// How many writes of this operation have hit a conflict although the record kept this stamp.
+    unexplained_conflicts: u8,
 }
 
 impl<V: Clone> RecordVersion<V> {
@@ -66,14 +71,20 @@ impl<V: Clone> RecordVersion<V> {
 }
 
 impl<C: Cells> CellStoreInner<C> {
-    pub(super) fn new(cells: C, clock: clock::Clock) -> Self {
+    pub(super) fn new(cells: C, clock: clock::Clock, dispatcher: Option<Dispatcher>) -> Self {
         Self {
             cells,
             clock,
+            dispatcher,
             cache: RecordCache::default(),
             key_locks: StripedMutex::default(),
             restored_warning: Once::new(),
         }
+    }
+
+    /// Whether the cells use only the public interface.
+    pub(super) fn is_custom(&self) -> bool {
+        self.dispatcher.is_none()
     }
 
     /// Reads a record, and writes nothing.
@@ -81,7 +92,7 @@ impl<C: Cells> CellStoreInner<C> {
         &self,
         key: &str,
     ) -> Result<Snapshot<RecordVersion<C::Version>>, StoreError> {
-        let cell = self.cells.read(key).await?;
+        let cell = self.read_with_retry(key).await?;
         self.decode_and_cache_snapshot(key, cell)
     }
 
@@ -117,6 +128,7 @@ impl<C: Cells> CellStoreInner<C> {
             read_time: read.now,
             is_timed_from_write: observation.is_own_write,
             has_pruned_holds,
+            unexplained_conflicts: 0,
         };
         Ok(Snapshot { record, version, at })
     }
@@ -152,6 +164,7 @@ impl<C: Cells> CellStoreInner<C> {
             read_time: read.now,
             is_timed_from_write: false,
             has_pruned_holds: false,
+            unexplained_conflicts: 0,
         };
         Ok(Snapshot {
             at: ClockReading { now: at, wall: wall_time_not_before_last_grant(read.wall, &record) },
@@ -175,6 +188,7 @@ impl<C: Cells> CellStoreInner<C> {
             read_time: read.now,
             is_timed_from_write: true,
             has_pruned_holds: false,
+            unexplained_conflicts: 0,
         };
         Some(Snapshot { record, version, at })
     }
@@ -195,16 +209,6 @@ impl<C: Cells> CellStoreInner<C> {
         }
         let replaced = self.compare_and_swap(key, &snapshot, &after, event.as_ref()).await?;
         Ok(matches!(replaced, CasResult::Written).then_some(response))
-    }
-
-    /// Deletes a record if it is unchanged since `snapshot`.
-    pub(super) async fn remove_if_unchanged(
-        &self,
-        key: &str,
-        snapshot: &Snapshot<RecordVersion<C::Version>>,
-    ) -> Result<bool, StoreError> {
-        let change = Change::new(&[], None, false);
-        Ok(self.cells.replace(key, &snapshot.version.cell_version, change).await?.is_some())
     }
 }
 
@@ -262,6 +266,19 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
         Ok(self.apply_or_start_timer_if_due(key, snapshot).await)
     }
 
+    async fn read_after_conflict(
+        &self,
+        key: &str,
+        rejected: &Self::Version,
+    ) -> Result<Snapshot<Self::Version>, StoreError> {
+        recovery::back_off_after_unexplained_conflicts(rejected.unexplained_conflicts).await?;
+        let mut snapshot = self.read(key).await?;
+        if self.is_custom() && snapshot.version.stamp == rejected.stamp {
+            snapshot.version.unexplained_conflicts = rejected.unexplained_conflicts + 1;
+        }
+        Ok(snapshot)
+    }
+
     async fn compare_and_swap(
         &self,
         key: &str,
@@ -283,7 +300,7 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
         let change = Change::new(&bytes, mark, matches!(event, Some(WatchEvent::Freed(_))));
         self.cache.register_pending_write(key, write);
         cancellation::record_write_start();
-        let result = self.cells.replace(key, &snapshot.version.cell_version, change).await;
+        let result = self.replace_and_settle(key, &snapshot.version.cell_version, change, write).await;
         cancellation::record_write_result(&result);
         match result {
             Ok(Some(version)) => {

@@ -16,7 +16,7 @@ impl<C: Cells> CellStoreInner<C> {
         &self,
         key: &str,
     ) -> Result<Cell<C::Version>, StoreError> {
-        let mut cell = self.cells.read(key).await?;
+        let mut cell = self.read_with_retry(key).await?;
         let span = cell.is_untimed.then(|| format::lease_or_timer_duration_from_write(&cell.bytes)).flatten();
         let Some(span) = span.filter(|span| *span <= self.cells.ttl_range().max) else { return Ok(cell) };
         let change = Change { only_starts_timing: true, ..Change::new(&cell.bytes, Some(span), false) };

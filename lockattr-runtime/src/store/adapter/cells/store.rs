@@ -1,25 +1,25 @@
 //! Implements [`Store`] on top of [`Cells`].
 
-use std::error::Error as _;
 use std::fmt;
+use std::slice::from_ref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::Cells;
+use super::admission::Admission;
 use super::cancellation::drop_if_abandoned;
 use super::records::CellStoreInner;
-use super::{Cells, ScanPage};
 use crate::error::StoreError;
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Record, Released, Renewed, Reopened,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Owner, Record, Released, Renewed, Reopened,
 };
+use crate::rt::future::BoxFuture;
+use crate::rt::queue_timeout;
 use crate::store::adapter::cas::CasBackend;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::contract::{Audit, Feature, Store, TtlRange, Watch};
 use crate::store::dispatch::{Dispatcher, Priority};
 use crate::store::rules::clock::Clock;
-
-/// How many records one request reads.
-const SCAN_PAGE_SIZE: usize = 1000;
 
 /// An adapter that implements [`Store`] on top of [`Cells`].
 ///
@@ -38,13 +38,14 @@ const SCAN_PAGE_SIZE: usize = 1000;
 ///
 /// Lease expiry does not depend on wall clocks. A key's first token, minimum holds, `once_per` windows,
 /// [`collect`](Store::collect) and the `lock_delay` after an unobserved crash do, so keep clock skew between
-/// machines within a few seconds. A `once_per` grant that lies further in the future is logged as a warning.
+/// machines within a few seconds, or implement [`Cells::server_clock`].
+/// A `once_per` grant that lies further in the future is logged as a warning.
 ///
 /// A key shared by multiple processes uses a second cell, `KEY:timer:HASH`, to expire crashed holders.
 pub struct CellStore<C: Cells> {
     inner: Arc<CellStoreInner<C>>,
-    /// Runs the store's operations on the keeper. Only built-in stores have one.
-    dispatcher: Option<Dispatcher>,
+    /// `None` if a dispatcher limits the operations instead.
+    admission: Option<Arc<Admission>>,
     /// Caches [`Cells::has_watch`].
     has_watch: Arc<OnceLock<bool>>,
 }
@@ -53,7 +54,7 @@ impl<C: Cells> Clone for CellStore<C> {
     fn clone(&self) -> Self {
         Self {
             inner: Arc::clone(&self.inner),
-            dispatcher: self.dispatcher.clone(),
+            admission: self.admission.clone(),
             has_watch: Arc::clone(&self.has_watch),
         }
     }
@@ -69,20 +70,22 @@ impl<C: Cells> CellStore<C> {
     /// Creates a store on top of `cells` without sending any request.
     #[must_use]
     pub fn new(cells: C) -> Self {
-        Self::with_clock(cells, Clock::default())
-    }
-
-    pub(crate) fn with_clock(cells: C, clock: Clock) -> Self {
-        Self {
-            inner: Arc::new(CellStoreInner::new(cells, clock)),
-            dispatcher: None,
-            has_watch: Arc::default(),
-        }
+        Self::from_parts(cells, Clock::default(), None)
     }
 
     /// Runs whole operations on the `dispatcher` through which the cells send their requests.
-    pub(crate) fn with_dispatcher(self, dispatcher: Dispatcher) -> Self {
-        Self { dispatcher: Some(dispatcher), ..self }
+    pub(crate) fn with_dispatcher(cells: C, dispatcher: Dispatcher) -> Self {
+        Self::from_parts(cells, Clock::default(), Some(dispatcher))
+    }
+
+    /// `clock` applies unless the cells have their server's.
+    pub(crate) fn from_parts(cells: C, clock: Clock, dispatcher: Option<Dispatcher>) -> Self {
+        let clock = cells.server_clock().map_or(clock, Clock::Server);
+        Self {
+            admission: dispatcher.is_none().then(|| Arc::new(Admission::new(cells.max_concurrency()))),
+            inner: Arc::new(CellStoreInner::new(cells, clock, dispatcher)),
+            has_watch: Arc::default(),
+        }
     }
 
     /// Returns the underlying key-value store.
@@ -91,56 +94,48 @@ impl<C: Cells> CellStore<C> {
         &self.inner.cells
     }
 
-    /// Returns the next keys in byte order, and whether they are the last.
-    async fn scan_page_and_is_last(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-    ) -> Result<(ScanPage<C::Version>, bool), StoreError> {
-        let mut page = self.cells().scan(prefix, after, SCAN_PAGE_SIZE).await?;
-        if self.cells().scans_in_order() {
-            // A server may return fewer keys than requested, so only an empty page is the last.
-            let is_last = page.is_empty();
-            return Ok((page, is_last));
-        }
-        page.retain(|(key, _)| key.starts_with(prefix) && Some(key.as_str()) > after);
-        page.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        Ok((page, true))
+    /// The store for the single-key steps of an operation that has been admitted as a whole.
+    fn already_admitted(&self) -> Self {
+        Self { admission: None, ..self.clone() }
     }
 
-    async fn list_records(
+    async fn admit_acquisition<T>(
         &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-        recent: Option<Duration>,
-    ) -> Result<Vec<Record>, StoreError> {
-        let is_first_page = after.is_none();
-        let (mut found, mut after, mut unreadable) = (Vec::new(), after.map(str::to_owned), None);
-        while found.len() < limit {
-            let (page, is_last) = self.scan_page_and_is_last(prefix, after.as_deref()).await?;
-            after = page.last().map(|(key, _)| key.clone());
-            for (key, cell) in page {
-                match self.inner.snapshot_from_scan(&key, cell) {
-                    Ok(snapshot) => found.push(snapshot.record.to_record(key.into(), snapshot.at)),
-                    Err(error) => {
-                        let why = error.source().map(tracing::field::display);
-                        tracing::warn!(store = self.name(), why, "skipping a key with an unreadable record");
-                        unreadable.get_or_insert(error);
-                    }
-                }
+        leases: &[Lease],
+        acquisition: BoxFuture<'_, Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        match self.admission.as_ref().zip(leases.first()) {
+            Some((admission, lease)) => {
+                drop_if_abandoned(admission.acquisitions.run(lease.ttl, acquisition)).await
             }
-            found.retain(|record| record.is_listed(recent));
-            if is_last {
-                break;
-            }
+            None => acquisition.await,
         }
-        found.truncate(limit);
-        match unreadable {
-            // An empty list would wrongly suggest that nothing is locked.
-            Some(error) if is_first_page && found.is_empty() => Err(error),
-            _ => Ok(found),
+    }
+
+    async fn admit_release<T>(
+        &self,
+        leases: &[Lease],
+        release: BoxFuture<'_, Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        match self.admission.as_ref().zip(leases.first()) {
+            Some((admission, lease)) => admission.releases.run(lease.ttl, release).await,
+            None => release.await,
         }
+    }
+
+    async fn acquire_and_pace_polling(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        // A locker, which sets a queue timeout, handles throttling itself and within the caller's `wait`.
+        let acquired = match queue_timeout::current() {
+            Some(_) => dispatched::acquire(self, lease).await?,
+            None => self.inner.retry_while_throttled(|| dispatched::acquire(self, lease)).await?,
+        };
+        // A writer must keep polling quickly, because only that keeps new readers and permit holders out.
+        if let (Acquired::Taken { .. }, Some(interval)) = (&acquired, self.cells().max_poll_interval())
+            && !(lease.mode == Mode::Exclusive && self.inner.cache.was_shared_at_last_read(&lease.key))
+        {
+            lease.suggest_max_poll_interval(interval);
+        }
+        Ok(acquired)
     }
 }
 
@@ -150,7 +145,7 @@ impl<C: Cells> DispatchedStore for CellStore<C> {
     }
 
     fn dispatcher(&self) -> Option<&Dispatcher> {
-        self.dispatcher.as_ref()
+        self.inner.dispatcher.as_ref()
     }
 
     /// Does not make a release wait for its owner's acquisitions. On this store a release changes the cell's version,
@@ -201,21 +196,21 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        let acquisition = dispatched::acquire(self, lease);
-        if self.dispatcher.is_some() { acquisition.await } else { drop_if_abandoned(acquisition).await }
+        self.admit_acquisition(from_ref(lease), Box::pin(self.acquire_and_pace_polling(lease))).await
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let acquisition = dispatched::acquire_many(self, leases);
-        if self.dispatcher.is_some() { acquisition.await } else { drop_if_abandoned(acquisition).await }
+        self.admit_acquisition(leases, Box::pin(dispatched::acquire_many(&self.already_admitted(), leases)))
+            .await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        dispatched::renew(self, lease).await
+        self.inner.retry_while_throttled(|| dispatched::renew(self, lease)).await
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        dispatched::release(self, lease, keep).await
+        let release = self.inner.retry_while_throttled(|| dispatched::release(self, lease, keep));
+        self.admit_release(from_ref(lease), Box::pin(release)).await
     }
 
     async fn release_many(
@@ -223,7 +218,8 @@ impl<C: Cells> Store for CellStore<C> {
         leases: &[Lease],
         keep: Option<Duration>,
     ) -> Result<Vec<Released>, StoreError> {
-        dispatched::release_many(self, leases, keep).await
+        self.admit_release(leases, Box::pin(dispatched::release_many(&self.already_admitted(), leases, keep)))
+            .await
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
@@ -233,7 +229,7 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.list_records(prefix, after, limit, None).await
+        self.inner.list_records(prefix, after, limit, None).await
     }
 
     async fn list_with_recent_runs(
@@ -243,41 +239,19 @@ impl<C: Cells> Store for CellStore<C> {
         limit: usize,
         within: Duration,
     ) -> Result<Option<Vec<Record>>, StoreError> {
-        self.list_records(prefix, after, limit, Some(within)).await.map(Some)
+        self.inner.list_records(prefix, after, limit, Some(within)).await.map(Some)
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        dispatched::force_release(self, key, token).await
+        self.inner.retry_while_throttled(|| dispatched::force_release(self, key, token)).await
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        dispatched::reopen(self, key, token).await
+        self.inner.retry_while_throttled(|| dispatched::reopen(self, key, token)).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        let (mut removed, mut after) = (0, None::<String>);
-        while removed < limit {
-            let (page, is_last) = self.scan_page_and_is_last("", after.as_deref()).await?;
-            after = page.last().map(|(key, _)| key.clone());
-            for (key, cell) in page {
-                // Some stores represent a deleted key as an empty value, so there is nothing left to remove.
-                if cell.bytes.is_empty() {
-                    continue;
-                }
-                // Skip unrelated data that other applications keep in the same store.
-                let Ok(snapshot) = self.inner.snapshot_from_scan(&key, cell) else { continue };
-                if removed < limit
-                    && snapshot.record.is_collectable(retention, snapshot.at)
-                    && self.inner.remove_if_unchanged(&key, &snapshot).await?
-                {
-                    removed += 1;
-                }
-            }
-            if is_last {
-                break;
-            }
-        }
-        Ok(removed)
+        self.inner.collect(retention, limit).await
     }
 
     fn watch(&self) -> Option<Watch> {

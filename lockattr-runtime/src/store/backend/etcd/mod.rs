@@ -96,7 +96,7 @@ impl Etcd {
 
     fn into_store(self) -> EtcdStore {
         let dispatcher = self.records.connection.dispatcher.clone();
-        EtcdStore::new(self).with_dispatcher(dispatcher)
+        EtcdStore::with_dispatcher(self, dispatcher)
     }
 
     /// The members and the directory, for error messages.

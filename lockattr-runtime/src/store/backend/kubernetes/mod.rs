@@ -19,7 +19,7 @@ use self::url::Url;
 use crate::error::{LockError, Step, StoreError};
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change, ScanPage};
 use crate::store::contract::{Audit, TtlRange, Watch};
-use crate::store::rules::clock::Clock;
+use crate::store::rules::server_clock::ServerClock;
 use crate::store::support::listener::Listener;
 
 /// Stores locks as Lease objects in Kubernetes 1.25 or later.
@@ -61,10 +61,11 @@ impl KubernetesStore {
         if let Err(error) = audit::is_version_known_or_fail_if_too_old(&connection).await {
             return Err(LockError::store_error(&location, Step::Connect, "kubernetes", error));
         }
-        let (codec, clock) = (Codec::new(url), Clock::Server(Arc::clone(&connection.clock)));
-        let dispatcher = connection.dispatcher.clone();
-        Ok(Self::with_clock(Kubernetes { connection, codec, location, listener: Listener::default() }, clock)
-            .with_dispatcher(dispatcher))
+        let (codec, dispatcher) = (Codec::new(url), connection.dispatcher.clone());
+        Ok(Self::with_dispatcher(
+            Kubernetes { connection, codec, location, listener: Listener::default() },
+            dispatcher,
+        ))
     }
 }
 
@@ -91,6 +92,10 @@ impl Cells for Kubernetes {
 
     fn location(&self) -> Option<String> {
         Some(self.location.clone())
+    }
+
+    fn server_clock(&self) -> Option<ServerClock> {
+        Some(self.connection.clock.clone())
     }
 
     fn ttl_range(&self) -> TtlRange {

@@ -93,12 +93,14 @@ impl ZooKeeperOptions {
         let location = format!("{}, {}", hosts.join(","), codec.root());
         let dispatcher = Dispatcher::new(SlotLimits::MULTIPLEXED);
         match dispatcher.send_request_in_slot(connect_and_prepare_cells(connector, hosts, codec)).await {
-            Ok(records) => Ok(ZooKeeperStore::new(ZooKeeper {
-                records: Arc::new(records),
-                listener: Listener::default(),
-                dispatcher: dispatcher.clone(),
-            })
-            .with_dispatcher(dispatcher.clone())),
+            Ok(records) => Ok(ZooKeeperStore::with_dispatcher(
+                ZooKeeper {
+                    records: Arc::new(records),
+                    listener: Listener::default(),
+                    dispatcher: dispatcher.clone(),
+                },
+                dispatcher.clone(),
+            )),
             Err(source) => Err(LockError::store_error(&location, Step::Connect, "zookeeper", source)),
         }
     }

@@ -1,6 +1,6 @@
 //! An in-memory `Cells` that can delay writes and lose their responses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -20,6 +20,19 @@ pub(super) enum Timing {
     CoarseAges,
 }
 
+/// A fault of one request. All but the first wait for a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    FailRead,
+    Delay,
+    LoseResponse,
+    /// The delayed write arrives just before this one.
+    DeliverDelayed,
+    Refuse,
+    Throttle,
+    FalseConflict,
+}
+
 #[derive(Debug, Default)]
 struct State {
     timing: Option<(Timing, SimulatedTime)>,
@@ -31,7 +44,8 @@ struct State {
     requests: usize,
     /// After this many requests, further ones never complete.
     stalls_after: Option<usize>,
-    delays_next_write: bool,
+    /// What happens to the next requests.
+    faults: VecDeque<Fault>,
     delayed_write: Option<(String, u64, Vec<u8>)>,
     last_marker_ttl: Option<Duration>,
     age: Option<Duration>,
@@ -50,6 +64,11 @@ impl State {
         }
         self.cells.insert(key.to_owned(), (self.version, bytes.to_vec()));
         Some(self.version)
+    }
+
+    fn deliver(&mut self) -> bool {
+        let (key, seen, bytes) = self.delayed_write.take().expect("a change is late");
+        self.replace(&key, seen, &bytes).is_some()
     }
 
     fn cell(&self, key: &str) -> Cell<u64> {
@@ -97,14 +116,16 @@ impl MockCells {
 
     /// The next write loses its response, and is applied only when [delivered](Self::deliver).
     pub(super) fn delay_next(&self) {
-        self.state().delays_next_write = true;
+        self.inject(&[Fault::Delay, Fault::Refuse]);
+    }
+
+    pub(super) fn inject(&self, faults: &[Fault]) {
+        self.state().faults.extend(faults);
     }
 
     /// Applies the delayed write, and returns whether it succeeded.
     pub(super) fn deliver(&self) -> bool {
-        let mut state = self.state();
-        let (key, seen, bytes) = state.delayed_write.take().expect("a change is late");
-        state.replace(&key, seen, &bytes).is_some()
+        self.state().deliver()
     }
 
     pub(super) fn set_age(&self, age: Duration) {
@@ -140,6 +161,10 @@ impl Cells for MockCells {
         self.hang_if_stalled().await;
         let mut state = self.state();
         state.requests += 1;
+        if state.faults.front() == Some(&Fault::FailRead) {
+            state.faults.pop_front();
+            return Err(StoreError::refused("connection closed"));
+        }
         Ok(state.cell(key))
     }
 
@@ -147,9 +172,22 @@ impl Cells for MockCells {
         self.hang_if_stalled().await;
         let mut state = self.state();
         state.requests += 1;
-        if std::mem::take(&mut state.delays_next_write) {
-            state.delayed_write = Some((key.to_owned(), *seen, change.bytes().to_vec()));
-            return Err(StoreError::unknown("the answer is late"));
+        match state.faults.pop_front() {
+            Some(Fault::Delay) => {
+                state.delayed_write = Some((key.to_owned(), *seen, change.bytes().to_vec()));
+                return Err(StoreError::unknown("the answer is late"));
+            }
+            Some(Fault::LoseResponse) => {
+                state.replace(key, *seen, change.bytes());
+                return Err(StoreError::unknown("connection closed"));
+            }
+            Some(Fault::DeliverDelayed) => assert!(state.deliver()),
+            Some(Fault::Refuse | Fault::FailRead) => return Err(StoreError::refused("no connection")),
+            Some(Fault::Throttle) => {
+                return Err(StoreError::refused("slow down").with_retry_after(Duration::ZERO));
+            }
+            Some(Fault::FalseConflict) => return Ok(None),
+            None => {}
         }
         state.last_marker_ttl = change.mark();
         let version = state.replace(key, *seen, change.bytes());

@@ -1,9 +1,11 @@
 //! Tests of `CellStore` with processes whose clocks are unrelated.
 
+mod admission;
 mod bytes;
 mod cancellation;
 mod fresh_clients;
 mod mock_cells;
+mod recovery;
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -39,7 +41,7 @@ impl SimulatedTime {
                 Duration::from_secs(1_700_000_000 + wall + passed),
             )
         };
-        CellStore::with_clock(cells.clone(), Clock::Custom(Arc::new(read)))
+        CellStore::from_parts(cells.clone(), Clock::Custom(Arc::new(read)), None)
     }
 }
 

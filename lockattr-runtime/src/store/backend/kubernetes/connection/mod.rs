@@ -26,7 +26,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 const CONCURRENCY_LIMITS: SlotLimits = SlotLimits { releases: 32, others: 32, ..SlotLimits::MULTIPLEXED };
 
 pub(super) struct Connection {
-    pub(super) clock: Arc<ServerClock>,
+    pub(super) clock: ServerClock,
     clients: Arc<ClientCache>,
     pub(super) dispatcher: Dispatcher,
 }
@@ -67,7 +67,7 @@ impl Connection {
         rustls::crypto::ring::default_provider().install_default().ok();
         config.default_retry = false;
         let clients = Arc::new(ClientCache::new(config, entries));
-        Self { clock: Arc::default(), clients, dispatcher: Dispatcher::new(CONCURRENCY_LIMITS) }
+        Self { clock: ServerClock::default(), clients, dispatcher: Dispatcher::new(CONCURRENCY_LIMITS) }
     }
 
     pub(super) fn config(&self) -> &Config {

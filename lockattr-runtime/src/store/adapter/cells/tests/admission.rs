@@ -1,0 +1,71 @@
+//! How many operations on custom cells run at once, and in which order.
+
+use std::future::pending;
+use std::task::{Context, Waker};
+
+use tokio::sync::Semaphore;
+
+use super::*;
+use crate::error::StoreError;
+use crate::rt::future::BoxFuture;
+use crate::rt::queue_timeout;
+use crate::store::adapter::cells::admission::Admission;
+
+type Operation<'a> = BoxFuture<'a, Result<(), StoreError>>;
+
+const LONG_TTL: Duration = Duration::from_secs(60);
+
+fn poll_each(operations: &mut Vec<Operation<'_>>) {
+    operations.retain_mut(|operation| {
+        operation.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending()
+    });
+}
+
+/// Occupies the only slot for acquisitions.
+fn hang(admission: &Admission) -> Vec<Operation<'_>> {
+    let mut operations: Vec<Operation<'_>> = vec![Box::pin(admission.acquisitions.run(LONG_TTL, pending()))];
+    poll_each(&mut operations);
+    operations
+}
+
+#[test]
+fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
+    for (succeeds, expected) in [(true, [32, 64, 100, 100]), (false, [32; 4])] {
+        let (admission, responses, started) = (Admission::new(100), Semaphore::new(0), AtomicU64::new(0));
+        let request = || async {
+            started.fetch_add(1, Ordering::Relaxed);
+            responses.acquire().await.unwrap().forget();
+            succeeds.then_some(()).ok_or_else(|| StoreError::refused("slow down"))
+        };
+        let mut burst = (0..500)
+            .map(|_| -> Operation<'_> { Box::pin(admission.acquisitions.run(LONG_TTL, request())) })
+            .collect();
+        for running in expected {
+            poll_each(&mut burst);
+            assert_eq!(started.swap(0, Ordering::Relaxed), running);
+            responses.add_permits(running.try_into().unwrap());
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
+    let admission = Admission::new(1);
+    let hanging = hang(&admission);
+    let acquire = || {
+        queue_timeout::scope(Duration::ZERO, Box::pin(admission.acquisitions.run(LONG_TTL, async { Ok(()) })))
+    };
+    assert!(acquire().await.unwrap_err().proves_acquire_many_granted_no_key());
+    queue_timeout::scope(Duration::ZERO, Box::pin(admission.releases.run(LONG_TTL, async { Ok(()) })))
+        .await
+        .unwrap();
+    drop(hanging);
+    acquire().await.unwrap();
+}
+
+#[tokio::test]
+async fn an_operation_that_is_not_polled_loses_its_slot() {
+    let admission = Admission::new(1);
+    let _hanging = hang(&admission);
+    queue_timeout::scope(TTL, Box::pin(admission.acquisitions.run(SECOND, async { Ok(()) }))).await.unwrap();
+}

@@ -1,0 +1,61 @@
+//! Operations on custom cells survive the failure of a single request.
+
+use super::mock_cells::Fault::{
+    Delay, DeliverDelayed, FailRead, FalseConflict, LoseResponse, Refuse, Throttle,
+};
+use super::*;
+
+fn store() -> CellStore<MockCells> {
+    CellStore::new(MockCells::default())
+}
+
+#[tokio::test]
+async fn a_failed_read_is_repeated_once() {
+    let store = store();
+    store.cells().inject(&[FailRead; 3]);
+    assert!(!store.acquire(&lease()).await.unwrap_err().is_unknown());
+    expect_grant(&store, &lease()).await;
+}
+
+#[tokio::test]
+async fn a_write_is_applied_once_despite_a_fault() {
+    let cases: [&[_]; 6] = [
+        &[LoseResponse],
+        &[LoseResponse, FailRead],
+        &[Delay],
+        &[Delay, DeliverDelayed],
+        &[Throttle; 2],
+        &[FalseConflict; 5],
+    ];
+    for faults in cases {
+        for mode in [Mode::Exclusive, Mode::Shared, Mode::Permits(NonZeroU32::MIN)] {
+            let (store, held) = (store(), Lease { mode, ..lease() });
+            store.cells().inject(faults);
+            expect_grant(&store, &held).await;
+            store.cells().inject(faults);
+            assert_eq!(store.release(&held, None).await.unwrap(), Released::Released, "{faults:?}, {mode:?}");
+            assert!(faults != [Delay] || !store.cells().deliver());
+            expect_grant(&store, &lease()).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_unknown_outcome_never_becomes_a_rejection() {
+    let cases: [&[_]; 4] =
+        [&[Delay, Refuse], &[Delay, Throttle], &[Delay, FalseConflict], &[LoseResponse, FailRead, FailRead]];
+    for faults in cases {
+        let store = store();
+        store.cells().inject(faults);
+        assert!(store.acquire(&lease()).await.unwrap_err().is_unknown(), "{faults:?}");
+    }
+}
+
+#[tokio::test]
+async fn conflicts_that_never_change_the_record_are_a_permanent_error() {
+    let store = store();
+    store.cells().inject(&[FalseConflict; 100]);
+    let error = store.acquire(&lease()).await.unwrap_err();
+    assert!(error.is_lasting() && !error.is_unknown(), "{error:?}");
+    assert_eq!(store.cells().requests(), 26);
+}
