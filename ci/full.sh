@@ -140,6 +140,12 @@ newer_postgres() {
     waiting postgres
 }
 
+other_s3_servers() {
+    ci/server.sh seaweedfs rclone
+    waiting --ignored s3::
+    LOCKATTR_TEST_S3=seaweedfs waiting s3::suite
+}
+
 # Runs a step unless it has passed on this commit, and records that it has.
 check() {
     local last
@@ -214,6 +220,7 @@ check "Galera" 1800 galera
 check "MySQL 9" 1800 newer_mysql
 check "newest etcd" 1800 newer_etcd
 check "newest PostgreSQL" 1800 newer_postgres
+check "SeaweedFS and rclone" 1800 other_s3_servers
 check "MongoDB, standalone" 1800 nextest --test it --ignore-default-filter topologies::standalone
 check "MongoDB, replica set" 1800 nextest --test it --ignore-default-filter topologies::a_failover topologies::an_arbiter
 check "fuzzing" 36000 ci/fuzz.sh

@@ -8,6 +8,7 @@ PATH=$PATH:$servers/bin:$servers/cargo-nextest/bin
 has() { command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ]; }
 # `tests/servers/mongodb.rs` looks in the same places.
 has_mongodb() { has mongod || [ -x "$servers/mongodb/bin/mongod" ]; }
+has_minio() { has minio || [ -x "$servers/minio-server/bin/minio" ]; }
 has_kubernetes() {
     { has kube-apiserver || [ -x "$servers/kubernetes-server/bin/kube-apiserver" ]; } &&
         { has kubectl || [ -x "$servers/kubernetes-client/bin/kubectl" ]; }
@@ -29,10 +30,8 @@ missing_packages() {
     if ! has pgbouncer; then echo pgbouncer; fi
     if [ ! -d /usr/share/zoneinfo/Europe ]; then echo tzdata; fi
     if ! has pgrep; then echo procps; fi
-    if ! { has_mongodb && has_kubernetes && has cargo-nextest; } && ! has micromamba; then
-        if ! has curl; then echo curl ca-certificates; fi
-        if ! has bzip2; then echo bzip2; fi
-    fi
+    if ! has curl; then echo curl ca-certificates; fi
+    if ! has micromamba && ! has bzip2; then echo bzip2; fi
 }
 
 # Installs Debian packages, without starting their services.
@@ -51,6 +50,7 @@ install() {
 # Installs the servers that Debian does not have.
 conda_servers() {
     if ! has_mongodb; then ci/server.sh mongodb; fi
+    if ! has_minio; then ci/server.sh minio-server; fi
     if ! has_kubernetes; then ci/server.sh kubernetes-server kubernetes-client; fi
 }
 
@@ -69,6 +69,7 @@ say_what_is_missing() {
     packages=$(missing_packages | xargs)
     if [ -n "$packages" ]; then echo "Installs with apt-get: $packages."; fi
     if ! has cargo-nextest; then echo "Puts cargo-nextest from conda-forge into $servers."; fi
+    if ! has_minio; then echo "Puts MinIO from conda-forge into $servers."; fi
     if ! has_kubernetes; then echo "Puts kube-apiserver and kubectl from conda-forge into $servers."; fi
     if ! has_mongodb; then
         echo "Puts MongoDB from conda-forge into $servers: 130 MB to download, and 500 MB there."

@@ -24,6 +24,7 @@ pages! {
         etcd: "docs/stores/etcd.md"
         zookeeper: "docs/stores/zookeeper.md"
         kubernetes: "docs/stores/kubernetes.md"
+        s3: "docs/stores/s3.md"
         quorum: "docs/stores/quorum.md"
         custom: "docs/stores/custom.md"
     }

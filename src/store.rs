@@ -26,13 +26,6 @@ pub use lockattr_runtime::store::{
 
 // Each is named here, because the documentation shows which feature an item needs where this crate says it.
 
-#[cfg(any(
-    feature = "mongodb",
-    feature = "mongodb-core",
-    feature = "mysql",
-    feature = "postgres",
-    feature = "redis"
-))]
 pub use lockattr_runtime::store::Credentials;
 #[doc(hidden)]
 pub use lockattr_runtime::store::normalize_url;
@@ -51,6 +44,8 @@ pub use lockattr_runtime::store::{MySqlOptions, MySqlStore};
 pub use lockattr_runtime::store::{PostgresOptions, PostgresStore};
 #[cfg(feature = "redis")]
 pub use lockattr_runtime::store::{RedisOptions, RedisStore};
+#[cfg(feature = "s3")]
+pub use lockattr_runtime::store::{S3, S3Options, S3Store};
 #[cfg(any(feature = "sqlite", feature = "sqlite-system"))]
 pub use lockattr_runtime::store::{SqliteOptions, SqliteStore};
 #[cfg(feature = "zookeeper")]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 /// Each feature, with the crates that it pulls in. None of these is a dependency by default.
-const FEATURES: [(&str, &[&str]); 22] = [
+const FEATURES: &[(&str, &[&str])] = &[
     ("etcd", &["etcd-client", "tonic", "prost", "tokio-macros"]),
     ("etcd-tls", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "ring", "tokio-rustls"]),
     ("etcd-tls-no-provider", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "tokio-rustls"]),
@@ -24,6 +24,7 @@ const FEATURES: [(&str, &[&str]); 22] = [
     ("redis", &["redis"]),
     ("redis-tls", &["redis", "rustls", "ring", "tokio-rustls"]),
     ("redis-tls-no-provider", &["redis", "rustls", "tokio-rustls"]),
+    ("s3", &["object-store", "reqwest", "rustls", "ring", "tokio-rustls", "tokio-macros"]),
     ("sqlite", &["sqlx", "sqlx-sqlite", "libsqlite3-sys"]),
     ("sqlite-system", &["sqlx", "sqlx-sqlite", "libsqlite3-sys"]),
     ("zookeeper", &["zookeeper-client", "async-io"]),
@@ -48,7 +49,7 @@ fn linked_crates(features: &[&str]) -> BTreeSet<String> {
 fn without_features_there_is_no_driver() {
     let crates = linked_crates(&[]);
     assert!(crates.contains("tokio") && crates.contains("lockattr-runtime"), "{crates:?}");
-    for (feature, drivers) in FEATURES {
+    for &(feature, drivers) in FEATURES {
         for driver in drivers {
             assert!(!crates.contains(*driver), "{driver} comes without the feature {feature}");
         }
@@ -59,9 +60,9 @@ fn without_features_there_is_no_driver() {
 
 #[test]
 fn a_feature_brings_its_own_driver_and_no_other() {
-    for (feature, own) in FEATURES {
+    for &(feature, own) in FEATURES {
         let crates = linked_crates(&[feature]);
-        for (other, drivers) in FEATURES {
+        for &(other, drivers) in FEATURES {
             for driver in drivers {
                 let expected = own.contains(driver);
                 assert_eq!(crates.contains(*driver), expected, "{driver} of {other} with {feature} alone");

@@ -111,8 +111,5 @@ fn command_without_kube_env(program: &Path) -> Command {
 
 /// Prefers the program that `ci/server.sh` has installed.
 fn binary_path(package: &str, name: &str) -> PathBuf {
-    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let cache = cache.or_else(|| Some(Path::new(&std::env::var_os("HOME")?).join(".cache")));
-    let installed = cache.map(|cache| cache.join(format!("lockattr/kubernetes-{package}/bin/{name}")));
-    installed.filter(|path| path.exists()).unwrap_or_else(|| name.into())
+    super::conda_binary(&format!("kubernetes-{package}"), name)
 }

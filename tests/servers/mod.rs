@@ -21,6 +21,7 @@ pub(crate) mod proxy;
 
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
+pub(crate) mod s3;
 #[cfg(feature = "redis")]
 pub(crate) mod sentinel;
 pub(crate) mod shared;
@@ -228,4 +229,12 @@ pub(crate) fn find_binary(programs: &[PathBuf], package: &str) -> Result<PathBuf
         let names: Vec<_> = programs.iter().map(|program| program.display().to_string()).collect();
         format!("this needs {}: on Debian and Ubuntu, {package} installs it", names.join(" or ")).into()
     })
+}
+
+/// A program where `ci/server.sh` installs its package, or else on the `PATH`.
+fn conda_binary(package: &str, name: &str) -> PathBuf {
+    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
+    let cache = cache.or_else(|| Some(Path::new(&std::env::var_os("HOME")?).join(".cache")));
+    let installed = cache.map(|cache| cache.join(format!("lockattr/{package}/bin/{name}")));
+    installed.filter(|path| path.exists()).unwrap_or_else(|| name.into())
 }

@@ -19,6 +19,7 @@ use crate::servers::mariadb::MariaDb;
 use crate::servers::mongodb::MongoDb;
 use crate::servers::postgres::Postgres;
 use crate::servers::redis::Redis;
+use crate::servers::s3::S3;
 use crate::servers::sentinel::SentinelGroup;
 use crate::servers::zookeeper::ZooKeeper;
 use crate::servers::{Program, Server};
@@ -66,6 +67,7 @@ impl Fixture {
             StoreKind::Etcd => vec![Box::new(Etcd::standalone()?)],
             StoreKind::ZooKeeper => vec![Box::new(ZooKeeper::standalone())],
             StoreKind::Kubernetes => vec![Box::new(Kubernetes::default())],
+            StoreKind::S3 => vec![Box::new(S3::selected())],
             StoreKind::Sentinel => {
                 let sentinel = SentinelGroup::start(1)?;
                 return Ok(Self::from_failover_group(&sentinel.url(), FailoverGroup::Sentinel(sentinel)));

@@ -62,6 +62,7 @@ pub(crate) enum StoreKind {
     Etcd,
     ZooKeeper,
     Kubernetes,
+    S3,
     /// A quorum of five Redis servers, one of which gets the faults.
     Quorum,
     Broken(Fault),
@@ -109,6 +110,7 @@ impl Row {
             StoreKind::Etcd => "etcd".to_owned(),
             StoreKind::ZooKeeper => "zookeeper".to_owned(),
             StoreKind::Kubernetes => "kubernetes".to_owned(),
+            StoreKind::S3 => "s3".to_owned(),
             StoreKind::Quorum => "quorum".to_owned(),
             StoreKind::Broken(fault) => {
                 let name = Fault::ALL.iter().find(|(known, _)| *known == fault).map_or("", |(_, name)| name);
@@ -131,8 +133,10 @@ impl Row {
         let tests_release =
             matches!(self.nemesis, Nemesis::Cancel | Nemesis::NoRuntime | Nemesis::Panic | Nemesis::Fork);
         // These stores have a minimum of two seconds.
-        let shortest = if matches!(self.kind, StoreKind::Etcd | StoreKind::ZooKeeper | StoreKind::Kubernetes)
-        {
+        let shortest = if matches!(
+            self.kind,
+            StoreKind::Etcd | StoreKind::ZooKeeper | StoreKind::Kubernetes | StoreKind::S3
+        ) {
             2
         } else {
             1
@@ -247,7 +251,7 @@ const QUORUM_FAULTS: [(Nemesis, u64); 14] = [
 
 /// Runs in which clients share keys. Several holders have their leases in one record, which has to survive crashes and
 /// lost responses.
-const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 8] = [
+const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 9] = [
     (StoreKind::Memory, Nemesis::Cancel, 3),
     (StoreKind::Sqlite, Nemesis::Kill, 8),
     (StoreKind::Sqlite, Nemesis::KillTakeover, 6),
@@ -256,6 +260,7 @@ const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 8] = [
     (StoreKind::Mysql, Nemesis::ReplyLost, 6),
     (StoreKind::Mongodb, Nemesis::Kill, 8),
     (StoreKind::Kubernetes, Nemesis::ReplyLost, 8),
+    (StoreKind::S3, Nemesis::ReplyLost, 8),
 ];
 
 /// Faults that hit one request of a batch, or all of them at once.
@@ -263,7 +268,7 @@ const BATCH_FAULTS: [Nemesis; 4] =
     [Nemesis::Cancel, Nemesis::ReplyLost, Nemesis::Late, Nemesis::ServerRestart];
 
 /// Runs in which clients run jobs. Each implementation of the release gets an outage that outlasts the lease.
-const JOB_ROWS: [(StoreKind, Nemesis, u64); 12] = [
+const JOB_ROWS: [(StoreKind, Nemesis, u64); 14] = [
     (StoreKind::Sqlite, Nemesis::Cancel, 2),
     (StoreKind::Sqlite, Nemesis::Kill, 4),
     (StoreKind::Redis, Nemesis::Cancel, 2),
@@ -276,6 +281,8 @@ const JOB_ROWS: [(StoreKind, Nemesis, u64); 12] = [
     (StoreKind::Mongodb, Nemesis::Outage, 6),
     (StoreKind::Etcd, Nemesis::Cancel, 3),
     (StoreKind::Etcd, Nemesis::Outage, 6),
+    (StoreKind::S3, Nemesis::Cancel, 3),
+    (StoreKind::S3, Nemesis::Outage, 6),
 ];
 
 /// The rows of the default run, by their names.
@@ -296,8 +303,11 @@ pub(crate) fn sample() -> Result<Vec<Row>, String> {
         sample.iter().any(|other| other.kind == row.kind)
             && sample.iter().any(|other| other.nemesis == row.nemesis && !other.is_broken())
     };
-    // An API server needs so much CPU to start that it would disturb the other short rows.
-    match rest.iter().find(|row| row.kind != StoreKind::Kubernetes && !is_covered(row)) {
+    // These servers need so much CPU that they would disturb the other short rows.
+    match rest
+        .iter()
+        .find(|row| !matches!(row.kind, StoreKind::Kubernetes | StoreKind::S3) && !is_covered(row))
+    {
         Some(row) => Err(format!("`SAMPLE` lacks the store or the fault of `{row}`")),
         None => Ok(sample),
     }
@@ -345,7 +355,7 @@ pub(crate) fn all() -> Vec<Row> {
         }
     }
     // These servers' clocks cannot be set.
-    for kind in [StoreKind::Etcd, StoreKind::ZooKeeper, StoreKind::Kubernetes] {
+    for kind in [StoreKind::Etcd, StoreKind::ZooKeeper, StoreKind::Kubernetes, StoreKind::S3] {
         for (nemesis, seconds) in SERVER_FAULTS.into_iter().filter(|(nemesis, _)| !nemesis.needs_clock()) {
             rows.push(row(kind, nemesis, seconds * 3 / 2));
         }
@@ -365,7 +375,7 @@ pub(crate) fn all() -> Vec<Row> {
         SHARED_KEY_ROWS
             .map(|(kind, nemesis, seconds)| Row { is_shared: true, ..row(kind, nemesis, seconds) }),
     );
-    for kind in [StoreKind::Postgres, StoreKind::Mysql, StoreKind::Mongodb] {
+    for kind in [StoreKind::Redis, StoreKind::Postgres, StoreKind::Mysql, StoreKind::Mongodb] {
         rows.extend(BATCH_FAULTS.map(|nemesis| Row { is_batched: true, ..row(kind, nemesis, 4) }));
     }
     rows.extend(

@@ -19,6 +19,7 @@ mod once_per;
 mod operators;
 mod process_groups;
 mod releases;
+mod s3;
 mod schedule_warnings;
 mod schedules;
 mod secrets;

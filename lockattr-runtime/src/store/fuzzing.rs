@@ -11,6 +11,7 @@ use super::adapter::cells::format;
 use super::adapter::waitlist;
 use super::backend::mongodb::codec::LockDocument;
 use super::backend::redis::{codec, records};
+use super::backend::s3::codec::{key_of_object, object_name};
 use super::connect::scheme;
 use super::rules::clock::ClockReading;
 use super::rules::group::{aging, encoding};
@@ -89,6 +90,12 @@ pub fn redis_record(fields: &[redis::Value]) {
 /// Parses a Pub/Sub message to waiters.
 pub fn redis_message(message: &str) {
     codec::decode_watch_id_and_wakeup(message);
+}
+
+/// Parses `text` as an object's name. As a key, it can be recovered from its own name.
+pub fn s3_object_name(text: &str) {
+    key_of_object(text);
+    assert_eq!(key_of_object(&object_name(text)).as_deref(), Some(text));
 }
 
 /// Parses the MongoDB document of the key `k`, and applies every request to it.

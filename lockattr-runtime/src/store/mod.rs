@@ -38,6 +38,8 @@ pub use backend::postgres::{PostgresOptions, PostgresStore};
 pub use backend::quorum::{Quorum, QuorumOptions};
 #[cfg(feature = "redis")]
 pub use backend::redis::{RedisOptions, RedisStore};
+#[cfg(feature = "s3")]
+pub use backend::s3::{S3, S3Options, S3Store};
 #[cfg(feature = "sqlite-system")]
 pub use backend::sqlite::{SqliteOptions, SqliteStore};
 #[cfg(feature = "zookeeper")]
@@ -52,5 +54,4 @@ pub use contract::{
 #[cfg(feature = "testing")]
 pub use fault::{Fault, FaultStore, Faults, Verb};
 pub use rules::server_clock::ServerClock;
-#[cfg(any(feature = "mongodb-core", feature = "mysql", feature = "postgres", feature = "redis"))]
 pub use support::credentials::Credentials;

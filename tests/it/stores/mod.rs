@@ -58,6 +58,8 @@ pub(crate) mod postgres;
 pub(crate) mod redis;
 #[cfg(all(unix, any(feature = "etcd", feature = "kubernetes", feature = "zookeeper")))]
 mod restored;
+#[cfg(all(unix, feature = "s3"))]
+mod s3;
 mod self_test;
 mod shelf;
 #[cfg(all(unix, feature = "mysql", feature = "postgres"))]

@@ -12,8 +12,8 @@ use crate::rows::{Rule, StoreKind};
 const RELEASE_GRACE: Duration = Duration::from_secs(1);
 /// How long after its expiry the store may still list a lease.
 const EXPIRY_SLACK: Duration = Duration::from_millis(500);
-/// The same on Kubernetes, whose clock counts whole seconds. Its page in the manual states this bound.
-const KUBERNETES_EXPIRY_SLACK: Duration = Duration::from_secs(3);
+/// The same on Kubernetes and S3, whose clocks count whole seconds. Their pages in the manual state this bound.
+const COARSE_CLOCK_EXPIRY_SLACK: Duration = Duration::from_secs(3);
 /// The store lists the last token of a lease. Local holds that pass a lease on by handoff draw their tokens from a
 /// block of at most this size.
 const MAX_TOKEN_BLOCK: u64 = 64;
@@ -26,8 +26,12 @@ pub(super) fn check(timeline: &Timeline, report: &mut Report, ttl: Duration) {
             report.row.nemesis,
             Nemesis::Kill | Nemesis::KillTakeover | Nemesis::Pause | Nemesis::Busy
         );
-    let lease =
-        ttl + if report.row.kind == StoreKind::Kubernetes { KUBERNETES_EXPIRY_SLACK } else { EXPIRY_SLACK };
+    let lease = ttl
+        + if matches!(report.row.kind, StoreKind::Kubernetes | StoreKind::S3) {
+            COARSE_CLOCK_EXPIRY_SLACK
+        } else {
+            EXPIRY_SLACK
+        };
     check_shared_keys(timeline, report, if reachable { RELEASE_GRACE } else { lease }, lease);
     let owners: std::collections::BTreeMap<_, _> =
         timeline.grants.iter().map(|grant| ((grant.key.as_str(), grant.token), grant)).collect();

@@ -32,6 +32,7 @@ impl Locker {
     /// | `mongodb://host/database` | MongoDB | `mongodb` |
     /// | `etcd://host1,host2,host3` | etcd | `etcd` |
     /// | `kubernetes://namespace` | Kubernetes Leases | `kubernetes` |
+    /// | `s3://bucket/prefix?region=eu-west-1` | An S3 bucket | `s3` |
     /// | `zookeeper://host1,host2,host3/root` | ZooKeeper | `zookeeper` |
     /// | `quorum:` and at least three URLs, separated by spaces | A [`Quorum`](crate::store::Quorum) of stores | |
     ///

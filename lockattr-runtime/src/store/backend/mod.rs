@@ -14,6 +14,8 @@ pub(crate) mod postgres;
 pub(crate) mod quorum;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
+#[cfg(feature = "s3")]
+pub(crate) mod s3;
 #[cfg(feature = "sqlite-system")]
 pub(crate) mod sqlite;
 #[cfg(feature = "zookeeper")]

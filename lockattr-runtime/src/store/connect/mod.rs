@@ -15,26 +15,7 @@ use super::support::scheme::resolve_scheme_alias;
 use crate::error::LockError;
 use crate::rt::future::BoxFuture;
 
-/// Opens the store that `url` names.
-///
-/// * `etcd:` and `etcds:` are as in `EtcdStore::connect`.
-/// * `kubernetes:` is as in `KubernetesStore::connect`.
-/// * `memory:` is a new store that is local to this process.
-/// * `mongodb:` is as in `MongoDbStore::connect`.
-/// * `mysql:` and `mariadb:` are as in `MySqlStore::connect`.
-/// * `postgres:` and `postgresql:` are as in `PostgresStore::connect`.
-/// * `quorum:` is followed by the URLs of an odd number of stores, at least three, separated by spaces, as in
-///   `Quorum::connect`.
-/// * `redis:`, `rediss:`, `redis+unix:`, `redis+sentinel:` and `redis+cluster:` are as in `RedisStore::connect`. Each may say
-///   `valkey` instead of `redis`, and `unix:` is short for `redis+unix:`.
-/// * `sqlite:locks.db`, `sqlite://locks.db` and `sqlite:///var/lib/app/locks.db` name a file by a relative or an
-///   absolute path. In the path, `%3F` stands for `?`, `%23` for `#`, and `%25` for `%`. After a `?`,
-///   `allow_network_file_system=true` allows a file on a network file system, and `busy_timeout=10` waits ten seconds
-///   while another process has the file locked. `takeover=true` frees the locks of a dead process at once.
-///
-/// * `zookeeper:` is as in `ZooKeeperStore::connect`.
-///
-/// Whitespace around the URL is ignored.
+/// Opens the store that `url` names, ignoring whitespace around it. `STORES` lists the schemes.
 pub(crate) async fn connect(url: &str) -> Result<Arc<dyn ErasedStore>, LockError> {
     let url = url.trim();
     match url.split_once(':') {

@@ -79,6 +79,10 @@ stores! {
     "redis-tls" if "redis-tls-no-provider": [
         "rediss", "valkeys", "rediss+sentinel", "valkeys+sentinel", "rediss+cluster", "valkeys+cluster"
     ] => REDIS;
+    "s3" if "s3": ["s3"] => driver!(
+        |url, _| backend::s3::url::Url::parse(url).map_err(setup_error),
+        backend::s3::S3Store::connect(url).await
+    );
     "sqlite" if "sqlite-system": ["sqlite"] => driver!(|_, rest| backend::sqlite::read_url(rest).map_err(setup_error), {
         let (options, path) = backend::sqlite::read_url(rest).map_err(setup_error)?;
         options.open(path).await

@@ -29,7 +29,8 @@ impl ServerClock {
     }
 
     /// The server's estimated time since 1970. It is not earlier than any `date` that was observed.
-    pub(crate) fn now(&self) -> Duration {
+    #[must_use]
+    pub fn now(&self) -> Duration {
         let now = unix_micros(SystemTime::now()) + self.offset_micros.load(Ordering::Relaxed);
         Duration::from_micros(now.try_into().unwrap_or_default())
     }

@@ -32,19 +32,26 @@ const PROVIDER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Credentials {
     user: Option<String>,
     password: String,
+    pub(crate) session_token: Option<String>,
 }
 
 impl Credentials {
     /// Creates credentials from a username and a password.
     #[must_use]
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Self {
-        Self { user: Some(user.into()), password: password.into() }
+        Self { user: Some(user.into()), password: password.into(), session_token: None }
     }
 
     /// Creates credentials from a password or token, keeping the username from the URL or options.
     #[must_use]
     pub fn password(password: impl Into<String>) -> Self {
-        Self { user: None, password: password.into() }
+        Self { user: None, password: password.into(), session_token: None }
+    }
+
+    /// Adds the token of temporary AWS credentials, whose username is the access key ID. Only S3 uses it.
+    #[must_use]
+    pub fn session_token(self, token: impl Into<String>) -> Self {
+        Self { session_token: Some(token.into()), ..self }
     }
 
     pub(crate) fn user_and_password(&self) -> (Option<&str>, &str) {

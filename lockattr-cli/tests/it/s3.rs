@@ -1,0 +1,61 @@
+//! Jobs in a bucket, with the settings that the AWS tools use. The `http:` endpoint rules out the metadata service.
+#![cfg(feature = "s3")]
+
+use std::process::Command;
+
+use crate::servers::Server;
+use crate::servers::s3::{KEY_ID, S3, SECRET};
+use crate::support::{User, output_text};
+
+/// Runs `command` with no `AWS_*` variables but these.
+fn run(mut command: Command, variables: &[(&str, &str)]) -> (Option<i32>, String) {
+    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("AWS_")) {
+        command.env_remove(name);
+    }
+    let output = command.envs(variables.iter().copied()).output().unwrap();
+    (output.status.code(), output_text(&output))
+}
+
+#[test]
+fn a_failed_job_runs_again_and_a_successful_one_does_not() {
+    let server = Server::start(S3::Minio).unwrap();
+    let (user, endpoint) =
+        (User::with_url("s3://locks/jobs"), format!("http://{}", server.endpoint.address()));
+    let variables = [
+        ("AWS_ACCESS_KEY_ID", KEY_ID),
+        ("AWS_SECRET_ACCESS_KEY", SECRET),
+        ("AWS_SESSION_TOKEN", ""),
+        ("AWS_ENDPOINT_URL", &endpoint),
+        ("AWS_PROFILE", "unused"),
+    ];
+    let ran = ["false", "true", "true"].map(|result| {
+        run(
+            user.run_script("-k job --once-per 365d --rerun-failed", &format!("echo working; {result}")),
+            &variables,
+        )
+        .1
+        .contains("working")
+    });
+    assert_eq!(ran, [true, true, false]);
+    for command in ["show job --succeeded-within 1h", "reopen job", "list", "doctor"] {
+        let (code, text) = run(user.lockattr(command), &variables);
+        assert!(code == Some(0) && !text.contains(SECRET), "{command}: {text}");
+    }
+}
+
+#[test]
+fn missing_credentials_are_reported_before_any_request() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let user = User::with_url(&format!("s3://locks?endpoint=http://{}", listener.local_addr().unwrap()));
+    for (variable, words) in [
+        ("AWS_PROFILE", "AWS_PROFILE is set"),
+        ("AWS_REGION", "aws configure export-credentials"),
+        ("AWS_SECRET_ACCESS_KEY", "set both"),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN is not"),
+    ] {
+        let (code, text) = run(user.lockattr("list"), &[(variable, "hunter2")]);
+        assert!(code != Some(0) && text.contains(words) && !text.contains("hunter2"), "{text}");
+    }
+    listener.set_nonblocking(true).unwrap();
+    assert!(listener.accept().is_err());
+}

@@ -1,0 +1,224 @@
+//! Reads, writes and lists the objects in one directory of a bucket.
+//!
+//! Invariant: the driver never retries. A repeated write could report a conflict with its own first copy.
+
+mod credentials;
+mod http;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
+use object_store::path::Path;
+use object_store::{
+    Certificate, ClientOptions, Extensions, GetOptions, ObjectStore as _, PutMode, PutOptions, RetryConfig,
+    UpdateVersion,
+};
+use tokio::sync::oneshot;
+
+use self::http::{Connector, ResponseDetails};
+use super::error::{Rejection, root_cause, transport_error};
+use super::url::{Url, variable};
+use crate::error::StoreError;
+use crate::rt::future::run_until_interrupted;
+use crate::store::adapter::cells::run_in_background;
+use crate::store::rules::server_clock::ServerClock;
+use crate::store::support::credentials::CredentialsProvider;
+use crate::store::support::tls::TlsUrlSettings;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// S3 closes a connection after about 20 idle seconds, which is also the default time between renewals.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Far more than any record, so that another program's large object is not downloaded.
+const MAX_OBJECT_BYTES: u64 = 16 << 20;
+
+pub(super) struct Connection {
+    bucket: AmazonS3,
+    directory: String,
+    pub(super) clock: ServerClock,
+    process_id: u32,
+}
+
+pub(super) struct Object {
+    pub(super) bytes: Vec<u8>,
+    pub(super) etag: String,
+    pub(super) age: Option<Duration>,
+}
+
+impl Connection {
+    /// Sends no request.
+    pub(super) fn new(url: &Url, callback: Option<CredentialsProvider>) -> Result<Self, String> {
+        // The HTTP client panics if no crypto provider is installed.
+        #[allow(deprecated, reason = "the provider that rustls prefers needs more tools to build")]
+        rustls::crypto::ring::default_provider().install_default().ok();
+        let builder = AmazonS3Builder::new()
+            .with_bucket_name(&url.bucket)
+            .with_region(url.region.as_deref().unwrap_or("us-east-1"))
+            .with_client_options(client_options(url)?)
+            .with_http_connector(Connector)
+            .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
+        let builder = match &url.endpoint {
+            Some(endpoint) => builder.with_endpoint(endpoint),
+            // AWS's certificate does not cover a bucket's hostname if it has further dots.
+            None => builder.with_virtual_hosted_style_request(!url.bucket.contains(['.', '_'])),
+        };
+        let builder =
+            credentials::with_variables(builder, &["AWS_SERVER_SIDE_ENCRYPTION", "AWS_SSE_KMS_KEY_ID"]);
+        let bucket = credentials::configure(builder, url, callback)?.build().map_err(|error| {
+            format!(
+                "cannot create the S3 client: {}; if this machine has no CA certificates, pass `ca=`",
+                root_cause(&error)
+            )
+        })?;
+        Ok(Self {
+            bucket,
+            directory: url.directory.clone(),
+            clock: ServerClock::default(),
+            process_id: std::process::id(),
+        })
+    }
+
+    pub(super) async fn get(&self, name: &str) -> Result<Option<Object>, StoreError> {
+        let path = self.path(name)?;
+        let response = self.send(|bucket, extensions| async move {
+            let details = extensions.get::<Arc<ResponseDetails>>().cloned().unwrap_or_default();
+            let found = bucket.get_opts(&path, GetOptions { extensions, ..GetOptions::default() }).await?;
+            let Some(etag) = found.meta.e_tag.clone().filter(|_| found.meta.size <= MAX_OBJECT_BYTES) else {
+                return Ok(None);
+            };
+            Ok(Some(Object { etag, age: details.age.get().copied(), bytes: found.bytes().await?.into() }))
+        });
+        match response.await? {
+            Ok(None) => Err(StoreError::refused(
+                "the key's object is not a lock record, or has no ETag; use another prefix",
+            )
+            .lasting()),
+            Ok(object) => Ok(object),
+            Err(rejection) if rejection.is_object_missing() => Ok(None),
+            Err(rejection) => {
+                Err(rejection
+                    .to_store_error("`s3:GetObject` on the prefix, and `s3:ListBucket` on the bucket"))
+            }
+        }
+    }
+
+    /// Writes an object if it still has `etag`, or with `None` if it is missing. Returns the new tag, or `None` on a conflict.
+    pub(super) async fn put_if_unchanged(
+        &self,
+        name: &str,
+        etag: Option<String>,
+        bytes: &[u8],
+    ) -> Result<Option<String>, StoreError> {
+        let (path, payload) = (self.path(name)?, bytes.to_vec().into());
+        let mode = etag.map_or(PutMode::Create, |etag| {
+            PutMode::Update(UpdateVersion { e_tag: Some(etag), version: None })
+        });
+        let response = self.send(|bucket, extensions| async move {
+            bucket.put_opts(&path, payload, PutOptions { mode, extensions, ..PutOptions::default() }).await
+        });
+        match response.await? {
+            Ok(written) => {
+                written.e_tag.map(Some).ok_or_else(|| StoreError::unknown("the response has no ETag"))
+            }
+            Err(rejection) if rejection.is_conflict() => Ok(None),
+            Err(rejection) => {
+                Err(rejection.to_store_error("`s3:PutObject` and `s3:GetObject` on the prefix"))
+            }
+        }
+    }
+
+    pub(super) async fn list_nonempty_older_than(&self, age: Duration) -> Result<Vec<String>, StoreError> {
+        let (mut names, mut page_token) = (Vec::new(), None);
+        loop {
+            let directory = self.directory.clone();
+            let response = self.send(|bucket, extensions| async move {
+                let options =
+                    PaginatedListOptions { page_token, extensions, ..PaginatedListOptions::default() };
+                bucket.list_paginated(Some(&directory), options).await
+            });
+            let page = response
+                .await?
+                .map_err(|rejection| rejection.to_store_error("`s3:ListBucket` on the bucket"))?;
+            for object in page.result.objects {
+                let (written, date) = (object.last_modified.into(), UNIX_EPOCH + self.clock.now());
+                if object.size > 0 && date.duration_since(written).unwrap_or_default() >= age {
+                    names.extend(object.location.as_ref().strip_prefix(&self.directory).map(str::to_owned));
+                }
+            }
+            page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                return Ok(names);
+            }
+        }
+    }
+
+    fn path(&self, name: &str) -> Result<Path, StoreError> {
+        Path::parse(format!("{}{name}", self.directory)).map_err(StoreError::refused)
+    }
+
+    /// Runs `request` in the background, so that its connection does not depend on the caller's runtime.
+    async fn send<T: Send + 'static, F>(
+        &self,
+        request: impl FnOnce(AmazonS3, Extensions) -> F,
+    ) -> Result<Result<T, Rejection>, StoreError>
+    where
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        if self.process_id != std::process::id() {
+            return Err(StoreError::refused(
+                "this process was forked after the store was opened; open it again in the child",
+            ));
+        }
+        let details = Arc::new(ResponseDetails { clock: self.clock.clone(), ..ResponseDetails::default() });
+        let mut extensions = Extensions::new();
+        extensions.insert(Arc::clone(&details));
+        let (provider, request) =
+            (Arc::clone(self.bucket.credentials()), request(self.bucket.clone(), extensions));
+        let (_caller, caller_gone) = oneshot::channel::<()>();
+        run_in_background(async move {
+            // This fills the cache even if the caller gives up, and its failure is certain to have had no effect.
+            provider.get_credential().await.map_err(|error| {
+                StoreError::refused(format!(
+                    "cannot get credentials: {}; check the callback or the workload's role, {}",
+                    root_cause(&error),
+                    credentials::ADVICE
+                ))
+            })?;
+            // Otherwise the connections of abandoned requests would pile up while the server hangs.
+            match run_until_interrupted(caller_gone, pin!(request)).await {
+                Ok(_) => Err(StoreError::unknown("the request was cancelled")),
+                Err(Ok(response)) => Ok(Ok(response)),
+                Err(Err(error)) => {
+                    details.rejection.get().cloned().map(Err).ok_or_else(|| transport_error(&error))
+                }
+            }
+        })
+        .await
+    }
+}
+
+fn client_options(url: &Url) -> Result<ClientOptions, String> {
+    let options = ClientOptions::new()
+        .with_allow_http(url.is_plain_http())
+        .with_timeout(REQUEST_TIMEOUT)
+        .with_pool_idle_timeout(IDLE_TIMEOUT);
+    // Loading certificates is slow, and fails on a machine that has none.
+    if url.is_plain_http() && variable(credentials::WEB_IDENTITY_VARIABLE).is_none() {
+        return Ok(options.with_no_system_certificates(true));
+    }
+    let files = TlsUrlSettings {
+        ca: url.ca_path.clone().or_else(|| variable("AWS_CA_BUNDLE")),
+        ..TlsUrlSettings::default()
+    };
+    let Some(pem) = files.read_files().map_err(|why| format!("{why}; its default is AWS_CA_BUNDLE"))?.ca
+    else {
+        return Ok(options);
+    };
+    let roots = Certificate::from_pem_bundle(&pem)
+        .map_err(|error| format!("invalid CA certificate: {}", root_cause(&error)))?;
+    Ok(roots
+        .into_iter()
+        .fold(options.with_no_system_certificates(true), ClientOptions::with_root_certificate))
+}

@@ -1,0 +1,83 @@
+//! Explains failed requests, and classifies their outcome.
+//!
+//! Invariant: no message includes a response's body, in which AWS repeats the request's session token.
+
+use std::error::Error;
+use std::time::Duration;
+
+use object_store::client::{HttpError, HttpErrorKind};
+
+use crate::error::StoreError;
+use crate::store::support::tls::explain_certificate_error;
+
+/// The delay after throttling, unless the server names one. The third retry passes a limit of one write a second.
+const THROTTLED_DELAY: Duration = Duration::from_millis(350);
+
+/// What an error response says.
+#[derive(Clone, Debug)]
+pub(super) struct Rejection {
+    pub(super) status: u16,
+    /// S3's name for the error, such as `NoSuchKey`. Empty if the response has none.
+    pub(super) code: String,
+    pub(super) bucket_region: Option<String>,
+    pub(super) retry_after: Option<Duration>,
+}
+
+impl Rejection {
+    pub(super) fn is_object_missing(&self) -> bool {
+        self.status == 404 && self.code == "NoSuchKey"
+    }
+
+    /// Whether a write has failed its condition, or has lost a race with another.
+    pub(super) fn is_conflict(&self) -> bool {
+        matches!(self.status, 304 | 409 | 412) || self.is_object_missing()
+    }
+
+    /// `permissions` are those that the request needs.
+    pub(super) fn to_store_error(&self, permissions: &str) -> StoreError {
+        let response = format!("HTTP {} {}", self.status, self.code);
+        let message = |text: &str| format!("{text} ({})", response.trim_end());
+        let refused = |text: &str| StoreError::refused(message(text));
+        match (self.status, &*self.code) {
+            (429, _) | (503, "SlowDown") => refused("the server is throttling requests; lock less often")
+                .with_retry_after(self.retry_after.unwrap_or(THROTTLED_DELAY)),
+            (_, "NoSuchBucket" | "InvalidBucketName") => refused("the bucket does not exist; create it, or correct its name").lasting(),
+            (301, _) | (_, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException" | "InvalidRegion" | "InvalidRegionName") => {
+                let region = self.bucket_region.as_deref().unwrap_or("REGION");
+                refused(&format!("the bucket is in another region; set `region={region}` in the URL")).lasting()
+            }
+            (_, "RequestTimeTooSkewed") => refused("this machine's clock is too far from the server's; synchronize it").not_retryable(),
+            (_, "ExpiredToken") => refused("the session token has expired; refresh the credentials").not_retryable(),
+            (401, _) | (_, "InvalidAccessKeyId" | "InvalidToken" | "InvalidTokenId" | "SignatureDoesNotMatch") => {
+                refused("the server rejects the credentials; check the access key, its secret and the session token").not_retryable()
+            }
+            (403, _) => refused(&format!("permission denied; grant {permissions}")).not_retryable(),
+            (501, _) => refused("the server does not support conditional writes; upgrade it, or use another store").lasting(),
+            (408 | 500.., _) | (_, "RequestTimeout") => StoreError::unknown(message("the server has failed")),
+            _ => refused("unexpected response; check that the endpoint is an S3 API").not_retryable(),
+        }
+    }
+}
+
+/// The error for a request that got no response, or an unusable one.
+pub(super) fn transport_error(error: &object_store::Error) -> StoreError {
+    let cause = root_cause(error);
+    if let Some(advice) = explain_certificate_error(&cause) {
+        return StoreError::refused(advice).not_retryable();
+    }
+    match causes(error).find_map(|cause| cause.downcast_ref::<HttpError>()).map(HttpError::kind) {
+        Some(HttpErrorKind::Connect) => {
+            StoreError::refused(format!("cannot connect: {cause}; check the endpoint and the region"))
+        }
+        _ => StoreError::unknown(cause),
+    }
+}
+
+/// The driver's outer errors repeat this one, together with the request's URL.
+pub(super) fn root_cause(error: &object_store::Error) -> String {
+    causes(error).last().map(ToString::to_string).unwrap_or_default()
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |error| (*error).source())
+}

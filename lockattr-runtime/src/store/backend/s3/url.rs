@@ -1,0 +1,168 @@
+//! Parses `s3://KEY:SECRET@BUCKET/PREFIX?region=REGION&endpoint=URL&ca=PATH`.
+//!
+//! Invariant: an error repeats no part of the URL that may be a secret.
+
+use object_store::path::Path;
+
+use crate::store::support::credentials::Credentials;
+use crate::store::support::url::{percent_decode, split, unknown_or_invalid_parameter_error};
+
+/// Together with the longest key, it must fit into the 1,024 bytes of an object's name.
+const MAX_PREFIX_BYTES: usize = 256;
+const URL_FORMAT: &str = "invalid S3 URL; use `s3://BUCKET/PREFIX?region=REGION&endpoint=https://HOST`, and percent-encode any \
+                          `KEY:SECRET@` before the bucket";
+
+#[derive(Debug, Default)]
+pub(crate) struct Url {
+    pub(super) bucket: String,
+    /// The start of all object names, with a trailing slash.
+    pub(super) directory: String,
+    pub(super) credentials: Option<Credentials>,
+    pub(super) region: Option<String>,
+    pub(super) endpoint: Option<String>,
+    pub(super) ca_path: Option<String>,
+}
+
+impl Url {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let (_, rest) = text
+            .split_once("://")
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("s3"))
+            .ok_or(URL_FORMAT)?;
+        let (location, query) = split::at_query(rest);
+        let mut url = Self::parse_location(location).ok_or(URL_FORMAT)?;
+        let prefix = url.directory.trim_matches('/');
+        if prefix.len() > MAX_PREFIX_BYTES || Path::parse(prefix).is_err() {
+            return Err(format!(
+                "the S3 prefix must have at most {MAX_PREFIX_BYTES} bytes, and no control character, `//`, `.` or `..` segment"
+            ));
+        }
+        url.directory = format!("{prefix}/lockattr/").trim_start_matches('/').to_owned();
+        for (name, value) in split::parameters(query) {
+            match (name, value.and_then(percent_decode)) {
+                ("region", Some(region)) if url.region.is_none() => {
+                    url.region = Some(validate_region(region)?)
+                }
+                ("endpoint", Some(endpoint)) if url.endpoint.is_none() => {
+                    url.endpoint = Some(normalize_endpoint(&endpoint)?)
+                }
+                ("ca", Some(path)) if url.ca_path.is_none() => url.ca_path = Some(path),
+                _ => {
+                    return Err(unknown_or_invalid_parameter_error(
+                        text,
+                        name,
+                        "`region=`, `endpoint=` and `ca=`, once each",
+                    ));
+                }
+            }
+        }
+        Ok(url)
+    }
+
+    fn parse_location(location: &str) -> Option<Self> {
+        let (authority, prefix) = location.split_once('/').unwrap_or((location, ""));
+        let (credentials, bucket) = match authority.rsplit_once('@') {
+            Some((login, bucket)) => {
+                let (key_id, secret) = login.split_once(':')?;
+                (Some(Credentials::new(percent_decode(key_id)?, percent_decode(secret)?)), bucket)
+            }
+            None => (None, authority),
+        };
+        let directory = percent_decode(prefix)?;
+        // An `@` in the prefix suggests an unencoded `/` in the secret.
+        (is_plain_name(bucket, b"-._") && !prefix.contains(['@', '#'])).then(|| Self {
+            bucket: bucket.to_owned(),
+            directory,
+            credentials,
+            ..Self::default()
+        })
+    }
+
+    /// Fills in what the URL omits from the variables that the AWS tools use.
+    pub(super) fn with_defaults_from_environment(mut self) -> Result<Self, String> {
+        let first = |names: &[&str]| names.iter().copied().find_map(variable);
+        if self.region.is_none() {
+            self.region = first(&["AWS_REGION", "AWS_DEFAULT_REGION"]).map(validate_region).transpose()?;
+        }
+        if self.endpoint.is_none() {
+            let endpoint = first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]);
+            self.endpoint = endpoint.as_deref().map(normalize_endpoint).transpose()?;
+        }
+        Ok(self)
+    }
+
+    pub(super) fn is_plain_http(&self) -> bool {
+        self.endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http:"))
+    }
+
+    pub(super) fn location(&self) -> String {
+        let endpoint = self.endpoint.as_ref().map(|endpoint| format!(" at {endpoint}"));
+        format!("s3://{}/{}{}", self.bucket, self.directory, endpoint.unwrap_or_default())
+    }
+}
+
+/// An environment variable, unless it is blank, as an unset secret of a CI system is.
+pub(super) fn variable(name: &str) -> Option<String> {
+    Some(std::env::var(name).ok()?.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// Whether `name` is safe in a hostname, a header and a message.
+pub(super) fn is_plain_name(name: &str, punctuation: &[u8]) -> bool {
+    name.len() <= 255
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || punctuation.contains(&byte))
+}
+
+fn validate_region(region: String) -> Result<String, String> {
+    is_plain_name(&region, b"-_")
+        .then_some(region)
+        .ok_or_else(|| "invalid S3 region; use a name such as `eu-west-1`".to_owned())
+}
+
+fn normalize_endpoint(endpoint: &str) -> Result<String, String> {
+    reqwest::Url::parse(endpoint)
+        .ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https") && !endpoint.contains(['@', '?', '#']))
+        .filter(|url| url.as_str().parse::<http::Uri>().is_ok())
+        .map(|url| url.as_str().trim_end_matches('/').to_owned())
+        .ok_or_else(|| {
+            "invalid S3 endpoint; use `https://HOST:PORT`, without the bucket or credentials".to_owned()
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slashes_around_the_prefix_do_not_change_the_location() {
+        for (urls, location) in [
+            (["s3://b", "S3://id:secret@b/"], "s3://b/lockattr/"),
+            (
+                ["s3://b/x/y?endpoint=http://h:1", "s3://b//x%2Fy/?endpoint=HTTP%3A%2F%2Fh:1/"],
+                "s3://b/x/y/lockattr/ at http://h:1",
+            ),
+        ] {
+            assert_eq!(urls.map(|url| Url::parse(url).unwrap().location()), [location; 2]);
+        }
+    }
+
+    #[test]
+    fn an_invalid_url_is_rejected_without_its_secret() {
+        for (url, words) in [
+            ("s3://", "s3://BUCKET"),
+            ("s3://host:9000/b", "endpoint="),
+            ("s3://id:a/hunter2@b", "percent-encode"),
+            ("s3://id:a?hunter2@b", "percent-encode"),
+            ("s3://b/x/../y", "`..`"),
+            ("s3://b?region=a.b", "region"),
+            ("s3://b?region=a&region=b", "once each"),
+            ("s3://b?secret=hunter2", "`region=`"),
+            ("s3://b?endpoint=host:9000", "https://HOST"),
+            ("s3://b?endpoint=https://id:hunter2@h", "credentials"),
+        ] {
+            let error = Url::parse(url).unwrap_err();
+            assert!(error.contains(words) && !error.contains("hunter2"), "{url}: {error}");
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Each kind of misconfiguration gets an error that names it, and that contains no secret.
+
+use lockattr::Locker;
+use lockattr::store::{Credentials, S3Options, S3Store};
+
+use super::gateway::{Gateway, response};
+use super::server;
+use crate::servers::Server;
+use crate::servers::s3::{KEY_ID, S3, SECRET, url};
+use crate::stores::common::{permanent_error, retryable_error};
+
+#[tokio::test]
+async fn a_wrong_bucket_region_or_key_is_named() {
+    for (right, wrong, words) in [
+        ("@locks", "@absent", "bucket does not exist"),
+        ("us-east-1", "eu-west-1", "`region=us-east-1`"),
+        (KEY_ID, "unknown", "rejects the credentials"),
+        (SECRET, "hunter2wrong", "rejects the credentials"),
+    ] {
+        let text = permanent_error(S3Store::connect(&url(server(), "locks").replace(right, wrong)).await);
+        assert!(text.contains(words) && !text.contains("hunter2"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_rejection_is_explained_without_the_token_that_it_repeats() {
+    let options = S3Options::new().credentials(|| async {
+        Ok::<_, String>(Credentials::new(KEY_ID, SECRET).session_token("hunter2token"))
+    });
+    for (status, code, words) in [
+        (403, "AccessDenied", "`s3:PutObject`"),
+        (403, "RequestTimeTooSkewed", "clock"),
+        (400, "ExpiredToken", "expired"),
+        (301, "PermanentRedirect", "another region"),
+        (501, "NotImplemented", "conditional writes"),
+        (404, "", "endpoint"),
+    ] {
+        let gateway =
+            Gateway::start(move |head| head.contains("hunter2token").then(|| response(status, code, head)));
+        let text = permanent_error(options.clone().connect(&gateway.url("rejected")).await);
+        assert!(text.contains(words) && !text.contains("hunter2"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_callback_replaces_the_keys_in_the_url() {
+    let url = url(server(), "locks/callback").replace(SECRET, "wrong");
+    let connect = |result: Result<Credentials, &'static str>| {
+        S3Options::new().credentials(move || std::future::ready(result.clone())).connect(&url)
+    };
+    assert!(retryable_error(connect(Err("the vault is sealed")).await).contains("the vault is sealed"));
+    let locker = Locker::new(connect(Ok(Credentials::new(KEY_ID, SECRET))).await.unwrap());
+    locker.lock("k").acquire().await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_server_that_ignores_either_condition_is_refused() {
+    for header in ["If-Match", "If-None-Match"] {
+        let gateway =
+            Gateway::start(move |head| head.contains(&header.to_lowercase()).then(|| response(200, "", "")));
+        let text = permanent_error(S3Store::connect(&gateway.url("ignoring")).await);
+        assert!(text.contains(&format!("ignores conditional writes (`{header}`)")), "{text}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs rclone; run by ci/full.sh"]
+async fn rclone_is_refused() {
+    let server = Server::start(S3::Rclone).unwrap();
+    assert!(permanent_error(S3Store::connect(&server.url()).await).contains("ignores conditional writes"));
+}
