@@ -14,7 +14,7 @@ use crate::format::{
     format_rounded_duration, format_timestamp, holders, record_json, remaining_ttl_or_min_hold, shell_quote,
     styled, time_since_acquired, total_permits,
 };
-use crate::store::open_existing;
+use crate::store::{describe_store, open_existing};
 use crate::store_url::redact_and_escape_key;
 
 pub(crate) async fn show(
@@ -45,6 +45,11 @@ pub(crate) async fn show(
         Some(found) => free_lines(&locker, key, found.window_remaining, last_run).await?,
         None => free_lines(&locker, key, None, None).await?,
     };
+    // Without a URL, the warning above has named the store.
+    if found.is_none() && store.url.is_some() {
+        let no_prefix = if locker.key_prefix().is_empty() { " without a prefix" } else { "" };
+        lines.push(format!("It has no record in {}{no_prefix}.", describe_store(&locker)));
+    }
     lines.extend(missed_limit.map(|limit| explain_missed_limit(last_run, limit)));
     Ok(CommandOutput { text: lines.join("\n"), code })
 }

@@ -122,6 +122,9 @@ fn a_held_key_typed_with_its_prefix_is_not_just_reported_free() {
 
     // Only some stores have a prefix by default.
     let server = Server::start(Redis::default()).unwrap();
+    assert!(
+        successful_output(&User::with_url(&server.url()), "show k").ends_with("with prefix `lockattr:`.\n")
+    );
     for (user, expected) in [
         (user, "lockattr:k is free.\n"),
         (User::with_url(&server.url()), "lockattr:k is free, but k is held; omit the locker's prefix.\n"),
