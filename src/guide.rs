@@ -43,7 +43,7 @@ pages! {
     guarantees: "docs/guarantees.md"
     compatibility: "docs/compatibility.md"
     errors: "docs/errors.md"
-    operations: "docs/operations.md"
+    operations: "docs/operations.md" [needs "metrics-0-25"]
     troubleshooting: "docs/troubleshooting.md"
     command: "docs/cli.md"
     measurements: "docs/measurements.md" {

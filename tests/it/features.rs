@@ -30,6 +30,7 @@ const FEATURES: &[(&str, &[&str])] = &[
     ("zookeeper", &["zookeeper-client", "async-io"]),
     ("cron", &["croner"]),
     ("metrics", &["metrics"]),
+    ("metrics-0-25", &["metrics"]),
     ("testing", &["tokio-macros"]),
 ];
 

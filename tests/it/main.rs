@@ -28,6 +28,7 @@ mod processes;
 #[path = "../servers/mod.rs"]
 mod servers;
 #[cfg(feature = "testing")]
+mod service;
 mod simulation;
 #[cfg(feature = "testing")]
 mod stores;

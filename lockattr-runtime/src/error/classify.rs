@@ -1,5 +1,7 @@
 //! Methods that classify a `LockError`, so that the caller can decide how to handle it.
 
+use std::time::Duration;
+
 use super::{LockError, Locked};
 
 impl LockError {
@@ -65,6 +67,21 @@ impl LockError {
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::Busy { .. } | Self::QueueFull { .. } | Self::Store { retryable: true, .. })
+    }
+
+    /// Returns when to retry, if the store has said so: the rest of a minimum hold or a `once_per` window, or the
+    /// delay after throttling. It is rounded up to whole seconds, for a `Retry-After` header.
+    ///
+    /// Returns `None` while the key has a holder, who may release it at any moment or keep renewing it.
+    #[must_use]
+    pub fn retry_after(&self) -> Option<Duration> {
+        let delay = match self {
+            Self::Busy { used_window: Some(window), .. } => window.next_in,
+            Self::Busy { free_in_millis: millis @ 1.., .. } => Duration::from_millis((*millis).into()),
+            Self::Store { source, retryable: true, .. } => source.retry_after()?,
+            _ => return None,
+        };
+        Some(Duration::from_secs(delay.saturating_sub(Duration::from_nanos(1)).as_secs() + 1))
     }
 
     /// Returns the HTTP status code for a request that failed with this error.

@@ -61,6 +61,9 @@ pub enum LockError {
         // Whether the caller had a `wait`. `waited` does not tell, because it includes the request.
         #[doc(hidden)]
         had_wait: bool,
+        // See `LockError::retry_after`. Zero if unknown, and in milliseconds to keep the error small.
+        #[doc(hidden)]
+        free_in_millis: u32,
     },
     /// The lock was lost after it was acquired. With `on_lost = cancel`, the body has already been cancelled.
     #[error(

@@ -40,6 +40,7 @@ fn messages_show_the_template_and_not_the_key() {
         waited: Duration::from_secs(5),
         is_done: false,
         had_wait: true,
+        free_in_millis: 0,
         holder: Some(Arc::new(Holder::new("web-1", 7, "user:{email}"))),
         used_window: None,
     };
@@ -61,6 +62,7 @@ fn a_used_window_message_names_the_last_holder_and_the_next_start() {
         waited: Duration::ZERO,
         is_done: true,
         had_wait: false,
+        free_in_millis: 0,
         holder: None,
         used_window: Some(Arc::new(window)),
     };

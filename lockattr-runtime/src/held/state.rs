@@ -31,6 +31,9 @@ pub(crate) struct HeldState {
     min_hold: Option<Duration>,
     /// Whether the run has reported that it succeeded. `None` without `rerun_failed`, where the outcome does not matter.
     has_succeeded: Option<AtomicBool>,
+    /// A leader holds its lock indefinitely, so it does not count toward the age of the oldest hold.
+    is_leadership: bool,
+    logs_lost_keys: bool,
     pub(crate) names: Vec<Locked>,
     pub(crate) leases: Arc<[Lease]>,
     /// What the store may have for the owner besides this lease, because earlier requests may still reach it.
@@ -65,6 +68,8 @@ pub(crate) struct HoldParams {
     pub(crate) names: Vec<Locked>,
     pub(crate) min_hold: Option<Duration>,
     pub(crate) rerun_failed: bool,
+    pub(crate) is_leadership: bool,
+    pub(crate) logs_lost_keys: bool,
 }
 
 /// The lease that starts a hold, granted by the store or handed off by the previous task.
@@ -96,14 +101,29 @@ impl HeldState {
         outstanding: Outstanding,
         grant: Grant,
     ) -> Self {
-        let HoldParams { store, env, call_site, names, min_hold, rerun_failed } = params;
+        let HoldParams {
+            store,
+            env,
+            call_site,
+            names,
+            min_hold,
+            rerun_failed,
+            is_leadership,
+            logs_lost_keys,
+        } = params;
         let Grant { tokens, validity, handoff_budget } = grant;
-        observe::report_hold_started(&names[0], store.name(), validity.acquired_at());
+        observe::report_hold_started(
+            &names[0],
+            store.name(),
+            (!is_leadership).then(|| validity.acquired_at()),
+        );
         Self {
             store,
             call_site,
             min_hold,
             has_succeeded: rerun_failed.then(AtomicBool::default),
+            is_leadership,
+            logs_lost_keys,
             names,
             leases,
             outstanding,
@@ -166,7 +186,7 @@ impl HeldState {
         if after != before {
             let _notify = NotifyHoldEndedOnDrop(self);
             observe::report_hold_ended(self.first_key_name(), self.store.name(), || {
-                (self.acquired_at(), self.env.now())
+                ((!self.is_leadership).then(|| self.acquired_at()), self.env.now())
             });
             if let Status::Lost(cause) = after {
                 self.report_lost(cause);
@@ -183,8 +203,12 @@ impl HeldState {
 
     /// Logs and counts the loss. If the store no longer has the lease, also diagnoses why.
     pub(crate) fn report_lost(&self, cause: LossCause) {
+        let keys =
+            self.logs_lost_keys.then(|| self.names.iter().map(Locked::key).collect::<Vec<_>>().join(", "));
         observe::report_lock_lost(
             self.first_key_name(),
+            self.tokens.first().map(|token| token.get()),
+            keys.as_deref(),
             &*self.store,
             cause,
             self.detected_process_pause(),

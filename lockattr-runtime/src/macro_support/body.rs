@@ -49,8 +49,9 @@ async fn acquire_with_call_site(
     call_site: &'static Location<'static>,
 ) -> Result<Guard, LockError> {
     let keys = keys.into_result()?;
-    let options = options.into_result(&keys)?;
+    options.validate(&keys)?;
     let locker = given_or_installed_locker(locker, &keys)?;
+    let options = options.with_defaults_of(&locker);
     let span = tracing::debug_span!("lock", function = site.function);
     SyncWrapper::new(locker.acquire(keys, options, call_site)).instrument(span).await
 }
@@ -68,8 +69,9 @@ pub fn enter_blocking(
     options: Options,
 ) -> Result<Guard, LockError> {
     let keys = keys.into_result()?;
-    let options = options.into_result(&keys)?;
+    options.validate(&keys)?;
     let locker = given_or_installed_locker(locker, &keys)?;
+    let options = options.with_defaults_of(&locker);
     let _span = tracing::debug_span!("lock", function = site.function).entered();
     LockBuilder::new(locker, keys).options(options).acquire_blocking()
 }

@@ -1,10 +1,11 @@
 //! The attribute's options, as one call sets them.
 //!
-//! Invariant: an option that was not given keeps the default of [`LockOptions`].
+//! Invariant: an option that was not given has the locker's default, or else that of [`LockOptions`].
 
 use std::time::Duration;
 
 use crate::error::{LockError, Locked};
+use crate::lock::Locker;
 use crate::options::{LockOptions, OnLost, Wait};
 
 /// The options of one call, set so far.
@@ -13,6 +14,8 @@ pub struct Options {
     pub(super) lock: LockOptions,
     pub(super) time_zone: Option<Box<str>>,
     pub(super) invalid_reason: Option<String>,
+    names_expires: bool,
+    names_wait: bool,
 }
 
 impl Options {
@@ -22,11 +25,25 @@ impl Options {
         Self::default()
     }
 
-    pub(super) fn into_result(self, keys: &[Locked]) -> Result<LockOptions, LockError> {
-        match (self.invalid_reason, keys.first()) {
-            (Some(reason), Some(locked)) => Err(LockError::InvalidOptions { locked: locked.clone(), reason }),
-            _ => Ok(self.lock),
+    pub(super) fn validate(&self, keys: &[Locked]) -> Result<(), LockError> {
+        match (&self.invalid_reason, keys.first()) {
+            (Some(reason), Some(locked)) => {
+                Err(LockError::InvalidOptions { locked: locked.clone(), reason: reason.clone() })
+            }
+            _ => Ok(()),
         }
+    }
+
+    pub(super) fn with_defaults_of(mut self, locker: &Locker) -> LockOptions {
+        if let Some(defaults) = locker.default_options() {
+            if !self.names_expires {
+                self.lock.expires = defaults.expires;
+            }
+            if !self.names_wait {
+                self.lock.wait = defaults.wait;
+            }
+        }
+        self.lock
     }
 
     pub(super) fn duration_or_record_error<D: LockDuration + ?Sized>(
@@ -44,16 +61,19 @@ impl Options {
 
 /// Sets `expires`.
 pub fn expires<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
+    options.names_expires = true;
     options.lock.expires = options.duration_or_record_error("expires", given);
 }
 
 /// Sets `wait` to a limit.
 pub fn wait<D: LockDuration + ?Sized>(options: &mut Options, given: &D) {
+    options.names_wait = true;
     options.lock.wait = Wait::AtMost(options.duration_or_record_error("wait", given));
 }
 
 /// Sets `wait` to no limit.
 pub fn wait_forever(options: &mut Options) {
+    options.names_wait = true;
     options.lock.wait = Wait::Forever;
 }
 

@@ -3,22 +3,35 @@
 //! Invariant: the counters used by alerts exist from the first lock on. A counter that first appears with its first
 //! event is never seen to increase.
 
-#[cfg(feature = "metrics")]
+#[cfg(any(feature = "metrics", feature = "metrics-0-25"))]
 pub(super) use self::facade::*;
-#[cfg(not(feature = "metrics"))]
+#[cfg(not(any(feature = "metrics", feature = "metrics-0-25")))]
 pub(super) use self::nothing::*;
 
-#[cfg(feature = "metrics")]
+#[cfg(any(feature = "metrics", feature = "metrics-0-25"))]
 mod facade {
     use std::collections::btree_map::Entry;
     use std::sync::Once;
     use std::time::{Duration, UNIX_EPOCH};
 
-    use metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
-
     use super::super::holds::{self, HoldCountByStartTime};
     use crate::error::LossCause;
     use crate::time::Moment;
+
+    /// Runs `$code` with each enabled version of the `metrics` crate, since each has its own recorder.
+    macro_rules! for_each_version {
+        ($code:expr) => {{
+            #[cfg(feature = "metrics")]
+            {
+                $code;
+            }
+            #[cfg(feature = "metrics-0-25")]
+            {
+                use metrics_0_25 as metrics;
+                $code;
+            }
+        }};
+    }
 
     const ACQUIRE_COUNTER: &str = "lockattr_acquire_total";
     const WAIT_TIME_HISTOGRAM: &str = "lockattr_wait_seconds";
@@ -35,24 +48,37 @@ mod facade {
     fn describe_metrics_once() {
         static ONCE: Once = Once::new();
         ONCE.call_once(|| {
-            describe_counter!(ACQUIRE_COUNTER, "Number of lock requests, by outcome");
-            describe_histogram!(WAIT_TIME_HISTOGRAM, Unit::Seconds, "Time spent waiting for a lock");
-            describe_histogram!(HOLD_TIME_HISTOGRAM, Unit::Seconds, "Time for which a lock was held");
-            describe_gauge!(
-                OLDEST_HOLD_AGE_GAUGE,
-                Unit::Seconds,
-                "Age of the oldest held lock per key template, or 0 if none is held"
-            );
-            describe_counter!(RENEWAL_COUNTER, "Number of lease renewals, by outcome");
-            describe_counter!(LOST_LOCKS_COUNTER, "Number of locks lost while held, by cause");
-            describe_counter!(RELEASE_ERRORS_COUNTER, "Number of failed release attempts");
-            describe_gauge!(
-                LAST_SUCCESS_GAUGE,
-                Unit::Seconds,
-                "Unix time at which this process last recorded a successful run"
-            );
-            describe_gauge!(HELD_LOCKS_GAUGE, "Number of locks held by this process");
-            describe_gauge!(WAITING_TASKS_GAUGE, "Number of tasks waiting for a lock in this process");
+            for_each_version!({
+                metrics::describe_counter!(ACQUIRE_COUNTER, "Number of lock requests, by outcome");
+                metrics::describe_histogram!(
+                    WAIT_TIME_HISTOGRAM,
+                    metrics::Unit::Seconds,
+                    "Time spent waiting for a lock"
+                );
+                metrics::describe_histogram!(
+                    HOLD_TIME_HISTOGRAM,
+                    metrics::Unit::Seconds,
+                    "Time for which a lock was held"
+                );
+                metrics::describe_gauge!(
+                    OLDEST_HOLD_AGE_GAUGE,
+                    metrics::Unit::Seconds,
+                    "Age of the oldest held lock per key template, or 0 if none is held"
+                );
+                metrics::describe_counter!(RENEWAL_COUNTER, "Number of lease renewals, by outcome");
+                metrics::describe_counter!(LOST_LOCKS_COUNTER, "Number of locks lost while held, by cause");
+                metrics::describe_counter!(RELEASE_ERRORS_COUNTER, "Number of failed release attempts");
+                metrics::describe_gauge!(
+                    LAST_SUCCESS_GAUGE,
+                    metrics::Unit::Seconds,
+                    "Unix time at which this process last recorded a successful run"
+                );
+                metrics::describe_gauge!(HELD_LOCKS_GAUGE, "Number of locks held by this process");
+                metrics::describe_gauge!(
+                    WAITING_TASKS_GAUGE,
+                    "Number of tasks waiting for a lock in this process"
+                );
+            });
         });
     }
 
@@ -63,9 +89,12 @@ mod facade {
         waited: Duration,
     ) {
         describe_metrics_once();
-        counter!(ACQUIRE_COUNTER, "template" => template.to_owned(), "store" => store, "outcome" => outcome)
-            .increment(1);
-        histogram!(WAIT_TIME_HISTOGRAM, "template" => template.to_owned(), "store" => store).record(waited);
+        for_each_version!(metrics::counter!(ACQUIRE_COUNTER, "template" => template.to_owned(), "store" => store, "outcome" => outcome)
+            .increment(1));
+        for_each_version!(
+            metrics::histogram!(WAIT_TIME_HISTOGRAM, "template" => template.to_owned(), "store" => store)
+                .record(waited)
+        );
         if outcome == "acquired" {
             for cause in [
                 LossCause::Expired,
@@ -87,8 +116,8 @@ mod facade {
         outcome: &'static str,
         now: Moment,
     ) {
-        counter!(RENEWAL_COUNTER, "template" => template.to_owned(), "store" => store, "outcome" => outcome)
-            .increment(1);
+        for_each_version!(metrics::counter!(RENEWAL_COUNTER, "template" => template.to_owned(), "store" => store, "outcome" => outcome)
+            .increment(1));
         update_oldest_hold_age_gauge(template, store, now, |_| {});
     }
 
@@ -105,26 +134,35 @@ mod facade {
             LossCause::ShutDown => "shut_down",
             LossCause::GivenBack => "given_back",
         };
-        counter!(LOST_LOCKS_COUNTER, "template" => template.to_owned(), "store" => store, "cause" => cause)
-            .increment(increment);
+        for_each_version!(metrics::counter!(LOST_LOCKS_COUNTER, "template" => template.to_owned(), "store" => store, "cause" => cause)
+            .increment(increment));
     }
 
     pub(in crate::observe) fn record_hold_time(template: &str, store: &'static str, held_for: Duration) {
-        histogram!(HOLD_TIME_HISTOGRAM, "template" => template.to_owned(), "store" => store).record(held_for);
+        for_each_version!(
+            metrics::histogram!(HOLD_TIME_HISTOGRAM, "template" => template.to_owned(), "store" => store)
+                .record(held_for)
+        );
     }
 
-    pub(in crate::observe) fn record_hold_started(template: &str, store: &'static str, since: Moment) {
-        gauge!(HELD_LOCKS_GAUGE, "store" => store).increment(1.0);
+    pub(in crate::observe) fn record_hold_started(
+        template: &str,
+        store: &'static str,
+        since: Option<Moment>,
+    ) {
+        for_each_version!(metrics::gauge!(HELD_LOCKS_GAUGE, "store" => store).increment(1.0));
+        let Some(since) = since else { return };
         holds::update_and_report_oldest(template, store, |held| *held.entry(since).or_default() += 1, |_| {});
     }
 
     pub(in crate::observe) fn record_hold_ended(
         template: &str,
         store: &'static str,
-        since: Moment,
+        since: Option<Moment>,
         now: Moment,
     ) {
-        gauge!(HELD_LOCKS_GAUGE, "store" => store).decrement(1.0);
+        for_each_version!(metrics::gauge!(HELD_LOCKS_GAUGE, "store" => store).decrement(1.0));
+        let Some(since) = since else { return };
         update_oldest_hold_age_gauge(template, store, now, |held| {
             if let Entry::Occupied(mut same) = held.entry(since) {
                 *same.get_mut() -= 1;
@@ -141,15 +179,21 @@ mod facade {
         now: Moment,
         change: impl FnOnce(&mut HoldCountByStartTime),
     ) {
-        let age = gauge!(OLDEST_HOLD_AGE_GAUGE, "template" => template.to_owned(), "store" => store);
-        let report =
-            |oldest: Option<Moment>| age.set(oldest.map_or(Duration::ZERO, |since| now.since(since)));
+        let report = |oldest: Option<Moment>| {
+            let age = oldest.map_or(Duration::ZERO, |since| now.since(since));
+            for_each_version!(
+                metrics::gauge!(OLDEST_HOLD_AGE_GAUGE, "template" => template.to_owned(), "store" => store)
+                    .set(age)
+            );
+        };
         holds::update_and_report_oldest(template, store, change, report);
     }
 
     pub(in crate::observe) fn record_success(template: &str, store: &'static str) {
-        gauge!(LAST_SUCCESS_GAUGE, "template" => template.to_owned(), "store" => store)
-            .set(UNIX_EPOCH.elapsed().unwrap_or_default());
+        for_each_version!(
+            metrics::gauge!(LAST_SUCCESS_GAUGE, "template" => template.to_owned(), "store" => store)
+                .set(UNIX_EPOCH.elapsed().unwrap_or_default())
+        );
     }
 
     pub(in crate::observe) fn record_release_error(template: &str, store: &'static str) {
@@ -157,17 +201,21 @@ mod facade {
     }
 
     fn count_release_errors(template: &str, store: &'static str, increment: u64) {
-        counter!(RELEASE_ERRORS_COUNTER, "template" => template.to_owned(), "store" => store)
-            .increment(increment);
+        for_each_version!(
+            metrics::counter!(RELEASE_ERRORS_COUNTER, "template" => template.to_owned(), "store" => store)
+                .increment(increment)
+        );
     }
 
     #[expect(clippy::cast_precision_loss, reason = "gauges are doubles")]
     pub(in crate::observe) fn adjust_waiting_gauge(store: &'static str, before: usize, now: usize) {
-        gauge!(WAITING_TASKS_GAUGE, "store" => store).increment(now as f64 - before as f64);
+        for_each_version!(
+            metrics::gauge!(WAITING_TASKS_GAUGE, "store" => store).increment(now as f64 - before as f64)
+        );
     }
 }
 
-#[cfg(not(feature = "metrics"))]
+#[cfg(not(any(feature = "metrics", feature = "metrics-0-25")))]
 mod nothing {
     use std::time::Duration;
 
@@ -180,7 +228,7 @@ mod nothing {
     pub(in crate::observe) fn record_hold_time(_: &str, _: &'static str, _: Duration) {}
     pub(in crate::observe) fn record_success(_: &str, _: &'static str) {}
     pub(in crate::observe) fn record_release_error(_: &str, _: &'static str) {}
-    pub(in crate::observe) fn record_hold_started(_: &str, _: &'static str, _: Moment) {}
-    pub(in crate::observe) fn record_hold_ended(_: &str, _: &'static str, _: Moment, _: Moment) {}
+    pub(in crate::observe) fn record_hold_started(_: &str, _: &'static str, _: Option<Moment>) {}
+    pub(in crate::observe) fn record_hold_ended(_: &str, _: &'static str, _: Option<Moment>, _: Moment) {}
     pub(in crate::observe) fn adjust_waiting_gauge(_: &'static str, _: usize, _: usize) {}
 }

@@ -1,10 +1,10 @@
 //! What locks report: `tracing` events and, with the `metrics` feature, metrics.
 //!
 //! Invariant: labels carry the template, so there are only as many series as templates. Log fields carry the template
-//! too, or the key if there is none. Neither ever contains the owner.
+//! too, or the key if there is none. A loss may have the key on request. Neither ever contains the owner.
 
 mod counters;
-#[cfg(feature = "metrics")]
+#[cfg(any(feature = "metrics", feature = "metrics-0-25"))]
 mod holds;
 pub(crate) mod jobs;
 pub(crate) mod takeover;
@@ -158,9 +158,10 @@ pub(crate) fn report_acquire_cancelled(locked: &Locked, store: &'static str, wai
     counters::record_acquisition(locked.metric_label(), store, "cancelled", waited);
 }
 
-/// A hold started at `since`. A panic in the application's metrics recorder does not affect the lock.
-pub(crate) fn report_hold_started(locked: &Locked, store: &'static str, since: Moment) {
-    if cfg!(feature = "metrics") {
+/// A hold started at `since`, which is `None` if its age is no sign of a hang.
+/// A panic in the application's metrics recorder does not affect the lock.
+pub(crate) fn report_hold_started(locked: &Locked, store: &'static str, since: Option<Moment>) {
+    if cfg!(any(feature = "metrics", feature = "metrics-0-25")) {
         let report = || counters::record_hold_started(locked.metric_label(), store, since);
         let _ = catch_unwind(AssertUnwindSafe(report));
     }
@@ -170,9 +171,9 @@ pub(crate) fn report_hold_started(locked: &Locked, store: &'static str, since: M
 pub(crate) fn report_hold_ended(
     locked: &Locked,
     store: &'static str,
-    times: impl FnOnce() -> (Moment, Moment),
+    times: impl FnOnce() -> (Option<Moment>, Moment),
 ) {
-    if cfg!(feature = "metrics") {
+    if cfg!(any(feature = "metrics", feature = "metrics-0-25")) {
         let (since, now) = times();
         let report = || counters::record_hold_ended(locked.metric_label(), store, since, now);
         let _ = catch_unwind(AssertUnwindSafe(report));
@@ -208,6 +209,8 @@ pub(crate) fn report_renewal_failed(
 /// `has_ended` is whether the body had finished or been dropped by then.
 pub(crate) fn report_lock_lost(
     locked: &Locked,
+    token: Option<u64>,
+    key: Option<&str>,
     store: &dyn ErasedStore,
     cause: LossCause,
     stood_still: Option<Duration>,
@@ -218,17 +221,16 @@ pub(crate) fn report_lock_lost(
     if has_ended {
         let lost_for = stood_still.map(tracing::field::debug);
         warn!(
-            template,
-            %cause,
-            lost_for,
-            "lock lost, but its job had already finished or been dropped; another holder may have overlapped with it"
-        );
+        template, key, token, %cause,
+                    lost_for,
+                    "lock lost, but its job had already finished or been dropped; another holder may have overlapped with it"
+                );
     } else if let Some(stood_still) = stood_still.filter(|_| cause == LossCause::Expired) {
-        error!(template, %cause, ?stood_still, "lock lost: the process or machine was paused");
+        error!(template, key, token, %cause, ?stood_still, "lock lost: the process or machine was paused");
     } else if let Some(store_failed_for) = store.health().respond_or_renew_outage_duration() {
-        error!(template, %cause, ?store_failed_for, "lock lost: the store is unavailable");
+        error!(template, key, token, %cause, ?store_failed_for, "lock lost: the store is unavailable");
     } else {
-        error!(template, %cause, "lock lost");
+        error!(template, key, token, %cause, "lock lost");
     }
     counters::record_loss(locked.metric_label(), store.name(), cause);
 }
@@ -325,7 +327,7 @@ pub(crate) struct WaiterGauge(AtomicUsize);
 impl WaiterGauge {
     /// Updates the gauge to the locker's current number of waiting tasks, which `count` returns.
     pub(crate) fn report(&self, store: &'static str, count: impl Fn() -> usize) {
-        if !cfg!(feature = "metrics") {
+        if !cfg!(any(feature = "metrics", feature = "metrics-0-25")) {
             return;
         }
         let mut waiting = count();

@@ -49,12 +49,23 @@ impl Locker {
         let mut cancel_guard = ReportCancellationOnDrop { shared, name: &name, started, armed: true };
         let span = observe::acquire_span(&name, shared.store.name());
         let waits = options.wait != Wait::AtMost(Duration::ZERO);
-        let result = if options.reentrant {
+        let result = if shared.store.open_if_lazy().is_some() {
+            // Nothing is held before the store is open, so there is nothing to reenter.
+            Box::pin(async {
+                self.open_store_for_call(&name, options.wait, started).await?;
+                self.acquire_without_reentry(keys, &options, call_site, started).await
+            })
+            .instrument(span)
+            .await
+        } else if options.reentrant {
             Box::pin(self.reenter_or_acquire(keys, &options, call_site, started)).instrument(span).await
         } else {
             Box::pin(self.acquire_without_reentry(keys, &options, call_site, started)).instrument(span).await
         };
         cancel_guard.armed = false;
+        if matches!(result, Ok(_) | Err(LockError::Busy { .. })) {
+            self.spawn_audit_if_due();
+        }
         if let Err(error) = &result {
             let waited = shared.env.now().since(started);
             observe::report_not_acquired(error, shared.store.name(), waited, waits);

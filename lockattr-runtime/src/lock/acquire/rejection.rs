@@ -32,7 +32,7 @@ impl Rejection {
         };
         let Self { remaining, holder, remark, run } = self;
         let Some(Remark::WindowUsed(last_holder)) = remark else {
-            return BusyReason { holder, window: None, is_done };
+            return BusyReason { holder, window: None, is_done, ends_at: now + remaining };
         };
         let window = ExhaustedWindow {
             ends_at: now + remaining,
@@ -43,7 +43,7 @@ impl Rejection {
             run_age: run.map(|run| run.age),
             run_window_ends_at: run.map(|run| now + run.window_left),
         };
-        BusyReason { holder, window: Some(Arc::new(window)), is_done }
+        BusyReason { holder, window: Some(Arc::new(window)), is_done, ends_at: now + remaining }
     }
 
     /// Infers a used window or a minimum hold for a store that attaches no remarks. Such a store may omit the holder of
@@ -61,7 +61,7 @@ impl LockRequest<'_> {
     /// The `Busy` error for a request that gives up at `now`, because `blocker` still blocks the key at `index`.
     pub(super) fn busy_error(&self, index: usize, blocker: BusyReason, now: Moment) -> LockError {
         #[cfg_attr(not(feature = "cron"), expect(unused_mut))]
-        let BusyReason { holder, window, mut is_done } = blocker;
+        let BusyReason { holder, window, mut is_done, ends_at } = blocker;
         #[cfg(feature = "cron")]
         if let Some(call) = ScheduledCall::of(self) {
             is_done &= !window.as_deref().is_some_and(|used| call.is_for_earlier_time(used));
@@ -78,6 +78,9 @@ impl LockRequest<'_> {
         LockError::Busy {
             locked: self.key_names[index].clone(),
             waited: now.since(self.started),
+            free_in_millis: holder
+                .as_ref()
+                .map_or_else(|| now.until(ends_at).as_millis().try_into().unwrap_or(u32::MAX), |_| 0),
             holder,
             used_window,
             is_done,

@@ -48,7 +48,8 @@ impl Locker {
 impl LockBuilder {
     #[track_caller]
     pub(crate) fn new(locker: Locker, keys: Vec<Locked>) -> Self {
-        Self { locker, keys, options: LockOptions::default(), call_site: Location::caller() }
+        let options = locker.default_options().cloned().unwrap_or_default();
+        Self { locker, keys, options, call_site: Location::caller() }
     }
 
     /// Replaces all options of this request, for example with values from your configuration.

@@ -4,6 +4,7 @@
 use std::mem::take;
 use std::panic::Location;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -207,6 +208,8 @@ impl Claim {
             names,
             min_hold,
             rerun_failed,
+            is_leadership: options.is_campaign,
+            logs_lost_keys: self.shared.logs_lost_keys.load(Ordering::Relaxed),
         };
         let hold = Arc::new(HeldState::new(params, Arc::clone(&self.leases), self.outstanding, grant));
         leases.start_hold(&hold, hold.next_check_at(now).unwrap_or(now));

@@ -22,8 +22,8 @@ use crate::rt::env::Env;
 use crate::rt::fork::ProcessLocal;
 use crate::rt::future::run_until_cancelled;
 use crate::rt::sync::Mutex;
-use crate::store::contract::Feature;
 use crate::store::contract::erased::ErasedStore;
+use crate::store::contract::{Feature, Finding};
 use crate::store::waiting::WaitClient;
 
 /// All lockers of the process, so that a shutdown can reach them.
@@ -52,6 +52,10 @@ pub(crate) struct LockerInner {
     pub(crate) last_collected_at: AtomicU64,
     /// How many attempts have received a successful response.
     pub(crate) successful_responses: AtomicU64,
+    /// Whether the store is to be audited after its next response.
+    pub(crate) is_audit_due: AtomicBool,
+    pub(crate) urgent_findings: OnceLock<Vec<Finding>>,
+    pub(crate) logs_lost_keys: AtomicBool,
     pub(crate) is_renewal_running: AtomicBool,
     pub(crate) is_listener_running: AtomicBool,
     /// Notified when the locker is dropped, which ends its wakeup stream.
@@ -82,6 +86,9 @@ impl LockerInner {
             grace_ended: watch::Sender::new(false),
             last_collected_at: AtomicU64::new(0),
             successful_responses: AtomicU64::new(0),
+            is_audit_due: AtomicBool::new(false),
+            urgent_findings: OnceLock::new(),
+            logs_lost_keys: AtomicBool::new(false),
             is_renewal_running: AtomicBool::new(false),
             is_listener_running: AtomicBool::new(false),
             dropped: Arc::default(),

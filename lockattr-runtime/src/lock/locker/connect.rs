@@ -1,20 +1,19 @@
-//! Connects a locker to the store that a URL names.
+//! Connects a locker to its store, with retries.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Locker;
-use crate::error::{LockError, Step, StoreError};
+use crate::error::LockError;
 use crate::lock::state::retry::Backoff;
 use crate::options::Wait;
 use crate::rt::env::{Env, SystemEnv};
-use crate::rt::future::{BoxFuture, run_until_cancelled};
 use crate::store::connect::connect;
-use crate::store::contract::{Finding, Level};
+use crate::store::contract::Store;
+use crate::store::contract::erased::{ErasedStore, erase};
 use crate::time::Moment;
 
-const AUDIT_TIMEOUT: Duration = Duration::from_secs(15);
+type OpenResult = Result<Arc<dyn ErasedStore>, LockError>;
 
 impl Locker {
     /// Connects to the store at `url` and audits its configuration. Settings that weaken a guarantee are
@@ -52,9 +51,9 @@ impl Locker {
         Self::connect_with_retry(url, Duration::ZERO).await
     }
 
-    async fn connect_once(url: &str) -> Result<Self, LockError> {
+    async fn connect_once(open: impl Future<Output = OpenResult>) -> Result<Self, LockError> {
         let started = Moment::now();
-        let locker = Self::from_parts(connect(url).await?, Arc::new(SystemEnv::new()));
+        let locker = Self::from_parts(open.await?, Arc::new(SystemEnv::new()));
         let locker = locker.with_takeover_from_environment().run_startup_audit().await?;
         locker.shared.record_connect_time(Moment::now().since(started));
         Ok(locker)
@@ -86,14 +85,52 @@ impl Locker {
     ///
     /// This method is cancel safe.
     pub async fn connect_with_retry(url: &str, wait: impl Into<Wait>) -> Result<Self, LockError> {
+        Self::retry_connecting(wait.into(), || connect(url)).await
+    }
+
+    /// Like [`connect_with_retry`](Self::connect_with_retry), for the store that `open` returns. Use it with a
+    /// store's options, an existing pool or a custom store.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # use std::time::Duration;
+    /// # #[cfg(feature = "postgres")]
+    /// # async fn start(url: &str) -> Result<(), lockattr::LockError> {
+    /// # use lockattr::{Locker, store::PostgresOptions};
+    /// let open = || PostgresOptions::new().migrate(true).connect(url);
+    /// lockattr::install(Locker::connect_with(open, Duration::from_secs(60)).await?);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// See [`connect_with_retry`](Self::connect_with_retry).
+    pub async fn connect_with<S: Store, F>(
+        mut open: impl FnMut() -> F,
+        wait: impl Into<Wait>,
+    ) -> Result<Self, LockError>
+    where
+        F: Future<Output = Result<S, LockError>>,
+    {
+        let open_erased = || {
+            let store = Box::pin(open());
+            async { store.await.map(erase) }
+        };
+        Self::retry_connecting(wait.into(), open_erased).await
+    }
+
+    async fn retry_connecting<F: Future<Output = OpenResult>>(
+        wait: Wait,
+        mut open: impl FnMut() -> F,
+    ) -> Result<Self, LockError> {
         let env: Env = Arc::new(SystemEnv::new());
-        let deadline = match wait.into() {
+        let deadline = match wait {
             Wait::AtMost(limit) => env.now() + limit,
             Wait::Forever => Moment::NEVER,
         };
         let (mut backoff, mut is_logged) = (Backoff::new(env.now(), deadline), false);
         loop {
-            let result = Self::connect_once(url).await;
+            let result = Self::connect_once(open()).await;
             let Err(error @ LockError::Store { source, .. }) = &result else { return result };
             // Retry only if the keeper can be started. It runs the timers, so without it the sleep below would never
             // end.
@@ -108,45 +145,5 @@ impl Locker {
             }
             env.sleep_until(at).await;
         }
-    }
-
-    /// Audits the store's configuration, logs the findings, and keeps the urgent ones for `Locker::warnings`.
-    pub(in crate::lock) async fn run_startup_audit(mut self) -> Result<Self, LockError> {
-        let store = self.shared.store.name();
-        let findings = match self.with_audit_timeout(self.shared.store.audit()).await {
-            Ok(audit) => audit.findings,
-            Err(error) => {
-                let error = self.store_error("the store's configuration", Step::Audit, error);
-                // A store that connects lazily sends its first request for the audit, so the store may be unreachable.
-                // If a plain read succeeds, only the audit's diagnostic commands have failed, and the locker is usable.
-                let key = self.store_key("lockattr-connect");
-                if self.with_audit_timeout(self.shared.store.inspect(&key)).await.is_err() {
-                    return Err(error);
-                }
-                vec![Finding::new(Level::None, format!("the server's settings are unverified: {error}"))]
-            }
-        };
-        for finding in &findings {
-            if finding.is_urgent || finding.level < Level::P2 {
-                tracing::warn!(store, level = ?finding.level, "{}", finding.text);
-            } else {
-                tracing::debug!(store, "{}", finding.text);
-            }
-        }
-        let urgent: Vec<Finding> = findings.into_iter().filter(|finding| finding.is_urgent).collect();
-        self.urgent_findings = (!urgent.is_empty()).then(|| Arc::new(urgent));
-        Ok(self)
-    }
-
-    async fn with_audit_timeout<T>(
-        &self,
-        request: BoxFuture<'_, Result<T, StoreError>>,
-    ) -> Result<T, StoreError> {
-        let env = &self.shared.env;
-        // The timer is created only if the request is not ready at once, so that the memory store does not start the
-        // keeper.
-        let timeout = pin!(async { env.sleep_until(env.now() + AUDIT_TIMEOUT).await });
-        let response = run_until_cancelled(timeout, request).await;
-        response.unwrap_or_else(|| Err(StoreError::unknown(format!("no response within {AUDIT_TIMEOUT:?}"))))
     }
 }

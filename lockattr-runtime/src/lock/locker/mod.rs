@@ -1,17 +1,22 @@
 //! The `Locker` type: one store and its settings.
 
+mod checks;
 mod connect;
+mod lazy;
 mod takeover;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::engine::inner::LockerInner;
 use crate::error::{LockError, Step};
 use crate::held::Held;
 use crate::key;
+use crate::options::{LockOptions, Wait};
 use crate::rt::env::{Env, SystemEnv};
+use crate::store::connect::is_built_in_and_persistent;
 use crate::store::contract::erased::{ErasedStore, erase};
 use crate::store::contract::{Audit, Finding, Level, Store};
 
@@ -55,16 +60,21 @@ pub struct Locker {
     /// How long the record of a free key is kept, if that overrides the store's default.
     pub(super) retention: Option<Duration>,
     pub(super) max_waiters: usize,
-    /// The urgent findings of the audit that `connect` ran. This is `Arc<Vec<_>>` rather than `Arc<[_]>` to keep the
-    /// locker small, since every lock request clones it.
-    pub(super) urgent_findings: Option<Arc<Vec<Finding>>>,
+    /// The options of a call that sets none. They are shared to keep the locker small, since every call clones it.
+    defaults: Option<Arc<LockOptions>>,
 }
 
 impl Locker {
     /// Creates a locker for `store` without sending any request.
+    ///
+    /// A built-in store is audited in the background after its first response, which a short-lived process may
+    /// not await. [`connect_with`](Self::connect_with) audits first, and can retry.
     #[must_use]
     pub fn new(store: impl Store) -> Self {
-        Self::from_parts(erase(store), Arc::new(SystemEnv::new())).with_takeover_from_environment()
+        let is_audit_due = is_built_in_and_persistent(&store);
+        let locker = Self::from_parts(erase(store), Arc::new(SystemEnv::new()));
+        locker.shared.is_audit_due.store(is_audit_due, Ordering::Relaxed);
+        locker.with_takeover_from_environment()
     }
 
     /// Returns configuration problems that may break mutual exclusion, such as a quoted prefix, a second
@@ -74,8 +84,10 @@ impl Locker {
     /// request.
     #[must_use]
     pub fn warnings(&self) -> Vec<Finding> {
-        self.urgent_findings
-            .iter()
+        self.shared
+            .urgent_findings
+            .get()
+            .into_iter()
             .flat_map(|urgent| urgent.iter().cloned())
             .chain(audit_prefix_for_quotes_or_whitespace(&self.prefix))
             .collect()
@@ -90,7 +102,7 @@ impl Locker {
             lock_delay: Duration::ZERO,
             retention: None,
             max_waiters: DEFAULT_MAX_WAITERS,
-            urgent_findings: None,
+            defaults: None,
         }
         .with_takeover_from_store_options()
     }
@@ -140,6 +152,37 @@ impl Locker {
     #[must_use]
     pub fn max_waiters(mut self, most: usize) -> Self {
         self.max_waiters = most;
+        self
+    }
+
+    /// Sets `expires` for attributes and builders that do not name it. Defaults to 60 seconds.
+    ///
+    /// A whole [`LockOptions`] names both `expires` and `wait`. An invalid duration fails each call that uses it.
+    #[must_use]
+    pub fn default_expires(mut self, expires: Duration) -> Self {
+        Arc::make_mut(self.defaults.get_or_insert_default()).expires = expires;
+        self
+    }
+
+    /// Sets `wait` for attributes and builders that do not name it. Defaults to zero.
+    ///
+    /// It also applies with `on_busy = skip`, so give such a job `wait = 0`. `try_acquire` and `try_run` never wait.
+    #[must_use]
+    pub fn default_wait(mut self, wait: impl Into<Wait>) -> Self {
+        Arc::make_mut(self.defaults.get_or_insert_default()).wait = wait.into();
+        self
+    }
+
+    /// `None` if they are those of [`LockOptions`].
+    pub(crate) fn default_options(&self) -> Option<&LockOptions> {
+        self.defaults.as_deref()
+    }
+
+    /// Sets whether the log line of a lost lock has its rendered keys, beside the template and the token. It
+    /// applies to all clones, and is off by default because keys may identify people.
+    #[must_use]
+    pub fn log_lost_keys(self, enabled: bool) -> Self {
+        self.shared.logs_lost_keys.store(enabled, Ordering::Relaxed);
         self
     }
 

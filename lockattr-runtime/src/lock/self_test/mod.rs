@@ -111,6 +111,11 @@ impl Locker {
             return Err(LockError::Setup { reason: reason.to_owned() });
         }
         super::engine::renewal::start_renewal_task(&self.shared)?;
+        for locker in [self, other] {
+            if let Some(opening) = locker.shared.store.open_if_lazy() {
+                opening.await?;
+            }
+        }
         let checks = checks::ALL_CHECKS.map(|(name, description, check)| async move {
             Check {
                 name,

@@ -224,3 +224,16 @@ fn the_last_success_gauge_is_set_only_once_the_store_has_recorded_a_success() {
         assert!(is_set() && (before..before + 600.0).contains(&sums.gauge(NAME)), "{}", sums.gauge(NAME));
     });
 }
+
+#[test]
+fn a_leader_counts_as_held_but_not_as_hanging() {
+    with_recorder(async |sums| {
+        let election = crate::LockBuilder::new(locker().0, vec![Locked::new("leader", "leader")]);
+        let gauges = || ["lockattr_held", "lockattr_hold_age_seconds"].map(|name| sums.gauge(name) > 0.0);
+        let term = election.lead(async |_| {
+            tokio::time::sleep(100 * SECOND).await;
+            gauges()
+        });
+        assert_eq!((term.await.unwrap(), gauges()), (Some([true, false]), [false; 2]));
+    });
+}

@@ -26,6 +26,7 @@ mod minimum_hold;
 mod multi_key;
 mod observed;
 mod on_busy;
+mod on_call;
 mod pinned;
 mod releaser;
 mod sharing;

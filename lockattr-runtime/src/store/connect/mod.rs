@@ -2,6 +2,7 @@
 //!
 //! Invariant: errors show only a URL's scheme and a file's path. Any other part may be a password.
 
+pub(crate) mod lazy;
 mod quorum;
 pub(super) mod scheme;
 mod stores;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 use self::scheme::{opener_for_scheme, split_known_scheme};
 use super::backend::quorum::Quorum;
+use super::contract::Store;
 use super::contract::erased::{ErasedStore, erase};
 use super::support::scheme::resolve_scheme_alias;
 use crate::error::LockError;
@@ -24,6 +26,13 @@ pub(crate) async fn connect(url: &str) -> Result<Arc<dyn ErasedStore>, LockError
         }
         _ => connect_single(url).await,
     }
+}
+
+/// Whether `store` is a backend of this crate with settings to audit. Its name does not tell, since a custom store may
+/// have any, and must get no calls that earlier releases did not make.
+pub(crate) fn is_built_in_and_persistent(store: &impl Store) -> bool {
+    !matches!(store.name(), "memory" | "quorum")
+        && std::any::type_name_of_val(store).contains("lockattr_runtime::store::backend::")
 }
 
 /// Opens a member of a quorum. It connects lazily if possible, so that one unavailable server does not prevent the

@@ -55,7 +55,6 @@ pub fn normalize_url(url: &str) -> Result<String, LockError> {
 }
 
 /// Validates a URL without connecting.
-#[cfg(any(test, fuzzing))]
 pub(crate) fn validate_url(url: &str) -> Result<(), LockError> {
     let url = &*resolve_scheme_alias(url);
     let (scheme, rest) = split_known_scheme(url)?;
@@ -68,7 +67,7 @@ pub(super) fn opener_for_scheme(scheme: &str) -> Result<StoreOpener, LockError> 
         .ok_or_else(|| unknown_or_disabled_scheme_error(scheme))
 }
 
-fn store_entry_for_scheme(scheme: &str) -> Option<&'static StoreEntry> {
+pub(super) fn store_entry_for_scheme(scheme: &str) -> Option<&'static StoreEntry> {
     STORES.iter().find(|store| store.schemes.contains(&scheme))
 }
 

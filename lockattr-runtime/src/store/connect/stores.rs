@@ -21,7 +21,6 @@ type ConnectFuture<'a> = BoxFuture<'a, Result<Arc<dyn ErasedStore>, LockError>>;
 #[derive(Clone, Copy)]
 pub(super) struct StoreOpener {
     pub(super) connect: for<'a> fn(&'a str, &'a str) -> ConnectFuture<'a>,
-    #[cfg(any(test, fuzzing))]
     pub(super) parse: fn(&str, &str) -> Result<(), LockError>,
 }
 
@@ -29,7 +28,6 @@ macro_rules! driver {
     (|$url:tt, $rest:tt| $parse:expr, $connect:expr) => {
         StoreOpener {
             connect: |$url, $rest| Box::pin(async move { Ok(erase($connect?)) }),
-            #[cfg(any(test, fuzzing))]
             parse: |$url, $rest| $parse.map(drop),
         }
     };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::health::Health;
 use super::{Audit, Feature, Store, TakeoverInfo, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
-use crate::error::StoreError;
+use crate::error::{LockError, StoreError};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
 };
@@ -19,6 +19,10 @@ pub(crate) trait ErasedStore: Send + Sync {
     /// The concrete store, for downcasting.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any;
+    /// The current attempt to open a lazy store, or `None` if the store is open. Its capabilities are unknown until then.
+    fn open_if_lazy(&self) -> Option<BoxFuture<'_, Result<(), LockError>>> {
+        None
+    }
     fn health(&self) -> &Health;
     fn name(&self) -> &'static str;
     fn location(&self) -> Option<String>;

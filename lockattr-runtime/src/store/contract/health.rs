@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::error::{Capability, StoreError};
+use crate::error::{Capability, LockError, StoreError};
 use crate::lease::{Acquired, AcquiredMany, Released, Renewed};
 use crate::rt::abandoned::is_abandoned;
 use crate::rt::sync::Mutex;
@@ -23,8 +23,9 @@ use crate::rt::sync::Mutex;
 const MIN_WAIT_TO_COUNT_AS_TIMEOUT: Duration = Duration::from_millis(900);
 /// An outage is logged only once it has lasted this long, because a retry usually succeeds sooner.
 const MIN_LOGGED_OUTAGE: Duration = Duration::from_secs(1);
-/// At most one outage is logged per interval. Otherwise a store that fails for only one key would flood the log.
-const MIN_OUTAGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Further outages in one interval are only summarized. Otherwise a store that fails for one key would flood the log.
+const MAX_OUTAGES_LOGGED_PER_INTERVAL: u32 = 3;
+const OUTAGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A store response, as evidence of the store's health.
 pub(crate) trait HealthSignal {
@@ -67,7 +68,7 @@ impl HealthSignal for AcquiredMany {
 #[derive(Debug)]
 pub(crate) struct Health {
     store_name: &'static str,
-    /// Whether there is an outage. Lets requests to a healthy store skip the mutex.
+    /// Whether there is an outage, or one to summarize. Lets requests to a healthy store skip the mutex.
     has_outage: AtomicBool,
     state: Mutex<OutageState>,
 }
@@ -77,7 +78,17 @@ struct OutageState {
     /// The ongoing outage of each [`Capability`]. They are separate because a store that cannot grant leases may still
     /// renew them.
     outages: [Option<Outage>; 3],
-    last_logged: Option<Instant>,
+    /// When the current log interval began, and how many outages have been logged in it.
+    logged: Option<(Instant, u32)>,
+    /// How many outages have ended without being logged, for lack of room in the interval.
+    suppressed: u32,
+}
+
+impl OutageState {
+    fn may_log(&mut self) -> bool {
+        self.logged.take_if(|(since, _)| since.elapsed() >= OUTAGE_LOG_INTERVAL);
+        self.logged.is_none_or(|(_, count)| count < MAX_OUTAGES_LOGGED_PER_INTERVAL)
+    }
 }
 
 #[derive(Debug)]
@@ -92,6 +103,10 @@ struct Outage {
 impl Outage {
     fn new(now: Instant) -> Self {
         Self { since: now, last_failure: now, failures: 0, lost_locks: 0, is_logged: false }
+    }
+
+    fn is_long(&self) -> bool {
+        self.last_failure - self.since >= MIN_LOGGED_OUTAGE
     }
 }
 
@@ -127,6 +142,13 @@ impl Health {
         self.record_failure(Capability::Respond, &format_args!("no response within {waited:.1?}"));
     }
 
+    pub(crate) fn record_connection_attempt(&self, error: Option<&LockError>) {
+        match error {
+            Some(error) => self.record_failure(Capability::Respond, error),
+            None => self.end_outages_up_to(Capability::Respond),
+        }
+    }
+
     /// How long the store has been failing to respond or to renew, which puts held locks at risk. A failure to grant
     /// does not count.
     pub(crate) fn respond_or_renew_outage_duration(&self) -> Option<Duration> {
@@ -150,23 +172,23 @@ impl Health {
 
     fn record_failure(&self, capability: Capability, why: &dyn fmt::Display) {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        let may_log =
-            state.last_logged.is_none_or(|logged_at| logged_at.elapsed() >= MIN_OUTAGE_LOG_INTERVAL);
+        let may_log = state.may_log();
         let outage = &mut state.outages[capability as usize];
-        // Forget an unlogged outage that has had no failure for a long time. The store may have recovered unnoticed:
+        // Forget a brief outage that has had no failure for a long time. The store may have recovered unnoticed:
         // only a grant ends an outage of grants, and a process that is waiting for a held key gets none.
-        if outage.as_ref().is_some_and(|outage| {
-            !outage.is_logged && outage.last_failure.elapsed() >= MIN_OUTAGE_LOG_INTERVAL
-        }) {
+        if outage
+            .as_ref()
+            .is_some_and(|outage| !outage.is_long() && outage.last_failure.elapsed() >= OUTAGE_LOG_INTERVAL)
+        {
             *outage = None;
         }
         let outage = outage.get_or_insert_with(|| Outage::new(now));
         outage.last_failure = now;
         outage.failures = outage.failures.saturating_add(1);
         let lasts = outage.since.elapsed();
-        if lasts >= MIN_LOGGED_OUTAGE && may_log && !outage.is_logged {
+        if outage.is_long() && may_log && !outage.is_logged {
             outage.is_logged = true;
-            state.last_logged = Some(now);
+            state.logged.get_or_insert((now, 0)).1 += 1;
             warn!(store = self.store_name, ?lasts, error = %why, "store unavailable, retrying");
         }
         self.has_outage.store(true, Ordering::Relaxed);
@@ -176,10 +198,19 @@ impl Health {
     fn end_outages_up_to(&self, capability: Capability) {
         let mut state = self.state.lock();
         let ended = state.outages[..=capability as usize].iter_mut().filter_map(Option::take);
-        let ended = ended.filter(|outage| outage.is_logged).min_by_key(|outage| outage.since);
-        self.has_outage.store(state.outages.iter().any(Option::is_some), Ordering::Relaxed);
+        let ended = ended.filter(Outage::is_long).min_by_key(|outage| (!outage.is_logged, outage.since));
+        state.suppressed += u32::from(ended.as_ref().is_some_and(|outage| !outage.is_logged));
+        let outages = if state.may_log() { std::mem::take(&mut state.suppressed) } else { 0 };
+        self.has_outage
+            .store(state.suppressed > 0 || state.outages.iter().any(Option::is_some), Ordering::Relaxed);
         drop(state);
-        if let Some(Outage { since, failures, lost_locks: lost, .. }) = ended {
+        if outages > 0 {
+            warn!(
+                store = self.store_name,
+                outages, "the store had further outages, too frequent to log each"
+            );
+        }
+        if let Some(Outage { since, failures, lost_locks: lost, is_logged: true, .. }) = ended {
             warn!(store = self.store_name, after = ?since.elapsed(), failures, lost, "store recovered");
         }
     }

@@ -34,6 +34,8 @@ pub(crate) struct BusyReason {
     pub(crate) window: Option<Arc<ExhaustedWindow>>,
     /// Whether a finished run blocks the key, with its window or its minimum hold.
     pub(crate) is_done: bool,
+    /// When the key becomes available, unless a holder renews it.
+    pub(crate) ends_at: Moment,
 }
 
 #[derive(Debug)]

@@ -1,0 +1,92 @@
+//! The checks of a store: the audit that each locker runs once, and readiness.
+
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Locker;
+use crate::error::{LockError, Locked, Step, StoreError};
+use crate::store::contract::{Finding, Level};
+
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(15);
+const READINESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// It is only ever read.
+const PROBE_KEY: &str = "lockattr-connect";
+/// That of earlier releases, for the sake of users' log filters.
+const LOG_TARGET: &str = "lockattr_runtime::lock::locker::connect";
+
+impl Locker {
+    /// Checks that the store responds, for a readiness probe. It reads one key, and writes nothing.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LockError::Store`] if the read fails or takes more than five seconds, and
+    /// [`LockError::ShuttingDown`] once a shutdown has begun.
+    #[doc(alias = "ping", alias = "health")]
+    pub async fn check_ready(&self) -> Result<(), LockError> {
+        let locked = Locked::from_key(PROBE_KEY);
+        if self.shared.env.is_forked() {
+            return Err(LockError::Forked { locked });
+        }
+        if self.shared.is_closing() {
+            return Err(LockError::ShuttingDown { locked });
+        }
+        let response = self.read_probe_key(READINESS_TIMEOUT).await;
+        response.map_err(|error| self.store_error(PROBE_KEY, Step::Inspect, error))?;
+        self.spawn_audit_if_due();
+        Ok(())
+    }
+
+    /// Starts the audit of a locker that was created without a request. Call it once the store has responded.
+    pub(in crate::lock) fn spawn_audit_if_due(&self) {
+        let is_due = &self.shared.is_audit_due;
+        if is_due.load(Ordering::Relaxed) && is_due.swap(false, Ordering::Relaxed) {
+            let locker = self.clone();
+            self.shared.env.spawn(Box::pin(async move {
+                let is_unreachable =
+                    locker.clone().run_startup_audit().await.is_err_and(|error| error.is_retryable());
+                locker.shared.is_audit_due.store(is_unreachable, Ordering::Relaxed);
+            }));
+        }
+    }
+
+    /// Audits the store's configuration, logs the findings, and keeps the urgent ones for `Locker::warnings`.
+    pub(in crate::lock) async fn run_startup_audit(self) -> Result<Self, LockError> {
+        let store = self.shared.store.name();
+        let findings = match self.with_store_timeout(AUDIT_TIMEOUT, self.shared.store.audit()).await {
+            Ok(audit) => audit.findings,
+            Err(error) => {
+                let error = self.store_error("the store's configuration", Step::Audit, error);
+                // A store that connects lazily sends its first request for the audit, so the store may be unreachable.
+                // If a plain read succeeds, only the audit's diagnostic commands have failed, and the locker is usable.
+                if self.read_probe_key(AUDIT_TIMEOUT).await.is_err() {
+                    return Err(error);
+                }
+                vec![Finding::new(Level::None, format!("the server's settings are unverified: {error}"))]
+            }
+        };
+        for finding in &findings {
+            if finding.is_urgent || finding.level < Level::P2 {
+                tracing::warn!(target: LOG_TARGET, store, level = ?finding.level, "{}", finding.text);
+            } else {
+                tracing::debug!(target: LOG_TARGET, store, "{}", finding.text);
+            }
+        }
+        let urgent: Vec<Finding> = findings.into_iter().filter(|finding| finding.is_urgent).collect();
+        self.shared.urgent_findings.get_or_init(|| urgent);
+        Ok(self)
+    }
+
+    async fn read_probe_key(&self, limit: Duration) -> Result<(), StoreError> {
+        self.with_store_timeout(limit, self.shared.store.inspect(&self.store_key(PROBE_KEY))).await.map(drop)
+    }
+
+    async fn with_store_timeout<T>(
+        &self,
+        limit: Duration,
+        request: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let response = self.shared.with_timeout(limit, pin!(request)).await;
+        response.unwrap_or_else(|| Err(StoreError::unknown(format!("no response within {limit:?}"))))
+    }
+}

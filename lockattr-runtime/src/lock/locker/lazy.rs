@@ -1,0 +1,103 @@
+//! A locker that connects at its first use.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Locker;
+use crate::error::{LockError, Locked, Step, StoreError};
+use crate::lock::engine::journaling::TakeoverSetting;
+use crate::lock::state::retry::Backoff;
+use crate::options::Wait;
+use crate::rt::env::SystemEnv;
+use crate::rt::future::run_until_cancelled;
+use crate::store::connect::lazy::LazyStore;
+use crate::time::Moment;
+
+/// How long a call awaits a connection attempt even if its `wait` is shorter.
+const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Locker {
+    /// Like [`connect`](Self::connect), but connects at the first use, so that a service can start during an
+    /// outage.
+    ///
+    /// Until then, each call tries to connect within its `wait`, and fails with [`LockError::Store`]. It waits
+    /// at least five seconds for a server that does not respond. The audit runs in the background.
+    /// [`check_ready`](Self::check_ready) connects too, and shows mistakes such as a wrong password.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), lockattr::LockError> {
+    /// let locker = lockattr::Locker::connect_lazy("memory:")?;
+    /// locker.check_ready().await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LockError::Setup`] if the URL is invalid, or the store's Cargo feature is disabled.
+    pub fn connect_lazy(url: &str) -> Result<Self, LockError> {
+        let store = LazyStore::new(url)?;
+        let locker = Self::from_parts(Arc::new(Arc::clone(&store)), Arc::new(SystemEnv::new()));
+        locker.shared.is_audit_due.store(true, Ordering::Relaxed);
+        let shared = Arc::downgrade(&locker.shared);
+        store.on_open.get_or_init(|| {
+            Box::new(move |store, elapsed| {
+                let (Some(shared), takeover) = (shared.upgrade(), store.takeover_info()) else { return };
+                shared.record_connect_time(elapsed);
+                if let Some(directory) =
+                    takeover.directory.filter(|_| takeover.is_requested && shared.journaling.is_unset())
+                {
+                    shared.journaling.configure(TakeoverSetting::Requested(directory));
+                }
+            })
+        });
+        Ok(locker.with_takeover_from_environment())
+    }
+
+    /// Opens a lazy store for a call that began at `started`, unless the locker shuts down first.
+    pub(in crate::lock) async fn open_store_for_call(
+        &self,
+        name: &Locked,
+        wait: Wait,
+        started: Moment,
+    ) -> Result<(), LockError> {
+        if self.shared.env.is_forked() {
+            return Err(LockError::Forked { locked: name.clone() });
+        }
+        let deadline = match wait {
+            Wait::AtMost(limit) => started + limit,
+            Wait::Forever => Moment::NEVER,
+        };
+        let (closed, opening) =
+            (pin!(self.shared.closed.notified()), pin!(self.retry_opening(name, started, deadline)));
+        let result = if self.shared.is_closing() { None } else { run_until_cancelled(closed, opening).await };
+        result.unwrap_or_else(|| Err(LockError::ShuttingDown { locked: name.clone() }))
+    }
+
+    async fn retry_opening(&self, name: &Locked, started: Moment, deadline: Moment) -> Result<(), LockError> {
+        let (env, store, mut backoff) =
+            (&self.shared.env, &self.shared.store, Backoff::new(started, deadline));
+        while let Some(attempt) = store.open_if_lazy() {
+            let limit = env.now().until(deadline).max(MIN_CONNECT_TIMEOUT);
+            let source = match self.shared.with_timeout(limit, attempt).await {
+                Some(Err(LockError::Store { source, .. })) => source,
+                Some(result) => return result,
+                None => Arc::new(StoreError::refused(format!("no connection within {limit:.0?}"))),
+            };
+            let Some(at) = backoff.next_retry_at(&source, env.now(), env.random()) else {
+                let (locked, retryable) = (name.clone(), source.is_retryable());
+                return Err(LockError::Store {
+                    locked,
+                    step: Step::Acquire,
+                    store: store.name(),
+                    retryable,
+                    source,
+                });
+            };
+            env.sleep_until(at).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,61 @@
+//! What the log and an error tell an operator during an incident.
+
+use super::log::Log;
+use super::*;
+use crate::error::Locked;
+use crate::store::{Fault, FaultStore, Verb};
+
+#[tokio::test(start_paused = true)]
+async fn every_outage_is_logged_or_counted() {
+    let (log, store) = (Log::default(), FaultStore::new(store()));
+    let _default = tracing::subscriber::set_default(log.clone());
+    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let call = || locker.lock("k").wait(2 * SECOND).run(async |_| ());
+    for _ in 0..5 {
+        store.faults().always(Verb::Acquire, Fault::Refuse);
+        call().await.unwrap_err();
+        store.faults().heal();
+        call().await.unwrap();
+    }
+    for _ in 0..2 {
+        tokio::time::sleep(60 * SECOND).await;
+        call().await.unwrap();
+    }
+    let counts =
+        ["store unavailable", "store recovered", "outages=2"].map(|words| log.text().matches(words).count());
+    assert_eq!(counts, [3, 3, 1], "{}", log.text());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loss_is_logged_with_its_token_and_on_request_its_keys() {
+    for logs_keys in [false, true] {
+        let log = Log::default();
+        let _default = tracing::subscriber::set_default(log.clone());
+        let keys = ["account:7", "account:8"].map(|key| Locked::new("account:{id}", key));
+        let request = crate::LockBuilder::new(locker().0.log_lost_keys(logs_keys), keys.into());
+        let guard = request.renew(false).acquire().await.unwrap();
+        guard.lost().await;
+        let text = log.text();
+        let line = text.lines().find(|line| line.contains("lock lost")).unwrap();
+        assert!(line.contains(&format!("token={}", guard.token())), "{line}");
+        assert_eq!(line.contains("account:7, account:8"), logs_keys, "{line}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_after_is_known_once_nobody_holds_the_key() {
+    let (locker, _) = locker();
+    // The store's clock starts 20 seconds into a minute.
+    for (request, seconds) in [
+        (locker.lock("a").once_per(60 * SECOND), 39),
+        (locker.lock("b").min_hold(30 * SECOND), 29),
+        (locker.lock_many(["c", "d"]).min_hold(30 * SECOND), 29),
+        (locker.lock("e").permits(1).min_hold(30 * SECOND), 29),
+    ] {
+        let guard = request.clone().acquire().await.unwrap();
+        assert_eq!(request.clone().acquire().await.unwrap_err().retry_after(), None);
+        guard.release().await.unwrap();
+        tokio::time::sleep(SECOND * 3 / 2).await;
+        assert_eq!(request.acquire().await.unwrap_err().retry_after(), Some(seconds * SECOND));
+    }
+}

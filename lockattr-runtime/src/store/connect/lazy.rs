@@ -1,0 +1,216 @@
+//! A store that is opened by its first request.
+//!
+//! Invariant: one attempt runs at a time, on the keeper, so it ends even if all its callers time out.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::scheme::{split_known_scheme, store_entry_for_scheme, validate_url};
+use crate::error::{LockError, Step, StoreError, format_causes};
+use crate::lease::{
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+};
+use crate::rt::fork::ForkGuard;
+use crate::rt::future::BoxFuture;
+use crate::rt::keeper::Keeper;
+use crate::rt::sync::Mutex;
+use crate::store::contract::erased::ErasedStore;
+use crate::store::contract::health::Health;
+use crate::store::contract::{
+    Audit, Feature, TakeoverInfo, TtlRange, WaitlistRequest, WaitlistStatus, Watch,
+};
+use crate::store::support::scheme::resolve_scheme_alias;
+use crate::time::Moment;
+
+/// How long callers get a failed attempt's error, so that a busy service does not flood a starting server.
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+/// In case a driver hangs on an unresponsive server.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Receives the open store, before any caller does, and how long opening it took.
+type OpenCallback = Box<dyn Fn(&dyn ErasedStore, Duration) + Send + Sync>;
+type Attempt = watch::Receiver<Option<Result<(), LockError>>>;
+
+pub(crate) struct LazyStore {
+    url: String,
+    name: &'static str,
+    default_prefix: &'static str,
+    store: OnceLock<Arc<dyn ErasedStore>>,
+    /// The last attempt. Its channel is closed once the next may start.
+    attempt: Mutex<Option<Attempt>>,
+    pub(crate) on_open: OnceLock<OpenCallback>,
+    /// Logs the outage until the store is open.
+    health: Health,
+    fork_guard: ForkGuard,
+}
+
+impl LazyStore {
+    /// Validates `url`, and sends no request.
+    pub(crate) fn new(url: &str) -> Result<Arc<Self>, LockError> {
+        let (name, members) = match url.trim().split_once(':') {
+            Some((scheme, urls)) if scheme.eq_ignore_ascii_case("quorum") => {
+                ("quorum", urls.split_ascii_whitespace().map(validate_and_name).collect::<Result<_, _>>()?)
+            }
+            _ => validate_and_name(url.trim()).map(|name| (name, vec![name]))?,
+        };
+        Ok(Arc::new(Self {
+            url: url.to_owned(),
+            name,
+            default_prefix: if members.contains(&"redis") { "lockattr:" } else { "" },
+            store: OnceLock::new(),
+            attempt: Mutex::default(),
+            on_open: OnceLock::new(),
+            health: Health::new(name),
+            fork_guard: ForkGuard::new(),
+        }))
+    }
+
+    async fn join_or_start_attempt(self: &Arc<Self>) -> Result<(), LockError> {
+        if self.fork_guard.is_forked() {
+            return Err(
+                self.error(StoreError::refused("this process was forked; create a new locker").lasting())
+            );
+        }
+        let keeper =
+            Keeper::get_or_start().map_err(|error| self.error(StoreError::refused(error).lasting()))?;
+        let mut attempt = {
+            let mut last = self.attempt.lock();
+            last.take_if(|attempt| attempt.has_changed().is_err() && self.store.get().is_none());
+            let start = || {
+                let (this, (outcome, attempt)) = (Arc::clone(self), watch::channel(None));
+                keeper.spawn(async move {
+                    outcome.send_replace(Some(this.open().await));
+                    drop(this);
+                    tokio::time::sleep(RECONNECT_DELAY).await;
+                });
+                attempt
+            };
+            last.get_or_insert_with(start).clone()
+        };
+        let outcome = attempt.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
+        outcome.unwrap_or_else(|| Err(self.error(StoreError::refused("the driver panicked"))))
+    }
+
+    async fn open(&self) -> Result<(), LockError> {
+        let started = Moment::now();
+        let opened = tokio::time::timeout(ATTEMPT_TIMEOUT, super::connect(&self.url)).await;
+        let opened = opened.unwrap_or_else(|_| Err(self.error(StoreError::refused("connecting timed out"))));
+        self.health.record_connection_attempt(opened.as_ref().err());
+        let store = opened?;
+        // Keys have been prefixed already. With another prefix, they would not exclude other processes.
+        if store.default_prefix() != self.default_prefix {
+            return Err(LockError::Setup {
+                reason: "this store cannot connect lazily; use `Locker::connect`".to_owned(),
+            });
+        }
+        if let Some(on_open) = self.on_open.get() {
+            on_open(&*store, Moment::now().since(started));
+        }
+        self.store.get_or_init(|| store);
+        Ok(())
+    }
+
+    fn error(&self, source: StoreError) -> LockError {
+        LockError::store_error(self.name, Step::Connect, self.name, source)
+    }
+}
+
+/// Returns the name of the store, with which that of each of its features starts.
+fn validate_and_name(url: &str) -> Result<&'static str, LockError> {
+    validate_url(url)?;
+    let scheme = split_known_scheme(&resolve_scheme_alias(url))?.0;
+    Ok(store_entry_for_scheme(&scheme).and_then(|entry| entry.feature?.split('-').next()).unwrap_or("memory"))
+}
+
+fn to_store_error(error: LockError) -> StoreError {
+    match error {
+        LockError::Store { source, .. } => {
+            StoreError::refused(format_causes(&source)).with_retry_policy_of(&source)
+        }
+        error => StoreError::refused(error).lasting(),
+    }
+}
+
+/// Implements methods that return their type's default until the store is open.
+macro_rules! forward_or_default {
+    ($($method:ident($($name:ident: $type:ty),*) -> $output:ty;)+) => {$(
+        fn $method(&self, $($name: $type),*) -> $output {
+            self.store.get().map(|store| store.$method($($name),*)).unwrap_or_default()
+        }
+    )+};
+}
+
+/// Implements methods that open the store first.
+macro_rules! open_and_forward {
+    ($($method:ident($($name:ident: $type:ty),*) -> $output:ty;)+) => {$(
+        fn $method<'a>(&'a self, $($name: $type),*) -> BoxFuture<'a, Result<$output, StoreError>> {
+            match self.store.get() {
+                Some(store) => store.$method($($name),*),
+                None => Box::pin(async move {
+                    self.join_or_start_attempt().await.map_err(to_store_error)?;
+                    self.$method($($name),*).await
+                }),
+            }
+        }
+    )+};
+}
+
+impl ErasedStore for Arc<LazyStore> {
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
+    fn as_any(&self) -> &dyn std::any::Any {
+        self.store.get().map_or(self, |store| store.as_any())
+    }
+
+    fn open_if_lazy(&self) -> Option<BoxFuture<'_, Result<(), LockError>>> {
+        self.store.get().is_none().then(|| -> BoxFuture<'_, _> { Box::pin(self.join_or_start_attempt()) })
+    }
+
+    fn health(&self) -> &Health {
+        self.store.get().map_or(&self.health, |store| store.health())
+    }
+
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn default_prefix(&self) -> &'static str {
+        self.default_prefix
+    }
+
+    /// Until the store is open, this is so long that nothing would be collected.
+    fn retention(&self) -> Duration {
+        self.store.get().map_or(Duration::MAX, |store| store.retention())
+    }
+
+    forward_or_default! {
+        location() -> Option<String>;
+        takeover_info() -> TakeoverInfo;
+        ttl_range() -> TtlRange;
+        supports(feature: Feature) -> bool;
+        offsets_windows() -> bool;
+        supports_rerun_failed() -> bool;
+        keeps_late_success() -> bool;
+        finishes_cancelled_requests() -> bool;
+        has_waitlist() -> bool;
+        watch() -> Option<Watch>;
+    }
+
+    open_and_forward! {
+        acquire(lease: &'a Lease) -> Acquired;
+        join(lease: &'a Lease, waiting: Waiting) -> Acquired;
+        waitlist(lease: &'a Lease, request: WaitlistRequest) -> WaitlistStatus;
+        renew(lease: &'a Lease) -> Renewed;
+        release(lease: &'a Lease, keep: Option<Duration>) -> Released;
+        acquire_many(leases: &'a [Lease]) -> AcquiredMany;
+        release_many(leases: &'a [Lease], keep: Option<Duration>) -> Vec<Released>;
+        inspect(key: &'a str) -> Option<Record>;
+        list(prefix: &'a str, after: Option<&'a str>, limit: usize) -> Vec<Record>;
+        list_with_recent_runs(prefix: &'a str, after: Option<&'a str>, limit: usize, within: Duration) -> Option<Vec<Record>>;
+        force_release(key: &'a str, token: FencingToken) -> Forced;
+        reopen(key: &'a str, token: FencingToken) -> Reopened;
+        collect(retention: Duration, limit: usize) -> usize;
+        audit() -> Audit;
+    }
+}
