@@ -28,6 +28,7 @@ mod observed;
 mod on_busy;
 mod on_call;
 mod pinned;
+mod release_pacing;
 mod releaser;
 mod sharing;
 mod shutdown;
