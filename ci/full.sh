@@ -187,6 +187,7 @@ check "oldest compiler, SQL stores and CLI" 1800 oldest_for_cli
 check "consumers, system SQLite" 300 system_sqlite
 check "consumers, with minimal versions" 3600 ci/consumers.sh
 check "packages" 1800 packages
+check "release archive" 3600 ci/release.sh
 check "each feature alone" 3600 alone
 check "API compatibility" 3600 ci/semver.sh
 check "SeaORM" 1800 example sea-orm
