@@ -234,7 +234,16 @@ mod tests {
         let tokens = vec![FencingToken::new(1)];
         let call_site = std::panic::Location::caller();
         let (store, names) = (Arc::clone(store), vec![Locked::from_key(key)]);
-        let params = HoldParams { store, env, call_site, names, min_hold: None, rerun_failed: false };
+        let params = HoldParams {
+            store,
+            env,
+            call_site,
+            names,
+            min_hold: None,
+            rerun_failed: false,
+            is_leadership: false,
+            logs_lost_keys: false,
+        };
         let grant = Grant { tokens, validity, handoff_budget: None };
         Frame::new(Held::new(Arc::new(HeldState::new(params, leases, Outstanding::default(), grant))))
     }

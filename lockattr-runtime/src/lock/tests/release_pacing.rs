@@ -22,7 +22,7 @@ async fn abandon(request: LockBuilder, faults: &Faults, is_granted: bool) {
     timeout(Duration::from_millis(1), request.acquire()).await.expect_err("there is no response");
 }
 
-async fn releases_within(span: Duration, faults: &Faults) -> u64 {
+async fn releases_within(span: Duration, faults: &Faults) -> usize {
     let before = faults.calls(Verb::Release);
     sleep(span).await;
     faults.calls(Verb::Release) - before

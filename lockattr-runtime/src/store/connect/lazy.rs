@@ -145,6 +145,7 @@ macro_rules! forward_or_default {
 /// Implements methods that open the store first.
 macro_rules! open_and_forward {
     ($($method:ident($($name:ident: $type:ty),*) -> $output:ty;)+) => {$(
+        #[allow(clippy::elidable_lifetime_names, reason = "most methods borrow their arguments")]
         fn $method<'a>(&'a self, $($name: $type),*) -> BoxFuture<'a, Result<$output, StoreError>> {
             match self.store.get() {
                 Some(store) => store.$method($($name),*),

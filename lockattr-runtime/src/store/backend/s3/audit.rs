@@ -39,7 +39,7 @@ async fn is_applied(connection: &Connection, etag: Option<&str>) -> Result<bool,
             };
         match error.retry_after() {
             Some(delay) if retries < MAX_PROBE_RETRIES && delay <= Duration::from_secs(1) => {
-                tokio::time::sleep(delay).await
+                tokio::time::sleep(delay).await;
             }
             None if retries == 0 && error.is_unknown() => {}
             _ => return Err(error),

@@ -37,14 +37,15 @@ impl Url {
                 "the S3 prefix must have at most {MAX_PREFIX_BYTES} bytes, and no control character, `//`, `.` or `..` segment"
             ));
         }
-        url.directory = format!("{prefix}/lockattr/").trim_start_matches('/').to_owned();
+        url.directory =
+            if prefix.is_empty() { "lockattr/".to_owned() } else { format!("{prefix}/lockattr/") };
         for (name, value) in split::parameters(query) {
             match (name, value.and_then(percent_decode)) {
                 ("region", Some(region)) if url.region.is_none() => {
-                    url.region = Some(validate_region(region)?)
+                    url.region = Some(validate_region(region)?);
                 }
                 ("endpoint", Some(endpoint)) if url.endpoint.is_none() => {
-                    url.endpoint = Some(normalize_endpoint(&endpoint)?)
+                    url.endpoint = Some(normalize_endpoint(&endpoint)?);
                 }
                 ("ca", Some(path)) if url.ca_path.is_none() => url.ca_path = Some(path),
                 _ => {
