@@ -111,7 +111,7 @@ fn an_expired_reservation_grows_with_its_overrun_and_moves_to_the_other_key() {
     let mut singles = ["a", "b"].map(|key| join(&queues, &[key], Mode::Exclusive));
     reject(&queues, &mut both, 0, now);
     assert!(may_attempt(&queues, &mut singles[1], now), "a later key is not reserved");
-    for (busy, factor, overrun) in [(1, 1, 100), (0, 4, 0), (1, 4, 4), (0, 9, 0)] {
+    for (busy, factor, overrun) in [(1, 1, 100), (0, 4, 0), (1, 5, 4), (0, 7, 0)] {
         reject(&queues, &mut both, busy, now);
         assert_eq!(
             both.poll_status_and_next_poll_time(&queues, now, Moment::NEVER).1,

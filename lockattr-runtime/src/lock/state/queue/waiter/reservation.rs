@@ -63,10 +63,11 @@ impl Waiter {
     }
 
     /// The awaited key stayed held for `overrun` after the reservation had ended. Only that time shows how long its holds
-    /// are, because until then its holder may have been waiting for a reserved key.
+    /// are, because until then its holder may have been waiting for a reserved key. Even that time may include
+    /// another call's reservation, so only half of it counts.
     fn extend_reservation_timeout(&mut self, overrun: Duration) {
         let timeout = self.reservation_timeout();
-        let extended = timeout + (overrun * 5 / 4).min(timeout * 3);
+        let extended = timeout + (overrun / 2).clamp(timeout / 4, timeout * 3);
         self.reservation_timeout_millis = extended.as_millis().try_into().unwrap_or(u32::MAX);
     }
 
