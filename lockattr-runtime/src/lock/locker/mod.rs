@@ -61,7 +61,7 @@ pub struct Locker {
     pub(super) retention: Option<Duration>,
     pub(super) max_waiters: usize,
     /// The options of a call that sets none. They are shared to keep the locker small, since every call clones it.
-    defaults: Option<Arc<LockOptions>>,
+    pub(super) defaults: Option<Arc<LockOptions>>,
 }
 
 impl Locker {
