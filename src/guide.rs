@@ -2,12 +2,13 @@
 #![doc = include_str!("../docs/README.md")]
 
 // The first definition of a link wins, so `links.md` overrides the file paths at the end of each page.
+// A name without a file is an empty module, which keeps a public path valid.
 macro_rules! pages {
-    ($($(#[$links:meta])* $name:ident: $file:literal $([needs $feature:literal])? $({ $($inner:tt)* })?)*) => {$(
+    ($($(#[$links:meta])* $name:ident $(: $file:literal $([needs $feature:literal])?)? $({ $($inner:tt)* })?)*) => {$(
         $(#[$links])*
         #[doc = include_str!("guide/links.md")]
         // Examples that name a driver are tested only when its feature is enabled.
-        #[cfg_attr(any(not(doctest), all($(feature = $feature)?)), doc = include_str!(concat!("../", $file)))]
+        $(#[cfg_attr(any(not(doctest), all($(feature = $feature)?)), doc = include_str!(concat!("../", $file)))])?
         pub mod $name { $(pages! { $($inner)* })? }
     )*};
 }
@@ -47,7 +48,8 @@ pages! {
     troubleshooting: "docs/troubleshooting.md"
     command: "docs/cli.md"
     measurements: "docs/measurements.md" {
-        torture: "docs/measurements/torture.md"
+        #[doc(hidden)]
+        torture
         #[doc = include_str!("../docs/measurements/databases/overview.link")]
         databases: "docs/measurements/databases/README.md"
         #[doc = include_str!("../docs/measurements/peers/overview.link")]
