@@ -109,20 +109,11 @@ mod tests {
 
     #[cfg(all(feature = "_all-stores", feature = "mongodb-srv"))]
     #[test]
-    fn third_party_urls_are_accepted_or_rejected_as_documented() {
-        let pages = [
-            include_str!("../../../../docs/stores/mongodb.md"),
-            include_str!("../../../../docs/stores/mysql.md"),
-            include_str!("../../../../docs/stores/postgres.md"),
-            include_str!("../../../../docs/stores/redis.md"),
-            include_str!("../../../../docs/stores/sqlite.md"),
-            include_str!("../../../../docs/stores/zookeeper.md"),
-        ];
-        let rows: Vec<Vec<_>> = pages
-            .iter()
-            .map(|page| page.split_once("| Source | URL |").expect("the page has the table").1)
-            .flat_map(|table| table.lines().skip(2).take_while(|row| !row.is_empty()))
-            .map(|row| row.trim_matches('|').split('|').map(str::trim).collect())
+    fn third_party_urls_are_accepted_or_rejected_with_a_remedy() {
+        let rows: Vec<Vec<_>> = include_str!("third_party_urls.txt")
+            .lines()
+            .filter(|row| !row.starts_with('#'))
+            .map(|row| row.split('|').map(str::trim).collect())
             .collect();
         assert!(rows.len() > 20, "{rows:?}");
         for row in rows {
