@@ -16,7 +16,8 @@ macro_rules! pages {
 pages! {
     concepts: "docs/concepts.md"
     stores: "docs/stores/README.md" [needs "redis"] {
-        memory: "docs/stores/memory.md"
+        #[doc(hidden)]
+        memory
         sqlite: "docs/stores/sqlite.md"
         redis: "docs/stores/redis.md" [needs "redis"]
         postgres: "docs/stores/postgres.md" [needs "postgres"]
