@@ -30,7 +30,8 @@ pages! {
         quorum: "docs/stores/quorum.md"
         custom: "docs/stores/custom.md"
     }
-    recipes: "docs/guides/README.md" {
+    #[doc = "Guides to common tasks.\n\n"]
+    recipes {
         web_services: "docs/guides/web-services.md"
         scheduled_jobs: "docs/guides/scheduled-jobs.md"
         duplicate_work: "docs/guides/duplicate-work.md"

@@ -119,6 +119,8 @@ fn rustdoc_pages() -> BTreeMap<PathBuf, String> {
             if line.ends_with('{') {
                 parents.push(name);
             }
+        } else if let Some(name) = line.strip_suffix(" {") {
+            parents.push(name);
         } else if line == "}" {
             parents.pop();
         }
