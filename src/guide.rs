@@ -30,7 +30,7 @@ pages! {
         quorum: "docs/stores/quorum.md"
         custom: "docs/stores/custom.md"
     }
-    #[doc = "Guides to common tasks.\n\n"]
+    #[doc = "# Guides"]
     recipes {
         web_services: "docs/guides/web-services.md"
         scheduled_jobs: "docs/guides/scheduled-jobs.md"
