@@ -21,7 +21,8 @@ const SHARER_RESERVATION: Duration = Duration::from_secs(10).saturating_add(WRIT
 /// 24, 30: several writers in a row keep nested readers out. 65, 244: a nested call waits in its window queue.
 /// 188: last attempts keep overtaking the first waiter. 374: cycles among three keys must not prolong a reservation.
 /// 3507, 3605: nor must another reservation. 3864: a displaced front misses its queue grant.
-const REGRESSION_SEEDS: [u64; 9] = [24, 30, 65, 188, 244, 374, 3507, 3605, 3864];
+/// 1899: a new route must not inherit an expired reservation.
+const REGRESSION_SEEDS: [u64; 10] = [24, 30, 65, 188, 244, 374, 1899, 3507, 3605, 3864];
 
 /// How the outer lock is held while the inner one is requested. The locker can only detect nesting in a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

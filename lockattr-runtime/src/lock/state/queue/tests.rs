@@ -120,7 +120,7 @@ fn an_expired_reservation_grows_with_its_overrun_and_moves_to_the_other_key() {
         assert!(singles.iter_mut().all(|single| !may_attempt(&queues, single, now)));
         now = now + INITIAL_RESERVATION_TIMEOUT * factor;
         assert!(may_attempt(&queues, &mut both, now) && may_attempt(&queues, &mut singles[1 - busy], now));
-        assert!(both.key_rank(busy, now) < both.key_rank(1 - busy, now));
+        assert!(both.key_rank(busy, Moment::NEVER) < both.key_rank(1 - busy, Moment::NEVER));
         now = now + INITIAL_RESERVATION_TIMEOUT * overrun;
     }
 }
@@ -185,7 +185,8 @@ fn a_reservation_ends_when_the_awaited_holder_requests_the_reserved_key() {
     assert!(both.is_queued_for_key(1));
     assert_eq!(
         both.poll_status_and_next_poll_time(&queues, NOW, Moment::NEVER).1,
-        NOW + INITIAL_RESERVATION_TIMEOUT
+        NOW + INITIAL_RESERVATION_TIMEOUT + Duration::from_millis(62),
+        "it grows by the minimum, a quarter"
     );
 }
 
