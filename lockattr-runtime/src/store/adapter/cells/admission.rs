@@ -49,8 +49,15 @@ struct State {
     running: BTreeMap<u64, Moment>,
     /// The deadline of each waiting operation, and how to wake it.
     waiting: BTreeMap<u64, (Moment, Arc<Notify>)>,
-    /// The duration of the fastest operation so far.
+    /// The duration of the fastest operation so far, per key.
     base_latency: Option<Duration>,
+}
+
+#[derive(Clone, Copy)]
+struct LatencyBudget {
+    target: Duration,
+    /// At least one. They are acquired one by one.
+    keys: u32,
 }
 
 /// An operation's entry in the queue, and then its right to run.
@@ -71,10 +78,11 @@ impl AdmissionQueue {
         Self { state: Mutex::new(state), max_concurrency, fork_guard: ForkGuard::new() }
     }
 
-    /// Runs `operation`, on a lease of `ttl`, once there is room. Rejects it unsent after the caller's queue timeout.
+    /// Runs `operation`, on `keys` leases of `ttl`, once there is room. Rejects it unsent after the caller's queue timeout.
     pub(super) async fn run<T>(
         &self,
         ttl: Duration,
+        keys: usize,
         operation: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         // The parent's operations never end in a forked child, and one of them may hold the mutex.
@@ -83,20 +91,21 @@ impl AdmissionQueue {
         }
         // A quarter of an attempt's timeout, which is what remains after the longest time in the queue.
         let target = (ttl / 24).clamp(Duration::from_millis(250), Duration::from_millis(1250));
-        let _slot = self.wait_for_slot(target).await?;
+        let budget = LatencyBudget { target, keys: keys.try_into().unwrap_or(u32::MAX) };
+        let _slot = self.wait_for_slot(budget).await?;
         let started = Moment::now();
         let response = operation.await;
-        self.adjust_limit(response.is_ok().then(|| Moment::now().since(started)), target);
+        self.adjust_limit(response.is_ok().then(|| Moment::now().since(started)), budget);
         response
     }
 
-    async fn wait_for_slot(&self, target: Duration) -> Result<Slot<'_>, StoreError> {
+    async fn wait_for_slot(&self, budget: LatencyBudget) -> Result<Slot<'_>, StoreError> {
         let deadline = queue_timeout::current().map_or(Moment::NEVER, |timeout| Moment::now() + timeout);
         let notify = Arc::new(Notify::new());
         let slot = Slot { queue: self, id: self.state.lock().enqueue(deadline, &notify) };
         loop {
             let now = Moment::now();
-            let Some(check_at) = self.state.lock().next_check_if_waiting(slot.id, now, target) else {
+            let Some(check_at) = self.state.lock().next_check_if_waiting(slot.id, now, budget) else {
                 return Ok(slot);
             };
             if deadline <= now {
@@ -108,10 +117,11 @@ impl AdmissionQueue {
     }
 
     /// `latency` is `None` for an operation that has failed.
-    fn adjust_limit(&self, latency: Option<Duration>, target: Duration) {
+    fn adjust_limit(&self, latency: Option<Duration>, budget: LatencyBudget) {
         let mut state = self.state.lock();
-        state.base_latency = state.base_latency.into_iter().chain(latency).min();
-        let limit = if latency.is_some_and(|latency| latency <= state.acceptable_latency(target)) {
+        state.base_latency =
+            state.base_latency.into_iter().chain(latency.map(|latency| latency / budget.keys)).min();
+        let limit = if latency.is_some_and(|latency| latency <= state.acceptable_latency(budget)) {
             state.limit + usize::from(!state.waiting.is_empty())
         } else {
             state.limit - 1
@@ -128,13 +138,13 @@ impl State {
     }
 
     /// A distant store is slow without being overloaded. Its fastest operation may have needed half as many requests.
-    fn acceptable_latency(&self, target: Duration) -> Duration {
-        target.max(self.base_latency.unwrap_or_default() * 3)
+    fn acceptable_latency(&self, budget: LatencyBudget) -> Duration {
+        budget.target.max(self.base_latency.unwrap_or_default() * 3 * budget.keys)
     }
 
     /// Takes the slots of overdue operations. Returns when the next is overdue, or `None` if operation `id` may run.
-    fn next_check_if_waiting(&mut self, id: u64, now: Moment, target: Duration) -> Option<Moment> {
-        let slot_timeout = self.acceptable_latency(target) * 2;
+    fn next_check_if_waiting(&mut self, id: u64, now: Moment, budget: LatencyBudget) -> Option<Moment> {
+        let slot_timeout = self.acceptable_latency(budget) * 2;
         while let Some(oldest) =
             self.running.first_entry().filter(|oldest| *oldest.get() + slot_timeout <= now)
         {

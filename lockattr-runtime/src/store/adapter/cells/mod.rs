@@ -106,6 +106,14 @@ pub trait Cells: Send + Sync + 'static {
         async { Ok(None) }
     }
 
+    /// Returns `true` if a write conflicts only with writes to its own key. Defaults to `false`.
+    ///
+    /// Conflicts that leave a record unchanged then show a broken server, and become a permanent error after 12
+    /// tries instead of 60.
+    fn has_version_per_key(&self) -> bool {
+        false
+    }
+
     /// Returns the server's wall clock, which then replaces this machine's for tokens, `once_per` windows and
     /// retention. It is called once, so return a clone of the clock that your responses update.
     fn server_clock(&self) -> Option<ServerClock> {

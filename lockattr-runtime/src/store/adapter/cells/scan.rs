@@ -77,7 +77,11 @@ impl<C: Cells> CellStoreInner<C> {
             if removed == limit {
                 break;
             }
-            let cell = self.read_with_retry(key).await?;
+            let cell = match self.read_with_retry(key).await {
+                // One forbidden or archived key must not keep all later ones forever.
+                Err(error) if !error.is_retryable() => continue,
+                result => result?,
+            };
             // Otherwise every collection would read a monthly job's record, and other applications' data.
             match format::decode(&cell.bytes).map_or(Duration::MAX, |stored| stored.record.window_end) {
                 until if wall < until => self.cache.set_uncollectable_until(key, until),

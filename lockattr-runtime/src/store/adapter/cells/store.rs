@@ -106,7 +106,7 @@ impl<C: Cells> CellStore<C> {
     ) -> Result<T, StoreError> {
         match self.admission.as_ref().zip(leases.first()) {
             Some((admission, lease)) => {
-                drop_if_abandoned(admission.acquisitions.run(lease.ttl, acquisition)).await
+                drop_if_abandoned(admission.acquisitions.run(lease.ttl, leases.len(), acquisition)).await
             }
             None => acquisition.await,
         }
@@ -118,7 +118,7 @@ impl<C: Cells> CellStore<C> {
         release: BoxFuture<'_, Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         match self.admission.as_ref().zip(leases.first()) {
-            Some((admission, lease)) => admission.releases.run(lease.ttl, release).await,
+            Some((admission, lease)) => admission.releases.run(lease.ttl, leases.len(), release).await,
             None => release.await,
         }
     }

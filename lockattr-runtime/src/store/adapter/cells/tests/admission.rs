@@ -23,7 +23,8 @@ fn poll_each(operations: &mut Vec<Operation<'_>>) {
 
 /// Occupies the only slot for acquisitions.
 fn hang(admission: &Admission) -> Vec<Operation<'_>> {
-    let mut operations: Vec<Operation<'_>> = vec![Box::pin(admission.acquisitions.run(LONG_TTL, pending()))];
+    let mut operations: Vec<Operation<'_>> =
+        vec![Box::pin(admission.acquisitions.run(LONG_TTL, 1, pending()))];
     poll_each(&mut operations);
     operations
 }
@@ -38,7 +39,7 @@ fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
             succeeds.then_some(()).ok_or_else(|| StoreError::refused("slow down"))
         };
         let mut burst = (0..500)
-            .map(|_| -> Operation<'_> { Box::pin(admission.acquisitions.run(LONG_TTL, request())) })
+            .map(|_| -> Operation<'_> { Box::pin(admission.acquisitions.run(LONG_TTL, 1, request())) })
             .collect();
         for running in expected {
             poll_each(&mut burst);
@@ -53,10 +54,13 @@ async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
     let admission = Admission::new(1);
     let hanging = hang(&admission);
     let acquire = || {
-        queue_timeout::scope(Duration::ZERO, Box::pin(admission.acquisitions.run(LONG_TTL, async { Ok(()) })))
+        queue_timeout::scope(
+            Duration::ZERO,
+            Box::pin(admission.acquisitions.run(LONG_TTL, 1, async { Ok(()) })),
+        )
     };
     assert!(acquire().await.unwrap_err().proves_acquire_many_granted_no_key());
-    queue_timeout::scope(Duration::ZERO, Box::pin(admission.releases.run(LONG_TTL, async { Ok(()) })))
+    queue_timeout::scope(Duration::ZERO, Box::pin(admission.releases.run(LONG_TTL, 1, async { Ok(()) })))
         .await
         .unwrap();
     drop(hanging);
@@ -67,5 +71,7 @@ async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
 async fn an_operation_that_is_not_polled_loses_its_slot() {
     let admission = Admission::new(1);
     let _hanging = hang(&admission);
-    queue_timeout::scope(TTL, Box::pin(admission.acquisitions.run(SECOND, async { Ok(()) }))).await.unwrap();
+    queue_timeout::scope(TTL, Box::pin(admission.acquisitions.run(SECOND, 1, async { Ok(()) })))
+        .await
+        .unwrap();
 }

@@ -57,5 +57,5 @@ async fn conflicts_that_never_change_the_record_are_a_permanent_error() {
     store.cells().inject(&[FalseConflict; 100]);
     let error = store.acquire(&lease()).await.unwrap_err();
     assert!(error.is_lasting() && !error.is_unknown(), "{error:?}");
-    assert_eq!(store.cells().requests(), 26);
+    assert_eq!(store.cells().requests(), 122);
 }
