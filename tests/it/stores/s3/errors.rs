@@ -69,3 +69,18 @@ async fn rclone_is_refused() {
     let server = Server::start(S3::Rclone).unwrap();
     assert!(permanent_error(S3Store::connect(&server.url()).await).contains("ignores conditional writes"));
 }
+
+#[tokio::test]
+async fn an_expired_token_is_replaced_at_once() {
+    let gateway = Gateway::start(|head| {
+        let (status, code) =
+            if head.contains("/probe") { (412, "PreconditionFailed") } else { (400, "ExpiredToken") };
+        head.contains("stale").then(|| response(status, code, ""))
+    });
+    let keys = Credentials::new(KEY_ID, SECRET);
+    let issued = std::sync::Mutex::new(vec![keys.clone(), keys.session_token("stale")]);
+    let options = S3Options::new()
+        .credentials(move || std::future::ready(issued.lock().unwrap().pop().ok_or("no more")));
+    let locker = Locker::new(options.connect(&gateway.url("expired")).await.unwrap());
+    locker.lock("k").acquire().await.unwrap().release().await.unwrap();
+}

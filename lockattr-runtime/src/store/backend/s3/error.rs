@@ -30,7 +30,9 @@ impl Rejection {
 
     /// Whether a write has failed its condition, or has lost a race with another.
     pub(super) fn is_conflict(&self) -> bool {
-        matches!(self.status, 304 | 409 | 412) || self.is_object_missing()
+        matches!(self.status, 304 | 412)
+            || self.code == "ConditionalRequestConflict"
+            || self.is_object_missing()
     }
 
     /// `permissions` are those that the request needs.
@@ -39,7 +41,7 @@ impl Rejection {
         let message = |text: &str| format!("{text} ({})", response.trim_end());
         let refused = |text: &str| StoreError::refused(message(text));
         match (self.status, &*self.code) {
-            (429, _) | (503, "SlowDown") => refused("the server is throttling requests; lock less often")
+            (409 | 429, _) | (503, "SlowDown") => refused("the server is throttling requests; lock less often")
                 .with_retry_after(self.retry_after.unwrap_or(THROTTLED_DELAY)),
             (_, "NoSuchBucket" | "InvalidBucketName") => refused("the bucket does not exist; create it, or correct its name").lasting(),
             (301, _) | (_, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException" | "InvalidRegion" | "InvalidRegionName") => {

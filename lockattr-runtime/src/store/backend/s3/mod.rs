@@ -82,6 +82,10 @@ impl Cells for S3 {
         TtlRange { min: Duration::from_secs(2), ..TtlRange::default() }
     }
 
+    fn has_version_per_key(&self) -> bool {
+        true
+    }
+
     fn server_clock(&self) -> Option<ServerClock> {
         Some(self.connection.clock.clone())
     }

@@ -24,8 +24,8 @@ impl S3Options {
 
     /// Sets a callback that supplies the credentials, instead of the URL and the environment.
     ///
-    /// It runs on the background runtime about once a minute while the store is in use, and has five seconds.
-    /// If it fails, the previous credentials stay in use.
+    /// It runs on the background runtime about once a minute while the store is in use, and after a rejection.
+    /// If it fails or takes more than five seconds, the previous credentials stay in use.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;

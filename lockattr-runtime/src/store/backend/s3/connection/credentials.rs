@@ -28,11 +28,10 @@ pub(super) const ADVICE: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
 pub(super) fn configure(
     builder: AmazonS3Builder,
     url: &Url,
-    callback: Option<CredentialsProvider>,
+    callback: Option<Arc<CachedCallback>>,
 ) -> Result<AmazonS3Builder, String> {
     if let Some(callback) = callback {
-        let cached = CachedCallback { callback, cached: Mutex::default() };
-        return Ok(builder.with_credentials(Arc::new(cached)));
+        return Ok(builder.with_credentials(callback));
     }
     if let Some(keys) = url.credentials.clone().map(Ok).or_else(keys_from_environment) {
         return Ok(builder.with_credentials(Arc::new(StaticCredentialProvider::new(to_aws(&keys?)?))));
@@ -97,13 +96,22 @@ fn to_aws(credentials: &Credentials) -> Result<AwsCredential, String> {
 }
 
 #[derive(Debug)]
-struct CachedCallback {
+pub(super) struct CachedCallback {
     callback: CredentialsProvider,
     /// The last credentials, and when to refresh them.
     cached: Mutex<Option<(Credentials, Moment)>>,
 }
 
 impl CachedCallback {
+    pub(super) fn new(callback: CredentialsProvider) -> Arc<Self> {
+        Arc::new(Self { callback, cached: Mutex::default() })
+    }
+
+    /// Makes the next request call the callback, because the server may have rejected the credentials.
+    pub(super) fn expire(&self) {
+        self.cached.lock().iter_mut().for_each(|(_, refresh_at)| *refresh_at = Moment::default());
+    }
+
     async fn get_or_refresh(&self) -> Result<Credentials, String> {
         let previous = match &mut *self.cached.lock() {
             Some((current, refresh_at)) if Moment::now() < *refresh_at => return Ok(current.clone()),

@@ -18,6 +18,7 @@ use object_store::{
 };
 use tokio::sync::oneshot;
 
+use self::credentials::CachedCallback;
 use self::http::{Connector, ResponseDetails};
 use super::error::{Rejection, root_cause, transport_error};
 use super::url::{Url, variable};
@@ -38,6 +39,7 @@ pub(super) struct Connection {
     bucket: AmazonS3,
     directory: String,
     pub(super) clock: ServerClock,
+    callback: Option<Arc<CachedCallback>>,
     process_id: u32,
 }
 
@@ -66,7 +68,8 @@ impl Connection {
         };
         let builder =
             credentials::with_variables(builder, &["AWS_SERVER_SIDE_ENCRYPTION", "AWS_SSE_KMS_KEY_ID"]);
-        let bucket = credentials::configure(builder, url, callback)?.build().map_err(|error| {
+        let callback = callback.map(CachedCallback::new);
+        let bucket = credentials::configure(builder, url, callback.clone())?.build().map_err(|error| {
             format!(
                 "cannot create the S3 client: {}; if this machine has no CA certificates, pass `ca=`",
                 root_cause(&error)
@@ -76,6 +79,7 @@ impl Connection {
             bucket,
             directory: url.directory.clone(),
             clock: ServerClock::default(),
+            callback,
             process_id: std::process::id(),
         })
     }
@@ -85,16 +89,19 @@ impl Connection {
         let response = self.send(|bucket, extensions| async move {
             let details = extensions.get::<Arc<ResponseDetails>>().cloned().unwrap_or_default();
             let found = bucket.get_opts(&path, GetOptions { extensions, ..GetOptions::default() }).await?;
-            let Some(etag) = found.meta.e_tag.clone().filter(|_| found.meta.size <= MAX_OBJECT_BYTES) else {
-                return Ok(None);
+            let (etag, age) = (found.meta.e_tag.clone(), details.age.get().copied());
+            let bytes = if found.meta.size > MAX_OBJECT_BYTES {
+                b"not a lock record".into()
+            } else {
+                found.bytes().await?.into()
             };
-            Ok(Some(Object { etag, age: details.age.get().copied(), bytes: found.bytes().await?.into() }))
+            Ok(etag.map(|etag| Object { bytes, etag, age }))
         });
         match response.await? {
-            Ok(None) => Err(StoreError::refused(
-                "the key's object is not a lock record, or has no ETag; use another prefix",
-            )
-            .lasting()),
+            Ok(None) => {
+                Err(StoreError::refused("the response has no ETag; check any proxy before the server")
+                    .lasting())
+            }
             Ok(object) => Ok(object),
             Err(rejection) if rejection.is_object_missing() => Ok(None),
             Err(rejection) => {
@@ -177,7 +184,7 @@ impl Connection {
         let (provider, request) =
             (Arc::clone(self.bucket.credentials()), request(self.bucket.clone(), extensions));
         let (_caller, caller_gone) = oneshot::channel::<()>();
-        run_in_background(async move {
+        let response = run_in_background(async move {
             // This fills the cache even if the caller gives up, and its failure is certain to have had no effect.
             provider.get_credential().await.map_err(|error| {
                 StoreError::refused(format!(
@@ -195,7 +202,11 @@ impl Connection {
                 }
             }
         })
-        .await
+        .await?;
+        if let (Err(Rejection { status: 400..=403, .. }), Some(callback)) = (&response, &self.callback) {
+            callback.expire();
+        }
+        Ok(response)
     }
 }
 
