@@ -18,7 +18,7 @@ const COLUMNS: [&str; 13] = [
 
 const INTRO: &str = "# Fault tests
 
-Written by `cargo test --all-features --test torture -- --write docs/measurements/torture.md`.
+Written by `cargo test --all-features --test torture -- --write tests/torture/RESULTS.md`.
 
 ";
 
