@@ -80,8 +80,7 @@ mod connecting {
         let open = || PostgresStore::connect(&url);
         let unaudited = Locker::new(open().await.unwrap());
         let pool = sqlx::PgPool::connect(url.split('?').next().unwrap()).await.unwrap();
-        let copy =
-            "CREATE SCHEMA other; CREATE TABLE other.lockattr_locks (LIKE lockattr_locks INCLUDING ALL)";
+        let copy = "CREATE SCHEMA other; CREATE TABLE other.lockattr_lock (LIKE lockattr_lock INCLUDING ALL)";
         sqlx::raw_sql(copy).execute(&pool).await.unwrap();
         let expected = Locker::connect_with(open, Duration::ZERO).await.unwrap().warnings();
         assert!(!expected.is_empty());

@@ -221,16 +221,19 @@ pub(crate) fn report_lock_lost(
     if has_ended {
         let lost_for = stood_still.map(tracing::field::debug);
         warn!(
-        template, key, token, %cause,
-                    lost_for,
-                    "lock lost, but its job had already finished or been dropped; another holder may have overlapped with it"
-                );
+                template,
+        %cause,
+        key,
+        token,
+                lost_for,
+                "lock lost, but its job had already finished or been dropped; another holder may have overlapped with it"
+            );
     } else if let Some(stood_still) = stood_still.filter(|_| cause == LossCause::Expired) {
-        error!(template, key, token, %cause, ?stood_still, "lock lost: the process or machine was paused");
+        error!(template, %cause, ?stood_still, key, token, "lock lost: the process or machine was paused");
     } else if let Some(store_failed_for) = store.health().respond_or_renew_outage_duration() {
-        error!(template, key, token, %cause, ?store_failed_for, "lock lost: the store is unavailable");
+        error!(template, %cause, ?store_failed_for, key, token, "lock lost: the store is unavailable");
     } else {
-        error!(template, key, token, %cause, "lock lost");
+        error!(template, %cause, key, token, "lock lost");
     }
     counters::record_loss(locked.metric_label(), store.name(), cause);
 }

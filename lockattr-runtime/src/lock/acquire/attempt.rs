@@ -81,8 +81,8 @@ pub(super) struct AttemptHistory {
     pub(super) next_poll: Option<NextPoll>,
     pub(super) last_error: Option<Arc<StoreError>>,
     /// When the first of the latest consecutive timed-out attempts was sent. `None` if the last attempt did not time
-    /// out.
-    unresponsive_since: Option<Moment>,
+    /// out. Boxed to keep each waiting future small.
+    unresponsive_since: Option<Box<Moment>>,
     /// Set if other holders share a key in a different mode than the requested one: the key's index, their mode, and
     /// one of the holders.
     pub(super) mode_conflict: Option<(usize, Mode, Option<Arc<Holder>>)>,
@@ -154,7 +154,7 @@ impl AttemptHistory {
                 AttemptOutcome::Failed { rolled_back }
             }
             None => {
-                let since = *self.unresponsive_since.insert(silent_since.unwrap_or(sent));
+                let since = **self.unresponsive_since.insert(silent_since.unwrap_or_else(|| sent.into()));
                 let silence = round_down_to_tenths(shared.env.now().since(since));
                 self.last_error =
                     Some(Arc::new(StoreError::unknown(format!("no response within {silence:?}"))));

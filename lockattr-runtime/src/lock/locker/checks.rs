@@ -43,8 +43,10 @@ impl Locker {
         if is_due.load(Ordering::Relaxed) && is_due.swap(false, Ordering::Relaxed) {
             let locker = self.clone();
             self.shared.env.spawn(Box::pin(async move {
-                let is_unreachable =
-                    locker.clone().run_startup_audit().await.is_err_and(|error| error.is_retryable());
+                let is_unreachable = locker.clone().run_startup_audit().await.is_err_and(|error| {
+                    tracing::warn!(target: LOG_TARGET, %error, "the server's settings are unverified");
+                    error.is_retryable()
+                });
                 locker.shared.is_audit_due.store(is_unreachable, Ordering::Relaxed);
             }));
         }
