@@ -221,13 +221,13 @@ pub(crate) fn report_lock_lost(
     if has_ended {
         let lost_for = stood_still.map(tracing::field::debug);
         warn!(
-                template,
-        %cause,
-        key,
-        token,
-                lost_for,
-                "lock lost, but its job had already finished or been dropped; another holder may have overlapped with it"
-            );
+            template,
+            %cause,
+            lost_for,
+            key,
+            token,
+            "lock lost, but its job had already finished or been dropped; another holder may have overlapped with it"
+        );
     } else if let Some(stood_still) = stood_still.filter(|_| cause == LossCause::Expired) {
         error!(template, %cause, ?stood_still, key, token, "lock lost: the process or machine was paused");
     } else if let Some(store_failed_for) = store.health().respond_or_renew_outage_duration() {
