@@ -56,6 +56,13 @@ fn missing_credentials_are_reported_before_any_request() {
         let (code, text) = run(user.lockattr("list"), &[(variable, "hunter2")]);
         assert!(code != Some(0) && text.contains(words) && !text.contains("hunter2"), "{text}");
     }
+    let (token, service) = (user.file("token"), format!("http://{}", listener.local_addr().unwrap()));
+    std::fs::write(&token, "hunter2\n").unwrap();
+    let pod = [
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*service),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.to_str().unwrap()),
+    ];
+    assert!(run(user.lockattr("list"), &pod).1.contains("line break"));
     listener.set_nonblocking(true).unwrap();
     assert!(listener.accept().is_err());
 }

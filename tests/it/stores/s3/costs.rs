@@ -73,7 +73,9 @@ async fn locks_work_with_one_write_a_second() {
         last_writes.insert(path.to_owned(), Instant::now());
         None
     });
-    let locker = Locker::connect(&gateway.url("throttled")).await.unwrap();
+    let connect = |url: String| async move { Locker::connect(&url).await.unwrap() };
+    let simultaneous: tokio::task::JoinSet<_> = (0..10).map(|_| connect(gateway.url("throttled"))).collect();
+    let locker = simultaneous.join_all().await.remove(0);
     for request in [
         locker.lock("a"),
         locker.lock_many(["a", "b"]),

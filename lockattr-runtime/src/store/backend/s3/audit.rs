@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use uuid::Uuid;
+
 use super::connection::Connection;
 use crate::error::StoreError;
 
@@ -9,14 +11,27 @@ use crate::error::StoreError;
 const PROBE_NAME: &str = "probe";
 const PROBE_CONTENT: &[u8] = b"lockattr tests conditional writes on this object.\n";
 const WRONG_ETAG: &str = "\"00000000000000000000000000000000\"";
-const MAX_PROBE_RETRIES: u32 = 8;
+const MAX_THROTTLED_RETRIES: u32 = 12;
 
-/// Sends two writes that must both fail, after one that creates the object on first use. Needs a tokio runtime.
+/// Needs a tokio runtime.
 pub(super) async fn require_conditional_writes(connection: &Connection) -> Result<(), StoreError> {
-    let was_missing = is_applied(connection, None).await?;
-    let ignored = if was_missing && is_applied(connection, None).await? {
+    match probe(connection, PROBE_NAME, 0).await {
+        // Scheduled jobs start together, and a server may allow one write a second to each object.
+        Err(error) if error.retry_after().is_some() => {
+            let name = format!("{PROBE_NAME}-{}", Uuid::new_v4().as_bytes()[0]);
+            probe(connection, &name, MAX_THROTTLED_RETRIES).await
+        }
+        result => result,
+    }
+}
+
+/// Sends two writes that must both fail, after one that creates the object on first use.
+async fn probe(connection: &Connection, name: &str, max_retries: u32) -> Result<(), StoreError> {
+    let write = |etag| is_applied(connection, name, etag, max_retries);
+    let was_missing = write(None).await?;
+    let ignored = if was_missing && write(None).await? {
         "If-None-Match"
-    } else if is_applied(connection, Some(WRONG_ETAG)).await? {
+    } else if write(Some(WRONG_ETAG)).await? {
         "If-Match"
     } else {
         return Ok(());
@@ -28,17 +43,21 @@ pub(super) async fn require_conditional_writes(connection: &Connection) -> Resul
     .lasting())
 }
 
-/// Retries, because all processes share the object, and a server may allow one write a second to it.
-async fn is_applied(connection: &Connection, etag: Option<&str>) -> Result<bool, StoreError> {
+/// Retries once after a lost response, and up to `max_retries` times while it is throttled.
+async fn is_applied(
+    connection: &Connection,
+    name: &str,
+    etag: Option<&str>,
+    max_retries: u32,
+) -> Result<bool, StoreError> {
     let mut retries = 0;
     loop {
-        let error =
-            match connection.put_if_unchanged(PROBE_NAME, etag.map(str::to_owned), PROBE_CONTENT).await {
-                Ok(new_etag) => return Ok(new_etag.is_some()),
-                Err(error) => error,
-            };
+        let error = match connection.put_if_unchanged(name, etag.map(str::to_owned), PROBE_CONTENT).await {
+            Ok(new_etag) => return Ok(new_etag.is_some()),
+            Err(error) => error,
+        };
         match error.retry_after() {
-            Some(delay) if retries < MAX_PROBE_RETRIES && delay <= Duration::from_secs(1) => {
+            Some(delay) if retries < max_retries && delay <= Duration::from_secs(1) => {
                 tokio::time::sleep(delay).await;
             }
             None if retries == 0 && error.is_unknown() => {}

@@ -77,7 +77,10 @@ pub(super) fn transport_error(error: &object_store::Error) -> StoreError {
 
 /// The driver's outer errors repeat this one, together with the request's URL.
 pub(super) fn root_cause(error: &object_store::Error) -> String {
-    causes(error).last().map(ToString::to_string).unwrap_or_default()
+    causes(error)
+        .last()
+        .map(|cause| cause.to_string().trim_end_matches([':', ' ']).to_owned())
+        .unwrap_or_default()
 }
 
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {

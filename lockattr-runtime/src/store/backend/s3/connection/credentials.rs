@@ -16,11 +16,12 @@ use crate::time::Moment;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) const WEB_IDENTITY_VARIABLE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
+const POD_TOKEN_VARIABLE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
 /// The variables that each kind of workload identity needs: web identity, ECS, and EKS Pod Identity.
 const WORKLOAD_IDENTITIES: [&[&str]; 3] = [
     &[WEB_IDENTITY_VARIABLE, "AWS_ROLE_ARN"],
     &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
-    &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
+    &["AWS_CONTAINER_CREDENTIALS_FULL_URI", POD_TOKEN_VARIABLE],
 ];
 pub(super) const ADVICE: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or export a profile's credentials with \
                                  `eval \"$(aws configure export-credentials --format env)\"`";
@@ -39,6 +40,15 @@ pub(super) fn configure(
     if let Some(names) = WORKLOAD_IDENTITIES.into_iter().find(|names| variable(names[0]).is_some()) {
         if let Some(missing) = names.iter().find(|name| variable(name).is_none()) {
             return Err(format!("{} is set, but {missing} is not; set it too, or {ADVICE}", names[0]));
+        }
+        // The driver would panic when it puts such a token into a header.
+        let token = variable(POD_TOKEN_VARIABLE).and_then(|path| std::fs::read(path).ok());
+        if names.contains(&POD_TOKEN_VARIABLE)
+            && token.is_some_and(|token| token.iter().any(u8::is_ascii_control))
+        {
+            return Err(format!(
+                "the token in {POD_TOKEN_VARIABLE} has a line break or control character; remove it"
+            ));
         }
         return Ok(with_variables(
             builder,

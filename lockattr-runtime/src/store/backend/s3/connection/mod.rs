@@ -188,7 +188,7 @@ impl Connection {
             // This fills the cache even if the caller gives up, and its failure is certain to have had no effect.
             provider.get_credential().await.map_err(|error| {
                 StoreError::refused(format!(
-                    "cannot get credentials: {}; check the callback or the workload's role, {}",
+                    "cannot get credentials: {}; check their source, {}",
                     root_cause(&error),
                     credentials::ADVICE
                 ))
