@@ -39,17 +39,17 @@ impl Locker {
         #[cfg_attr(not(feature = "cron"), expect(unused_mut))] mut options: LockOptions,
         call_site: &'static Location<'static>,
     ) -> Result<Guard, LockError> {
-        let shared = &self.shared;
         let name = keys.first().cloned().unwrap_or_else(|| Locked::from_key(""));
         #[cfg(feature = "cron")]
         options
             .apply_schedule_window_and_cap_wait()
             .map_err(|reason| LockError::InvalidOptions { locked: name.clone(), reason })?;
-        let started = shared.env.now();
-        let mut cancel_guard = ReportCancellationOnDrop { shared, name: &name, started, armed: true };
-        let span = observe::acquire_span(&name, shared.store.name());
+        let started = self.shared.env.now();
+        let mut cancel_guard =
+            ReportCancellationOnDrop { shared: &self.shared, name: &name, started, armed: true };
+        let span = observe::acquire_span(&name, self.shared.store.name());
         let waits = options.wait != Wait::AtMost(Duration::ZERO);
-        let result = if shared.store.open_if_lazy().is_some() {
+        let result = if self.shared.store.open_if_lazy().is_some() {
             // Nothing is held before the store is open, so there is nothing to reenter.
             Box::pin(async {
                 self.open_store_for_call(&name, options.wait, started).await?;
@@ -67,8 +67,8 @@ impl Locker {
             self.spawn_audit_if_due();
         }
         if let Err(error) = &result {
-            let waited = shared.env.now().since(started);
-            observe::report_not_acquired(error, shared.store.name(), waited, waits);
+            let waited = self.shared.env.now().since(started);
+            observe::report_not_acquired(error, self.shared.store.name(), waited, waits);
         }
         result
     }
