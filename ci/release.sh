@@ -22,7 +22,9 @@ cli=(--locked --package lockattr-cli --all-features --target "$triple")
 root=target/dist/lockattr
 lockattr=$root/bin/lockattr
 
-RUSTFLAGS="-C target-feature=+crt-static" cargo build "${cli[@]}" --profile archive --target-dir target
+# With a static glibc, `getrandom` would not find the system call, and would need /dev/urandom.
+export RUSTFLAGS='-C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom"'
+cargo build "${cli[@]}" --profile archive --target-dir target
 rm -rf target/dist
 install -D "target/$triple/archive/lockattr" "$lockattr"
 if [[ $(readelf --program-headers "$lockattr") == *INTERP* ]]; then
