@@ -23,7 +23,7 @@ use lockattr::Moment;
 use lockattr::lease::{
     Acquired, AcquiredMany, FencingToken, Holder, Lease, Owner, RecordState, Released, Remark, Turn, Waiting,
 };
-use lockattr::store::{MemoryStore, RedisStore, Store, Wake, Watch};
+use lockattr::store::{MemoryStore, RedisStore, Store, Wake, Watch, run_in_background};
 
 use crate::servers::clock::{Clock, Clocked};
 use crate::servers::{Server, redis::Redis};
@@ -125,6 +125,7 @@ impl Sequence<'_> {
         &mut self,
         redis: &mut WatchedStore<RedisStore>,
         memory: &mut WatchedStore<MemoryStore>,
+        load: Load,
     ) -> bool {
         let (lease, entry_ttl) =
             (self.lease(), Duration::from_millis(self.rng.pick(&[0, 400, 60_000, 60_000])));
@@ -141,9 +142,9 @@ impl Sequence<'_> {
                 let wait = |watch: &Watch| Waiting::new(watch.number(), sent_at, entry_ttl);
                 let joins = choice < 7;
                 let first = if joins {
-                    one.join(&lease, wait(&redis.watch)).await
+                    load.send(one, one.join(&lease, wait(&redis.watch))).await
                 } else {
-                    one.acquire(&lease).await
+                    load.send(one, one.acquire(&lease)).await
                 };
                 let redis_remark = lease.take_remark();
                 let second = if joins {
@@ -197,8 +198,10 @@ impl Sequence<'_> {
                 let keep = self.rng.pick(&[None, None, Some(Duration::from_millis(700)), Some(TTL)]);
                 let mut lease = lease;
                 lease.is_success = self.rng.percent(50);
-                let responses =
-                    (one.release(&lease, keep).await.unwrap(), other.release(&lease, keep).await.unwrap());
+                let responses = (
+                    load.send(one, one.release(&lease, keep)).await.unwrap(),
+                    other.release(&lease, keep).await.unwrap(),
+                );
                 self.assert_same(&format!("release {lease:?}, {keep:?}"), &responses.0, &responses.1);
                 if let Some(grant) = memory.next_queue_grant(Duration::ZERO).await {
                     self.assert_same("turn", &redis.next_queue_grant(TTL).await, &Some(grant.clone()));
@@ -225,16 +228,43 @@ impl Sequence<'_> {
 
 #[tokio::test]
 async fn the_scripts_have_the_same_rules_as_all_other_stores() {
-    assert!(!compare(0).await, "a lone request was batched");
+    assert!(!compare(Load::Idle).await, "a lone request was batched");
 }
 
 #[tokio::test]
 async fn the_batch_script_has_the_same_rules_as_all_other_stores() {
-    assert!(compare(64).await, "no request was batched");
+    assert!(compare(Load::Simultaneous).await, "no request was batched");
 }
 
-/// Runs the sequences while `pending` other requests are in flight. Returns whether the last ones were sent as batches.
-async fn compare(pending: usize) -> bool {
+#[tokio::test]
+async fn a_queued_request_that_stays_alone_has_the_same_rules() {
+    assert!(!compare(Load::InFlight).await, "a batch of one was sent");
+}
+
+/// The other requests on the connection, which decide how a request is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Load {
+    Idle,
+    InFlight,
+    /// Some are in flight, and another is queued with each request.
+    Simultaneous,
+}
+
+impl Load {
+    async fn send<T>(self, store: &RedisStore, request: impl Future<Output = T>) -> T {
+        if self != Self::Simultaneous {
+            return request.await;
+        }
+        // Holds up the keeper until both requests are queued.
+        let (resume, paused) = std::sync::mpsc::channel::<()>();
+        let pause = run_in_background(async move { Ok(paused.recv()) });
+        let other = crate::stores::common::lease("companion");
+        tokio::join!(pause, request, store.release(&other, None), async { drop(resume) }).1
+    }
+}
+
+/// Runs the sequences under `load`. Returns whether the last ones were sent as batches.
+async fn compare(load: Load) -> bool {
     let directory = tempfile::TempDir::new().unwrap();
     let (program, clock) = Clocked::new(Redis::default(), directory.path()).unwrap();
     let server = Server::start(program).unwrap();
@@ -248,6 +278,7 @@ async fn compare(pending: usize) -> bool {
     }
     // A request counts as in flight until its caller has seen the response.
     let store = redis.store.clone();
+    let pending = if load == Load::Idle { 0 } else { 64 };
     let mut in_flight: Vec<_> = (0..pending).map(|_| Box::pin(store.inspect("held"))).collect();
     in_flight
         .retain_mut(|request| request.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
@@ -277,7 +308,7 @@ async fn compare(pending: usize) -> bool {
         sequence.advance_time(0);
         for _ in 0..REQUESTS {
             requests += 1;
-            if !sequence.send_random_request(&mut redis, &mut memory).await {
+            if !sequence.send_random_request(&mut redis, &mut memory, load).await {
                 break;
             }
         }
