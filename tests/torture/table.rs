@@ -12,8 +12,9 @@ use crate::nemesis::Nemesis;
 use crate::rows::{Row, Rule};
 
 const COLUMNS: [&str; 13] = [
-    "store", "fault", "seconds", "grants", "overlaps", "stale attempted", "stale applied", "lost updates",
-    "lost locks", "longest orphan", "takeover p50/p99/max", "CONT to stopped, max", "result",
+    "store", "fault", "seconds", "grants", "overlaps", "stale writes", "stale writes applied",
+    "lost updates", "lost locks", "longest orphan", "takeover p50/p99/max", "longest stop after a pause",
+    "result",
 ];
 
 const INTRO: &str = "# Fault tests
@@ -29,6 +30,15 @@ in the register that checks no fencing tokens (\"lost\").
 
 ";
 
+const BY_RUN_INTRO: &str = "## By run
+
+- A **stale write** reaches the fenced register after a later holder's.
+- An **orphan** is a lease that stays in the store after its call has ended.
+- A **takeover** lasts from a holder's death until the next grant of its key.
+- A **stop after a pause** lasts from the moment a process resumes until it cancels the body whose lock has expired.
+
+";
+
 /// Writes the tables to `file`, with the date and the number of cores.
 pub(crate) fn write(rows: &[(Report, u64)], file: &Path) -> Result<(), Failure> {
     let output_of = |program: &str, argument: &str| -> Result<String, Failure> {
@@ -36,7 +46,7 @@ pub(crate) fn write(rows: &[(Report, u64)], file: &Path) -> Result<(), Failure> 
     };
     let (day, cores) = (output_of("date", "+%F")?, output_of("nproc", "--all")?);
     let text = format!(
-        "{INTRO}Measured on {day}, on a machine of {cores} cores.\n\n{BY_FAULT_INTRO}{}\n## By run\n\n{}",
+        "{INTRO}Measured on {day}, on a machine of {cores} cores.\n\n{BY_FAULT_INTRO}{}\n{BY_RUN_INTRO}{}",
         table_by_fault(rows),
         table_by_run(rows)
     );
@@ -153,10 +163,10 @@ fn result_cell(report: &Report) -> String {
         return format!("**NOT SHOWN**: {}", report.missing_evidence().join(", "));
     }
     if report.row.required_violations().is_empty() {
-        return "holds".to_owned();
+        return "passed".to_owned();
     }
     format!(
-        "breaks as it must: {}",
+        "expected violations: {}",
         report
             .row
             .required_violations()
