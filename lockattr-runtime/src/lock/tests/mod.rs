@@ -29,6 +29,7 @@ mod on_busy;
 mod on_call;
 mod pinned;
 mod release_pacing;
+mod release_responses;
 mod releaser;
 mod sharing;
 mod shutdown;
