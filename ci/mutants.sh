@@ -19,4 +19,6 @@ for module in ops group validity cleanup retry engine/release release_limiter; d
     fi
 done
 
-CARGO_INCREMENTAL=1 RUST_BACKTRACE=0 cargo mutants --package lockattr-runtime "$@"
+# 3 means that some tests timed out. A mutant that makes them loop forever has been caught.
+CARGO_INCREMENTAL=1 RUST_BACKTRACE=0 cargo mutants --package lockattr-runtime "$@" ||
+    { [ $? = 3 ] && [ ! -s target/mutants.out/missed.txt ]; }
