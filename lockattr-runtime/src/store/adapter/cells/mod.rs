@@ -109,7 +109,7 @@ pub trait Cells: Send + Sync + 'static {
     /// Returns `true` if a write conflicts only with writes to its own key. Defaults to `false`.
     ///
     /// Conflicts that leave a record unchanged then show a broken server, and become a permanent error after 12
-    /// tries instead of 60.
+    /// tries. Otherwise they may be due to writes of other keys, as when all records are in one file.
     fn has_version_per_key(&self) -> bool {
         false
     }

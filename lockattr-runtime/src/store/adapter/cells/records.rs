@@ -14,7 +14,6 @@ use super::format::{self, StoredRecord};
 use super::{Cell, Cells, Change, OPERATOR_LOG_TARGET, cancellation, timer};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Released, Renewed};
-use crate::rt::sync::Mutex;
 use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, StripedMutex};
 use crate::store::dispatch::Dispatcher;
 use crate::store::rules::clock::{self, ClockReading};
@@ -43,8 +42,6 @@ pub(super) struct CellStoreInner<C: Cells> {
     pub(super) dispatcher: Option<Dispatcher>,
     pub(super) cache: RecordCache<C::Version>,
     key_locks: StripedMutex,
-    /// When this process last wrote any record.
-    last_write_at: Mutex<Moment>,
     pub(super) restored_warning: Once,
 }
 
@@ -81,7 +78,6 @@ impl<C: Cells> CellStoreInner<C> {
             dispatcher,
             cache: RecordCache::default(),
             key_locks: StripedMutex::default(),
-            last_write_at: Mutex::default(),
             restored_warning: Once::new(),
         }
     }
@@ -277,9 +273,7 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
     ) -> Result<Snapshot<Self::Version>, StoreError> {
         self.back_off_after_unexplained_conflicts(rejected.unexplained_conflicts).await?;
         let mut snapshot = self.read(key).await?;
-        let may_be_due_to_other_key =
-            !self.cells.has_version_per_key() && *self.last_write_at.lock() > rejected.read_time;
-        if self.is_custom() && !may_be_due_to_other_key && snapshot.version.stamp == rejected.stamp {
+        if self.cells.has_version_per_key() && snapshot.version.stamp == rejected.stamp {
             snapshot.version.unexplained_conflicts = rejected.unexplained_conflicts + 1;
         }
         Ok(snapshot)
@@ -310,7 +304,6 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
         cancellation::record_write_result(&result);
         match result {
             Ok(Some(version)) => {
-                *self.last_write_at.lock() = self.clock.read().now;
                 self.cache.record_write_success(key, write, stored.record, version);
                 Ok(CasResult::Written)
             }

@@ -19,8 +19,6 @@ const MAX_THROTTLED_TIME: Duration = Duration::from_secs(4);
 const MIN_THROTTLED_DELAY: Duration = Duration::from_millis(50);
 /// A few conflicts may leave a record unchanged, as when the server aborts both of two concurrent writes.
 const MAX_UNEXPLAINED_CONFLICTS: u8 = 12;
-/// Many may if keys share a version, as in one file.
-const MAX_UNEXPLAINED_CONFLICTS_ACROSS_KEYS: u8 = 60;
 
 impl<C: Cells> CellStoreInner<C> {
     pub(super) async fn read_with_retry(&self, key: &str) -> Result<Cell<C::Version>, StoreError> {
@@ -93,19 +91,14 @@ impl<C: Cells> CellStoreInner<C> {
 
     /// Backs off after `count` consecutive conflicts that have left the record unchanged, or fails if there are too many.
     pub(super) async fn back_off_after_unexplained_conflicts(&self, count: u8) -> Result<(), StoreError> {
-        let limit = if self.cells.has_version_per_key() {
-            MAX_UNEXPLAINED_CONFLICTS
-        } else {
-            MAX_UNEXPLAINED_CONFLICTS_ACROSS_KEYS
-        };
-        if count >= limit {
+        if count >= MAX_UNEXPLAINED_CONFLICTS {
             return Err(StoreError::refused(
                 "the server keeps rejecting a conditional write although the record has not changed; check that it, \
                  and any proxy before it, passes versions or ETags on unchanged and serves no cached reads",
             )
             .lasting());
         }
-        if count >= limit / 2 {
+        if count >= MAX_UNEXPLAINED_CONFLICTS / 2 {
             sleep_until(Moment::now() + Duration::from_micros(Uuid::new_v4().as_u64_pair().1 % 30_000))
                 .await?;
         }

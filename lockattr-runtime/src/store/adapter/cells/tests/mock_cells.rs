@@ -50,6 +50,7 @@ struct State {
     last_marker_ttl: Option<Duration>,
     age: Option<Duration>,
     is_marked: Option<bool>,
+    has_version_per_key: bool,
 }
 
 impl State {
@@ -91,6 +92,10 @@ impl State {
 impl MockCells {
     pub(super) fn with_timing(timing: Timing, time: &SimulatedTime) -> Self {
         Self(Arc::new(Mutex::new(State { timing: Some((timing, time.clone())), ..State::default() })))
+    }
+
+    pub(super) fn with_version_per_key() -> Self {
+        Self(Arc::new(Mutex::new(State { has_version_per_key: true, ..State::default() })))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -155,6 +160,10 @@ impl Cells for MockCells {
 
     fn name(&self) -> &'static str {
         "shelf"
+    }
+
+    fn has_version_per_key(&self) -> bool {
+        self.state().has_version_per_key
     }
 
     async fn read(&self, key: &str) -> Result<Cell<u64>, StoreError> {

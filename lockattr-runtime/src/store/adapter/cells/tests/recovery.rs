@@ -53,9 +53,16 @@ async fn an_unknown_outcome_never_becomes_a_rejection() {
 
 #[tokio::test]
 async fn conflicts_that_never_change_the_record_are_a_permanent_error() {
-    let store = store();
+    let store = CellStore::new(MockCells::with_version_per_key());
     store.cells().inject(&[FalseConflict; 100]);
     let error = store.acquire(&lease()).await.unwrap_err();
     assert!(error.is_lasting() && !error.is_unknown(), "{error:?}");
-    assert_eq!(store.cells().requests(), 122);
+    assert_eq!(store.cells().requests(), 26);
+}
+
+#[tokio::test]
+async fn conflicts_that_other_keys_may_have_caused_stay_retryable() {
+    let store = store();
+    store.cells().inject(&[FalseConflict; 1000]);
+    assert!(store.acquire(&lease()).await.unwrap_err().is_retryable());
 }
