@@ -21,6 +21,8 @@ use crate::store::dispatch::overloaded_error;
 use crate::time::Moment;
 
 const MIN_CONCURRENCY: usize = 32;
+/// Half of an attempt's shortest timeout.
+const MAX_ACQUISITION_QUEUE_TIME: Duration = Duration::from_millis(500);
 
 /// Releases have their own queue, so that they never wait behind acquisitions. Renewals are never queued here.
 pub(super) struct Admission {
@@ -30,8 +32,13 @@ pub(super) struct Admission {
 
 impl Admission {
     pub(super) fn new(max_concurrency: usize) -> Self {
-        let queue = || AdmissionQueue::new(max_concurrency.max(1));
-        Self { acquisitions: queue(), releases: queue() }
+        let queue = |queue_time| AdmissionQueue::new(max_concurrency.max(1), queue_time);
+        // An acquisition that is rejected unsent is retried with a new timeout. One that is admitted too late for a
+        // distant store fails. A release is not retried for its caller, so it waits as long as it can.
+        Self {
+            acquisitions: queue(|timeout| (timeout / 3).min(MAX_ACQUISITION_QUEUE_TIME)),
+            releases: queue(|timeout| timeout),
+        }
     }
 }
 
@@ -39,6 +46,8 @@ impl Admission {
 pub(super) struct AdmissionQueue {
     state: Mutex<State>,
     max_concurrency: usize,
+    /// How much of its caller's queue timeout an operation may wait.
+    queue_time: fn(Duration) -> Duration,
     fork_guard: ForkGuard,
 }
 
@@ -67,7 +76,7 @@ struct Slot<'a> {
 }
 
 impl AdmissionQueue {
-    fn new(max_concurrency: usize) -> Self {
+    fn new(max_concurrency: usize, queue_time: fn(Duration) -> Duration) -> Self {
         let state = State {
             limit: MIN_CONCURRENCY.min(max_concurrency),
             last_id: 0,
@@ -75,10 +84,10 @@ impl AdmissionQueue {
             waiting: BTreeMap::new(),
             base_latency: None,
         };
-        Self { state: Mutex::new(state), max_concurrency, fork_guard: ForkGuard::new() }
+        Self { state: Mutex::new(state), max_concurrency, queue_time, fork_guard: ForkGuard::new() }
     }
 
-    /// Runs `operation`, on `keys` leases of `ttl`, once there is room. Rejects it unsent after the caller's queue timeout.
+    /// Runs `operation`, on `keys` leases of `ttl`, once there is room. Rejects it unsent after its queue time.
     pub(super) async fn run<T>(
         &self,
         ttl: Duration,
@@ -89,7 +98,7 @@ impl AdmissionQueue {
         if self.fork_guard.is_forked() {
             return operation.await;
         }
-        // A quarter of an attempt's timeout, which is what remains after the longest time in the queue.
+        // A quarter of an attempt's timeout.
         let target = (ttl / 24).clamp(Duration::from_millis(250), Duration::from_millis(1250));
         let budget = LatencyBudget { target, keys: keys.try_into().unwrap_or(u32::MAX) };
         let _slot = self.wait_for_slot(budget).await?;
@@ -100,7 +109,8 @@ impl AdmissionQueue {
     }
 
     async fn wait_for_slot(&self, budget: LatencyBudget) -> Result<Slot<'_>, StoreError> {
-        let deadline = queue_timeout::current().map_or(Moment::NEVER, |timeout| Moment::now() + timeout);
+        let deadline = queue_timeout::current()
+            .map_or(Moment::NEVER, |timeout| Moment::now() + (self.queue_time)(timeout));
         let notify = Arc::new(Notify::new());
         let slot = Slot { queue: self, id: self.state.lock().enqueue(deadline, &notify) };
         loop {

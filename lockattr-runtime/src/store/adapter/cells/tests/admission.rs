@@ -8,8 +8,10 @@ use tokio::sync::Semaphore;
 use super::*;
 use crate::error::StoreError;
 use crate::rt::future::BoxFuture;
+use crate::rt::keeper::Keeper;
 use crate::rt::queue_timeout;
 use crate::store::adapter::cells::admission::Admission;
+use crate::time::Moment;
 
 type Operation<'a> = BoxFuture<'a, Result<(), StoreError>>;
 
@@ -74,4 +76,19 @@ async fn an_operation_that_is_not_polled_loses_its_slot() {
     queue_timeout::scope(TTL, Box::pin(admission.acquisitions.run(SECOND, 1, async { Ok(()) })))
         .await
         .unwrap();
+}
+
+#[tokio::test]
+async fn a_queued_acquisition_is_rejected_while_most_of_its_timeout_remains() {
+    for (timeout, expected) in [(SECOND * 3 / 4, SECOND / 4), (SECOND * 15 / 4, SECOND / 2)] {
+        let admission = Admission::new(1);
+        let _hanging = hang(&admission);
+        let acquisition = Box::pin(admission.acquisitions.run(LONG_TTL, 1, async { Ok(()) }));
+        let mut queued: Vec<Operation<'_>> = vec![Box::pin(queue_timeout::scope(timeout, acquisition))];
+        poll_each(&mut queued);
+        // The keeper's timers fire in order.
+        Keeper::get_or_start().unwrap().sleep_until(Moment::now() + expected + SECOND / 10).await;
+        poll_each(&mut queued);
+        assert!(queued.is_empty(), "{timeout:?}");
+    }
 }
