@@ -92,5 +92,9 @@ mod connecting {
             }
             assert_eq!(locker.warnings(), expected);
         }
+        let later = Locker::new(open().await.unwrap());
+        with_defaults(&later).await.unwrap();
+        tokio::time::sleep(SECOND).await;
+        assert_eq!(later.warnings(), [], "the store is audited once");
     }
 }

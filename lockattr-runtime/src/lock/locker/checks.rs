@@ -1,11 +1,15 @@
 //! The checks of a store: the audit that each locker runs once, and readiness.
 
+use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Locker;
 use crate::error::{LockError, Locked, Step, StoreError};
+use crate::rt::fork::ProcessLocal;
+use crate::rt::sync::Mutex;
+use crate::store::contract::erased::ErasedStore;
 use crate::store::contract::{Finding, Level};
 
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -14,6 +18,28 @@ const READINESS_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_KEY: &str = "lockattr-connect";
 /// That of earlier releases, for the sake of users' log filters.
 const LOG_TARGET: &str = "lockattr_runtime::lock::locker::connect";
+/// Bounds the memory of a process that keeps opening new stores.
+const MAX_AUDITED_LOCATIONS: usize = 1024;
+
+/// The stores that have been audited in the background. Some programs create a locker for every call.
+static AUDITED_LOCATIONS: ProcessLocal<Mutex<HashSet<String>>> = ProcessLocal::new();
+
+/// A store's `location` can become more precise during the audit.
+fn stable_location(store: &dyn ErasedStore) -> Option<String> {
+    store.takeover_info().stable_location.or_else(|| store.location())
+}
+
+pub(super) fn has_been_audited(store: &dyn ErasedStore) -> bool {
+    stable_location(store).is_some_and(|location| AUDITED_LOCATIONS.get().lock().contains(&location))
+}
+
+fn remember_audit(store: &dyn ErasedStore) {
+    let mut audited = AUDITED_LOCATIONS.get().lock();
+    if audited.len() >= MAX_AUDITED_LOCATIONS {
+        audited.clear();
+    }
+    audited.extend(stable_location(store));
+}
 
 impl Locker {
     /// Checks that the store responds, for a readiness probe. It reads one key, and writes nothing.
@@ -41,6 +67,7 @@ impl Locker {
     pub(in crate::lock) fn spawn_audit_if_due(&self) {
         let is_due = &self.shared.is_audit_due;
         if is_due.load(Ordering::Relaxed) && is_due.swap(false, Ordering::Relaxed) {
+            remember_audit(&*self.shared.store);
             let locker = self.clone();
             self.shared.env.spawn(Box::pin(async move {
                 let is_unreachable = locker.clone().run_startup_audit().await.is_err_and(|error| {

@@ -68,11 +68,13 @@ impl Locker {
     /// Creates a locker for `store` without sending any request.
     ///
     /// A built-in store is audited in the background after its first response, which a short-lived process may
-    /// not await. [`connect_with`](Self::connect_with) audits first, and can retry.
+    /// not await. Later lockers for the same store skip that.
+    /// [`connect_with`](Self::connect_with) audits first, and can retry.
     #[must_use]
     pub fn new(store: impl Store) -> Self {
-        let is_audit_due = is_built_in_and_persistent(&store);
+        let is_auditable = is_built_in_and_persistent(&store);
         let locker = Self::from_parts(erase(store), Arc::new(SystemEnv::new()));
+        let is_audit_due = is_auditable && !checks::has_been_audited(&*locker.shared.store);
         locker.shared.is_audit_due.store(is_audit_due, Ordering::Relaxed);
         locker.with_takeover_from_environment()
     }

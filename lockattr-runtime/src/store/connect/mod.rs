@@ -31,8 +31,12 @@ pub(crate) async fn connect(url: &str) -> Result<Arc<dyn ErasedStore>, LockError
 /// Whether `store` is a backend of this crate with settings to audit. Its name does not tell, since a custom store may
 /// have any, and must get no calls that earlier releases did not make.
 pub(crate) fn is_built_in_and_persistent(store: &impl Store) -> bool {
+    let type_name = std::any::type_name_of_val(store);
     !matches!(store.name(), "memory" | "quorum")
-        && std::any::type_name_of_val(store).contains("lockattr_runtime::store::backend::")
+        && type_name.contains("lockattr_runtime::store::backend::")
+        && type_name
+            .split('<')
+            .all(|path| path.starts_with("lockattr_runtime::") || path.starts_with("alloc::"))
 }
 
 /// Opens a member of a quorum. It connects lazily if possible, so that one unavailable server does not prevent the
