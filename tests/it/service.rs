@@ -74,6 +74,21 @@ mod connecting {
     }
 
     #[tokio::test]
+    async fn a_lazy_locker_retries_a_rejected_login_within_its_wait() {
+        let server = Server::start(Redis::default()).unwrap();
+        let locker =
+            Locker::connect_lazy(&format!("redis://app:secret@{}", server.endpoint.address())).unwrap();
+        let waiter = tokio::spawn(locker.lock("a").wait(Wait::Forever).acquire());
+        assert!(!locker.lock("b").wait(SECOND / 10).await.unwrap_err().is_retryable());
+        Redis::send(
+            server.endpoint.address(),
+            &["ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all"],
+        )
+        .unwrap();
+        assert!(waiter.await.unwrap().unwrap().is_held());
+    }
+
+    #[tokio::test]
     async fn every_way_to_connect_finds_a_second_lock_table() {
         let server = Server::start(Postgres::default().migrating()).unwrap();
         let url = server.url();

@@ -17,6 +17,8 @@ use crate::time::Moment;
 
 /// How long a call awaits a connection attempt even if its `wait` is shorter.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A rejected login is retried, as by a connected locker, because its password may be in the middle of a rotation.
+const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Locker {
     /// Like [`connect`](Self::connect), but connects at the first use, so that a service can start during an
@@ -86,7 +88,13 @@ impl Locker {
                 Some(result) => return result,
                 None => Arc::new(StoreError::refused(format!("no connection within {limit:.0?}"))),
             };
-            let Some(at) = backoff.next_retry_at(&source, env.now(), env.random()) else {
+            let now = env.now();
+            let retry_at = if source.is_retryable() || source.is_lasting() {
+                backoff.next_retry_at(&source, now, env.random())
+            } else {
+                (now < deadline).then(|| deadline.min(now + LOGIN_RETRY_DELAY))
+            };
+            let Some(at) = retry_at else {
                 let (locked, retryable) = (name.clone(), source.is_retryable());
                 return Err(LockError::Store {
                     locked,
