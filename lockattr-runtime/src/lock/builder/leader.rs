@@ -106,7 +106,10 @@ impl LockBuilder {
     pub async fn lead<T>(self, body: impl AsyncFnOnce(Leader) -> T + Clone) -> Result<Option<T>, LockError> {
         self.validate_election_options()?;
         let started = self.locker.shared.env.now();
-        self.run_election(started, None, body).await
+        let (locked, store) = (self.first_key_name(), self.locker.shared.store.name());
+        let result = self.run_election(started, None, body).await;
+        // An election is often spawned, and its result never read.
+        result.inspect_err(|error| observe::log_campaign_failure(&locked, store, error))
     }
 
     /// Runs the loop of [`lead`](Self::lead) for a campaign that began at `started`. `first_term` is the lock, if the

@@ -1,4 +1,4 @@
-//! What a background campaign logs about a permanent store error.
+//! What an election logs about a permanent store error.
 
 use std::sync::atomic::AtomicBool;
 
@@ -38,4 +38,13 @@ async fn a_campaign_logs_its_suspension_and_its_recovery_once_each() {
     let text = log.text();
     let count = |event: &str| text.matches(&format!("leader election {event}")).count();
     assert_eq!(["suspended", "resumed", "stopped"].map(count), [1, 1, 0], "{text}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lead_logs_the_error_that_ends_it() {
+    let log = Log::default();
+    let _default = tracing::subscriber::set_default(log.clone());
+    let locker = Locker::simulated(DenyingStore(store(), Arc::new(true.into())), &SimMachine::new(1));
+    locker.lock("k").lead(async |_| ()).await.expect_err("the store denies it");
+    assert_eq!(log.text().matches("leader election stopped").count(), 1);
 }
