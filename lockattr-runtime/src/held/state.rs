@@ -203,8 +203,9 @@ impl HeldState {
 
     /// Logs and counts the loss. If the store no longer has the lease, also diagnoses why.
     pub(crate) fn report_lost(&self, cause: LossCause) {
-        let keys =
-            self.logs_lost_keys.then(|| self.names.iter().map(Locked::key).collect::<Vec<_>>().join(", "));
+        let keys = self
+            .logs_lost_keys
+            .then(|| self.leases.iter().map(|lease| &*lease.key).collect::<Vec<_>>().join(", "));
         observe::report_lock_lost(
             self.first_key_name(),
             self.tokens.first().map(|token| token.get()),

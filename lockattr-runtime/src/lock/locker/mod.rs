@@ -180,7 +180,7 @@ impl Locker {
         self.defaults.as_deref()
     }
 
-    /// Sets whether the log line of a lost lock has its rendered keys, beside the template and the token. It
+    /// Sets whether the log line of a lost lock has its prefixed keys, beside the template and the token. It
     /// applies to all clones, and is off by default because keys may identify people.
     #[must_use]
     pub fn log_lost_keys(self, enabled: bool) -> Self {

@@ -32,13 +32,14 @@ async fn a_loss_is_logged_with_its_token_and_on_request_its_keys() {
         let log = Log::default();
         let _default = tracing::subscriber::set_default(log.clone());
         let keys = ["account:7", "account:8"].map(|key| Locked::new("account:{id}", key));
-        let request = crate::LockBuilder::new(locker().0.log_lost_keys(logs_keys), keys.into());
+        let request =
+            crate::LockBuilder::new(locker().0.prefix("3:").unwrap().log_lost_keys(logs_keys), keys.into());
         let guard = request.renew(false).acquire().await.unwrap();
         guard.lost().await;
         let text = log.text();
         let line = text.lines().find(|line| line.contains("lock lost")).unwrap();
         assert!(line.contains(&format!("token={}", guard.token())), "{line}");
-        assert_eq!(line.contains("account:7, account:8"), logs_keys, "{line}");
+        assert_eq!(line.contains("3:account:7, 3:account:8"), logs_keys, "{line}");
     }
 }
 
