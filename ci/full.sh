@@ -117,8 +117,8 @@ system_sqlite() { pkg-config --exists sqlite3 || install libsqlite3-dev pkg-conf
 newer_mysql() {
     ci/unpack.sh mysql-server-core mysqld
     # These need MariaDB-only features: two settings, an authentication method, and a configurable version string.
-    local of_mariadb=(a_server_whose_time_nobody_may_set a_user_whom_the_driver_cannot_log_in
-        an_old_snapshot_that_mariadb_keeps tidb_is_named)
+    local of_mariadb=(forbids_setting_the_session_timestamp a_user_whom_the_driver_cannot_log_in
+        an_old_mariadb_snapshot tidb_is_named)
     local name skipped=()
     for name in "${of_mariadb[@]}"; do skipped+=(--skip "$name"); done
     LOCKATTR_MYSQL_SERVER=$servers/mysql-server-core/bin/mysqld waiting mysql "${skipped[@]}"
@@ -142,7 +142,8 @@ newer_postgres() {
 
 other_s3_servers() {
     ci/server.sh seaweedfs rclone
-    waiting --ignored s3::
+    # The suite's ignored cases are for capabilities that S3 lacks.
+    waiting --ignored s3::errors s3::costs
     LOCKATTR_TEST_S3=seaweedfs waiting s3::suite
 }
 
