@@ -47,7 +47,9 @@ async fn cancel_in_flight(locker: &Locker, keys: &[&str]) {
 async fn is_waiter_woken(locker: &Locker, faults: &Faults) -> bool {
     sleep(MILLISECOND).await;
     let mut waiter = Box::pin(locker.lock("a").wait(Wait::Forever).acquire());
-    timeout(RESPONSE_DELAY - 2 * MILLISECOND, &mut waiter).await.expect_err("another process holds it");
+    timeout(RESPONSE_DELAY.saturating_sub(2 * MILLISECOND), &mut waiter)
+        .await
+        .expect_err("another process holds it");
     let attempts = faults.calls(Verb::Acquire);
     timeout(3 * MILLISECOND, &mut waiter).await.expect_err("another process holds it");
     faults.calls(Verb::Acquire) > attempts
