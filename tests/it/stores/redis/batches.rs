@@ -38,9 +38,13 @@ fn script_calls(server: &Server) -> usize {
 #[tokio::test]
 async fn concurrent_requests_are_batched() {
     let server = Server::start(&[]);
-    let locker = Locker::new(server.store().await);
+    assert_requests_are_batched(&server, server.store().await).await;
+}
+
+pub(super) async fn assert_requests_are_batched(server: &Server, store: RedisStore) {
+    let locker = Locker::new(store);
     drop(locker.lock("first").acquire().await.unwrap());
-    let before = script_calls(&server);
+    let before = script_calls(server);
     let tasks = (0..REQUESTS).map(|n| {
         let locker = locker.clone();
         async move {
@@ -49,7 +53,7 @@ async fn concurrent_requests_are_batched() {
         }
     });
     run_concurrently(tasks).await;
-    let sent = script_calls(&server) - before;
+    let sent = script_calls(server) - before;
     // The size of the batches depends on how busy the machine is.
     assert!(sent < 2 * REQUESTS, "{sent} messages for {} requests", 2 * REQUESTS);
     let held = run_concurrently((0..REQUESTS).map(|n| {

@@ -7,6 +7,7 @@ use lockattr::Locker;
 use lockattr::store::{RedisOptions, RedisStore, Store};
 use redis::{Client, TlsCertificates};
 
+use super::batches::assert_requests_are_batched;
 use super::server::Server;
 use crate::servers::cluster::{join, node, send_checked};
 use crate::servers::free_port;
@@ -55,6 +56,13 @@ async fn tls_works_and_its_absence_is_reported() {
     assert!(text.contains("certificate is not trusted"), "{text}");
     let text = retryable_error(&format!("redis://:hunter2@localhost:{port}")).await;
     assert!(text.contains("use `rediss:`"), "{text}");
+}
+
+#[tokio::test]
+async fn concurrent_requests_are_batched_over_tls() {
+    let (certificate, port) = (certificate(), free_port().unwrap());
+    let server = Server::start(&as_strs(&options(&certificate, port)));
+    assert_requests_are_batched(&server, RedisStore::new(&client(&certificate, port))).await;
 }
 
 #[tokio::test]
