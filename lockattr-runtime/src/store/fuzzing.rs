@@ -132,7 +132,7 @@ fn records_after_each_request(record: &RecordData, at: ClockReading) -> Vec<Reco
     apply(&|next| drop(step(next, Reopen(token), at)));
     apply(&|next| _ = aging::prune_min_holds_and_is_expiry_earlier(next, at));
     apply(&|next| {
-        aging::advance_record_clock(next, at.now, ClockReading { now: at.now + TTL, ..at }, at.now)
+        aging::advance_record_clock(next, at.now, ClockReading { now: at.now + TTL, ..at }, at.now);
     });
     record.state(at.now);
     all
