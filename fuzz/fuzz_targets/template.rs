@@ -7,11 +7,11 @@ mod macros {
     pub(crate) mod key;
 }
 
-use macros::key::{Field, Root, Template};
+use macros::key::{PlaceholderField, PlaceholderRoot, Template};
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
-    let (template, errors) = Template::parse(text);
-    let separators = template.separators();
+    let (template, errors) = Template::parse_and_collect_errors(text);
+    let separators = template.separator_chars();
     if !errors.is_empty() {
         return;
     }
@@ -22,7 +22,7 @@ libfuzzer_sys::fuzz_target!(|text: &str| {
     let canonical = print(&template);
     // `{id}` is printed as `{id:}`.
     assert_eq!(canonical.replace(":}", "}"), text.replace(":}", "}"));
-    let (reparsed, errors) = Template::parse(&canonical);
+    let (reparsed, errors) = Template::parse_and_collect_errors(&canonical);
     assert_eq!((print(&reparsed), errors), (canonical, Vec::new()));
 });
 
@@ -31,13 +31,13 @@ fn print(template: &Template) -> String {
     let mut printed = texts.next().unwrap_or_default();
     for (placeholder, text) in template.placeholders.iter().zip(texts) {
         let mut path = vec![match &placeholder.root {
-            Root::SelfValue => "self".to_owned(),
-            Root::Name(name) => name.clone(),
-            Root::Position(position) => position.to_string(),
+            PlaceholderRoot::SelfValue => "self".to_owned(),
+            PlaceholderRoot::Name(name) => name.clone(),
+            PlaceholderRoot::Position(position) => position.to_string(),
         }];
         path.extend(placeholder.fields.iter().map(|field| match field {
-            Field::Name(name) => name.clone(),
-            Field::Index(index) => index.to_string(),
+            PlaceholderField::Name(name) => name.clone(),
+            PlaceholderField::Index(index) => index.to_string(),
         }));
         printed += &format!("{{{}:{}}}{text}", path.join("."), placeholder.spec);
     }
