@@ -188,3 +188,13 @@ fn a_late_success_uses_up_the_window_of_a_provisional_lease() {
     assert_eq!(apply(&mut record, Release(&late, None), at(15)), Released::Released);
     assert_eq!(expect_held(&mut record, &run(), at(15)), SECOND * 25);
 }
+
+#[test]
+fn a_token_ahead_of_the_clock_never_moves_a_grant_into_the_next_window() {
+    let (lease, wall) = (Lease { owner: Owner::random().into_provisional(), ..once_per(60) }, SECOND * 59);
+    for (token, expected) in [(59_999_999, Duration::from_micros(59_999_999)), (60_000_000, wall)] {
+        let mut record = RecordData { token, granted_wall: wall, ..RecordData::default() };
+        window::record_used_window(&mut record, &lease, wall);
+        assert_eq!(record.granted_wall, expected);
+    }
+}
