@@ -40,6 +40,7 @@ async fn a_loss_is_logged_with_its_token_and_on_request_its_keys() {
         let line = text.lines().find(|line| line.contains("lock lost")).unwrap();
         assert!(line.contains(&format!("token={}", guard.token())), "{line}");
         assert_eq!(line.contains("3:account:7, 3:account:8"), logs_keys, "{line}");
+        assert_eq!(line.contains("account:7"), logs_keys, "{line}");
     }
 }
 
