@@ -216,3 +216,132 @@ fn a_fork_does_not_wait_for_the_releases_of_its_parent() {
     };
     assert!((0..3).any(exits_promptly));
 }
+
+fn exit_with_stuck_release(directory: &Path) -> ! {
+    drop(
+        locker_with_release_fault(MemoryStore::new(), Fault::Hang).lock("stuck").acquire_blocking().unwrap(),
+    );
+    write_file(directory, "exiting", "");
+    std::process::exit(0)
+}
+
+#[tokio::test]
+async fn an_exit_after_a_loss_is_not_delayed() {
+    let Some(directory) = child_directory() else {
+        run_child_without_delay("an_exit_after_a_loss_is_not_delayed").await;
+        return;
+    };
+    let request = Locker::new(MemoryStore::new()).lock("k").expires(FULL_WAIT / 3).renew(false);
+    request.acquire().await.unwrap().held().lost().await;
+    exit_with_stuck_release(&directory);
+}
+
+#[tokio::test]
+async fn an_exit_does_not_outlast_a_held_lease() {
+    let Some(directory) = child_directory() else {
+        run_child_without_delay("an_exit_does_not_outlast_a_held_lease").await;
+        return;
+    };
+    let request = Locker::new(MemoryStore::new()).lock("k").expires(FULL_WAIT / 4).renew(false);
+    let _guard = request.acquire().await.unwrap();
+    exit_with_stuck_release(&directory);
+}
+
+#[tokio::test]
+async fn a_lock_that_reached_its_max_hold_is_released() {
+    let Some(directory) = child_directory() else {
+        assert!(!run_child("a_lock_that_reached_its_max_hold_is_released").await.is_key_held);
+        return;
+    };
+    let locker = locker_with_release_fault(open_store(&directory).await, SLOW_RELEASE);
+    locker.lock("k").max_hold(FULL_WAIT / 9).acquire().await.unwrap().held().lost().await;
+    write_file(&directory, "exiting", "");
+}
+
+#[tokio::test]
+async fn a_release_that_starts_during_the_exit_does_not_prolong_it() {
+    let Some(directory) = child_directory() else {
+        run_child_without_delay("a_release_that_starts_during_the_exit_does_not_prolong_it").await;
+        return;
+    };
+    let late = locker_with_release_fault(MemoryStore::new(), Fault::Hang).lock("k").acquire().await.unwrap();
+    let locker = locker_with_release_fault(MemoryStore::new(), Fault::LateRequest(FULL_WAIT / 4));
+    drop(locker.lock("k").acquire().await.unwrap());
+    write_file(&directory, "exiting", "");
+    std::thread::spawn(move || {
+        std::thread::sleep(FULL_WAIT / 6);
+        drop(late);
+    });
+    std::process::exit(0);
+}
+
+#[tokio::test]
+async fn no_call_starts_or_fails_while_the_exit_waits() {
+    let Some(directory) = child_directory() else {
+        assert!(!run_child("no_call_starts_or_fails_while_the_exit_waits").await.is_key_held);
+        return;
+    };
+    let locker = Locker::new(open_store(&directory).await);
+    let lock = || locker.lock("k");
+    let many = locker.lock_many(["j", "k"]);
+    for request in [lock(), lock().read(true), lock().permits(2), lock().once_per(EXIT_TIMEOUT), many] {
+        std::thread::spawn(move || {
+            std::thread::sleep(FULL_WAIT * 2 / 3);
+            let _result = request.acquire_blocking();
+            std::process::abort();
+        });
+    }
+    exit_with_stuck_release(&directory);
+}
+
+#[tokio::test]
+async fn an_exit_handler_from_before_the_first_lock_runs_after_the_wait_and_can_lock() {
+    extern "C" fn handler() {
+        let lock = async {
+            let locker = Locker::new(open_store(&child_directory().unwrap()).await);
+            std::mem::forget(locker.lock("k").acquire().await.unwrap());
+        };
+        std::thread::spawn(|| tokio::runtime::Runtime::new().unwrap().block_on(lock)).join().unwrap();
+    }
+    let Some(directory) = child_directory() else {
+        let test = "an_exit_handler_from_before_the_first_lock_runs_after_the_wait_and_can_lock";
+        assert!(run_child(test).await.is_key_held);
+        return;
+    };
+    // SAFETY: the handler is part of the executable, and does not call `exit`.
+    assert_eq!(unsafe { libc::atexit(handler) }, 0);
+    let locker = locker_with_release_fault(open_store(&directory).await, Fault::LateRequest(FULL_WAIT / 3));
+    let _guard = locker.lock("k").acquire().await.unwrap();
+    write_file(&directory, "exiting", "");
+}
+
+#[tokio::test]
+async fn a_disabled_hook_does_not_delay_the_exit() {
+    let Some(directory) = child_directory() else {
+        run_child_without_delay("a_disabled_hook_does_not_delay_the_exit").await;
+        return;
+    };
+    lockattr::disable_exit_hook();
+    exit_with_stuck_release(&directory);
+}
+
+#[tokio::test]
+async fn a_guard_dropped_by_a_later_exit_handler_is_released() {
+    static GUARD: std::sync::Mutex<Option<lockattr::Guard>> = std::sync::Mutex::new(None);
+    extern "C" fn handler() {
+        std::thread::spawn(|| drop(GUARD.lock().unwrap().take())).join().unwrap();
+    }
+    let Some(directory) = child_directory() else {
+        assert!(!run_child("a_guard_dropped_by_a_later_exit_handler_is_released").await.is_key_held);
+        return;
+    };
+    // SAFETY: the handler is part of the executable, and does not call `exit`.
+    assert_eq!(unsafe { libc::atexit(handler) }, 0);
+    let other = Locker::new(MemoryStore::new());
+    drop(other.lock("k").acquire().await.unwrap());
+    other.shutdown(Duration::ZERO).await;
+    let guard =
+        locker_with_release_fault(open_store(&directory).await, SLOW_RELEASE).lock("k").acquire().await;
+    *GUARD.lock().unwrap() = Some(guard.unwrap());
+    write_file(&directory, "exiting", "");
+}

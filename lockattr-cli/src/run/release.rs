@@ -22,6 +22,8 @@ pub(super) const RELEASE_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the release that records a success is retried, even after the lease has expired. The library stops sooner
 /// if the window and the minimum hold end.
 const SUCCESS_RETRY_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long to wait for the release of a lost lock, which frees its other keys. The exit hook does not wait after a loss.
+const LOST_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the retries for a success stay silent, so that a brief outage prints nothing.
 const SUCCESS_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
@@ -56,8 +58,12 @@ pub(super) async fn release_lock(
         }
         Err(LockError::Lost { cause, .. }) => {
             // The library still sends a release, which records the outcome unless another host has acquired the key.
-            let limit = if records_success { SUCCESS_RETRY_TIMEOUT } else { RELEASE_FLUSH_TIMEOUT };
-            let is_finished = options.rerun_failed && flush(limit).await;
+            let limit = match (records_success, options.rerun_failed) {
+                (true, _) => SUCCESS_RETRY_TIMEOUT,
+                (false, true) => RELEASE_FLUSH_TIMEOUT,
+                (false, false) => LOST_RELEASE_TIMEOUT,
+            };
+            let is_finished = flush(limit).await;
             (is_finished, Some(append_renewal_error(cause.to_string(), &held)))
         }
         Err(error) => {

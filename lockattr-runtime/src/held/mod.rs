@@ -4,6 +4,7 @@
 
 pub(crate) mod cleanup;
 mod guards;
+mod last_loss;
 mod state;
 pub(crate) mod validity;
 
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+pub(crate) use self::last_loss::was_any_lease_lost_within;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 pub(crate) use self::state::PinCheck;
 pub(crate) use self::state::{Grant, HandoffBudget, HeldState, HoldParams};

@@ -189,6 +189,10 @@ impl HeldState {
                 ((!self.is_leadership).then(|| self.acquired_at()), self.env.now())
             });
             if let Status::Lost(cause) = after {
+                // At `max_hold`, a lease that was being renewed still excludes others.
+                if cause != LossCause::MaxHold || self.validity().last_renewal_failed() {
+                    super::last_loss::record();
+                }
                 self.report_lost(cause);
             }
         }

@@ -25,6 +25,7 @@ mod tests;
 
 pub use blocking::{Blocking, shutdown_blocking};
 pub use builder::{Leader, Leadership, LockBuilder};
+pub use engine::exit::disable_exit_hook;
 pub use guard::Guard;
 pub use locker::Locker;
 pub(crate) use on_busy::{is_busy_and_warn_if_unfinished, is_busy_and_warn_on_self_deadlock};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::engine::exit::EXIT_TIMEOUT;
+use super::engine::exit::{EXIT_TIMEOUT, warn_of_unrecorded_successes};
 use super::engine::inner::LockerInner;
-use super::engine::release::{RELEASE_TIMEOUT, warn_of_unrecorded_successes};
+use super::engine::release::RELEASE_TIMEOUT;
 use super::locker::Locker;
 use super::state::table::LeaseTable;
 use crate::error::LossCause;

@@ -20,6 +20,7 @@ use tracing::Instrument as _;
 
 use self::acquisition::Acquisition;
 use self::request::LockRequest;
+use super::engine::exit::pause_if_exiting;
 use super::engine::inner::LockerInner;
 use super::guard::Guard;
 use super::locker::Locker;
@@ -88,6 +89,10 @@ impl Locker {
         acquisition.check_self_deadlock()?;
         let (claim, grant) = loop {
             acquisition.wait_until_attempt_is_due().await?;
+            // A lease that is granted now would stay until it expires.
+            if let Some(pause) = pause_if_exiting(&shared.env) {
+                pause.await;
+            }
             let (sent, releases_before) = (shared.env.now(), shared.leases.finished_release_count());
             if let Some(offer) = acquisition.take_offered_lease(sent) {
                 break offer;
@@ -135,7 +140,12 @@ impl Locker {
                 RetryDecision::GiveUp(reason) => return Err(acquisition.give_up_error(reason)),
             }
         };
-        acquisition.start_hold(claim, grant)
+        let guard = acquisition.start_hold(claim, grant)?;
+        if let Some(pause) = pause_if_exiting(&shared.env) {
+            pause.await;
+            guard.held().check()?;
+        }
+        Ok(guard)
     }
 }
 

@@ -18,10 +18,10 @@ pub(crate) use self::request::RELEASE_TIMEOUT;
 use super::inner::LockerInner;
 use crate::error::StoreError;
 use crate::lease::Released;
-use crate::observe;
 
 /// Hands `pending` to the keeper. Never blocks.
 pub(crate) fn release_in_background(shared: &Arc<LockerInner>, pending: PendingRelease) {
+    super::exit::move_exit_hook_forward_once();
     shared.env.spawn(Box::pin(release_until_clear(Arc::clone(shared), pending)));
 }
 
@@ -51,15 +51,6 @@ impl Drop for ReleaseOnDrop {
             && !self.shared.env.is_forked()
         {
             release_in_background(&self.shared, pending);
-        }
-    }
-}
-
-/// Logs the successes that the locker is still trying to record, because the process is about to end.
-pub(crate) fn warn_of_unrecorded_successes(shared: &LockerInner) {
-    for (locked, hold) in shared.leases.unconfirmed_releases() {
-        if hold.is_some_and(|hold| hold.has_reported_success()) {
-            observe::log_success_not_recorded_before_exit(&locked, shared.store.name());
         }
     }
 }
