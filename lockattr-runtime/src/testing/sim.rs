@@ -24,6 +24,7 @@ use crate::rt::sync::Mutex;
 use crate::store::backend::quorum::Quorum;
 use crate::store::contract::Store;
 use crate::store::contract::erased::erase;
+use crate::store::{CellStore, Cells};
 use crate::time::Moment;
 
 /// A simulated machine with its own clock, for deterministic tests. Clones refer to the same machine.
@@ -229,6 +230,16 @@ impl Locker {
     #[must_use]
     pub fn simulated(store: impl Store, machine: &SimMachine) -> Self {
         Self::from_parts(erase(store), Arc::new(machine.clone()))
+    }
+}
+
+impl<C: Cells> CellStore<C> {
+    /// Creates a store on a simulated machine, whose clock times its leases and its queue of operations.
+    // Repeats the module's `cfg`, because the `lockattr` docs only show an item's own.
+    #[cfg(feature = "testing")]
+    #[must_use]
+    pub fn simulated(cells: C, machine: &SimMachine) -> Self {
+        Self::with_env(cells, Arc::new(machine.clone()))
     }
 }
 

@@ -6,6 +6,7 @@
 mod actor;
 mod call_spec;
 mod call_state;
+mod cells;
 mod clock;
 mod fairness;
 mod history;

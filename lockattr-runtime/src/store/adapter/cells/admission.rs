@@ -12,9 +12,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::error::StoreError;
-use crate::rt::fork::ForkGuard;
+use crate::rt::env::Env;
 use crate::rt::future::wait_for_either;
-use crate::rt::keeper::Keeper;
 use crate::rt::queue_timeout;
 use crate::rt::sync::Mutex;
 use crate::store::dispatch::overloaded_error;
@@ -31,8 +30,8 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    pub(super) fn new(max_concurrency: usize) -> Self {
-        let queue = |queue_time| AdmissionQueue::new(max_concurrency.max(1), queue_time);
+    pub(super) fn new(max_concurrency: usize, env: &Env) -> Self {
+        let queue = |queue_time| AdmissionQueue::new(max_concurrency.max(1), queue_time, Arc::clone(env));
         // An acquisition that is rejected unsent is retried with a new timeout. One that is admitted too late for a
         // distant store fails. A release is not retried for its caller, so it waits as long as it can.
         Self {
@@ -42,13 +41,13 @@ impl Admission {
     }
 }
 
-/// Admits operations in arrival order. The limit doubles each round trip while they stay fast.
+/// Admits operations in arrival order. The limit doubles each round trip while that does not slow them down.
 pub(super) struct AdmissionQueue {
     state: Mutex<State>,
     max_concurrency: usize,
     /// How much of its caller's queue timeout an operation may wait.
     queue_time: fn(Duration) -> Duration,
-    fork_guard: ForkGuard,
+    env: Env,
 }
 
 struct State {
@@ -58,7 +57,7 @@ struct State {
     running: BTreeMap<u64, Moment>,
     /// The deadline of each waiting operation, and how to wake it.
     waiting: BTreeMap<u64, (Moment, Arc<Notify>)>,
-    /// The duration of the fastest operation so far, per key.
+    /// A moving average of the latency per key at the minimum concurrency, which no lower limit could improve.
     base_latency: Option<Duration>,
 }
 
@@ -69,14 +68,23 @@ struct LatencyBudget {
     keys: u32,
 }
 
+/// The conditions under which an operation was sent.
+#[derive(Clone, Copy)]
+struct OperationStart {
+    at: Moment,
+    budget: LatencyBudget,
+    concurrency: usize,
+}
+
 /// An operation's entry in the queue, and then its right to run.
 struct Slot<'a> {
     queue: &'a AdmissionQueue,
     id: u64,
+    unfinished: Option<OperationStart>,
 }
 
 impl AdmissionQueue {
-    fn new(max_concurrency: usize, queue_time: fn(Duration) -> Duration) -> Self {
+    fn new(max_concurrency: usize, queue_time: fn(Duration) -> Duration, env: Env) -> Self {
         let state = State {
             limit: MIN_CONCURRENCY.min(max_concurrency),
             last_id: 0,
@@ -84,7 +92,7 @@ impl AdmissionQueue {
             waiting: BTreeMap::new(),
             base_latency: None,
         };
-        Self { state: Mutex::new(state), max_concurrency, queue_time, fork_guard: ForkGuard::new() }
+        Self { state: Mutex::new(state), max_concurrency, queue_time, env }
     }
 
     /// Runs `operation`, on `keys` leases of `ttl`, once there is room. Rejects it unsent after its queue time.
@@ -95,44 +103,54 @@ impl AdmissionQueue {
         operation: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         // The parent's operations never end in a forked child, and one of them may hold the mutex.
-        if self.fork_guard.is_forked() {
+        if self.env.is_forked() {
             return operation.await;
         }
         // A quarter of an attempt's timeout.
         let target = (ttl / 24).clamp(Duration::from_millis(250), Duration::from_millis(1250));
         let budget = LatencyBudget { target, keys: keys.try_into().unwrap_or(u32::MAX) };
-        let _slot = self.wait_for_slot(budget).await?;
-        let started = Moment::now();
+        let mut slot = self.wait_for_slot(budget).await?;
+        let start =
+            OperationStart { at: self.env.now(), budget, concurrency: self.state.lock().running.len() };
+        slot.unfinished = Some(start);
         let response = operation.await;
-        self.adjust_limit(response.is_ok().then(|| Moment::now().since(started)), budget);
+        slot.unfinished = None;
+        self.adjust_limit(start, response.is_ok());
         response
     }
 
     async fn wait_for_slot(&self, budget: LatencyBudget) -> Result<Slot<'_>, StoreError> {
         let deadline = queue_timeout::current()
-            .map_or(Moment::NEVER, |timeout| Moment::now() + (self.queue_time)(timeout));
+            .map_or(Moment::NEVER, |timeout| self.env.now() + (self.queue_time)(timeout));
         let notify = Arc::new(Notify::new());
-        let slot = Slot { queue: self, id: self.state.lock().enqueue(deadline, &notify) };
+        let slot = Slot { queue: self, id: self.state.lock().enqueue(deadline, &notify), unfinished: None };
         loop {
-            let now = Moment::now();
+            let now = self.env.now();
             let Some(check_at) = self.state.lock().next_check_if_waiting(slot.id, now, budget) else {
                 return Ok(slot);
             };
             if deadline <= now {
                 return Err(overloaded_error().with_retry_after(Duration::ZERO).for_whole_acquire_many());
             }
-            let keeper = Keeper::get_or_start().map_err(StoreError::refused)?;
-            wait_for_either(pin!(keeper.sleep_until(check_at.min(deadline))), pin!(notify.notified())).await;
+            self.env.start_executor().map_err(StoreError::refused)?;
+            wait_for_either(self.env.sleep_until(check_at.min(deadline)), pin!(notify.notified())).await;
         }
     }
 
-    /// `latency` is `None` for an operation that has failed.
-    fn adjust_limit(&self, latency: Option<Duration>, budget: LatencyBudget) {
+    fn adjust_limit(&self, start: OperationStart, has_succeeded: bool) {
+        let (latency, budget) = (self.env.now().since(start.at), start.budget);
         let mut state = self.state.lock();
-        state.base_latency =
-            state.base_latency.into_iter().chain(latency.map(|latency| latency / budget.keys)).min();
-        let limit = if latency.is_some_and(|latency| latency <= state.acceptable_latency(budget)) {
-            state.limit + usize::from(!state.waiting.is_empty())
+        if has_succeeded && start.concurrency <= MIN_CONCURRENCY {
+            let sample = latency / budget.keys;
+            state.base_latency = Some(state.base_latency.map_or(sample, |base| (base * 3 + sample) / 4));
+        }
+        let limit = if has_succeeded && latency <= state.acceptable_latency(budget) {
+            // Grow up to what the server would finish in time at this throughput. Doing so before anyone waits lets a
+            // steady load continue when the latency rises.
+            let time = budget.target * if state.waiting.is_empty() { 2 } else { 3 };
+            let growth_percent = (100 * time.as_micros() / latency.as_micros().max(1)).max(125);
+            state.limit
+                + usize::from(100 * (state.limit as u128) < growth_percent * start.concurrency as u128)
         } else {
             state.limit - 1
         };
@@ -147,9 +165,9 @@ impl State {
         self.last_id
     }
 
-    /// A distant store is slow without being overloaded. Its fastest operation may have needed half as many requests.
+    /// A store may be slow without being overloaded.
     fn acceptable_latency(&self, budget: LatencyBudget) -> Duration {
-        budget.target.max(self.base_latency.unwrap_or_default() * 3 * budget.keys)
+        budget.target.max(self.base_latency.unwrap_or_default() * budget.keys * 3 / 2)
     }
 
     /// Takes the slots of overdue operations. Returns when the next is overdue, or `None` if operation `id` may run.
@@ -180,11 +198,16 @@ impl State {
 
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
-        if !self.queue.fork_guard.is_forked() {
+        if !self.queue.env.is_forked() {
+            let now = self.queue.env.now();
+            // A caller that gives up this late has probably timed out.
+            if let Some(start) = self.unfinished.filter(|start| now > start.at + start.budget.target * 3) {
+                self.queue.adjust_limit(start, false);
+            }
             let mut state = self.queue.state.lock();
             state.waiting.remove(&self.id);
             state.running.remove(&self.id);
-            state.admit(Moment::now());
+            state.admit(now);
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Owner, Record, Released, Renewed, Reopened,
 };
+use crate::rt::env::{Env, SystemEnv};
 use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
 use crate::store::adapter::cas::CasBackend;
@@ -80,12 +81,21 @@ impl<C: Cells> CellStore<C> {
 
     /// `clock` applies unless the cells have their server's.
     pub(crate) fn from_parts(cells: C, clock: Clock, dispatcher: Option<Dispatcher>) -> Self {
+        let env: Env = Arc::new(SystemEnv::new());
         let clock = cells.server_clock().map_or(clock, Clock::Server);
         Self {
-            admission: dispatcher.is_none().then(|| Arc::new(Admission::new(cells.max_concurrency()))),
+            admission: dispatcher.is_none().then(|| Arc::new(Admission::new(cells.max_concurrency(), &env))),
             inner: Arc::new(CellStoreInner::new(cells, clock, dispatcher)),
             has_watch: Arc::default(),
         }
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn with_env(cells: C, env: Env) -> Self {
+        let admission = Some(Arc::new(Admission::new(cells.max_concurrency(), &env)));
+        let clock =
+            Clock::Custom(Arc::new(move || (env.now(), env.now().since(crate::time::Moment::default()))));
+        Self { admission, ..Self::from_parts(cells, clock, None) }
     }
 
     /// Returns the underlying key-value store.

@@ -7,6 +7,7 @@ use tokio::sync::Semaphore;
 
 use super::*;
 use crate::error::StoreError;
+use crate::rt::env::{Env, SystemEnv};
 use crate::rt::future::BoxFuture;
 use crate::rt::keeper::Keeper;
 use crate::rt::queue_timeout;
@@ -16,6 +17,11 @@ use crate::time::Moment;
 type Operation<'a> = BoxFuture<'a, Result<(), StoreError>>;
 
 const LONG_TTL: Duration = Duration::from_secs(60);
+
+fn admission(max_concurrency: usize) -> Admission {
+    let env: Env = Arc::new(SystemEnv::new());
+    Admission::new(max_concurrency, &env)
+}
 
 fn poll_each(operations: &mut Vec<Operation<'_>>) {
     operations.retain_mut(|operation| {
@@ -34,7 +40,7 @@ fn hang(admission: &Admission) -> Vec<Operation<'_>> {
 #[test]
 fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
     for (succeeds, expected) in [(true, [32, 64, 100, 100]), (false, [32; 4])] {
-        let (admission, responses, started) = (Admission::new(100), Semaphore::new(0), AtomicU64::new(0));
+        let (admission, responses, started) = (admission(100), Semaphore::new(0), AtomicU64::new(0));
         let request = || async {
             started.fetch_add(1, Ordering::Relaxed);
             responses.acquire().await.unwrap().forget();
@@ -53,7 +59,7 @@ fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
 
 #[tokio::test]
 async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
-    let admission = Admission::new(1);
+    let admission = admission(1);
     let hanging = hang(&admission);
     let acquire = || {
         queue_timeout::scope(
@@ -71,7 +77,7 @@ async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
 
 #[tokio::test]
 async fn an_operation_that_is_not_polled_loses_its_slot() {
-    let admission = Admission::new(1);
+    let admission = admission(1);
     let _hanging = hang(&admission);
     queue_timeout::scope(TTL, Box::pin(admission.acquisitions.run(SECOND, 1, async { Ok(()) })))
         .await
@@ -81,7 +87,7 @@ async fn an_operation_that_is_not_polled_loses_its_slot() {
 #[tokio::test]
 async fn a_queued_acquisition_is_rejected_while_most_of_its_timeout_remains() {
     for (timeout, expected) in [(SECOND * 3 / 4, SECOND / 4), (SECOND * 15 / 4, SECOND / 2)] {
-        let admission = Admission::new(1);
+        let admission = admission(1);
         let _hanging = hang(&admission);
         let acquisition = Box::pin(admission.acquisitions.run(LONG_TTL, 1, async { Ok(()) }));
         let mut queued: Vec<Operation<'_>> = vec![Box::pin(queue_timeout::scope(timeout, acquisition))];
