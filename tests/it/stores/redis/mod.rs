@@ -15,6 +15,7 @@ mod rules;
 mod runtimes;
 mod sentinel;
 pub(crate) mod server;
+mod sharding_proxy;
 #[cfg(all(unix, feature = "redis-tls"))]
 mod tls;
 

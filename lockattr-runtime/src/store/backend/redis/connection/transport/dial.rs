@@ -1,7 +1,7 @@
 //! Opens connections, and fetches the server's `INFO`.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use redis::{AsyncConnectionConfig, Client, ConnectionInfo, PushInfo, RedisError};
@@ -30,8 +30,8 @@ pub(crate) struct Dialer {
     pub(crate) settings: ConnectionInfo,
     pub(crate) discovery: Arc<dyn ServerDiscovery>,
     pub(crate) credentials_provider: Option<CredentialsProvider>,
-    /// The server has rejected a multi-key script with `CROSSSLOT`, so its keys are sharded. Redis Enterprise does this
-    /// even though its `INFO` reports no cluster.
+    /// The server may be a sharding proxy, or has rejected a multi-key script with `CROSSSLOT`. Redis Enterprise does
+    /// that even though its `INFO` reports no cluster.
     pub(crate) is_sharded: Arc<AtomicBool>,
 }
 
@@ -88,6 +88,7 @@ impl Dialer {
             .await?;
             let mut link = NodeConnection::new(connection, link_id, Arc::clone(&self.is_sharded));
             let server = ServerInfo::fetch(&link).await?;
+            self.is_sharded.fetch_or(server.may_be_sharding_proxy(), Ordering::Relaxed);
             link.address = address.to_string();
             Ok::<_, RedisError>((link, server))
         };

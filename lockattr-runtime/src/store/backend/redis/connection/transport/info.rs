@@ -11,6 +11,9 @@ use crate::store::backend::redis::error::is_unsupported_command;
 /// field, because those have no colon in their names.
 const FROM_HELLO_MARKER_FIELD: &str = ":hello";
 
+/// A synthetic field with the name that the server gives in `HELLO`.
+const SERVER_NAME_FIELD: &str = ":server";
+
 /// The fields of `INFO`.
 #[derive(Debug)]
 pub(crate) struct ServerInfo(HashMap<String, String>);
@@ -22,17 +25,14 @@ fn is_command_denied_or_unsupported(error: &RedisError) -> bool {
 impl ServerInfo {
     /// Queries the server. If `INFO` is forbidden or disabled, falls back to `HELLO`, which reports less.
     pub(crate) async fn fetch(connection: &NodeConnection) -> Result<Self, RedisError> {
-        match connection.send(&redis::cmd("INFO")).await {
-            Err(error) if is_command_denied_or_unsupported(&error) => {
-                match connection.send(&redis::cmd("HELLO")).await {
-                    Err(error) if is_command_denied_or_unsupported(&error) => {
-                        Ok(Self::from_hello(Value::Map(Vec::new())))
-                    }
-                    hello => hello.map(Self::from_hello),
-                }
-            }
-            info => Ok(Self::parse(&redis::from_redis_value::<String>(info?)?)),
-        }
+        let mut responses = connection.send_pipeline(redis::pipe().cmd("INFO").cmd("HELLO").arg(3)).await?;
+        let hello = Self::from_hello(responses.pop().unwrap_or(Value::Nil));
+        let mut server = match responses.pop().unwrap_or(Value::Nil).extract_error() {
+            Err(error) if is_command_denied_or_unsupported(&error) => return Ok(hello),
+            info => Self::parse(&redis::from_redis_value::<String>(info?)?),
+        };
+        server.0.insert(SERVER_NAME_FIELD.to_owned(), hello.field_or_empty(SERVER_NAME_FIELD).to_owned());
+        Ok(server)
     }
 
     fn parse(info: &str) -> Self {
@@ -42,10 +42,9 @@ impl ServerInfo {
 
     /// Parses the response to `HELLO`, which has other names for some of the fields.
     fn from_hello(response: Value) -> Self {
-        let Value::Map(fields) = response else { return Self(HashMap::new()) };
+        let fields = response.into_map_iter().into_iter().flatten();
         let text = |value| redis::from_redis_value::<String>(value).unwrap_or_default();
-        let hello: HashMap<_, _> =
-            fields.into_iter().map(|(name, value)| (text(name), text(value))).collect();
+        let hello: HashMap<_, _> = fields.map(|(name, value)| (text(name), text(value))).collect();
         let field = |name: &str| hello.get(name).map_or("", String::as_str);
         let role = if field("role") == "replica" { "slave" } else { "master" };
         let cluster = if field("mode") == "cluster" { "1" } else { "0" };
@@ -54,6 +53,7 @@ impl ServerInfo {
             ("role", role),
             ("cluster_enabled", cluster),
             (FROM_HELLO_MARKER_FIELD, "1"),
+            (SERVER_NAME_FIELD, field("server")),
         ];
         Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into())
     }
@@ -72,6 +72,12 @@ impl ServerInfo {
 
     pub(crate) fn is_cluster(&self) -> bool {
         self.is_field_enabled("cluster_enabled")
+    }
+
+    /// Whether this may be a proxy that routes a script by its first key, and so misplaces the others without an error.
+    /// `INFO` cannot tell, because a proxy may forward it.
+    pub(crate) fn may_be_sharding_proxy(&self) -> bool {
+        !matches!(self.field_or_empty(SERVER_NAME_FIELD), "redis" | "valkey")
     }
 
     pub(crate) fn is_replica(&self) -> bool {

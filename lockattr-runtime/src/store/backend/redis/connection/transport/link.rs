@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use redis::aio::MultiplexedConnection;
-use redis::{Cmd, RedisError, Value};
+use redis::{Cmd, Pipeline, RedisError, Value};
 use tokio::sync::Notify;
 
 use super::batch_queue::BatchQueue;
@@ -30,8 +30,7 @@ pub(crate) struct NodeConnection {
     pub(super) subscription_requested: AtomicBool,
     /// The server has confirmed the subscription.
     pub(super) subscription_confirmed: AtomicBool,
-    /// The server has rejected a script with `CROSSSLOT`. The flag is shared with the `Dialer`, so that it outlives
-    /// this connection.
+    /// The `Dialer`'s flag, which outlives this connection.
     pub(super) is_sharded: Arc<AtomicBool>,
     is_closed: AtomicBool,
     on_close: Notify,
@@ -106,12 +105,15 @@ impl NodeConnection {
         }
         let mut both = redis::pipe();
         both.cmd("ASKING").add_command(command.clone());
-        let mut connection = self.connection.clone();
         // Boxed, so that the futures of all other requests stay small.
-        let responses = self
-            .await_response_unless_closed(Box::pin(connection.send_packed_commands(&both, 1, 1)).as_mut())
-            .await;
-        Ok(responses?.pop().unwrap_or(Value::Nil)).and_then(Value::extract_error)
+        Box::pin(self.send_pipeline(&both)).await?.pop().unwrap_or(Value::Nil).extract_error()
+    }
+
+    /// Sends several commands in one round trip. The response to a failed command is a `Value::ServerError`.
+    pub(super) async fn send_pipeline(&self, commands: &Pipeline) -> Result<Vec<Value>, RedisError> {
+        let mut connection = self.connection.clone();
+        self.await_response_unless_closed(pin!(connection.send_packed_commands(commands, 0, commands.len())))
+            .await
     }
 
     /// Sends a script by its hash, or in full if the server does not know it. `command` builds the request from the
