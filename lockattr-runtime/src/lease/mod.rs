@@ -165,6 +165,8 @@ pub struct Lease {
     /// The key's position among the keys of one request; keys of equal rank are in byte order. A writer that is blocked
     /// at one key also keeps new readers and permit holders out of the keys that come before it.
     pub(crate) rank: u8,
+    /// Set by a takeover. The release then expires an exclusive lease, so that the record still shows a crash.
+    pub(crate) is_holder_dead: bool,
     pub(crate) remarks: RemarkSlot,
 }
 
@@ -191,6 +193,7 @@ impl Lease {
             waits: Duration::ZERO,
             holder,
             rank: 0,
+            is_holder_dead: false,
             remarks: RemarkSlot::default(),
         }
     }
@@ -199,6 +202,11 @@ impl Lease {
     /// grant does not use up a `once_per` window.
     pub(crate) fn clone_with_window_unused(&self) -> Self {
         Self { is_unused: self.once_per.is_some(), ..self.clone() }
+    }
+
+    /// Whether a store's fast path can release this lease. All other releases need the full rules.
+    pub(crate) fn has_ordinary_release(&self) -> bool {
+        self.mode == Mode::Exclusive && !self.is_unused && !self.is_holder_dead
     }
 
     /// When this lease becomes available to others, including the lock delay, if it is granted or last renewed at `since`.

@@ -4,9 +4,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use lockattr::Wait;
+use lockattr::lease::RunOutcome;
 use tokio::time::timeout;
 
-use super::fixture::{Call, Fixture, KEY, before_expiry};
+use super::fixture::{Call, Fixture, KEY, Settings, before_expiry};
 use super::holder::Holder;
 
 /// Long enough for a waiter to have joined the store's queue.
@@ -125,5 +126,22 @@ pub(super) async fn a_plain_window_stays_used(Fixture { settings, .. }: &Fixture
     // The takeover of one key releases all of the process's leases.
     let _other = settings.try_acquire(Call::OtherKey).await.unwrap();
     settings.wait_until_not_held(KEY).await;
-    assert!(settings.try_acquire(Call::OncePer).await.is_none());
+    assert_crash_is_not_done(settings).await;
+}
+
+/// Any grant uses the window, so these crashes block the job too.
+pub(super) async fn a_crashed_plain_lock_is_not_done(Fixture { settings, .. }: &Fixture) {
+    for call in [Call::Exclusive, Call::BothKeys] {
+        Holder::start(settings, &[call]).await.kill();
+        assert!(settings.try_acquire(Call::OncePer).await.is_none());
+        settings.wait_until_not_held(KEY).await;
+        assert_crash_is_not_done(settings).await;
+    }
+}
+
+async fn assert_crash_is_not_done(settings: &Settings) {
+    let locker = settings.connect().await;
+    let error = Call::OncePer.request(&locker).acquire().await.unwrap_err();
+    assert!(error.is_busy() && !error.is_done(), "{error}");
+    assert_eq!(locker.inspect(KEY).await.unwrap().unwrap().last_run.unwrap().outcome, RunOutcome::Expired);
 }

@@ -27,6 +27,7 @@ macro_rules! store_tests {
             no_minimum_hold_starts
             a_crashed_webhook_reruns
             a_plain_window_stays_used
+            a_crashed_plain_lock_is_not_done
             a_crashed_job_with_rerun_failed_reruns
         );
     };

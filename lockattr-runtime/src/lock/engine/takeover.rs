@@ -1,7 +1,7 @@
 //! Takeover: releasing the leases of a process that has died on this machine, so that nobody waits for their expiry.
 //!
-//! Invariants: only `Journal::find_dead` decides that a process is dead. A takeover starts no minimum hold, and reopens
-//! only the window of a provisional owner, as expiry does.
+//! Invariants: only `Journal::find_dead` decides that a process is dead. Like expiry, a takeover starts no minimum hold,
+//! never makes the work count as done, and reopens only the window of a provisional owner.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -114,6 +114,8 @@ pub(crate) fn wait_deadline(
 
 /// Hands a recovered lease to the releaser. When that is done, the next one in the backlog follows.
 fn start_release(shared: &Arc<LockerInner>, RecoveredLease { leases, found_at }: RecoveredLease) {
+    let leases: Arc<[Lease]> =
+        leases.iter().map(|lease| Lease { is_holder_dead: true, ..lease.clone() }).collect();
     let locked = Locked::new("a key of a dead process", &*leases[0].key);
     shared.leases.add(Arc::clone(&leases), locked.clone(), None);
     shared.leases.try_mark_releasing(leases[0].owner);

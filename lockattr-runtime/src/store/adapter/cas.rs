@@ -268,8 +268,7 @@ pub(crate) async fn release<S: CasBackend>(
     lease: &Lease,
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
-    if lease.mode == Mode::Exclusive
-        && !lease.is_unused
+    if lease.has_ordinary_release()
         && let Some(released) = backend.release_fast_path(lease, keep).await?
     {
         return Ok(released);

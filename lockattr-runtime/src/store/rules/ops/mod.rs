@@ -341,6 +341,11 @@ fn release_exclusive(
         let was_last_owner = record.owner.is_none() && record.last_owner == Some(lease.owner);
         return if was_last_owner { Released::AlreadyReleased } else { Released::NotHeld };
     }
+    if lease.is_holder_dead && !lease.is_unused {
+        record.expires = record.expires.min(Some(at.now));
+        record.idle_since = record.idle_since.min(at.wall);
+        return Released::Released;
+    }
     let keep = keep.filter(|_| lease.is_success || record.is_live_for(lease.owner, at.now));
     let min_hold_left = keep.map_or(Duration::ZERO, |keep| at.now.until(record.granted + keep).min(keep));
     record.free(at);

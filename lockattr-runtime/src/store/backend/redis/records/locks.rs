@@ -99,7 +99,7 @@ pub(crate) async fn release(
     lease: &Lease,
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
-    if lease.mode != Mode::Exclusive || lease.is_unused {
+    if !lease.has_ordinary_release() {
         return Box::pin(cas::release(connection, lease, keep)).await;
     }
     codec::decode_released(&run_release_script(connection, std::slice::from_ref(lease), keep).await?)
@@ -136,9 +136,7 @@ pub(crate) async fn release_many(
     leases: &[Lease],
     keep: Option<Duration>,
 ) -> Result<Vec<Released>, StoreError> {
-    let has_script = |lease: &Lease| {
-        lease.mode == Mode::Exclusive && !lease.is_unused && lease.is_success == leases[0].is_success
-    };
+    let has_script = |lease: &Lease| lease.has_ordinary_release() && lease.is_success == leases[0].is_success;
     if connection.connect_and_detect_sharding().await? || leases.len() < 2 || !leases.iter().all(has_script) {
         return release_one_by_one(store, leases, keep).await;
     }
