@@ -11,6 +11,9 @@ use rustix::process::{Pid, Signal};
 
 use super::child::ProcessGroup;
 
+/// The watchdog's process name, chosen so that `pkill -9 lockattr` does not match it. Linux keeps 15 bytes.
+pub(super) const WATCHDOG_NAME: &str = "lock-watchdog";
+
 /// Returns a unique name for the environment variable that marks a job's processes. Descendants inherit the variable,
 /// so they can be identified even after their parent, or `lockattr run` itself, has died.
 pub(super) fn unique_marker_env_var_name() -> String {
@@ -34,7 +37,7 @@ impl Job {
     /// Finds a job whose command's group is unknown. The group of any marked process takes its place.
     pub(super) fn find_by_marker(marker_env_var: String) -> Option<Self> {
         let member = session_processes_outside_own_group()?
-            .find(|process| process.has_env_variable(&marker_env_var))?;
+            .find(|process| process.has_env_variable(&marker_env_var) && !process.is_watchdog())?;
         Some(Self::new(ProcessGroup(Pid::from_raw(member.group)?), marker_env_var))
     }
 
@@ -99,7 +102,9 @@ impl Job {
     }
 
     fn groups_except_main(&self) -> impl Iterator<Item = ProcessGroup> {
-        let groups: BTreeSet<i32> = self.members.iter().map(|member| member.group).collect();
+        // A nested run's watchdog is awaited but never signalled. Its own key could otherwise be taken over too early.
+        let groups: BTreeSet<i32> =
+            self.members.iter().filter(|member| !member.is_watchdog()).map(|member| member.group).collect();
         groups
             .into_iter()
             .filter_map(Pid::from_raw)
@@ -158,6 +163,11 @@ impl ProcessStat {
             session: session.parse().ok()?,
             start_time: fields.get(19)?.parse().ok()?,
         })
+    }
+
+    fn is_watchdog(&self) -> bool {
+        fs::read_to_string(format!("/proc/{}/cmdline", self.pid))
+            .is_ok_and(|line| line.split('\0').next() == Some(WATCHDOG_NAME))
     }
 
     fn has_env_variable(&self, name: &str) -> bool {

@@ -17,7 +17,7 @@ use nix::sys::signal::SigSet;
 use rustix::process::{Pid, Signal};
 
 use super::child::{ProcessGroup, time_until};
-use super::job::{Job, is_any_marked_process_running};
+use super::job::{Job, WATCHDOG_NAME, is_any_marked_process_running};
 use crate::store_url::current_executable;
 
 /// How often the watchdog compares the clock with its deadline. One long sleep would end late, because timers pause
@@ -27,8 +27,6 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// cannot be killed.
 const MIN_EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_EXIT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The process name, chosen so that `pkill -9 lockattr` does not match it. Linux keeps 15 bytes.
-const PROCESS_NAME: &str = "lock-watchdog";
 
 /// The handle of the watchdog process in `lockattr run`.
 #[derive(Debug)]
@@ -39,7 +37,7 @@ impl Watchdog {
     pub(crate) fn start(marker_env_var: &str) -> io::Result<Self> {
         let mut command =
             Command::new(current_executable().map_err(|failure| io::Error::other(failure.message))?);
-        command.arg0(PROCESS_NAME).arg("watchdog").process_group(0);
+        command.arg0(WATCHDOG_NAME).arg("watchdog").process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut watchdog = Self(command.spawn()?);
         watchdog.send_line(marker_env_var);
@@ -71,7 +69,7 @@ pub(crate) fn run() -> ExitCode {
     // Only SIGKILL or the end of stdin may terminate this process. All threads inherit the mask.
     let _ = SigSet::all().thread_block();
     // Rename the process, whose name defaults to the executable's. Only Linux has this file.
-    let _ = fs::write("/proc/self/comm", PROCESS_NAME);
+    let _ = fs::write("/proc/self/comm", WATCHDOG_NAME);
     let (sender, orders) = mpsc::channel();
     thread::spawn(move || {
         stdin().lock().lines().map_while(Result::ok).try_for_each(|order| sender.send(order))

@@ -17,6 +17,10 @@ use crate::support::{
 const DEFAULT_DIRECTORY: &str = "lockattr/locks.db-takeover";
 const HANG: &str = "started; exec sleep 1000";
 
+/// Closes the descriptor that it inherited, so only the watchdog protects it.
+const CLOSE_DESCRIPTORS_AND_HANG: &str =
+    "for fd in /proc/$$/fd/??; do fd=${fd##*/}; exec {fd}<&-; done; echo $$ > job; exec sleep 1000";
+
 struct Holder {
     run: Child,
     command: i32,
@@ -78,9 +82,7 @@ fn the_next_run_takes_over_at_once_and_says_so_if_verbose() {
 #[test]
 fn a_waiting_run_starts_only_after_the_job_is_gone() {
     let user = User::new();
-    // The job closes the descriptor that it inherited, so only the watchdog protects it.
-    let job = "for fd in /proc/$$/fd/??; do fd=${fd##*/}; exec {fd}<&-; done; echo $$ > job; exec sleep 1000";
-    fs::write(user.file("job.sh"), job).unwrap();
+    fs::write(user.file("job.sh"), CLOSE_DESCRIPTORS_AND_HANG).unwrap();
     let mut holder = Holder::start(&user, "", "started; bash job.sh & wait");
     let job = user.wait_for_number("job");
     let files = fs::read_dir(format!("/proc/{}/fd", holder.watchdog)).unwrap();
@@ -95,8 +97,7 @@ fn a_waiting_run_starts_only_after_the_job_is_gone() {
 #[test]
 fn a_process_in_its_own_session_keeps_the_key_without_the_descriptor() {
     let user = User::new();
-    let job = "for fd in /proc/$$/fd/??; do fd=${fd##*/}; exec {fd}<&-; done; echo $$ > job; exec sleep 1000";
-    fs::write(user.file("job.sh"), job).unwrap();
+    fs::write(user.file("job.sh"), CLOSE_DESCRIPTORS_AND_HANG).unwrap();
     let mut holder = Holder::start(&user, "", "started; setsid bash job.sh & wait");
     let job = user.wait_for_number("job");
     holder.kill_run();
@@ -164,7 +165,7 @@ fn redis_needs_a_directory_from_the_option_or_the_variable() {
 #[test]
 fn a_takeover_leaves_what_expiry_would() {
     for (options, expected_code) in
-        [("--once-per 365d --rerun-failed", 0), ("--once-per 365d", 1), ("--min-hold 1h", 0)]
+        [("--once-per 365d --rerun-failed", 0), ("--once-per 365d --skip-done", 1), ("--min-hold 1h", 0)]
     {
         let user = User::new();
         Holder::start(&user, options, HANG).kill_run_and_wait_for_job();
@@ -181,6 +182,20 @@ fn both_keys_of_a_killed_nested_run_are_taken_over() {
     let job = user.wait_for_number("job");
     holder.kill_run_and_wait_for_job();
     assert!(!is_running(job));
+    assert_eq!(code_and_output(&mut user.lockattr("run -k k -k inner -w 30 -- true")).0, 0);
+}
+
+#[test]
+fn a_process_in_its_own_session_keeps_the_key_of_a_nested_run() {
+    let user = User::new();
+    fs::write(user.file("job.sh"), CLOSE_DESCRIPTORS_AND_HANG).unwrap();
+    let mut holder =
+        Holder::start(&user, "", "started; lockattr run -k inner -c 'setsid bash job.sh & wait'");
+    let job = user.wait_for_number("job");
+    holder.kill_run();
+    let while_running = code_and_output(&mut user.lockattr("run -w 3 -k inner -- true"));
+    signal_pid(job, Signal::KILL);
+    assert_eq!(while_running.0, 1, "{}", while_running.1);
     assert_eq!(code_and_output(&mut user.lockattr("run -k k -k inner -w 30 -- true")).0, 0);
 }
 
@@ -229,4 +244,12 @@ fn operator_commands_and_tickets_create_no_directory() {
         assert_eq!(code, 0, "{printed}");
     }
     assert!(!user.file(DEFAULT_DIRECTORY).exists() && !user.file("leases").exists());
+}
+
+#[test]
+fn the_outer_run_waits_for_the_work_of_a_killed_inner_run() {
+    let user = User::new();
+    fs::write(user.file("job.sh"), "sleep 1; kill -9 $1; sleep 1; touch finished").unwrap();
+    user.run_script("-k k", "lockattr run -k inner -c 'setsid -w sh job.sh $PPID'").status().unwrap();
+    assert!(user.file("finished").exists());
 }
