@@ -61,6 +61,8 @@ pub struct LockOptions {
     pub once_per_schedule: Option<Schedule>,
     /// Whether only a successful run uses the `once_per` window and starts `min_hold`. Defaults to `false`.
     pub rerun_failed: bool,
+    /// Whether a wait ends at a minimum hold, whose work is done. Defaults to `false`.
+    pub stop_if_done: bool,
     /// Whether a call with a schedule is late on purpose. Defaults to `false`.
     pub catch_up: bool,
     /// Whether to acquire a shared read lock. Defaults to `false`.
@@ -92,6 +94,7 @@ impl Default for LockOptions {
             #[cfg(feature = "cron")]
             once_per_schedule: None,
             rerun_failed: false,
+            stop_if_done: false,
             catch_up: false,
             read: false,
             permits: None,

@@ -123,8 +123,11 @@ pub(super) async fn try_shutdown_and_flush_releases(locker: &Locker, limit: Dura
 }
 
 fn lock_request(locker: &Locker, options: &RunArguments) -> lockattr::LockBuilder {
-    let mut request =
-        locker.lock_many(&options.keys).expires(options.expires).rerun_failed(options.rerun_failed);
+    let mut request = locker
+        .lock_many(&options.keys)
+        .expires(options.expires)
+        .rerun_failed(options.rerun_failed)
+        .stop_if_done(options.skip_done);
     if let Some(min_hold) = options.min_hold {
         request = request.min_hold(min_hold);
     }

@@ -95,3 +95,15 @@ fn kubernetes_windows_follow_the_api_servers_clock() {
     );
     assert!(code == 1 && text.contains("already acquired") && !text.contains("warning"), "{text}");
 }
+
+#[test]
+fn skip_done_does_not_wait_out_a_minimum_hold() {
+    for options in ["", "--rerun-failed"] {
+        let (user, options) = (User::new(), format!("-k k --min-hold 15s -w 40 --skip-done {options}"));
+        let runs = [(); 3].map(|()| user.run_script(&options, "echo >> runs").spawn().unwrap());
+        for mut run in runs {
+            assert!(run.wait().unwrap().success());
+        }
+        assert_eq!(std::fs::read_to_string(user.file("runs")).unwrap(), "\n");
+    }
+}

@@ -76,8 +76,11 @@ impl Plan {
     pub(crate) fn new(args: &Args, item: AnnotatedFn, errors: &mut Errors) -> Self {
         let names = ArgumentScope::new(&item);
         let keys = keys::parse_keys(args, &names, errors);
-        let settings = settings::parse_setter_calls(args, &keys, errors);
+        let mut settings = settings::parse_setter_calls(args, &keys, errors);
         let on_busy = parse_on_busy(args, errors);
+        if matches!(on_busy, OnBusy::SkipDone) {
+            settings.push(OptionSetterCall { name: "stop_if_done", value: None });
+        }
         let on_error = parse_on_error(args.on_error.as_ref(), errors);
         let release = parse_keyword(args.release.as_ref(), ["awaited", "detached"], errors);
         let held_name = parse_held_variable_name(args, &names, errors);

@@ -107,6 +107,11 @@ pub fn rerun_failed(options: &mut Options) {
     options.lock.rerun_failed = true;
 }
 
+/// Sets what `on_busy = skip_done` implies for the wait.
+pub fn stop_if_done(options: &mut Options) {
+    options.lock.stop_if_done = true;
+}
+
 /// Sets `catch_up`.
 pub fn catch_up(options: &mut Options) {
     options.lock.catch_up = true;

@@ -113,9 +113,11 @@ impl Acquisition<'_> {
         if let Some((call, used)) = ScheduledCall::of(&self.request).zip(blocker.window.as_deref()) {
             return !call.is_for_earlier_time(used);
         }
-        let is_success_kept =
-            self.request.options.rerun_failed && blocker.is_done && blocker.window.is_none();
-        is_success_kept && self.retry.deadline() < now + remaining
+        let options = self.request.options;
+        // A call with a window may be early for the next one, and the window keeps it from repeating this run.
+        let stops_at_min_hold = (options.stop_if_done && options.once_per.is_none())
+            || (options.rerun_failed && self.retry.deadline() < now + remaining);
+        stops_at_min_hold && blocker.is_done && blocker.window.is_none()
     }
 
     /// Fails once the locker shuts down.

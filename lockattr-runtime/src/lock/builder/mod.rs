@@ -246,6 +246,17 @@ impl LockBuilder {
         self
     }
 
+    /// Sets whether a [wait](Self::wait) ends as soon as it finds a finished run's [minimum hold](Self::min_hold), as
+    /// with `on_busy = skip_done`. The error then [is done](crate::LockError::is_done). Defaults to `false`: a wait that
+    /// outlasts the hold acquires the key.
+    ///
+    /// A call with [`once_per`](Self::once_per) keeps waiting, since it may be slightly early for its own window.
+    #[doc(alias = "skip_done")]
+    pub fn stop_if_done(mut self, stop_if_done: bool) -> Self {
+        self.options.stop_if_done = stop_if_done;
+        self
+    }
+
     /// Sets whether to acquire the read side of a read-write lock. Defaults to `false`, an exclusive (write)
     /// lock.
     ///

@@ -59,3 +59,20 @@ async fn the_options_method_overwrites_earlier_builder_settings() {
     tokio::time::sleep(2 * SECOND).await;
     assert!(!one.is_held(), "it is not renewed");
 }
+
+#[tokio::test(start_paused = true)]
+async fn stop_if_done_ends_a_wait_at_a_minimum_hold_but_not_at_a_window() {
+    let (locker, _) = locker();
+    for (request, expected_runs) in [
+        (locker.lock("one"), 1),
+        (locker.lock_many(["a", "b"]), 1),
+        (locker.lock("permits").permits(1), 1),
+        (locker.lock("window").once_per(8 * SECOND), 30),
+    ] {
+        let request = request.min_hold(4 * SECOND).wait(Wait::Forever).stop_if_done(true);
+        let calls: tokio::task::JoinSet<_> = (0..30).map(|_| request.clone().run(async |_| ())).collect();
+        let errors: Vec<_> = calls.join_all().await.into_iter().filter_map(Result::err).collect();
+        assert_eq!(30 - errors.len(), expected_runs, "{request:?}");
+        assert!(errors.iter().all(LockError::is_done));
+    }
+}
