@@ -59,7 +59,8 @@ pub(super) async fn report_acquire_error(
         format!("{} is {reason}; waited {}", shell_quote(key), format_rounded_duration(waited))
     };
     if needs_warning {
-        let warning = format!("warning: skipped without a recorded success: {message}");
+        let advice = if used_window.is_none() { "; pass -n to skip a running job silently" } else { "" };
+        let warning = format!("warning: skipped without a recorded success: {message}{advice}");
         // Like other warnings, this is printed with `--json` too.
         write_with_timeout(move || print_stderr(&warning));
     }

@@ -11,9 +11,9 @@ use crate::error::{LockError, Locked};
 #[cfg(feature = "cron")]
 use crate::lease::Holder;
 
-pub(crate) fn warn_of_skipped_unfinished_work(error: &LockError) {
+pub(crate) fn warn_of_skipped_unfinished_work(error: &LockError, suppressed: u64) {
     let template = error.locked().map_or("", Locked::template);
-    warn!(template, %error, "skipped although the work may not be done; `on_busy = skip_done` returns this error");
+    warn!(template, %error, suppressed, "skipped although the work may not be done; `on_busy = skip_done` returns this error");
 }
 
 #[cfg(feature = "cron")]
