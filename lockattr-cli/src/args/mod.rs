@@ -252,6 +252,11 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "TIME", value_parser = parse_positive_duration)]
     pub(crate) max_hold: Option<Duration>,
 
+    /// Hold the lock until the command's background processes have exited too, or until --max-hold. By default, they
+    /// are terminated --kill-after the command has exited
+    #[arg(long)]
+    pub(crate) wait_for_children: bool,
+
     /// Run once across all hosts: per time of the job's cron schedule, such as '30 2 * * *' or @daily, or per time window.
     /// A 1d window starts at midnight UTC
     #[arg(long, value_name = "SCHEDULE|TIME", value_parser = once_per::parse)]
@@ -303,7 +308,7 @@ pub(crate) struct RunArguments {
     #[arg(short, long)]
     pub(crate) verbose: bool,
 
-    /// Run a script with `sh -c`
+    /// Run a script with `sh -c`. Unlike flock, this ignores $SHELL; for Bash syntax such as `&>`, use `-- bash -c`
     #[arg(short = 'c', value_name = "SCRIPT", conflicts_with = "command", allow_hyphen_values = true)]
     pub(crate) shell: Option<OsString>,
 

@@ -75,6 +75,7 @@ impl From<AcquireArguments> for RunArguments {
             verbose,
         } = options;
         Self {
+            wait_for_children: false,
             keys: vec![key],
             nonblock,
             wait,

@@ -28,7 +28,7 @@ use self::exec::check_executable;
 use self::release::release_lock;
 use self::report::{MessagePrinter, RunOutcome, RunReport, RunStats, report_json};
 use self::signals::SignalListener;
-use self::supervise::{ChildExit, max_hold_message, run_job};
+use self::supervise::{ChildExit, max_hold_message, run_job, terminated_children_message};
 use self::takeover::configure_takeover;
 use self::terminal::Terminal;
 use self::wait::{AcquireError, acquire, connect};
@@ -95,7 +95,8 @@ async fn run_command_under_lock(
         loss_reason: earlier_loss,
         was_terminated_on_loss: is_stopped,
         has_reached_max_hold,
-        ..
+        were_children_terminated,
+        cancelled_by,
     } = exit.map_err(|error| {
         RunReport::from(Failure {
             code: NOT_EXECUTABLE,
@@ -104,6 +105,15 @@ async fn run_command_under_lock(
     })?;
     let mut report = RunReport::from_exit_status(status);
     report.is_success_recorded = release.is_success_recorded;
+    report.were_children_terminated = were_children_terminated;
+    if were_children_terminated && !options.wait_for_children {
+        output.print_unless_json(&terminated_children_message(is_success));
+    }
+    // The command's own exit code says nothing about its children.
+    if let Some(signal) = cancelled_by.filter(|_| options.wait_for_children && report.code == 0) {
+        report.code = RunReport::interrupted(signal).code;
+        report.signal = Some(signal.as_raw());
+    }
     if has_reached_max_hold {
         report.outcome = RunOutcome::Lost;
         report.code = LOST;

@@ -75,6 +75,7 @@ pub(super) struct RunReport {
     pub(super) is_message_printed: bool,
     /// `None` unless a `--rerun-failed` run succeeded.
     pub(super) is_success_recorded: Option<bool>,
+    pub(super) were_children_terminated: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,6 +115,7 @@ impl RunReport {
             message,
             is_message_printed: false,
             is_success_recorded: None,
+            were_children_terminated: false,
         }
     }
 
@@ -160,6 +162,7 @@ pub(super) fn report_json(report: &RunReport, stats: &RunStats, keys: &[String])
         "done": report.is_done,
         "message": report.message,
         "success_recorded": report.is_success_recorded,
+        "children_terminated": report.were_children_terminated,
     })
     .to_string()
 }

@@ -333,8 +333,8 @@ fn json_report(mut command: Command) -> Value {
     let object: Value = serde_json::from_str(printed.lines().last().unwrap()).unwrap();
     let members: BTreeSet<_> = object.as_object().unwrap().keys().map(String::as_str).collect();
     let expected = [
-        "code", "done", "held_ms", "holder", "keys", "message", "outcome", "signal", "success_recorded",
-        "tokens", "waited_ms",
+        "children_terminated", "code", "done", "held_ms", "holder", "keys", "message", "outcome", "signal",
+        "success_recorded", "tokens", "waited_ms",
     ];
     assert_eq!(members, expected.into(), "{printed}");
     assert_eq!(object["code"], exit_code(output.status));

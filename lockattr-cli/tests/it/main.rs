@@ -6,6 +6,7 @@ mod certificate;
 #[path = "../../../tests/servers/mod.rs"]
 mod servers;
 
+mod children;
 mod connecting;
 mod distant;
 mod doctor;

@@ -4,6 +4,7 @@
 //! Invariant: with `--on-lost kill`, no process of the job outlives the lease.
 
 mod job_control;
+mod outcome;
 
 use std::io::{self, IsTerminal as _, stdin, stdout};
 use std::process::Command;
@@ -12,6 +13,9 @@ use std::time::Duration;
 use lockattr::{Held, LockError, Locker, LossCause, Moment};
 use rustix::process::{Signal, WaitStatus};
 
+pub(super) use self::outcome::{
+    ChildExit, append_renewal_error, max_hold_message, terminated_children_message,
+};
 use super::child::{Child, ChildEvent, time_until};
 use super::job::{Job, unique_marker_env_var_name};
 use super::report::MessagePrinter;
@@ -21,7 +25,7 @@ use super::terminal::Terminal;
 use super::watchdog::Watchdog;
 use super::{nested, quoted_keys};
 use crate::args::{OnLost, RunArguments, StoreArguments};
-use crate::format::{format_exact_duration, format_rounded_duration};
+use crate::format::format_rounded_duration;
 use crate::store_url::current_executable;
 
 /// How often to check whether the process groups that the command left behind have exited.
@@ -33,29 +37,6 @@ const PROC_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const EXIT_AFTER_SIGKILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The signals that ask a process to exit.
 const TERMINATION_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
-
-/// How the command exited.
-pub(super) struct ChildExit {
-    pub(super) status: WaitStatus,
-    /// Why the lock was lost, if it was.
-    pub(super) loss_reason: Option<String>,
-    /// Whether the command was terminated because of the loss.
-    pub(super) was_terminated_on_loss: bool,
-    /// Whether the command was terminated for running longer than `--max-hold`.
-    pub(super) has_reached_max_hold: bool,
-    was_cancelled_by_signal: bool,
-}
-
-impl ChildExit {
-    /// Whether the command exited with 0 without being asked to stop. A command that was asked to stop may exit with 0
-    /// although its work is unfinished.
-    pub(super) fn is_uninterrupted_success(&self) -> bool {
-        self.status.exit_status() == Some(0)
-            && !self.was_terminated_on_loss
-            && !self.has_reached_max_hold
-            && !self.was_cancelled_by_signal
-    }
-}
 
 /// Runs the command until all processes of its job have exited.
 pub(super) async fn run_job(
@@ -91,7 +72,9 @@ pub(super) async fn run_job(
         loss_reason: None,
         max_hold_deadline: options.max_hold.map_or(Moment::NEVER, |limit| Moment::now() + limit),
         has_reached_max_hold: false,
-        was_cancelled_by_signal: false,
+        has_command_exited: false,
+        were_children_terminated: false,
+        cancelled_by: None,
         stage: TerminationStage::Running,
         next_proc_scan: Moment::now(),
     };
@@ -101,7 +84,8 @@ pub(super) async fn run_job(
         loss_reason: supervisor.loss_reason,
         was_terminated_on_loss: is_stopped,
         has_reached_max_hold: supervisor.has_reached_max_hold,
-        was_cancelled_by_signal: supervisor.was_cancelled_by_signal,
+        were_children_terminated: supervisor.were_children_terminated,
+        cancelled_by: supervisor.cancelled_by,
     })
 }
 
@@ -153,7 +137,9 @@ struct Supervisor<'a> {
     /// must last until the job's processes have exited.
     max_hold_deadline: Moment,
     has_reached_max_hold: bool,
-    was_cancelled_by_signal: bool,
+    has_command_exited: bool,
+    were_children_terminated: bool,
+    cancelled_by: Option<Signal>,
     stage: TerminationStage,
     next_proc_scan: Moment,
 }
@@ -169,20 +155,20 @@ impl Supervisor<'_> {
         let held = self.held;
         loop {
             self.handle_loss_or_extend_watchdog();
-            if let Some(exit) = exit
+            if let Some((status, was_terminated)) = exit
                 && (self.job_has_exited() || self.has_outlived_sigkill())
             {
-                return exit;
+                return (
+                    status,
+                    was_terminated || (self.options.wait_for_children && self.is_terminating_on_loss()),
+                );
             }
             self.advance_termination();
             let pause = if exit.is_some() { EXIT_CHECK_INTERVAL } else { self.time_to_next_check() };
             tokio::select! {
                 // Poll signals first, so that they reach a command that keeps stopping to request the terminal.
                 biased;
-                signal = signals.next() => {
-                    self.was_cancelled_by_signal |= exit.is_none() && [Signal::INT, Signal::TERM].contains(&signal);
-                    self.forward_signal(signal);
-                }
+                signal = signals.next() => self.on_signal(signal),
                 event = child.next_event() => match event {
                     // Check that the command is still stopped: a forwarded signal may have resumed it since this event.
                     ChildEvent::Stopped(signal) if self.job.main_group.is_leader_stopped() => self.on_child_suspended(signal).await,
@@ -191,23 +177,55 @@ impl Supervisor<'_> {
                         // Check for a loss first: while this process was suspended, the lease may have run out and the
                         // watchdog may have killed the command.
                         self.handle_loss_or_extend_watchdog();
-                        exit = Some((status, self.loss_reason.is_some() && self.options.on_lost == OnLost::Kill));
-                        self.reclaim_terminal_and_propagate_sigint(status);
-                        if self.stage == TerminationStage::Running {
-                            // A shell that is killed by a signal does not forward it to its children's process groups,
-                            // so send it to them here.
-                            let signal = status.terminating_signal().and_then(Signal::from_named_raw);
-                            if let Some(signal) = signal.filter(|signal| TERMINATION_SIGNALS.contains(signal)) {
-                                self.send_signal_and_resume_if_terminating(signal, Job::signal_orphaned_groups);
-                            }
-                            self.stage = TerminationStage::AwaitingBackgroundProcesses(Moment::now() + self.sigterm_grace_period());
-                        }
+                        exit = Some((status, self.is_terminating_on_loss()));
+                        self.on_command_exited(status);
                     }
                 },
                 () = held.lost(), if self.loss_reason.is_none() => {}
                 () = tokio::time::sleep(pause) => {}
             }
         }
+    }
+
+    fn is_terminating_on_loss(&self) -> bool {
+        self.loss_reason.is_some() && self.options.on_lost == OnLost::Kill
+    }
+
+    fn on_signal(&mut self, signal: Signal) {
+        if self.has_command_exited && self.stage == TerminationStage::Running {
+            // SIGUSR1 and SIGUSR2 could kill a child unnoticed, since its exit status is unknown.
+            if !TERMINATION_SIGNALS.contains(&signal) {
+                return;
+            }
+            self.cancelled_by = Some(signal);
+            self.start_grace_period_for_children();
+        } else if !self.has_command_exited && [Signal::INT, Signal::TERM].contains(&signal) {
+            self.cancelled_by = Some(signal);
+        }
+        self.were_children_terminated |= self.has_command_exited && TERMINATION_SIGNALS.contains(&signal);
+        self.forward_signal(signal);
+    }
+
+    fn on_command_exited(&mut self, status: WaitStatus) {
+        self.has_command_exited = true;
+        self.reclaim_terminal_and_propagate_sigint(status);
+        if self.stage != TerminationStage::Running {
+            return;
+        }
+        // A shell that is killed by a signal does not forward it to its children's process groups, so send it to them
+        // here.
+        let signal = status.terminating_signal().and_then(Signal::from_named_raw);
+        if let Some(signal) = signal.filter(|signal| TERMINATION_SIGNALS.contains(signal)) {
+            self.send_signal_and_resume_if_terminating(signal, Job::signal_orphaned_groups);
+        }
+        if !self.options.wait_for_children || signal.or(self.cancelled_by).is_some() {
+            self.start_grace_period_for_children();
+        }
+    }
+
+    fn start_grace_period_for_children(&mut self) {
+        self.stage =
+            TerminationStage::AwaitingBackgroundProcesses(Moment::now() + self.sigterm_grace_period());
     }
 
     /// Checks whether the lock is lost. If so, reports the loss and, with `--on-lost kill`, starts terminating the job;
@@ -262,6 +280,7 @@ impl Supervisor<'_> {
     fn start_termination(&mut self, time_left: Duration) {
         let at = Moment::now() + time_left;
         self.stage = TerminationStage::Terminating(at);
+        self.were_children_terminated |= self.has_command_exited;
         self.watchdog.set_kill_deadline(&self.job, at + self.effective_ttl / 20);
         if !time_left.is_zero() {
             self.send_signal_and_resume_if_terminating(Signal::TERM, Job::signal_all_groups);
@@ -279,10 +298,6 @@ impl Supervisor<'_> {
             }
             TerminationStage::AwaitingBackgroundProcesses(at) if at <= now => {
                 self.start_termination(self.sigterm_grace_period());
-                self.output.print_unless_json(
-                    "terminating background processes left by the command; start them with `setsid` if they should \
-                     outlive the lock",
-                );
             }
             TerminationStage::Terminating(at) if at <= now => {
                 self.stage = TerminationStage::Killed(now);
@@ -361,18 +376,5 @@ impl Supervisor<'_> {
             // Also send SIGCONT, because a stopped process does not handle a termination signal until it resumes.
             let _ = send(&mut self.job, Signal::CONT);
         }
-    }
-}
-
-pub(super) fn max_hold_message(options: &RunArguments) -> String {
-    let limit = format_exact_duration(options.max_hold.unwrap_or_default());
-    format!("the lock on {} reached --max-hold {limit}; stopping the command", quoted_keys(options))
-}
-
-/// Adds the last renewal error to the `cause` of a loss.
-pub(super) fn append_renewal_error(cause: String, held: &Held) -> String {
-    match held.renewal_error() {
-        Some(error) => format!("{cause} ({error})"),
-        None => cause,
     }
 }

@@ -1,0 +1,54 @@
+//! How a job ended, and the messages that explain it.
+
+use lockattr::Held;
+use rustix::process::{Signal, WaitStatus};
+
+use crate::args::RunArguments;
+use crate::format::format_exact_duration;
+use crate::run::quoted_keys;
+
+/// How the command exited.
+pub(crate) struct ChildExit {
+    pub(crate) status: WaitStatus,
+    /// Why the lock was lost, if it was.
+    pub(crate) loss_reason: Option<String>,
+    /// Whether the command, or an awaited child, was terminated because of the loss.
+    pub(crate) was_terminated_on_loss: bool,
+    /// Whether the command was terminated for running longer than `--max-hold`.
+    pub(crate) has_reached_max_hold: bool,
+    /// Whether processes that had outlived the command were terminated.
+    pub(crate) were_children_terminated: bool,
+    pub(crate) cancelled_by: Option<Signal>,
+}
+
+impl ChildExit {
+    /// Whether the command exited with 0 without being asked to stop. A command that was asked to stop may exit with 0
+    /// although its work is unfinished.
+    pub(crate) fn is_uninterrupted_success(&self) -> bool {
+        self.status.exit_status() == Some(0)
+            && !self.was_terminated_on_loss
+            && !self.has_reached_max_hold
+            && self.cancelled_by.is_none()
+    }
+}
+
+pub(crate) fn terminated_children_message(is_success: bool) -> String {
+    let counted = if is_success { "still counts as a success" } else { "counts as a failure" };
+    format!(
+        "warning: terminated background processes left by the command, and the run {counted}; pass \
+         --wait-for-children to let them finish, or start them with `setsid` if they should outlive the lock"
+    )
+}
+
+pub(crate) fn max_hold_message(options: &RunArguments) -> String {
+    let limit = format_exact_duration(options.max_hold.unwrap_or_default());
+    format!("the lock on {} reached --max-hold {limit}; stopping the command", quoted_keys(options))
+}
+
+/// Adds the last renewal error to the `cause` of a loss.
+pub(crate) fn append_renewal_error(cause: String, held: &Held) -> String {
+    match held.renewal_error() {
+        Some(error) => format!("{cause} ({error})"),
+        None => cause,
+    }
+}

@@ -1,0 +1,83 @@
+//! Work that a command leaves in the background.
+
+use std::fs;
+use std::process::Child;
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::schedules::code_and_output;
+use crate::support::{User, eventually, exit_code, is_running, signal_child};
+
+const JOB: &str = "-k k --once-per 366d --rerun-failed --kill-after 0.1";
+
+/// Returns once only the command's child is left, which runs until the file `go` exists.
+fn start_waiting_run(user: &User, options: &str) -> Child {
+    let script = "(until [ -e go ]; do sleep 0.02; done; sleep 0.5; touch uploaded) & started";
+    let run = user.start_holder(&format!("{JOB} --wait-for-children {options}"), script);
+    eventually("the command exits", || !is_running(user.wait_for_number("pid")));
+    run
+}
+
+#[test]
+fn terminated_children_are_reported_and_do_not_change_the_outcome() {
+    for (code, counted, outcome) in [(0, "as a success", "succeeded"), (3, "as a failure", "failed")] {
+        let (user, script) = (User::new(), format!("sleep 1000 & exit {code}"));
+        let (actual, printed) = code_and_output(&mut user.run_script(JOB, &script));
+        assert!(
+            actual == code && printed.contains("--wait-for-children") && printed.contains(counted),
+            "{printed}"
+        );
+        assert_eq!(user.show("k")["last_run"]["outcome"], outcome);
+    }
+    for (script, expected) in [("sleep 1000 &", true), ("true", false)] {
+        let (_, printed) = code_and_output(&mut User::new().run_script(&format!("{JOB} --json"), script));
+        assert_eq!(serde_json::from_str::<Value>(&printed).unwrap()["children_terminated"], expected);
+    }
+}
+
+#[test]
+fn awaited_children_finish_under_the_lock() {
+    let user = User::new();
+    let mut run = start_waiting_run(&user, "");
+    assert_eq!(user.state("k"), "held");
+    fs::write(user.file("go"), "").unwrap();
+    assert!(run.wait().unwrap().success() && user.file("uploaded").exists());
+    assert_eq!(user.show("k")["last_run"]["outcome"], "succeeded");
+}
+
+#[test]
+fn a_run_whose_awaited_children_are_stopped_fails() {
+    // A shell's background processes ignore SIGINT.
+    for (options, signal, code) in
+        [("--max-hold 2", None, 75), ("", Some(Signal::TERM), 143), ("", Some(Signal::INT), 130)]
+    {
+        let user = User::new();
+        let mut run = start_waiting_run(&user, options);
+        if let Some(signal) = signal {
+            signal_child(&run, signal);
+        }
+        assert_eq!(exit_code(run.wait().unwrap()), code);
+        assert_eq!(user.show("k")["last_run"]["outcome"], "failed");
+    }
+}
+
+#[test]
+fn a_lost_lock_stops_awaited_children() {
+    let user = User::new();
+    let run = start_waiting_run(&user, "--expires 6 --json");
+    let token = &user.show("k")["token"];
+    assert!(user.lockattr(&format!("break k --token {token}")).output().unwrap().status.success());
+    let report: Value = serde_json::from_slice(&run.wait_with_output().unwrap().stderr).unwrap();
+    assert!(report["code"] == 75 && report["success_recorded"].is_null(), "{report}");
+}
+
+#[test]
+fn children_that_a_forwarded_signal_terminates_are_reported() {
+    let user = User::new();
+    let run = user.start_holder("-k k --kill-after 20", "(sleep 1; started; sleep 1000) &");
+    signal_child(&run, Signal::TERM);
+    assert!(
+        String::from_utf8(run.wait_with_output().unwrap().stderr).unwrap().contains("--wait-for-children")
+    );
+}
