@@ -7,7 +7,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
 
-compared=(sqlite redis postgres etcd)
+compared=(sqlite redis postgres etcd s3)
 step "history" 60 ci/versions.sh --latest --check
 
 no_incremental_if_cold

@@ -10,17 +10,20 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-all_stores="sqlite redis postgres mysql mongodb etcd zookeeper kubernetes"
-# The commit of each release (0.1.0 to 0.1.3), and its stores.
+before_s3="sqlite redis postgres mysql mongodb etcd zookeeper kubernetes"
+all_stores="$before_s3 s3"
+# The commit of each release (0.1.0 to 0.1.4), and its stores.
 releases=(
     "d75f702 sqlite redis postgres mysql mongodb"
     "c73f257 sqlite redis postgres mysql mongodb etcd zookeeper"
-    "1abb116 $all_stores"
-    "635c1db $all_stores"
+    "1abb116 $before_s3"
+    "635c1db $before_s3"
+    "6f87945f $all_stores"
 )
 # These have neither tickets nor waitlists.
 early="d75f702 c73f257"
 before_rerun_failed="$early 1abb116"
+before_takeover="$before_rerun_failed 635c1db"
 if [ "${1:-}" = --latest ]; then
     releases=("${releases[-1]}")
     shift
@@ -101,6 +104,7 @@ for release in "${releases[@]}"; do
     echo "Beside $commit:"
     LOCKATTR_OLD_IS_EARLY=$([[ $early == *$commit* ]] && echo true || echo false) \
         LOCKATTR_OLD_RERUNS_FAILED=$([[ $before_rerun_failed == *$commit* ]] && echo false || echo true) \
+        LOCKATTR_OLD_TAKES_OVER=$([[ $before_takeover == *$commit* ]] && echo false || echo true) \
         LOCKATTR_OLD_WORKER=$target/$folder/lockattr-worker-$commit \
         cargo test --locked --profile "$profile" --workspace --all-features --test versions -- "$mode" "${stores[@]}"
 done

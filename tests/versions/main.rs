@@ -25,6 +25,7 @@ use servers::mariadb::MariaDb;
 use servers::mongodb::MongoDb;
 use servers::postgres::Postgres;
 use servers::redis::Redis;
+use servers::s3::S3;
 use servers::zookeeper::ZooKeeper;
 use servers::{Failure, Server};
 
@@ -34,6 +35,8 @@ const OLD_WORKER_VAR: &str = "LOCKATTR_OLD_WORKER";
 const OLD_IS_EARLY_VAR: &str = "LOCKATTR_OLD_IS_EARLY";
 /// Environment variable: `true` if the older release has `rerun_failed`.
 const OLD_RERUNS_FAILED_VAR: &str = "LOCKATTR_OLD_RERUNS_FAILED";
+/// Environment variable: `true` if the older release has takeover.
+const OLD_TAKES_OVER_VAR: &str = "LOCKATTR_OLD_TAKES_OVER";
 /// Environment variable: if set, this program acts as the current version's worker.
 const IS_WORKER_VAR: &str = "LOCKATTR_IS_WORKER";
 
@@ -50,6 +53,7 @@ fn start_store(store: &str, folder: &Path) -> Result<(Option<Server>, String), F
         "etcd" => Server::start(Etcd::standalone()?),
         "zookeeper" => Server::start(ZooKeeper::standalone()),
         "kubernetes" => Server::start(Kubernetes::default()),
+        "s3" => Server::start(S3::Minio),
         other => return Err(format!("unknown store `{other}`").into()),
     }?;
     let url = server.url();
@@ -83,6 +87,9 @@ fn run() -> Result<(), Failure> {
         }
         if std::env::var(OLD_RERUNS_FAILED_VAR)?.parse()? {
             shared_state::check_rerun_failed(store, &url, &old, &new)?;
+        }
+        if std::env::var(OLD_TAKES_OVER_VAR)?.parse()? {
+            records::check_journals(store, &url, &old, &new)?;
         }
         records::check(store, &url, &old, &new)?;
         let workers = [old.as_path(), &new].repeat(PROCESSES / 2);

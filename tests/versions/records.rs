@@ -42,3 +42,19 @@ pub(crate) fn check_waitlist(store: &str, url: &str, old: &Path, new: &Path) -> 
     print!("{store:<9} a free key and its waitlist: {report}");
     Ok(())
 }
+
+/// Each version takes over the leases in a journal that the other has left.
+pub(crate) fn check_journals(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
+    for (key, dead, successor) in [("upgrade:journal", old, new), ("rollback:journal", new, old)] {
+        let directory = tempfile::tempdir()?;
+        for (worker, scenario) in [(dead, "write records"), (successor, "take over")] {
+            let mut command = Command::new(worker);
+            command.args([url, key, scenario]).env(IS_WORKER_VAR, "").stdout(Stdio::null());
+            if !command.env("LOCKATTR_TAKEOVER_DIR", directory.path().join("journals")).status()?.success() {
+                return Err(format!("{store}, {key}: `{scenario}` failed").into());
+            }
+        }
+        println!("{store:<9} {key}: a lock, readers and permits were taken over");
+    }
+    Ok(())
+}

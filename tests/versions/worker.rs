@@ -193,6 +193,12 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
             // Like a crash, this closes no session.
             std::process::exit(0);
         }
+        "take over" => {
+            for kind in ["exclusive", "readers", "permits"] {
+                locker.lock(format!("{key}:{kind}")).wait(EXPIRES).acquire().await?.release().await?;
+            }
+            return Ok(());
+        }
         "wait once" => return wait_once(&locker, key).await,
         _ => {}
     }

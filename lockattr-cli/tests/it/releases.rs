@@ -100,6 +100,23 @@ const V0_1_3: &[Row] = &[
     ("lockattr run -k job --once-per 366d --rerun-failed -n -E 3 -- true", 3, ""),
 ];
 
+const V0_1_4: &[Row] = &[
+    ("lockattr run -k a --takeover-dir leases -- true && lockattr run -k a --no-takeover -- true", 0, ""),
+    ("lockattr run -k a --max-hold 0.1 -- sleep 1000", 75, ""),
+    ("lockattr run -k a --kill-after 0.1 -c 'sleep 1000 &'", 0, ""),
+    (
+        "lockattr run -k job --once-per @yearly --catch-up --rerun-failed --json -- true",
+        0,
+        "success_recorded:bool",
+    ),
+    ("lockattr run -k job --once-per @yearly --catch-up --skip-done --json -- false", 0, "done:bool"),
+    (
+        "lockattr list --recent 1h && lockattr show job --succeeded-within 1h --json",
+        0,
+        "last_run/outcome:string last_run/holder/pid:number last_run/started_at:string last_run/age_ms:number",
+    ),
+];
+
 fn type_of(value: Option<&Value>) -> &'static str {
     match value {
         None => "missing",
@@ -140,4 +157,9 @@ fn v0_1_2_commands_still_work() {
 #[test]
 fn v0_1_3_commands_still_work() {
     assert_still_works(V0_1_3);
+}
+
+#[test]
+fn v0_1_4_commands_still_work() {
+    assert_still_works(V0_1_4);
 }
