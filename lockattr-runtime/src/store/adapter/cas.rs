@@ -4,7 +4,7 @@
 //! Invariant: a step that loses a race has no effect. A lease is timed from the read, so a late write leaves less time
 //! than the response reported, never more.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,43 +35,53 @@ pub(crate) const MAX_CAS_ATTEMPTS: usize = 64;
 /// rejection is already known, and these tries delay it.
 const MAX_RESERVATION_ATTEMPTS: usize = 2;
 
-/// How long a request waits for a stripe (one mutex of a [`StripedMutex`]) before replacing it with a new one. This is
+/// How long a request waits for its key's mutex before replacing it with a new one. This is
 /// well below the timeout of an acquisition attempt, which is a second or more.
-const STRIPE_LOCK_TIMEOUT: Duration = Duration::from_millis(250);
+const KEY_MUTEX_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Serializes this process's requests to join a group, using one mutex per hash bucket of keys. If many requests read a
+/// Serializes this process's requests to join a group, using one mutex per key. If many requests read a
 /// record at once, only one of them could write it.
 ///
-/// This only avoids retries, and is not needed for correctness. A stripe may be held by a future that is neither polled
-/// nor dropped, so waiters replace the stripe after a timeout.
-#[derive(Debug, Default)]
-pub(crate) struct StripedMutex([Mutex<Arc<Stripe>>; 32]);
+/// This only avoids retries, and is not needed for correctness. A mutex may be held by a future that is neither polled
+/// nor dropped, so waiters replace it after a timeout.
+#[derive(Default)]
+pub(crate) struct KeyMutexes(Mutex<HashMap<Arc<str>, Arc<tokio::sync::Mutex<()>>>>);
 
-type Stripe = tokio::sync::Mutex<()>;
+impl std::fmt::Debug for KeyMutexes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // Keys may be personal data.
+        f.debug_struct("KeyMutexes").finish_non_exhaustive()
+    }
+}
 
-impl StripedMutex {
+impl KeyMutexes {
     /// Locks the mutex for `key`. Returns `None` instead of waiting if the keeper cannot provide a timer, because the
     /// wait might then never end.
     async fn lock(&self, key: &str) -> Option<OwnedMutexGuard<()>> {
-        let mut hasher = DefaultHasher::new();
-        key.hash(&mut hasher);
-        let bucket = &self.0[usize::try_from(hasher.finish() % 32).unwrap_or_default()];
-        let current = || bucket.lock();
         loop {
-            let stripe = Arc::clone(&current());
-            if let Ok(guard) = Arc::clone(&stripe).try_lock_owned() {
+            let mutex = self.get_or_insert(key);
+            if let Ok(guard) = Arc::clone(&mutex).try_lock_owned() {
                 return Some(guard);
             }
             let keeper = Keeper::get_or_start().ok()?;
-            let timeout = pin!(keeper.sleep_until(Moment::now() + STRIPE_LOCK_TIMEOUT));
-            if let Some(guard) = run_until_cancelled(timeout, pin!(Arc::clone(&stripe).lock_owned())).await {
+            let timeout = pin!(keeper.sleep_until(Moment::now() + KEY_MUTEX_TIMEOUT));
+            if let Some(guard) = run_until_cancelled(timeout, pin!(Arc::clone(&mutex).lock_owned())).await {
                 return Some(guard);
             }
-            let mut current = current();
-            if Arc::ptr_eq(&current, &stripe) {
+            if let Some(current) = self.0.lock().get_mut(key).filter(|current| Arc::ptr_eq(current, &mutex)) {
                 *current = Arc::default();
             }
         }
+    }
+
+    fn get_or_insert(&self, key: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut mutexes = self.0.lock();
+        if mutexes.len() == mutexes.capacity() {
+            mutexes.retain(|_, mutex| Arc::strong_count(mutex) > 1);
+            let in_use = mutexes.len();
+            mutexes.reserve(in_use);
+        }
+        Arc::clone(mutexes.entry(key.into()).or_default())
     }
 }
 
@@ -110,7 +120,7 @@ pub(crate) trait CasBackend: Sync {
     /// for compatibility with lockattr's first version.
     const WINDOW_RESOLUTION: Duration = Duration::from_nanos(1);
 
-    fn group_join_mutexes(&self) -> &StripedMutex;
+    fn group_join_mutexes(&self) -> &KeyMutexes;
 
     fn read(&self, key: &str) -> impl Future<Output = Result<Snapshot<Self::Version>, StoreError>> + Send;
 
@@ -327,14 +337,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_unpolled_future_does_not_block_a_stripe() {
-        let stripes = StripedMutex::default();
-        let first = stripes.lock("k").await;
-        let mut second = pin!(stripes.lock("k"));
+    async fn an_unpolled_future_does_not_block_its_key() {
+        let mutexes = KeyMutexes::default();
+        let first = mutexes.lock("k").await;
+        let mut second = pin!(mutexes.lock("k"));
         assert!(poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_pending())).await);
-        // The stripe now passes to `second`, which is never polled again.
+        // The mutex now passes to `second`, which is never polled again.
         drop(first);
-        let third = tokio::time::timeout(Duration::from_secs(60), stripes.lock("k")).await;
+        let third = tokio::time::timeout(Duration::from_secs(60), mutexes.lock("k")).await;
         assert!(third.is_ok(), "no turn comes");
     }
 }

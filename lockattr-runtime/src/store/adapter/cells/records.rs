@@ -14,7 +14,7 @@ use super::format::{self, StoredRecord};
 use super::{Cell, Cells, Change, OPERATOR_LOG_TARGET, cancellation, timer};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Released, Renewed};
-use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, StripedMutex};
+use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, KeyMutexes, Snapshot};
 use crate::store::dispatch::Dispatcher;
 use crate::store::rules::clock::{self, ClockReading};
 use crate::store::rules::group::{self, aging};
@@ -41,7 +41,7 @@ pub(super) struct CellStoreInner<C: Cells> {
     /// Runs the store's operations on the keeper. Custom cells have none.
     pub(super) dispatcher: Option<Dispatcher>,
     pub(super) cache: RecordCache<C::Version>,
-    key_locks: StripedMutex,
+    key_locks: KeyMutexes,
     pub(super) restored_warning: Once,
 }
 
@@ -77,7 +77,7 @@ impl<C: Cells> CellStoreInner<C> {
             clock,
             dispatcher,
             cache: RecordCache::default(),
-            key_locks: StripedMutex::default(),
+            key_locks: KeyMutexes::default(),
             restored_warning: Once::new(),
         }
     }
@@ -256,7 +256,7 @@ fn wall_time_not_before_last_grant(local: Duration, record: &RecordData) -> Dura
 impl<C: Cells> CasBackend for CellStoreInner<C> {
     type Version = RecordVersion<C::Version>;
 
-    fn group_join_mutexes(&self) -> &StripedMutex {
+    fn group_join_mutexes(&self) -> &KeyMutexes {
         &self.key_locks
     }
 

@@ -15,7 +15,7 @@ use crate::error::{LockError, Step};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
 };
-use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, StripedMutex};
+use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, KeyMutexes, Snapshot};
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
 use crate::store::contract::{Audit, Feature, Store, TakeoverInfo, WaitlistRequest, WaitlistStatus, Watch};
@@ -33,7 +33,7 @@ pub(crate) struct SqlStoreInner<D: SqlDriver> {
     pub(crate) table: TableName,
     pub(crate) state: D::BackendState,
     pub(crate) batcher: Batcher,
-    key_locks: StripedMutex,
+    key_locks: KeyMutexes,
 }
 
 impl<D: Dialect> SqlStore<D> {
@@ -45,7 +45,7 @@ impl<D: Dialect> SqlStore<D> {
             table: options.table,
             state,
             batcher: Batcher::new(MAX_CONNECTIONS),
-            key_locks: StripedMutex::default(),
+            key_locks: KeyMutexes::default(),
         }))
     }
 
@@ -187,7 +187,7 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
 
     const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
 
-    fn group_join_mutexes(&self) -> &StripedMutex {
+    fn group_join_mutexes(&self) -> &KeyMutexes {
         &self.key_locks
     }
 

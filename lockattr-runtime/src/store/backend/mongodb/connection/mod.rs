@@ -22,7 +22,7 @@ use self::recovery::SilentPeriod;
 use super::error;
 use crate::error::StoreError;
 use crate::rt::future::run_until_cancelled;
-use crate::store::adapter::cas::StripedMutex;
+use crate::store::adapter::cas::KeyMutexes;
 use crate::store::dispatch::{self, Dispatcher, Priority, SlotLimits};
 use crate::store::support::batch::Batcher;
 use crate::time::Moment;
@@ -45,7 +45,7 @@ pub(super) struct Connection {
     database: String,
     collection: String,
     pub(super) dispatcher: Dispatcher,
-    pub(super) key_locks: StripedMutex,
+    pub(super) key_locks: KeyMutexes,
     pub(super) batcher: Batcher,
 }
 
@@ -66,7 +66,7 @@ impl Connection {
                 releases: MAX_CONCURRENT_REQUESTS,
                 others: MAX_CONCURRENT_REQUESTS,
             }),
-            key_locks: StripedMutex::default(),
+            key_locks: KeyMutexes::default(),
             batcher: Batcher::new(MAX_CONCURRENT_REQUESTS),
         }
     }

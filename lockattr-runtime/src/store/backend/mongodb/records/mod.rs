@@ -17,7 +17,7 @@ use super::queries::{
 use super::{COMMAND_TIMEOUT, MongoDbStore, error};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner, Released};
-use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, StripedMutex};
+use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, KeyMutexes, Snapshot};
 use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::WatchEvent;
@@ -33,7 +33,7 @@ impl CasBackend for MongoDbStore {
 
     const WINDOW_RESOLUTION: Duration = Duration::from_millis(1);
 
-    fn group_join_mutexes(&self) -> &StripedMutex {
+    fn group_join_mutexes(&self) -> &KeyMutexes {
         &self.connection.key_locks
     }
 

@@ -19,7 +19,7 @@ use super::error;
 use super::queries::Script;
 use crate::error::StoreError;
 use crate::lease::Lease;
-use crate::store::adapter::cas::StripedMutex;
+use crate::store::adapter::cas::KeyMutexes;
 use crate::store::support::tls;
 
 /// The connections to all servers of one `RedisStore`, shared by its clones.
@@ -28,7 +28,7 @@ pub(crate) struct StoreConnection {
     /// The primary or, in a cluster, any one node. Pub/sub notifications arrive through this node.
     pub(super) node: Arc<Node>,
     cluster: Option<Arc<Cluster>>,
-    pub(super) cas_locks: StripedMutex,
+    pub(super) cas_locks: KeyMutexes,
 }
 
 impl StoreConnection {
@@ -44,7 +44,7 @@ impl StoreConnection {
                 (Arc::clone(&cluster.seed), Some(cluster))
             }
         };
-        Arc::new(Self { endpoint, node, cluster, cas_locks: StripedMutex::default() })
+        Arc::new(Self { endpoint, node, cluster, cas_locks: KeyMutexes::default() })
     }
 
     /// Runs a script on the server that has `key`. In a cluster, the script's other keys must be in the same hash slot.

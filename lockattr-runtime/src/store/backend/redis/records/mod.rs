@@ -15,7 +15,7 @@ use super::connection::transport::node::Node;
 use super::queries::{READ_RECORDS, REPLACE, REPLACE_TO_GRANT};
 use crate::error::StoreError;
 use crate::lease::{Owner, Record};
-use crate::store::adapter::cas::{CasBackend, CasResult, Snapshot, StripedMutex};
+use crate::store::adapter::cas::{CasBackend, CasResult, KeyMutexes, Snapshot};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::ops::{ResponseDependsOn, WatchEvent};
@@ -149,7 +149,7 @@ impl CasBackend for Arc<StoreConnection> {
 
     const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
 
-    fn group_join_mutexes(&self) -> &StripedMutex {
+    fn group_join_mutexes(&self) -> &KeyMutexes {
         &self.cas_locks
     }
 
