@@ -9,6 +9,7 @@
 mod bench;
 mod race;
 mod records;
+mod redis_ttl;
 #[path = "../servers/mod.rs"]
 mod servers;
 mod shared_state;
@@ -90,6 +91,9 @@ fn run() -> Result<(), Failure> {
         }
         if std::env::var(OLD_TAKES_OVER_VAR)?.parse()? {
             records::check_journals(store, &url, &old, &new)?;
+        }
+        if store == "redis" {
+            redis_ttl::check(&old, &new)?;
         }
         records::check(store, &url, &old, &new)?;
         let workers = [old.as_path(), &new].repeat(PROCESSES / 2);

@@ -151,6 +151,30 @@ async fn start_or_repeat_runs(locker: &Locker, prefix: &str, is_first: bool) -> 
     Ok(())
 }
 
+/// Keys, each with the time for which `hold_each` blocks it.
+pub(crate) fn unrenewed_leases() -> impl Iterator<Item = (String, Duration)> {
+    let batched = (0..60).map(|n| format!("batched {n}"));
+    let kinds = ["plain", "ticket", "reader", "kept"].map(str::to_owned).into_iter().chain(batched);
+    kinds.flat_map(|kind| {
+        [60, 999, 1000, 86_400].map(|seconds| (format!("{kind}:{seconds}"), Duration::from_secs(seconds)))
+    })
+}
+
+async fn hold_each(locker: &Locker) -> Result<(), LockError> {
+    let mut batch = tokio::task::JoinSet::new();
+    for (key, duration) in unrenewed_leases() {
+        let request = locker.lock(&key).expires(duration).renew(false);
+        match key.split([' ', ':']).next() {
+            Some("batched") => drop(batch.spawn(request.acquire())),
+            Some("kept") => request.expires(EXPIRES).min_hold(duration).acquire().await?.release().await?,
+            #[cfg(not(early_release))]
+            Some("ticket") => drop(request.acquire().await?.detach().await?),
+            kind => std::mem::forget(request.read(kind == Some("reader")).acquire().await?),
+        }
+    }
+    batch.join_all().await.into_iter().try_for_each(|guard| guard.map(std::mem::forget))
+}
+
 /// Prints a line before it waits for `key`, and the token once it holds it. Releases it when stdin ends.
 async fn wait_once(locker: &Locker, key: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
     println!();
@@ -192,6 +216,13 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
             start_or_repeat_runs(&locker, key, scenario == "start runs").await?;
             // Like a crash, this closes no session.
             std::process::exit(0);
+        }
+        "hold each" => return Ok(hold_each(&locker).await?),
+        "release each" => {
+            for (key, _) in unrenewed_leases() {
+                locker.lock(key).acquire().await?.release().await?;
+            }
+            return Ok(());
         }
         "take over" => {
             for kind in ["exclusive", "readers", "permits"] {

@@ -91,6 +91,9 @@ impl Baseline for Redis {
             release.arg(plain_key(lease));
         }
         release.arg(owner(lease));
+        if self.acquire.is_some() {
+            release.arg(1);
+        }
         let reply = self.connection.clone().send_packed_command(&release).await.expect("the server answers");
         assert_eq!(reply, Value::Int(1));
     }

@@ -19,6 +19,7 @@ pub(crate) mod watchdog;
 
 use std::io::Write as _;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use lockattr::lease::FencingToken;
 use lockattr::{Guard, Locker, Moment};
@@ -36,6 +37,9 @@ use crate::args::{RunArguments, StoreArguments};
 use crate::exit::{Failure, LOST, NOT_EXECUTABLE};
 use crate::format::{format_rounded_duration, shell_quote};
 use crate::store::describe_store;
+
+/// The stores' default. Setting it keeps Redis from forgetting a plain run sooner, which `show` may be asked about.
+const LAST_RUN_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(crate) async fn run(options: &RunArguments, store: &StoreArguments, json: bool) -> ExitCode {
     let output = MessagePrinter { json, verbose: options.verbose };
@@ -146,7 +150,8 @@ async fn connect_and_acquire(
     let started = Moment::now();
     let connected = signals.run_until_signal(connect(store, options, output)).await;
     stats.waited = Moment::now().since(started);
-    let locker = connected.map_err(RunReport::interrupted)??.lock_delay(options.lock_delay);
+    let locker = connected.map_err(RunReport::interrupted)??;
+    let locker = locker.retention(LAST_RUN_RETENTION).map_err(Failure::from)?.lock_delay(options.lock_delay);
     let locker = configure_takeover(locker, options);
     signals
         .run_until_signal(nested::check_not_held_by_enclosing_run(&locker, &options.keys))

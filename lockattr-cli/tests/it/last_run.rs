@@ -209,3 +209,13 @@ fn a_failed_health_check_names_its_cause() {
         assert!(code == 1 && text.contains(cause), "{code}: {text}");
     }
 }
+
+#[test]
+fn redis_keeps_a_plain_run_for_a_week() {
+    use crate::servers::{Server, redis::Redis};
+
+    let server = Server::start(Redis::default()).unwrap();
+    assert!(User::with_url(&server.url()).run_script("-k k", "true").status().unwrap().success());
+    let reply = Redis::send(server.endpoint.address(), &["TTL", "lockattr:k"]).unwrap();
+    assert!(reply[1..].trim().parse::<u32>().unwrap() > 7 * 24 * 3600, "{reply}");
+}

@@ -19,16 +19,25 @@ struct LockedInner {
     /// `None` if the lock has no template, in which case the key is printed.
     template: Option<Cow<'static, str>>,
     key: String,
+    is_fixed: bool,
 }
 
 impl Locked {
     pub(crate) fn new(template: impl Into<Cow<'static, str>>, key: impl Into<String>) -> Self {
-        Self(Arc::new(LockedInner { template: Some(template.into()), key: key.into() }))
+        Self::from_attribute(template, key, false)
+    }
+
+    pub(crate) fn from_attribute(
+        template: impl Into<Cow<'static, str>>,
+        key: impl Into<String>,
+        is_fixed: bool,
+    ) -> Self {
+        Self(Arc::new(LockedInner { template: Some(template.into()), key: key.into(), is_fixed }))
     }
 
     /// Creates a name without a template, which prints as its key.
     pub(crate) fn from_key(key: &str) -> Self {
-        Self(Arc::new(LockedInner { template: None, key: key.into() }))
+        Self(Arc::new(LockedInner { template: None, key: key.into(), is_fixed: false }))
     }
 
     /// Returns the key template, or the source code of the key expression.
@@ -41,6 +50,12 @@ impl Locked {
     #[must_use]
     pub fn key(&self) -> &str {
         &self.0.key
+    }
+
+    /// Whether this is an attribute's key that is the same in every call: a template without placeholders, or the name
+    /// of a constant.
+    pub(crate) fn is_fixed(&self) -> bool {
+        self.0.is_fixed
     }
 
     /// The label for metrics: the template. Keys without one share the empty label, to keep cardinality bounded.

@@ -125,6 +125,18 @@ impl fmt::Display for Holder {
     }
 }
 
+/// What a key's record is needed for after the lease. Only Redis distinguishes these, because its records take the
+/// application's memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RecordUse {
+    /// The key is probably used once, so its record may go soon after a release.
+    Transient,
+    /// Someone may look for the key's last run.
+    History,
+    /// The lease may leave a minimum hold or a used window. The key starts with the locker's prefix of this length.
+    Job { prefix_len: u8 },
+}
+
 /// A request to a store to lease one key to one owner for a limited time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -167,6 +179,7 @@ pub struct Lease {
     pub(crate) rank: u8,
     /// Set by a takeover. The release then expires an exclusive lease, so that the record still shows a crash.
     pub(crate) is_holder_dead: bool,
+    pub(crate) record_use: RecordUse,
     pub(crate) remarks: RemarkSlot,
 }
 
@@ -194,6 +207,7 @@ impl Lease {
             holder,
             rank: 0,
             is_holder_dead: false,
+            record_use: RecordUse::History,
             remarks: RemarkSlot::default(),
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::engine::takeover;
 use super::locker::Locker;
 use crate::error::LockError;
+use crate::lease::RecordUse;
 use crate::time::Moment;
 
 /// The minimum time between a locker's collections, and also the minimum retention.
@@ -28,8 +29,8 @@ impl Locker {
     /// Lower it if most keys are used only once. Each locker deletes old records about once an hour, so the
     /// shortest retention among a store's lockers applies.
     ///
-    /// On Redis, set `RedisOptions::retention` instead. Redis expires records itself, and a shorter value
-    /// here makes lockers scan the entire database.
+    /// On Redis, prefer `RedisOptions::retention`. Either setting replaces the default of 110 minutes for released
+    /// locks, but a value below seven days here makes the locker scan the entire database every hour.
     ///
     /// # Errors
     ///
@@ -44,6 +45,14 @@ impl Locker {
         }
         self.retention = Some(retention);
         Ok(self)
+    }
+
+    pub(super) fn record_use(&self, is_job: bool) -> RecordUse {
+        match self.retention {
+            _ if is_job => RecordUse::Job { prefix_len: self.prefix.len().try_into().unwrap_or(u8::MAX) },
+            Some(_) => RecordUse::History,
+            None => RecordUse::Transient,
+        }
     }
 
     /// Starts deleting old records in the background, unless this locker has done so within `COLLECT_INTERVAL`. Called

@@ -34,7 +34,7 @@ impl Keys {
     /// Adds the key from an expression. A key that still contains a placeholder for one of `arguments` was meant as a
     /// template, and is rejected because all calls would share one lock.
     fn push_and_reject_placeholders(&mut self, source: &'static str, key: &str, arguments: &[&str]) {
-        let locked = Locked::new(source, key);
+        let locked = Locked::from_attribute(source, key, is_constant_name(source));
         if arguments.iter().any(|name| has_placeholder(key, name)) {
             let reason = "contains a placeholder that was not interpolated; use a string literal in the attribute, or `format!`";
             self.error.get_or_insert(LockError::InvalidKey { locked: locked.clone(), reason });
@@ -49,6 +49,13 @@ impl Keys {
             self.error.get_or_insert(LockError::InvalidKey { locked, reason });
         }
     }
+}
+
+/// Whether the expression `source` looks like `REPORT` or `keys::REPORT`.
+fn is_constant_name(source: &str) -> bool {
+    let name = source.rsplit([':', ' ', '&', '*']).next().unwrap_or_default();
+    !source.contains(['(', '[', '.', '+'])
+        && name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'))
 }
 
 /// Whether `{name}`, `{name.field}` or `{name:spec}` is in `key`.
@@ -66,7 +73,7 @@ pub fn template(
     texts: &[&str],
     values: &[fmt::Arguments<'_>],
 ) {
-    keys.list.push(Locked::new(template, rendered(separators, texts, values)));
+    keys.list.push(Locked::from_attribute(template, rendered(separators, texts, values), values.is_empty()));
 }
 
 /// Renders a template: the literal `texts`, with the encoded `values` between them.

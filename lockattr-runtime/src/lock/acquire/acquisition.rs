@@ -214,7 +214,7 @@ impl<'a> Acquisition<'a> {
             let wake = self.queue_handle.as_ref().map(|queued| Arc::clone(&queued.waiter.notify));
             let claim = Claim::new(
                 shared,
-                self.request.build_leases(shared.env.generate_owner(), tokens),
+                self.request.build_leases(self.locker, shared.env.generate_owner(), tokens),
                 &self.request.key_names[0],
                 wake,
             );

@@ -16,7 +16,7 @@ use super::state::retry::Backoff;
 use crate::error::{LockError, Locked, LossCause, Step, StoreError, format_causes};
 use crate::held::HeldState;
 use crate::key;
-use crate::lease::{FencingToken, Lease, Mode, Owner, Renewed};
+use crate::lease::{FencingToken, Lease, Mode, Owner, RecordUse, Renewed};
 use crate::rt::future::BoxFuture;
 use crate::store::contract::Feature;
 use crate::time::lease_deadline_with_drift_margin;
@@ -96,7 +96,7 @@ impl Ticket {
             if record.is_some_and(|record| record.token > ceiling) {
                 // The ticket's lease has ended, and a delayed request has acquired the key again for the same owner.
                 // Nobody uses that new lease, so release it. If the release fails, the lease expires.
-                let _ = self.release(shared).await;
+                let _ = self.release(shared, RecordUse::History).await;
                 return Ok(None);
             }
         }
@@ -109,8 +109,8 @@ impl Ticket {
         Ok(Some(remaining))
     }
 
-    async fn release(&self, shared: &LockerInner) -> Result<(), LockError> {
-        let lease = self.lease();
+    async fn release(&self, shared: &LockerInner, record_use: RecordUse) -> Result<(), LockError> {
+        let lease = Lease { record_use, ..self.lease() };
         // Every response counts as success, even "not held": an earlier try of this request may already have released
         // the lease.
         self.send_with_retry(shared, Step::Release, || shared.store.release(&lease, None)).await?;
@@ -189,7 +189,7 @@ impl Locker {
         // Renew first, to find out whether the lease was lost. A release cannot show that, because stores also confirm
         // the release of an expired lease.
         self.renew_ticket(ticket, Step::Release).await?;
-        ticket.release(&self.shared).await
+        ticket.release(&self.shared, self.record_use(false)).await
     }
 
     async fn renew_ticket(&self, ticket: &Ticket, step: Step) -> Result<Duration, LockError> {

@@ -10,6 +10,7 @@ mod logins;
 mod nodes;
 mod policies;
 mod replicas;
+mod retention;
 #[cfg(all(target_os = "linux", feature = "redis"))]
 mod rules;
 mod runtimes;

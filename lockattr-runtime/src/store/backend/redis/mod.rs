@@ -212,7 +212,7 @@ impl Store for RedisStore {
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        cas::apply_rule(&self.0, key, Reopen(token)).await
+        cas::apply_rule(&records::Records::of(&self.0), key, Reopen(token)).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

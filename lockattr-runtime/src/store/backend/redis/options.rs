@@ -45,11 +45,13 @@ impl RedisOptions {
         self
     }
 
-    /// Sets how long an unused lock record (about 300 bytes) is kept, from one hour to the default of seven days.
+    /// Sets how long every unused record is kept, from one hour to seven days. A safety margin of 50 minutes is added.
+    ///
+    /// By default, that is one hour for a released plain lock, and seven days for jobs, fixed keys and crashed holders.
     ///
     /// It must exceed every [`lock_delay`](crate::Locker::lock_delay). Use the same value in all processes.
     pub fn retention(mut self, retention: Duration) -> Self {
-        self.config.retention = retention.clamp(HOUR, MAX_RECORD_RETENTION);
+        self.config.retention = Some(retention.clamp(HOUR, MAX_RECORD_RETENTION));
         self
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use redis::{Cmd, Value};
 
+use super::Records;
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Released, Renewed, Waiting};
 use crate::store::adapter::cas;
@@ -31,7 +32,7 @@ pub(crate) async fn acquire(
 ) -> Result<Acquired, StoreError> {
     check_lock_delay_within_retention(connection, std::slice::from_ref(lease))?;
     if lease.mode != Mode::Exclusive {
-        return Box::pin(cas::acquire(connection, lease)).await;
+        return Box::pin(cas::acquire(&Records::of(connection), lease)).await;
     }
     if lease.once_per.is_some() && connection.node.required_replica_acks() > 0 {
         // Checks the replicas with a read first. A grant that they fail to acknowledge would use up the `once_per`
@@ -75,7 +76,7 @@ pub(crate) async fn acquire_or_join_queue(
 
 pub(crate) async fn renew(connection: &Arc<StoreConnection>, lease: &Lease) -> Result<Renewed, StoreError> {
     if lease.mode != Mode::Exclusive {
-        return Box::pin(cas::renew(connection, lease)).await;
+        return Box::pin(cas::renew(&Records::of(connection), lease)).await;
     }
     let fill = |command: &mut Cmd, node: &Node| {
         append_key_count_and_keys(command, [&*lease.key]);
@@ -100,7 +101,8 @@ pub(crate) async fn release(
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
     if !lease.has_ordinary_release() {
-        return Box::pin(cas::release(connection, lease, keep)).await;
+        let records = Records { connection, is_transient: connection.node.is_transient(lease) };
+        return Box::pin(cas::release(&records, lease, keep)).await;
     }
     codec::decode_released(&run_release_script(connection, std::slice::from_ref(lease), keep).await?)
 }
@@ -117,7 +119,7 @@ pub(crate) async fn acquire_many(
     let response = if is_atomic {
         run_acquire_script(connection, leases).await?
     } else {
-        cas::acquire_one_by_one_or_reserve(store, connection, leases).await?
+        cas::acquire_one_by_one_or_reserve(store, &Records::of(connection), leases).await?
     };
     // A multi-key waiter cannot join the queue, so it suspends the queue of the key that blocks it. This also marks the
     // record as having waiters, without which a release publishes no notification.
@@ -204,7 +206,7 @@ async fn confirm_grant_or_reserve_for_writer(
             if let Some(found) = holder.take() {
                 if group::is_group(&found) {
                     // Boxed, like all rare paths, so that the futures of common requests stay small.
-                    Box::pin(cas::reserve_keys_for_writer(connection, leases, *index)).await;
+                    Box::pin(cas::reserve_keys_for_writer(&Records::of(connection), leases, *index)).await;
                 }
                 *holder = group::reported_holder(&found);
             }
@@ -231,11 +233,15 @@ async fn run_release_script(
         for lease in leases {
             codec::append_owner(command, lease.owner);
         }
+        for lease in leases {
+            command.arg(u8::from(node.is_transient(lease)));
+        }
         if connection.node.is_cluster() {
             command.arg("1");
         }
     };
-    let response = connection.run_script_or_batch(leases, BatchOp::Release(keep), &RELEASE, fill).await?;
+    let operation = BatchOp::Release { keep, is_transient: connection.node.is_transient(&leases[0]) };
+    let response = connection.run_script_or_batch(leases, operation, &RELEASE, fill).await?;
     // If a failover loses a minimum hold or a success, the job runs again.
     if keep.is_some() || leases[0].is_success {
         response.wait_for_replicas(leases[0].ttl).await?;

@@ -142,7 +142,19 @@ fn append_optional_owner(command: &mut Cmd, owner: Option<Owner>) {
     }
 }
 
-impl CasBackend for Arc<StoreConnection> {
+pub(super) struct Records<'a> {
+    connection: &'a StoreConnection,
+    /// Whether a write that frees the key shortens its TTL.
+    is_transient: bool,
+}
+
+impl<'a> Records<'a> {
+    pub(super) fn of(connection: &'a StoreConnection) -> Self {
+        Self { connection, is_transient: false }
+    }
+}
+
+impl CasBackend for Records<'_> {
     /// The raw token, owner, expiry and holder fields as they were read, which a write compares to detect a concurrent
     /// change. All are empty if the key has no record.
     type Version = [Vec<u8>; 4];
@@ -150,7 +162,7 @@ impl CasBackend for Arc<StoreConnection> {
     const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
 
     fn group_join_mutexes(&self) -> &KeyMutexes {
-        &self.cas_locks
+        &self.connection.cas_locks
     }
 
     /// Whether to write the record even though the request did not change it. With `replicas`, a retried request may
@@ -162,7 +174,7 @@ impl CasBackend for Arc<StoreConnection> {
         seen: &Snapshot<Self::Version>,
         depends_on: ResponseDependsOn,
     ) -> bool {
-        self.node.required_replica_acks() > 0
+        self.connection.node.required_replica_acks() > 0
             && match depends_on {
                 ResponseDependsOn::Clock => true,
                 ResponseDependsOn::NoPendingWrite => group::has_min_hold(&seen.record, seen.at.now),
@@ -172,6 +184,7 @@ impl CasBackend for Arc<StoreConnection> {
 
     async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {
         let response = self
+            .connection
             .run_script(key, &READ_RECORDS, |command, _| append_key_count_and_keys(command, [key]))
             .await?
             .value;
@@ -216,12 +229,13 @@ impl CasBackend for Arc<StoreConnection> {
                 after.expires.is_some_and(|end| end <= seen.at.now)
                     || group::permit_was_released(&seen.record.holder, &after.holder)
             };
-            let should_notify =
-                matches!(event, Some(WatchEvent::Freed(_))) && (self.node.is_cluster() || may_be_free());
-            command.arg(u8::from(should_notify));
+            let should_notify = matches!(event, Some(WatchEvent::Freed(_)))
+                && (self.connection.node.is_cluster() || may_be_free());
+            command.arg(u8::from(should_notify)).arg(u8::from(self.is_transient));
         };
         let grants = after.token != seen.record.token && after.expires.is_some_and(|end| end > seen.at.now);
-        let response = self.run_script(key, if grants { &REPLACE_TO_GRANT } else { &REPLACE }, fill).await?;
+        let response =
+            self.connection.run_script(key, if grants { &REPLACE_TO_GRANT } else { &REPLACE }, fill).await?;
         match &response.value {
             Value::Int(1) => {
                 // A release does not wait for the replicas: if a failover loses it, the lease merely lasts until it

@@ -161,7 +161,7 @@ mod tests {
         let mut options = Config::default();
         let url = "redis://ann:p%40ss@host:7000/3?allow_eviction=true&retention=36&replicas=2";
         let endpoint = parse_endpoint_and_apply_options(url, &mut options).unwrap();
-        assert_eq!((options.retention, options.replicas), (HOUR * 36, 2));
+        assert_eq!((options.retention, options.replicas), (Some(HOUR * 36), 2));
         let settings = endpoint.settings().redis_settings();
         assert_eq!((settings.username(), settings.password()), (Some("ann"), Some("p@ss")));
         assert_eq!((settings.db(), options.allow_eviction), (3, true));

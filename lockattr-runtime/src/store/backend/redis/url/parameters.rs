@@ -57,7 +57,7 @@ impl QueryParameters {
             "retention" => {
                 let hours = value.parse::<u32>().ok().filter(|hours| (1..=7 * 24).contains(hours));
                 options.retention =
-                    HOUR * hours.ok_or("`retention=` must be a number of hours from 1 to 168")?;
+                    Some(HOUR * hours.ok_or("`retention=` must be a number of hours from 1 to 168")?);
             }
             "replicas" => {
                 options.replicas =

@@ -39,7 +39,7 @@ pub(crate) enum BatchOp {
     /// An acquisition, with the parameters for joining the key's queue if the caller wants to wait there.
     Acquire(Option<Waiting>),
     /// A release, with the lease's minimum hold if it has one.
-    Release(Option<Duration>),
+    Release { keep: Option<Duration>, is_transient: bool },
 }
 
 /// The operation and parameters by which a batch's requests are sorted and grouped. `batch.lua` handles each group in
@@ -50,7 +50,7 @@ pub(crate) enum BatchOp {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BatchGroupKey {
     Acquire { ttl: u64, args: LeaseOptionArgs },
-    Release { min_hold: u64, is_success: bool },
+    Release { min_hold: u64, is_success: bool, is_transient: bool },
 }
 
 pub(super) struct QueuedRequest {
@@ -78,9 +78,9 @@ impl QueuedRequest {
                 },
                 waiting,
             ),
-            BatchOp::Release(keep) => {
+            BatchOp::Release { keep, is_transient } => {
                 let min_hold = keep.map_or(0, codec::micros_ceil);
-                (BatchGroupKey::Release { min_hold, is_success: lease.is_success }, None)
+                (BatchGroupKey::Release { min_hold, is_success: lease.is_success, is_transient }, None)
             }
         };
         let (key, holder) = (Arc::clone(&lease.key), Arc::clone(&lease.holder));
@@ -155,6 +155,8 @@ impl BatchQueue {
 mod tests {
     use super::*;
 
+    const RELEASE: BatchOp = BatchOp::Release { keep: None, is_transient: false };
+
     /// Returns the caller's end of the request, if it was accepted.
     fn push(queue: &mut BatchQueueState, operation: BatchOp) -> Option<impl Sized + use<>> {
         let (responder, caller) = oneshot::channel();
@@ -171,10 +173,7 @@ mod tests {
     #[test]
     fn abandoned_releases_do_not_pile_up() {
         let mut queue = BatchQueueState::default();
-        assert!(
-            (0..4 * QUEUE_LEN_TO_DROP_ABANDONED_RELEASES)
-                .all(|_| push(&mut queue, BatchOp::Release(None)).is_some())
-        );
+        assert!((0..4 * QUEUE_LEN_TO_DROP_ABANDONED_RELEASES).all(|_| push(&mut queue, RELEASE).is_some()));
         assert!(queue.queued_requests.len() <= 2 * QUEUE_LEN_TO_DROP_ABANDONED_RELEASES);
     }
 
@@ -194,6 +193,6 @@ mod tests {
         let callers: Vec<_> =
             (0..=MAX_QUEUED_REQUESTS).filter_map(|_| push(&mut queue, BatchOp::Acquire(None))).collect();
         assert_eq!(callers.len(), MAX_QUEUED_REQUESTS);
-        assert!(push(&mut queue, BatchOp::Release(None)).is_none());
+        assert!(push(&mut queue, RELEASE).is_none());
     }
 }

@@ -1,6 +1,6 @@
 -- Requests about one key each. ARGV: retention; one text; then groups of similar requests:
 --   acquisitions: their number, ttl, rules, and their holder; or an empty holder, followed by that of each request
---   releases: their number with a minus, and their minimum hold
+--   releases: their number with a minus, their minimum hold, and '1' if their keys are transient (free.lua)
 -- The text has the 32 digits of each owner. Then follow, each ended by a comma: the channels for releases and for queue
 -- grants, and for each request the last two arguments of join.lua, or nothing.
 -- Responds with the token of the usual grant. If some requests were not the usual grant or release, it responds with a
@@ -11,28 +11,27 @@ local evicts, first, a, new_in_a_row, responses, details = sub(retention, 1, 1) 
 
 while ARGV[a] do
   local size, span, rules, common_holder = ARGV[a] + 0, ARGV[a + 1]
-  local expires, era, freed_in_era, is_usual, key_ttl
+  local expires, is_usual, key_ttl, transient
   if size > 0 then
     rules, common_holder, a = ARGV[a + 2], ARGV[a + 3], a + 4
-    -- An era is 1,000 seconds.
-    expires, era, freed_in_era = format('%d', now + span), sub(at, 1, 7), sub(freed, 1, 8)
+    expires, key_ttl = format('%d', now + span), format('%d', math.ceil(retention + span / 1000 + 3000000))
     is_usual = rules == '' and #expires == #at
   else
-    size, is_usual, a = -size, span == '0', a + 2
+    size, is_usual, transient, a = -size, span == '0', ARGV[a + 2], a + 3
+    key_ttl = transient == '1' and '6600000'
   end
   for i = first, first + size - 1 do
     local key, owner, holder, is_done = KEYS[i], sub(text, 32 * i - 31, 32 * i), common_holder
     if holder == '' then holder, a = ARGV[a], a + 1 end
     if is_usual and holder then
       -- As in quick_acquire.lua. After two new keys the next is probably new too, and then one read is enough.
-      local is_new, is_free, is_recent, before = new_in_a_row > 1 and next(try('HGETALL', key)) == nil
+      local is_new, is_free, before = new_in_a_row > 1 and next(try('HGETALL', key)) == nil
       if not is_new then
-        local r = try('HMGET', key, 'lockattr', 'owner', 'previous', 'expires', 'queue')
+        local r = try('HMGET', key, 'lockattr', 'owner', 'previous', 'expires', 'queue', 'window')
         local token = r[1]
         if token then
-          -- A key that was granted and freed in this era got its key ttl then (see hand.lua).
-          before, is_recent = r[2], sub(r[4], 1, 8) == freed_in_era and token > era
-          is_free = (is_recent or sub(r[4], 1, 1) == '-') and token < at and #token == #at and (r[5] or '') == ''
+          before = r[2]
+          is_free = sub(r[4], 1, 1) == '-' and not r[6] and token < at and #token == #at and (r[5] or '') == ''
             and before ~= owner and r[3] ~= owner
         else
           is_new = token == false and #call('HGETALL', key) == 0
@@ -45,18 +44,15 @@ while ARGV[a] do
       -- As in keep.lua.
       if is_done and evicts then
         call('PERSIST', key)
-      elseif is_done and (not is_recent or #span > 9) then
-        local window = is_free and call('HMGET', key, 'window')[1]
-        key_ttl = key_ttl or format('%.0f', math.ceil(retention + span / 1000 + 3000000))
-        call('PEXPIRE', key, window and math.ceil(key_ttl + math.max(window - now - span, 0) / 1000) or key_ttl)
+      elseif is_done then
+        call('PEXPIRE', key, key_ttl)
       end
     elseif is_usual then
       -- As in quick_release.lua. Nothing here may raise an error: a repeated release would find the lease gone.
-      local r = try('HMGET', key, 'owner', 'expires', 'holder', 'queue')
+      local r = try('HMGET', key, 'owner', 'expires', 'holder', 'queue', 'window')
       local queue = r[4]
-      is_done = r[1] == owner and r[3] and sub(r[2], 1, 1) ~= '-'
-        and (not (evicts or queue) or (queue or '') == '' and try('HMGET', key, 'window')[1] == false
-          and try('PEXPIRE', key, math.abs(retention) + 3000000) == 1)
+      is_done = r[1] == owner and r[3] and sub(r[2], 1, 1) ~= '-' and (queue or '') == '' and not r[5]
+        and (not (key_ttl or evicts or queue) or try('PEXPIRE', key, key_ttl or math.abs(retention) + 3000000) == 1)
         and try('HSET', key, 'expires', freed) == 0
     end
     if not is_done then
@@ -66,7 +62,7 @@ while ARGV[a] do
       end
       local watch, stays = details[i + 2]:match('^(%d+ %d+) (%d+)')
       local arguments = holder and {retention, details[1], owner, span, holder, rules, details[2], watch, stays}
-        or {retention, details[1], span, owner}
+        or {retention, details[1], span, owner, transient}
       local name = watch and 'join' or holder and 'acquire' or 'release'
       local has_run, response = pcall(script, name, call, format, at, now, {key}, arguments)
       responses[#responses + 1] = i

@@ -7,7 +7,7 @@ local function hand(key, owner, queue)
     if open - now > 0 and open - now < 10000000 then return queue end
     queue = queue:sub(start)
   end
-  local r = call('HMGET', key, 'lockattr', 'previous', 'window', 'granted')
+  local r = call('HMGET', key, 'lockattr', 'previous', 'window')
   while queue ~= '' do
     local next, till, size, rest = queue:match('^(%x+) (%d+) (%d+) ()')
     local place = queue:sub(rest, rest + size - 1)
@@ -30,12 +30,8 @@ local function hand(key, owner, queue)
       if listening[2] ~= 0 then call('HDEL', key, '') end
       local reached = listening[2] ~= 0 and redis.pcall('PUBLISH', channel, table.concat(turn, ' '))
       if type(reached) == 'number' and reached > 0 then
-        -- `keep` costs a sixth of the script. A lease of less than 1,000 seconds leaves it out if the last grant was in the
-        -- same 1,000 seconds: the retention is at least an hour, and a renewal always does it.
-        if #ARGV[1] < 9 and ARGV[1]:byte() ~= 45 then
-          -- A process of the first version gives the key back with a minimum hold of up to a day, and lets the key ttl be.
-          keep(key, ttl + 86400000000, r[3])
-        elseif #ttl > 9 or r[3] or r[4]:sub(1, 7) ~= at:sub(1, 7) or ARGV[1]:byte() == 45 then keep(key, ttl, r[3]) end
+        -- A process of the first version releases the key with a minimum hold of up to a day, and lets the key ttl be.
+        keep(key, #ARGV[1] < 9 and ttl + 86400000000 or ttl, r[3])
         call('HSET', key, 'lockattr', last == first and token or format('%.0f', last), 'owner', next, 'previous', owner,
           'expires', format('%.0f', now + ttl), 'ttl', ttl, 'granted', at, 'holder', holder,
           'queue', queue, 'told', keeper(channel) .. ' ' .. watch)

@@ -4,7 +4,7 @@
 local read, told
 if #KEYS == 1 then
   local key, retention, owner, ttl = KEYS[1], ARGV[1], ARGV[3], ARGV[4]
-  read = call('HMGET', key, 'lockattr', 'owner', 'previous', 'expires', 'window', 'queue', 'granted')
+  read = call('HMGET', key, 'lockattr', 'owner', 'previous', 'expires', 'window', 'queue')
   local token, before = read[1], read[2]
   if ARGV[6] == '' and (token and token < at and #token == #at and read[4]:byte() == 45 and not read[5]
     and (read[6] or '') == '' and before ~= owner and read[3] ~= owner or not token and #call('HGETALL', key) == 0) then
@@ -13,11 +13,11 @@ if #KEYS == 1 then
     if #expires == #at then
       call('HSET', key, 'lockattr', at, 'owner', owner, 'previous', before or '',
         'expires', expires, 'ttl', ttl, 'granted', at, 'holder', ARGV[5])
-      -- As in keep.lua, and left out as in hand.lua.
+      -- As in keep.lua.
       if retention:byte() == 45 then
         call('PERSIST', key)
-      elseif not token or #ttl > 9 or read[7]:sub(1, 7) ~= at:sub(1, 7) then
-        call('PEXPIRE', key, math.ceil(retention + ttl / 1000 + 3000000))
+      else
+        call('PEXPIRE', key, format('%d', math.ceil(retention + ttl / 1000 + 3000000)))
       end
       return now
     end

@@ -5,9 +5,14 @@ if #KEYS == 1 then
   local key = KEYS[1]
   read = redis.call('HMGET', key, 'owner', 'expires', 'holder', 'window', 'queue')
   if read[1] == ARGV[4] and ARGV[3] == '0' and read[3] and not read[4] and read[2]:byte() ~= 45
-    and (read[5] or '') == '' and not ARGV[5] then
-    -- Processes of the first version take the key ttl from a key for which somebody waits.
-    if ARGV[1]:byte() == 45 or read[5] then redis.call('PEXPIRE', key, math.abs(ARGV[1]) + 3000000) end
+    and (read[5] or '') == '' and not ARGV[6] then
+    -- As in free.lua.
+    if ARGV[5] == '1' then
+      redis.call('PEXPIRE', key, '6600000')
+    elseif ARGV[1]:byte() == 45 or read[5] then
+      -- Processes of the first version take the key ttl from a key for which somebody waits.
+      redis.call('PEXPIRE', key, math.abs(ARGV[1]) + 3000000)
+    end
     if type(redis.pcall('HSET', key, 'expires', '-' .. read[2])) == 'number' then return 1 end
   end
 end

@@ -1,5 +1,6 @@
 -- Ends an owner's lease of each key, or its place in the queue. ARGV: retention, channel, minimum hold, then the
--- owners, and '1' if waiters leave no trace in the record, as on a node of a cluster: then each release is told.
+-- owners, for each key '1' if it is transient (free.lua), and '1' if waiters leave no trace in the record,
+-- as on a node of a cluster: then each release is told.
 -- A plus before the minimum hold, even before 0, marks a success: it gets the hold although its lease has expired.
 -- Answers for each key: 1 released, 2 released before, 0 not held. One key: the number alone.
 local answers = {}
@@ -23,7 +24,7 @@ for i = 1, #KEYS do
       local queue = r[5]
       if queue and queue ~= '' then queue = hand(key, owner, queue) end
       if queue or not r[5] then
-        free(key, r[4], (r[5] or '') == '' and not ARGV[#KEYS + 4])
+        free(key, r[4], (r[5] or '') == '' and not ARGV[2 * #KEYS + 4], ARGV[#KEYS + i + 3])
         if queue ~= r[5] then call('HSET', key, 'queue', queue) end
       end
     end

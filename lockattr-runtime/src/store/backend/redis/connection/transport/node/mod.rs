@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 use self::subscription::handle_push_message;
-use super::config::Config;
+use super::config::{Config, MAX_RECORD_RETENTION};
 use super::connect_error::ConnectError;
 use super::dial::Dialer;
 use super::eviction::EvictionPolicyTracker;
@@ -27,7 +27,7 @@ use super::info::ServerInfo;
 use super::link::NodeConnection;
 use super::watchdog::close_when_unresponsive_or_replaced;
 use crate::error::StoreError;
-use crate::lease::Turn;
+use crate::lease::{Lease, RecordUse, Turn};
 use crate::rt::abandoned::{fail_if_abandoned, run_until_abandoned};
 use crate::rt::fork::ForkGuard;
 use crate::rt::keeper::Keeper;
@@ -51,7 +51,7 @@ pub(crate) trait UnclaimedGrantReleaser: Send + Sync {
 
 pub(crate) struct Node {
     pub(crate) dialer: Arc<Dialer>,
-    retention: Duration,
+    retention: Option<Duration>,
     required_replica_acks: u32,
     release_channel: String,
     /// This process's private channel. It carries queue grants for its waiters, and notifications that others are
@@ -107,10 +107,19 @@ impl Node {
         self.required_replica_acks
     }
 
+    pub(crate) fn retention(&self) -> Duration {
+        self.retention.unwrap_or(MAX_RECORD_RETENTION)
+    }
+
+    /// Whether the release of `lease` shortens its record's TTL. `free.lua` still exempts a record with a window.
+    pub(crate) fn is_transient(&self, lease: &Lease) -> bool {
+        self.retention.is_none() && lease.record_use == RecordUse::Transient
+    }
+
     /// The retention as the scripts expect it: how long a record is kept after its last use, in milliseconds. It is
     /// negated if the server may evict keys that have a TTL, which tells the scripts not to set one on a record in use.
     pub(crate) fn retention_millis_negated_if_evictable(&self) -> i64 {
-        let retention = i64::try_from(self.retention.as_millis()).unwrap_or(i64::MAX);
+        let retention = i64::try_from(self.retention().as_millis()).unwrap_or(i64::MAX);
         if self.eviction.may_evict_keys_with_ttl.load(Ordering::Relaxed) { -retention } else { retention }
     }
 
