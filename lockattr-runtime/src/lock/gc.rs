@@ -1,14 +1,18 @@
 //! Garbage collection of old records. Without it, one-off keys and crashed holders would leave records forever.
 
 use std::error::Error as _;
-use std::sync::Arc;
+use std::pin::pin;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::engine::inner::LockerInner;
 use super::engine::takeover;
 use super::locker::Locker;
 use crate::error::LockError;
 use crate::lease::RecordUse;
+use crate::rt::env::Env;
+use crate::rt::future::run_until_cancelled;
 use crate::time::Moment;
 
 /// The minimum time between a locker's collections, and also the minimum retention.
@@ -16,8 +20,11 @@ const COLLECT_INTERVAL: Duration = Duration::from_secs(3600);
 /// The maximum number of records removed by one request.
 const BATCH_SIZE: usize = 1_000;
 const BATCHES_WITHOUT_DELAY: usize = 100;
-/// The delay between batches after the first `BATCHES_WITHOUT_DELAY`.
-const BATCH_DELAY: Duration = Duration::from_secs(1);
+/// After the first `BATCHES_WITHOUT_DELAY`, a collection pauses for as long as each batch took, up to this limit.
+const MAX_BATCH_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// After this many failures in a row, a collection ends with a warning.
+const MAX_FAILURES: u8 = 3;
 /// Only one in this many lockers collects at its first grant. Otherwise every short-lived process would scan all
 /// records.
 const GC_AT_STARTUP_ONE_IN_N_LOCKERS: u64 = 100;
@@ -79,25 +86,49 @@ impl Locker {
         }
         // `lock_delay` may have been set after `retention` was validated.
         let retention = self.retention.unwrap_or_else(|| shared.store.retention()).max(self.lock_delay);
-        let (weak, env, end) = (Arc::downgrade(shared), Arc::clone(&shared.env), now + COLLECT_INTERVAL);
-        shared.env.spawn(Box::pin(async move {
-            for batch in 0.. {
-                if batch >= BATCHES_WITHOUT_DELAY {
-                    env.sleep_until(env.now() + BATCH_DELAY).await;
-                }
-                // Do not keep an unused locker alive between batches.
-                let in_use = weak.upgrade().filter(|shared| !shared.is_closing() && env.now() < end);
-                let Some(shared) = in_use else { return };
-                match shared.store.collect(retention, BATCH_SIZE).await {
-                    Ok(BATCH_SIZE..) => {}
-                    Ok(_) => return,
-                    Err(error) => {
-                        let why = error.source().map(tracing::field::display);
-                        tracing::debug!(store = shared.store.name(), %error, why, "collecting old records failed");
-                        return;
+        let collection =
+            collect_until(Arc::downgrade(shared), Arc::clone(&shared.env), retention, now + COLLECT_INTERVAL);
+        shared.env.spawn(Box::pin(collection));
+    }
+}
+
+/// Runs one collection. If the next is due first, at `end`, that continues where this one has stopped.
+async fn collect_until(locker: Weak<LockerInner>, env: Env, retention: Duration, end: Moment) {
+    let mut failures = 0;
+    for batch in 1.. {
+        let started = env.now();
+        // Do not keep an unused locker alive between batches.
+        let pause = {
+            let Some(shared) = locker.upgrade() else { return };
+            let closed = pin!(shared.closed.notified());
+            if shared.is_closing() || started >= end {
+                return;
+            }
+            let request =
+                shared.with_timeout(started.until(end), shared.store.collect(retention, BATCH_SIZE));
+            match run_until_cancelled(closed, request).await.flatten() {
+                Some(Ok(BATCH_SIZE..)) => {
+                    failures = 0;
+                    if batch < BATCHES_WITHOUT_DELAY {
+                        continue;
                     }
+                    env.now().since(started).clamp(Duration::from_millis(1), MAX_BATCH_DELAY)
+                }
+                Some(Ok(_)) | None => return,
+                Some(Err(error)) => {
+                    let (store, why) = (shared.store.name(), error.source().map(tracing::field::display));
+                    failures += 1;
+                    if failures == MAX_FAILURES {
+                        return tracing::warn!(
+                            store, %error, why,
+                            "collecting old records keeps failing, so they accumulate; the next attempt is in an hour"
+                        );
+                    }
+                    tracing::debug!(store, %error, why, "collecting old records failed");
+                    RETRY_DELAY
                 }
             }
-        }));
+        };
+        env.sleep_until(env.now() + pause).await;
     }
 }

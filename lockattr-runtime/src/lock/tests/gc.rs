@@ -1,7 +1,8 @@
 //! Old records are removed, by each locker at most once an hour and in bounded steps.
 
+use super::log::Log;
 use super::*;
-use crate::store::{FaultStore, Verb};
+use crate::store::{Fault, FaultStore, Verb};
 
 #[tokio::test(start_paused = true)]
 async fn a_locker_collects_at_most_once_an_hour() {
@@ -63,4 +64,19 @@ async fn one_off_keys_are_collected_in_bounded_batches() {
     assert_eq!(store.faults().calls(Verb::Collect) - before, 3);
     assert!(locker.inspect("order:0").await.expect("the store answers").is_none());
     assert!(locker.inspect("k").await.expect("the store answers").is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_repeated_failures_are_a_warning() {
+    let log = Log::default();
+    let _default = tracing::subscriber::set_default(log.clone());
+    let store = FaultStore::new(store());
+    store.faults().always(Verb::Collect, Fault::Refuse);
+    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    for (seconds, calls, warnings) in [(3_600, 0, 0), (90, 2, 0), (3_000, 3, 1)] {
+        drop(locker.lock("k").acquire().await.expect("it is free"));
+        tokio::time::sleep(seconds * SECOND).await;
+        assert_eq!(store.faults().calls(Verb::Collect), calls);
+        assert_eq!(log.text().matches("event WARN").count(), warnings);
+    }
 }

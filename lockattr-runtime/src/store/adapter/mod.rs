@@ -2,5 +2,6 @@
 
 pub(crate) mod cas;
 pub(crate) mod cells;
+pub(crate) mod collector;
 pub(crate) mod dispatched;
 pub(crate) mod waitlist;

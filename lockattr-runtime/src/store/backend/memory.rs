@@ -14,6 +14,7 @@ use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
 };
 use crate::rt::sync::Mutex;
+use crate::store::adapter::collector::{Candidates, Collectable, Collector, RECORDS_PER_RANGE};
 use crate::store::adapter::waitlist;
 use crate::store::contract::{
     Audit, Feature, Finding, Level, Store, WaitlistRequest, WaitlistStatus, Wake, Watch,
@@ -44,6 +45,7 @@ type RecordMap = BTreeMap<Arc<str>, RecordData>;
 pub struct MemoryStore {
     records: Arc<Mutex<RecordMap>>,
     notifier: Broadcast,
+    collector: Arc<Collector<Arc<str>>>,
     clock: Clock,
 }
 
@@ -162,6 +164,32 @@ fn apply_rule_to_record<R: Rule>(
     Ok(done)
 }
 
+impl Collectable for MemoryStore {
+    type Candidate = Arc<str>;
+
+    async fn find_unused(
+        &self,
+        retention: Duration,
+        cursor: &str,
+    ) -> Result<Candidates<Arc<str>>, StoreError> {
+        let (records, at) = (self.lock_records(), self.clock.read());
+        let mut rest = records.range::<str, _>((Bound::Included(cursor), Bound::Unbounded));
+        let unused =
+            rest.by_ref().take(RECORDS_PER_RANGE).filter(|(_, record)| record.is_collectable(retention, at));
+        Ok((unused.map(|(key, _)| Arc::clone(key)).collect(), rest.next().map(|(key, _)| key.to_string())))
+    }
+
+    async fn remove_if_unused(
+        &self,
+        retention: Duration,
+        mut keys: Vec<Arc<str>>,
+    ) -> Result<usize, StoreError> {
+        let (mut records, at) = (self.lock_records(), self.clock.read());
+        keys.retain(|key| records.get(key).is_some_and(|record| record.is_collectable(retention, at)));
+        Ok(keys.iter().filter_map(|key| records.remove(key)).count())
+    }
+}
+
 impl Store for MemoryStore {
     fn name(&self) -> &'static str {
         "memory"
@@ -271,13 +299,7 @@ impl Store for MemoryStore {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        let (mut records, at) = (self.lock_records(), self.clock.read());
-        let idle = records.iter().filter(|(_, record)| record.is_collectable(retention, at));
-        let idle: Vec<_> = idle.map(|(key, _)| Arc::clone(key)).take(limit).collect();
-        for key in &idle {
-            records.remove(key);
-        }
-        Ok(idle.len())
+        self.collector.collect(self, retention, limit).await
     }
 
     fn watch(&self) -> Option<Watch> {

@@ -15,6 +15,7 @@ use super::{Cell, Cells, Change, OPERATOR_LOG_TARGET, cancellation, timer};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Released, Renewed};
 use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, KeyMutexes, Snapshot};
+use crate::store::adapter::collector::Collector;
 use crate::store::dispatch::Dispatcher;
 use crate::store::rules::clock::{self, ClockReading};
 use crate::store::rules::group::{self, aging};
@@ -42,6 +43,7 @@ pub(super) struct CellStoreInner<C: Cells> {
     pub(super) dispatcher: Option<Dispatcher>,
     pub(super) cache: RecordCache<C::Version>,
     key_locks: KeyMutexes,
+    pub(super) collector: Collector<(String, Option<C::Version>)>,
     pub(super) restored_warning: Once,
 }
 
@@ -78,6 +80,7 @@ impl<C: Cells> CellStoreInner<C> {
             dispatcher,
             cache: RecordCache::default(),
             key_locks: KeyMutexes::default(),
+            collector: Collector::default(),
             restored_warning: Once::new(),
         }
     }

@@ -7,6 +7,7 @@ use super::records::CellStoreInner;
 use super::{Cell, Cells, Change, ScanPage, format};
 use crate::error::StoreError;
 use crate::lease::Record;
+use crate::store::adapter::collector::{Candidates, Collectable};
 
 /// How many records one request reads.
 const SCAN_PAGE_SIZE: usize = 1000;
@@ -68,59 +69,79 @@ impl<C: Cells> CellStoreInner<C> {
         }
     }
 
-    pub(super) async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        let Some(keys) = self.cells.keys_unwritten_for(retention).await? else {
-            return self.collect_by_scanning(retention, limit).await;
-        };
-        let (mut removed, wall) = (0, self.clock.read().wall);
-        for key in keys.iter().filter(|key| self.cache.uncollectable_until(key) <= wall) {
-            if removed == limit {
-                break;
-            }
-            let cell = match self.read_with_retry(key).await {
-                // One forbidden or archived key must not keep all later ones forever.
-                Err(error) if !error.is_retryable() => continue,
-                result => result?,
-            };
-            // Otherwise every collection would read a monthly job's record, and other applications' data.
-            match format::decode(&cell.bytes).map_or(Duration::MAX, |stored| stored.record.window_end) {
-                until if wall < until => self.cache.set_uncollectable_until(key, until),
-                _ => removed += usize::from(self.remove_if_unused(key, cell, retention).await?),
-            }
-        }
-        Ok(removed)
-    }
-
-    async fn collect_by_scanning(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        let (mut removed, mut after) = (0, None::<String>);
-        while removed < limit {
-            let (page, is_last) = self.scan_page_and_is_last("", after.as_deref()).await?;
-            after = page.last().map(|(key, _)| key.clone());
-            for (key, cell) in page {
-                removed +=
-                    usize::from(removed < limit && self.remove_if_unused(&key, cell, retention).await?);
-            }
-            if is_last {
-                break;
-            }
-        }
-        Ok(removed)
-    }
-
-    async fn remove_if_unused(
+    fn version_if_unused(
         &self,
         key: &str,
         cell: Cell<C::Version>,
         retention: Duration,
-    ) -> Result<bool, StoreError> {
+    ) -> Option<C::Version> {
         // Some stores represent a deleted key as an empty value, so there is nothing left to remove.
         if cell.bytes.is_empty() {
-            return Ok(false);
+            return None;
         }
         // Skip unrelated data that other applications keep in the same store.
-        let Ok(snapshot) = self.snapshot_from_scan(key, cell) else { return Ok(false) };
-        let removal = Change::new(&[], None, false);
-        Ok(snapshot.record.is_collectable(retention, snapshot.at)
-            && self.cells.replace(key, &snapshot.version.cell_version, removal).await?.is_some())
+        let snapshot = self.snapshot_from_scan(key, cell).ok()?;
+        snapshot.record.is_collectable(retention, snapshot.at).then_some(snapshot.version.cell_version)
+    }
+
+    async fn read_version_if_unused(
+        &self,
+        key: &str,
+        retention: Duration,
+    ) -> Result<Option<C::Version>, StoreError> {
+        let cell = match self.read_with_retry(key).await {
+            // One forbidden or archived key must not keep all later ones forever.
+            Err(error) if !error.is_retryable() => return Ok(None),
+            result => result?,
+        };
+        // Otherwise every collection would read a monthly job's record, and other applications' data.
+        let until = format::decode(&cell.bytes).map_or(Duration::MAX, |stored| stored.record.window_end);
+        if self.clock.read().wall < until {
+            self.cache.set_uncollectable_until(key, until);
+            return Ok(None);
+        }
+        Ok(self.version_if_unused(key, cell, retention))
+    }
+}
+
+impl<C: Cells> Collectable for CellStoreInner<C> {
+    /// A key, and the version at which it was unused if it has been read.
+    type Candidate = (String, Option<C::Version>);
+
+    async fn find_unused(
+        &self,
+        retention: Duration,
+        cursor: &str,
+    ) -> Result<Candidates<Self::Candidate>, StoreError> {
+        if let Some(keys) = self.cells.keys_unwritten_for(retention).await? {
+            let wall = self.clock.read().wall;
+            let due = keys.into_iter().filter(|key| self.cache.uncollectable_until(key) <= wall);
+            return Ok((due.map(|key| (key, None)).collect(), None));
+        }
+        let (page, is_last) =
+            self.scan_page_and_is_last("", Some(cursor).filter(|key| !key.is_empty())).await?;
+        let next = page.last().filter(|_| !is_last).map(|(key, _)| key.clone());
+        let unused = page.into_iter().filter_map(|(key, cell)| {
+            self.version_if_unused(&key, cell, retention).map(|version| (key, Some(version)))
+        });
+        Ok((unused.collect(), next))
+    }
+
+    async fn remove_if_unused(
+        &self,
+        retention: Duration,
+        candidates: Vec<Self::Candidate>,
+    ) -> Result<usize, StoreError> {
+        let mut removed = 0;
+        for (key, mut version) in candidates {
+            if version.is_none() {
+                version = self.read_version_if_unused(&key, retention).await?;
+            }
+            let Some(version) = version else { continue };
+            removed += usize::from(
+                self.cells.replace(&key, &version, Change::new(&[], None, false)).await?.is_some(),
+            );
+        }
+        Ok(removed)
     }
 }

@@ -261,7 +261,7 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.inner.collect(retention, limit).await
+        self.inner.collector.collect(&*self.inner, retention, limit).await
     }
 
     fn watch(&self) -> Option<Watch> {

@@ -226,7 +226,7 @@ impl Store for MongoDbStore {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.delete_idle(retention, limit).await
+        self.connection.collector.collect(self, retention, limit).await
     }
 
     fn watch(&self) -> Option<Watch> {

@@ -244,8 +244,32 @@ pub(super) fn insert_free_record_if_absent_sql(table: &TableName, key: &str, con
     )
 }
 
+fn key_condition_sql(prefix: &str, after: Option<&str>) -> String {
+    // UTF-8 never contains the byte 0xFF, so the range from `prefix` to `end` has exactly the keys that begin with the
+    // prefix.
+    let end = hex_encode(&[prefix.as_bytes(), &[0xFF]].concat());
+    let after = bytes_literal(after.unwrap_or_default());
+    format!("lock_key >= {} and lock_key < x'{end}' and lock_key > {after}", bytes_literal(prefix))
+}
+
+/// Builds a query for the key that is `rows` after the hex-encoded `cursor`.
+pub(super) fn select_range_end_sql(
+    table: &TableName,
+    cursor: &str,
+    prefix: &str,
+    after: Option<&str>,
+    rows: usize,
+) -> String {
+    format!(
+        "select hex(lock_key) from {} where lock_key > unhex('{cursor}') and {} order by lock_key limit {rows}, 1",
+        table.quoted(),
+        key_condition_sql(prefix, after)
+    )
+}
+
 pub(super) fn list_page_sql(
     table: &TableName,
+    range: &str,
     prefix: &str,
     after: Option<&str>,
     limit: usize,
@@ -254,16 +278,12 @@ pub(super) fn list_page_sql(
     let or_recent = recent.map_or(String::new(), |recent| {
         format!(" or token >= {} - {}", unix_micros_sql(CLOCK), capped_micros(recent))
     });
-    let after = after.map_or(String::new(), |after| format!(" and lock_key > {}", bytes_literal(after)));
-    // UTF-8 never contains the byte 0xFF, so the range from `prefix` to `end` has exactly the keys that begin with the
-    // prefix.
-    let end = hex_encode(&[prefix.as_bytes(), &[0xFF]].concat());
     format!(
-        "select {} from {} where lock_key >= {} and lock_key < x'{end}'{after} \
+        "select {} from {} where {range} and {} \
          and (expires_at > {CLOCK}{or_recent}) order by {table}.lock_key limit {limit}",
         record_columns_sql(),
         table.quoted(),
-        bytes_literal(prefix),
+        key_condition_sql(prefix, after),
         table = table.quoted(),
     )
 }
@@ -278,11 +298,20 @@ fn unused_record_condition_sql(retention: Duration) -> String {
 
 /// Builds a query for the keys of long-unused records, which may be deleted. Finding them is a separate step because a
 /// `delete` with this condition would lock every row that it scans.
-pub(super) fn select_unused_keys_sql(table: &TableName, retention: Duration, limit: usize) -> String {
+///
+/// It reads `rows` after the hex-encoded `cursor`. The keys in use form one group, which shows where the range ends.
+pub(super) fn select_unused_keys_sql(
+    table: &TableName,
+    retention: Duration,
+    cursor: &str,
+    rows: usize,
+) -> String {
     format!(
-        "select hex(lock_key) as lock_key from {} where {} limit {limit}",
-        table.quoted(),
-        unused_record_condition_sql(retention)
+        "select hex(max(lock_key)), cast(max(is_unused) as signed), count(*) from \
+         (select lock_key, ({}) as is_unused from {} where lock_key > unhex('{cursor}') order by lock_key limit {rows}) r \
+         group by if(is_unused, lock_key, null)",
+        unused_record_condition_sql(retention),
+        table.quoted()
     )
 }
 

@@ -294,6 +294,7 @@ pub(super) fn is_pinned_sql(table: &TableName, leases: &[Lease]) -> String {
 /// every free record, whereas other scans read each page once.
 pub(super) fn list_page_sql(
     table: &TableName,
+    range: &str,
     prefix: &str,
     after: Option<&str>,
     limit: usize,
@@ -306,7 +307,7 @@ pub(super) fn list_page_sql(
     let after = after.map_or(String::new(), |after| format!(" and l.lock_key > {}", text_literal(after)));
     format!(
         "{BEGIN}set local enable_indexscan = off; select {COLUMNS} from {} l \
-         where (l.expires_at is not null and l.expires_at > {CLOCK}{or_recent}) \
+         where {range} and (l.expires_at is not null and l.expires_at > {CLOCK}{or_recent}) \
          and l.lock_key >= {prefix} and starts_with(l.lock_key, {prefix}){after} \
          order by l.lock_key limit {limit}",
         table.quoted(),
@@ -314,15 +315,46 @@ pub(super) fn list_page_sql(
     )
 }
 
-pub(super) fn delete_unused_records_sql(table: &TableName, retention: Duration, limit: usize) -> String {
+/// Builds a query for the number of pages in the table. It returns zero before PostgreSQL 14, which would read all of
+/// them for each range.
+pub(super) fn count_pages_sql(table: &TableName) -> String {
+    format!(
+        "{BEGIN}select case when current_setting('server_version_num')::int >= 140000 \
+         then pg_relation_size('{}') / current_setting('block_size')::int else 0 end as pages",
+        table.quoted()
+    )
+}
+
+fn unused_record_condition_sql(retention: Duration) -> String {
+    format!(
+        "l.idle_since <= (select {CLOCK} - {} * interval '1 microsecond') \
+         and (l.expires_at is null or l.expires_at <= {CLOCK}) and (l.window_until is null or l.window_until <= {CLOCK})",
+        capped_micros(retention)
+    )
+}
+
+pub(super) fn select_unused_keys_sql(
+    table: &TableName,
+    retention: Duration,
+    range: &str,
+    limit: usize,
+) -> String {
+    format!(
+        "{BEGIN}select encode(convert_to(l.lock_key, 'UTF8'), 'hex') from {} l where {range} and {} limit {limit}",
+        table.quoted(),
+        unused_record_condition_sql(retention)
+    )
+}
+
+/// Builds SQL that deletes the records of the hex-encoded `keys` that are still unused.
+pub(super) fn delete_unused_records_sql(table: &TableName, retention: Duration, keys: &[String]) -> String {
     let table = table.quoted();
     format!(
-        "{BEGIN}delete from {table} where lock_key in (select l.lock_key from {table} l \
-         where l.idle_since <= {CLOCK} - {} * interval '1 microsecond' \
-         and (l.expires_at is null or l.expires_at <= {CLOCK}) \
-         and (l.window_until is null or l.window_until <= {CLOCK}) \
-         limit {limit} for update skip locked) returning 1 as removed",
-        capped_micros(retention)
+        "{BEGIN}delete from {table} where lock_key = any(array(select l.lock_key from {table} l where l.lock_key = \
+         any(array(select convert_from(decode(unnest('{{{}}}'::text[]), 'hex'), 'UTF8'))) and {} \
+         for update skip locked)) returning 1 as removed",
+        keys.join(","),
+        unused_record_condition_sql(retention)
     )
 }
 

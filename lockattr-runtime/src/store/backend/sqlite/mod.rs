@@ -8,6 +8,7 @@
 //! executor, and no connection depends on the application's runtime.
 
 mod audit;
+mod collect;
 mod connection;
 mod error;
 mod options;
@@ -335,15 +336,7 @@ impl Store for SqliteStore {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.run_on_keeper(Priority::Other, |connection| async move {
-            let (mut slot, mut handle) = connection.take_or_reopen_database().await?;
-            let removed =
-                records::delete_idle(&mut handle.sqlite, &connection.read_boot_clock(), retention, limit)
-                    .await?;
-            connection.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
-            Ok(removed)
-        })
-        .await
+        self.0.collector.collect(self, retention, limit).await
     }
 
     fn watch(&self) -> Option<Watch> {

@@ -14,6 +14,7 @@ use super::watch::WatchedKeys;
 use super::{DISPATCH_LIMITS, SharedStoreState, SqliteStore};
 use crate::error::{LockError, Step};
 use crate::rt::keeper::Keeper;
+use crate::store::adapter::collector::Collector;
 use crate::store::contract::TakeoverInfo;
 use crate::store::dispatch::Dispatcher;
 use crate::store::rules::clock::Clock;
@@ -180,6 +181,7 @@ impl SqliteOptions {
             handle: Mutex::new(Some(handle)),
             dispatcher: Dispatcher::new(DISPATCH_LIMITS),
             watched_keys: WatchedKeys::default(),
+            collector: Collector::default(),
             listener: Listener::default(),
         })))
     }

@@ -35,14 +35,8 @@ const SAVE_AND_COMMIT: &str =
 const LIST_PAGE: &str = "\
 select * from lockattr_lock where lock_key >= ? and lock_key < ? and (expires is not null or token >= ?)
 order by lock_key limit ?";
-const SELECT_ANY_IDLE: &str = "\
-select 1 from lockattr_lock
-where idle_since <= ? and window_end <= ? and (expires is null or boot <> ? or expires <= ?) limit 1";
 const SELECT_ANY_FROM_OTHER_BOOT: &str =
     "select 1 from lockattr_lock where boot <> ? and written > ? limit 1";
-const DELETE_IDLE: &str = "\
-delete from lockattr_lock where lock_key in (select lock_key from lockattr_lock
-where idle_since <= ? and window_end <= ? and (expires is null or boot <> ? or expires <= ?) limit ?)";
 
 /// The current time and boot ID, with which a row is read or written.
 pub(super) struct BootClockReading<'a> {
@@ -192,30 +186,6 @@ pub(super) async fn list_page(
     sqlite.fetch_all(query).await.map(UndecodedRows).map_err(pre_commit_error)
 }
 
-/// Removes at most `limit` free rows that have been idle for `retention`.
-pub(super) async fn delete_idle(
-    sqlite: &mut SqliteConnection,
-    clock: &BootClockReading<'_>,
-    retention: Duration,
-    limit: usize,
-) -> Result<usize, StoreError> {
-    let Some(idle_since) = clock.time.wall.checked_sub(retention) else { return Ok(0) };
-    let idle = |statement| {
-        sqlx::query(statement)
-            .bind(saturating_nanos(idle_since))
-            .bind(saturating_nanos(clock.time.wall))
-            .bind(clock.boot_id)
-            .bind(saturating_i64(clock.time.now.as_nanos()))
-    };
-    // There is usually nothing to remove, so check first without taking the write lock.
-    if sqlite.fetch_optional(idle(SELECT_ANY_IDLE)).await.map_err(pre_commit_error)?.is_none() {
-        return Ok(0);
-    }
-    let removal = idle(DELETE_IDLE).bind(i64::try_from(limit).unwrap_or(i64::MAX));
-    let done = sqlite.execute(removal).await.map_err(commit_error)?;
-    Ok(usize::try_from(done.rows_affected()).unwrap_or(usize::MAX))
-}
-
 fn decode_row(row: &SqliteRow, clock: &BootClockReading<'_>) -> Result<(Arc<str>, RecordData), sqlx::Error> {
     let key: &[u8] = row.try_get("lock_key")?;
     let key = std::str::from_utf8(key).map_err(|error| sqlx::Error::Decode(error.into()))?;
@@ -300,10 +270,10 @@ fn to_unsigned(number: i64) -> Result<u64, sqlx::Error> {
         .map_err(|_| sqlx::Error::Decode("a lock record has a negative time or token".into()))
 }
 
-fn saturating_i64(number: u64) -> i64 {
+pub(super) fn saturating_i64(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-fn saturating_nanos(span: Duration) -> i64 {
+pub(super) fn saturating_nanos(span: Duration) -> i64 {
     i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
 }

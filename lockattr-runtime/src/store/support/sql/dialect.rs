@@ -7,6 +7,7 @@ use super::{QueryError, RecordRow, SqlDriver, SqlStore, TableName};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Released};
 use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
+use crate::store::adapter::collector::Candidates;
 use crate::store::adapter::dispatched;
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::rules::ops::WatchEvent;
@@ -16,10 +17,10 @@ use crate::store::support::batch::{Batch, BatchKind, BatchResult};
 /// A row's version, which a conditional write compares in addition to the row's fields. `None` if the key has no row.
 pub(crate) type Version = Option<String>;
 pub(crate) type StoreResult<T> = Result<T, StoreError>;
-/// Builds the query for a page of held records from the table, a prefix, the preceding key and a limit. With a duration,
+/// Builds the query for a page of held records from the table, a range, a prefix, the preceding key and a limit. With a duration,
 /// the page also has the records that may have been granted that recently. Their token tells: it is at least the time
 /// of the grant in microseconds, and unlike `granted_at`, a failed run keeps it.
-pub(crate) type ListQuery = fn(&TableName, &str, Option<&str>, usize, Option<Duration>) -> String;
+pub(crate) type ListQuery = fn(&TableName, &str, &str, Option<&str>, usize, Option<Duration>) -> String;
 
 /// The statements and record operations that differ between PostgreSQL and MySQL.
 pub(crate) trait Dialect: SqlDriver {
@@ -30,6 +31,8 @@ pub(crate) trait Dialect: SqlDriver {
     /// A statement that fails if the table is missing, incompatible or not readable.
     const CHECK_TABLE_QUERY: fn(&TableName) -> String;
     const LIST_QUERY: ListQuery;
+    /// Whether the ranges of a scan are in key order, so that a listing can stop once its page is full.
+    const HAS_ORDERED_RANGES: bool;
     /// Whether a query failed because another transaction has locked the row or the table.
     const IS_ROW_LOCK_ERROR: fn(&QueryError) -> bool;
     /// Whether the server has aborted the statement in favour of a concurrent one.
@@ -52,10 +55,25 @@ pub(crate) trait Dialect: SqlDriver {
     fn describe_configured_table_location(store: &SqlStore<Self>) -> Option<String> {
         Self::describe_table_location(store)
     }
-    fn delete_unused_records(
+
+    /// Returns the SQL condition for a bounded part of the table, and the cursor of the next part. The first cursor is
+    /// empty. Keys that lack `prefix` or do not follow `after` may be left out.
+    fn next_range(
+        store: &SqlStore<Self>,
+        cursor: &str,
+        prefix: &str,
+        after: Option<&str>,
+    ) -> impl Future<Output = StoreResult<(String, Option<String>)>> + Send;
+    /// This and the next method implement `Collectable`, with hex-encoded keys.
+    fn find_unused(
         store: &SqlStore<Self>,
         retention: Duration,
-        limit: usize,
+        cursor: &str,
+    ) -> impl Future<Output = StoreResult<Candidates<String>>> + Send;
+    fn remove_if_unused(
+        store: &SqlStore<Self>,
+        retention: Duration,
+        keys: &[String],
     ) -> impl Future<Output = StoreResult<usize>> + Send;
 
     /// Overwrites the record with `after` unless it has changed since `snapshot`, and returns whether it was written.

@@ -12,6 +12,7 @@ mod login;
 mod options;
 mod pool;
 mod rows;
+mod scan;
 mod store;
 mod stuck_commits;
 mod table;

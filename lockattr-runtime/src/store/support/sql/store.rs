@@ -8,14 +8,14 @@ use std::time::Duration;
 use super::login::Connector;
 use super::pool::MAX_CONNECTIONS;
 use super::{
-    Dialect, Pool, QueryError, RecordRow, SettingsSource, SqlDriver, SqlOptions, StoreResult, TableName,
-    Version,
+    Dialect, Pool, QueryError, SettingsSource, SqlDriver, SqlOptions, StoreResult, TableName, Version,
 };
 use crate::error::{LockError, Step};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
 };
 use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, KeyMutexes, Snapshot};
+use crate::store::adapter::collector::Collector;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
 use crate::store::contract::{Audit, Feature, Store, TakeoverInfo, WaitlistRequest, WaitlistStatus, Watch};
@@ -34,6 +34,7 @@ pub(crate) struct SqlStoreInner<D: SqlDriver> {
     pub(crate) state: D::BackendState,
     pub(crate) batcher: Batcher,
     key_locks: KeyMutexes,
+    collector: Collector<String>,
 }
 
 impl<D: Dialect> SqlStore<D> {
@@ -46,6 +47,7 @@ impl<D: Dialect> SqlStore<D> {
             state,
             batcher: Batcher::new(MAX_CONNECTIONS),
             key_locks: KeyMutexes::default(),
+            collector: Collector::default(),
         }))
     }
 
@@ -153,32 +155,6 @@ impl<D: Dialect> SqlStore<D> {
     pub(crate) fn decode_snapshot(row: &D::Row) -> StoreResult<Snapshot<Version>> {
         let decoded = D::decode_record_row(row)?;
         Ok(Snapshot { version: D::row_version(row, &decoded)?, record: decoded.record, at: decoded.read_at })
-    }
-
-    async fn list_records(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-        recent: Option<Duration>,
-    ) -> StoreResult<Vec<Record>> {
-        // The server only preselects recent runs, so a small `limit` must not cause a request per rejected row.
-        let page_size = if recent.is_some() { limit.max(1000) } else { limit };
-        let (mut records, mut after) = (Vec::new(), after.map(Arc::<str>::from));
-        while records.len() < limit {
-            let query = D::LIST_QUERY(&self.table, prefix, after.as_deref(), page_size, recent);
-            let rows = self.query_or_store_error(query).await?;
-            for row in &rows {
-                let record = D::decode_record_row(row).map(RecordRow::into_record)?;
-                after = Some(Arc::clone(&record.key));
-                records.extend(record.is_listed(recent).then_some(record));
-            }
-            if rows.len() < page_size {
-                break;
-            }
-        }
-        records.truncate(limit);
-        Ok(records)
     }
 }
 
@@ -360,7 +336,7 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> StoreResult<usize> {
-        D::delete_unused_records(self, retention, limit).await
+        self.collector.collect(self, retention, limit).await
     }
 
     fn watch(&self) -> Option<Watch> {

@@ -23,6 +23,7 @@ use super::error;
 use crate::error::StoreError;
 use crate::rt::future::run_until_cancelled;
 use crate::store::adapter::cas::KeyMutexes;
+use crate::store::adapter::collector::Collector;
 use crate::store::dispatch::{self, Dispatcher, Priority, SlotLimits};
 use crate::store::support::batch::Batcher;
 use crate::time::Moment;
@@ -46,6 +47,7 @@ pub(super) struct Connection {
     collection: String,
     pub(super) dispatcher: Dispatcher,
     pub(super) key_locks: KeyMutexes,
+    pub(super) collector: Collector<Document>,
     pub(super) batcher: Batcher,
 }
 
@@ -67,6 +69,7 @@ impl Connection {
                 others: MAX_CONCURRENT_REQUESTS,
             }),
             key_locks: KeyMutexes::default(),
+            collector: Collector::default(),
             batcher: Batcher::new(MAX_CONCURRENT_REQUESTS),
         }
     }

@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use mongodb::IndexModel;
-use mongodb::bson::{Bson, doc};
+use mongodb::bson::{Bson, Document, doc};
 use mongodb::options::ReadConcern;
 
 use crate::error::StoreError;
 use crate::lease::Record;
+use crate::store::adapter::collector::{Candidates, Collectable, RECORDS_PER_RANGE};
 use crate::store::backend::mongodb::codec::LockDocument;
 use crate::store::backend::mongodb::{MongoDbStore, error, queries};
-
-/// How many records one request of `collect` deletes.
-const COLLECT_BATCH_SIZE: usize = 1000;
 
 impl MongoDbStore {
     pub(in crate::store::backend::mongodb) async fn list_records(
@@ -33,6 +31,7 @@ impl MongoDbStore {
             if let Some(end) = prefix_upper_bound(prefix) {
                 range.insert("$lt", end);
             }
+            let range_end = self.limit_range(&mut range).await?;
             let pipeline = vec![
                 doc! {"$match": {"_id": range}},
                 doc! {"$sort": {"_id": 1}},
@@ -48,7 +47,10 @@ impl MongoDbStore {
             });
             records.extend(page.filter(|record| record.is_listed(recent)));
             after = found.last().and_then(|document| document.get_str("_id").ok()).map(str::to_owned);
-            if found.len() < page_size || after.is_none() {
+            if found.len() < page_size {
+                after = range_end;
+            }
+            if after.is_none() {
                 break;
             }
         }
@@ -56,42 +58,65 @@ impl MongoDbStore {
         Ok(records)
     }
 
-    pub(in crate::store::backend::mongodb) async fn delete_idle(
-        &self,
-        retention: Duration,
-        limit: usize,
-    ) -> Result<usize, StoreError> {
+    /// Shortens a `range` of keys to what one request may read, using only the index. Returns its last key if it did.
+    async fn limit_range(&self, range: &mut Document) -> Result<Option<String>, StoreError> {
+        let pipeline = vec![
+            doc! {"$match": {"_id": range.clone()}},
+            doc! {"$sort": {"_id": 1}},
+            doc! {"$project": {"_id": 1}},
+            doc! {"$skip": i64::try_from(RECORDS_PER_RANGE - 1).unwrap_or(i64::MAX)},
+            doc! {"$limit": 1},
+        ];
+        let found = self.aggregate(pipeline, 1, ReadConcern::local()).await?;
+        let end = found.first().and_then(|document| document.get_str("_id").ok());
+        Ok(end.inspect(|end| _ = range.insert("$lte", end)).map(str::to_owned))
+    }
+
+    /// Returns whether records are indexed by age. Creating that index needs an extra privilege.
+    async fn ensure_age_index(&self) -> bool {
         let by_age = IndexModel::builder().keys(doc! {"changed_at": 1}).build();
         let indexed = self.connection.send_with_election_retry(|collection| async move {
             collection.create_index(by_age).await.map_err(|error| error::read_only_request_error(&error))
         });
-        // Ignore a failure: creating the index needs an extra privilege, and without it the server just scans.
-        indexed.await.ok();
-        let mut removed = 0;
-        while removed < limit {
-            let batch_size = COLLECT_BATCH_SIZE.min(limit - removed);
-            let pipeline = vec![
-                doc! {"$match": queries::idle_filter(&"$$NOW".into(), retention)},
-                doc! {"$limit": i64::try_from(batch_size).unwrap_or(i64::MAX)},
-                doc! {"$project": {"now": "$$NOW"}},
-            ];
-            let found = self.aggregate(pipeline, batch_size, ReadConcern::local()).await?;
-            let Some(now) = found.first().and_then(|found| found.get("now")).cloned() else { break };
-            let keys: Vec<Bson> = found.into_iter().filter_map(|mut found| found.remove("_id")).collect();
-            // The deletion checks again that each record is idle. MongoDB 4.4 has no `$$NOW` in a deletion, so this
-            // uses the time of the search above. Using that earlier time is safe: it can only delete fewer records.
-            let mut filter = queries::idle_filter(&now, retention);
-            filter.insert("_id", doc! {"$in": keys});
-            let deleted = self.connection.send_with_election_retry(|collection| async move {
-                collection.delete_many(filter).await.map_err(|error| error::request_error(&error))
-            });
-            let deleted = usize::try_from(deleted.await?.deleted_count).unwrap_or(usize::MAX);
-            if deleted == 0 {
-                break;
-            }
-            removed += deleted;
+        indexed.await.is_ok()
+    }
+}
+
+impl Collectable for MongoDbStore {
+    /// The key, and the server's time of the search.
+    type Candidate = Document;
+
+    async fn find_unused(
+        &self,
+        retention: Duration,
+        cursor: &str,
+    ) -> Result<Candidates<Document>, StoreError> {
+        let (mut filter, mut next) = (queries::idle_filter(&"$$NOW".into(), retention), None);
+        if !cursor.is_empty() || !self.ensure_age_index().await {
+            let mut range = doc! {"$gt": cursor};
+            next = self.limit_range(&mut range).await?;
+            filter.insert("_id", range);
         }
-        Ok(removed)
+        let pipeline = vec![
+            doc! {"$match": filter},
+            doc! {"$limit": i64::try_from(RECORDS_PER_RANGE).unwrap_or(i64::MAX)},
+            doc! {"$project": {"now": "$$NOW"}},
+        ];
+        let found = self.aggregate(pipeline, RECORDS_PER_RANGE, ReadConcern::local()).await?;
+        let next = next.or_else(|| (found.len() == RECORDS_PER_RANGE).then(|| cursor.to_owned()));
+        Ok((found, next))
+    }
+
+    async fn remove_if_unused(&self, retention: Duration, found: Vec<Document>) -> Result<usize, StoreError> {
+        let Some(now) = found.first().and_then(|found| found.get("now")) else { return Ok(0) };
+        // MongoDB 4.4 has no `$$NOW` in a deletion. The earlier time of the search is safe: it can only delete fewer records.
+        let mut filter = queries::idle_filter(now, retention);
+        let keys: Vec<Bson> = found.into_iter().filter_map(|mut found| found.remove("_id")).collect();
+        filter.insert("_id", doc! {"$in": keys});
+        let deleted = self.connection.send_with_election_retry(|collection| async move {
+            collection.delete_many(filter).await.map_err(|error| error::request_error(&error))
+        });
+        Ok(usize::try_from(deleted.await?.deleted_count).unwrap_or(usize::MAX))
     }
 }
 

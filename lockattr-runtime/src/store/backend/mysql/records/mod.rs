@@ -16,6 +16,7 @@ use super::{audit, error, last_row_i64};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
 use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
+use crate::store::adapter::collector::{Candidates, RECORDS_PER_RANGE};
 use crate::store::contract::Audit;
 use crate::store::rules::ops::WatchEvent;
 use crate::store::rules::record_data::RecordData;
@@ -30,6 +31,7 @@ impl Dialect for MySql {
     const MAX_BATCH_SIZE: usize = batch::MAX_BATCH_SIZE;
     const CREATE_TABLE_SQL: fn(&TableName) -> String = queries::create_table_sql;
     const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check_table_sql;
+    const HAS_ORDERED_RANGES: bool = true;
     const LIST_QUERY: ListQuery = queries::list_page_sql;
     const IS_ROW_LOCK_ERROR: fn(&QueryError) -> bool = error::is_row_lock_error;
     const IS_CONFLICT_ERROR: fn(&QueryError) -> bool = error::is_deadlock;
@@ -72,21 +74,45 @@ impl Dialect for MySql {
         Some(format!("mysql://{}/{database} (table {table})", login.comma_separated_addresses()))
     }
 
-    async fn delete_unused_records(
+    async fn next_range(
+        store: &SqlStore<Self>,
+        cursor: &str,
+        prefix: &str,
+        after: Option<&str>,
+    ) -> StoreResult<(String, Option<String>)> {
+        let query = queries::select_range_end_sql(&store.table, cursor, prefix, after, RECORDS_PER_RANGE);
+        let end = store.query_or_store_error(query).await?.first().map(|row| row.try_get(0)).transpose();
+        let end: Option<String> = end.map_err(Self::undecodable_response_error)?;
+        Ok((
+            format!("lock_key > unhex('{cursor}') and lock_key <= x'{}'", end.as_deref().unwrap_or("FF")),
+            end,
+        ))
+    }
+
+    async fn find_unused(
         store: &SqlStore<Self>,
         retention: Duration,
-        limit: usize,
+        cursor: &str,
+    ) -> StoreResult<Candidates<String>> {
+        let query = queries::select_unused_keys_sql(&store.table, retention, cursor, RECORDS_PER_RANGE);
+        let groups: Result<Vec<(String, i64, i64)>, _> =
+            store.query_or_store_error(query).await?.iter().map(sqlx::FromRow::from_row).collect();
+        let groups = groups.map_err(Self::undecodable_response_error)?;
+        let is_full = groups.iter().map(|(_, _, rows)| rows).sum::<i64>().try_into() == Ok(RECORDS_PER_RANGE);
+        let next = groups.iter().map(|(key, ..)| key).max().filter(|_| is_full).cloned();
+        Ok((
+            groups.into_iter().filter(|(_, is_unused, _)| *is_unused == 1).map(|(key, ..)| key).collect(),
+            next,
+        ))
+    }
+
+    async fn remove_if_unused(
+        store: &SqlStore<Self>,
+        retention: Duration,
+        keys: &[String],
     ) -> StoreResult<usize> {
         let rows = store
-            .query_or_store_error(queries::select_unused_keys_sql(&store.table, retention, limit))
-            .await?;
-        let keys: Result<Vec<String>, _> = rows.iter().map(|row| row.try_get("lock_key")).collect();
-        let keys = keys.map_err(Self::undecodable_response_error)?;
-        if keys.is_empty() {
-            return Ok(0);
-        }
-        let rows = store
-            .query_or_store_error(queries::delete_unused_records_sql(&store.table, retention, &keys))
+            .query_or_store_error(queries::delete_unused_records_sql(&store.table, retention, keys))
             .await?;
         Ok(usize::try_from(last_row_i64(&rows, "removed")?).unwrap_or_default())
     }

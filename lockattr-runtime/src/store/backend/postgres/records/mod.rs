@@ -20,6 +20,7 @@ use super::{error, watch};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Owner, Released};
 use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
+use crate::store::adapter::collector::Candidates;
 use crate::store::adapter::dispatched::{self, common_owner};
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Priority;
@@ -43,6 +44,7 @@ impl Dialect for Postgres {
     const STORE_NAME: &'static str = "postgres";
     const CREATE_TABLE_SQL: fn(&TableName) -> String = queries::create_schema_and_table_sql;
     const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check_table_sql;
+    const HAS_ORDERED_RANGES: bool = false;
     const LIST_QUERY: ListQuery = queries::list_page_sql;
     const IS_ROW_LOCK_ERROR: fn(&QueryError) -> bool = error::is_row_lock_error;
     const IS_CONFLICT_ERROR: fn(&QueryError) -> bool = error::is_multi_key_write_conflict;
@@ -96,15 +98,51 @@ impl Dialect for Postgres {
         describe_location(store, "")
     }
 
-    async fn delete_unused_records(
+    /// Returns a range of pages. A range of random keys would touch a page for each row.
+    async fn next_range(
+        store: &SqlStore<Self>,
+        cursor: &str,
+        _: &str,
+        _: Option<&str>,
+    ) -> StoreResult<(String, Option<String>)> {
+        const PAGES_PER_RANGE: i64 = 4096;
+        let rows = match store.query_or_store_error(queries::count_pages_sql(&store.table)).await {
+            // A role that may not call these functions reads the table in one range.
+            Err(error) if !error.is_retryable() => Vec::new(),
+            rows => rows?,
+        };
+        let pages: i64 = rows.last().and_then(|row| row.try_get(0).ok()).unwrap_or_default();
+        let start = cursor.parse().unwrap_or(0);
+        Ok(match start + PAGES_PER_RANGE {
+            end if end < pages => {
+                (format!("l.ctid >= '({start},0)' and l.ctid < '({end},0)'"), Some(end.to_string()))
+            }
+            _ if start > 0 => (format!("l.ctid >= '({start},0)'"), None),
+            _ => ("true".to_owned(), None),
+        })
+    }
+
+    async fn find_unused(
         store: &SqlStore<Self>,
         retention: Duration,
-        limit: usize,
+        cursor: &str,
+    ) -> StoreResult<Candidates<String>> {
+        const MAX_KEYS: usize = 100_000;
+        let (range, next) = Self::next_range(store, cursor, "", None).await?;
+        let query = queries::select_unused_keys_sql(&store.table, retention, &range, MAX_KEYS);
+        let rows = store.query_or_store_error(query).await?;
+        let keys: Result<Vec<String>, _> = rows.iter().map(|row| row.try_get(0)).collect();
+        let next = if rows.len() == MAX_KEYS { Some(cursor.to_owned()) } else { next };
+        Ok((keys.map_err(Self::undecodable_response_error)?, next))
+    }
+
+    async fn remove_if_unused(
+        store: &SqlStore<Self>,
+        retention: Duration,
+        keys: &[String],
     ) -> StoreResult<usize> {
-        Ok(store
-            .query_or_store_error(queries::delete_unused_records_sql(&store.table, retention, limit))
-            .await?
-            .len())
+        let query = queries::delete_unused_records_sql(&store.table, retention, keys);
+        Ok(store.query_or_store_error(query).await?.len())
     }
 
     async fn replace_if_unchanged(

@@ -20,6 +20,7 @@ use super::error;
 use super::records::{self, BootClockReading};
 use super::watch::{WatchedKeys, notifier};
 use crate::error::StoreError;
+use crate::store::adapter::collector::Collector;
 use crate::store::contract::TakeoverInfo;
 use crate::store::dispatch::{self, Dispatcher};
 use crate::store::rules::clock::{Clock, ClockReading};
@@ -42,6 +43,7 @@ pub(super) struct SharedStoreState {
     pub(super) handle: Mutex<Option<OpenDatabase>>,
     pub(super) dispatcher: Dispatcher,
     pub(super) watched_keys: WatchedKeys,
+    pub(super) collector: Collector<String>,
     pub(super) listener: Listener,
 }
 
