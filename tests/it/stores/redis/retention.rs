@@ -79,3 +79,41 @@ async fn a_configured_retention_applies_to_plain_locks() {
     run(Locker::new(server.store().await).retention(48 * HOUR).unwrap().lock("k")).await;
     assert_kept_for(&server, "k", 168);
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn only_a_store_with_jobs_sweeps_and_only_their_prefix() {
+    use lockattr::store::{RedisStore, Store as _};
+
+    use crate::servers::{self, clock::Clocked, redis::Redis};
+
+    for (policy, left_without_ttl) in [("volatile-lru", 2), ("noeviction", 0)] {
+        let directory = tempfile::tempdir().unwrap();
+        let (program, mut clock) =
+            Clocked::new(Redis::with(&["--maxmemory-policy", policy]), directory.path()).unwrap();
+        let server = servers::Server::start(program).unwrap();
+        let has_scanned = || {
+            Redis::send(server.endpoint.address(), &["INFO", "commandstats"])
+                .unwrap()
+                .contains("cmdstat_scan")
+        };
+        let earlier = Locker::connect(&server.url()).await.unwrap();
+        run(earlier.lock("event").min_hold(24 * HOUR)).await;
+        run(earlier.lock("daily").once_per(24 * HOUR)).await;
+        run(earlier.prefix("other:").unwrap().lock("event").min_hold(24 * HOUR)).await;
+        clock.forward(9 * 24 * HOUR).unwrap();
+
+        run(Locker::connect(&server.url()).await.unwrap().lock("yesterday").min_hold(HOUR)).await;
+        clock.forward(24 * HOUR).unwrap();
+
+        // One service's short retention must not remove the records of others.
+        let store = RedisStore::connect(&format!("{}?retention=1", server.url())).await.unwrap();
+        let locker = Locker::new(store.clone());
+        let _held = locker.lock("held").acquire().await.unwrap();
+        assert_eq!((store.collect(168 * HOUR, 9).await.unwrap(), has_scanned()), (0, false));
+        run(locker.lock("recent").min_hold(HOUR)).await;
+        assert_eq!(store.collect(168 * HOUR, 9).await.unwrap(), left_without_ttl);
+        assert_eq!(has_scanned(), left_without_ttl > 0);
+        assert_eq!(locker.list("", None, 9).await.unwrap().len(), 2);
+    }
+}

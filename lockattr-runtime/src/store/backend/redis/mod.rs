@@ -217,7 +217,9 @@ impl Store for RedisStore {
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         self.0
-            .retry_if_sharding_detected(move || scan::remove_unused_records(&self.0, retention, limit))
+            .retry_if_sharding_detected(move || {
+                records::collect::remove_unused_records(&self.0, retention, limit)
+            })
             .await
     }
 

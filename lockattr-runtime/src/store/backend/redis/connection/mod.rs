@@ -3,6 +3,7 @@
 pub(super) mod topology;
 pub(super) mod transport;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +20,9 @@ use super::error;
 use super::queries::Script;
 use crate::error::StoreError;
 use crate::lease::Lease;
+use crate::rt::sync::Mutex;
 use crate::store::adapter::cas::KeyMutexes;
+use crate::store::adapter::collector::Collector;
 use crate::store::support::tls;
 
 /// The connections to all servers of one `RedisStore`, shared by its clones.
@@ -29,6 +32,9 @@ pub(crate) struct StoreConnection {
     pub(super) node: Arc<Node>,
     cluster: Option<Arc<Cluster>>,
     pub(super) cas_locks: KeyMutexes,
+    pub(super) collector: Collector<Arc<str>>,
+    /// The prefixes of the lockers that have used minimum holds or windows.
+    pub(super) job_prefixes: Mutex<BTreeSet<String>>,
 }
 
 impl StoreConnection {
@@ -44,7 +50,14 @@ impl StoreConnection {
                 (Arc::clone(&cluster.seed), Some(cluster))
             }
         };
-        Arc::new(Self { endpoint, node, cluster, cas_locks: KeyMutexes::default() })
+        Arc::new(Self {
+            endpoint,
+            node,
+            cluster,
+            cas_locks: KeyMutexes::default(),
+            collector: Collector::default(),
+            job_prefixes: Mutex::default(),
+        })
     }
 
     /// Runs a script on the server that has `key`. In a cluster, the script's other keys must be in the same hash slot.

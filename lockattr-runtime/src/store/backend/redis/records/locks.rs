@@ -30,7 +30,7 @@ pub(crate) async fn acquire(
     connection: &Arc<StoreConnection>,
     lease: &Lease,
 ) -> Result<Acquired, StoreError> {
-    check_lock_delay_within_retention(connection, std::slice::from_ref(lease))?;
+    prepare_retention(connection, std::slice::from_ref(lease))?;
     if lease.mode != Mode::Exclusive {
         return Box::pin(cas::acquire(&Records::of(connection), lease)).await;
     }
@@ -51,7 +51,7 @@ pub(crate) async fn acquire_or_join_queue(
     lease: &Lease,
     waiting: Waiting,
 ) -> Result<Acquired, StoreError> {
-    check_lock_delay_within_retention(connection, std::slice::from_ref(lease))?;
+    prepare_retention(connection, std::slice::from_ref(lease))?;
     let can_queue = waiting.watch != 0 && lease.once_per.is_none() && lease.mode == Mode::Exclusive;
     if !can_queue || !supports_granting_queue(connection) || !connection.node.is_subscribed() {
         let response = Box::pin(acquire(connection, lease)).await?;
@@ -112,7 +112,7 @@ pub(crate) async fn acquire_many(
     connection: &Arc<StoreConnection>,
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
-    check_lock_delay_within_retention(connection, leases)?;
+    prepare_retention(connection, leases)?;
     let is_sharded =
         connection.connect_and_detect_sharding().await.map_err(StoreError::for_whole_acquire_many)?;
     let is_atomic = !is_sharded && leases.len() > 1 && leases[0].mode == Mode::Exclusive;
@@ -162,13 +162,13 @@ pub(crate) async fn force_release(
     })
 }
 
-/// Rejects a lock delay that is longer than the retention, because the record could be deleted before the delay ends.
-fn check_lock_delay_within_retention(
-    connection: &Arc<StoreConnection>,
-    leases: &[Lease],
-) -> Result<(), StoreError> {
-    let retention = connection.node.retention_millis_negated_if_evictable().unsigned_abs();
-    if leases.iter().all(|lease| lease.lock_delay.as_millis() <= u128::from(retention)) {
+/// Arranges for the collection of the leases' records. Rejects a lock delay that is longer than the retention, because
+/// the record could be deleted before the delay ends.
+fn prepare_retention(connection: &Arc<StoreConnection>, leases: &[Lease]) -> Result<(), StoreError> {
+    if let Some(lease) = leases.first() {
+        super::collect::remember_prefix_of_job(connection, lease);
+    }
+    if leases.iter().all(|lease| lease.lock_delay <= connection.node.retention()) {
         return Ok(());
     }
     Err(StoreError::refused("the lock delay exceeds the store's retention; raise `retention`").lasting())

@@ -1,5 +1,6 @@
 //! Reads and replaces whole records, for `inspect`, `list` and the rules in `rules::ops`.
 
+pub(super) mod collect;
 pub(super) mod locks;
 pub(super) mod scan;
 

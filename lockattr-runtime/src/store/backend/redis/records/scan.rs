@@ -6,23 +6,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::Cmd;
-
 use super::read_records;
 use crate::error::StoreError;
 use crate::lease::Record;
-use crate::store::backend::redis::codec::{self, DEFAULT_PREFIX, append_key_count_and_keys};
+use crate::store::backend::redis::codec;
 use crate::store::backend::redis::connection::StoreConnection;
-use crate::store::backend::redis::connection::transport::config::MAX_RECORD_RETENTION;
 use crate::store::backend::redis::connection::transport::node::Node;
 use crate::store::backend::redis::connection::transport::request;
-use crate::store::backend::redis::error;
-use crate::store::backend::redis::queries::COLLECT;
 
 /// How many keys one request covers.
 const KEYS_PER_REQUEST: usize = 512;
 /// The `SCAN` cursor before the first page, and after the last.
-const START_CURSOR: &[u8] = b"0";
+pub(super) const START_CURSOR: &[u8] = b"0";
 
 /// The first `limit` [listed](Record::is_listed) records whose keys begin with `prefix` and come after `after`, in byte
 /// order.
@@ -68,66 +63,8 @@ pub(crate) async fn list_records(
     Ok(records.into_values().collect())
 }
 
-/// Removes up to `limit` records that nobody has used for `retention`, and returns how many.
-pub(crate) async fn remove_unused_records(
-    connection: &Arc<StoreConnection>,
-    retention: Duration,
-    limit: usize,
-) -> Result<usize, StoreError> {
-    // Lockers call `collect` with the maximum retention, and must not scan a database that other programs use too. The
-    // server has already expired records of that age by their key TTL, unless its eviction policy forced the store to
-    // omit key TTLs.
-    if retention >= MAX_RECORD_RETENTION {
-        return Ok(0);
-    }
-    let mut removed = 0;
-    for (node, _) in connection.primaries_with_replica_counts().await? {
-        let mut cursor = START_CURSOR.to_vec();
-        loop {
-            let (next, keys) = scan_next_cursor_and_keys(&node, &cursor, "").await?;
-            for keys in connection.connect_and_split_keys_if_sharded(&keys).await? {
-                removed += remove_unused_among_keys(connection, keys, retention, limit - removed).await?;
-            }
-            if removed >= limit {
-                return Ok(removed);
-            }
-            if next == START_CURSOR {
-                break;
-            }
-            cursor = next;
-        }
-    }
-    Ok(removed)
-}
-
-/// Removes up to `limit` of the records of `keys` that nobody has used for `retention`, and returns how many.
-async fn remove_unused_among_keys(
-    connection: &Arc<StoreConnection>,
-    keys: &[Arc<str>],
-    retention: Duration,
-    limit: usize,
-) -> Result<usize, StoreError> {
-    let Some(first) = keys.first() else { return Ok(0) };
-    let run = async |keys: &[Arc<str>]| {
-        let fill = |command: &mut Cmd, _: &Node| {
-            append_key_count_and_keys(command, keys.iter().map(|key| &**key));
-            command.arg(codec::micros_ceil(retention)).arg(limit);
-        };
-        connection.run_script_with_raw_error(first, &COLLECT, fill).await
-    };
-    let mut response = run(keys).await?;
-    if response.as_ref().is_err_and(error::is_key_access_denied) {
-        let ours: Vec<_> = keys.iter().filter(|key| key.starts_with(DEFAULT_PREFIX)).cloned().collect();
-        response = run(&ours).await?;
-    }
-    match response {
-        Ok(response) => codec::decode_count(&response.value),
-        Err(error) => Err(error::to_store_error(&error, Some(&COLLECT))),
-    }
-}
-
 /// Runs one `SCAN` for hashes whose keys begin with `prefix`. Returns the next cursor and the keys.
-async fn scan_next_cursor_and_keys(
+pub(super) async fn scan_next_cursor_and_keys(
     node: &Arc<Node>,
     cursor: &[u8],
     prefix: &str,
