@@ -177,8 +177,9 @@ pub struct Lease {
     /// The key's position among the keys of one request; keys of equal rank are in byte order. A writer that is blocked
     /// at one key also keeps new readers and permit holders out of the keys that come before it.
     pub(crate) rank: u8,
-    /// Set by a takeover. The release then expires an exclusive lease, so that the record still shows a crash.
-    pub(crate) is_holder_dead: bool,
+    /// Set on a release by [takeover](crate::Locker::takeover_dir). Unless the lease [is unused](Self::is_unused), a store
+    /// that reports how runs ended should treat it as expired, so that the crash does not count as finished work.
+    pub is_holder_dead: bool,
     pub(crate) record_use: RecordUse,
     pub(crate) remarks: RemarkSlot,
 }
