@@ -32,7 +32,7 @@ use self::signals::SignalListener;
 use self::supervise::{ChildExit, max_hold_message, run_job, terminated_children_message};
 use self::takeover::configure_takeover;
 use self::terminal::Terminal;
-use self::wait::{AcquireError, acquire, connect};
+use self::wait::{acquire, connect};
 use crate::args::{RunArguments, StoreArguments};
 use crate::exit::{Failure, LOST, NOT_EXECUTABLE};
 use crate::format::{format_rounded_duration, shell_quote};
@@ -160,13 +160,7 @@ async fn connect_and_acquire(
 
     let acquired = acquire(&locker, options, started, signals, output).await;
     stats.waited = Moment::now().since(started);
-    let guard = match acquired {
-        Ok(guard) => guard,
-        Err(AcquireError::Signal(signal)) => return Err(RunReport::interrupted(signal)),
-        Err(AcquireError::Error(error)) => {
-            return Err(busy::report_acquire_error(error, &locker, options, stats.waited, output).await);
-        }
-    };
+    let guard = acquired?;
     let held = guard.held();
     stats.tokens = options.keys.iter().filter_map(|key| held.token_of(key)).map(FencingToken::get).collect();
     let location = describe_store(&locker);

@@ -13,10 +13,10 @@ use crossterm::cursor::MoveToColumn;
 use crossterm::queue;
 use crossterm::terminal::{Clear, ClearType, DisableLineWrap, EnableLineWrap};
 use lockattr::lease::Holder;
-use lockattr::{Guard, LockError, Locker, Moment, Wait};
-use rustix::process::Signal;
+use lockattr::{Guard, Locker, Moment, Wait};
 
-use super::report::{MessagePrinter, write_with_timeout};
+use super::busy::report_acquire_error;
+use super::report::{MessagePrinter, RunReport, write_with_timeout};
 use super::signals::SignalListener;
 use super::terminal::Terminal;
 use crate::args::{OncePer, RunArguments, StoreArguments};
@@ -34,12 +34,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const SLOW_CONNECT_THRESHOLD: Duration = Duration::from_secs(15);
 /// How long to wait for the store to clean up after an abandoned acquisition.
 pub(super) const RELEASE_FLUSH_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// Why a wait ended without the lock.
-pub(super) enum AcquireError {
-    Signal(Signal),
-    Error(LockError),
-}
 
 fn effective_wait_limit(options: &RunArguments) -> Wait {
     if options.nonblock { NO_WAIT } else { options.wait }
@@ -75,7 +69,7 @@ pub(super) async fn acquire(
     started: Moment,
     signals: &mut SignalListener,
     output: MessagePrinter,
-) -> Result<Guard, AcquireError> {
+) -> Result<Guard, RunReport> {
     let wait = match effective_wait_limit(options) {
         Wait::AtMost(total) => Wait::AtMost(total.saturating_sub(Moment::now().since(started))),
         forever => forever,
@@ -91,17 +85,19 @@ pub(super) async fn acquire(
         };
         signals.run_until_signal(Box::pin(work)).await
     };
-    let failure = match acquired {
+    let (report, is_interrupted) = match acquired {
         Ok(Ok(guard)) => return Ok(guard),
-        Ok(Err(error)) => AcquireError::Error(error),
-        Err(signal) => AcquireError::Signal(signal),
+        Ok(Err(error)) => {
+            (report_acquire_error(error, locker, options, Moment::now().since(started), output).await, false)
+        }
+        Err(signal) => (RunReport::interrupted(signal), true),
     };
     // The store may still have granted the abandoned request. The library releases such a grant in the background, so
     // wait for that before exiting.
     if !try_shutdown_and_flush_releases(locker, RELEASE_FLUSH_TIMEOUT).await
         && options.once_per.is_some()
         && !options.rerun_failed
-        && matches!(failure, AcquireError::Signal(_))
+        && is_interrupted
     {
         output.print_unless_json(&format!(
             "the store did not respond, so the window may be used although the command did not start; run `lockattr \
@@ -109,7 +105,7 @@ pub(super) async fn acquire(
             shell_quote(&options.keys[0])
         ));
     }
-    Err(failure)
+    Err(report)
 }
 
 /// Shuts the locker down and waits for its pending releases. Returns whether they all reached the store within `limit`.

@@ -52,6 +52,7 @@ impl Locker {
     /// until they expire, but their [`is_held`](Held::is_held) is `false`.
     ///
     /// [Leaders](crate::LockBuilder::lead) are stopped and released, and [tickets](crate::Ticket) stay valid.
+    /// Idle connections to PostgreSQL and MySQL are closed, so that a test can drop its database.
     ///
     /// # Cancel safety
     ///
@@ -109,6 +110,9 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
         shared.with_timeout(limit, pin!(shared.wait_client.wait_until_entries_removed())).await;
     }
     for shared in lockers {
+        // The listener has its own connection, and ends when it finds no waiters.
+        shared.dropped.notify_one();
+        shared.store.close_idle_connections();
         warn_of_unrecorded_successes(shared);
         for (locked, hold) in shared.leases.unconfirmed_releases() {
             tracing::warn!(

@@ -58,7 +58,7 @@ pub(crate) struct LockerInner {
     pub(crate) logs_lost_keys: AtomicBool,
     pub(crate) is_renewal_running: AtomicBool,
     pub(crate) is_listener_running: AtomicBool,
-    /// Notified when the locker is dropped, which ends its wakeup stream.
+    /// Notified when the locker is dropped or has shut down, which ends its wakeup stream.
     pub(crate) dropped: Arc<Notify>,
     waiter_gauge: WaiterGauge,
     /// The minimum timeout of a request, for each of its keys. Only set if connecting to the store was slow.

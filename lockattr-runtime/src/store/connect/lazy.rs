@@ -195,6 +195,7 @@ impl ErasedStore for Arc<LazyStore> {
         keeps_late_success() -> bool;
         finishes_cancelled_requests() -> bool;
         has_waitlist() -> bool;
+        close_idle_connections() -> ();
         watch() -> Option<Watch>;
     }
 

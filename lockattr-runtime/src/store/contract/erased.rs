@@ -35,6 +35,7 @@ pub(crate) trait ErasedStore: Send + Sync {
     fn keeps_late_success(&self) -> bool;
     fn finishes_cancelled_requests(&self) -> bool;
     fn retention(&self) -> Duration;
+    fn close_idle_connections(&self);
     fn acquire<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Acquired, StoreError>>;
     fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> BoxFuture<'a, Result<Acquired, StoreError>>;
     fn has_waitlist(&self) -> bool;
@@ -96,7 +97,7 @@ struct Erased<S> {
 impl<S: Store> ErasedStore for Erased<S> {
     crate::__forward_store!(store: name location default_prefix ttl_range supports offsets_windows
             supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch
-            takeover_info);
+            takeover_info close_idle_connections);
 
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any {

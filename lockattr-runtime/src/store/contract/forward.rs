@@ -8,7 +8,7 @@ macro_rules! __forward_store {
         $crate::__forward_store!($field: name location default_prefix ttl_range supports offsets_windows
             supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch
             acquire join waitlist renew release acquire_many release_many inspect list list_with_recent_runs
-            force_release reopen collect audit takeover_info);
+            force_release reopen collect audit takeover_info close_idle_connections);
     };
     ($field:tt: $($method:ident)+) => { $($crate::__forward_store!(@ $field $method);)+ };
     (@sync $field:tt $method:ident($($name:ident: $type:ty),*) -> $output:ty) => {
@@ -29,6 +29,9 @@ macro_rules! __forward_store {
     };
     (@ $field:tt takeover_info) => {
         $crate::__forward_store!(@sync $field takeover_info() -> $crate::store::TakeoverInfo);
+    };
+    (@ $field:tt close_idle_connections) => {
+        $crate::__forward_store!(@sync $field close_idle_connections() -> ());
     };
     (@ $field:tt default_prefix) => {
         $crate::__forward_store!(@sync $field default_prefix() -> &'static str);

@@ -281,6 +281,10 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// Starts closing the connections that are not in use, because a locker has shut down. The store must still work
+    /// afterwards. Does nothing by default.
+    fn close_idle_connections(&self) {}
+
     /// Checks the server's configuration and returns the guarantee that it provides.
     fn audit(&self) -> impl Future<Output = Result<Audit, StoreError>> + Send;
 }

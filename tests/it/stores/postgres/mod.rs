@@ -4,6 +4,7 @@ mod access;
 mod campaign;
 mod faults;
 mod hosted;
+mod idle;
 pub(crate) mod server;
 #[cfg(feature = "postgres-tls")]
 mod tls;

@@ -277,6 +277,10 @@ impl Store for Quorum {
         )))
     }
 
+    fn close_idle_connections(&self) {
+        self.nodes.iter().for_each(|node| node.close_idle_connections());
+    }
+
     /// Collects on all nodes, and returns the largest number of records that any one node removed. The nodes may have
     /// removed different keys, so the true total can be higher.
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

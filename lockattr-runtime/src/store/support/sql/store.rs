@@ -339,6 +339,10 @@ impl<D: Dialect> Store for SqlStore<D> {
         self.collector.collect(self, retention, limit).await
     }
 
+    fn close_idle_connections(&self) {
+        self.pool.close_connections_after_shutdown();
+    }
+
     fn watch(&self) -> Option<Watch> {
         D::watch(self)
     }

@@ -14,7 +14,7 @@ use crate::time::Moment;
 
 /// A connection that has been idle for this long is not reused. Load balancers silently drop idle connections after a
 /// few minutes, Azure's after four, and the next request would never get a response.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct ConnectionList<C>(Arc<Mutex<State<C>>>);
 
@@ -50,14 +50,21 @@ pub(crate) enum CheckoutError {
 impl<C> ConnectionList<C> {
     /// Checks out an idle connection, if there is one.
     pub(crate) fn try_checkout(&self) -> Option<PoolConnection<C>> {
-        let (old, connection) = {
-            let mut state = self.state();
-            let now = Moment::now();
-            let old = state.idle.partition_point(|(_, used)| now.since(*used) >= IDLE_TIMEOUT);
-            (state.idle.drain(..old).collect::<Vec<_>>(), state.take_idle())
-        };
-        drop(old);
+        // The reaper may not have run since the process was paused.
+        drop(self.remove_idle_for(IDLE_TIMEOUT));
+        let connection = self.state().take_idle();
         Some(self.wrap_connection(connection?))
+    }
+
+    /// Removes the connections that have not been used for `time`, including those set aside as possibly dead.
+    pub(super) fn remove_idle_for(&self, time: Duration) -> Vec<C> {
+        let State { idle, possibly_dead, .. } = &mut *self.state();
+        let now = Moment::now();
+        let is_old = |(_, used): &mut (C, Moment)| now.since(*used) >= time;
+        idle.extract_if(.., is_old)
+            .chain(possibly_dead.extract_if(.., is_old))
+            .map(|(connection, _)| connection)
+            .collect()
     }
 
     /// Adds a newly opened connection, checked out to the request that opened it. Also closes the idle connections that

@@ -9,12 +9,13 @@
 
 mod grow;
 pub(crate) mod idle;
+mod reaper;
 mod suspects;
 
 use std::fmt;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
@@ -51,6 +52,7 @@ pub(crate) struct Pool<DB: SqlDriver> {
     /// Limits how many connection attempts continue in the background after their request has taken another connection.
     background_connect_permits: Arc<Semaphore>,
     stuck_commit_check: StuckCommitCheck,
+    reaper: Once,
 }
 
 impl<DB: SqlDriver> Pool<DB> {
@@ -64,6 +66,7 @@ impl<DB: SqlDriver> Pool<DB> {
             unresponsive_permits: Semaphore::new(MAX_CONNECTIONS),
             background_connect_permits: Arc::new(Semaphore::new(MAX_CONNECTIONS - 1)),
             stuck_commit_check: StuckCommitCheck::default(),
+            reaper: Once::new(),
         }
     }
 
@@ -180,6 +183,7 @@ impl<DB: SqlDriver> Pool<DB> {
             if let Some(idle) = self.connections.try_checkout() {
                 return Ok(idle);
             }
+            self.start_reaper_once();
             let ConnectError { error: why, is_from_server } =
                 match self.connect_or_reuse_if_connect_is_slow(is_urgent).await {
                     Ok(connection) => return return_to_pool_if_cancelled(connection),
