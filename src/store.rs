@@ -29,7 +29,9 @@ pub use lockattr_runtime::store::{
 pub use lockattr_runtime::store::Credentials;
 #[doc(hidden)]
 pub use lockattr_runtime::store::normalize_url;
-pub use lockattr_runtime::store::{Audit, Finding, Level, MemoryStore, Quorum, QuorumOptions, StoreError};
+pub use lockattr_runtime::store::{
+    Audit, Finding, Level, MemoryStore, Quorum, QuorumOptions, StoreError, Usage,
+};
 #[cfg(feature = "etcd")]
 pub use lockattr_runtime::store::{Etcd, EtcdOptions, EtcdStore};
 #[cfg(feature = "testing")]

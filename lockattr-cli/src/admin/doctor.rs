@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use comfy_table::{Attribute, Cell, Color};
-use lockattr::store::{Audit, Check, CheckOutcome, Finding, Level, SelfTest, normalize_url};
+use lockattr::store::{Audit, Check, CheckOutcome, Finding, Level, SelfTest, Usage, normalize_url};
 use lockattr::{Locker, Moment};
 use serde_json::{Value, json};
 
@@ -53,6 +53,8 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
         audit.level = Level::None;
         Vec::new()
     };
+    // A user who may lock need not be allowed to list.
+    let usage = locker.estimate_usage().await.ok().flatten();
     let (scheme, location) = match &store.url {
         Some(url) => {
             (normalize_url(url)?.split(':').next().unwrap_or_default().to_owned(), redacted_location(url))
@@ -84,6 +86,9 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
             "connect_ms": duration_to_json_millis(connected),
             "round_trip_ms": duration_to_json_millis(median(&round_trips)),
             "lock_ms": report.passed().then(|| duration_to_json_millis(median(&cycles))),
+            "usage": usage.map(|usage| {
+                json!({ "records": usage.records, "bytes": usage.bytes, "is_lower_bound": usage.is_lower_bound })
+            }),
             "checks": report.checks.iter().map(check_to_json).collect::<Value>(),
             "level": format!("{:?}", audit.level),
             "findings": findings.collect::<Vec<_>>(),
@@ -93,7 +98,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
         let location = describe_store(&locker);
         let location =
             if store.url.is_some() { location } else { format!("{location} (default; no URL is set)") };
-        format_report(&location, connected, &round_trips, &cycles, &report, &audit)
+        format_report(&location, connected, &round_trips, &cycles, usage, &report, &audit)
     };
     Ok(CommandOutput { text, code })
 }
@@ -169,6 +174,7 @@ fn format_report(
     connected: Duration,
     round_trips: &[Duration],
     cycles: &[Duration],
+    usage: Option<Usage>,
     report: &SelfTest,
     audit: &Audit,
 ) -> String {
@@ -184,6 +190,7 @@ fn format_report(
         ("connected", format!("in {}", format_millis(connected))),
         ("round trip", summarize(round_trips)),
         ("lock, unlock", if cycles.is_empty() { "not measured".to_owned() } else { summarize(cycles) }),
+        ("records", usage.map_or_else(|| "unknown".to_owned(), format_usage)),
     ];
     let facts = facts.map(|(name, fact)| [Cell::new(name).add_attribute(Attribute::Dim), Cell::new(fact)]);
     let guarantees = GUARANTEE_DESCRIPTIONS.map(|(level, guarantee)| {
@@ -212,6 +219,12 @@ fn format_report(
         format_two_columns(findings),
     ]
     .join("\n\n")
+}
+
+fn format_usage(usage: Usage) -> String {
+    let (unit, name) = if usage.bytes < 10_000_000 { (1000, "kB") } else { (1_000_000, "MB") };
+    let precision = if usage.is_lower_bound { "at least" } else { "about" };
+    format!("{precision} {} ({} {name}), including released keys", usage.records, usage.bytes.div_ceil(unit))
 }
 
 fn format_millis(time: Duration) -> String {

@@ -239,7 +239,7 @@ fn doctor_reports_the_guarantee_level() {
         members,
         [
             "checks", "connect_ms", "findings", "level", "location", "lock_ms", "place", "prefix",
-            "round_trip_ms", "store"
+            "round_trip_ms", "store", "usage"
         ]
     );
 

@@ -58,7 +58,7 @@ impl Store for AnyStore {
         response
     }
 
-    crate::__forward_store!(0: finishes_cancelled_requests takeover_info close_idle_connections);
+    crate::__forward_store!(0: finishes_cancelled_requests takeover_info close_idle_connections estimate_usage);
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         let response = self.0.renew(lease).await;

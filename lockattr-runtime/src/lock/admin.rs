@@ -10,6 +10,7 @@ use crate::key;
 use crate::lease::{FencingToken, Forced, Record, RecordState, Reopened};
 use crate::observe;
 use crate::rt::future::BoxFuture;
+use crate::store::contract::Usage;
 
 impl Locker {
     /// Returns the record of `key`, or `None` if there is none.
@@ -82,6 +83,19 @@ impl Locker {
                 store: store.name(),
             })?;
         Ok(records.into_iter().map(|record| self.strip_key_prefix(record)).collect())
+    }
+
+    /// Estimates the number and size of the store's lock records, including the released ones that
+    /// [`list`](Self::list) omits. Returns `None` if the store cannot.
+    ///
+    /// On Redis, this covers the locker's prefix. Elsewhere, it covers all prefixes.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LockError::Store`] if the store fails.
+    pub async fn estimate_usage(&self) -> Result<Option<Usage>, LockError> {
+        let usage = self.retry_while_throttled(|| self.shared.store.estimate_usage(&self.prefix)).await;
+        usage.map_err(|error| self.store_error(&self.prefix, Step::List, error))
     }
 
     /// Forcibly releases the lease on `key` that has `token`, whichever process holds it.

@@ -49,7 +49,7 @@ pub use connect::scheme::normalize_url;
 #[doc(hidden)]
 pub use contract::TakeoverInfo;
 pub use contract::{
-    Audit, Feature, Finding, Level, Store, TtlRange, WaitlistRequest, WaitlistStatus, Wake, Watch,
+    Audit, Feature, Finding, Level, Store, TtlRange, Usage, WaitlistRequest, WaitlistStatus, Wake, Watch,
 };
 #[cfg(feature = "testing")]
 pub use fault::{Fault, FaultStore, Faults, Verb};

@@ -19,7 +19,7 @@ use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
 use crate::store::contract::health::Health;
 use crate::store::contract::{
-    Audit, Feature, TakeoverInfo, TtlRange, WaitlistRequest, WaitlistStatus, Watch,
+    Audit, Feature, TakeoverInfo, TtlRange, Usage, WaitlistRequest, WaitlistStatus, Watch,
 };
 use crate::store::support::scheme::resolve_scheme_alias;
 use crate::time::Moment;
@@ -214,5 +214,6 @@ impl ErasedStore for Arc<LazyStore> {
         reopen(key: &'a str, token: FencingToken) -> Reopened;
         collect(retention: Duration, limit: usize) -> usize;
         audit() -> Audit;
+        estimate_usage(prefix: &'a str) -> Option<Usage>;
     }
 }

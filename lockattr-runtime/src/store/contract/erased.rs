@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::health::Health;
-use super::{Audit, Feature, Store, TakeoverInfo, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
+use super::{Audit, Feature, Store, TakeoverInfo, TtlRange, Usage, WaitlistRequest, WaitlistStatus, Watch};
 use crate::error::{LockError, StoreError};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
@@ -78,6 +78,7 @@ pub(crate) trait ErasedStore: Send + Sync {
     fn reopen<'a>(&'a self, key: &'a str, token: FencingToken)
     -> BoxFuture<'a, Result<Reopened, StoreError>>;
     fn collect(&self, retention: Duration, limit: usize) -> BoxFuture<'_, Result<usize, StoreError>>;
+    fn estimate_usage<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Option<Usage>, StoreError>>;
     fn watch(&self) -> Option<Watch>;
     fn audit(&self) -> BoxFuture<'_, Result<Audit, StoreError>>;
 }
@@ -186,5 +187,8 @@ impl<S: Store> ErasedStore for Erased<S> {
     }
     fn audit(&self) -> BoxFuture<'_, Result<Audit, StoreError>> {
         Box::pin(self.store.audit())
+    }
+    fn estimate_usage<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Option<Usage>, StoreError>> {
+        Box::pin(self.store.estimate_usage(prefix))
     }
 }

@@ -8,7 +8,7 @@ macro_rules! __forward_store {
         $crate::__forward_store!($field: name location default_prefix ttl_range supports offsets_windows
             supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch
             acquire join waitlist renew release acquire_many release_many inspect list list_with_recent_runs
-            force_release reopen collect audit takeover_info close_idle_connections);
+            force_release reopen collect audit takeover_info close_idle_connections estimate_usage);
     };
     ($field:tt: $($method:ident)+) => { $($crate::__forward_store!(@ $field $method);)+ };
     (@sync $field:tt $method:ident($($name:ident: $type:ty),*) -> $output:ty) => {
@@ -111,6 +111,9 @@ macro_rules! __forward_store {
     };
     (@ $field:tt collect) => {
         $crate::__forward_store!(@async $field collect(retention: ::std::time::Duration, limit: usize) -> usize);
+    };
+    (@ $field:tt estimate_usage) => {
+        $crate::__forward_store!(@async $field estimate_usage(prefix: &str) -> Option<$crate::store::Usage>);
     };
     (@ $field:tt audit) => {
         $crate::__forward_store!(@async $field audit() -> $crate::store::Audit);

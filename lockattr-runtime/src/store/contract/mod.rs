@@ -10,6 +10,7 @@ pub(crate) mod pin;
 pub(crate) mod store;
 mod takeover;
 mod ttl_range;
+mod usage;
 pub(crate) mod waitlist;
 pub(crate) mod watch;
 
@@ -17,5 +18,6 @@ pub use self::audit::{Audit, Finding, Level};
 pub use self::store::{Feature, Store};
 pub use self::takeover::TakeoverInfo;
 pub use self::ttl_range::TtlRange;
+pub use self::usage::Usage;
 pub use self::waitlist::{WaitlistRequest, WaitlistStatus};
 pub use self::watch::{Wake, Watch};

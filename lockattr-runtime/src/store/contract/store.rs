@@ -281,6 +281,16 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// Estimates the number and size of all records, in a few cheap requests. Returns `None` by default.
+    ///
+    /// The argument is the locker's prefix, for a store whose keys lie among the application's.
+    fn estimate_usage(
+        &self,
+        _prefix: &str,
+    ) -> impl Future<Output = Result<Option<super::Usage>, StoreError>> + Send {
+        async { Ok(None) }
+    }
+
     /// Starts closing the connections that are not in use, because a locker has shut down. The store must still work
     /// afterwards. Does nothing by default.
     fn close_idle_connections(&self) {}

@@ -120,7 +120,7 @@ impl<S: Store> FaultStore<S> {
 #[deny(clippy::missing_trait_methods)]
 impl<S: Store> Store for FaultStore<S> {
     crate::__forward_store!(inner: name location default_prefix ttl_range offsets_windows
-            supports_rerun_failed keeps_late_success retention takeover_info close_idle_connections);
+            supports_rerun_failed keeps_late_success retention takeover_info close_idle_connections estimate_usage);
 
     fn supports(&self, feature: Feature) -> bool {
         !self.faults.is_feature_hidden(feature) && self.inner.supports(feature)

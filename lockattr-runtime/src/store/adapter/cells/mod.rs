@@ -26,7 +26,7 @@ pub use self::background::run_in_background;
 pub use self::store::CellStore;
 use crate::error::StoreError;
 use crate::lease::{Holder, RecordState};
-use crate::store::contract::{Audit, TtlRange, Watch};
+use crate::store::contract::{Audit, TtlRange, Usage, Watch};
 use crate::store::rules::server_clock::ServerClock;
 
 /// The tracing target of warnings that explain a skipped or repeated job. The CLI prints them.
@@ -135,6 +135,11 @@ pub trait Cells: Send + Sync + 'static {
     /// do not count, and neither does an operation that has hung for several times the usual latency.
     fn max_concurrency(&self) -> usize {
         usize::MAX
+    }
+
+    /// Estimates the number and size of all cells, in a few cheap requests. Returns `None` by default.
+    fn estimate_usage(&self) -> impl Future<Output = Result<Option<Usage>, StoreError>> + Send {
+        async { Ok(None) }
     }
 
     /// Checks the server's configuration and returns the guarantee that it provides.

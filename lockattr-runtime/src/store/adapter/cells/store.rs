@@ -18,7 +18,7 @@ use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
 use crate::store::adapter::cas::CasBackend;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
-use crate::store::contract::{Audit, Feature, Store, TtlRange, Watch};
+use crate::store::contract::{Audit, Feature, Store, TtlRange, Usage, Watch};
 use crate::store::dispatch::{Dispatcher, Priority};
 use crate::store::rules::clock::Clock;
 
@@ -266,6 +266,10 @@ impl<C: Cells> Store for CellStore<C> {
 
     fn watch(&self) -> Option<Watch> {
         self.cells().watch()
+    }
+
+    async fn estimate_usage(&self, _: &str) -> Result<Option<Usage>, StoreError> {
+        self.cells().estimate_usage().await
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {

@@ -21,7 +21,7 @@ pub use self::options::EtcdOptions;
 use self::records::{EtcdCells, Revision};
 use crate::error::{LockError, StoreError};
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change};
-use crate::store::contract::{Audit, TtlRange, Watch};
+use crate::store::contract::{Audit, TtlRange, Usage, Watch};
 use crate::store::support::listener::Listener;
 use crate::store::support::tls;
 
@@ -149,6 +149,10 @@ impl Cells for Etcd {
         let (connection, codec) = (Arc::clone(&self.records.connection), self.records.codec.clone());
         self.listener
             .watch(move |wakeups| watch::listen_until_error(Arc::clone(&connection), codec.clone(), wakeups))
+    }
+
+    async fn estimate_usage(&self) -> Result<Option<Usage>, StoreError> {
+        Ok(Some(Usage::from_count(self.records.count().await?, 400)))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {

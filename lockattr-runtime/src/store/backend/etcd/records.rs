@@ -105,6 +105,16 @@ impl EtcdCells {
         self.read_cells(records, marks).await
     }
 
+    pub(super) async fn count(&self) -> Result<i64, StoreError> {
+        let [(first, end), _] = self.codec.record_and_marker_scan_ranges("", None);
+        let count = move |client: Arc<etcd_client::Client>| {
+            let (first, options) =
+                (first.clone(), GetOptions::new().with_range(end.clone()).with_count_only());
+            async move { client.kv_client().get(first, Some(options)).await }
+        };
+        Ok(self.connection.send_idempotent(count).await?.count())
+    }
+
     /// Reads records and markers in one transaction.
     async fn read_cells(
         &self,

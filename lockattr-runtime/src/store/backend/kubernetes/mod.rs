@@ -18,7 +18,7 @@ use self::connection::Connection;
 use self::url::Url;
 use crate::error::{LockError, Step, StoreError};
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change, ScanPage};
-use crate::store::contract::{Audit, TtlRange, Watch};
+use crate::store::contract::{Audit, TtlRange, Usage, Watch};
 use crate::store::rules::server_clock::ServerClock;
 use crate::store::support::listener::Listener;
 
@@ -173,6 +173,14 @@ impl Cells for Kubernetes {
 
     fn has_watch(&self) -> bool {
         true
+    }
+
+    /// The API server does not count the rest of a list that has a label selector.
+    async fn estimate_usage(&self) -> Result<Option<Usage>, StoreError> {
+        const LIMIT: usize = 5000;
+        let page = self.connection.get(format!("{}&limit={LIMIT}", self.codec.list_path())).await?;
+        let count = page.success_body()?["items"].as_array().map_or(0, Vec::len);
+        Ok(Some(Usage { is_lower_bound: count >= LIMIT, ..Usage::from_count(count, 1000) }))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {

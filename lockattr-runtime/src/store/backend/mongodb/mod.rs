@@ -28,7 +28,7 @@ use crate::lease::{
 };
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::{cas, waitlist};
-use crate::store::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
+use crate::store::contract::{Audit, Feature, Store, Usage, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Dispatcher;
 use crate::store::support::listener::Listener;
 use crate::store::support::tls;
@@ -223,6 +223,17 @@ impl Store for MongoDbStore {
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
         dispatched::reopen(self, key, token).await
+    }
+
+    async fn estimate_usage(&self, _: &str) -> Result<Option<Usage>, StoreError> {
+        // The exact size would need another privilege.
+        let count = self.connection.send_with_election_retry(|collection| async move {
+            collection
+                .estimated_document_count()
+                .await
+                .map_err(|error| error::read_only_request_error(&error))
+        });
+        Ok(Some(Usage::from_count(count.await?, 350)))
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

@@ -72,11 +72,17 @@ pub(super) fn check_table_sql(table: &TableName) -> String {
 
 /// Selects whether the server is read-only, its version, and the table's engine.
 pub(super) fn select_server_status_and_table_engine_sql(table: &TableName) -> String {
+    format!(
+        "select cast(@@global.read_only as char) as is_read_only, cast(version() as char) as product, ({}) as engine",
+        select_table_info_sql(table, "cast(engine as char)")
+    )
+}
+
+pub(super) fn select_table_info_sql(table: &TableName, columns: &str) -> String {
     let (schema, name) = table.unquoted().rsplit_once('.').unwrap_or(("", table.unquoted()));
     let schema = if schema.is_empty() { "database()".to_owned() } else { format!("'{schema}'") };
     format!(
-        "select cast(@@global.read_only as char) as is_read_only, cast(version() as char) as product, (select cast(engine as char) from \
-         information_schema.tables where table_schema = {schema} and table_name = '{name}') as engine"
+        "select {columns} from information_schema.tables where table_schema = {schema} and table_name = '{name}'"
     )
 }
 

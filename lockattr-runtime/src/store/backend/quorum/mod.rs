@@ -33,7 +33,7 @@ use self::votes::NodeResponses;
 use crate::error::{LockError, StoreError};
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed};
 use crate::rt::env::Env;
-use crate::store::contract::{Audit, Feature, Finding, Level, Store, TtlRange};
+use crate::store::contract::{Audit, Feature, Finding, Level, Store, TtlRange, Usage};
 
 /// How long a node may take to scan many keys.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -275,6 +275,21 @@ impl Store for Quorum {
              retry",
             self.nodes.len()
         )))
+    }
+
+    /// Returns the usage of the fullest node.
+    async fn estimate_usage(&self, prefix: &str) -> Result<Option<Usage>, StoreError> {
+        let responses = self
+            .send_to_all(RoundTimeouts::fixed(SCAN_TIMEOUT), AbandonedRequestPolicy::Cancel, |node| {
+                let prefix = prefix.to_owned();
+                Box::pin(async move { node.estimate_usage(&prefix).await })
+            })
+            .await?;
+        Ok(self
+            .successful_responses_if_majority(responses)?
+            .into_iter()
+            .flatten()
+            .max_by_key(|usage| usage.bytes))
     }
 
     fn close_idle_connections(&self) {

@@ -42,7 +42,7 @@ use crate::lease::{
 };
 use crate::rt::abandoned;
 use crate::store::adapter::cas;
-use crate::store::contract::{Audit, Feature, Store, Watch};
+use crate::store::contract::{Audit, Feature, Store, Usage, Watch};
 use crate::store::rules::ops::Reopen;
 
 /// Stores locks in Redis 6 or later, or Valkey.
@@ -213,6 +213,10 @@ impl Store for RedisStore {
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
         cas::apply_rule(&records::Records::of(&self.0), key, Reopen(token)).await
+    }
+
+    async fn estimate_usage(&self, prefix: &str) -> Result<Option<Usage>, StoreError> {
+        self.0.retry_if_sharding_detected(move || scan::estimate_usage(&self.0, prefix)).await.map(Some)
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

@@ -18,7 +18,7 @@ use self::connection::Connection;
 pub use self::options::S3Options;
 use crate::error::{LockError, StoreError};
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change, ScanPage};
-use crate::store::contract::{Audit, Level, TtlRange};
+use crate::store::contract::{Audit, Level, TtlRange, Usage};
 use crate::store::rules::server_clock::ServerClock;
 
 /// How far an object's age may be off: a second because the server's times are truncated, and one for the skew between
@@ -143,6 +143,22 @@ impl Cells for S3 {
     async fn keys_unwritten_for(&self, age: Duration) -> Result<Option<Vec<String>>, StoreError> {
         let names = self.connection.list_nonempty_older_than(age.saturating_sub(AGE_UNCERTAINTY)).await?;
         Ok(Some(names.iter().filter_map(|name| codec::key_of_object(name)).collect()))
+    }
+
+    /// Includes the objects that collection has emptied.
+    async fn estimate_usage(&self) -> Result<Option<Usage>, StoreError> {
+        const MAX_PAGES: usize = 10;
+        let (mut usage, mut page_token) = (Usage::default(), None);
+        for _ in 0..MAX_PAGES {
+            let objects;
+            (objects, page_token) = self.connection.list_page(page_token).await?;
+            usage.records += objects.len() as u64;
+            usage.bytes += objects.iter().map(|object| object.size).sum::<u64>();
+            if page_token.is_none() {
+                break;
+            }
+        }
+        Ok(Some(Usage { is_lower_bound: page_token.is_some(), ..usage }))
     }
 
     /// Sends no request, because connecting has verified all that a client can.

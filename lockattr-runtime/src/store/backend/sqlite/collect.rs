@@ -1,4 +1,4 @@
-//! Collects unused records. Each range is a separate request, so that renewals can use the connection in between.
+//! Counts and collects records. Each range is a separate request, so that renewals can use the connection in between.
 
 use std::time::Duration;
 
@@ -10,12 +10,27 @@ use super::error::{commit_error, pre_commit_error};
 use super::records::{saturating_i64, saturating_nanos};
 use crate::error::StoreError;
 use crate::store::adapter::collector::{Candidates, Collectable, RECORDS_PER_RANGE};
+use crate::store::contract::Usage;
 use crate::store::dispatch::Priority;
 
 const IS_UNUSED: &str =
     "idle_since <= ? and window_end <= ? and (expires is null or boot <> ? or expires <= ?)";
 
 impl SqliteStore {
+    /// The file's size would not do, because it may be the application's database.
+    pub(super) async fn count_records(&self) -> Result<Usage, StoreError> {
+        const LIMIT: i64 = 2_000_000;
+        self.run_on_keeper(Priority::Other, |connection| async move {
+            let (mut slot, mut handle) = connection.take_or_reopen_database().await?;
+            let query =
+                sqlx::query_scalar("select count(*) from (select 1 from lockattr_lock limit ?)").bind(LIMIT);
+            let count: i64 = query.fetch_one(&mut handle.sqlite).await.map_err(pre_commit_error)?;
+            connection.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
+            Ok(Usage { is_lower_bound: count == LIMIT, ..Usage::from_count(count, 230) })
+        })
+        .await
+    }
+
     /// Runs `sql`, whose only parameters are those of `IS_UNUSED`.
     async fn query_unused(&self, sql: String, retention: Duration) -> Result<Vec<SqliteRow>, StoreError> {
         self.run_on_keeper(Priority::Other, |connection| async move {

@@ -33,7 +33,9 @@ use crate::lease::{
 };
 use crate::store::adapter::dispatched::common_owner;
 use crate::store::adapter::waitlist;
-use crate::store::contract::{Audit, Feature, Store, TakeoverInfo, WaitlistRequest, WaitlistStatus, Watch};
+use crate::store::contract::{
+    Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
+};
 use crate::store::dispatch::{Priority, SlotLimits};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::{self, Acquire, ForceRelease, Release, Renew, Reopen, WatchEvent, step};
@@ -333,6 +335,10 @@ impl Store for SqliteStore {
             step(&mut records[0], Reopen(token), at)
         })
         .await
+    }
+
+    async fn estimate_usage(&self, _: &str) -> Result<Option<Usage>, StoreError> {
+        self.count_records().await.map(Some)
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

@@ -19,7 +19,7 @@ pub use self::options::ZooKeeperOptions;
 use self::records::{Revision, Write, ZooKeeperCells, to_cell};
 use crate::error::{LockError, StoreError};
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change};
-use crate::store::contract::{Audit, TtlRange, Watch};
+use crate::store::contract::{Audit, TtlRange, Usage, Watch};
 use crate::store::dispatch::Dispatcher;
 use crate::store::support::listener::Listener;
 
@@ -129,6 +129,12 @@ impl Cells for ZooKeeper {
         }
         let records = Arc::clone(&self.records);
         self.listener.watch(move |wakeups| watch::send_wakeups_until_error(Arc::clone(&records), wakeups))
+    }
+
+    async fn estimate_usage(&self) -> Result<Option<Usage>, StoreError> {
+        let records = Arc::clone(&self.records);
+        let count = self.dispatcher.send_request_in_slot(async move { records.count().await }).await?;
+        Ok(Some(Usage::from_count(count, 700)))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {

@@ -50,6 +50,9 @@ pub(crate) trait Dialect: SqlDriver {
     /// Checks that the server accepts writes and has a compatible table.
     fn check_server_and_table(store: &SqlStore<Self>) -> impl Future<Output = StoreResult<()>> + Send;
     fn audit(store: &SqlStore<Self>) -> impl Future<Output = StoreResult<Audit>> + Send;
+    fn estimate_rows_and_bytes(
+        store: &SqlStore<Self>,
+    ) -> impl Future<Output = StoreResult<Option<(i64, i64)>>> + Send;
     fn describe_table_location(store: &SqlStore<Self>) -> Option<String>;
     /// The table's location without anything that the server has reported, so that it never changes.
     fn describe_configured_table_location(store: &SqlStore<Self>) -> Option<String> {

@@ -18,7 +18,9 @@ use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, K
 use crate::store::adapter::collector::Collector;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
-use crate::store::contract::{Audit, Feature, Store, TakeoverInfo, WaitlistRequest, WaitlistStatus, Watch};
+use crate::store::contract::{
+    Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
+};
 use crate::store::dispatch::Dispatcher;
 use crate::store::rules::ops::{ResponseDependsOn, WatchEvent};
 use crate::store::rules::record_data::RecordData;
@@ -333,6 +335,10 @@ impl<D: Dialect> Store for SqlStore<D> {
 
     async fn reopen(&self, key: &str, token: FencingToken) -> StoreResult<Reopened> {
         dispatched::reopen(self, key, token).await
+    }
+
+    async fn estimate_usage(&self, _: &str) -> StoreResult<Option<Usage>> {
+        Ok(D::estimate_rows_and_bytes(self).await?.map(Usage::from_signed))
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> StoreResult<usize> {

@@ -74,6 +74,14 @@ impl Dialect for MySql {
         Some(format!("mysql://{}/{database} (table {table})", login.comma_separated_addresses()))
     }
 
+    async fn estimate_rows_and_bytes(store: &SqlStore<Self>) -> StoreResult<Option<(i64, i64)>> {
+        let query = queries::select_table_info_sql(
+            &store.table,
+            "cast(table_rows as signed), cast(data_length as signed)",
+        );
+        Ok(store.query_or_store_error(query).await?.last().and_then(|row| sqlx::FromRow::from_row(row).ok()))
+    }
+
     async fn next_range(
         store: &SqlStore<Self>,
         cursor: &str,

@@ -98,6 +98,16 @@ impl Dialect for Postgres {
         describe_location(store, "")
     }
 
+    async fn estimate_rows_and_bytes(store: &SqlStore<Self>) -> StoreResult<Option<(i64, i64)>> {
+        // The running count is lost in a crash or failover, and `reltuples` lags behind.
+        let query = format!(
+            "{BEGIN}select greatest(pg_stat_get_live_tuples(oid), reltuples::bigint), pg_total_relation_size(oid) \
+             from pg_class where oid = '{}'::regclass",
+            store.table.quoted()
+        );
+        Ok(store.query_or_store_error(query).await?.last().and_then(|row| sqlx::FromRow::from_row(row).ok()))
+    }
+
     /// Returns a range of pages. A range of random keys would touch a page for each row.
     async fn next_range(
         store: &SqlStore<Self>,

@@ -11,8 +11,10 @@ use crate::error::StoreError;
 use crate::lease::Record;
 use crate::store::backend::redis::codec;
 use crate::store::backend::redis::connection::StoreConnection;
+use crate::store::backend::redis::connection::transport::info::ServerInfo;
 use crate::store::backend::redis::connection::transport::node::Node;
 use crate::store::backend::redis::connection::transport::request;
+use crate::store::contract::Usage;
 
 /// How many keys one request covers.
 const KEYS_PER_REQUEST: usize = 512;
@@ -61,6 +63,33 @@ pub(crate) async fn list_records(
         }
     }
     Ok(records.into_values().collect())
+}
+
+/// Extrapolates from the first keys of each server. `SCAN` orders keys by their hashes, so those are a random sample.
+pub(crate) async fn estimate_usage(
+    connection: &Arc<StoreConnection>,
+    prefix: &str,
+) -> Result<Usage, StoreError> {
+    const SAMPLE_SIZE: usize = 5000;
+    let (mut records, mut is_lower_bound) = (0, false);
+    for (node, _) in connection.primaries_with_replica_counts().await? {
+        let page =
+            request::send_command(&node, redis::cmd("SCAN").arg(0).arg("COUNT").arg(SAMPLE_SIZE)).await?;
+        let (next, mut keys) = codec::decode_scan_cursor_and_keys(&page)?;
+        let sampled = keys.len().max(1) as u64;
+        keys.retain(|key| key.starts_with(prefix));
+        // The application may use the prefix too.
+        let checked = &keys[..keys.len().min(50)];
+        let found =
+            (keys.len() * read_records(connection, checked).await?.len() / checked.len().max(1)) as u64;
+        let server = ServerInfo::fetch(&*node.get_or_connect().await?).await.ok();
+        let total = server.and_then(|server| server.key_count(node.dialer.settings.redis_settings().db()));
+        // Kvrocks reports no keys until it is told to count them.
+        let total = total.filter(|total| *total > 0);
+        is_lower_bound |= total.is_none() && next != START_CURSOR;
+        records += found * total.unwrap_or(sampled) / sampled;
+    }
+    Ok(Usage { is_lower_bound, ..Usage::from_count(records, 330) })
 }
 
 /// Runs one `SCAN` for hashes whose keys begin with `prefix`. Returns the next cursor and the keys.

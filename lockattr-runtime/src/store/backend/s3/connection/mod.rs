@@ -13,8 +13,8 @@ use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{
-    Certificate, ClientOptions, Extensions, GetOptions, ObjectStore as _, PutMode, PutOptions, RetryConfig,
-    UpdateVersion,
+    Certificate, ClientOptions, Extensions, GetOptions, ObjectMeta, ObjectStore as _, PutMode, PutOptions,
+    RetryConfig, UpdateVersion,
 };
 use tokio::sync::oneshot;
 
@@ -139,26 +139,33 @@ impl Connection {
     pub(super) async fn list_nonempty_older_than(&self, age: Duration) -> Result<Vec<String>, StoreError> {
         let (mut names, mut page_token) = (Vec::new(), None);
         loop {
-            let directory = self.directory.clone();
-            let response = self.send(|bucket, extensions| async move {
-                let options =
-                    PaginatedListOptions { page_token, extensions, ..PaginatedListOptions::default() };
-                bucket.list_paginated(Some(&directory), options).await
-            });
-            let page = response
-                .await?
-                .map_err(|rejection| rejection.to_store_error("`s3:ListBucket` on the bucket"))?;
-            for object in page.result.objects {
+            let objects;
+            (objects, page_token) = self.list_page(page_token).await?;
+            for object in objects {
                 let (written, date) = (object.last_modified.into(), UNIX_EPOCH + self.clock.now());
                 if object.size > 0 && date.duration_since(written).unwrap_or_default() >= age {
                     names.extend(object.location.as_ref().strip_prefix(&self.directory).map(str::to_owned));
                 }
             }
-            page_token = page.page_token.filter(|token| !token.is_empty());
             if page_token.is_none() {
                 return Ok(names);
             }
         }
+    }
+
+    /// Returns up to 1,000 objects, and the token of the next page.
+    pub(super) async fn list_page(
+        &self,
+        page_token: Option<String>,
+    ) -> Result<(Vec<ObjectMeta>, Option<String>), StoreError> {
+        let directory = self.directory.clone();
+        let response = self.send(|bucket, extensions| async move {
+            let options = PaginatedListOptions { page_token, extensions, ..PaginatedListOptions::default() };
+            bucket.list_paginated(Some(&directory), options).await
+        });
+        let page =
+            response.await?.map_err(|rejection| rejection.to_store_error("`s3:ListBucket` on the bucket"))?;
+        Ok((page.result.objects, page.page_token.filter(|token| !token.is_empty())))
     }
 
     fn path(&self, name: &str) -> Result<Path, StoreError> {

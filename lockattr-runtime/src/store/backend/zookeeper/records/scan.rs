@@ -92,6 +92,18 @@ impl ZooKeeperCells {
         Ok(page)
     }
 
+    pub(crate) async fn count(&self) -> Result<usize, StoreError> {
+        let request = |client: Client| {
+            let path = self.codec.records_path();
+            async move {
+                let Some(stat) = client.check_stat(&path).await? else { return Ok(0) };
+                let directories = stat.num_children.try_into().unwrap_or_default();
+                Ok(client.count_descendants_number(&path).await?.saturating_sub(directories))
+            }
+        };
+        self.connection.send_idempotent(request).await
+    }
+
     /// Lists all keys that have a record, each with the `Revision::directory_removals` count of its directory.
     async fn list_keys_with_removal_counts(&self) -> Result<Vec<(String, i32)>, StoreError> {
         let records = self.codec.records_path();

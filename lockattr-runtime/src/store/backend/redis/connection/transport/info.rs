@@ -66,6 +66,10 @@ impl ServerInfo {
         !matches!(self.field_or_empty(name), "" | "0")
     }
 
+    pub(crate) fn key_count(&self, database: i64) -> Option<u64> {
+        self.field_or_empty(&format!("db{database}")).strip_prefix("keys=")?.split(',').next()?.parse().ok()
+    }
+
     pub(crate) fn is_from_hello(&self) -> bool {
         self.is_field_enabled(FROM_HELLO_MARKER_FIELD)
     }
