@@ -5,13 +5,15 @@
 //! `cargo bench --all-features --bench stores` measures everything, `-- redis sqlite` only these stores, and `-- growth` the cost of
 //! many keys and many waiting tasks. The program starts the servers on loopback with their default durability, and
 //! ends them. `-- burst` or `-- burst etcd` measures overload instead, and `-- peak` the recovery from it.
-//! `-- takeover` measures what takeover costs on SQLite, and how soon it frees a key.
+//! `-- takeover` measures what takeover costs on SQLite, and how soon it frees a key. `-- month` ages each store.
 //! `-- redis 1000` only runs that many cycles of the API, for a profiler; see `benches/instructions.sh`.
 
 #![allow(clippy::print_stdout, reason = "the program prints a report")]
 
 mod burst;
 mod growth;
+#[cfg(all(feature = "etcd", feature = "kubernetes", feature = "s3", feature = "zookeeper"))]
+mod month;
 mod peak;
 #[path = "../../tests/servers/mod.rs"]
 mod servers;
@@ -253,6 +255,10 @@ async fn main() -> Result<(), Failure> {
         && let Ok(cycles) = cycles.parse()
     {
         return repeat_cycles(name, cycles).await;
+    }
+    #[cfg(all(feature = "etcd", feature = "kubernetes", feature = "s3", feature = "zookeeper"))]
+    if let ["month", arguments @ ..] = &words[..] {
+        return month::measure(arguments).await;
     }
     if let ["burst", stores @ ..] = &words[..] {
         for store in if stores.is_empty() { &burst::STORES[..] } else { stores } {

@@ -30,6 +30,8 @@ mod etcd;
 mod file_cells;
 #[cfg(all(unix, feature = "kubernetes"))]
 mod kubernetes;
+#[cfg(all(unix, feature = "mongodb", feature = "mysql", feature = "postgres"))]
+mod large_tables;
 mod last_run;
 #[cfg(any(feature = "etcd-tls", feature = "mongodb", feature = "zookeeper"))]
 mod latency;
@@ -38,6 +40,18 @@ mod marker_stores;
 mod model;
 #[cfg(all(unix, feature = "mongodb"))]
 pub(crate) mod mongodb;
+#[cfg(all(
+    target_os = "linux",
+    feature = "etcd",
+    feature = "kubernetes",
+    feature = "mongodb",
+    feature = "mysql",
+    feature = "postgres",
+    feature = "redis",
+    feature = "s3",
+    feature = "zookeeper"
+))]
+mod month;
 #[cfg(all(unix, feature = "mysql"))]
 pub(crate) mod mysql;
 #[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "redis"))]
