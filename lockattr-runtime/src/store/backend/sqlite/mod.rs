@@ -8,11 +8,11 @@
 //! executor, and no connection depends on the application's runtime.
 
 mod audit;
-mod collect;
 mod connection;
 mod error;
 mod options;
 mod pin;
+mod queries;
 mod records;
 mod url;
 mod watch;
