@@ -64,6 +64,11 @@ newer_redis() {
         nextest --test it --ignore-default-filter -- redis --skip redis::rules
 }
 
+kvrocks() {
+    ci/server.sh kvrocks
+    waiting --ignored redis::relatives
+}
+
 # Builds each crate from its package alone, with every feature. All are checked together, because a single crate can
 # only be checked once the sibling crates that it depends on are published.
 packages() {
@@ -217,6 +222,7 @@ check "slow and repeated conformance cases" 1800 \
     nextest --test it --ignore-default-filter -E 'test(/thousands|of_many_first|postgres::wrapper::/)'
 check "distant Redis" 600 waiting --ignored redis::tls::every_topology
 check "Redis 8 and Valkey 9" 1800 newer_redis
+check "Kvrocks" 900 kvrocks
 check "distant SQL servers" 600 waiting --ignored a_distant_sql_server
 check "Galera" 1800 galera
 check "MySQL 9" 1800 newer_mysql

@@ -8,6 +8,8 @@ pub(crate) mod clock;
 pub(crate) mod cluster;
 pub(crate) mod etcd;
 pub(crate) mod kubernetes;
+#[cfg(feature = "redis")]
+pub(crate) mod kvrocks;
 #[cfg(feature = "mysql")]
 pub(crate) mod mariadb;
 #[cfg(feature = "mongodb")]

@@ -9,6 +9,7 @@ mod hosted;
 mod logins;
 mod nodes;
 mod policies;
+mod relatives;
 mod replicas;
 mod retention;
 #[cfg(all(target_os = "linux", feature = "redis"))]

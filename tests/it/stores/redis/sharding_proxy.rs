@@ -12,7 +12,9 @@ use super::server::Server;
 use crate::servers::proxy;
 
 /// Reads one RESP value. Returns its bytes, and the strings in it.
-async fn read_frame(from: &mut BufReader<TcpStream>) -> io::Result<(Vec<u8>, Vec<Vec<u8>>)> {
+pub(super) async fn read_frame(
+    from: &mut BufReader<impl tokio::io::AsyncRead + Unpin>,
+) -> io::Result<(Vec<u8>, Vec<Vec<u8>>)> {
     let (mut frame, mut strings, mut missing) = (Vec::new(), Vec::new(), 1);
     while missing > 0 {
         let mut line = String::new();
@@ -20,7 +22,7 @@ async fn read_frame(from: &mut BufReader<TcpStream>) -> io::Result<(Vec<u8>, Vec
         frame.extend(line.bytes());
         let (kind, rest) = line.split_at_checked(1).ok_or(io::ErrorKind::UnexpectedEof)?;
         match (kind, rest.trim().parse::<usize>()) {
-            ("*", Ok(length)) => missing += length,
+            ("*" | ">", Ok(length)) => missing += length,
             ("%", Ok(length)) => missing += 2 * length,
             ("$" | "=", Ok(length)) => {
                 let mut string = vec![0; length + 2];

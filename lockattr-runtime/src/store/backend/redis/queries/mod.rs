@@ -3,7 +3,6 @@
 //! Invariant: every key that a script touches is one of its KEYS, and no line has more than one command. The
 //! error messages find the failed command by its line.
 
-use std::borrow::Cow;
 use std::sync::LazyLock;
 
 use redis::Script as Text;
@@ -11,14 +10,17 @@ use redis::Script as Text;
 /// A script, and the hash by which the server knows it.
 #[derive(Debug)]
 pub(crate) struct Script {
-    pub(super) text: Cow<'static, str>,
+    body: String,
+    /// The body, wrapped so that it responds with its last argument, a request ID, and the body's result.
+    pub(super) text: String,
     pub(super) hash: String,
 }
 
 impl Script {
-    fn new(text: impl Into<Cow<'static, str>>) -> Self {
-        let text = text.into();
-        Self { hash: Text::new(&text).get_hash().to_owned(), text }
+    fn new(body: impl Into<String>) -> Self {
+        let body = body.into();
+        let text = format!("return {{table.remove(ARGV), (function() {body}end)()}}");
+        Self { hash: Text::new(&text).get_hash().to_owned(), body, text }
     }
 
     /// Whether this script can grant a lock to its caller.
@@ -62,14 +64,14 @@ scripts! {
 
 /// The same source as [`REPLACE`], used for writes that add a holder. It is a separate static so that
 /// `is_acquisition_script`, which compares addresses, can tell the two uses apart.
-pub(super) static REPLACE_TO_GRANT: LazyLock<Script> = LazyLock::new(|| Script::new(REPLACE.text.clone()));
+pub(super) static REPLACE_TO_GRANT: LazyLock<Script> = LazyLock::new(|| Script::new(&REPLACE.body));
 
 /// The script that runs a batch of acquisitions and releases. It handles the common cases inline, and calls the
 /// single-request scripts, which it embeds in a Lua function, for all other cases.
 pub(super) static BATCH_SCRIPT: LazyLock<Script> = LazyLock::new(|| {
     let now = include_str!("lua/now.lua");
     let branches = [("acquire", &ACQUIRE), ("join", &JOIN), ("release", &RELEASE)]
-        .map(|(name, script)| format!("if name == '{name}' then\n{}end\n", script.text.replace(now, "")));
+        .map(|(name, script)| format!("if name == '{name}' then\n{}end\n", script.body.replace(now, "")));
     let (branches, batch) = (branches.concat(), include_str!("lua/batch.lua"));
     // One function without upvalues, because each function and each upvalue costs an allocation in every batch.
     Script::new(format!(

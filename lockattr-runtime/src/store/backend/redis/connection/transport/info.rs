@@ -54,6 +54,7 @@ impl ServerInfo {
             ("cluster_enabled", cluster),
             (FROM_HELLO_MARKER_FIELD, "1"),
             (SERVER_NAME_FIELD, field("server")),
+            ("redis_version", field("version")),
         ];
         Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into())
     }
@@ -82,6 +83,11 @@ impl ServerInfo {
     /// `INFO` cannot tell, because a proxy may forward it.
     pub(crate) fn may_be_sharding_proxy(&self) -> bool {
         !matches!(self.field_or_empty(SERVER_NAME_FIELD), "redis" | "valkey")
+    }
+
+    /// Whether the server claims a version from before RESP3. Kvrocks does, and sends pub/sub messages as ordinary arrays.
+    pub(crate) fn lacks_push_messages(&self) -> bool {
+        matches!(self.field_or_empty("redis_version").as_bytes(), [b'2'..=b'5', b'.', ..])
     }
 
     pub(crate) fn is_replica(&self) -> bool {

@@ -32,6 +32,9 @@ pub(crate) struct NodeConnection {
     pub(super) subscription_confirmed: AtomicBool,
     /// The `Dialer`'s flag, which outlives this connection.
     pub(super) is_sharded: Arc<AtomicBool>,
+    next_request_id: AtomicUsize,
+    /// A script got a response that was not its own.
+    pub(super) is_out_of_step: AtomicBool,
     is_closed: AtomicBool,
     on_close: Notify,
     in_flight: AtomicUsize,
@@ -82,6 +85,8 @@ impl NodeConnection {
             batch_queue: BatchQueue::default(),
             subscription_requested: AtomicBool::new(false),
             subscription_confirmed: AtomicBool::new(false),
+            next_request_id: AtomicUsize::new(0),
+            is_out_of_step: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             on_close: Notify::new(),
             in_flight: AtomicUsize::new(0),
@@ -124,6 +129,13 @@ impl NodeConnection {
         is_asking: bool,
         command: &(impl Fn(&str, &str) -> Cmd + Sync),
     ) -> Result<Value, RedisError> {
+        let mut digits = itoa::Buffer::new();
+        let id = digits.format(self.next_request_id.fetch_add(1, Ordering::Relaxed)).as_bytes();
+        let command = |name, script| {
+            let mut command = command(name, script);
+            command.arg(id);
+            command
+        };
         let mut response = self.send_with_optional_asking(&command("EVALSHA", &script.hash), is_asking).await;
         if response.as_ref().is_err_and(error::is_script_not_cached) && !is_abandoned() {
             response = self.send_with_optional_asking(&command("EVAL", &script.text), is_asking).await;
@@ -131,7 +143,16 @@ impl NodeConnection {
         if response.as_ref().is_err_and(|error| error.code() == Some("CROSSSLOT")) {
             self.is_sharded.store(true, Ordering::Relaxed);
         }
-        response
+        if let Value::Array(items) = &mut response?
+            && let [Value::BulkString(echoed), result] = &mut items[..]
+            && echoed == id
+        {
+            return Ok(std::mem::take(result));
+        }
+        // The protocol matches responses to requests only by their order, so all later ones would be wrong too.
+        self.is_out_of_step.store(true, Ordering::Relaxed);
+        self.close();
+        Err(io::Error::other("the server responded to another request").into())
     }
 
     async fn await_response_unless_closed<T>(

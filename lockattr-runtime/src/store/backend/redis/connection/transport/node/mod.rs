@@ -70,6 +70,8 @@ pub(crate) struct Node {
     grant_releaser: OnceLock<Weak<dyn UnclaimedGrantReleaser>>,
     /// The server rejected the last `SUBSCRIBE`, usually because the Redis user lacks the permission.
     is_subscription_rejected: AtomicBool,
+    /// The server's pub/sub messages cannot be told from responses, so waiters poll.
+    has_unreliable_pushes: AtomicBool,
 }
 
 enum ConnectionState {
@@ -99,6 +101,7 @@ impl Node {
             wakeups: Broadcast::default(),
             grant_releaser: OnceLock::new(),
             is_subscription_rejected: AtomicBool::new(false),
+            has_unreliable_pushes: AtomicBool::new(false),
         })
     }
 
@@ -227,6 +230,7 @@ impl Node {
             self.eviction.check_and_record_policy_on_connect(&server).map_err(ConnectError::permanent)?;
         }
         self.is_cluster.store(server.is_cluster(), Ordering::Relaxed);
+        self.has_unreliable_pushes.fetch_or(server.lacks_push_messages(), Ordering::Relaxed);
         let connection = Arc::new(connection);
         let weak = Arc::downgrade(self);
         let dialer = Arc::downgrade(&self.dialer);
@@ -262,7 +266,11 @@ impl Node {
 
     pub(super) fn discard_connection_if_current(&self, link_id: u64) {
         let mut state = self.lock_state();
-        if matches!(&*state, ConnectionState::Up(connection) if connection.id == link_id) {
+        if let ConnectionState::Up(connection) = &*state
+            && connection.id == link_id
+        {
+            self.has_unreliable_pushes
+                .fetch_or(connection.is_out_of_step.load(Ordering::Relaxed), Ordering::Relaxed);
             *state = ConnectionState::Idle;
         }
     }

@@ -37,14 +37,18 @@ impl Node {
         &self.queue_grant_channel
     }
 
-    /// Whether the server rejected the last attempt to subscribe.
+    /// Whether the server rejected the last attempt to subscribe, or subscribing is unsafe on it.
     pub(crate) fn is_subscription_rejected(&self) -> bool {
         self.is_subscription_rejected.load(Ordering::Relaxed)
+            || self.has_unreliable_pushes.load(Ordering::Relaxed)
     }
 
     pub(super) async fn subscribe_on_connection(self: &Arc<Self>, connection: &NodeConnection) {
         if connection.subscription_requested.swap(true, Ordering::AcqRel) {
             return;
+        }
+        if self.has_unreliable_pushes.load(Ordering::Relaxed) {
+            return self.wakeups.notify_missed_wakeups();
         }
         match connection.subscribe(&[&self.release_channel, &self.queue_grant_channel]).await {
             Ok(()) => self.is_subscription_rejected.store(false, Ordering::Relaxed),

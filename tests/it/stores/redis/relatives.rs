@@ -1,0 +1,108 @@
+//! Servers that speak the Redis protocol, and imitations of their differences.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockattr::Locker;
+use lockattr::store::{Feature, RedisStore, Store as _};
+use tokio::io::{AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use super::server::{Server, lease};
+use super::sharding_proxy::read_frame;
+use crate::servers::kvrocks::Kvrocks;
+use crate::servers::{self, proxy};
+use crate::stores::common::{call_every_method, must_acquire};
+
+/// Gets a frame and the strings in it, and returns what to forward.
+type Rewrite = fn(Vec<u8>, Vec<Vec<u8>>) -> Vec<u8>;
+const UNCHANGED: Rewrite = |frame, _| frame;
+
+async fn imitate(server: &Server, requests: Rewrite, responses: Rewrite) -> String {
+    async fn relay(from: OwnedReadHalf, mut to: OwnedWriteHalf, rewrite: Rewrite) -> io::Result<()> {
+        let mut from = BufReader::new(from);
+        loop {
+            let (frame, strings) = read_frame(&mut from).await?;
+            to.write_all(&rewrite(frame, strings)).await?;
+        }
+    }
+    let forward = move |client: TcpStream, server: TcpStream| async move {
+        let (client, server) = (client.into_split(), server.into_split());
+        tokio::try_join!(relay(client.0, server.1, requests), relay(server.0, client.1, responses))
+    };
+    format!("redis://{}", proxy::start(([127, 0, 0, 1], server.port()).into(), forward).await.unwrap())
+}
+
+/// Three lockers make calls of every kind, on few keys. Returns their stores.
+async fn contend(url: &str, calls_per_task: usize) -> Vec<RedisStore> {
+    let rooms = Arc::new([(); 4].map(|()| Semaphore::new(24)));
+    let (mut tasks, mut stores) = (JoinSet::new(), Vec::new());
+    for _ in 0..3 {
+        let store = RedisStore::connect(url).await.unwrap();
+        let locker = Locker::new(store.clone());
+        stores.push(store);
+        for task in 0..8 {
+            let (locker, rooms) = (locker.clone(), Arc::clone(&rooms));
+            tasks.spawn(async move {
+                for call in task..task + calls_per_task {
+                    let key = format!("k{}", call % 4);
+                    let (request, share) = match call % 16 {
+                        0 => (locker.lock(key).read(true), 1),
+                        1 => (locker.lock(key).permits(2), 12),
+                        2 => (locker.lock_many([&key, "other"]), 24),
+                        6 => (locker.lock(key).once_per(Duration::from_millis(1)), 24),
+                        _ => (locker.lock(key), 24),
+                    };
+                    let _guard = request.wait(Duration::from_secs(50)).acquire().await.unwrap();
+                    let _room = rooms[call % 4].try_acquire_many(share).expect("too many holders");
+                    tokio::time::sleep(Duration::from_millis(2)).await;
+                }
+            });
+        }
+    }
+    tasks.join_all().await;
+    stores
+}
+
+#[tokio::test]
+async fn a_duplicated_response_is_not_the_next_grant() {
+    let server = Server::start_with_port(&[]);
+    must_acquire(&server.store().await, &lease("held")).await;
+    let repeat_first_grant: Rewrite = |frame, _| {
+        static FIRST: std::sync::OnceLock<Vec<u8>> = std::sync::OnceLock::new();
+        let has_token =
+            frame.split(|byte| *byte == b'\n').any(|line| line.starts_with(b":") && line.len() > 16);
+        if has_token { FIRST.get_or_init(|| frame).clone() } else { FIRST.get().cloned().unwrap_or(frame) }
+    };
+    let store = RedisStore::connect(&imitate(&server, UNCHANGED, repeat_first_grant).await).await.unwrap();
+    must_acquire(&store, &lease("free")).await;
+    assert!(store.acquire(&lease("held")).await.unwrap_err().is_unknown());
+}
+
+/// Like Kvrocks, but without a version that gives it away.
+#[tokio::test]
+async fn waiters_poll_once_a_message_has_looked_like_a_response() {
+    let server = Server::start_with_port(&[]);
+    let messages_as_arrays: Rewrite = |mut frame, strings| {
+        if frame[0] == b'>' && strings[0] == b"message" {
+            frame[0] = b'*';
+        }
+        frame
+    };
+    let stores = contend(&imitate(&server, UNCHANGED, messages_as_arrays).await, 16).await;
+    assert!(stores.iter().any(|store| !store.supports(Feature::Watch)));
+}
+
+#[tokio::test]
+#[ignore = "needs Kvrocks; run by ci/full.sh"]
+async fn kvrocks_keeps_contenders_apart() {
+    let server = servers::Server::start(Kvrocks).unwrap();
+    call_every_method(&RedisStore::connect(&server.url()).await.unwrap()).await.unwrap();
+    let lockers: Vec<_> = contend(&server.url(), 100).await.into_iter().map(Locker::new).collect();
+    let report = lockers[0].self_test(&lockers[1]).await.unwrap();
+    assert!(report.passed(), "{report}");
+}
