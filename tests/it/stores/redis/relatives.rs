@@ -106,3 +106,23 @@ async fn kvrocks_keeps_contenders_apart() {
     let report = lockers[0].self_test(&lockers[1]).await.unwrap();
     assert!(report.passed(), "{report}");
 }
+
+/// On Dragonfly, `TIME` returns numbers, and Lua 5.4 does not compare strings with numbers.
+#[tokio::test]
+async fn the_scripts_do_not_rely_on_the_coercions_of_redis() {
+    const PRELUDE: &[u8] = b"local function strict(f) return function(...) \
+        for _, n in ipairs({...}) do assert(type(n) == 'number') end return f(...) end end \
+        local math = setmetatable({min = strict(math.min), max = strict(math.max)}, {__index = math}) \
+        local redis = {pcall = redis.pcall, call = function(name, ...) local r = redis.call(name, ...) \
+        return name == 'TIME' and {r[1] + 0, r[2] + 0} or r end} ";
+    let add_prelude: Rewrite = |_, mut words| {
+        if words[0] == b"EVAL" {
+            words[1] = [PRELUDE, &words[1]].concat();
+        }
+        redis::pack_command(&words)
+    };
+    let server = Server::start_with_port(&[]);
+    let url = imitate(&server, add_prelude, UNCHANGED).await;
+    call_every_method(&RedisStore::connect(&url).await.unwrap()).await.unwrap();
+    contend(&url, 8).await;
+}

@@ -72,7 +72,7 @@ for i = 1, #KEYS do
     end
     local first, written = now, at
     if token >= now or rules ~= '' then
-      first = math.max(token + 1, now, least)
+      first = math.max(token + 1, now, tonumber(least))
       local last = first + block - 1
       if last > 9007199254740991 then return {-3, i} end
       written = format('%.0f', last)

@@ -5,7 +5,7 @@ local function keep(key, span, window)
   if ARGV[1]:byte() == 45 then
     call('PERSIST', key)
   else
-    local left = math.max(span, (window or 0) - now)
+    local left = math.max(tonumber(span), (window or 0) - now)
     -- The last number is a margin for releases 0.1.1 to 0.1.4. They leave the key ttl as it is if they grant a lease of under
     -- 1,000 seconds within 1,000 seconds of the last grant.
     call('PEXPIRE', key, math.ceil(ARGV[1] + left / 1000 + 3000000))

@@ -2,5 +2,7 @@
 -- all that needs the time.
 local call, format = redis.call, string.format
 local time = call('TIME')
-local at = time[1] .. (#time[2] == 6 and time[2] or ('00000' .. time[2]):sub(-6))
+-- Dragonfly returns numbers, and Redis strings.
+local micros = time[2] .. ''
+local at = time[1] .. (#micros == 6 and micros or ('00000' .. micros):sub(-6))
 local now = time[1] * 1000000 + time[2]
