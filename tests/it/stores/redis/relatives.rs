@@ -126,3 +126,12 @@ async fn the_scripts_do_not_rely_on_the_coercions_of_redis() {
     call_every_method(&RedisStore::connect(&url).await.unwrap()).await.unwrap();
     contend(&url, 8).await;
 }
+
+#[tokio::test]
+async fn connecting_to_garnet_warns_of_its_default() {
+    let server = Server::start_with_port(&[]);
+    let as_garnet: Rewrite =
+        |frame, _| String::from_utf8_lossy(&frame).replace("redis_build_id", "garnet_version").into();
+    let locker = Locker::connect(&imitate(&server, UNCHANGED, as_garnet).await).await.unwrap();
+    assert!(locker.warnings().iter().any(|warning| warning.text.contains("--lua-transaction-mode")));
+}

@@ -85,6 +85,11 @@ async fn query_sentinel_replica_count(
 fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
     let is_memorydb = context.is_memorydb;
     let mut findings = Vec::new();
+    if server.is_field_enabled("garnet_version") {
+        let text = "Garnet does not run scripts atomically by default, so two processes can hold a lock; make sure that \
+                    it was started with `--lua-transaction-mode`";
+        findings.push(Finding::new(Level::None, text).urgent());
+    }
     let mut add_finding = |level, text: String| findings.push(Finding::new(level, text));
     if server.is_from_hello() {
         let text = "`INFO` is forbidden or disabled, so it is unknown whether the server keeps held locks; enable it, \
