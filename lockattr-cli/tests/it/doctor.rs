@@ -11,7 +11,7 @@ fn assert_passes(user: &User) {
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", output_text(&output)));
     let outcomes: Vec<_> =
         report["checks"].as_array().unwrap().iter().map(|check| &check["outcome"]).collect();
-    assert_eq!(outcomes, ["passed"; 6], "{report}");
+    assert_eq!(outcomes, ["passed"; 7], "{report}");
     assert_eq!(exit_code(output.status), 0, "{report}");
     assert_eq!(output_text(&user.lockattr("list --json").output().unwrap()), "[]\n");
     crate::tickets::assert_ticket_works_across_processes(user);

@@ -75,3 +75,13 @@ async fn the_self_test_rejects_a_clone_as_the_second_locker() {
     let locker = Locker::new(MemoryStore::new());
     assert!(matches!(locker.self_test(&locker.clone()).await, Err(LockError::Setup { .. })));
 }
+
+#[tokio::test]
+async fn an_inconclusive_contention_check_does_not_fail_the_test() {
+    let store = MemoryStore::new();
+    let other = Locker::new(store.clone());
+    // Only this check goes through the locker.
+    other.shutdown(std::time::Duration::ZERO).await;
+    let report = Locker::new(store).self_test(&other).await.unwrap();
+    assert!(report.passed() && matches!(report.checks[6].outcome, CheckOutcome::NotRun(_)), "{report}");
+}

@@ -4,6 +4,7 @@
 //! if it observed the behaviour. Anything else is reported as not run.
 
 mod checks;
+mod contention;
 mod probe;
 
 use std::fmt;
@@ -22,10 +23,15 @@ pub struct SelfTest {
 }
 
 impl SelfTest {
-    /// Whether every check ran and passed.
+    /// Whether every check passed. The `contention` check only has not to fail, since a small or throttled server may
+    /// reject some of its calls.
     #[must_use]
     pub fn passed(&self) -> bool {
-        self.checks.iter().all(|check| check.outcome == CheckOutcome::Passed)
+        self.checks.iter().all(|check| match check.outcome {
+            CheckOutcome::Passed => true,
+            CheckOutcome::Failed(_) => false,
+            CheckOutcome::NotRun(_) => check.name == contention::NAME,
+        })
     }
 
     /// The checks in which the store violated the lock protocol.
@@ -44,7 +50,7 @@ impl fmt::Display for SelfTest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Check {
-    /// A stable identifier: `exclusion`, `race`, `ownership`, `renewal`, `expiry` or `tokens`.
+    /// A stable identifier: `exclusion`, `race`, `ownership`, `renewal`, `expiry`, `tokens` or `contention`.
     pub name: &'static str,
     /// What the check verifies.
     pub description: &'static str,
@@ -78,8 +84,9 @@ impl Locker {
     /// test.
     ///
     /// It checks that a held key is exclusive, a race has one winner, a wrong owner can neither renew nor release, a
-    /// renewal extends the lease, an abandoned lease expires and not early, and fencing tokens increase. It does not
-    /// cover crashes or failover; [`audit`](Self::audit) checks the settings for those.
+    /// renewal extends the lease, an abandoned lease expires and not early, fencing tokens increase, and concurrent
+    /// waiters exclude each other. It does not cover crashes or failover;
+    /// [`audit`](Self::audit) checks the settings for those.
     ///
     /// The test takes a few seconds and is safe in production. It uses random keys that start with
     /// `lockattr-self-test:`, whose records are removed after the [retention](Self::retention) like any other.
@@ -123,7 +130,15 @@ impl Locker {
                 outcome: run_check_retrying_with_longer_ttls([self, other], check).await,
             }
         });
-        Ok(SelfTest { checks: join_all(checks).await })
+        let mut report = SelfTest { checks: join_all(checks).await };
+        // Last and alone, so that its load does not delay the checks with short leases.
+        let outcome = if report.passed() {
+            Box::pin(contention::check([self, other])).await
+        } else {
+            CheckOutcome::NotRun("another check did not pass".to_owned())
+        };
+        report.checks.push(Check { name: contention::NAME, description: contention::DESCRIPTION, outcome });
+        Ok(report)
     }
 }
 

@@ -86,3 +86,11 @@ async fn no_script_spans_the_shards_of_an_unknown_server() {
 async fn redis_without_info_is_not_taken_for_a_proxy() {
     assert!(Server::start(&WITHOUT_INFO).store().await.supports(Feature::AtomicMany));
 }
+
+#[tokio::test]
+async fn the_self_test_finds_a_sharding_proxy_that_claims_to_be_redis() {
+    let (_shards, locker) = locker_behind_proxy("redis", &[]).await;
+    let other = Locker::connect(&locker.location().unwrap()).await.unwrap();
+    let report = locker.self_test(&other).await.unwrap();
+    assert!(report.failures().count() > 0, "{report}");
+}
