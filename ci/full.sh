@@ -152,6 +152,11 @@ other_s3_servers() {
     LOCKATTR_TEST_S3=seaweedfs waiting s3::suite
 }
 
+ceph_gateway() {
+    if ! has radosgw || ! has ceph-mon || ! has ceph-osd; then install radosgw ceph-mon ceph-osd; fi
+    LOCKATTR_TEST_S3=ceph waiting s3::suite
+}
+
 # Runs a step unless it has passed on this commit, and records that it has.
 check() {
     local last
@@ -229,6 +234,7 @@ check "MySQL 9" 1800 newer_mysql
 check "newest etcd" 1800 newer_etcd
 check "newest PostgreSQL" 1800 newer_postgres
 check "SeaweedFS and rclone" 1800 other_s3_servers
+check "Ceph" 1800 ceph_gateway
 check "MongoDB, standalone" 1800 nextest --test it --ignore-default-filter topologies::standalone
 check "MongoDB, replica set" 1800 nextest --test it --ignore-default-filter topologies::a_failover topologies::an_arbiter
 check "fuzzing" 36000 ci/fuzz.sh

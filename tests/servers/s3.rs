@@ -12,17 +12,18 @@ pub(crate) const SECRET: &str = "hunter2hunter2";
 pub(crate) enum S3 {
     Minio,
     Seaweed,
+    Ceph,
     /// `rclone serve s3`, which ignores conditional writes.
     Rclone,
 }
 
 impl S3 {
-    /// The server for the conformance suite, which `LOCKATTR_TEST_S3=seaweedfs` changes.
+    /// The server for the conformance suite, which `LOCKATTR_TEST_S3=seaweedfs` or `ceph` changes.
     pub(crate) fn selected() -> Self {
-        if std::env::var("LOCKATTR_TEST_S3").is_ok_and(|name| name == "seaweedfs") {
-            Self::Seaweed
-        } else {
-            Self::Minio
+        match std::env::var("LOCKATTR_TEST_S3").as_deref() {
+            Ok("seaweedfs") => Self::Seaweed,
+            Ok("ceph") => Self::Ceph,
+            _ => Self::Minio,
         }
     }
 }
@@ -83,6 +84,18 @@ impl Program for S3 {
                     command.arg(format!("-{port}={}", free_port()?));
                 }
                 command.envs([("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", SECRET)]);
+            }
+            Self::Ceph => {
+                command = Command::new("sh");
+                command.args([
+                    "-c",
+                    include_str!("ceph.sh"),
+                    "sh",
+                    &address,
+                    &free_port()?.to_string(),
+                    KEY_ID,
+                    SECRET,
+                ]);
             }
             Self::Rclone => {
                 command = Command::new(conda_binary("rclone", "rclone"));

@@ -11,9 +11,9 @@ use super::gateway::{Gateway, response};
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn connecting_takes_two_requests_and_a_lock_three() {
+async fn connecting_and_locking_take_three_requests_each() {
     let gateway = Gateway::start(|_| None);
-    for probes in [3, 2] {
+    for probes in [4, 3] {
         let locker = Locker::connect(&gateway.url("counts")).await.unwrap();
         assert_eq!(gateway.take_methods(), vec!["PUT"; probes]);
         for expected in [&["GET", "PUT", "PUT"][..], &["PUT", "PUT"]] {

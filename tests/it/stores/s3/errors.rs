@@ -73,8 +73,11 @@ async fn rclone_is_refused() {
 #[tokio::test]
 async fn an_expired_token_is_replaced_at_once() {
     let gateway = Gateway::start(|head| {
-        let (status, code) =
-            if head.contains("/probe") { (412, "PreconditionFailed") } else { (400, "ExpiredToken") };
+        let (status, code) = match head.contains("/probe") {
+            true if head.contains("if-match") && !head.contains("\"0000") => (200, ""),
+            true => (412, "PreconditionFailed"),
+            false => (400, "ExpiredToken"),
+        };
         head.contains("stale").then(|| response(status, code, ""))
     });
     let keys = Credentials::new(KEY_ID, SECRET);
@@ -83,4 +86,30 @@ async fn an_expired_token_is_replaced_at_once() {
         .credentials(move || std::future::ready(issued.lock().unwrap().pop().ok_or("no more")));
     let locker = Locker::new(options.connect(&gateway.url("expired")).await.unwrap());
     locker.lock("k").acquire().await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn etags_are_sent_in_the_form_that_the_server_accepts() {
+    for needs_quotes in [true, false] {
+        let gateway = Gateway::start(move |head| {
+            let is_quoted = head.split_once("if-match: ")?.1.starts_with('"');
+            (is_quoted != needs_quotes).then(|| response(412, "PreconditionFailed", ""))
+        });
+        let locker = Locker::connect(&gateway.url("quotes")).await.unwrap();
+        locker.lock("k").acquire().await.unwrap().release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_server_on_which_no_form_of_etag_works_is_refused() {
+    for (status_if_unquoted, words) in
+        [(412, "own ETag"), (400, "own ETag"), (200, "ignores conditional writes")]
+    {
+        let gateway = Gateway::start(move |head| {
+            let is_quoted = head.split_once("if-match: ")?.1.starts_with('"');
+            Some(response(if is_quoted { 412 } else { status_if_unquoted }, "", ""))
+        });
+        let text = permanent_error(S3Store::connect(&gateway.url("no-form")).await);
+        assert!(text.contains(words), "{text}");
+    }
 }

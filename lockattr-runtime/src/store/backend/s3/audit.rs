@@ -1,4 +1,5 @@
-//! Verifies that the server honours conditional writes. Some accept the headers and ignore them.
+//! Verifies that the server honours conditional writes. Some accept the headers and ignore them, and some reject a
+//! matching `ETag` because of its quotes.
 
 use std::time::Duration;
 
@@ -10,50 +11,83 @@ use crate::error::StoreError;
 /// No key has this name. The object is not empty, so the lifecycle rule for deleted records keeps it.
 const PROBE_NAME: &str = "probe";
 const PROBE_CONTENT: &[u8] = b"lockattr tests conditional writes on this object.\n";
+/// The MD5 of the content, which is its `ETag` on most servers. Trying it saves a read.
+const LIKELY_ETAG: &str = "\"7e7569e85072c712e5e96eb696aec8f0\"";
+/// Concurrent probes may fail each other's writes, so one failed probe proves nothing.
+const MAX_PROBES: usize = 3;
 const WRONG_ETAG: &str = "\"00000000000000000000000000000000\"";
 const MAX_THROTTLED_RETRIES: u32 = 12;
 
-/// Needs a tokio runtime.
-pub(super) async fn require_conditional_writes(connection: &Connection) -> Result<(), StoreError> {
-    match probe(connection, PROBE_NAME, 0).await {
-        // Scheduled jobs start together, and a server may allow one write a second to each object.
-        Err(error) if error.retry_after().is_some() => {
-            let name = format!("{PROBE_NAME}-{}", Uuid::new_v4().as_bytes()[0]);
-            probe(connection, &name, MAX_THROTTLED_RETRIES).await
+/// Also selects the form in which the connection sends an `ETag`. Needs a tokio runtime.
+pub(super) async fn require_conditional_writes(connection: &mut Connection) -> Result<(), StoreError> {
+    let (mut name, mut max_retries) = (PROBE_NAME.to_owned(), 0);
+    for _ in 0..MAX_PROBES {
+        match probe(connection, &name, max_retries).await {
+            Ok(true) => return Ok(()),
+            // Scheduled jobs start together, and a server may allow one write a second to each object.
+            Err(error) if max_retries > 0 || (error.retry_after().is_none() && !error.is_unknown()) => {
+                return Err(error);
+            }
+            Ok(false) | Err(_) => {}
         }
-        result => result,
+        (name, max_retries) =
+            (format!("{PROBE_NAME}-{}", Uuid::new_v4().as_bytes()[0]), MAX_THROTTLED_RETRIES);
     }
-}
-
-/// Sends two writes that must both fail, after one that creates the object on first use.
-async fn probe(connection: &Connection, name: &str, max_retries: u32) -> Result<(), StoreError> {
-    let write = |etag| is_applied(connection, name, etag, max_retries);
-    let was_missing = write(None).await?;
-    let ignored = if was_missing && write(None).await? {
-        "If-None-Match"
-    } else if write(Some(WRONG_ETAG)).await? {
-        "If-Match"
-    } else {
-        return Ok(());
-    };
-    Err(StoreError::refused(format!(
-        "the server ignores conditional writes (`{ignored}`), so two processes could hold a lock; upgrade it, or use \
-         another store"
-    ))
+    Err(StoreError::refused(
+        "the server rejects `If-Match` with the object's own ETag, so a lock could not be renewed or released; check \
+         that no proxy rewrites ETags or caches reads",
+    )
     .lasting())
 }
 
+/// Fails if a write with a wrong condition is applied. Returns whether one with a right condition is.
+async fn probe(connection: &mut Connection, name: &str, max_retries: u32) -> Result<bool, StoreError> {
+    let was_missing = write(connection, name, None, max_retries).await?.is_some();
+    if was_missing && write(connection, name, None, max_retries).await?.is_some() {
+        return Err(ignored_condition_error("If-None-Match"));
+    }
+    // Ceph needs the quotes removed, and others need them kept.
+    for unquotes_etags in [false, true] {
+        connection.unquotes_etags = unquotes_etags;
+        let write = |etag: &str| write(connection, name, Some(etag.to_owned()), max_retries);
+        match write(WRONG_ETAG).await {
+            Ok(Some(_)) => return Err(ignored_condition_error("If-Match")),
+            Err(error) if unquotes_etags && !error.is_retryable() => break,
+            rejected => rejected?,
+        };
+        let etag = match write(LIKELY_ETAG).await? {
+            Some(etag) if etag == LIKELY_ETAG => return Ok(true),
+            Some(etag) => Some(etag),
+            None => connection.get(name).await?.map(|object| object.etag).filter(|etag| etag != LIKELY_ETAG),
+        };
+        if let Some(etag) = etag
+            && write(&etag).await?.is_some()
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn ignored_condition_error(header: &str) -> StoreError {
+    StoreError::refused(format!(
+        "the server ignores conditional writes (`{header}`), so two processes could hold a lock; upgrade it, or use \
+         another store"
+    ))
+    .lasting()
+}
+
 /// Retries once after a lost response, and up to `max_retries` times while it is throttled.
-async fn is_applied(
+async fn write(
     connection: &Connection,
     name: &str,
-    etag: Option<&str>,
+    etag: Option<String>,
     max_retries: u32,
-) -> Result<bool, StoreError> {
+) -> Result<Option<String>, StoreError> {
     let mut retries = 0;
     loop {
-        let error = match connection.put_if_unchanged(name, etag.map(str::to_owned), PROBE_CONTENT).await {
-            Ok(new_etag) => return Ok(new_etag.is_some()),
+        let error = match connection.put_if_unchanged(name, etag.clone(), PROBE_CONTENT).await {
+            Ok(new_etag) => return Ok(new_etag),
             Err(error) => error,
         };
         match error.retry_after() {

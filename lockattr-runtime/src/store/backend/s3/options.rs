@@ -53,9 +53,10 @@ impl S3Options {
     pub async fn connect(self, url: &str) -> Result<S3Store, LockError> {
         let setup = |reason| LockError::Setup { reason };
         let url = Url::parse(url).and_then(Url::with_defaults_from_environment).map_err(setup)?;
-        let (connection, location) =
+        let (mut connection, location) =
             (Connection::new(&url, self.credentials).map_err(setup)?, url.location());
-        let verify = async move { audit::require_conditional_writes(&connection).await.map(|()| connection) };
+        let verify =
+            async move { audit::require_conditional_writes(&mut connection).await.map(|()| connection) };
         match run_in_background(verify).await {
             Ok(connection) => Ok(S3Store::new(S3 { connection, location })),
             Err(error) => Err(LockError::store_error(&location, Step::Connect, "s3", error)),

@@ -41,6 +41,7 @@ pub(super) struct Connection {
     pub(super) clock: ServerClock,
     callback: Option<Arc<CachedCallback>>,
     process_id: u32,
+    pub(super) unquotes_etags: bool,
 }
 
 pub(super) struct Object {
@@ -81,6 +82,7 @@ impl Connection {
             clock: ServerClock::default(),
             callback,
             process_id: std::process::id(),
+            unquotes_etags: false,
         })
     }
 
@@ -120,7 +122,10 @@ impl Connection {
     ) -> Result<Option<String>, StoreError> {
         let (path, payload) = (self.path(name)?, bytes.to_vec().into());
         let mode = etag.map_or(PutMode::Create, |etag| {
-            PutMode::Update(UpdateVersion { e_tag: Some(etag), version: None })
+            // A proxy that compresses responses marks their tags as weak, and those never match.
+            let etag = etag.trim_start_matches("W/");
+            let etag = if self.unquotes_etags { etag.trim_matches('"') } else { etag };
+            PutMode::Update(UpdateVersion { e_tag: Some(etag.to_owned()), version: None })
         });
         let response = self.send(|bucket, extensions| async move {
             bucket.put_opts(&path, payload, PutOptions { mode, extensions, ..PutOptions::default() }).await
