@@ -113,3 +113,17 @@ async fn a_server_on_which_no_form_of_etag_works_is_refused() {
         assert!(text.contains(words), "{text}");
     }
 }
+
+#[tokio::test]
+async fn an_endpoint_with_the_bucket_is_reported_with_a_url_for_the_same_locks() {
+    let pasted = Locker::connect(&format!("{}/locks", url(server(), "locks/pasted"))).await.unwrap();
+    assert!(pasted.warnings()[0].text.contains("`s3://locks/locks/pasted/`"));
+    assert_eq!(pasted.audit().await.unwrap().level, lockattr::store::Level::None);
+    let _guard = pasted.lock("k").acquire().await.unwrap();
+    let corrected = Locker::connect(&url(server(), "locks/locks/pasted/")).await.unwrap();
+    assert!(corrected.warnings().is_empty() && corrected.lock("k").try_acquire().await.unwrap().is_none());
+
+    // This bucket only happens to start the server's address.
+    crate::servers::s3::request(server(), "PUT", "127", "").unwrap();
+    assert_eq!(Locker::connect(&url(server(), "127")).await.unwrap().warnings(), []);
+}

@@ -6,7 +6,9 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::connection::Connection;
+use super::url::Url;
 use crate::error::StoreError;
+use crate::store::contract::{Finding, Level};
 
 /// No key has this name. The object is not empty, so the lifecycle rule for deleted records keeps it.
 const PROBE_NAME: &str = "probe";
@@ -67,6 +69,19 @@ async fn probe(connection: &mut Connection, name: &str, max_retries: u32) -> Res
         }
     }
     Ok(false)
+}
+
+/// Finds an endpoint that includes the bucket. It is not corrected, because that would move the existing locks.
+pub(super) async fn check_endpoint(connection: &Connection, url: &Url) -> Option<Finding> {
+    (url.may_repeat_bucket() && connection.is_listing_taken_for_an_object().await).then(|| {
+        let (bucket, prefix) = (&url.bucket, url.directory.strip_suffix("lockattr/").unwrap_or_default());
+        let text = format!(
+            "the endpoint includes the bucket, so these locks do not exclude hosts that use the plain endpoint, and are \
+             never collected; to keep the same locks, remove the bucket from the endpoint and use \
+             `s3://{bucket}/{bucket}/{prefix}`; to move them, stop all hosts first"
+        );
+        Finding::new(Level::None, text).urgent()
+    })
 }
 
 fn ignored_condition_error(header: &str) -> StoreError {

@@ -58,7 +58,11 @@ impl S3Options {
         let verify =
             async move { audit::require_conditional_writes(&mut connection).await.map(|()| connection) };
         match run_in_background(verify).await {
-            Ok(connection) => Ok(S3Store::new(S3 { connection, location })),
+            Ok(connection) => Ok(S3Store::new(S3 {
+                endpoint_finding: audit::check_endpoint(&connection, &url).await,
+                connection,
+                location,
+            })),
             Err(error) => Err(LockError::store_error(&location, Step::Connect, "s3", error)),
         }
     }

@@ -92,6 +92,13 @@ impl Url {
         Ok(self)
     }
 
+    /// Whether the endpoint's host starts with the bucket's name, or its path ends with it.
+    pub(super) fn may_repeat_bucket(&self) -> bool {
+        self.endpoint.as_ref().and_then(|endpoint| endpoint.split_once("://")).is_some_and(|(_, rest)| {
+            rest.starts_with(&format!("{}.", self.bucket)) || rest.ends_with(&format!("/{}", self.bucket))
+        })
+    }
+
     pub(super) fn is_plain_http(&self) -> bool {
         self.endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http:"))
     }

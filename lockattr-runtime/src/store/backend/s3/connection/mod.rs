@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use object_store::aws::{AmazonS3, AmazonS3Builder};
-use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
+use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{
     Certificate, ClientOptions, Extensions, GetOptions, ObjectMeta, ObjectStore as _, PutMode, PutOptions,
@@ -163,14 +163,28 @@ impl Connection {
         &self,
         page_token: Option<String>,
     ) -> Result<(Vec<ObjectMeta>, Option<String>), StoreError> {
+        let page = self
+            .send_list_request(page_token)
+            .await?
+            .map_err(|rejection| rejection.to_store_error("`s3:ListBucket` on the bucket"))?;
+        Ok((page.result.objects, page.page_token.filter(|token| !token.is_empty())))
+    }
+
+    /// Whether the server reads the bucket's name in a listing's path as the name of an object.
+    pub(super) async fn is_listing_taken_for_an_object(&self) -> bool {
+        matches!(self.send_list_request(None).await, Ok(Err(rejection)) if rejection.is_object_missing())
+    }
+
+    async fn send_list_request(
+        &self,
+        page_token: Option<String>,
+    ) -> Result<Result<PaginatedListResult, Rejection>, StoreError> {
         let directory = self.directory.clone();
-        let response = self.send(|bucket, extensions| async move {
+        self.send(|bucket, extensions| async move {
             let options = PaginatedListOptions { page_token, extensions, ..PaginatedListOptions::default() };
             bucket.list_paginated(Some(&directory), options).await
-        });
-        let page =
-            response.await?.map_err(|rejection| rejection.to_store_error("`s3:ListBucket` on the bucket"))?;
-        Ok((page.result.objects, page.page_token.filter(|token| !token.is_empty())))
+        })
+        .await
     }
 
     fn path(&self, name: &str) -> Result<Path, StoreError> {
