@@ -127,3 +127,16 @@ async fn an_endpoint_with_the_bucket_is_reported_with_a_url_for_the_same_locks()
     crate::servers::s3::request(server(), "PUT", "127", "").unwrap();
     assert_eq!(Locker::connect(&url(server(), "127")).await.unwrap().warnings(), []);
 }
+
+#[tokio::test]
+async fn an_error_has_the_servers_own_words_and_no_guess() {
+    for (status, code, message) in [
+        (400, "InvalidRequest", "Content-MD5 is required with Object Lock parameters"),
+        (403, "AccessDenied", "not authorized to perform: kms:GenerateDataKey"),
+    ] {
+        let gateway = Gateway::start(move |_| Some(response(status, code, message)));
+        let text = permanent_error(S3Store::connect(&gateway.url("words")).await);
+        assert!(text.contains(&format!("{code}: {message}")), "{text}");
+        assert!(!text.contains("S3 API") && !text.contains("s3:PutObject"), "{text}");
+    }
+}

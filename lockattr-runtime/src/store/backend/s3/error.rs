@@ -1,6 +1,6 @@
 //! Explains failed requests, and classifies their outcome.
 //!
-//! Invariant: no message includes a response's body, in which AWS repeats the request's session token.
+//! Invariant: no message includes a response's raw body, in which AWS repeats the request's session token.
 
 use std::error::Error;
 use std::time::Duration;
@@ -19,6 +19,8 @@ pub(super) struct Rejection {
     pub(super) status: u16,
     /// S3's name for the error, such as `NoSuchKey`. Empty if the response has none.
     pub(super) code: String,
+    /// The server's explanation, without secrets. Empty if the response has none.
+    pub(super) message: String,
     pub(super) bucket_region: Option<String>,
     pub(super) retry_after: Option<Duration>,
 }
@@ -37,8 +39,8 @@ impl Rejection {
 
     /// `permissions` are those that the request needs.
     pub(super) fn to_store_error(&self, permissions: &str) -> StoreError {
-        let response = format!("HTTP {} {}", self.status, self.code);
-        let message = |text: &str| format!("{text} ({})", response.trim_end());
+        let response = format!("HTTP {} {}: {}", self.status, self.code, self.message);
+        let message = |text: &str| format!("{text} ({})", response.trim_end_matches([':', ' ']));
         let refused = |text: &str| StoreError::refused(message(text));
         match (self.status, &*self.code) {
             (409 | 429, _) | (503, "SlowDown") => refused("the server is throttling requests; lock less often")
@@ -53,10 +55,12 @@ impl Rejection {
             (401, _) | (_, "InvalidAccessKeyId" | "InvalidToken" | "InvalidTokenId" | "SignatureDoesNotMatch") => {
                 refused("the server rejects the credentials; check the access key, its secret and the session token").not_retryable()
             }
+            (403, _) if self.message.contains("kms:") => refused("permission denied; grant `kms:GenerateDataKey` and `kms:Decrypt` on the bucket's key").not_retryable(),
             (403, _) => refused(&format!("permission denied; grant {permissions}")).not_retryable(),
             (501, _) => refused("the server does not support conditional writes; upgrade it, or use another store").lasting(),
             (408 | 500.., _) | (_, "RequestTimeout") => StoreError::unknown(message("the server has failed")),
-            _ => refused("unexpected response; check that the endpoint is an S3 API").not_retryable(),
+            (_, "") => refused("unexpected response; check that the endpoint is an S3 API").not_retryable(),
+            _ => refused("the server rejects the request").not_retryable(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The HTTP client below the driver. It reads what the driver hides: a response's times, status and error code.
 
+use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
@@ -44,6 +45,9 @@ impl HttpService for ObservingClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         // Requests for credentials have none.
         let details = request.extensions().get::<Arc<ResponseDetails>>().cloned().unwrap_or_default();
+        let signature = header(request.headers(), "authorization").and_then(|value| value.rsplit('=').next());
+        let secrets: String =
+            signature.into_iter().chain(header(request.headers(), "x-amz-security-token")).collect();
         let sent = SystemTime::now();
         let (head, body) = self.0.execute(request).await?.into_parts();
         let time = |name| httpdate::parse_http_date(header(&head.headers, name)?).ok();
@@ -60,24 +64,36 @@ impl HttpService for ObservingClient {
         let body = Limited::new(body, MAX_ERROR_BODY_BYTES).collect().await;
         let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?.to_bytes();
         let rejection = details.rejection.get_or_init(|| {
-            read_rejection(head.status.as_u16(), &head.headers, &String::from_utf8_lossy(&body))
+            read_rejection(head.status.as_u16(), &head.headers, &String::from_utf8_lossy(&body), &secrets)
         });
         // The driver would put the whole body into its errors and logs.
         Ok(HttpResponse::from_parts(head, rejection.code.clone().into()))
     }
 }
 
-fn read_rejection(status: u16, headers: &HeaderMap, xml: &str) -> Rejection {
+fn read_rejection(status: u16, headers: &HeaderMap, xml: &str, secrets: &str) -> Rejection {
     let text_after = |tag| Some(xml.split_once(tag)?.1.split_once('<')?.0);
     let plain = |name: Option<&str>| name.filter(|name| is_plain_name(name, b"-_.")).map(str::to_owned);
     Rejection {
         status,
         code: plain(text_after("<Code>")).unwrap_or_default(),
+        message: redact(text_after("<Message>").unwrap_or_default(), secrets),
         bucket_region: plain(header(headers, "x-amz-bucket-region").or(text_after("<Region>"))),
         retry_after: header(headers, "retry-after")
             .and_then(|seconds| seconds.parse().ok())
             .map(Duration::from_secs),
     }
+}
+
+/// Shortens `message` to one line, without the words that contain a part of `secrets`, which may be cut or re-encoded.
+fn redact(message: &str, secrets: &str) -> String {
+    const MAX_CHARS: usize = 500;
+    const PART_BYTES: usize = 6;
+    let parts: HashSet<_> = secrets.as_bytes().windows(PART_BYTES).collect();
+    let is_secret = |word: &str| word.as_bytes().windows(PART_BYTES).any(|part| parts.contains(part));
+    let words: Vec<_> =
+        message.split_whitespace().map(|word| if is_secret(word) { "…" } else { word }).collect();
+    words.join(" ").chars().filter(|char| !char.is_control()).take(MAX_CHARS).collect()
 }
 
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
