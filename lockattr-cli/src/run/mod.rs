@@ -4,6 +4,7 @@
 
 mod busy;
 mod child;
+mod credentials;
 pub(crate) mod exec;
 mod job;
 mod nested;
@@ -89,6 +90,7 @@ async fn run_command_under_lock(
     nested::check_keys_fit_environment(&options.keys)?;
     let mut signals = SignalListener::listen()?;
     let (locker, guard) = connect_and_acquire(options, store, &mut signals, output, stats).await?;
+    credentials::warn_if_credentials_expire_soon(options, store);
     let (held, acquired_at) = (guard.held(), Moment::now());
     let exit = run_job(&locker, &held, options, store, &mut signals, output).await;
     let is_success = exit.as_ref().is_ok_and(ChildExit::is_uninterrupted_success);

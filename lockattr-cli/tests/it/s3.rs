@@ -66,3 +66,29 @@ fn missing_credentials_are_reported_before_any_request() {
     listener.set_nonblocking(true).unwrap();
     assert!(listener.accept().is_err());
 }
+
+#[test]
+fn credentials_that_may_expire_during_the_job_cause_a_warning() {
+    use crate::servers::s3::{KEY_ID, SECRET};
+
+    let server = Server::start(S3::Minio).unwrap();
+    let (with_keys, without_keys) = (server.url(), server.url().replace(&format!("{KEY_ID}:{SECRET}@"), ""));
+    for (url, minutes, options, warns) in [
+        (&without_keys, 55, "--max-hold 1h", true),
+        (&without_keys, 55, "", false),
+        (&without_keys, 10, "", true),
+        (&without_keys, 10, "--max-hold 1m", false),
+        (&with_keys, 10, "", false),
+    ] {
+        let expiry = (jiff::Timestamp::now() + jiff::SignedDuration::from_mins(minutes)).to_string();
+        let user = User::with_url(url);
+        let mut run = user.run_script(&format!("-k k {options}"), "true");
+        run.envs([
+            ("AWS_ACCESS_KEY_ID", KEY_ID),
+            ("AWS_SECRET_ACCESS_KEY", SECRET),
+            ("AWS_CREDENTIAL_EXPIRATION", &expiry),
+        ]);
+        let (code, printed) = crate::schedules::code_and_output(run.env_remove("AWS_SESSION_TOKEN"));
+        assert_eq!((code, printed.contains("credentials expire in")), (0, warns), "{options}: {printed}");
+    }
+}

@@ -88,6 +88,14 @@ fn keys_from_environment() -> Option<Result<Credentials, String>> {
             ));
         }
     };
+    if let Some(expiry) = variable("AWS_CREDENTIAL_EXPIRATION") {
+        tracing::warn!(
+            store = "s3",
+            expiry,
+            "the credentials in the environment are never refreshed, so locks are lost when they expire; for longer \
+             work, use a role or `S3Options::credentials`"
+        );
+    }
     Some(Ok(variable("AWS_SESSION_TOKEN").into_iter().fold(keys, Credentials::session_token)))
 }
 
