@@ -9,6 +9,7 @@ mod servers;
 mod children;
 mod connecting;
 mod distant;
+mod dns;
 mod doctor;
 mod exits;
 mod kubernetes;

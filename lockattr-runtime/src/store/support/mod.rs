@@ -4,6 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod batch;
 pub(crate) mod broadcast;
 pub(crate) mod credentials;
+pub(crate) mod dns;
 pub(crate) mod listener;
 pub(crate) mod scheme;
 #[cfg(any(feature = "mysql", feature = "postgres"))]

@@ -30,7 +30,7 @@ use crate::store::contract::{Audit, TtlRange, Usage, Watch};
 use crate::store::rules::server_clock::ServerClock;
 
 /// The tracing target of warnings that explain a skipped or repeated job. The CLI prints them.
-const OPERATOR_LOG_TARGET: &str = "lockattr_runtime::store::operator";
+pub(crate) const OPERATOR_LOG_TARGET: &str = "lockattr_runtime::store::operator";
 
 pub(crate) type ScanPage<V> = Vec<(String, Cell<V>)>;
 

@@ -104,7 +104,9 @@ pub(super) fn request_error(error: &Error) -> StoreError {
         ErrorKind::ConnectionPoolCleared { .. } => {
             StoreError::unknown("the connections to MongoDB broke; reconnecting")
         }
-        ErrorKind::DnsResolve { .. } => StoreError::refused("the MongoDB host name cannot be resolved"),
+        ErrorKind::DnsResolve { .. } => {
+            StoreError::refused("the MongoDB host name cannot be resolved by DNS")
+        }
         ErrorKind::InvalidTlsConfig { .. } => StoreError::refused(
             "invalid MongoDB TLS configuration; check that the CA file is PEM, and that the client file \
              contains both the certificate and its unencrypted key",
@@ -271,7 +273,7 @@ fn unreachable_message(message: &str) -> String {
     let why = if mentions("Connection refused") || mentions("ConnectionRefused") {
         "connection refused"
     } else if mentions("failed to lookup address") || mentions("Name or service") {
-        "a host name cannot be resolved"
+        "a host name cannot be resolved by DNS"
     } else if mentions(" wire version ") {
         "the server is too old or too new for the driver, which needs MongoDB 4.4 or later"
     } else if let Some(why) = tls::explain_certificate_error(message) {

@@ -33,6 +33,15 @@ impl SqlDriver for MySql {
         sqlx::Executor::fetch_all(connection, sqlx::raw_sql(sqlx::AssertSqlSafe(statements)))
     }
 
+    fn host_to_resolve(options: &MySqlConnectOptions) -> Option<&str> {
+        options.get_socket().is_none().then(|| options.get_host())
+    }
+
+    fn with_ip(options: &MySqlConnectOptions, ip: std::net::IpAddr) -> Option<MySqlConnectOptions> {
+        (!matches!(options.get_ssl_mode(), MySqlSslMode::VerifyIdentity))
+            .then(|| options.clone().host(&ip.to_string()))
+    }
+
     fn address(options: &MySqlConnectOptions) -> String {
         match options.get_socket() {
             Some(socket) => socket.display().to_string(),

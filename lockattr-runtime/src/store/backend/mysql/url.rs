@@ -3,7 +3,7 @@
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
 use crate::store::support::sql::url::{
-    UnsupportedParameter, UrlParameterRules, query_pairs, rewrite_for_driver, split_at_hosts,
+    UnsupportedParameter, UrlParameterRules, connect_timeout, query_pairs, rewrite_for_driver, split_at_hosts,
 };
 use crate::store::support::sql::{
     ParsedUrl, TableName, UrlComponentLabelValueAliases, reject_contradicting_parameters,
@@ -97,6 +97,7 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
     let verification_notes = rewritten.tls.channel_binding_notes();
     Ok(ParsedUrl {
         host_options: vec![options],
+        connect_timeout: connect_timeout(url),
         is_tls_unverified: is_unverified,
         has_ca,
         tls_error_notes: verification_notes,

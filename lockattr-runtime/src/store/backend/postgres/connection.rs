@@ -30,6 +30,19 @@ impl SqlDriver for Postgres {
         sqlx::Executor::fetch_all(connection, sqlx::raw_sql(sqlx::AssertSqlSafe(statements)))
     }
 
+    fn host_to_resolve(options: &PgConnectOptions) -> Option<&str> {
+        if options.get_socket().is_some() || options.get_host().starts_with('/') {
+            return None;
+        }
+        // `hostaddr` has no getter. The driver panics if the host or user does not fit into a URL.
+        let url = sqlx::ConnectOptions::to_url_lossy(&options.clone().host("host").username("user"));
+        url.query_pairs().all(|(name, _)| name != "hostaddr").then(|| options.get_host())
+    }
+
+    fn with_ip(options: &PgConnectOptions, ip: std::net::IpAddr) -> Option<PgConnectOptions> {
+        Some(options.clone().hostaddr(ip))
+    }
+
     fn address(options: &PgConnectOptions) -> String {
         match options.get_socket() {
             Some(socket) => socket.display().to_string(),

@@ -9,6 +9,7 @@ use super::connection::Connection;
 use super::url::Url;
 use crate::error::StoreError;
 use crate::store::contract::{Finding, Level};
+use crate::store::support::dns;
 
 /// No key has this name. The object is not empty, so the lifecycle rule for deleted records keeps it.
 const PROBE_NAME: &str = "probe";
@@ -110,6 +111,8 @@ async fn write(
                 tokio::time::sleep(delay).await;
             }
             None if retries == 0 && error.is_unknown() => {}
+            // The driver's connect timeout includes the lookup, which has continued.
+            None if retries < 2 && error.is_retryable() && dns::is_any_lookup_slow() => {}
             _ => return Err(error),
         }
         retries += 1;

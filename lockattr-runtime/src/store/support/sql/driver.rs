@@ -1,6 +1,7 @@
 //! The connection-level differences between SQL servers, and the errors of a query.
 
 use std::io::ErrorKind;
+use std::net::IpAddr;
 
 use sqlx::Database;
 use sqlx::error::DatabaseError;
@@ -47,6 +48,12 @@ pub(crate) trait SqlDriver: Database + Sized {
 
     /// Sets the password and, if there is one, the user.
     fn with_credentials(options: Options<Self>, user: Option<&str>, password: &str) -> Options<Self>;
+
+    /// The name or IP address that the driver resolves. `None` for a socket, or if the options fix the address.
+    fn host_to_resolve(options: &Options<Self>) -> Option<&str>;
+
+    /// The options for one of the host's addresses. `None` if TLS could then not verify the host's name.
+    fn with_ip(options: &Options<Self>, ip: IpAddr) -> Option<Options<Self>>;
 
     /// The host and port, or the socket.
     fn address(options: &Options<Self>) -> String;
@@ -136,6 +143,7 @@ fn io_error_reason_and_is_permanent(error: &std::io::Error, product: &str, addre
         ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
             "it closed the connection; check the host and port"
         }
+        _ if text.contains("lookup address") && !text.contains("DNS") => &format!("DNS error: {text}"),
         _ => &text,
     };
     (format!("the {product} server cannot be reached: {why}"), error.kind() == ErrorKind::PermissionDenied)

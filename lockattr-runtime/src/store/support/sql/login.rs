@@ -2,20 +2,19 @@
 //!
 //! Invariant: the TLS mode is fixed before connecting. A failed handshake is never retried with less verification.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use sqlx::{ConnectOptions as _, Connection as _, Database, Pool};
+use sqlx::{ConnectOptions as _, Database, Pool};
 use tokio::time::timeout;
 
+use super::dial::{self, CONNECT_TIMEOUT};
 use super::driver::{Options, QueryError, SqlDriver};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::credentials::CredentialsProvider;
-use crate::store::support::tls;
-
-/// The timeout for connecting to one host. It allows for a login over TLS, which takes up to nine round trips.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::store::support::{dns, tls};
 
 const ANY_PUBLIC_CERTIFICATE_WARNING: &str = "the TLS mode is `verify-ca`, or `require` with a CA, and the driver also trusts the \
     system's CAs, so it accepts any host's public certificate; use `sslmode=verify-full`";
@@ -38,6 +37,7 @@ pub(crate) struct ParsedUrl<O> {
     /// Whether the URL opts out of certificate verification, or names a CA that is not used.
     pub(crate) is_tls_unverified: bool,
     pub(crate) has_ca: bool,
+    pub(crate) connect_timeout: Option<Duration>,
     /// One sentence for each setting that implicitly turned on certificate verification. They are appended to the error
     /// if the TLS handshake fails.
     pub(crate) tls_error_notes: Vec<String>,
@@ -157,36 +157,45 @@ impl<DB: SqlDriver> Connector<DB> {
         let first = self.primary_index.load(Ordering::Relaxed);
         let (mut reasons, mut has_tls_failed) = (Vec::new(), false);
         let (mut is_from_server, mut is_rejected, mut has_logged_in) = (false, false, false);
-        for index in (first..hosts.len()).chain(0..first) {
+        let limit = self.parsed_url().and_then(|url| url.connect_timeout).unwrap_or(CONNECT_TIMEOUT);
+        // Each of several hosts first gets the default timeout at most, so that a slow one does not delay a failover.
+        let mut turns: VecDeque<_> =
+            (first..hosts.len()).chain(0..first).map(|index| (index, hosts.len() > 1)).collect();
+        while let Some((index, is_brief)) = turns.pop_front() {
+            // A standby may be promoted at any moment, so the next attempt must not wait for a dead host.
+            if !is_brief && has_logged_in && !dns::is_any_lookup_slow() {
+                break;
+            }
             let address = DB::address(&hosts[index]);
-            let reason = match timeout(
-                CONNECT_TIMEOUT,
-                Self::connect_to_host_if_eligible(&hosts[index], hosts.len() > 1),
-            )
-            .await
-            {
-                Ok(Ok(Some(connection))) => {
+            let login = dial::connect::<DB>(&hosts[index], hosts.len() > 1, limit);
+            let reason = match if is_brief {
+                timeout(CONNECT_TIMEOUT, login).await.ok().flatten()
+            } else {
+                login.await
+            } {
+                Some(Ok(Some(connection))) => {
                     if self.primary_index.swap(index, Ordering::Relaxed) != index {
                         on_failover();
                     }
                     return Ok(connection);
                 }
-                Ok(Ok(None)) => {
+                Some(Ok(None)) => {
                     has_logged_in = true;
                     "read-only".to_owned()
                 }
-                Ok(Err(error)) => {
+                Some(Err(error)) => {
                     let (reason, is_permanent) = DB::connect_error_reason_and_is_permanent(&error, &address);
                     is_rejected |= is_permanent;
                     has_tls_failed |= is_tls_failure(&error);
                     is_from_server |= error.as_database_error().is_some();
                     reason
                 }
-                Err(_) => {
-                    format!(
-                        "connecting to the {} server timed out after {CONNECT_TIMEOUT:?}",
-                        DB::PRODUCT_NAME
-                    )
+                None => {
+                    if is_brief && (limit > CONNECT_TIMEOUT || dns::is_any_lookup_slow()) {
+                        turns.push_back((index, false));
+                    }
+                    let limit = if is_brief { limit.min(CONNECT_TIMEOUT) } else { limit };
+                    format!("connecting to the {} server timed out after {limit:?}", DB::PRODUCT_NAME)
                 }
             };
             reasons.push(if hosts.len() > 1 { format!("{address}: {reason}") } else { reason });
@@ -201,28 +210,6 @@ impl<DB: SqlDriver> Connector<DB> {
         // A rejected login is permanent only if no host accepted it: a read-only standby that did may yet be promoted.
         let why = StoreError::refused(why).not_retryable_if(is_rejected && !has_logged_in).into();
         Err(ConnectError { error: why, is_from_server })
-    }
-
-    /// Opens a connection to one host and sets up its session. Returns `None` if `must_be_writable` is set and the host
-    /// is read-only.
-    async fn connect_to_host_if_eligible(
-        options: &Options<DB>,
-        must_be_writable: bool,
-    ) -> Result<Option<DB::Connection>, sqlx::Error> {
-        let mut connection = DB::Connection::connect_with(options).await?;
-        if let Some(setup) = DB::SESSION_SETUP
-            && let Err(error) = DB::fetch(&mut connection, setup.to_owned()).await
-            && !error.as_database_error().is_some_and(DB::is_harmless_setup_error)
-        {
-            return Err(error);
-        }
-        if let Some(query) = DB::IS_WRITABLE_QUERY.filter(|_| must_be_writable)
-            && DB::fetch(&mut connection, query.to_owned()).await?.is_empty()
-        {
-            connection.close().await.ok();
-            return Ok(None);
-        }
-        Ok(Some(connection))
     }
 }
 

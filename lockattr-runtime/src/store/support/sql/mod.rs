@@ -6,6 +6,7 @@
 //!
 //! Invariant: a user's text appears in a statement only as hexadecimal digits.
 
+mod dial;
 mod dialect;
 mod driver;
 mod login;

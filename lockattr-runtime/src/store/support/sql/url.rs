@@ -1,6 +1,7 @@
 //! Rewrites other clients' URL parameters into those that sqlx reads.
 
 use std::iter::repeat;
+use std::time::Duration;
 
 use super::tls::{self, SslMode, TlsConfig};
 use crate::store::support::url::{
@@ -82,7 +83,7 @@ pub(crate) fn rewrite_for_driver(driver: &UrlParameterRules, url: &str) -> Resul
             return Err(format!(
                 "unknown TLS parameter{name} in the URL; use `sslmode=`, `ca=`, `cert=` and `key=`"
             ));
-        } else {
+        } else if name != "connect_timeout" || connect_timeout(url).is_none() {
             ignored.push(name);
         }
     }
@@ -97,6 +98,12 @@ pub(crate) fn rewrite_for_driver(driver: &UrlParameterRules, url: &str) -> Resul
     read.extend(tls.mode.map(|mode| format!("ssl-mode={}", driver.ssl_mode_names[mode as usize])));
     read.extend(files.iter().filter_map(|(name, path)| Some(format!("ssl-{name}={}", path.as_ref()?))));
     Ok(DriverUrl { url: format!("{base}?{}", read.join("&")), tls })
+}
+
+/// The URL's `connect_timeout`, in seconds. As in libpq, it is at least two. Zero, which means no limit there, is ignored.
+pub(crate) fn connect_timeout(url: &str) -> Option<Duration> {
+    let seconds: u16 = query_pairs(url).rfind(|(name, _)| *name == "connect_timeout")?.1.parse().ok()?;
+    (seconds > 0).then(|| Duration::from_secs(seconds.max(2).into()))
 }
 
 /// The parameters of `url`, undecoded.

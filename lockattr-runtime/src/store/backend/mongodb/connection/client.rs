@@ -10,12 +10,14 @@ use std::time::Duration;
 use mongodb::Client;
 use mongodb::options::{ClientOptions, Credential, Tls};
 use tokio::sync::Notify;
+use tokio::time::timeout;
 
 use super::seeds::SeedList;
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::backend::mongodb::error::{self, AuthFailure};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
+use crate::store::support::dns;
 use crate::store::support::stall::StallDetector;
 use crate::time::Moment;
 
@@ -29,6 +31,8 @@ type TimestampedCredentialsResult = (Moment, Result<Credentials, String>);
 pub(crate) struct ClientCache {
     settings: ClientOptions,
     seeds: SeedList,
+    /// How long DNS lookups last took, if they were slow. The driver's connect timeout includes them.
+    dns_delay: Mutex<Duration>,
     provider: Option<CredentialsProvider>,
     current: Mutex<Option<Arc<CachedClient>>>,
     /// Whether the application supplied the client.
@@ -68,6 +72,7 @@ impl ClientCache {
         Self {
             settings,
             seeds: SeedList::default(),
+            dns_delay: Mutex::default(),
             provider,
             is_user_supplied: cached.is_some(),
             current: Mutex::new(cached),
@@ -98,12 +103,36 @@ impl ClientCache {
         }
         let sent = Moment::now();
         let mut fetched = self.last_credentials.lock().await;
-        match self.current_client() {
-            Some(cached) => Ok(cached),
-            None => {
-                self.build_and_cache(self.fetch_credentials_unless_fetched_since(&mut fetched, sent).await?)
+        if let Some(cached) = self.current_client() {
+            return Ok(cached);
+        }
+        let credentials = self.fetch_credentials_unless_fetched_since(&mut fetched, sent).await?;
+        let extra_time = self.measure_extra_time_for_dns().await;
+        let (cached, end) = (self.build_and_cache(credentials)?, Moment::now() + extra_time);
+        // No request waits this long for its first connection.
+        let admin = cached.client.database("admin");
+        while Moment::now() < end
+            && let Ok(Err(error)) =
+                timeout(extra_time, admin.run_command(mongodb::bson::doc! {"ping": 1})).await
+            && matches!(*error.kind, mongodb::error::ErrorKind::ServerSelection { .. })
+        {}
+        Ok(cached)
+    }
+
+    /// Adapts later clients to the fastest lookup of any host. Returns how much longer such a client needs for its first
+    /// request: it looks up a seed, a member to monitor, and that member again.
+    pub(super) async fn measure_extra_time_for_dns(&self) -> Duration {
+        let mut lookups = tokio::task::JoinSet::new();
+        for address in self.settings.hosts.clone() {
+            if let mongodb::options::ServerAddress::Tcp { host, .. } = address {
+                lookups.spawn(async move { dns::resolve(&host).await });
             }
         }
+        let Some(Ok(Ok(dns::Answer { delay, .. }))) = lookups.join_next().await else {
+            return Duration::ZERO;
+        };
+        *self.dns_delay.lock() = delay;
+        delay * 3
     }
 
     /// Whether `client` is the current client, and was created by the store rather than supplied by the application.
@@ -193,6 +222,9 @@ impl ClientCache {
 
     fn build_client(&self, credentials: Option<Credentials>) -> Result<Arc<CachedClient>, StoreError> {
         let mut settings = self.settings.clone();
+        settings.connect_timeout = settings
+            .connect_timeout
+            .map(|limit| if limit.is_zero() { limit } else { limit + *self.dns_delay.lock() });
         self.seeds.add_hosts_and_track_topology(&mut settings);
         if let Some(credentials) = &credentials {
             let credential = settings.credential.get_or_insert_with(Credential::default);

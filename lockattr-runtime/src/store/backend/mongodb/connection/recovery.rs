@@ -69,8 +69,9 @@ impl Connection {
                     && silence.noticed_at.since(last.noticed_at) < ASSUME_SERVER_SLOW_FOR
             });
             sleep(if is_slow { COMMAND_TIMEOUT } else { PING_TIMEOUT }).await;
+            let limit = RESPONSE_TIMEOUT + this.clients.measure_extra_time_for_dns().await;
             let Ok(Some(replacement)) =
-                timeout(RESPONSE_TIMEOUT, this.build_and_probe_replacement_client(&stalled, &silence)).await
+                timeout(limit, this.build_and_probe_replacement_client(&stalled, &silence)).await
             else {
                 return;
             };

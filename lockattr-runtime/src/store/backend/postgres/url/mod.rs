@@ -7,7 +7,7 @@ use tracing::dispatcher::{self, Dispatch};
 
 use crate::rt::sync::Mutex;
 use crate::store::support::sql::url::{
-    UnsupportedParameter, UrlParameterRules, query_pairs, rewrite_for_driver, split_at_hosts,
+    UnsupportedParameter, UrlParameterRules, connect_timeout, query_pairs, rewrite_for_driver, split_at_hosts,
 };
 use crate::store::support::sql::{
     ParsedUrl, SslMode, TableName, UrlComponentLabelValueAliases, reject_contradicting_parameters,
@@ -87,6 +87,7 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<PgConnectO
         hosts.push(options);
     }
     let mut target = tls::apply_url_and_env_settings(&rewritten.tls, hosts)?;
+    target.connect_timeout = connect_timeout(url);
     // Only warn about repeated `host=` parameters, of which the last one wins. Treating them as a list would send
     // existing URLs to a different server.
     if query_pairs(url).filter(|(name, _)| *name == "host").count() > 1 {

@@ -150,6 +150,7 @@ pub(super) fn apply_url_and_env_settings(
     let hosts = hosts.into_iter().map(configure).collect();
     Ok(ParsedUrl {
         host_options: hosts,
+        connect_timeout: None,
         is_tls_unverified: is_unverified,
         has_ca,
         tls_error_notes: verification_notes,

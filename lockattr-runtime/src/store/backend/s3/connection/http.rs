@@ -9,13 +9,14 @@ use http::HeaderMap;
 use http_body_util::{BodyExt as _, Limited};
 use object_store::ClientOptions;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    ReqwestConnector,
+    DnsFuture, DnsResolver, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpService, ReqwestConnector,
 };
 
 use crate::store::backend::s3::error::Rejection;
 use crate::store::backend::s3::url::is_plain_name;
 use crate::store::rules::server_clock::ServerClock;
+use crate::store::support::dns;
 
 const MAX_ERROR_BODY_BYTES: usize = 64 * 1024;
 
@@ -34,6 +35,21 @@ pub(super) struct Connector;
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(ObservingClient(ReqwestConnector::default().connect(options)?)))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Resolver;
+
+impl DnsResolver for Resolver {
+    fn resolve(&self, host: &str) -> DnsFuture {
+        let host = host.to_owned();
+        Box::pin(async move {
+            let mut addresses = dns::resolve(&host).await?.addresses;
+            // Shuffled, as by the driver's resolver, so that a dead address is not always first.
+            addresses.sort_by_cached_key(|_| uuid::Uuid::new_v4());
+            Ok(addresses.iter().map(std::net::SocketAddr::ip).collect())
+        })
     }
 }
 

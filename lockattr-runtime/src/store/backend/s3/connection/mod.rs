@@ -239,6 +239,7 @@ impl Connection {
 fn client_options(url: &Url) -> Result<ClientOptions, String> {
     let options = ClientOptions::new()
         .with_allow_http(url.is_plain_http())
+        .with_dns_resolver(Arc::new(http::Resolver))
         .with_timeout(REQUEST_TIMEOUT)
         .with_pool_idle_timeout(IDLE_TIMEOUT);
     // Loading certificates is slow, and fails on a machine that has none.

@@ -81,8 +81,13 @@ impl Sentinels {
         for client in &self.clients {
             let (client, name) = (client.clone(), self.primary_name.clone());
             queries.spawn(async move {
+                let context = format!("the Sentinel at {}", client.get_connection_info().addr());
+                let config =
+                    AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+                let config =
+                    tls::with_resolved_host(&client, config).await.map_err(|why| why.context(&context))?;
                 let response =
-                    timeout(dial::CONNECT_TIMEOUT, query_sentinel(&client, subcommand, &name)).await;
+                    timeout(dial::CONNECT_TIMEOUT, query_sentinel(&client, subcommand, &name, &config)).await;
                 let why = match response {
                     Ok(Ok(response)) => match read(response) {
                         Some(response) => return Ok(response),
@@ -99,7 +104,7 @@ impl Sentinels {
                         ConnectError::timeout(dial::CONNECT_TIMEOUT, client.get_connection_info().addr())
                     }
                 };
-                Err(why.context(&format!("the Sentinel at {}", client.get_connection_info().addr())))
+                Err(why.context(&context))
             });
         }
         let (mut votes, mut failure) = (Vec::<(T, usize)>::new(), None);
@@ -176,9 +181,13 @@ impl ServerDiscovery for Sentinels {
     }
 }
 
-async fn query_sentinel(client: &Client, subcommand: &str, name: &str) -> Result<Value, RedisError> {
-    let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-    let mut connection = tls::connect_with_fallback_tls_hostnames(client, &config, &[]).await?;
+async fn query_sentinel(
+    client: &Client,
+    subcommand: &str,
+    name: &str,
+    config: &AsyncConnectionConfig,
+) -> Result<Value, RedisError> {
+    let mut connection = tls::connect_with_fallback_tls_hostnames(client, config, &[]).await?;
     connection.send_packed_command(redis::cmd("SENTINEL").arg(subcommand).arg(name)).await?.extract_error()
 }
 

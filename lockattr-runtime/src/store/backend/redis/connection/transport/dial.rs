@@ -17,7 +17,7 @@ use crate::store::support::credentials::{Credentials, CredentialsProvider};
 
 /// How many requests fit into the queue of a connection. Further senders wait.
 const PIPELINE_CAPACITY: usize = 1024;
-/// How long connecting to one server may take, including the handshake.
+/// How long connecting to one server may take, including the handshake but not the DNS lookup.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long one node of a cluster is tried before the next one is tried too.
 const CONNECT_STAGGER_DELAY: Duration = Duration::from_secs(1);
@@ -59,12 +59,14 @@ impl Dialer {
         clients.rotate_left(first);
         let (mut attempts, mut failure) = (StaggeredAttempts::new(CONNECT_STAGGER_DELAY), None);
         for client in &clients {
-            attempts
-                .push(async { timeout(CONNECT_TIMEOUT, self.connect_to(client, &config, link_id)).await });
+            attempts.push(async {
+                let config = tls::with_resolved_host(client, config.clone()).await?;
+                let opened = timeout(CONNECT_TIMEOUT, self.connect_to(client, &config, link_id)).await;
+                opened.map_err(|_| ConnectError::timeout(CONNECT_TIMEOUT, self.settings.addr()))?
+            });
         }
         while let Some(opened) = attempts.start_more_and_await_next_output(true).await {
-            match opened.unwrap_or_else(|_| Err(ConnectError::timeout(CONNECT_TIMEOUT, self.settings.addr())))
-            {
+            match opened {
                 Ok(found) => return Ok(found),
                 Err(why) => failure = Some(why.merge_with_earlier_failure(failure)),
             }

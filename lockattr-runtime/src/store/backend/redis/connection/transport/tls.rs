@@ -1,12 +1,14 @@
 //! Applies a URL's TLS settings, and connects to servers that are announced by IP address.
 
 use std::future::ready;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use redis::aio::MultiplexedConnection;
 use redis::io::AsyncDNSResolver;
 use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, RedisError, RedisFuture};
 
+use super::connect_error::ConnectError;
+use crate::store::support::dns;
 use crate::store::support::tls::{TlsUrlSettings, is_name_mismatch};
 
 pub(crate) fn client_with_tls_settings(info: ConnectionInfo, tls: &TlsUrlSettings) -> Result<Client, String> {
@@ -27,6 +29,21 @@ pub(crate) fn client_with_tls_settings(info: ConnectionInfo, tls: &TlsUrlSetting
             .map_err(|_| "cannot parse a file in `ca=`, `cert=` or `key=`; use unencrypted PEM".to_owned());
     }
     Client::open(info).map_err(|error| error.to_string())
+}
+
+/// Looks up the client's host, so that the driver need not do so within the connect timeout.
+pub(crate) async fn with_resolved_host(
+    client: &Client,
+    config: AsyncConnectionConfig,
+) -> Result<AsyncConnectionConfig, ConnectError> {
+    let (ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. }) =
+        client.get_connection_info().addr()
+    else {
+        return Ok(config);
+    };
+    Ok(config.set_dns_resolver(FixedResolver(
+        dns::resolve(host).await.map_err(ConnectError::transient)?.addresses,
+    )))
 }
 
 /// Connects to a server or a Sentinel. If it is addressed by an IP address that its TLS certificate does not cover,
@@ -57,7 +74,7 @@ pub(crate) async fn connect_with_fallback_tls_hostnames(
         }
         let address =
             ConnectionAddr::TcpTls { host: name.clone(), port, insecure, tls_params: tls_params.clone() };
-        let config = config.clone().set_dns_resolver(FixedIpResolver(ip));
+        let config = config.clone().set_dns_resolver(FixedResolver(vec![SocketAddr::new(ip, port)]));
         result = Client::open(info.clone().set_addr(address))?
             .get_multiplexed_async_connection_with_config(&config)
             .await;
@@ -65,18 +82,21 @@ pub(crate) async fn connect_with_fallback_tls_hostnames(
     result
 }
 
-/// A DNS resolver that resolves every hostname to one IP address. It is the only way to make the driver connect to that
-/// address while verifying the certificate against a hostname.
-struct FixedIpResolver(IpAddr);
+/// A DNS resolver that resolves every hostname to the same addresses. It is the only way to make the driver connect to
+/// those while verifying the certificate against a hostname.
+struct FixedResolver(Vec<SocketAddr>);
 
-impl AsyncDNSResolver for FixedIpResolver {
+impl AsyncDNSResolver for FixedResolver {
     fn resolve<'a, 'b: 'a>(
         &'a self,
         _: &'b str,
         port: u16,
     ) -> RedisFuture<'a, Box<dyn Iterator<Item = SocketAddr> + Send + 'a>> {
         let addresses: Box<dyn Iterator<Item = _> + Send> =
-            Box::new(std::iter::once(SocketAddr::new(self.0, port)));
+            Box::new(self.0.iter().copied().map(move |mut address| {
+                address.set_port(port);
+                address
+            }));
         Box::pin(ready(Ok(addresses)))
     }
 }

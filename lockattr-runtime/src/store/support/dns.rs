@@ -1,0 +1,107 @@
+//! Host name lookups that outlive their callers' timeouts. With a dead name server, each takes five seconds, so every
+//! retry of a connection would otherwise time out at the same step.
+//!
+//! Invariant: while lookups are fast, no answer is reused, so a failover by DNS takes effect at once.
+
+use std::collections::HashMap;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::rt::fork::ProcessLocal;
+use crate::rt::sync::Mutex;
+use crate::store::adapter::cells::OPERATOR_LOG_TARGET;
+use crate::time::Moment;
+
+const SLOW_LOOKUP: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_ANSWER_AGE: Duration = Duration::from_secs(60);
+
+static HOSTS: ProcessLocal<Mutex<HashMap<String, watch::Sender<Host>>>> = ProcessLocal::new();
+
+#[derive(Clone, Default)]
+struct Host {
+    pending_since: Option<Moment>,
+    last: Option<Result<Answer, String>>,
+    answered_at: Moment,
+}
+
+#[derive(Clone)]
+pub(crate) struct Answer {
+    /// Their ports are zero.
+    pub(crate) addresses: Vec<SocketAddr>,
+    /// How long the lookup took if it was slow, and otherwise zero.
+    pub(crate) delay: Duration,
+}
+
+impl Host {
+    fn recent_answer(&self) -> Option<Answer> {
+        self.last.clone()?.ok().filter(|_| Moment::now() < self.answered_at + MAX_ANSWER_AGE)
+    }
+
+    fn is_slow(&self) -> bool {
+        self.pending_since.is_some_and(|since| Moment::now() >= since + SLOW_LOOKUP)
+            || self.recent_answer().is_some_and(|answer| !answer.delay.is_zero())
+    }
+}
+
+/// Looks `host` up. If that is slow, returns an answer from the last minute instead, if there is one. Must run on the keeper.
+pub(crate) async fn resolve(host: &str) -> Result<Answer, String> {
+    if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
+        return Ok(Answer { addresses: vec![SocketAddr::new(ip, 0)], delay: Duration::ZERO });
+    }
+    let mut lookup = join_or_start_lookup(host);
+    let before = lookup.borrow().clone();
+    let recent = before.recent_answer();
+    let limit = match recent {
+        Some(_) if before.is_slow() => Duration::ZERO,
+        Some(_) => SLOW_LOOKUP,
+        None => LOOKUP_TIMEOUT,
+    };
+    let finished =
+        lookup.wait_for(|host| host.pending_since.is_none() || host.answered_at > before.answered_at);
+    let fresh = timeout(limit, finished).await.ok().and_then(|host| host.ok()?.last.clone());
+    let recent = recent.map(|answer| Ok(Answer { delay: answer.delay.max(SLOW_LOOKUP), ..answer }));
+    fresh.or(recent).unwrap_or_else(|| Err("the DNS lookup timed out; check the name servers".to_owned()))
+}
+
+/// Whether DNS may explain a timeout.
+pub(crate) fn is_any_lookup_slow() -> bool {
+    HOSTS.get().lock().values().any(|host| host.borrow().is_slow())
+}
+
+fn join_or_start_lookup(name: &str) -> watch::Receiver<Host> {
+    let mut hosts = HOSTS.get().lock();
+    hosts.retain(|_, host| {
+        let host = host.borrow();
+        host.pending_since.is_some() || Moment::now() < host.answered_at + MAX_ANSWER_AGE
+    });
+    let host = hosts.entry(name.to_owned()).or_default();
+    if host.borrow().pending_since.is_none() {
+        let was_slow = host.borrow().is_slow();
+        host.send_modify(|host| host.pending_since = Some(Moment::now()));
+        tokio::spawn(look_up(name.to_owned(), host.clone(), was_slow));
+    }
+    host.subscribe()
+}
+
+async fn look_up(name: String, host: watch::Sender<Host>, was_slow: bool) {
+    let started = Moment::now();
+    let mut lookup = tokio::task::spawn_blocking(move || (name, 0).to_socket_addrs());
+    let result = if let Ok(result) = timeout(2 * SLOW_LOOKUP, &mut lookup).await {
+        result
+    } else {
+        if !was_slow {
+            tracing::warn!(target: OPERATOR_LOG_TARGET, "a slow DNS lookup delays connecting to the store; check the name servers");
+        }
+        lookup.await
+    };
+    let delay = Some(Moment::now().since(started)).filter(|time| *time >= SLOW_LOOKUP).unwrap_or_default();
+    let answer = match result.unwrap_or_else(|panic| Err(panic.into())) {
+        Ok(addresses) => Ok(Answer { addresses: addresses.collect(), delay }),
+        Err(error) => Err(format!("DNS error: {error}")),
+    };
+    host.send_replace(Host { pending_since: None, last: Some(answer), answered_at: Moment::now() });
+}
