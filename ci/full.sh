@@ -217,6 +217,7 @@ check "failover of ZooKeeper" 1800 waiting --ignored zookeeper::a_fail_over
 check "distant etcd, MongoDB and ZooKeeper" 1800 waiting --ignored works_across_a_slow_link
 # Runs the CLI as PID 1 of a container, which only root may create.
 check "container" 600 waiting --ignored of_a_container
+check "full disk" 600 waiting --ignored a_full_disk_is_a_store_error
 check "CLI, distant and starting stores" 1800 \
     nextest --test it --run-ignored only -E 'package(lockattr-cli) & test(/^(connecting|distant)::/)'
 check "CLI, ZooKeeper over TLS" 1800 cargo test --locked --package lockattr-cli --no-default-features \

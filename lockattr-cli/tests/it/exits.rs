@@ -372,3 +372,18 @@ fn the_default_store_is_in_a_private_directory() {
     assert!(user.file("lockattr/locks.db").is_file());
     assert_code(user.lockattr("--help"), 0, "To lock across hosts");
 }
+
+#[test]
+#[ignore = "needs root for a mount namespace; run by ci/full.sh"]
+fn a_full_disk_is_a_store_error() {
+    for setup in ["true", "lockattr list && rm -f disk/*-shm"] {
+        let user = User::with_url("sqlite://disk/locks.db");
+        let script = format!(
+            "mkdir disk && mount -t tmpfs -o size=1m none disk && {setup} || exit\n\
+             cat /dev/zero >disk/log; exec lockattr run -n -k job -- true"
+        );
+        let output = user.command("unshare").args(["--mount", "sh", "-c", &script]).output().unwrap();
+        let printed = output_text(&output);
+        assert!(exit_code(output.status) == 69 && printed.contains("disk is full"), "{printed}");
+    }
+}

@@ -30,6 +30,13 @@ pub(super) fn is_busy(error: &sqlx::Error) -> bool {
     primary_code(error) == Some(BUSY)
 }
 
+/// SQLite reports a lack of space for the `-shm` file as an I/O error.
+pub(super) fn is_disk_full(error: &sqlx::Error) -> bool {
+    const IOERR_SHMSIZE: &str = "4874";
+    primary_code(error) == Some(FULL)
+        || error.as_database_error().is_some_and(|error| error.code().as_deref() == Some(IOERR_SHMSIZE))
+}
+
 /// Classifies an error during or after a commit, whose outcome may be unknown.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(super) fn commit_error(error: sqlx::Error) -> StoreError {

@@ -121,13 +121,13 @@ impl SqliteOptions {
     /// - the boot ID is unavailable, or a time namespace offsets the boot clock;
     /// - this process was forked after its parent opened a SQLite store.
     ///
-    /// Returns [`LockError::Store`] if another process locks the file for longer than
+    /// Returns [`LockError::Store`] if the disk is full, or if another process locks the file for longer than
     /// [`busy_timeout`](Self::busy_timeout).
     pub async fn open(self, path: impl AsRef<Path>) -> Result<SqliteStore, LockError> {
         let path = path.as_ref();
         self.validate_and_open(path).await.map_err(|error| match error {
             OpenError::Unusable(reason) | OpenError::NotLockDatabase(reason) => LockError::Setup { reason },
-            OpenError::Locked(_) => {
+            OpenError::Transient(_) => {
                 LockError::store_error(&path.display().to_string(), Step::Connect, "sqlite", error.into())
             }
         })

@@ -91,8 +91,8 @@ pub(crate) enum OpenError {
     Unusable(String),
     /// The file belongs to another program, has another schema version, or lacks the store's table.
     NotLockDatabase(String),
-    /// Another process kept the database locked for longer than the busy timeout.
-    Locked(String),
+    /// Another process kept the database locked for longer than the busy timeout, or the disk is full.
+    Transient(String),
 }
 
 impl From<String> for OpenError {
@@ -105,7 +105,7 @@ impl From<OpenError> for StoreError {
     fn from(error: OpenError) -> Self {
         match error {
             OpenError::NotLockDatabase(reason) => Self::refused(reason).lasting(),
-            OpenError::Unusable(reason) | OpenError::Locked(reason) => Self::refused(reason),
+            OpenError::Unusable(reason) | OpenError::Transient(reason) => Self::refused(reason),
         }
     }
 }
@@ -312,8 +312,13 @@ impl DatabasePath {
     fn classify_open_error(&self, action: &str, error: &sqlx::Error) -> OpenError {
         let path = self.path.display();
         if error::is_busy(error) {
-            return OpenError::Locked(format!(
+            return OpenError::Transient(format!(
                 "timed out waiting for another process to unlock {path}; retry, or increase `busy_timeout`"
+            ));
+        }
+        if error::is_disk_full(error) {
+            return OpenError::Transient(format!(
+                "cannot write {path} because its disk is full; free some space"
             ));
         }
         OpenError::Unusable(match error::primary_code(error) {
