@@ -1,13 +1,14 @@
 //! Each kind of misconfiguration gets an error that names it, and that contains no secret.
 
 use lockattr::Locker;
-use lockattr::store::{Credentials, S3Options, S3Store};
+use lockattr::lease::Renewed;
+use lockattr::store::{Credentials, S3Options, S3Store, Store as _};
 
 use super::gateway::{Gateway, response};
 use super::server;
 use crate::servers::Server;
 use crate::servers::s3::{KEY_ID, S3, SECRET, url};
-use crate::stores::common::{permanent_error, retryable_error};
+use crate::stores::common::{lease, must_acquire, permanent_error, retryable_error};
 
 #[tokio::test]
 async fn a_wrong_bucket_region_or_key_is_named() {
@@ -139,4 +140,19 @@ async fn an_error_has_the_servers_own_words_and_no_guess() {
         assert!(text.contains(&format!("{code}: {message}")), "{text}");
         assert!(!text.contains("S3 API") && !text.contains("s3:PutObject"), "{text}");
     }
+}
+
+#[tokio::test]
+async fn an_unknown_error_is_a_conflict_only_if_another_write_has_won() {
+    let gateway = Gateway::start(|head| {
+        (head.contains(".lock") && head.contains("if-match")).then(|| response(500, "UnknownError", ""))
+    });
+    let (store, held) = (S3Store::connect(&gateway.url("race")).await.unwrap(), lease("k"));
+    must_acquire(&store, &held).await;
+    assert!(store.renew(&held).await.unwrap_err().is_unknown());
+
+    let held = lease("other");
+    must_acquire(&store, &held).await;
+    super::open_store("race".to_owned()).await.release(&held, None).await.unwrap();
+    assert!(!matches!(store.renew(&held).await.unwrap(), Renewed::Renewed { .. }));
 }

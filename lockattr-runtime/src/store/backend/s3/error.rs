@@ -37,6 +37,12 @@ impl Rejection {
             || self.is_object_missing()
     }
 
+    /// If an object changes after Ceph's gateway has checked the condition, the storage daemon cancels the write with
+    /// `ECANCELED`. The gateway has no S3 code for that, nor for many real failures.
+    pub(super) fn may_be_lost_race(&self) -> bool {
+        self.status == 500 && self.code == "UnknownError"
+    }
+
     /// `permissions` are those that the request needs.
     pub(super) fn to_store_error(&self, permissions: &str) -> StoreError {
         let response = format!("HTTP {} {}: {}", self.status, self.code, self.message);

@@ -121,7 +121,7 @@ impl Connection {
         bytes: &[u8],
     ) -> Result<Option<String>, StoreError> {
         let (path, payload) = (self.path(name)?, bytes.to_vec().into());
-        let mode = etag.map_or(PutMode::Create, |etag| {
+        let mode = etag.as_deref().map_or(PutMode::Create, |etag| {
             // A proxy that compresses responses marks their tags as weak, and those never match.
             let etag = etag.trim_start_matches("W/");
             let etag = if self.unquotes_etags { etag.trim_matches('"') } else { etag };
@@ -135,10 +135,22 @@ impl Connection {
                 written.e_tag.map(Some).ok_or_else(|| StoreError::unknown("the response has no ETag"))
             }
             Err(rejection) if rejection.is_conflict() => Ok(None),
+            Err(rejection)
+                if rejection.may_be_lost_race()
+                    && self.has_other_write(name, etag.as_deref(), bytes).await =>
+            {
+                Ok(None)
+            }
             Err(rejection) => {
                 Err(rejection.to_store_error("`s3:PutObject` and `s3:GetObject` on the prefix"))
             }
         }
+    }
+
+    /// Whether the object is neither the version with `etag`, nor the `bytes` that were to replace it.
+    async fn has_other_write(&self, name: &str, etag: Option<&str>, bytes: &[u8]) -> bool {
+        let unchanged = etag.map(|etag| etag.trim_start_matches("W/"));
+        matches!(self.get(name).await, Ok(Some(object)) if Some(object.etag.trim_start_matches("W/")) != unchanged && object.bytes != bytes)
     }
 
     pub(super) async fn list_nonempty_older_than(&self, age: Duration) -> Result<Vec<String>, StoreError> {
