@@ -103,15 +103,13 @@ async fn etags_are_sent_in_the_form_that_the_server_accepts() {
 
 #[tokio::test]
 async fn a_server_on_which_no_form_of_etag_works_is_refused() {
-    for (status_if_unquoted, words) in
-        [(412, "own ETag"), (400, "own ETag"), (200, "ignores conditional writes")]
-    {
+    for status_if_unquoted in [412, 400, 200] {
         let gateway = Gateway::start(move |head| {
             let is_quoted = head.split_once("if-match: ")?.1.starts_with('"');
             Some(response(if is_quoted { 412 } else { status_if_unquoted }, "", ""))
         });
         let text = permanent_error(S3Store::connect(&gateway.url("no-form")).await);
-        assert!(text.contains(words), "{text}");
+        assert!(text.contains("own ETag"), "{text}");
     }
 }
 

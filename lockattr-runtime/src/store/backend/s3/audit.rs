@@ -54,6 +54,7 @@ async fn probe(connection: &mut Connection, name: &str, max_retries: u32) -> Res
         connection.unquotes_etags = unquotes_etags;
         let write = |etag: &str| write(connection, name, Some(etag.to_owned()), max_retries);
         match write(WRONG_ETAG).await {
+            Ok(Some(_)) if unquotes_etags => break,
             Ok(Some(_)) => return Err(ignored_condition_error("If-Match")),
             Err(error) if unquotes_etags && !error.is_retryable() => break,
             rejected => rejected?,
@@ -63,10 +64,13 @@ async fn probe(connection: &mut Connection, name: &str, max_retries: u32) -> Res
             Some(etag) => Some(etag),
             None => connection.get(name).await?.map(|object| object.etag).filter(|etag| etag != LIKELY_ETAG),
         };
-        if let Some(etag) = etag
-            && write(&etag).await?.is_some()
-        {
+        let Some(etag) = etag else { continue };
+        if write(&etag).await?.is_some() {
             return Ok(true);
+        }
+        // Losing to another probe says nothing about the form.
+        if connection.get(name).await?.is_some_and(|object| object.etag != etag) {
+            break;
         }
     }
     Ok(false)
