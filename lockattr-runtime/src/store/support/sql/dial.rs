@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sqlx::{Connection as _, Error};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::driver::{Options, SqlDriver};
 use crate::store::support::dns;
@@ -45,18 +45,25 @@ pub(super) async fn connect<DB: SqlDriver>(
         }
     };
     events.spawn(async { Event::ByName(by_name.await) });
-    events.spawn(resolve_after(FALLBACK_DELAY));
+    events.spawn(resolve_after(Duration::ZERO));
     // The first lookup has its own timeout.
     let mut deadline = None;
+    // A better explanation than a timeout.
+    let mut failure = None;
     loop {
         let event = match deadline {
-            Some(deadline) => timeout_at(deadline, events.join_next()).await.ok()?,
+            Some(deadline) => timeout_at(deadline, events.join_next()).await.ok().flatten(),
             None => events.join_next().await,
         };
-        match event?.ok()? {
+        let Some(Ok(event)) = event else { return failure };
+        match event {
             Event::ByName(login) | Event::ByAddress(login @ Ok(Some(_))) => return Some(login),
-            Event::ByAddress(_) => {}
-            Event::Resolved(Err(why)) => return Some(Err(io::Error::other(why).into())),
+            Event::ByAddress(Err(Error::Io(error))) if error.kind() != io::ErrorKind::InvalidData => {}
+            Event::ByAddress(login) => failure = Some(login),
+            Event::Resolved(Err(why)) => {
+                failure = Some(Err(io::Error::other(why).into()));
+                deadline.get_or_insert(started + limit);
+            }
             Event::Resolved(Ok(dns::Answer { addresses, delay })) => {
                 let is_slow_server = deadline.is_none() && addresses.len() == 1 && delay.is_zero();
                 let fallbacks = addresses
@@ -65,6 +72,7 @@ pub(super) async fn connect<DB: SqlDriver>(
                     .filter_map(|to| DB::with_ip(options, to.ip()));
                 for (options, position) in fallbacks.zip(0..) {
                     events.spawn(async move {
+                        sleep_until(started + FALLBACK_DELAY).await;
                         sleep(DELAY_BETWEEN_ADDRESSES * position).await;
                         Event::ByAddress(log_in::<DB>(options, must_be_writable).await)
                     });

@@ -161,18 +161,18 @@ impl<DB: SqlDriver> Connector<DB> {
         // Each of several hosts first gets the default timeout at most, so that a slow one does not delay a failover.
         let mut turns: VecDeque<_> =
             (first..hosts.len()).chain(0..first).map(|index| (index, hosts.len() > 1)).collect();
+        let mut has_response = false;
         while let Some((index, is_brief)) = turns.pop_front() {
-            // A standby may be promoted at any moment, so the next attempt must not wait for a dead host.
-            if !is_brief && has_logged_in && !dns::is_any_lookup_slow() {
+            // A host that has responded may become the primary at any moment, so do not wait long for a dead one.
+            if !is_brief && has_response && !dns::is_any_lookup_slow() {
                 break;
             }
             let address = DB::address(&hosts[index]);
             let login = dial::connect::<DB>(&hosts[index], hosts.len() > 1, limit);
-            let reason = match if is_brief {
-                timeout(CONNECT_TIMEOUT, login).await.ok().flatten()
-            } else {
-                login.await
-            } {
+            let login =
+                if is_brief { timeout(CONNECT_TIMEOUT, login).await.ok().flatten() } else { login.await };
+            has_response |= login.is_some();
+            let reason = match login {
                 Some(Ok(Some(connection))) => {
                     if self.primary_index.swap(index, Ordering::Relaxed) != index {
                         on_failover();
@@ -194,7 +194,7 @@ impl<DB: SqlDriver> Connector<DB> {
                     if is_brief && (limit > CONNECT_TIMEOUT || dns::is_any_lookup_slow()) {
                         turns.push_back((index, false));
                     }
-                    let limit = if is_brief { limit.min(CONNECT_TIMEOUT) } else { limit };
+                    let limit = if is_brief { CONNECT_TIMEOUT } else { limit };
                     format!("connecting to the {} server timed out after {limit:?}", DB::PRODUCT_NAME)
                 }
             };
