@@ -78,34 +78,62 @@ fn mongodb_connects() {
     assert_connects(mongodb::MongoDb::default());
 }
 
+#[cfg(feature = "zookeeper")]
+#[test]
+fn zookeeper_connects() {
+    assert_connects(crate::servers::zookeeper::ZooKeeper::standalone());
+}
+
 #[test]
 fn s3_connects() {
     assert_connects(s3::S3::Minio);
 }
 
+fn assert_holder_reconnects(program: impl Program + 'static, expires: u32) {
+    let mut server = Server::start(program).unwrap();
+    let user = user_with_resolver(&server.url());
+    std::thread::scope(|scope| {
+        let job = scope.spawn(|| {
+            run(
+                &user,
+                &format!("--expires {expires} --kill-after 1"),
+                &format!("touch slow; sleep {expires}"),
+            )
+        });
+        crate::support::eventually("the job starts", || user.file("slow").exists());
+        server.kill().and_then(|()| server.restart()).unwrap();
+        let (code, printed) = job.join().unwrap();
+        assert!(code == 0 && printed.contains("slow DNS"), "{code}: {printed}");
+    });
+}
+
 #[test]
 fn a_holder_that_has_to_reconnect_keeps_its_lock() {
-    for program in [
-        Box::new(s3::S3::Minio) as Box<dyn Program>,
-        Box::new(redis::Redis::durable()),
-        Box::new(postgres::Postgres::default().migrating()),
-    ] {
-        let mut server = Server::start(program).unwrap();
-        let user = user_with_resolver(&server.url());
-        std::thread::scope(|scope| {
-            let job = scope.spawn(|| run(&user, "--expires 24 --kill-after 1", "touch slow; sleep 25"));
-            crate::support::eventually("the job starts", || user.file("slow").exists());
-            server.kill().and_then(|()| server.restart()).unwrap();
-            let (code, printed) = job.join().unwrap();
-            assert!(code == 0 && printed.contains("slow DNS"), "{code}: {printed}");
-        });
-    }
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert_holder_reconnects(s3::S3::Minio, 30));
+        scope.spawn(|| assert_holder_reconnects(redis::Redis::durable(), 30));
+        scope.spawn(|| assert_holder_reconnects(postgres::Postgres::default().migrating(), 30));
+        assert_holder_reconnects(mongodb::MongoDb::default(), 60);
+    });
+}
+
+#[test]
+fn a_long_connect_timeout_does_not_wait_for_a_dead_host_while_another_responds() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = Server::start(postgres::Postgres::default()).unwrap();
+    let url = format!(
+        "postgres://absent@{},{}/d?connect_timeout=60",
+        silent.local_addr().unwrap(),
+        server.endpoint.address()
+    );
+    let (_, printed) = run(&user_with_resolver(&url), "-n", "true");
+    assert!(printed.contains("after 5s") && !printed.contains("after 60s"), "{printed}");
 }
 
 #[test]
 fn connect_timeout_is_honoured() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    for (scheme, seconds) in [("postgres", 7), ("mysql", 3)] {
+    for (scheme, seconds) in [("postgres", 7), ("mysql", 6)] {
         let user = user_with_resolver(&format!(
             "{scheme}://u@{}/d?connect_timeout={seconds}",
             silent.local_addr().unwrap()

@@ -16,7 +16,7 @@ use crate::store::adapter::cells::OPERATOR_LOG_TARGET;
 use crate::time::Moment;
 
 const SLOW_LOOKUP: Duration = Duration::from_secs(1);
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_ANSWER_AGE: Duration = Duration::from_secs(60);
 
 static HOSTS: ProcessLocal<Mutex<HashMap<String, watch::Sender<Host>>>> = ProcessLocal::new();

@@ -139,6 +139,7 @@ async fn tcp_error_if_all_hosts_unreachable(hosts: Vec<String>) -> Option<StoreE
             let name = host.trim_start_matches(TLS_PREFIX);
             let reached = name
                 .to_socket_addrs()
+                .map_err(|error| io::Error::other(format!("DNS error: {error}")))
                 .and_then(|mut addresses| addresses.next().ok_or_else(|| ErrorKind::NotFound.into()))
                 .and_then(|address| TcpStream::connect_timeout(&address, TCP_PROBE_TIMEOUT));
             // A server at its connection limit accepts a connection and then resets it, so a reset counts as reachable.

@@ -5,6 +5,7 @@
 //! except for renewals, which `recovery` moves.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mongodb::Client;
@@ -31,8 +32,8 @@ type TimestampedCredentialsResult = (Moment, Result<Credentials, String>);
 pub(crate) struct ClientCache {
     settings: ClientOptions,
     seeds: SeedList,
-    /// How long DNS lookups last took, if they were slow. The driver's connect timeout includes them.
-    dns_delay: Mutex<Duration>,
+    /// The driver's connect timeout includes the lookup.
+    is_dns_slow: AtomicBool,
     provider: Option<CredentialsProvider>,
     current: Mutex<Option<Arc<CachedClient>>>,
     /// Whether the application supplied the client.
@@ -50,6 +51,23 @@ pub(crate) struct CachedClient {
     /// The credentials that the provider returned for this client.
     credentials: Option<Credentials>,
     created_at: Moment,
+    /// Whether a failed request should start a check for slow DNS. Not while one runs, or if the timeouts allow for that.
+    pub(super) should_check_dns: AtomicBool,
+}
+
+impl CachedClient {
+    /// Waits for a first connection, for longer than a request does. Returns whether the server has responded.
+    pub(super) async fn connects_within(&self, limit: Duration) -> bool {
+        let (admin, end) = (self.client.database("admin"), Moment::now() + limit);
+        while Moment::now() < end {
+            match timeout(limit, admin.run_command(mongodb::bson::doc! {"ping": 1})).await {
+                Ok(Err(error))
+                    if matches!(*error.kind, mongodb::error::ErrorKind::ServerSelection { .. }) => {}
+                response => return matches!(response, Ok(Ok(_))),
+            }
+        }
+        false
+    }
 }
 
 impl ClientCache {
@@ -67,12 +85,13 @@ impl ClientCache {
                 replaced: Notify::new(),
                 credentials: None,
                 created_at: Moment::now(),
+                should_check_dns: AtomicBool::new(false),
             })
         });
         Self {
             settings,
             seeds: SeedList::default(),
-            dns_delay: Mutex::default(),
+            is_dns_slow: AtomicBool::new(false),
             provider,
             is_user_supplied: cached.is_some(),
             current: Mutex::new(cached),
@@ -108,14 +127,8 @@ impl ClientCache {
         }
         let credentials = self.fetch_credentials_unless_fetched_since(&mut fetched, sent).await?;
         let extra_time = self.measure_extra_time_for_dns().await;
-        let (cached, end) = (self.build_and_cache(credentials)?, Moment::now() + extra_time);
-        // No request waits this long for its first connection.
-        let admin = cached.client.database("admin");
-        while Moment::now() < end
-            && let Ok(Err(error)) =
-                timeout(extra_time, admin.run_command(mongodb::bson::doc! {"ping": 1})).await
-            && matches!(*error.kind, mongodb::error::ErrorKind::ServerSelection { .. })
-        {}
+        let cached = self.build_and_cache(credentials)?;
+        cached.connects_within(extra_time).await;
         Ok(cached)
     }
 
@@ -131,7 +144,7 @@ impl ClientCache {
         let Some(Ok(Ok(dns::Answer { delay, .. }))) = lookups.join_next().await else {
             return Duration::ZERO;
         };
-        *self.dns_delay.lock() = delay;
+        self.is_dns_slow.store(!delay.is_zero(), Ordering::Relaxed);
         delay * 3
     }
 
@@ -222,9 +235,12 @@ impl ClientCache {
 
     fn build_client(&self, credentials: Option<Credentials>) -> Result<Arc<CachedClient>, StoreError> {
         let mut settings = self.settings.clone();
-        settings.connect_timeout = settings
-            .connect_timeout
-            .map(|limit| if limit.is_zero() { limit } else { limit + *self.dns_delay.lock() });
+        let allows_slow_dns = self.is_dns_slow.load(Ordering::Relaxed);
+        if let Some(limit) =
+            settings.connect_timeout.as_mut().filter(|limit| allows_slow_dns && !limit.is_zero())
+        {
+            *limit += dns::LOOKUP_TIMEOUT;
+        }
         self.seeds.add_hosts_and_track_topology(&mut settings);
         if let Some(credentials) = &credentials {
             let credential = settings.credential.get_or_insert_with(Credential::default);
@@ -246,6 +262,7 @@ impl ClientCache {
             replaced: Notify::new(),
             credentials,
             created_at: Moment::now(),
+            should_check_dns: AtomicBool::new(!allows_slow_dns),
         }))
     }
 

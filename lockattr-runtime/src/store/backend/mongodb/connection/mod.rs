@@ -167,6 +167,9 @@ impl Connection {
             };
             break (sent, cached, response);
         };
+        if response.is_err() {
+            self.spawn_dns_check(&cached);
+        }
         match response.as_ref().err().and_then(error::auth_failure) {
             Some(why) if self.clients.try_replace_client_after_auth_failure(&cached, why, sent).await? => {
                 with_timeout(work(self.collection().await?)).await

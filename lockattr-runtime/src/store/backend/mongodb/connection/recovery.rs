@@ -7,6 +7,7 @@
 //! one still receives none.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mongodb::bson::{doc, oid::ObjectId};
@@ -16,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::client::CachedClient;
 use super::{Connection, RESPONSE_TIMEOUT};
 use crate::store::backend::mongodb::{COMMAND_TIMEOUT, error};
+use crate::store::support::dns;
 use crate::store::support::stall::StallDetector;
 use crate::time::Moment;
 
@@ -28,6 +30,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// If a replaced client later receives a response, the server was only slow. For this long afterwards, a ping gets more
 /// time before a client is replaced again.
 const ASSUME_SERVER_SLOW_FOR: Duration = Duration::from_secs(60);
+const DNS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A period in which a client has received no response. Holds only the client's stall detector, so that it does not
 /// keep the client's connections open.
@@ -79,6 +82,32 @@ impl Connection {
             if !silence.has_received_response() {
                 this.clients.replace_if_current(&stalled, replacement);
                 *last = Some(silence);
+            }
+        });
+    }
+
+    /// Spawns a task that replaces the client `failed` if DNS has become too slow for its connect timeout. Its requests
+    /// then fail instead of stalling.
+    pub(super) fn spawn_dns_check(self: &Arc<Self>, failed: &Arc<CachedClient>) {
+        if !failed.should_check_dns.swap(false, Ordering::Relaxed) {
+            return;
+        }
+        let (this, failed) = (Arc::clone(self), Arc::clone(failed));
+        tokio::spawn(async move {
+            let extra_time = this.clients.measure_extra_time_for_dns().await;
+            if !extra_time.is_zero()
+                && let Ok(replacement) = this.clients.build_with_same_credentials(&failed)
+                && replacement.connects_within(extra_time + dns::LOOKUP_TIMEOUT).await
+            {
+                this.clients.replace_if_current(&failed, replacement);
+                return;
+            }
+            // Do not keep a dropped store's connections open meanwhile.
+            let client = Arc::downgrade(&failed);
+            drop((this, failed));
+            sleep(DNS_CHECK_INTERVAL).await;
+            if let Some(client) = client.upgrade() {
+                client.should_check_dns.store(true, Ordering::Relaxed);
             }
         });
     }

@@ -5,6 +5,7 @@
 //! marker may also cover other processes that share the key.
 
 pub(crate) mod heartbeat;
+mod hosts;
 #[cfg(test)]
 mod tests;
 pub(super) mod tls;
@@ -24,6 +25,7 @@ use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::contract::TtlRange;
 use crate::store::dispatch;
+use crate::store::support::dns;
 use crate::time::Moment;
 
 /// The driver's prefix for a host that uses TLS.
@@ -189,7 +191,28 @@ impl Connection {
         Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(self.max_session_timeout)
     }
 
+    /// Prefers names to addresses, since Kerberos needs them, and a session then follows a server that moves.
     async fn connect(&self, session_timeout: Duration, is_detached: bool) -> Result<Client, StoreError> {
+        if dns::is_any_lookup_slow()
+            && let Some(addresses) = hosts::fallback_addresses(&self.hosts).await
+        {
+            return self.connect_to(&addresses, session_timeout, is_detached).await;
+        }
+        let by_name = self.connect_to(&self.hosts, session_timeout, is_detached).await;
+        if by_name.as_ref().is_err_and(StoreError::is_retryable)
+            && let Some(addresses) = hosts::fallback_addresses(&self.hosts).await
+        {
+            return self.connect_to(&addresses, session_timeout, is_detached).await;
+        }
+        by_name
+    }
+
+    async fn connect_to(
+        &self,
+        hosts: &str,
+        session_timeout: Duration,
+        is_detached: bool,
+    ) -> Result<Client, StoreError> {
         let mut connector = self
             .connector
             .clone()
@@ -202,7 +225,7 @@ impl Connection {
         if is_detached {
             connector = connector.with_detached();
         }
-        match timeout(CONNECT_TIMEOUT, Box::pin(connector.connect(&self.hosts))).await {
+        match timeout(CONNECT_TIMEOUT, Box::pin(connector.connect(hosts))).await {
             Ok(Ok(client)) => Ok(client),
             Ok(Err(Error::NoHosts | Error::Timeout)) | Err(_) => Err(self.no_response_error()),
             // A server that has reached its connection limit closes the connection at once, which may cause an I/O
