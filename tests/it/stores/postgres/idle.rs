@@ -6,10 +6,14 @@ use lockattr::Locker;
 
 use super::server::Server;
 
+const HOUR: Duration = Duration::from_secs(3600);
+const OTHER_CONNECTIONS: &str =
+    "select 1 from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()";
+
 /// Returns a locker that has a connection for requests and one for notifications.
 async fn used_locker(server: &Server) -> Locker {
     let locker = Locker::new(server.notifying_store().await);
-    let guard = locker.lock("k").acquire().await.unwrap();
+    let guard = locker.lock("k").expires(HOUR).acquire().await.unwrap();
     while server.count_listeners().await == 0 {
         assert!(locker.lock("k").wait(Duration::from_millis(100)).acquire().await.unwrap_err().is_busy());
     }
@@ -18,10 +22,8 @@ async fn used_locker(server: &Server) -> Locker {
 }
 
 async fn assert_no_connections_within(server: &Server, seconds: u64) {
-    let others =
-        "select 1 from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()";
     let closed = async {
-        while !server.execute(others).await.is_empty() {
+        while !server.execute(OTHER_CONNECTIONS).await.is_empty() {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     };
@@ -38,9 +40,13 @@ async fn a_shutdown_closes_the_connections() {
 }
 
 #[tokio::test]
-async fn two_idle_minutes_close_the_connections() {
+async fn two_idle_minutes_close_the_connections_except_those_of_a_holder() {
+    let other_server = Server::start(&[]);
+    let holder = Locker::new(other_server.notifying_store().await);
+    let _guard = holder.lock("k").expires(HOUR).acquire().await.unwrap();
     let server = Server::start(&[]);
     let locker = used_locker(&server).await;
     assert_no_connections_within(&server, 140).await;
+    assert!(!other_server.execute(OTHER_CONNECTIONS).await.is_empty());
     locker.lock("k").run(async |_| ()).await.unwrap();
 }

@@ -291,22 +291,30 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     async fn acquire(&self, lease: &Lease) -> StoreResult<Acquired> {
-        dispatched::acquire(self, lease).await
+        let acquired = dispatched::acquire(self, lease).await?;
+        self.pool.long_leases.set_held([lease], matches!(acquired, Acquired::Granted { .. }));
+        Ok(acquired)
     }
 
     async fn renew(&self, lease: &Lease) -> StoreResult<Renewed> {
-        dispatched::renew(self, lease).await
+        let renewed = dispatched::renew(self, lease).await?;
+        self.pool.long_leases.set_held([lease], matches!(renewed, Renewed::Renewed { .. }));
+        Ok(renewed)
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> StoreResult<Released> {
+        self.pool.long_leases.set_held([lease], false);
         dispatched::release(self, lease, keep).await
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> StoreResult<AcquiredMany> {
-        D::acquire_many(self, leases).await
+        let acquired = D::acquire_many(self, leases).await?;
+        self.pool.long_leases.set_held(leases, matches!(acquired, AcquiredMany::Granted { .. }));
+        Ok(acquired)
     }
 
     async fn release_many(&self, leases: &[Lease], keep: Option<Duration>) -> StoreResult<Vec<Released>> {
+        self.pool.long_leases.set_held(leases, false);
         D::release_many(self, leases, keep).await
     }
 

@@ -53,6 +53,7 @@ pub(crate) struct Pool<DB: SqlDriver> {
     background_connect_permits: Arc<Semaphore>,
     stuck_commit_check: StuckCommitCheck,
     reaper: Once,
+    pub(super) long_leases: reaper::LongLeases,
 }
 
 impl<DB: SqlDriver> Pool<DB> {
@@ -67,6 +68,7 @@ impl<DB: SqlDriver> Pool<DB> {
             background_connect_permits: Arc::new(Semaphore::new(MAX_CONNECTIONS - 1)),
             stuck_commit_check: StuckCommitCheck::default(),
             reaper: Once::new(),
+            long_leases: reaper::LongLeases::default(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Closes connections that nobody uses, so that an idle locker takes none of the server's.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,12 +9,38 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::idle::IDLE_TIMEOUT;
 use super::{Pool, RESPONSE_TIMEOUT, UNRESPONSIVE_THRESHOLD};
+use crate::lease::{Lease, Owner};
 use crate::rt::keeper::Keeper;
+use crate::rt::sync::Mutex;
 use crate::store::support::sql::driver::SqlDriver;
+use crate::time::Moment;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Long enough that other lockers of the store keep the connections that they are busy with.
 const IDLE_TIMEOUT_AFTER_SHUTDOWN: Duration = Duration::from_millis(250);
+
+/// When the leases end that may be held through an idle timeout. Their holders keep the connections, because a full
+/// server would deny them another for the renewal or release.
+#[derive(Default)]
+pub(crate) struct LongLeases(Mutex<HashMap<Owner, Moment>>);
+
+impl LongLeases {
+    pub(crate) fn set_held<'a>(&self, leases: impl IntoIterator<Item = &'a Lease>, is_held: bool) {
+        for lease in leases.into_iter().filter(|lease| lease.ttl + CHECK_INTERVAL > IDLE_TIMEOUT) {
+            if is_held {
+                self.0.lock().insert(lease.owner, Moment::now() + lease.ttl);
+            } else {
+                self.0.lock().remove(&lease.owner);
+            }
+        }
+    }
+
+    fn is_any_held(&self) -> bool {
+        let (mut ends, now) = (self.0.lock(), Moment::now());
+        ends.retain(|_, end| now < *end);
+        !ends.is_empty()
+    }
+}
 
 impl<DB: SqlDriver> Pool<DB> {
     /// Starts the task that enforces `IDLE_TIMEOUT` for as long as the pool exists. Must run on the keeper.
@@ -24,9 +51,11 @@ impl<DB: SqlDriver> Pool<DB> {
                 loop {
                     sleep(CHECK_INTERVAL).await;
                     let Some(pool) = pool.upgrade() else { return };
-                    close_in_background(
-                        pool.connections.remove_idle_for(IDLE_TIMEOUT.saturating_sub(CHECK_INTERVAL)),
-                    );
+                    if !pool.long_leases.is_any_held() {
+                        close_in_background(
+                            pool.connections.remove_idle_for(IDLE_TIMEOUT.saturating_sub(CHECK_INTERVAL)),
+                        );
+                    }
                 }
             });
         });
