@@ -25,6 +25,8 @@ const MAX_BATCH_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// After this many failures in a row, a collection ends with a warning.
 const MAX_FAILURES: u8 = 3;
+/// How long Redis keeps a transient record at least.
+const TRANSIENT_RETENTION: Duration = Duration::from_secs(3600);
 /// Only one in this many lockers collects at its first grant. Otherwise every short-lived process would scan all
 /// records.
 const GC_AT_STARTUP_ONE_IN_N_LOCKERS: u64 = 100;
@@ -36,8 +38,8 @@ impl Locker {
     /// Lower it if most keys are used only once. Each locker deletes old records about once an hour, so the
     /// shortest retention among a store's lockers applies.
     ///
-    /// On Redis, prefer `RedisOptions::retention`. Either setting replaces the default of 110 minutes for released
-    /// locks, but a value below seven days here makes the locker scan the entire database every hour.
+    /// On Redis, `RedisOptions::retention` is cheaper: a value below seven days here makes the locker scan the entire
+    /// database every hour. Either setting replaces the default of 110 minutes for released locks.
     ///
     /// # Errors
     ///
@@ -57,8 +59,8 @@ impl Locker {
     pub(super) fn record_use(&self, is_job: bool) -> RecordUse {
         match self.retention {
             _ if is_job => RecordUse::Job { prefix_len: self.prefix.len().try_into().unwrap_or(u8::MAX) },
-            Some(_) => RecordUse::History,
-            None => RecordUse::Transient,
+            Some(retention) if retention > TRANSIENT_RETENTION => RecordUse::History,
+            _ => RecordUse::Transient,
         }
     }
 
@@ -101,8 +103,14 @@ async fn collect_until(locker: Weak<LockerInner>, env: Env, retention: Duration,
         let pause = {
             let Some(shared) = locker.upgrade() else { return };
             let closed = pin!(shared.closed.notified());
-            if shared.is_closing() || started >= end {
+            if shared.is_closing() {
                 return;
+            }
+            if started >= end {
+                return tracing::warn!(
+                    store = shared.store.name(),
+                    "collecting old records has not finished in an hour, so they may accumulate; check the store's load"
+                );
             }
             let request =
                 shared.with_timeout(started.until(end), shared.store.collect(retention, BATCH_SIZE));
@@ -114,7 +122,8 @@ async fn collect_until(locker: Weak<LockerInner>, env: Env, retention: Duration,
                     }
                     env.now().since(started).clamp(Duration::from_millis(1), MAX_BATCH_DELAY)
                 }
-                Some(Ok(_)) | None => return,
+                Some(Ok(_)) => return,
+                None => Duration::from_millis(1),
                 Some(Err(error)) => {
                     let (store, why) = (shared.store.name(), error.source().map(tracing::field::display));
                     failures += 1;
