@@ -152,7 +152,7 @@ impl Cells for Etcd {
     }
 
     async fn estimate_usage(&self) -> Result<Option<Usage>, StoreError> {
-        Ok(Some(Usage::from_count(self.records.count().await?, 400)))
+        Ok(Some(Usage::from_count(self.records.count().await?, 650)))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {

@@ -86,7 +86,7 @@ pub(super) fn to_store_error(error: &RedisError, script: Option<&Script>) -> Sto
     let text = match code.as_str() {
         "OOM" => {
             "the Redis server's memory is full, so it can only renew and release locks; free memory or raise \
-             `maxmemory`, and lower `retention` if `lockattr doctor` shows many lock records"
+             `maxmemory`, and if `lockattr doctor` shows many records of minimum holds or jobs, set `retention=1`"
                 .to_owned()
         }
         "READONLY" => "the Redis server is a read-only replica; connect to its primary".to_owned(),

@@ -134,7 +134,7 @@ impl Cells for ZooKeeper {
     async fn estimate_usage(&self) -> Result<Option<Usage>, StoreError> {
         let records = Arc::clone(&self.records);
         let count = self.dispatcher.send_request_in_slot(async move { records.count().await }).await?;
-        Ok(Some(Usage::from_count(count, 700)))
+        Ok(Some(Usage::from_count(count, 1000)))
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {

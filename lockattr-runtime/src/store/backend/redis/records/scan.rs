@@ -76,7 +76,10 @@ pub(crate) async fn estimate_usage(
         let page =
             request::send_command(&node, redis::cmd("SCAN").arg(0).arg("COUNT").arg(SAMPLE_SIZE)).await?;
         let (next, mut keys) = codec::decode_scan_cursor_and_keys(&page)?;
-        let sampled = keys.len().max(1) as u64;
+        // This includes the binary keys, which the decoder skips.
+        let sampled =
+            page.as_sequence().and_then(|page| page.last()?.as_sequence()).map_or(1, |all| all.len().max(1))
+                as u64;
         keys.retain(|key| key.starts_with(prefix));
         // The application may use the prefix too.
         let checked = &keys[..keys.len().min(50)];
