@@ -8,9 +8,12 @@ use mongodb::options::ReadConcern;
 
 use crate::error::StoreError;
 use crate::lease::Record;
-use crate::store::adapter::collector::{Candidates, Collectable, RECORDS_PER_RANGE};
+use crate::store::adapter::collector::{Candidates, Collectable};
 use crate::store::backend::mongodb::codec::LockDocument;
 use crate::store::backend::mongodb::{MongoDbStore, error, queries};
+
+/// Documents are stored in the order of their insertion, so each one of a range may need its own read from disk.
+const RECORDS_PER_RANGE: usize = 2000;
 
 impl MongoDbStore {
     pub(in crate::store::backend::mongodb) async fn list_records(
@@ -91,17 +94,17 @@ impl Collectable for MongoDbStore {
         retention: Duration,
         cursor: &str,
     ) -> Result<Candidates<Document>, StoreError> {
-        let (mut filter, mut next) = (queries::idle_filter(&"$$NOW".into(), retention), None);
-        if !cursor.is_empty() || !self.ensure_age_index().await {
+        let filter = doc! {"$match": queries::idle_filter(&"$$NOW".into(), retention)};
+        let limit = doc! {"$limit": i64::try_from(RECORDS_PER_RANGE).unwrap_or(i64::MAX)};
+        let (mut pipeline, next) = if cursor.is_empty() && self.ensure_age_index().await {
+            (vec![filter, limit], None)
+        } else {
             let mut range = doc! {"$gt": cursor};
-            next = self.limit_range(&mut range).await?;
-            filter.insert("_id", range);
-        }
-        let pipeline = vec![
-            doc! {"$match": filter},
-            doc! {"$limit": i64::try_from(RECORDS_PER_RANGE).unwrap_or(i64::MAX)},
-            doc! {"$project": {"now": "$$NOW"}},
-        ];
+            let next = self.limit_range(&mut range).await?;
+            // With the filter first, an age index that is finished meanwhile could be read whole for each range.
+            (vec![doc! {"$match": {"_id": range}}, limit, filter], next)
+        };
+        pipeline.push(doc! {"$project": {"now": "$$NOW"}});
         let found = self.aggregate(pipeline, RECORDS_PER_RANGE, ReadConcern::local()).await?;
         let next = next.or_else(|| (found.len() == RECORDS_PER_RANGE).then(|| cursor.to_owned()));
         Ok((found, next))
