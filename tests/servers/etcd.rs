@@ -95,3 +95,12 @@ fn candidate_binaries() -> Vec<PathBuf> {
     let named = std::env::var_os("LOCKATTR_TEST_ETCD").map(PathBuf::from);
     named.into_iter().chain([PathBuf::from("etcd")]).collect()
 }
+
+/// How many Raft proposals the member has committed.
+pub(crate) fn raft_writes(member: SocketAddr) -> Result<u64, Failure> {
+    let mut stream = TcpStream::connect(member)?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+    let metrics = std::io::read_to_string(stream)?;
+    let count = metrics.lines().find_map(|line| line.strip_prefix("etcd_server_proposals_committed_total "));
+    Ok(count.ok_or("the metric is missing")?.parse()?)
+}

@@ -35,7 +35,17 @@ impl Owner {
     /// Generates an owner from the operating system's random source.
     #[must_use]
     pub fn random() -> Self {
-        Self(Uuid::new_v4())
+        let mut bytes = Uuid::new_v4().into_bytes();
+        bytes[9] = Self::TAG;
+        Self(Uuid::from_bytes(bytes))
+    }
+
+    /// Marks the owners of releases that know on-demand waitlists. It leaves 114 random bits.
+    const TAG: u8 = 0x57;
+
+    /// Misses one in 256 owners of releases up to 0.1.4.
+    pub(crate) fn is_from_earlier_release(self) -> bool {
+        self.0.as_bytes()[9] != Self::TAG
     }
 
     /// Creates an owner from a UUID, for tests and for stores that decode a record.

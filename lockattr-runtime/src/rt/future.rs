@@ -36,3 +36,12 @@ pub(crate) fn wait_for_either(
     let mut race = run_until_interrupted(other, one);
     poll_fn(move |cx| Pin::new(&mut race).poll(cx).map(drop))
 }
+
+/// Runs two futures concurrently, and returns both outputs.
+pub(crate) async fn join<A, B>(one: impl Future<Output = A>, other: impl Future<Output = B>) -> (A, B) {
+    let (mut one, mut other) = (Box::pin(one), Box::pin(other));
+    match run_until_interrupted(&mut one, &mut other).await {
+        Ok(one) => (one, other.await),
+        Err(other) => (one.await, other),
+    }
+}

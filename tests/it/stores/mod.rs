@@ -82,6 +82,8 @@ mod slow_connections;
 mod sql_damage;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
+#[cfg(all(unix, feature = "etcd", feature = "redis", feature = "zookeeper"))]
+mod starvation;
 #[cfg(all(unix, feature = "mysql", feature = "postgres"))]
 mod stuck_commits;
 #[cfg(all(unix, any(feature = "postgres", feature = "redis")))]

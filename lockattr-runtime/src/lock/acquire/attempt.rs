@@ -119,7 +119,7 @@ impl AttemptHistory {
             .and_then(Lease::suggested_max_poll_interval)
         {
             let interval = slow_poll_interval(sent.since(request.started), max, shared.env.random());
-            self.next_poll = interval.map(|after| NextPoll { after, wakes_on_release: true });
+            self.next_poll = interval.map(|after| NextPoll { after, ignored_releases: 0 });
         }
         let (rejection_remark, run) = blocked_at.map(Lease::take_remark_and_blocking_run).unwrap_or_default();
         let remark = leases.iter().filter_map(Lease::take_remark).reduce(|first, _| first);

@@ -115,6 +115,7 @@ fn handle_wakeup(shared: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
                 release_in_background(shared, PendingRelease::for_stray_grant(leases, locked, now));
             }
         }
+        Wake::Wanted(key) if shared.store.has_waitlist() => shared.wait_client.record_announced_waiter(&key),
         Wake::Wanted(key) => shared.contention.record_remote_waiter(key, shared.env.now()),
     }
 }

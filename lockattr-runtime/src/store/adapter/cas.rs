@@ -31,6 +31,9 @@ use crate::time::Moment;
 /// request has succeeded.
 pub(crate) const MAX_CAS_ATTEMPTS: usize = 64;
 
+/// Short enough for many tries within the shortest timeout of a request.
+const MAX_CONFLICT_BACKOFF: Duration = Duration::from_millis(100);
+
 /// How many times to try the write that reserves a key for a waiting writer. The limit is low because the writer's
 /// rejection is already known, and these tries delay it.
 const MAX_RESERVATION_ATTEMPTS: usize = 2;
@@ -209,6 +212,20 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
         }
     }
     Err(too_many_conflicts_error())
+}
+
+/// Pauses a write that has lost `conflicts` races in a row, each of which takes `try_time`. A record accepts one write per
+/// round trip, so immediate retries by N processes would cost N requests for each.
+pub(crate) async fn back_off_after_conflicts(conflicts: usize, try_time: Duration) {
+    let tries = match conflicts {
+        ..=1 => return,
+        2 => 8,
+        _ => 20,
+    };
+    let longest = (try_time * tries).min(MAX_CONFLICT_BACKOFF);
+    if let Ok(keeper) = Keeper::get_or_start() {
+        keeper.sleep_until(Moment::now() + longest * uuid::Uuid::new_v4().as_bytes()[0].into() / 255).await;
+    }
 }
 
 pub(crate) fn too_many_conflicts_error() -> StoreError {

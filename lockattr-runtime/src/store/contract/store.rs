@@ -159,7 +159,7 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
-    /// Reads or updates the advisory queue that orders waiting processes on the SQL stores and MongoDB. It never grants a lock.
+    /// Reads or updates the advisory queue that orders waiting processes. It never grants a lock.
     ///
     /// Only built-in stores implement it. A wrapper should forward this method and [`has_waitlist`](Self::has_waitlist);
     /// otherwise its waiters retry in no particular order.
@@ -383,6 +383,9 @@ pub enum Feature {
     /// No store supports this, and the locker ignores it. A store that grants a key at its release reports
     /// [`Queue`](Self::Queue).
     Handoff,
+    /// The waitlist is used only for keys that are heavily contended. Not part of the public API.
+    #[doc(hidden)]
+    OnDemandWaitlist,
 }
 
 impl Feature {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::lease::{Holder, Owner};
+use crate::time::Moment;
 
 /// The longest time between two polls of a waitlist. It is just over half a second, so that the polls plus an
 /// occasional write to refresh the entry stay within two requests per second.
@@ -11,6 +12,20 @@ pub(crate) const MAX_POLL_INTERVAL: Duration = Duration::from_millis(550);
 /// How long an available key is left for the waiters at the front of its waitlist before they are evicted as dead. It
 /// allows for waiters that poll at the slowest rate.
 pub(crate) const EVICTION_GRACE_PERIOD: Duration = Duration::from_millis(700);
+
+/// Follows the lock's key in the key of an on-demand waitlist. No lock key contains a control character, and the common
+/// prefix lets the same ACL cover both.
+pub(crate) const ON_DEMAND_KEY_SEPARATOR: char = '\u{1f}';
+
+/// When a request adds an entry for a caller that has none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Enlist {
+    /// Unless the caller can have the key now.
+    IfBlocked,
+    /// Likewise, but not to an empty list.
+    BehindOthers,
+    Always,
+}
 
 /// Identifies a waitlist entry. Its low four bytes come from the waiter's owner, so that others can detect when it has
 /// been granted the key. A separate field would not work: earlier releases drop unknown fields when they rewrite a
@@ -50,11 +65,29 @@ pub struct WaitlistRequest {
     /// Whether this request removes the entry of a caller that has stopped waiting. It must then run after its owner's
     /// earlier requests, even if the caller has been cancelled.
     pub(crate) is_cleanup: bool,
+    pub(crate) enlist: Enlist,
+    /// How long the caller has waited without an entry. A new one is backdated by this much.
+    pub(crate) waited: Duration,
+    /// A lower bound for the time on the list's own clock, which only on-demand waitlists have.
+    pub(crate) list_time: Option<Moment>,
+    /// Whether to send [`Wake::Wanted`](super::Wake::Wanted) to all lockers, if the caller has the first entry.
+    pub(crate) announces: bool,
 }
 
 impl WaitlistRequest {
     pub(crate) fn new(id: WaiterId, remaining: Duration) -> Self {
-        Self { id, arrival: None, remaining, suspected_waiter: None, is_contended: false, is_cleanup: false }
+        Self {
+            id,
+            arrival: None,
+            remaining,
+            suspected_waiter: None,
+            is_contended: false,
+            is_cleanup: false,
+            enlist: Enlist::IfBlocked,
+            waited: Duration::ZERO,
+            list_time: None,
+            announces: false,
+        }
     }
 }
 
@@ -75,6 +108,9 @@ pub struct WaitlistStatus {
     /// The key's last fencing token. A change shows that the key was granted between two polls.
     pub(crate) token: u64,
     pub(crate) key_state: KeyState,
+    pub(crate) list_time: Option<Moment>,
+    /// Whether the key is in use by an earlier release that does not know this waitlist.
+    pub(crate) is_bypassed: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -11,6 +11,7 @@ use std::task::{Context, Poll, Waker};
 use crate::lease::Turn;
 use crate::rt::fork::ForkGuard;
 use crate::rt::sync::Mutex;
+use crate::store::contract::waitlist::ON_DEMAND_KEY_SEPARATOR;
 use crate::store::contract::watch::InlineHandler;
 use crate::store::contract::{Wake, Watch};
 
@@ -103,9 +104,13 @@ impl Drop for MailboxReceiver {
 }
 
 impl Broadcast {
-    /// Notifies every watcher that `key` may be free.
+    /// Notifies every watcher that `key` may be free or, if it is the key of a waitlist, that the lock has waiters.
     pub(crate) fn notify_freed(&self, key: &Arc<str>) {
-        self.notify_all_except(0, &Wake::Freed(Arc::clone(key)));
+        let wake = match key.split_once(ON_DEMAND_KEY_SEPARATOR) {
+            Some((lock, _)) => Wake::Wanted(lock.into()),
+            None => Wake::Freed(Arc::clone(key)),
+        };
+        self.notify_all_except(0, &wake);
     }
 
     /// Notifies every watcher except the one with this ID.

@@ -8,6 +8,7 @@
 //! fail a call.
 
 mod in_flight;
+mod on_demand;
 mod pacing;
 mod place;
 
@@ -17,8 +18,10 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 pub(crate) use self::in_flight::InFlightAttempt;
+use self::on_demand::OnDemand;
 use self::pacing::Pacing;
 use self::place::{RESERVATION_REFRESH_INTERVAL, WaitlistHandle};
+use super::contract::Feature;
 use super::contract::erased::ErasedStore;
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Mode, Waiting};
@@ -58,9 +61,8 @@ pub(crate) struct AttemptResponse {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NextPoll {
     pub(crate) after: Duration,
-    /// Whether a release of the key should end the sleep early. `false` far back in a waitlist, where a release changes
-    /// nothing.
-    pub(crate) wakes_on_release: bool,
+    /// How many releases of the key pass before one ends the sleep early. Far back in a waitlist, they change nothing.
+    pub(crate) ignored_releases: u32,
 }
 
 /// One caller's waitlist entries. Dropping it removes them.
@@ -78,6 +80,7 @@ struct EntriesInner {
     /// Whether the caller keeps its entries at other keys when it starts waiting for a different one. It does so only
     /// once it has waited for a later key and then found an earlier key held.
     keeps_earlier_entries: bool,
+    blocked_since: Option<Moment>,
 }
 
 impl WaitlistEntries {
@@ -120,7 +123,9 @@ impl WaitClient {
         in_flight: &mut InFlightAttempt,
     ) -> Result<AttemptResponse, StoreError> {
         let is_last = params.waiting.stays.is_zero();
-        if is_last || !self.store.has_waitlist() {
+        let is_too_short =
+            || params.started.until(params.deadline) < on_demand::MIN_WAIT && self.is_on_demand();
+        if is_last || !self.store.has_waitlist() || is_too_short() {
             let waiting = Some(params.waiting).filter(|_| is_last || params.is_front);
             return in_flight.send(&self.store, leases, waiting).await;
         }
@@ -141,9 +146,23 @@ impl WaitClient {
         if self.store.has_waitlist() {
             let (mut pacing, now) = (self.pacing.lock(), self.env.now());
             for lease in leases {
-                pacing.record_release(&lease.key, held_for, now);
+                if !self.is_on_demand() {
+                    pacing.record_release(&lease.key, held_for, now);
+                } else if pacing.was_recently_contended(&lease.key, now - held_for) {
+                    // Waiters announce themselves once per hold, however long it lasts.
+                    pacing.update_contention(&lease.key, true, false, now);
+                }
             }
         }
+    }
+
+    /// Makes the next call for `key` read its waitlist first.
+    pub(crate) fn record_announced_waiter(&self, key: &str) {
+        self.pacing.lock().update_contention(key, true, false, self.env.now());
+    }
+
+    fn is_on_demand(&self) -> bool {
+        self.store.supports(Feature::OnDemandWaitlist)
     }
 
     /// Waits until all waitlist entries have been removed.
@@ -194,7 +213,8 @@ impl WaitClient {
             {
                 let handle =
                     entries.0.get_or_insert_default().switch_awaited_key(self, leases, params, index, true);
-                response.next_poll = handle.map(|handle| handle.next_poll_after_rejection(remaining, sent));
+                response.next_poll =
+                    handle.and_then(|handle| handle.next_poll_after_rejection(remaining, sent));
             }
             AcquiredMany::Taken { .. } => entries.leave(),
             _ => {}
@@ -218,9 +238,11 @@ impl EntriesInner {
         self.handles.retain(|handle| handle.key_index == index || self.keeps_earlier_entries);
         self.handles.sort_by_key(|handle| handle.key_index == index);
         if self.handles.last().is_none_or(|handle| handle.key_index != index) {
-            let Some(handle) =
-                WaitlistHandle::new_if_below_entry_limit(client, leases, params, index, is_contended)
-            else {
+            let blocked_since = *self.blocked_since.get_or_insert(params.waiting.asked);
+            let on_demand = client.is_on_demand().then(|| OnDemand::new(params, blocked_since));
+            let Some(handle) = WaitlistHandle::new_if_below_entry_limit(
+                client, leases, params, index, is_contended, on_demand,
+            ) else {
                 self.handles.clear();
                 return None;
             };

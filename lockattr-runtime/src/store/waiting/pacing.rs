@@ -66,14 +66,13 @@ impl Pacing {
         interval.max(now.until(self.next_poll).saturating_sub(MIN_POLL_SPACING * 32))
     }
 
-    pub(super) fn update_contention_from_status(
+    pub(super) fn update_contention(
         &mut self,
         key: &str,
-        status: &WaitlistStatus,
+        is_contended: bool,
         is_first_read: bool,
         now: Moment,
     ) {
-        let is_contended = status.other_waiters > 0 || matches!(status.key_state, KeyState::Held { .. });
         // Only a caller's first read may clear the contention. Every waiter finds the key available in the end, which
         // says nothing about what the next call will find.
         if is_contended || is_first_read {

@@ -1,6 +1,7 @@
 //! One caller's entry in the waitlist of one key.
 //!
 //! The first waiter polls by attempting to acquire. The others read the list, less often the further back they are.
+//! On an on-demand waitlist, [`OnDemand`] decides instead.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::on_demand::{CONTENDED_ENTRIES, OnDemand};
 use super::pacing::{self, MS};
 use super::{AttemptResponse, NextPoll, WaitClient, WaitParams};
 use crate::lease::{AcquiredMany, Lease, Mode};
@@ -44,6 +46,7 @@ pub(super) struct WaitlistHandle {
     suspected_waiter: Option<(WaiterId, Moment)>,
     /// How many times in a row the waitlist told the caller to attempt, without the attempt succeeding.
     rejections: u32,
+    on_demand: Option<OnDemand>,
 }
 
 impl WaitlistHandle {
@@ -53,6 +56,7 @@ impl WaitlistHandle {
         params: WaitParams,
         index: usize,
         is_contended: bool,
+        on_demand: Option<OnDemand>,
     ) -> Option<Self> {
         let permit = Arc::clone(&client.entry_permits).try_acquire_owned().ok()?;
         // Other waiters drop an entry whose ID matches an owner that has held the key. A failed multi-key attempt may
@@ -71,6 +75,7 @@ impl WaitlistHandle {
             status: None,
             suspected_waiter: None,
             rejections: 0,
+            on_demand,
         })
     }
 
@@ -89,13 +94,20 @@ impl WaitlistHandle {
         // The first waiter polls by attempting instead of reading the list, but only for a single key: a failed attempt
         // at several keys may write to the earlier ones.
         let is_cheap = leases.len() == 1;
-        if std::mem::take(&mut self.last_request_failed) || is_first && is_cheap && !self.needs_refresh() {
+        let skips_poll = match &self.on_demand {
+            Some(on_demand) => on_demand.skips_poll(self.status.as_ref(), is_cheap, params.waiting.asked),
+            None => is_first && is_cheap && !self.needs_refresh(),
+        };
+        if std::mem::take(&mut self.last_request_failed) || skips_poll {
             return None;
         }
         let status = self.add_or_refresh_entry(leases, params, arrival).await?;
         // Only an attempt shows whether a minimum hold belongs to a run in the caller's `once_per` window.
         let is_min_hold = matches!(status.key_state, KeyState::Held { holder: None, .. });
-        if status.should_attempt || is_min_hold && leases[self.key_index].once_per.is_some() {
+        if status.should_attempt
+            || status.is_bypassed
+            || is_min_hold && leases[self.key_index].once_per.is_some()
+        {
             self.rejections += 1;
             return None;
         }
@@ -121,12 +133,18 @@ impl WaitlistHandle {
         // Omit `once_per`, so that the waitlist ignores the window. The caller learns of a used window by attempting.
         self.lease = Lease { once_per: None, ..leases[self.key_index].clone() };
         let remaining = if params.is_front { sent.until(params.deadline) } else { Duration::ZERO };
-        let request = WaitlistRequest {
+        let mut request = WaitlistRequest {
             arrival: *arrival,
             suspected_waiter: self.suspected_waiter.map(|(id, since)| (id, sent.since(since))),
             is_contended: params.is_front && self.is_contended && self.status.is_none(),
             ..WaitlistRequest::new(self.id, remaining)
         };
+        if let Some(on_demand) = &mut self.on_demand {
+            if on_demand.is_suspended(sent) {
+                return None;
+            }
+            on_demand.on_request(&mut request, self.status.as_ref(), sent);
+        }
         let existed = self.entry_may_exist;
         (self.entry_may_exist, self.last_request_failed) = (existed || params.is_front, true);
         let status = client.store.waitlist(&self.lease, request).await;
@@ -135,12 +153,14 @@ impl WaitlistHandle {
         (self.entry_may_exist, self.last_request_failed) = (existed || status.arrival.is_some(), false);
         *arrival = status.arrival.or(*arrival);
         let now = client.env.now();
-        client.pacing.lock().update_contention_from_status(
-            &self.lease.key,
-            &status,
-            self.status.is_none(),
-            now,
-        );
+        let is_contended = match &mut self.on_demand {
+            Some(on_demand) => {
+                on_demand.on_response(request, self.status.as_ref(), &status, now);
+                status.other_waiters >= CONTENDED_ENTRIES
+            }
+            None => status.other_waiters > 0 || matches!(status.key_state, KeyState::Held { .. }),
+        };
+        client.pacing.lock().update_contention(&self.lease.key, is_contended, self.status.is_none(), now);
         self.update_suspected_dead_waiter(&status, now);
         // Calls without an entry take the key between its polls, so polling less often would starve the first waiter.
         if self
@@ -176,8 +196,21 @@ impl WaitlistHandle {
     }
 
     /// Schedules the next poll after an attempt found the key unavailable for `remaining`.
-    pub(super) fn next_poll_after_rejection(&mut self, remaining: Duration, sent: Moment) -> NextPoll {
-        let waited = self.client.env.now().since(self.started);
+    pub(super) fn next_poll_after_rejection(
+        &mut self,
+        remaining: Duration,
+        sent: Moment,
+    ) -> Option<NextPoll> {
+        let now = self.client.env.now();
+        let waited = now.since(self.started);
+        if let Some(on_demand) = &mut self.on_demand {
+            let backoff = if self.rejections > 1 {
+                pacing::rejection_backoff(self.rejections, waited)
+            } else {
+                Duration::ZERO
+            };
+            return on_demand.after_rejection(self.status.as_ref(), remaining, backoff, now);
+        }
         // One rejection calls for a backoff only after a long wait for a held key. If the list showed the key as
         // available, the attempt has probably just lost a race.
         let is_long_wait_for_held_key = |status: &WaitlistStatus| {
@@ -195,10 +228,10 @@ impl WaitlistHandle {
                 pacing::rejection_backoff(self.rejections, waited)
             }
             Some((status, _)) if status.arrival.is_none() => Duration::ZERO,
-            Some(_) => return self.next_poll(remaining, sent),
+            Some(_) => return Some(self.next_poll(remaining, sent)),
         };
         self.last_request_failed = false;
-        NextPoll { after, wakes_on_release: true }
+        Some(NextPoll { after, ignored_releases: 0 })
     }
 
     fn needs_refresh(&self) -> bool {
@@ -213,6 +246,8 @@ impl WaitlistHandle {
         let before =
             self.status.as_ref().filter(|(before, _)| before.first_waiter.map(|(id, _)| id) == first);
         let since = match (&status.key_state, before) {
+            // Here, `idle` may compare two machines' clocks.
+            (KeyState::Available { .. }, _) if status.list_time.is_some() => Some(now),
             (KeyState::Available { idle }, _) if !idle.is_zero() => Some(now - *idle),
             (KeyState::Available { .. }, _) => Some(before.map_or(now, |(_, at)| *at)),
             (KeyState::Held { .. }, Some((before, _))) if before.token != status.token => Some(now),
@@ -222,9 +257,12 @@ impl WaitlistHandle {
             self.suspected_waiter.filter(|(id, _)| Some(*id) == first).or(first.zip(since));
     }
 
-    fn next_poll(&self, remaining: Duration, sent: Moment) -> NextPoll {
+    fn next_poll(&mut self, remaining: Duration, sent: Moment) -> NextPoll {
         let now = self.client.env.now();
-        let Some((status, at)) = &self.status else { return NextPoll { after: MS, wakes_on_release: true } };
+        if let Some(on_demand) = &mut self.on_demand {
+            return on_demand.next_poll(self.status.as_ref(), remaining, now);
+        }
+        let Some((status, at)) = &self.status else { return NextPoll { after: MS, ignored_releases: 0 } };
         let waited = now.since(self.started);
         let interval = pacing::poll_interval(status, now.since(*at));
         // Subtract the last request's latency from the interval. Waiters far back in the list instead wait longer as
@@ -246,7 +284,7 @@ impl WaitlistHandle {
         {
             after = after.min(expires_in + MS).min(if idle.is_zero() { MS * 100 } else { MAX_POLL_INTERVAL });
         }
-        NextPoll { after, wakes_on_release: status.waiters_ahead <= 1 }
+        NextPoll { after, ignored_releases: if status.waiters_ahead <= 1 { 0 } else { u32::MAX } }
     }
 }
 

@@ -44,7 +44,7 @@ lockattr::conformance! {
         any_executor: yes,
         processes: yes,
         fresh_clients: yes,
-        waitlist: "it has no waitlist",
+        waitlist: yes,
         recent_runs: yes,
     }
 }

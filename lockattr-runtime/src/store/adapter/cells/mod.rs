@@ -16,6 +16,7 @@ mod store;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 mod timer;
+mod waitlist;
 
 use std::fmt;
 use std::future::Future;

@@ -18,7 +18,10 @@ use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
 use crate::store::adapter::cas::CasBackend;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
-use crate::store::contract::{Audit, Feature, Store, TtlRange, Usage, Watch};
+use crate::store::adapter::waitlist;
+use crate::store::contract::{
+    Audit, Feature, Store, TtlRange, Usage, WaitlistRequest, WaitlistStatus, Watch,
+};
 use crate::store::dispatch::{Dispatcher, Priority};
 use crate::store::rules::clock::Clock;
 
@@ -49,6 +52,7 @@ pub struct CellStore<C: Cells> {
     admission: Option<Arc<Admission>>,
     /// Caches [`Cells::has_watch`].
     has_watch: Arc<OnceLock<bool>>,
+    has_waitlist: bool,
 }
 
 impl<C: Cells> Clone for CellStore<C> {
@@ -57,6 +61,7 @@ impl<C: Cells> Clone for CellStore<C> {
             inner: Arc::clone(&self.inner),
             admission: self.admission.clone(),
             has_watch: Arc::clone(&self.has_watch),
+            has_waitlist: self.has_waitlist,
         }
     }
 }
@@ -79,6 +84,12 @@ impl<C: Cells> CellStore<C> {
         Self::from_parts(cells, Clock::default(), Some(dispatcher))
     }
 
+    /// Orders the waiters of contended keys. The cells' watch must report the deletion of every marker.
+    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
+    pub(crate) fn with_waitlist(self) -> Self {
+        Self { has_waitlist: true, ..self }
+    }
+
     /// `clock` applies unless the cells have their server's.
     pub(crate) fn from_parts(cells: C, clock: Clock, dispatcher: Option<Dispatcher>) -> Self {
         let env: Env = Arc::new(SystemEnv::new());
@@ -87,6 +98,7 @@ impl<C: Cells> CellStore<C> {
             admission: dispatcher.is_none().then(|| Arc::new(Admission::new(cells.max_concurrency(), &env))),
             inner: Arc::new(CellStoreInner::new(cells, clock, dispatcher)),
             has_watch: Arc::default(),
+            has_waitlist: false,
         }
     }
 
@@ -189,6 +201,7 @@ impl<C: Cells> Store for CellStore<C> {
     fn supports(&self, feature: Feature) -> bool {
         match feature {
             Feature::Watch => *self.has_watch.get_or_init(|| self.cells().has_watch()),
+            Feature::OnDemandWaitlist => self.has_waitlist,
             _ => feature.is_supported_by_rules(),
         }
     }
@@ -211,6 +224,24 @@ impl<C: Cells> Store for CellStore<C> {
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
         self.admit_acquisition(leases, Box::pin(dispatched::acquire_many(&self.already_admitted(), leases)))
+            .await
+    }
+
+    fn has_waitlist(&self) -> bool {
+        self.has_waitlist
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        let Some(dispatcher) = self.dispatcher().filter(|_| self.has_waitlist) else {
+            return Err(StoreError::refused("the store has no waitlist"));
+        };
+        let priority = waitlist::dispatch_priority(lease, request);
+        let (inner, lease) = (Arc::clone(&self.inner), lease.clone());
+        // Take the slot first. Otherwise the two concurrent reads would each wait for one, which could deadlock.
+        priority
+            .scope(
+                dispatcher.send_request_in_slot(async move { inner.update_waitlist(&lease, request).await }),
+            )
             .await
     }
 

@@ -42,7 +42,7 @@ use crate::lease::{
 };
 use crate::rt::abandoned;
 use crate::store::adapter::cas;
-use crate::store::contract::{Audit, Feature, Store, Usage, Watch};
+use crate::store::contract::{Audit, Feature, Store, Usage, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::rules::ops::Reopen;
 
 /// Stores locks in Redis 6 or later, or Valkey.
@@ -123,6 +123,7 @@ impl Store for RedisStore {
         match feature {
             Feature::AtomicMany => !self.0.is_known_to_be_sharded(),
             Feature::Queue => locks::supports_granting_queue(&self.0),
+            Feature::OnDemandWaitlist => self.has_waitlist(),
             Feature::Watch => !self.0.node.is_subscription_rejected(),
             _ => feature.is_supported_by_rules(),
         }
@@ -150,6 +151,14 @@ impl Store for RedisStore {
         waiting: Waiting,
     ) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
         locks::acquire_or_join_queue(&self.0, lease, waiting)
+    }
+
+    fn has_waitlist(&self) -> bool {
+        self.supports(Feature::Watch) && !self.supports(Feature::Queue)
+    }
+
+    async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
+        locks::update_waitlist(&self.0, lease, request).await
     }
 
     fn renew(&self, lease: &Lease) -> impl Future<Output = Result<Renewed, StoreError>> + Send {

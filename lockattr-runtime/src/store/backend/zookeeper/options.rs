@@ -100,7 +100,8 @@ impl ZooKeeperOptions {
                     dispatcher: dispatcher.clone(),
                 },
                 dispatcher.clone(),
-            )),
+            )
+            .with_waitlist()),
             Err(source) => Err(LockError::store_error(&location, Step::Connect, "zookeeper", source)),
         }
     }

@@ -240,6 +240,17 @@ pub(crate) fn is_member(record: &RecordData, owner: Owner, now: Moment) -> bool 
     Group::from_record(record, now).is_some_and(|group| group.member_index(owner).is_some())
 }
 
+/// Whether the newest holder, or else the one that left last, runs a release up to 0.1.4.
+pub(crate) fn was_last_granted_to_earlier_release(record: &RecordData, now: Moment) -> bool {
+    let owner = match Group::from_record(record, now) {
+        Some(group) => {
+            group.members.last().and_then(|member| member.owner).or(group.former_members.last().copied())
+        }
+        None => record.owner.or(record.last_owner),
+    };
+    owner.is_some_and(Owner::is_from_earlier_release)
+}
+
 /// How many permits are unavailable to `lease`.
 pub(crate) fn permits_in_use(record: &RecordData, lease: &Lease, now: Moment) -> usize {
     let members = Group::from_record(record, now).map(|group| group.members).unwrap_or_default();

@@ -9,17 +9,20 @@ use redis::{Cmd, Value};
 use super::Records;
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Released, Renewed, Waiting};
+use crate::rt::future::join;
 use crate::store::adapter::cas;
+use crate::store::adapter::waitlist::on_demand;
 use crate::store::backend::redis::codec::{self, append_key_count_and_keys};
 use crate::store::backend::redis::connection::StoreConnection;
 use crate::store::backend::redis::connection::transport::batch_queue::BatchOp;
 use crate::store::backend::redis::connection::transport::node::Node;
-use crate::store::backend::redis::connection::transport::request::ScriptReply;
+use crate::store::backend::redis::connection::transport::request::{self, ScriptReply};
 use crate::store::backend::redis::queries::{
     ACQUIRE, FORCE_RELEASE, JOIN, READ_RECORDS, RELEASE, RENEW, SUSPEND_QUEUE,
 };
 use crate::store::contract::Store;
 use crate::store::contract::store::release_one_by_one;
+use crate::store::contract::waitlist::{ON_DEMAND_KEY_SEPARATOR, WaitlistRequest, WaitlistStatus};
 use crate::store::rules::{group, ops};
 
 /// How long releases stop granting a key to its queue after `suspend_queue_grants`. A waiter that is not in the queue
@@ -72,6 +75,29 @@ pub(crate) async fn acquire_or_join_queue(
         Box::pin(suspend_queue_grants(connection, &lease.key)).await;
     }
     Ok(response)
+}
+
+pub(crate) async fn update_waitlist(
+    connection: &Arc<StoreConnection>,
+    lease: &Lease,
+    request: WaitlistRequest,
+) -> Result<WaitlistStatus, StoreError> {
+    let (node, key) = (&connection.node, &lease.key);
+    // The hash tag keeps the list in the key's slot, unless the key has stray braces.
+    let list_key = format!("{key}{ON_DEMAND_KEY_SEPARATOR}{{{key}}}");
+    let announce = async {
+        request::send_command(node, redis::cmd("PUBLISH").arg(&*node.release_channel).arg(&list_key))
+            .await
+            .map(drop)
+    };
+    // Outside a cluster, a release is only published if the record shows a waiter.
+    let request_wakeups = async {
+        if !request.remaining.is_zero() && !node.is_cluster() {
+            suspend_queue_grants(connection, key).await;
+        }
+    };
+    let records = Records { connection, is_transient: true };
+    join(request_wakeups, on_demand::update(&records, &list_key, lease, request, announce)).await.1
 }
 
 pub(crate) async fn renew(connection: &Arc<StoreConnection>, lease: &Lease) -> Result<Renewed, StoreError> {

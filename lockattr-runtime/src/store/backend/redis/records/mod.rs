@@ -244,7 +244,8 @@ impl CasBackend for Records<'_> {
                 let before = &seen.record;
                 let is_release = matches!(event, Some(WatchEvent::Freed(_)))
                     || after.token == before.token && group::member_has_left(&before.holder, &after.holder);
-                if !is_release {
+                // Nor does a waitlist, which has no token.
+                if !is_release && after.token > 0 {
                     response.wait_for_replicas(after.ttl).await?;
                 }
                 Ok(CasResult::Written)

@@ -53,7 +53,7 @@ pub(crate) struct Node {
     pub(crate) dialer: Arc<Dialer>,
     retention: Option<Duration>,
     required_replica_acks: u32,
-    release_channel: String,
+    pub(crate) release_channel: String,
     /// This process's private channel. It carries queue grants for its waiters, and notifications that others are
     /// waiting.
     queue_grant_channel: String,

@@ -5,6 +5,8 @@
 //!
 //! Invariant: the key's own record is only read. A lost or damaged waitlist affects fairness, never mutual exclusion.
 
+pub(crate) mod on_demand;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use super::cas::{CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_con
 use crate::error::StoreError;
 use crate::lease::{Acquired, Holder, Lease, Mode};
 use crate::store::contract::waitlist::{
-    EVICTION_GRACE_PERIOD, KeyState, WaiterId, WaitlistRequest, WaitlistStatus,
+    EVICTION_GRACE_PERIOD, Enlist, KeyState, WaiterId, WaitlistRequest, WaitlistStatus,
 };
 use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
@@ -39,7 +41,8 @@ pub(crate) fn waitlist_record_key(key: &str) -> String {
     format!("\u{1}waitlist:{}", HEXLOWER.encode(&Sha256::digest(key)[..16]))
 }
 
-/// One waiter in a waitlist. Times are microseconds of the store's wall clock.
+/// One waiter in a waitlist. Times are microseconds of the store's wall clock, but `expires` uses the list's own clock
+/// if it has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WaitlistEntry {
     arrival: u64,
@@ -79,9 +82,10 @@ pub(crate) fn apply_request(
     request: WaitlistRequest,
     at: ClockReading,
 ) -> WaitlistStatus {
-    let after = |span| u64::try_from(at.wall.saturating_add(span).as_micros()).unwrap_or(u64::MAX);
-    let now = after(Duration::ZERO);
-    let since = |micros: u64| Duration::from_micros(now.saturating_sub(micros));
+    let clock = request.list_time.map_or(at.wall, |time| Duration::from_nanos(time.as_nanos()));
+    let after = |span| saturating_micros(clock.saturating_add(span));
+    let (now, wall) = (after(Duration::ZERO), saturating_micros(at.wall));
+    let since = |arrival: u64| Duration::from_micros(wall.saturating_sub(arrival));
     let mut entries = decode(&list.holder.label);
     // Drop expired entries, and those that expire implausibly late because they were written before the clock went
     // back.
@@ -94,10 +98,13 @@ pub(crate) fn apply_request(
     entries.sort_unstable();
     let before = entries.clone();
     let known = entries.iter().position(|entry| entry.id == request.id).map(|index| entries.remove(index));
-    let back = entries.last().map_or(now, |entry| now.max(entry.arrival.saturating_add(1)));
+    let back = entries.last().map_or(wall, |entry| wall.max(entry.arrival.saturating_add(1)));
     let ttl = request.remaining.min(WAITLIST_ENTRY_TTL);
     let own = known.filter(|entry| entry.expires > after(ttl / 2)).unwrap_or(WaitlistEntry {
-        arrival: known.map(|entry| entry.arrival).or(request.arrival).unwrap_or(back),
+        arrival: known
+            .map(|entry| entry.arrival)
+            .or(request.arrival)
+            .unwrap_or(back.saturating_sub(saturating_micros(request.waited))),
         id: request.id,
         expires: after(ttl),
         is_shared: lease.mode != Mode::Exclusive,
@@ -120,7 +127,11 @@ pub(crate) fn apply_request(
     {
         let idle = if let KeyState::Available { idle } = key { idle } else { Duration::ZERO };
         let suspected = request.suspected_waiter.filter(|(id, _)| *id == first.id).map(|(_, time)| time);
-        let unused = suspected.unwrap_or_default().max(idle).min(since(first.arrival));
+        let unused = match request.list_time {
+            // The wall-clock times in both records may come from other machines.
+            Some(_) => suspected.unwrap_or_default(),
+            None => suspected.unwrap_or_default().max(idle).min(since(first.arrival)),
+        };
         // The threshold grows with the number of waiters ahead, so that the live waiter nearest to the front acts
         // first. That shortens the fewest entries, each of which costs its waiter a write to restore.
         if unused >= KEY_IDLE_TIME_BEFORE_SUSPECTING_WAITER * saturating_u32(waiters_ahead.len()).min(12) {
@@ -138,7 +149,12 @@ pub(crate) fn apply_request(
     }
     let (ahead, first) = (saturating_u32(waiters_ahead.len()), waiters_ahead.first().map(|first| **first));
     let is_next = ahead == 0 && is_available;
-    let needs_entry = !ttl.is_zero() && (known.is_some() || !is_next);
+    let enlists = match request.enlist {
+        Enlist::IfBlocked => !is_next,
+        Enlist::BehindOthers => !is_next && !entries.is_empty(),
+        Enlist::Always => true,
+    };
+    let needs_entry = !ttl.is_zero() && (known.is_some() || enlists);
     let status = WaitlistStatus {
         arrival: needs_entry.then_some(own.arrival),
         waiters_ahead: ahead,
@@ -152,6 +168,8 @@ pub(crate) fn apply_request(
         should_attempt: must_attempt || is_next,
         token: lock.token,
         key_state: key,
+        list_time: request.list_time,
+        is_bypassed: false,
     };
     if needs_entry {
         entries.push(own);
@@ -162,6 +180,10 @@ pub(crate) fn apply_request(
         (list.holder, list.idle_since) = (Arc::new(Holder::new("", 0, encode(&entries))), at.wall);
     }
     status
+}
+
+fn saturating_micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 fn saturating_u32(entries: usize) -> u32 {

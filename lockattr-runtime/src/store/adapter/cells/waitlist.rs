@@ -1,0 +1,37 @@
+//! The on-demand waitlist of a key, in a second cell.
+
+use std::time::Duration;
+
+use super::records::CellStoreInner;
+use super::{Cells, Change};
+use crate::error::StoreError;
+use crate::lease::Lease;
+use crate::store::adapter::waitlist::on_demand;
+use crate::store::contract::waitlist::{ON_DEMAND_KEY_SEPARATOR, WaitlistRequest, WaitlistStatus};
+
+impl<C: Cells> CellStoreInner<C> {
+    pub(super) async fn update_waitlist(
+        &self,
+        lease: &Lease,
+        request: WaitlistRequest,
+    ) -> Result<WaitlistStatus, StoreError> {
+        let key = format!("{}{ON_DEMAND_KEY_SEPARATOR}waitlist", lease.key);
+        on_demand::update(self, &key, lease, request, self.announce(&key, lease.ttl)).await
+    }
+
+    /// Sets the list's marker and deletes it, because a watch reports only such deletions.
+    async fn announce(&self, key: &str, ttl: Duration) -> Result<(), StoreError> {
+        for _ in 0..3 {
+            let cell = self.cells.read(key).await?;
+            if cell.bytes.is_empty() {
+                break;
+            }
+            let change = |mark| Change::new(&cell.bytes, mark, false);
+            if let Some(marked) = self.cells.replace(key, &cell.version, change(Some(ttl))).await? {
+                // After a conflict, the other write has deleted the marker.
+                return self.cells.replace(key, &marked, change(None)).await.map(drop);
+            }
+        }
+        Ok(())
+    }
+}

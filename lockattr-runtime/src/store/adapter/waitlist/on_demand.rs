@@ -1,0 +1,87 @@
+//! Stores the waitlist of etcd, ZooKeeper and Redis, which `store::waiting::on_demand` uses only under heavy contention.
+//!
+//! Entries expire on the clock of the list's record, because etcd and ZooKeeper have none. That clock misses the time
+//! between a write and the next read, so waiters add what they have measured. It never runs ahead of real time.
+//!
+//! Releases up to 0.1.4 do not know these lists, and would take most grants from waiters that take turns. While one uses
+//! the key, the list's `host` field holds a recent token of its grants, and everyone competes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{apply_request, decode};
+use crate::error::StoreError;
+use crate::lease::Lease;
+use crate::rt::future::join;
+use crate::store::adapter::cas::{self, CasBackend, CasResult, MAX_CAS_ATTEMPTS};
+use crate::store::contract::waitlist::{Enlist, WaitlistRequest, WaitlistStatus};
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::group;
+use crate::store::rules::record_data::RecordData;
+use crate::time::Moment;
+
+/// For how many tokens the list is bypassed after a grant to an earlier release. Tokens count microseconds.
+const BYPASSED_TOKENS: u64 = 10_000_000;
+
+/// Applies `request` to the list at `list_key`. Awaits `announce` if the request calls for it.
+pub(crate) async fn update(
+    backend: &impl CasBackend,
+    list_key: &str,
+    lease: &Lease,
+    mut request: WaitlistRequest,
+    announce: impl Future<Output = Result<(), StoreError>>,
+) -> Result<WaitlistStatus, StoreError> {
+    for conflicts in 1..=MAX_CAS_ATTEMPTS {
+        let started = Moment::now();
+        let lock =
+            async { if request.is_cleanup { Ok(None) } else { backend.read(&lease.key).await.map(Some) } };
+        let (lock, list) = join(lock, backend.read(list_key)).await;
+        let (lock, mut list) = (lock?, list?);
+        list.at.now = list.at.now.max(request.list_time.unwrap_or_default());
+        let mut after = list.record.clone();
+        let timed = WaitlistRequest { list_time: Some(list.at.now), ..request };
+        let status = match lock {
+            Some(lock) => apply_unless_bypassed(&lock.record, &mut after, lease, timed, lock.at),
+            None => apply_request(&RecordData::default(), &mut after, lease, timed, list.at),
+        };
+        if after == list.record
+            || matches!(backend.compare_and_swap(list_key, &list, &after, None).await?, CasResult::Written)
+        {
+            if request.announces
+                && decode(&after.holder.label).first().is_some_and(|first| first.id == request.id)
+            {
+                announce.await?;
+            }
+            return Ok(status);
+        }
+        // A write conflict must not cost the waiter its position.
+        request.arrival = status.arrival.or(request.arrival);
+        cas::back_off_after_conflicts(conflicts, Moment::now().since(started)).await;
+    }
+    Err(cas::too_many_conflicts_error())
+}
+
+fn apply_unless_bypassed(
+    lock: &RecordData,
+    list: &mut RecordData,
+    lease: &Lease,
+    request: WaitlistRequest,
+    at: ClockReading,
+) -> WaitlistStatus {
+    let noted = |tokens| list.holder.host.parse().ok().filter(|token| lock.token.abs_diff(*token) < tokens);
+    let token = if group::was_last_granted_to_earlier_release(lock, at.now) {
+        noted(BYPASSED_TOKENS / 4).or(Some(lock.token))
+    } else {
+        noted(BYPASSED_TOKENS)
+    };
+    let Some(token) = token else { return apply_request(lock, list, lease, request, at) };
+    let is_in_use = request.enlist == Enlist::Always || *list != RecordData::default();
+    let status =
+        apply_request(lock, list, lease, WaitlistRequest { remaining: Duration::ZERO, ..request }, at);
+    if is_in_use && list.holder.host.parse() != Ok(token) {
+        // One write removes all entries, instead of one by each waiter.
+        list.holder = Arc::new(crate::lease::Holder::new(token.to_string(), 0, ""));
+        list.idle_since = at.wall;
+    }
+    WaitlistStatus { is_bypassed: true, ..status }
+}

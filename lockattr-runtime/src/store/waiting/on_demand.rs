@@ -1,0 +1,162 @@
+//! When a caller uses the waitlist of etcd, ZooKeeper or Redis. No I/O.
+//!
+//! Taking turns costs writes and raises the median wait, so callers compete for a key until one has run out of
+//! *patience*. That caller starts the list, and whoever sees entries queues behind them. A process that keeps reacquiring
+//! the key never finds it held, so an impatient first waiter *announces* the list to all lockers.
+//!
+//! A waiter counts wakeups to tell when its turn is near. Timers cover lost wakeups, and waiters that give up or die.
+
+use std::time::Duration;
+
+use super::pacing::MS;
+use super::{NextPoll, WaitParams};
+use crate::store::contract::waitlist::{
+    Enlist, KeyState, MAX_POLL_INTERVAL, WaitlistRequest, WaitlistStatus,
+};
+use crate::time::Moment;
+
+/// A call with a shorter `wait` never uses the list, because it would leave as soon as it has joined.
+pub(super) const MIN_WAIT: Duration = Duration::from_millis(400);
+/// At 70% utilization with 50 ms holds, about one call in a hundred waits this long.
+const MAX_PATIENCE: Duration = Duration::from_millis(1_250);
+/// With this many entries in the list, a locker's next call queues without competing first.
+pub(super) const CONTENDED_ENTRIES: u32 = 2;
+/// How long a caller does without a list that has failed or is bypassed.
+const SUSPENSION: Duration = Duration::from_secs(2);
+const MIN_FALLBACK_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_FALLBACK_INTERVAL: Duration = Duration::from_millis(1_100);
+
+pub(super) struct OnDemand {
+    patience: Duration,
+    /// When the caller first found one of its keys contended.
+    blocked_since: Moment,
+    /// When the caller announces the list, if nobody is ahead of it until then.
+    announce_at: Moment,
+    announced_token: Option<u64>,
+    /// When the key was last seen to change hands.
+    last_grant: Moment,
+    /// The time per position between the last two polls, if the caller has advanced. At first, the list's estimate.
+    pace: Option<Duration>,
+    /// A request before this time is caused by a wakeup.
+    poll_at: Moment,
+    suspended_until: Moment,
+}
+
+/// A response, and when it arrived.
+type Polled = (WaitlistStatus, Moment);
+
+impl OnDemand {
+    pub(super) fn new(params: WaitParams, blocked_since: Moment) -> Self {
+        Self {
+            patience: (params.started.until(params.deadline) / 4).min(MAX_PATIENCE),
+            blocked_since,
+            announce_at: blocked_since + patience(params),
+            announced_token: None,
+            last_grant: params.waiting.asked,
+            pace: None,
+            poll_at: Moment::default(),
+            suspended_until: Moment::default(),
+        }
+    }
+
+    pub(super) fn is_suspended(&self, now: Moment) -> bool {
+        now < self.suspended_until
+    }
+
+    /// Whether the caller should attempt without reading the list. `is_cheap` if a failed attempt writes nothing.
+    pub(super) fn skips_poll(&self, last: Option<&Polled>, is_cheap: bool, now: Moment) -> bool {
+        let is_due_at_release =
+            enlisted(last).is_none_or(|(status, _)| is_cheap && releases_until_turn(status) <= 1);
+        self.is_suspended(now) || now < self.poll_at && is_due_at_release
+    }
+
+    pub(super) fn on_request(&mut self, request: &mut WaitlistRequest, last: Option<&Polled>, now: Moment) {
+        let is_patient = now < self.blocked_since + self.patience && request.arrival.is_none();
+        request.enlist = if is_patient { Enlist::BehindOthers } else { Enlist::Always };
+        request.waited = now.since(self.blocked_since).min(self.patience);
+        request.list_time = enlisted(last).and_then(|(status, at)| Some(status.list_time? + now.since(*at)));
+        request.announces = now >= self.announce_at
+            && last.is_none_or(|(status, _)| {
+                status.waiters_ahead == 0 && Some(status.token) != self.announced_token
+            });
+        // A response lifts this.
+        self.suspended_until = now + SUSPENSION;
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        request: WaitlistRequest,
+        last: Option<&Polled>,
+        status: &WaitlistStatus,
+        now: Moment,
+    ) {
+        if !status.is_bypassed {
+            self.suspended_until = now;
+        }
+        if request.announces && status.waiters_ahead == 0 {
+            self.announced_token = Some(status.token);
+        }
+        if request.announces || status.waiters_ahead > 0 {
+            self.announce_at = now + self.patience / 2;
+        }
+        if last.is_some_and(|(before, _)| before.token != status.token) {
+            self.last_grant = now;
+        }
+        self.pace = enlisted(last).map_or(Some(status.grant_interval), |(before, at)| {
+            now.since(*at)
+                .checked_div(releases_until_turn(before).saturating_sub(releases_until_turn(status)))
+        });
+    }
+
+    /// Schedules the poll after a rejected attempt. `backoff` applies if the list has asked for several in a row. `None`
+    /// leaves the time to the locker.
+    pub(super) fn after_rejection(
+        &mut self,
+        last: Option<&Polled>,
+        remaining: Duration,
+        backoff: Duration,
+        now: Moment,
+    ) -> Option<NextPoll> {
+        if self.is_suspended(now) {
+            return None;
+        }
+        if enlisted(last).is_none() && now < self.blocked_since + self.patience {
+            return Some(self.next_poll(None, remaining, now));
+        }
+        self.poll_at = now;
+        Some(NextPoll { after: backoff, ignored_releases: 0 })
+    }
+
+    pub(super) fn next_poll(&mut self, last: Option<&Polled>, remaining: Duration, now: Moment) -> NextPoll {
+        let mut ignored_releases = 0;
+        let mut after = match (enlisted(last), self.pace) {
+            (None, _) => now
+                .since(self.blocked_since)
+                .max(MIN_FALLBACK_INTERVAL)
+                .min(now.until(self.blocked_since + self.patience)),
+            (Some((status, _)), Some(pace)) if releases_until_turn(status) > 2 => {
+                let turn = releases_until_turn(status);
+                // Wakeups may be merged, and waiters ahead may give up. The pace accounts for those.
+                ignored_releases = turn - 2 - turn / 4;
+                (pace.max(MS * 3) * turn).min(MAX_POLL_INTERVAL)
+            }
+            (Some((WaitlistStatus { key_state: KeyState::Available { .. }, .. }, _)), _) => {
+                MIN_FALLBACK_INTERVAL
+            }
+            (Some(_), _) => now.since(self.last_grant).clamp(MIN_FALLBACK_INTERVAL, MAX_FALLBACK_INTERVAL),
+        };
+        if !remaining.is_zero() {
+            after = after.min(remaining);
+        }
+        self.poll_at = now + after;
+        NextPoll { after, ignored_releases }
+    }
+}
+
+fn enlisted(last: Option<&Polled>) -> Option<&Polled> {
+    last.filter(|(status, _)| status.arrival.is_some())
+}
+
+fn releases_until_turn(status: &WaitlistStatus) -> u32 {
+    status.waiters_ahead + u32::from(matches!(status.key_state, KeyState::Held { .. }))
+}
