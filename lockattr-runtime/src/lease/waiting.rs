@@ -17,13 +17,15 @@ pub struct Waiting {
     pub asked: Moment,
     /// How long the entry lasts unless the request is repeated. Zero removes the entry.
     pub stays: Duration,
+    /// Whether the caller has waited long enough to deserve a head start.
+    pub(crate) is_starving: bool,
 }
 
 impl Waiting {
     /// Creates the parameters of an entry that is requested at `asked` and lasts for `stays`.
     #[must_use]
     pub const fn new(watch: u64, asked: Moment, stays: Duration) -> Self {
-        Self { watch, asked, stays }
+        Self { watch, asked, stays, is_starving: false }
     }
 }
 

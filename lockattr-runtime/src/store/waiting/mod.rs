@@ -126,7 +126,9 @@ impl WaitClient {
         let is_too_short =
             || params.started.until(params.deadline) < on_demand::MIN_WAIT && self.is_on_demand();
         if is_last || !self.store.has_waitlist() || is_too_short() {
-            let waiting = Some(params.waiting).filter(|_| is_last || params.is_front);
+            let is_starving = params.waiting.asked.since(params.started) >= on_demand::patience(params) / 4;
+            let waiting =
+                Some(Waiting { is_starving, ..params.waiting }).filter(|_| is_last || params.is_front);
             return in_flight.send(&self.store, leases, waiting).await;
         }
         // Box the large waitlist future, so that it does not enlarge this function's future on stores without a

@@ -48,7 +48,7 @@ type Polled = (WaitlistStatus, Moment);
 impl OnDemand {
     pub(super) fn new(params: WaitParams, blocked_since: Moment) -> Self {
         Self {
-            patience: (params.started.until(params.deadline) / 4).min(MAX_PATIENCE),
+            patience: patience(params),
             blocked_since,
             announce_at: blocked_since + patience(params),
             announced_token: None,
@@ -151,6 +151,10 @@ impl OnDemand {
         self.poll_at = now + after;
         NextPoll { after, ignored_releases }
     }
+}
+
+pub(super) fn patience(params: WaitParams) -> Duration {
+    (params.started.until(params.deadline) / 4).min(MAX_PATIENCE)
 }
 
 fn enlisted(last: Option<&Polled>) -> Option<&Polled> {

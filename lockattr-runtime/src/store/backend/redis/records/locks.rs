@@ -24,10 +24,13 @@ use crate::store::contract::Store;
 use crate::store::contract::store::release_one_by_one;
 use crate::store::contract::waitlist::{ON_DEMAND_KEY_SEPARATOR, WaitlistRequest, WaitlistStatus};
 use crate::store::rules::{group, ops};
+use crate::time::Moment;
 
 /// How long releases stop granting a key to its queue after `suspend_queue_grants`. A waiter that is not in the queue
 /// polls once a second, so this must be longer, or that waiter would never find the key free.
 const QUEUE_SUSPENSION_DURATION: Duration = Duration::from_millis(1_500);
+const MIN_HEAD_START: Duration = Duration::from_millis(10);
+const MAX_HEAD_START: Duration = Duration::from_millis(250);
 
 pub(crate) async fn acquire(
     connection: &Arc<StoreConnection>,
@@ -57,6 +60,7 @@ pub(crate) async fn acquire_or_join_queue(
     prepare_retention(connection, std::slice::from_ref(lease))?;
     let can_queue = waiting.watch != 0 && lease.once_per.is_none() && lease.mode == Mode::Exclusive;
     if !can_queue || !supports_granting_queue(connection) || !connection.node.is_subscribed() {
+        let sent = Moment::now();
         let response = Box::pin(acquire(connection, lease)).await?;
         // A waiter that can never join the queue suspends the queue's grants, so that it does not starve. That is
         // unnecessary in a cluster, which has no queue, and for a waiter that will join as soon as the server has
@@ -64,7 +68,9 @@ pub(crate) async fn acquire_or_join_queue(
         let may_queue_later =
             connection.node.is_cluster() || supports_granting_queue(connection) && can_queue;
         if !may_queue_later && matches!(response, Acquired::Taken { .. }) && !waiting.stays.is_zero() {
-            Box::pin(suspend_queue_grants(connection, &lease.key)).await;
+            let head_start = (waiting.is_starving && lease.mode != Mode::Exclusive)
+                .then(|| (Moment::now().since(sent) * 4).clamp(MIN_HEAD_START, MAX_HEAD_START));
+            Box::pin(suspend_queue_grants(connection, &lease.key, head_start)).await;
         }
         return Ok(response);
     }
@@ -72,7 +78,7 @@ pub(crate) async fn acquire_or_join_queue(
     if matches!(response, Acquired::Taken { queued: false, .. }) && !waiting.stays.is_zero() {
         // The queue is full, so this waiter has to poll. Suspending the queue's grants gives it a chance to get the
         // key.
-        Box::pin(suspend_queue_grants(connection, &lease.key)).await;
+        Box::pin(suspend_queue_grants(connection, &lease.key, None)).await;
     }
     Ok(response)
 }
@@ -93,7 +99,7 @@ pub(crate) async fn update_waitlist(
     // Outside a cluster, a release is only published if the record shows a waiter.
     let request_wakeups = async {
         if !request.remaining.is_zero() && !node.is_cluster() {
-            suspend_queue_grants(connection, key).await;
+            suspend_queue_grants(connection, key, None).await;
         }
     };
     let records = Records { connection, is_transient: true };
@@ -153,7 +159,7 @@ pub(crate) async fn acquire_many(
         && !leases[index].waits.is_zero()
         && !connection.node.is_cluster()
     {
-        suspend_queue_grants(connection, &leases[index].key).await;
+        suspend_queue_grants(connection, &leases[index].key, None).await;
     }
     Ok(response)
 }
@@ -307,11 +313,14 @@ async fn run_join_script(
 
 /// Makes releases free the key for a while, instead of granting it to the next queued waiter. Otherwise the key could
 /// pass from one queued waiter to the next forever, and starve the waiters that are not in the queue.
-async fn suspend_queue_grants(connection: &Arc<StoreConnection>, key: &str) {
+///
+/// With `head_start`, queued waiters leave the key alone for that long after its next release.
+async fn suspend_queue_grants(connection: &Arc<StoreConnection>, key: &str, head_start: Option<Duration>) {
     let fill = |command: &mut Cmd, node: &Node| {
         append_key_count_and_keys(command, [key]);
         node.append_retention_and_release_channel(command);
         command.arg(codec::saturating_micros(QUEUE_SUSPENSION_DURATION));
+        command.arg(head_start.map_or(0, codec::saturating_micros));
     };
     // If this fails, the waiter's next attempt repeats it.
     let _ = connection.run_script(key, &SUSPEND_QUEUE, fill).await;

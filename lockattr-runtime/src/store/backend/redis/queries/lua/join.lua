@@ -8,7 +8,17 @@ end
 -- channel, watch, time of asking, ttl, rules and holder. '!' and a time in front of all places say until when a
 -- waiter without a place is there (open.lua). `told` is the watch of a holder that shares its lease: it hears of new
 -- waiters. The last rule is for how long the place is kept, or 0 from a release before 0.1.4.
-local answer = acquire()
+local answer
+if (read[6] or ''):byte() == 33 and read[4]:byte() == 45 and ARGV[9] ~= '0' then
+  -- A sharer needs two round trips, so it would lose every race against waiting writers without a head start.
+  local r = call('HMGET', KEYS[1], 'head_start', 'holder')
+  local token, span = (r[1] or ''):match('^(%d+) (%d+)')
+  local idle = now + read[4]
+  if token == read[1] and idle >= 0 and idle < tonumber(span) and r[2] and not r[2]:find('\nlockattr group ', 1, true) then
+    answer = {0, 1, span - idle, r[2]}
+  end
+end
+answer = answer or acquire()
 local key, owner, channel, rules = KEYS[1], ARGV[3], ARGV[7], ARGV[6]
 local taken = type(answer) == 'table' and answer[1] == 0
 local queue = read[6] or ''
