@@ -136,6 +136,11 @@ pub(crate) trait CasBackend: Sync {
         self.read(key)
     }
 
+    /// Whether to pause after repeated conflicts. Not on most stores, where the pause would occupy a dispatcher's slot.
+    fn backs_off_after_conflict(&self, _rejected: &Snapshot<Self::Version>) -> bool {
+        false
+    }
+
     /// Replaces the record with `after` if it is unchanged since `snapshot`, and publishes `event`.
     fn compare_and_swap(
         &self,
@@ -192,7 +197,8 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
     mut first: Option<Snapshot<S::Version>>,
 ) -> Result<R::Response, StoreError> {
     let mut rejected = None;
-    for _ in 0..max_tries {
+    for tries in 1..=max_tries {
+        let started = Moment::now();
         let snapshot = match (first.take(), &rejected) {
             (Some(snapshot), _) => snapshot,
             (None, Some(rejected)) => backend.read_after_conflict(key, rejected).await?,
@@ -207,7 +213,12 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
         }
         match backend.compare_and_swap(key, &snapshot, &after, event.as_ref()).await? {
             CasResult::Written => return Ok(response),
-            CasResult::Conflict => rejected = Some(snapshot.version),
+            CasResult::Conflict => {
+                if backend.backs_off_after_conflict(&snapshot) {
+                    Box::pin(back_off_after_conflicts(tries, Moment::now().since(started))).await;
+                }
+                rejected = Some(snapshot.version);
+            }
             CasResult::Pinned(error) => return request.response_while_pinned(&snapshot.record).ok_or(error),
         }
     }

@@ -38,7 +38,8 @@ pub(crate) async fn acquire(
 ) -> Result<Acquired, StoreError> {
     prepare_retention(connection, std::slice::from_ref(lease))?;
     if lease.mode != Mode::Exclusive {
-        return Box::pin(cas::acquire(&Records::of(connection), lease)).await;
+        let records = Records { is_reader: lease.mode == Mode::Shared, ..Records::of(connection) };
+        return Box::pin(cas::acquire(&records, lease)).await;
     }
     if lease.once_per.is_some() && connection.node.required_replica_acks() > 0 {
         // Checks the replicas with a read first. A grant that they fail to acknowledge would use up the `once_per`
@@ -102,7 +103,7 @@ pub(crate) async fn update_waitlist(
             suspend_queue_grants(connection, key, None).await;
         }
     };
-    let records = Records { connection, is_transient: true };
+    let records = Records { is_transient: true, ..Records::of(connection) };
     join(request_wakeups, on_demand::update(&records, &list_key, lease, request, announce)).await.1
 }
 
@@ -133,7 +134,11 @@ pub(crate) async fn release(
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
     if !lease.has_ordinary_release() {
-        let records = Records { connection, is_transient: connection.node.is_transient(lease) };
+        let records = Records {
+            connection,
+            is_transient: connection.node.is_transient(lease),
+            is_reader: lease.mode == Mode::Shared,
+        };
         return Box::pin(cas::release(&records, lease, keep)).await;
     }
     codec::decode_released(&run_release_script(connection, std::slice::from_ref(lease), keep).await?)

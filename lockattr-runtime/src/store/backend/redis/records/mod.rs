@@ -147,11 +147,13 @@ pub(super) struct Records<'a> {
     connection: &'a StoreConnection,
     /// Whether a write that frees the key shortens its TTL.
     is_transient: bool,
+    /// Whether the request adds or removes a reader.
+    is_reader: bool,
 }
 
 impl<'a> Records<'a> {
     pub(super) fn of(connection: &'a StoreConnection) -> Self {
-        Self { connection, is_transient: false }
+        Self { connection, is_transient: false, is_reader: false }
     }
 }
 
@@ -181,6 +183,11 @@ impl CasBackend for Records<'_> {
                 ResponseDependsOn::NoPendingWrite => group::has_min_hold(&seen.record, seen.at.now),
                 ResponseDependsOn::Record => false,
             }
+    }
+
+    /// Renewals and writers' reservations go first. So would earlier releases, which never pause.
+    fn backs_off_after_conflict(&self, rejected: &Snapshot<Self::Version>) -> bool {
+        self.is_reader && !group::was_last_granted_to_earlier_release(&rejected.record, rejected.at.now)
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {
