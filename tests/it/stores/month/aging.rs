@@ -107,7 +107,7 @@ async fn age(
         let collected = store.collect(retention, 100 * calls).await?;
         if day == 20 || day == 30 {
             let status = std::fs::read_to_string("/proc/self/status")?;
-            let resident = status.split("VmRSS:").nth(1).and_then(|rest| rest.split_whitespace().next());
+            let resident = status.split("RssAnon:").nth(1).and_then(|rest| rest.split_whitespace().next());
             let files =
                 std::fs::read_dir("/proc/self/fd")?.flatten().flat_map(|file| file.path().read_link());
             samples.push(Sample {
