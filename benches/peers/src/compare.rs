@@ -18,6 +18,8 @@ pub(crate) struct Comparison<'a> {
     pub(crate) worker: &'a dyn Fn(&Library) -> Result<Command, Failure>,
     /// The Redis server, for workloads that count its commands.
     pub(crate) redis: Option<SocketAddr>,
+    /// The etcd server, for workloads that count its writes.
+    pub(crate) etcd: Option<SocketAddr>,
     pub(crate) url: &'a str,
 }
 
@@ -75,7 +77,7 @@ impl Comparison<'_> {
             command.arg(library.name).arg(self.url).arg(workload.expiry.as_millis().to_string());
             Ok(command)
         };
-        match run_round(workload, worker, monitor).await {
+        match run_round(workload, worker, monitor, self.etcd).await {
             Ok((round, reported_version)) => {
                 rounds.push(round);
                 *version = reported_version;

@@ -28,7 +28,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::compare::Comparison;
 use crate::foreign::Foreign;
-use crate::results::{Measured, Results};
+use crate::results::{Measured, Results, Setting};
 use crate::servers::Server;
 use crate::servers::redis::Redis;
 use crate::workload::Workload;
@@ -144,6 +144,7 @@ fn measure(options: &Options) -> Result<(), Failure> {
     for workload in workloads {
         let comparison = Comparison {
             libraries: &libraries,
+            etcd: None,
             worker: &|library| library.worker(&foreign),
             redis: Some(server.endpoint.address()),
             url: &proxies.get(&workload.delay).map_or_else(|| server.url(), |proxy| server.url_at(*proxy)),
@@ -198,19 +199,19 @@ fn redis_version(server: &Server) -> Result<String, Failure> {
 }
 
 /// The date, the machine and the versions of a measurement.
-fn setting(server: &str) -> Result<String, Failure> {
+fn setting(server: &str) -> Result<Setting, Failure> {
     let output_of = |program: &str, arguments: &[&str]| -> Result<String, Failure> {
         Ok(String::from_utf8(Command::new(program).args(arguments).output()?.stdout)?.trim().to_owned())
     };
     let kernel = output_of("uname", &["-r"])?;
     let kernel: Vec<&str> = kernel.split(['.', '-']).take(2).collect();
     let processors = output_of("nproc", &["--all"])?;
-    Ok(format!(
-        "on {}, on a machine of {processors} cores, with {server} and {} {}; the idle proxies added {:.1} and {:.1} ms",
-        output_of("date", &["+%F"])?,
-        output_of("uname", &["-s"])?,
-        kernel.join("."),
-        network::added_delay(network::NEAR)?.as_secs_f64() * 1e3,
-        network::added_delay(network::FAR)?.as_secs_f64() * 1e3
-    ))
+    let millis = |delay| network::added_delay(delay).map(|added| format!("{:.1}", added.as_secs_f64() * 1e3));
+    Ok(Setting {
+        date: output_of("date", &["+%F"])?,
+        machine: format!("{processors} cores with {} {}", output_of("uname", &["-s"])?, kernel.join(".")),
+        server: server.to_owned(),
+        near_delay: millis(network::NEAR)?,
+        far_delay: millis(network::FAR)?,
+    })
 }

@@ -27,6 +27,7 @@ pub(crate) enum Measure {
     Kept,
     Expired,
     Memory,
+    Writes,
 }
 
 /// The unit of a measure's figures, which decides how they are written.
@@ -55,6 +56,7 @@ impl Measure {
             Self::Overtaken => "most grants during one wait",
             Self::Kept => "locks held to the end",
             Self::Memory => "peak memory, MiB",
+            Self::Writes => "Raft writes per call",
             Self::Untold => "of these, not reported at release",
         }
     }
@@ -66,7 +68,9 @@ impl Measure {
     pub(crate) fn unit(self) -> Unit {
         match self {
             Self::Cycle | Self::Gap | Self::LongGap | Self::LongestWait | Self::AfterExpiry => Unit::Seconds,
-            Self::Rate | Self::Commands | Self::CommandRate | Self::Fairness | Self::Busy => Unit::Quotient,
+            Self::Rate | Self::Commands | Self::CommandRate | Self::Fairness | Self::Writes | Self::Busy => {
+                Unit::Quotient
+            }
             _ => Unit::Count,
         }
     }
@@ -84,6 +88,7 @@ pub(crate) struct Round {
     unserved: Vec<Section>,
     commands: Option<u64>,
     pub(crate) peak_kib: Option<u64>,
+    pub(crate) writes: Option<u64>,
 }
 
 impl Round {
@@ -97,7 +102,7 @@ impl Round {
         let (mut sections, unserved): (Vec<_>, Vec<_>) =
             sections.into_iter().partition(|section| section.entered > 0);
         sections.sort_unstable_by_key(|section| section.entered);
-        Self { workload, from, until, sections, unserved, commands, peak_kib: None }
+        Self { workload, from, until, sections, unserved, commands, peak_kib: None, writes: None }
     }
 
     pub(crate) fn sections(&self) -> usize {
@@ -181,6 +186,7 @@ impl Round {
                 let expired = self.from as f64 / 1e9 + self.workload.expiry.as_secs_f64();
                 seconds(self.sections.first()?.entered) - expired
             }
+            Measure::Writes => self.writes? as f64 / count.max(1.0),
             Measure::Inside => self.inside() as f64,
             Measure::Lost => self.lost().count() as f64,
             Measure::Untold => self.lost().filter(|section| section.told == 0).count() as f64,

@@ -1,5 +1,6 @@
 //! Writes the results as Markdown, with a table for each workload.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
@@ -9,7 +10,7 @@ use lockattr_peers::Failure;
 use crate::chart::{self, Bar, Panel};
 use crate::figure::{LEGEND, grouped};
 use crate::libraries::{self, Library, OURS};
-use crate::results::{Measured, Results, Row};
+use crate::results::{Measured, Results, Row, Setting};
 use crate::workload::{self, Workload};
 
 const HEAD: &str = "# Comparison with other lock libraries
@@ -53,14 +54,20 @@ fn panel(workload: &Workload, measured: &Measured) -> Panel {
 
 /// How to read the tables, when and where the results were measured, and the chart.
 pub(crate) fn overview(results: &Results) -> String {
-    let mut text = format!("{LEGEND}\n\n");
-    let mut settings: Vec<&str> = results.workloads.values().map(|measured| &*measured.setting).collect();
-    settings.sort_unstable();
-    settings.dedup();
-    for setting in settings {
-        writeln!(text, "- Measured {setting}.").ok();
-    }
-    text + "\n![Overview][overview]\n\n[overview]: overview.svg\n"
+    let all = |field: fn(&Setting) -> &str, separator| {
+        let values: BTreeSet<_> =
+            results.workloads.values().map(|measured| field(&measured.setting)).collect();
+        Vec::from_iter(values).join(separator)
+    };
+    format!(
+        "{LEGEND}\n\nMeasured on {}, on {}. The idle proxies added {} ms, and {} ms.\nServers: {}.\n\n\
+         ![Overview][overview]\n\n[overview]: overview.svg\n",
+        all(|setting| &setting.date, " and "),
+        all(|setting| &setting.machine, " or "),
+        all(|setting| &setting.near_delay, " or "),
+        all(|setting| &setting.far_delay, " or "),
+        all(|setting| &setting.server, ", "),
+    )
 }
 
 /// The text with the tables of all results.

@@ -20,8 +20,18 @@ pub(crate) struct Results {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measured {
-    pub(crate) setting: String,
+    pub(crate) setting: Setting,
     pub(crate) rows: Vec<Row>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Setting {
+    pub(crate) date: String,
+    pub(crate) machine: String,
+    pub(crate) server: String,
+    /// The milliseconds that the two proxies added when idle.
+    pub(crate) near_delay: String,
+    pub(crate) far_delay: String,
 }
 
 /// A library's figures.

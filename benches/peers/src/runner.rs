@@ -26,9 +26,12 @@ pub(crate) async fn run_round(
     workload: &Workload,
     worker: impl Fn() -> Result<Command, Failure>,
     monitor: Option<&Monitor>,
+    etcd: Option<std::net::SocketAddr>,
 ) -> Result<(Round, String), Failure> {
     let mut workers = Workers::start(workload, worker)?;
     let version = workers.ready().await?;
+    let writes = || etcd.map(crate::servers::etcd::raft_writes).transpose();
+    let writes_before = writes()?;
     let from = after(now(), PREPARATION);
     let until = after(from, workload.lasts);
     workers.begin(workload, from, until).await?;
@@ -42,6 +45,7 @@ pub(crate) async fn run_round(
     let ((), commands) = tokio::join!(workers.disturb(workload, from), count);
     let sections = workers.end(workload, until).await?;
     let mut round = Round::new(*workload, (from, until), sections, commands);
+    round.writes = writes()?.zip(writes_before).map(|(after, before)| after - before);
     let memory = std::fs::read_to_string(workers.directory.path().join("0.memory"));
     round.peak_kib = memory.ok().and_then(|text| text.parse().ok());
     Ok((round, version))

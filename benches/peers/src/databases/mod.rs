@@ -48,16 +48,23 @@ pub(crate) fn run(common: &crate::Options, options: &Options) -> Result<(), Fail
     let worker = |_: &Library| libraries::rust_worker();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut is_sound = true;
-    for runs in plan.chunk_by(|one, next| one.0 == next.0) {
+    // etcd gets a new server each time: its Lock API can hang once a round's waiters have exited.
+    for runs in plan.chunk_by(|one, next| one.0 == next.0 && one.0 != Store::Etcd) {
         let store = runs[0].0;
         let running = store.start()?;
         let setting = crate::setting(&runtime.block_on(running.describe(store))?)?;
-        println!("Measuring {setting}");
+        println!("Measuring {}", setting.server);
         for (_, case, link) in runs {
             let mut libraries = libraries.clone();
             libraries.retain(|library| library.name != NATIVE || store.has_native_locks());
-            let url = running.url(*link);
-            let comparison = Comparison { libraries: &libraries, worker: &worker, redis: None, url: &url };
+            let url = running.url(*link) + if store == Store::Zookeeper { "?fair=true" } else { "" };
+            let comparison = Comparison {
+                libraries: &libraries,
+                worker: &worker,
+                redis: None,
+                etcd: running.etcd_address(store),
+                url: &url,
+            };
             let rows = runtime.block_on(comparison.run(&common.resize(case.workload)))?;
             is_sound &= rows.iter().all(|row| row.skip_reason.is_none() && row.overlaps == 0);
             print!("{}", report::table(&case.workload, &[(store, *link, &rows)]));

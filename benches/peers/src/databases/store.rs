@@ -10,10 +10,13 @@ use tempfile::TempDir;
 
 use super::workloads::Link;
 use crate::network;
-use crate::servers::Server;
+use crate::servers::etcd::Etcd;
 use crate::servers::mariadb::MariaDb;
 use crate::servers::mongodb::MongoDb;
 use crate::servers::postgres::Postgres;
+use crate::servers::redis::Redis;
+use crate::servers::zookeeper::{self, ZooKeeper};
+use crate::servers::{Server, cluster};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Store {
@@ -22,10 +25,14 @@ pub(super) enum Store {
     Mariadb,
     Mongodb,
     Sqlite,
+    Etcd,
+    Zookeeper,
+    Replicas,
+    Cluster,
 }
 
 pub(super) enum Running {
-    Server { server: Server, proxy: SocketAddr },
+    Server { server: Server, proxy: SocketAddr, replica: Option<Box<Server>> },
     File(TempDir),
 }
 
@@ -36,11 +43,15 @@ impl Store {
             Self::Mariadb => "MariaDB",
             Self::Mongodb => "MongoDB",
             Self::Sqlite => "SQLite",
+            Self::Etcd => "etcd",
+            Self::Zookeeper => "ZooKeeper",
+            Self::Replicas => "Redis with a replica",
+            Self::Cluster => "Redis Cluster",
         }
     }
 
     pub(super) fn has_native_locks(self) -> bool {
-        matches!(self, Self::Postgres | Self::Mariadb)
+        matches!(self, Self::Postgres | Self::Mariadb | Self::Etcd | Self::Zookeeper)
     }
 
     pub(super) fn start(self) -> Result<Running, Failure> {
@@ -54,24 +65,47 @@ impl Store {
             }
             Self::Mongodb => Server::start(MongoDb::standalone(&[])),
             Self::Sqlite => return Ok(Running::File(tempfile::tempdir()?)),
+            Self::Etcd => Server::start(Etcd::standalone()?),
+            Self::Zookeeper => Server::start(ZooKeeper::standalone().setting("forceSync=yes")),
+            Self::Replicas => Server::start(Redis::default()),
+            Self::Cluster => Server::start(cluster::node()?),
         }?;
-        Ok(Running::Server { proxy: network::start(server.endpoint.address(), network::FAR)?, server })
+        let address = server.endpoint.address();
+        let (proxy, mut replica) = (network::start(address, network::FAR)?, None);
+        if self == Self::Cluster {
+            // Otherwise clients would go around the proxy.
+            cluster::send_checked(address, &format!("CONFIG SET cluster-announce-port {}", proxy.port()))?;
+            cluster::join(&[address], 1)?;
+        } else if self == Self::Replicas {
+            replica = Some(Box::new(Server::start(Redis::replica_of(proxy.port()))?));
+        }
+        Ok(Running::Server { server, proxy, replica })
     }
 }
 
 impl Running {
     pub(super) fn url(&self, link: Link) -> String {
-        match (self, link) {
-            (Self::Server { server, .. }, Link::Local) => server.url(),
-            (Self::Server { server, proxy }, Link::Delayed) => server.url_at(*proxy),
-            (Self::File(directory), _) => format!("sqlite://{}/locks.db", directory.path().display()),
+        match self {
+            Self::Server { server, proxy, replica } => {
+                let url = if link == Link::Local { server.url() } else { server.url_at(*proxy) };
+                if replica.is_some() { url + "?replicas=1" } else { url }
+            }
+            Self::File(directory) => format!("sqlite://{}/locks.db", directory.path().display()),
         }
+    }
+
+    pub(super) fn etcd_address(&self, store: Store) -> Option<SocketAddr> {
+        let (Self::Server { server, .. }, Store::Etcd) = (self, store) else { return None };
+        Some(server.endpoint.address())
     }
 
     /// The store's name, with the version of its server.
     pub(super) async fn describe(&self, store: Store) -> Result<String, Failure> {
         let Self::Server { server, .. } = self else { return Ok(store.title().to_owned()) };
-        let url = server.url();
+        let (url, address) = (server.url(), server.endpoint.address());
+        let value = |text: String, name: &str| {
+            text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().to_owned()
+        };
         let version: String = match store {
             Store::Postgres => {
                 let mut connection = PgConnection::connect(&url).await?;
@@ -86,6 +120,14 @@ impl Running {
                 admin.run_command(doc! {"buildInfo": 1}).await?.get_str("version")?.to_owned()
             }
             Store::Sqlite => String::new(),
+            Store::Etcd => {
+                let mut client = lockattr::etcd_client::Client::connect([address.to_string()], None).await?;
+                client.status().await?.version().to_owned()
+            }
+            Store::Zookeeper => value(zookeeper::describe(address)?, "Zookeeper version: "),
+            Store::Replicas | Store::Cluster => {
+                return Ok(format!("Redis {}", value(Redis::send(address, &["INFO"])?, "redis_version:")));
+            }
         };
         Ok(format!("{} {}", store.title(), version.split([' ', '-']).next().unwrap_or_default()))
     }

@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-use super::store::Store::{self, Mariadb, Mongodb, Postgres, Sqlite};
+use super::store::Store::{self, Cluster, Etcd, Mariadb, Mongodb, Postgres, Replicas, Sqlite, Zookeeper};
 use crate::measure::Measure;
 use crate::workload::{CONTENDED, CREW, Crew, Workload, ms};
 
@@ -61,7 +61,21 @@ const PAIRED: Crew = Crew { tasks: 31, own_keys: true, times: 1, stagger: ms(19)
 const WAITING: &[Store] = &[Postgres, Mariadb, Mongodb, Sqlite];
 const THROUGHPUT: &[Store] = &[Postgres, Mariadb, Mongodb];
 
-pub(super) const ALL: [Case; 9] = [
+const BACKLOG: Case = Case {
+    workload: Workload {
+        name: "backlog-50ms",
+        title: "One key, 32 processes, 50 ms of work",
+        text: "A perfectly fair lock serves every call within 1.6 s. Writes include the start, when all processes compete.",
+        measures: &[Measure::Rate, Measure::Busy, Measure::LongestWait, Measure::Writes],
+        crews: &[Crew { processes: 32, section: ms(50), ..CREW }],
+        lasts: ms(20_000),
+        ..BASE
+    },
+    stores: &[Etcd, Zookeeper, Replicas, Cluster],
+    links: &[Link::Delayed],
+};
+
+pub(super) const ALL: [Case; 12] = [
     Case {
         workload: Workload {
             name: "crowd",
@@ -90,6 +104,31 @@ pub(super) const ALL: [Case; 9] = [
         },
         stores: WAITING,
         links: &[Link::Local, Link::Delayed],
+    },
+    BACKLOG,
+    Case {
+        workload: Workload {
+            name: "backlog-5ms",
+            title: "One key, 32 processes, 5 ms of work",
+            text: "The time between two holders dominates.",
+            crews: &[Crew { processes: 32, section: ms(5), ..CREW }],
+            lasts: ms(7000),
+            ..BACKLOG.workload
+        },
+        ..BACKLOG
+    },
+    Case {
+        workload: Workload {
+            name: "backlog-80",
+            title: "One key, 80 processes, 5 ms of work",
+            text: "All processes share the machine with the server.",
+            measures: &[Measure::Rate, Measure::Busy, Measure::LongestWait],
+            crews: &[Crew { processes: 80, section: ms(5), ..CREW }],
+            lasts: ms(7000),
+            ..BASE
+        },
+        stores: THROUGHPUT,
+        ..BACKLOG
     },
     Case {
         workload: Workload {

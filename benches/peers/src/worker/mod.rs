@@ -11,6 +11,7 @@ mod distributed_lock;
 mod hold;
 mod lockattr;
 mod native;
+mod recipes;
 #[cfg(feature = "redisson")]
 mod redisson;
 #[cfg(feature = "libraries")]
@@ -65,6 +66,10 @@ pub fn work(library: &str, version: &str, url: &str, expiry: Duration) -> Result
             "redis-rs" => serve::<by_hand::ByHand>(version, url, expiry).await,
             #[cfg(feature = "libraries")]
             "redis-rs on a thread" => serve::<by_hand::LikeLockattr>(version, url, expiry).await,
+            "native" if url.starts_with("etcd:") => serve::<recipes::EtcdLock>(version, url, expiry).await,
+            "native" if url.starts_with("zookeeper:") => {
+                serve::<recipes::ZooKeeperLock>(version, url, expiry).await
+            }
             "native" => serve::<native::Native>(version, url, expiry).await,
             "lockattr" => serve::<lockattr::Lockattr>(version, url, expiry).await,
             #[cfg(feature = "libraries")]
