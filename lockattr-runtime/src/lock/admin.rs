@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::engine::one_shot::{ADMIN_TIMEOUT, Retry};
 use super::locker::Locker;
-use super::state::retry::Backoff;
 use crate::error::{LIST_RECENT_RUNS_FEATURE_NAME, LockError, Locked, REOPEN_FEATURE_NAME, Step, StoreError};
 use crate::key;
 use crate::lease::{FencingToken, Forced, Record, RecordState, Reopened};
@@ -19,12 +19,13 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// Returns [`LockError::InvalidKey`] if the key is invalid, or [`LockError::Store`] if the store fails.
+    /// Returns [`LockError::InvalidKey`] if the key is invalid, or [`LockError::Store`] if the store fails or does not
+    /// respond within a minute. A read that fails is retried once.
     pub async fn inspect(&self, key: &str) -> Result<Option<Record>, LockError> {
         check_key(key)?;
         for stored in self.candidate_store_keys(key) {
-            let record = self.retry_while_throttled(|| self.shared.store.inspect(&stored)).await;
-            if let Some(record) = record.map_err(|error| self.store_error(key, Step::Inspect, error))? {
+            let request = || self.shared.store.inspect(&stored);
+            if let Some(record) = self.send_admin_request(key, Step::Inspect, request).await? {
                 return Ok(Some(self.strip_key_prefix(record)));
             }
         }
@@ -48,9 +49,8 @@ impl Locker {
     ) -> Result<Vec<Record>, LockError> {
         let full = format!("{}{prefix}", self.prefix);
         let after = after.map(|after| format!("{}{after}", self.prefix));
-        let records =
-            self.retry_while_throttled(|| self.shared.store.list(&full, after.as_deref(), limit)).await;
-        let records = records.map_err(|error| self.store_error(prefix, Step::List, error))?;
+        let request = || self.shared.store.list(&full, after.as_deref(), limit);
+        let records = self.send_admin_request(prefix, Step::List, request).await?;
         Ok(records.into_iter().map(|record| self.strip_key_prefix(record)).collect())
     }
 
@@ -73,15 +73,14 @@ impl Locker {
         let store = &self.shared.store;
         let full = format!("{}{prefix}", self.prefix);
         let after = after.map(|after| format!("{}{after}", self.prefix));
-        let records = self
-            .retry_while_throttled(|| store.list_with_recent_runs(&full, after.as_deref(), limit, within))
-            .await
-            .map_err(|error| self.store_error(prefix, Step::List, error))?
-            .ok_or_else(|| LockError::Unsupported {
+        let request = || store.list_with_recent_runs(&full, after.as_deref(), limit, within);
+        let records = self.send_admin_request(prefix, Step::List, request).await?.ok_or_else(|| {
+            LockError::Unsupported {
                 locked: Locked::from_key(prefix),
                 feature: LIST_RECENT_RUNS_FEATURE_NAME,
                 store: store.name(),
-            })?;
+            }
+        })?;
         Ok(records.into_iter().map(|record| self.strip_key_prefix(record)).collect())
     }
 
@@ -94,8 +93,8 @@ impl Locker {
     ///
     /// Returns [`LockError::Store`] if the store fails.
     pub async fn estimate_usage(&self) -> Result<Option<Usage>, LockError> {
-        let usage = self.retry_while_throttled(|| self.shared.store.estimate_usage(&self.prefix)).await;
-        usage.map_err(|error| self.store_error(&self.prefix, Step::List, error))
+        self.send_admin_request(&self.prefix, Step::List, || self.shared.store.estimate_usage(&self.prefix))
+            .await
     }
 
     /// Forcibly releases the lease on `key` that has `token`, whichever process holds it.
@@ -125,10 +124,8 @@ impl Locker {
         });
         let mut forced = Forced::Changed;
         for stored in self.candidate_store_keys(key) {
-            forced = self
-                .retry_while_throttled(|| self.shared.store.force_release(&stored, token))
-                .await
-                .map_err(|error| self.store_error(key, Step::ForceRelease, error))?;
+            let request = || self.shared.store.force_release(&stored, token);
+            forced = self.send_admin_request(key, Step::ForceRelease, request).await?;
             if forced == Forced::Released {
                 break;
             }
@@ -176,8 +173,7 @@ impl Locker {
             None => (self.store_key(key), FencingToken::new(0)),
         };
         let store = self.shared.store.name();
-        let outcome = self.retry_while_throttled(|| self.shared.store.reopen(&stored, token)).await;
-        match outcome.map_err(|error| self.store_error(key, Step::Reopen, error))? {
+        match self.send_admin_request(key, Step::Reopen, || self.shared.store.reopen(&stored, token)).await? {
             Reopened::Unsupported => Err(LockError::Unsupported {
                 locked: Locked::from_key(key),
                 feature: REOPEN_FEATURE_NAME,
@@ -216,24 +212,23 @@ impl Locker {
         std::iter::once(self.store_key(key)).chain(listed)
     }
 
-    /// Sends `request`, and retries it only while the store briefly throttles it.
-    async fn retry_while_throttled<'a, T>(
+    /// Sends the request of `step`. An error names `what`.
+    async fn send_admin_request<'a, T>(
         &self,
+        what: &str,
+        step: Step,
         request: impl Fn() -> BoxFuture<'a, Result<T, StoreError>>,
-    ) -> Result<T, StoreError> {
-        let env = &self.shared.env;
-        let started = env.now();
-        let mut backoff = Backoff::new(started, started);
-        loop {
-            let error = match request().await {
-                Err(error) if error.retry_after().is_some() && !error.is_unknown() => error,
-                response => return response,
-            };
-            match backoff.next_retry_at(&error, env.now(), env.random()) {
-                Some(at) if env.start_executor().is_ok() => env.sleep_until(at).await,
-                _ => return Err(error),
-            }
-        }
+    ) -> Result<T, LockError> {
+        let (retry, timeout) = match step {
+            // A listing takes as long as the store is large.
+            Step::List => (Retry::Once, Duration::MAX),
+            Step::Inspect => (Retry::Once, ADMIN_TIMEOUT),
+            _ => (Retry::Never, ADMIN_TIMEOUT),
+        };
+        self.shared
+            .send_one_shot(retry, timeout, request)
+            .await
+            .map_err(|error| self.store_error(what, step, error))
     }
 
     fn strip_key_prefix(&self, mut record: Record) -> Record {

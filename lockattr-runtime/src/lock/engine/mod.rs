@@ -5,6 +5,7 @@ pub(crate) mod exit;
 pub(crate) mod handoff;
 pub(crate) mod inner;
 pub(crate) mod journaling;
+pub(crate) mod one_shot;
 pub(crate) mod release;
 pub(crate) mod renewal;
 pub(crate) mod takeover;

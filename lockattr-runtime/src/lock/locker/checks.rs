@@ -1,16 +1,16 @@
 //! The checks of a store: the audit that each locker runs once, and readiness.
 
 use std::collections::HashSet;
-use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Locker;
 use crate::error::{LockError, Locked, Step, StoreError};
+use crate::lock::engine::one_shot::Retry;
 use crate::rt::fork::ProcessLocal;
 use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
-use crate::store::contract::{Finding, Level};
+use crate::store::contract::{Audit, Finding, Level};
 
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(15);
 const READINESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,10 +82,9 @@ impl Locker {
     /// Audits the store's configuration, logs the findings, and keeps the urgent ones for `Locker::warnings`.
     pub(in crate::lock) async fn run_startup_audit(self) -> Result<Self, LockError> {
         let store = self.shared.store.name();
-        let findings = match self.with_store_timeout(AUDIT_TIMEOUT, self.shared.store.audit()).await {
+        let findings = match self.send_audit(AUDIT_TIMEOUT).await {
             Ok(audit) => audit.findings,
             Err(error) => {
-                let error = self.store_error("the store's configuration", Step::Audit, error);
                 // A store that connects lazily sends its first request for the audit, so the store may be unreachable.
                 // If a plain read succeeds, only the audit's diagnostic commands have failed, and the locker is usable.
                 if self.read_probe_key(AUDIT_TIMEOUT).await.is_err() {
@@ -107,15 +106,12 @@ impl Locker {
     }
 
     async fn read_probe_key(&self, limit: Duration) -> Result<(), StoreError> {
-        self.with_store_timeout(limit, self.shared.store.inspect(&self.store_key(PROBE_KEY))).await.map(drop)
+        let key = self.store_key(PROBE_KEY);
+        self.shared.send_one_shot(Retry::Once, limit, || self.shared.store.inspect(&key)).await.map(drop)
     }
 
-    async fn with_store_timeout<T>(
-        &self,
-        limit: Duration,
-        request: impl Future<Output = Result<T, StoreError>>,
-    ) -> Result<T, StoreError> {
-        let response = self.shared.with_timeout(limit, pin!(request)).await;
-        response.unwrap_or_else(|| Err(StoreError::unknown(format!("no response within {limit:?}"))))
+    pub(super) async fn send_audit(&self, limit: Duration) -> Result<Audit, LockError> {
+        let audit = self.shared.send_one_shot(Retry::Once, limit, || self.shared.store.audit()).await;
+        audit.map_err(|error| self.store_error("the store's configuration", Step::Audit, error))
     }
 }

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::engine::inner::LockerInner;
+use super::engine::one_shot::ADMIN_TIMEOUT;
 use crate::error::{LockError, Step};
 use crate::held::Held;
 use crate::key;
@@ -218,9 +219,7 @@ impl Locker {
     ///
     /// Returns [`LockError::Store`] if the store fails.
     pub async fn audit(&self) -> Result<Audit, LockError> {
-        let audit = self.shared.store.audit().await;
-        let mut audit =
-            audit.map_err(|error| self.store_error("the store's configuration", Step::Audit, error))?;
+        let mut audit = self.send_audit(ADMIN_TIMEOUT).await?;
         audit.findings.extend(audit_prefix_for_quotes_or_whitespace(&self.prefix));
         Ok(audit)
     }

@@ -12,10 +12,9 @@ fn faulty_locker() -> (Locker, Faults) {
 async fn a_failed_audit_fails_require_but_not_connect() {
     for fault in [Fault::Refuse, Fault::Hang] {
         let (locker, faults) = faulty_locker();
-        faults.once(Verb::Audit, fault);
+        faults.always(Verb::Audit, fault);
         let locker = locker.run_startup_audit().await.expect("the store is reachable");
         drop(locker.lock("k").acquire().await.expect("the key is free"));
-        faults.once(Verb::Audit, Fault::Refuse);
         assert!(locker.require(Level::P1).await.is_err());
     }
 }

@@ -27,6 +27,7 @@ mod multi_key;
 mod observed;
 mod on_busy;
 mod on_call;
+mod one_shot;
 mod pinned;
 mod release_pacing;
 mod release_responses;

@@ -5,15 +5,14 @@
 mod format;
 
 use std::fmt;
-use std::pin::pin;
 use std::time::Duration;
 
 use super::engine::inner::LockerInner;
+use super::engine::one_shot::Retry;
 use super::engine::release::RELEASE_TIMEOUT;
 use super::engine::renewal;
 use super::locker::Locker;
-use super::state::retry::Backoff;
-use crate::error::{LockError, Locked, LossCause, Step, StoreError, format_causes};
+use crate::error::{LockError, Locked, LossCause, Step, StoreError};
 use crate::held::HeldState;
 use crate::key;
 use crate::lease::{FencingToken, Lease, Mode, Owner, RecordUse, Renewed};
@@ -125,27 +124,9 @@ impl Ticket {
         step: Step,
         request: impl Fn() -> BoxFuture<'a, Result<T, StoreError>>,
     ) -> Result<T, LockError> {
-        let (env, limit) =
-            (&shared.env, shared.extend_timeout_for_slow_store(RELEASE_TIMEOUT, &[self.lease()]));
-        let (mut backoff, mut is_in_doubt) = (Backoff::new(env.now(), env.now() + limit), false);
-        loop {
-            let error = match shared
-                .with_timeout(limit, pin!(shared.throttle.limit_request(env, limit, request())))
-                .await
-            {
-                Some(Ok(response)) => return Ok(response),
-                Some(Err(error)) if is_in_doubt => {
-                    StoreError::unknown(format_causes(&error)).with_retry_policy_of(&error)
-                }
-                Some(Err(error)) => error,
-                None => StoreError::unknown(format!("no response within {limit:.0?}")),
-            };
-            let Some(retry_at) = backoff.next_retry_at(&error, env.now(), env.random()) else {
-                return Err(LockError::store_error(&self.key, step, shared.store.name(), error));
-            };
-            is_in_doubt = error.is_unknown();
-            env.sleep_until(retry_at).await;
-        }
+        let limit = shared.extend_timeout_for_slow_store(RELEASE_TIMEOUT, &[self.lease()]);
+        let response = shared.send_one_shot(Retry::UntilTimeout, limit, request).await;
+        response.map_err(|error| LockError::store_error(&self.key, step, shared.store.name(), error))
     }
 }
 

@@ -50,3 +50,15 @@ async fn two_idle_minutes_close_the_connections_except_those_of_a_holder() {
     assert!(!other_server.execute(OTHER_CONNECTIONS).await.is_empty());
     locker.lock("k").run(async |_| ()).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_read_succeeds_after_the_server_has_closed_the_connections() {
+    let server = Server::start(&["fsync=off"]);
+    let locker = used_locker(&server).await;
+    let terminate = "select pg_terminate_backend(pid, 5000) from pg_stat_activity \
+                     where pid <> pg_backend_pid() and backend_type = 'client backend'";
+    assert!(!server.execute(terminate).await.is_empty());
+    locker.leader("job").await.unwrap();
+    assert!(!server.execute(terminate).await.is_empty());
+    locker.list("", None, 1).await.unwrap();
+}
