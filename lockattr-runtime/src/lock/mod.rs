@@ -2,14 +2,18 @@
 //!
 //! From the bottom up: `state`, `engine`, then `scope`, `guard` and `locker`, then `acquire`, then the rest of the API.
 
+// Rustdoc lists the methods of `Locker` in the order of these modules.
+mod connect;
+
+mod builder;
+mod locker;
+
 mod acquire;
 mod admin;
 mod blocking;
-mod builder;
 mod engine;
 mod gc;
 mod guard;
-mod locker;
 mod on_busy;
 mod scope;
 mod self_test;

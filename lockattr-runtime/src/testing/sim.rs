@@ -229,7 +229,9 @@ impl Locker {
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn simulated(store: impl Store, machine: &SimMachine) -> Self {
-        Self::from_parts(erase(store), Arc::new(machine.clone()))
+        let locker = Self::from_parts(erase(store), Arc::new(machine.clone()));
+        locker.shared.finish_opening(&*locker.shared.store, Duration::ZERO, false);
+        locker
     }
 }
 

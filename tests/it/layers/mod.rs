@@ -46,6 +46,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "lock::locker",
         ],
     ),
+    ("lock::connect", &["rt", "store::contract", "store::connect", "lock::state", "lock::locker"]),
     ("registry", &["rt", "lock"]),
     ("macro_support", &["rt", "held", "lock", "registry"]),
 ];

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
-use super::journaling::Journaling;
+use super::journaling::{Journaling, TakeoverSetting};
 use super::throttle::Throttle;
 use crate::error::StoreError;
 use crate::lease::{Holder, Lease, Mode, Owner};
@@ -122,12 +122,17 @@ impl LockerInner {
         Arc::as_ptr(&self.store).addr()
     }
 
-    /// Records how long connecting to the store took. If it was slow, timeouts are raised, because any request may have
-    /// to open a new connection.
-    pub(crate) fn record_connect_time(&self, elapsed: Duration) {
+    /// Applies what opening `store` has shown. Every constructor calls this, a lazy one before callers can use the store.
+    pub(crate) fn finish_opening(&self, store: &dyn ErasedStore, elapsed: Duration, is_audit_due: bool) {
+        // Any request may have to open a new connection.
         if elapsed > Duration::from_millis(500) {
             self.min_timeout_per_key.get_or_init(|| (elapsed * 2).min(Duration::from_secs(10)));
         }
+        let info = store.takeover_info();
+        if let Some(directory) = info.directory.filter(|_| info.is_requested && self.journaling.is_unset()) {
+            self.journaling.configure(TakeoverSetting::Requested(directory));
+        }
+        self.is_audit_due.store(is_audit_due, Ordering::Relaxed);
     }
 
     /// Extends the `usual` timeout of a request for `leases` if the store has high latency.

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::Locker;
+use super::{CONNECT_LOG_TARGET as LOG_TARGET, Locker};
 use crate::error::{LockError, Locked, Step, StoreError};
 use crate::lock::engine::one_shot::Retry;
 use crate::rt::fork::ProcessLocal;
@@ -16,8 +16,6 @@ const AUDIT_TIMEOUT: Duration = Duration::from_secs(15);
 const READINESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// It is only ever read.
 const PROBE_KEY: &str = "lockattr-connect";
-/// That of earlier releases, for the sake of users' log filters.
-const LOG_TARGET: &str = "lockattr_runtime::lock::locker::connect";
 /// Bounds the memory of a process that keeps opening new stores.
 const MAX_AUDITED_LOCATIONS: usize = 1024;
 
@@ -29,8 +27,9 @@ fn stable_location(store: &dyn ErasedStore) -> Option<String> {
     store.takeover_info().stable_location.or_else(|| store.location())
 }
 
-pub(super) fn has_been_audited(store: &dyn ErasedStore) -> bool {
-    stable_location(store).is_some_and(|location| AUDITED_LOCATIONS.get().lock().contains(&location))
+pub(super) fn needs_background_audit(store: &dyn ErasedStore) -> bool {
+    store.takeover_info().is_auditable
+        && stable_location(store).is_none_or(|location| !AUDITED_LOCATIONS.get().lock().contains(&location))
 }
 
 fn remember_audit(store: &dyn ErasedStore) {

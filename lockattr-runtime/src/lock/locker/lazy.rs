@@ -2,15 +2,12 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Locker;
 use crate::error::{LockError, Locked, Step, StoreError};
-use crate::lock::engine::journaling::TakeoverSetting;
 use crate::lock::state::retry::Backoff;
 use crate::options::Wait;
-use crate::rt::env::SystemEnv;
 use crate::rt::future::run_until_cancelled;
 use crate::store::connect::lazy::LazyStore;
 use crate::time::Moment;
@@ -41,21 +38,18 @@ impl Locker {
     /// Returns [`LockError::Setup`] if the URL is invalid, or the store's Cargo feature is disabled.
     pub fn connect_lazy(url: &str) -> Result<Self, LockError> {
         let store = LazyStore::new(url)?;
-        let locker = Self::from_parts(Arc::new(Arc::clone(&store)), Arc::new(SystemEnv::new()));
-        locker.shared.is_audit_due.store(true, Ordering::Relaxed);
+        let locker = Self::in_this_process(Arc::new(Arc::clone(&store)));
+        // `share_takeover_lock` may need the URL's takeover setting before the store is open.
+        locker.shared.finish_opening(&store, Duration::ZERO, false);
         let shared = Arc::downgrade(&locker.shared);
         store.on_open.get_or_init(|| {
             Box::new(move |store, elapsed| {
-                let (Some(shared), takeover) = (shared.upgrade(), store.takeover_info()) else { return };
-                shared.record_connect_time(elapsed);
-                if let Some(directory) =
-                    takeover.directory.filter(|_| takeover.is_requested && shared.journaling.is_unset())
-                {
-                    shared.journaling.configure(TakeoverSetting::Requested(directory));
+                if let Some(shared) = shared.upgrade() {
+                    shared.finish_opening(store, elapsed, true);
                 }
             })
         });
-        Ok(locker.with_takeover_from_environment())
+        Ok(locker)
     }
 
     /// Opens a lazy store for a call that began at `started`, unless the locker shuts down first.

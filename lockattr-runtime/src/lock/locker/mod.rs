@@ -1,7 +1,6 @@
 //! The `Locker` type: one store and its settings.
 
 mod checks;
-mod connect;
 mod lazy;
 mod takeover;
 
@@ -17,10 +16,11 @@ use crate::held::Held;
 use crate::key;
 use crate::options::{LockOptions, Wait};
 use crate::rt::env::{Env, SystemEnv};
-use crate::store::connect::is_built_in_and_persistent;
 use crate::store::contract::erased::{ErasedStore, erase};
 use crate::store::contract::{Audit, Finding, Level, Store};
 
+/// That of earlier releases, for the sake of users' log filters.
+pub(super) const CONNECT_LOG_TARGET: &str = "lockattr_runtime::lock::locker::connect";
 const MAX_PREFIX_BYTES: usize = 128;
 /// The default limit on tasks waiting in one locker.
 const DEFAULT_MAX_WAITERS: usize = 1_000_000;
@@ -73,11 +73,10 @@ impl Locker {
     /// [`connect_with`](Self::connect_with) audits first, and can retry.
     #[must_use]
     pub fn new(store: impl Store) -> Self {
-        let is_auditable = is_built_in_and_persistent(&store);
-        let locker = Self::from_parts(erase(store), Arc::new(SystemEnv::new()));
-        let is_audit_due = is_auditable && !checks::has_been_audited(&*locker.shared.store);
-        locker.shared.is_audit_due.store(is_audit_due, Ordering::Relaxed);
-        locker.with_takeover_from_environment()
+        let locker = Self::in_this_process(erase(store));
+        let store = &*locker.shared.store;
+        locker.shared.finish_opening(store, Duration::ZERO, checks::needs_background_audit(store));
+        locker
     }
 
     /// Returns configuration problems that may break mutual exclusion, such as a quoted prefix, a second
@@ -96,6 +95,11 @@ impl Locker {
             .collect()
     }
 
+    /// A locker with the real clock and environment variables, as opposed to a simulated one.
+    pub(super) fn in_this_process(store: Arc<dyn ErasedStore>) -> Self {
+        Self::from_parts(store, Arc::new(SystemEnv::new())).with_takeover_from_environment()
+    }
+
     pub(crate) fn from_parts(store: Arc<dyn ErasedStore>, env: Env) -> Self {
         let prefix = Arc::from(store.default_prefix());
         let shared = LockerInner::new(store, env);
@@ -107,7 +111,6 @@ impl Locker {
             max_waiters: DEFAULT_MAX_WAITERS,
             defaults: None,
         }
-        .with_takeover_from_store_options()
     }
 
     /// Sets the prefix for all keys, replacing the store's default. It may be empty.

@@ -78,14 +78,6 @@ impl Locker {
         get_or_create_journal(&self.shared).map(Journal::share_lock).transpose()
     }
 
-    pub(super) fn with_takeover_from_store_options(self) -> Self {
-        let info = self.shared.store.takeover_info();
-        match info.directory {
-            Some(directory) if info.is_requested => self.takeover_dir(directory),
-            _ => self,
-        }
-    }
-
     pub(super) fn with_takeover_from_environment(self) -> Self {
         // The memory store's locks end with their process.
         match std::env::var_os(DIRECTORY_VARIABLE).filter(|_| self.shared.store.name() != "memory") {

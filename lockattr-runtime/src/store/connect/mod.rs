@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use self::scheme::{opener_for_scheme, split_known_scheme};
 use super::backend::quorum::Quorum;
-use super::contract::Store;
 use super::contract::erased::{ErasedStore, erase};
 use super::support::scheme::resolve_scheme_alias;
 use crate::error::LockError;
@@ -26,17 +25,6 @@ pub(crate) async fn connect(url: &str) -> Result<Arc<dyn ErasedStore>, LockError
         }
         _ => connect_single(url).await,
     }
-}
-
-/// Whether `store` is a backend of this crate with settings to audit. Its name does not tell, since a custom store may
-/// have any, and must get no calls that earlier releases did not make.
-pub(crate) fn is_built_in_and_persistent(store: &impl Store) -> bool {
-    let type_name = std::any::type_name_of_val(store);
-    !matches!(store.name(), "memory" | "quorum")
-        && type_name.contains("lockattr_runtime::store::backend::")
-        && type_name
-            .split('<')
-            .all(|path| path.starts_with("lockattr_runtime::") || path.starts_with("alloc::"))
 }
 
 /// Opens a member of a quorum. It connects lazily if possible, so that one unavailable server does not prevent the

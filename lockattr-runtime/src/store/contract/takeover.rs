@@ -12,4 +12,6 @@ pub struct TakeoverInfo {
     pub(crate) directory: Option<PathBuf>,
     /// Whether the store's options turn takeover on.
     pub(crate) is_requested: bool,
+    /// Whether `Locker::new` audits the store. A custom store must get no requests that earlier releases did not send.
+    pub(crate) is_auditable: bool,
 }

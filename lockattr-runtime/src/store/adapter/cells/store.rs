@@ -20,7 +20,7 @@ use crate::store::adapter::cas::CasBackend;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
 use crate::store::contract::{
-    Audit, Feature, Store, TtlRange, Usage, WaitlistRequest, WaitlistStatus, Watch,
+    Audit, Feature, Store, TakeoverInfo, TtlRange, Usage, WaitlistRequest, WaitlistStatus, Watch,
 };
 use crate::store::dispatch::{Dispatcher, Priority};
 use crate::store::rules::clock::Clock;
@@ -53,6 +53,7 @@ pub struct CellStore<C: Cells> {
     /// Caches [`Cells::has_watch`].
     has_watch: Arc<OnceLock<bool>>,
     has_waitlist: bool,
+    pub(crate) is_built_in: bool,
 }
 
 impl<C: Cells> Clone for CellStore<C> {
@@ -61,7 +62,7 @@ impl<C: Cells> Clone for CellStore<C> {
             inner: Arc::clone(&self.inner),
             admission: self.admission.clone(),
             has_watch: Arc::clone(&self.has_watch),
-            has_waitlist: self.has_waitlist,
+            ..*self
         }
     }
 }
@@ -96,6 +97,7 @@ impl<C: Cells> CellStore<C> {
         let clock = cells.server_clock().map_or(clock, Clock::Server);
         Self {
             admission: dispatcher.is_none().then(|| Arc::new(Admission::new(cells.max_concurrency(), &env))),
+            is_built_in: dispatcher.is_some(),
             inner: Arc::new(CellStoreInner::new(cells, clock, dispatcher)),
             has_watch: Arc::default(),
             has_waitlist: false,
@@ -188,6 +190,10 @@ impl<C: Cells> Store for CellStore<C> {
 
     fn location(&self) -> Option<String> {
         self.cells().location()
+    }
+
+    fn takeover_info(&self) -> TakeoverInfo {
+        TakeoverInfo { is_auditable: self.is_built_in, ..TakeoverInfo::default() }
     }
 
     fn default_prefix(&self) -> &'static str {

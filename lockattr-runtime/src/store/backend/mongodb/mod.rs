@@ -28,7 +28,9 @@ use crate::lease::{
 };
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::{cas, waitlist};
-use crate::store::contract::{Audit, Feature, Store, Usage, WaitlistRequest, WaitlistStatus, Watch};
+use crate::store::contract::{
+    Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
+};
 use crate::store::dispatch::Dispatcher;
 use crate::store::support::listener::Listener;
 use crate::store::support::tls;
@@ -139,6 +141,10 @@ impl Store for MongoDbStore {
 
     fn location(&self) -> Option<String> {
         Some(self.connection.location())
+    }
+
+    fn takeover_info(&self) -> TakeoverInfo {
+        TakeoverInfo { is_auditable: true, ..TakeoverInfo::default() }
     }
 
     fn supports(&self, feature: Feature) -> bool {

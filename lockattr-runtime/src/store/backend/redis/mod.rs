@@ -42,7 +42,9 @@ use crate::lease::{
 };
 use crate::rt::abandoned;
 use crate::store::adapter::cas;
-use crate::store::contract::{Audit, Feature, Store, Usage, WaitlistRequest, WaitlistStatus, Watch};
+use crate::store::contract::{
+    Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
+};
 use crate::store::rules::ops::Reopen;
 
 /// Stores locks in Redis 6 or later, or Valkey.
@@ -117,6 +119,10 @@ impl Store for RedisStore {
 
     fn default_prefix(&self) -> &'static str {
         DEFAULT_PREFIX
+    }
+
+    fn takeover_info(&self) -> TakeoverInfo {
+        TakeoverInfo { is_auditable: true, ..TakeoverInfo::default() }
     }
 
     fn supports(&self, feature: Feature) -> bool {

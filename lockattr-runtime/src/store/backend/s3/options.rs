@@ -57,13 +57,11 @@ impl S3Options {
             (Connection::new(&url, self.credentials).map_err(setup)?, url.location());
         let verify =
             async move { audit::require_conditional_writes(&mut connection).await.map(|()| connection) };
-        match run_in_background(verify).await {
-            Ok(connection) => Ok(S3Store::new(S3 {
-                endpoint_finding: audit::check_endpoint(&connection, &url).await,
-                connection,
-                location,
-            })),
-            Err(error) => Err(LockError::store_error(&location, Step::Connect, "s3", error)),
-        }
+        let failed = |error| LockError::store_error(&location, Step::Connect, "s3", error);
+        let connection = run_in_background(verify).await.map_err(failed)?;
+        let endpoint_finding = audit::check_endpoint(&connection, &url).await;
+        let mut store = S3Store::new(S3 { connection, location, endpoint_finding });
+        store.is_built_in = true;
+        Ok(store)
     }
 }

@@ -197,6 +197,7 @@ fn takeover_info(database: &Path, takeover_option: Option<bool>) -> TakeoverInfo
         stable_location,
         directory: (takeover_option != Some(false)).then(|| PathBuf::from(directory)),
         is_requested: takeover_option == Some(true),
+        is_auditable: true,
     }
 }
 

@@ -259,7 +259,8 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     fn takeover_info(&self) -> TakeoverInfo {
-        TakeoverInfo { stable_location: D::describe_configured_table_location(self), ..Default::default() }
+        let stable_location = D::describe_configured_table_location(self);
+        TakeoverInfo { stable_location, is_auditable: true, ..Default::default() }
     }
 
     fn supports(&self, feature: Feature) -> bool {

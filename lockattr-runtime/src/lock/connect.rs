@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Locker;
+use super::locker::{CONNECT_LOG_TARGET, Locker};
 use crate::error::LockError;
 use crate::lock::state::retry::Backoff;
 use crate::options::Wait;
@@ -53,9 +53,8 @@ impl Locker {
 
     async fn connect_once(open: impl Future<Output = OpenResult>) -> Result<Self, LockError> {
         let started = Moment::now();
-        let locker = Self::from_parts(open.await?, Arc::new(SystemEnv::new()));
-        let locker = locker.with_takeover_from_environment().run_startup_audit().await?;
-        locker.shared.record_connect_time(Moment::now().since(started));
+        let locker = Self::in_this_process(open.await?).run_startup_audit().await?;
+        locker.shared.finish_opening(&*locker.shared.store, Moment::now().since(started), false);
         Ok(locker)
     }
 
@@ -141,7 +140,7 @@ impl Locker {
                 return result;
             };
             if !std::mem::replace(&mut is_logged, true) {
-                tracing::warn!(%error, "failed to connect, retrying");
+                tracing::warn!(target: CONNECT_LOG_TARGET, %error, "failed to connect, retrying");
             }
             env.sleep_until(at).await;
         }
