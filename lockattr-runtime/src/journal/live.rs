@@ -26,7 +26,6 @@ use crate::rt::sync::Mutex;
 pub(crate) struct Journal {
     fork_guard: ForkGuard,
     directory: Directory,
-    identity: Identity,
     pid: u32,
     file_name: String,
     /// Read-only, so that a child process that shares the lock cannot write.
@@ -65,12 +64,18 @@ impl Journal {
             fork_guard: ForkGuard::new(),
             scanner: Scanner::new(directory.clone(), identity),
             directory,
-            identity,
             pid,
             file_name,
             locked_file: Arc::new(locked_file),
             writer: Mutex::new(writer),
         })
+    }
+
+    /// Assigns a journal that has no leases yet to another store.
+    pub(crate) fn set_store(&self, store_id: &str) -> io::Result<()> {
+        let (identity, writer) = (Identity::new(store_id)?, self.writer.lock());
+        *self.scanner.identity.lock() = identity;
+        writer.file.write_all_at(&identity.header_for(&writer.file)?.encode(), 0)
     }
 
     /// Lists one owner's leases. After an error some may be listed, so the owner must still be removed.
@@ -126,7 +131,8 @@ impl Journal {
     /// Removes some of the stale files in the directory.
     pub(crate) fn sweep(&self) {
         if !self.fork_guard.is_forked() {
-            sweep::sweep(&self.directory, &self.identity, SystemTime::now());
+            let identity = *self.scanner.identity.lock();
+            sweep::sweep(&self.directory, &identity, SystemTime::now());
         }
     }
 

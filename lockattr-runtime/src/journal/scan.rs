@@ -42,7 +42,7 @@ impl DeadJournal {
 #[derive(Debug)]
 pub(super) struct Scanner {
     directory: Directory,
-    identity: Identity,
+    pub(super) identity: Mutex<Identity>,
     /// The files for which a [`DeadJournal`] exists. Weak references let that be dropped without taking a mutex.
     claims: Mutex<HashMap<FileId, Weak<()>>>,
     /// [`Moment::NEVER`] while a full scan runs.
@@ -53,7 +53,7 @@ impl Scanner {
     pub(super) fn new(directory: Directory, identity: Identity) -> Self {
         Self {
             directory,
-            identity,
+            identity: Mutex::new(identity),
             claims: Mutex::default(),
             next_full_scan: Mutex::new(Moment::from_nanos(0)),
         }
@@ -102,7 +102,7 @@ impl Scanner {
     fn claim_if_dead(&self, file: &File) -> Option<Arc<()>> {
         // The header comes first: a file without one may be new, and its creator's attempt to lock it must not fail.
         let header = identity::read_header(file)?;
-        if !identity::try_lock_shared(file) || header != self.identity.header_for(file).ok()? {
+        if !identity::try_lock_shared(file) || header != self.identity.lock().header_for(file).ok()? {
             return None;
         }
         let mut claims = self.claims.lock();

@@ -22,6 +22,10 @@ impl Journal {
         Err(unsupported())
     }
 
+    pub(crate) fn set_store(&self, _store_id: &str) -> io::Result<()> {
+        Err(unsupported())
+    }
+
     pub(crate) fn add(&self, _leases: &[Lease]) -> io::Result<()> {
         Err(unsupported())
     }

@@ -36,6 +36,8 @@ pub(super) enum Action {
     Spawn,
     /// The same, and gives it the takeover lock.
     SpawnWithLock,
+    /// Connects lazily, and shares the takeover lock before that.
+    ShareBeforeConnecting,
     /// Reports the statement that pins the first lock.
     #[cfg(feature = "postgres")]
     Pin,
@@ -128,10 +130,16 @@ async fn run_child(plan: &Plan) {
         write_file(directory, "statement", &store.pin_statement(&guards[0].held()).unwrap());
         return wait_to_be_killed(directory).await;
     }
-    let locker = plan.settings.connect().await;
+    let locker = if matches!(plan.action, Action::ShareBeforeConnecting) {
+        let locker = plan.settings.apply(Locker::connect_lazy(&plan.settings.url).unwrap());
+        assert!(locker.share_takeover_lock().unwrap().is_some());
+        locker
+    } else {
+        plan.settings.connect().await
+    };
     let mut guards = acquire_all(&locker, plan).await;
     match plan.action {
-        Action::Hold => {}
+        Action::Hold | Action::ShareBeforeConnecting => {}
         Action::Release | Action::ReleaseAndExit => {
             while let Some(guard) = guards.pop() {
                 guard.release().await.unwrap();

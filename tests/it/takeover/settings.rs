@@ -4,7 +4,7 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use super::fixture::{Call, Fixture, Settings, journals_of};
-use super::holder::Holder;
+use super::holder::{Action, Holder};
 
 const SQLITE_DIR: &str = "locks.db-takeover";
 
@@ -127,4 +127,16 @@ async fn the_memory_store_ignores_the_variable() {
     };
     let _holder = Holder::start(&settings, &[Call::Exclusive]).await;
     assert!(created_directories(&fixture).is_empty());
+}
+
+#[tokio::test]
+async fn a_lazy_locker_can_share_its_lock_before_it_connects() {
+    let fixture = Fixture::sqlite();
+    let url = format!("{}?takeover=true", fixture.settings.url);
+    for settings in [Settings { url, ..fixture.settings.without_directory() }, fixture.settings.clone()] {
+        for _ in 0..2 {
+            Holder::start_with(&settings, &[Call::Exclusive], Action::ShareBeforeConnecting).await.kill();
+        }
+        settings.try_acquire(Call::Exclusive).await.unwrap().release().await.unwrap();
+    }
 }

@@ -4,8 +4,8 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Once, OnceLock};
 
 use crate::journal::{DeadJournal, Journal};
 use crate::lease::{Lease, Owner};
@@ -42,6 +42,8 @@ pub(crate) enum TakeoverSetting {
 
 struct OpenJournal {
     journal: Journal,
+    /// Set if the journal was created before its lazy store was open, and so before the store's location was known.
+    relocation: Option<Once>,
     /// Makes the exit hook run, which removes the file if it is empty.
     _exit_delay: ExitDelay,
 }
@@ -70,32 +72,28 @@ impl Journaling {
 
     /// Creates the journal, unless that has been tried before. Returns whether this call has created it.
     pub(super) fn create_once(&self, store: &dyn ErasedStore) -> bool {
-        if self.journal.get().is_some() {
+        let store_id = || format!("{} {}", store.name(), store.stable_location().unwrap_or_default());
+        let is_open = store.open_if_lazy().is_none();
+        if let Some(created) = self.journal.get() {
+            if is_open && let Some(OpenJournal { journal, relocation: Some(once), .. }) = created {
+                // After a failure, the leases only expire.
+                once.call_once(|| drop(journal.set_store(&store_id())));
+            }
             return false;
         }
         let setting = self.setting.lock().clone();
         let (TakeoverSetting::Requested(directory) | TakeoverSetting::ByDefault(directory)) = setting else {
             return false;
         };
-        let mut outcome = None;
+        let mut outcome = Ok(false);
         self.journal.get_or_init(|| {
-            let location = store.takeover_info().stable_location.or_else(|| store.location());
-            let store_id = format!("{} {}", store.name(), location.unwrap_or_default());
-            match Journal::create(&directory, &store_id) {
-                Ok(journal) => {
-                    outcome = Some(Ok(()));
-                    Some(OpenJournal { journal, _exit_delay: ExitDelay::register() })
-                }
-                Err(error) => {
-                    outcome = Some(Err(error));
-                    None
-                }
-            }
+            let journal =
+                Journal::create(&directory, &store_id()).map_err(|error| outcome = Err(error)).ok()?;
+            outcome = Ok(true);
+            let relocation = (!is_open).then(Once::new);
+            Some(OpenJournal { journal, relocation, _exit_delay: ExitDelay::register() })
         });
-        if let Some(Err(error)) = &outcome {
-            self.report_failure(store.name(), error);
-        }
-        matches!(outcome, Some(Ok(())))
+        outcome.inspect_err(|error| self.report_failure(store.name(), error)).unwrap_or(false)
     }
 
     pub(super) fn add_entry(&self, leases: &[Lease], store: &'static str) {

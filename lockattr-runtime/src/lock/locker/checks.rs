@@ -22,14 +22,9 @@ const MAX_AUDITED_LOCATIONS: usize = 1024;
 /// The stores that have been audited in the background. Some programs create a locker for every call.
 static AUDITED_LOCATIONS: ProcessLocal<Mutex<HashSet<String>>> = ProcessLocal::new();
 
-/// A store's `location` can become more precise during the audit.
-fn stable_location(store: &dyn ErasedStore) -> Option<String> {
-    store.takeover_info().stable_location.or_else(|| store.location())
-}
-
 pub(super) fn needs_background_audit(store: &dyn ErasedStore) -> bool {
     store.takeover_info().is_auditable
-        && stable_location(store).is_none_or(|location| !AUDITED_LOCATIONS.get().lock().contains(&location))
+        && store.stable_location().is_none_or(|location| !AUDITED_LOCATIONS.get().lock().contains(&location))
 }
 
 fn remember_audit(store: &dyn ErasedStore) {
@@ -37,7 +32,7 @@ fn remember_audit(store: &dyn ErasedStore) {
     if audited.len() >= MAX_AUDITED_LOCATIONS {
         audited.clear();
     }
-    audited.extend(stable_location(store));
+    audited.extend(store.stable_location());
 }
 
 impl Locker {

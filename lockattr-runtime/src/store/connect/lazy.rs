@@ -185,9 +185,17 @@ impl ErasedStore for Arc<LazyStore> {
         self.store.get().map_or(Duration::MAX, |store| store.retention())
     }
 
+    fn takeover_info(&self) -> TakeoverInfo {
+        #[cfg(feature = "sqlite-system")]
+        if self.name == "sqlite" && self.store.get().is_none() {
+            let url = resolve_scheme_alias(self.url.trim());
+            return crate::store::backend::sqlite::url::takeover_info(&url).unwrap_or_default();
+        }
+        self.store.get().map(|store| store.takeover_info()).unwrap_or_default()
+    }
+
     forward_or_default! {
         location() -> Option<String>;
-        takeover_info() -> TakeoverInfo;
         ttl_range() -> TtlRange;
         supports(feature: Feature) -> bool;
         offsets_windows() -> bool;

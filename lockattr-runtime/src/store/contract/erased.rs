@@ -27,6 +27,10 @@ pub(crate) trait ErasedStore: Send + Sync {
     fn name(&self) -> &'static str;
     fn location(&self) -> Option<String>;
     fn takeover_info(&self) -> TakeoverInfo;
+    /// Unlike `location`, this does not become more precise during the audit.
+    fn stable_location(&self) -> Option<String> {
+        self.takeover_info().stable_location.or_else(|| self.location())
+    }
     fn default_prefix(&self) -> &'static str;
     fn ttl_range(&self) -> TtlRange;
     fn supports(&self, feature: Feature) -> bool;

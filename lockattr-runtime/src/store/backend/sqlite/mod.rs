@@ -14,7 +14,7 @@ mod options;
 mod pin;
 mod queries;
 mod records;
-mod url;
+pub(crate) mod url;
 mod watch;
 
 use std::future::Future;

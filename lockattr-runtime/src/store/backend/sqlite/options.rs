@@ -47,7 +47,7 @@ pub struct SqliteOptions {
     busy_timeout: Duration,
     allow_network_file_system: bool,
     /// `None` leaves the choice to the locker.
-    takeover: Option<bool>,
+    pub(super) takeover: Option<bool>,
     clock: Clock,
     boot_id_override: Option<Box<str>>,
 }
@@ -188,7 +188,7 @@ impl SqliteOptions {
 }
 
 /// Uses the canonical path, so that processes agree even if they reach the database through a symbolic link or `..`.
-fn takeover_info(database: &Path, takeover_option: Option<bool>) -> TakeoverInfo {
+pub(super) fn takeover_info(database: &Path, takeover_option: Option<bool>) -> TakeoverInfo {
     let database = database.canonicalize().unwrap_or_else(|_| database.to_owned());
     let stable_location = Some(format!("sqlite:{}", database.display()));
     let mut directory = database.into_os_string();

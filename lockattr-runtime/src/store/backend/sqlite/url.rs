@@ -5,10 +5,17 @@ use std::time::Duration;
 
 use super::SqliteOptions;
 use super::connection::path::has_windows_drive;
+use crate::store::contract::TakeoverInfo;
 use crate::store::support::url::{percent_decode, split, unknown_or_invalid_parameter_error};
 
 /// Parameters that other drivers accept, which suggest that the URL is that of an application's database.
 const APPLICATION_DB_PARAMETERS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
+
+/// The takeover settings of a database that is not open yet.
+pub(crate) fn takeover_info(url: &str) -> Option<TakeoverInfo> {
+    let (options, path) = parse_options_and_path(url.split_once(':')?.1).ok()?;
+    Some(super::options::takeover_info(&std::path::absolute(path).ok()?, options.takeover))
+}
 
 /// Parses the options and the path from the part after the scheme. An error may quote the path and a parameter's name.
 pub(crate) fn parse_options_and_path(rest: &str) -> Result<(SqliteOptions, String), String> {
