@@ -1,9 +1,7 @@
 //! Prints the library's warnings about a skipped or repeated job or an unusable takeover directory, and with
 //! `--verbose` its takeovers. Its other tracing events are dropped, because they would repeat the CLI's own messages.
-//! An unrecorded success is only noted, for `run` to report.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
@@ -14,17 +12,8 @@ use crate::exit::print_stderr;
 const OPERATOR_WARNING_TARGET: &str = "lockattr_runtime::store::operator";
 /// The start of the targets that warn about a schedule, or about a call that disagrees with its schedule.
 const SCHEDULE_TARGET_PREFIXES: [&str; 2] = ["lockattr_runtime::schedule", "lockattr_runtime::observe::jobs"];
-const UNRECORDED_SUCCESS_TARGET: &str = "lockattr_runtime::unrecorded_success";
 const TAKEOVER_TARGET: &str = "lockattr_runtime::observe::takeover";
 const TAKEOVER_DIRECTORY_TARGET: &str = "lockattr_runtime::observe::takeover::directory";
-
-static IS_SUCCESS_UNRECORDED: AtomicBool = AtomicBool::new(false);
-
-/// Whether the library has warned that the success of a `rerun_failed` run was not recorded. The result of a release
-/// does not show that.
-pub(crate) fn has_failed_to_record_success() -> bool {
-    IS_SUCCESS_UNRECORDED.load(Ordering::Acquire)
-}
 
 pub(crate) fn install_warning_subscriber(prints_takeovers: bool) {
     // This fails only if there is a subscriber already.
@@ -43,18 +32,10 @@ impl Subscriber for WarningSubscriber {
         }
         let is_schedule_warning = *metadata.level() == Level::WARN
             && SCHEDULE_TARGET_PREFIXES.iter().any(|prefix| target.starts_with(prefix));
-        is_schedule_warning
-            || matches!(
-                target,
-                OPERATOR_WARNING_TARGET | TAKEOVER_DIRECTORY_TARGET | UNRECORDED_SUCCESS_TARGET
-            )
+        is_schedule_warning || matches!(target, OPERATOR_WARNING_TARGET | TAKEOVER_DIRECTORY_TARGET)
     }
 
     fn event(&self, event: &Event<'_>) {
-        if event.metadata().target() == UNRECORDED_SUCCESS_TARGET {
-            IS_SUCCESS_UNRECORDED.store(true, Ordering::Release);
-            return;
-        }
         let prefix = if event.metadata().target() == TAKEOVER_TARGET { "" } else { "warning: " };
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
             if field.name() == "message" {

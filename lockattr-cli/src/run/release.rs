@@ -15,7 +15,6 @@ use super::wait::{RELEASE_FLUSH_TIMEOUT, try_shutdown_and_flush_releases};
 use crate::args::RunArguments;
 use crate::exit::print_stderr;
 use crate::format::format_rounded_duration;
-use crate::log::has_failed_to_record_success;
 
 /// How long a failed release is retried. This outlasts a typical leader election.
 pub(super) const RELEASE_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,7 +84,7 @@ pub(super) async fn release_lock(
             (is_finished, None)
         }
     };
-    let is_success_recorded = records_success.then(|| is_finished && !has_failed_to_record_success());
+    let is_success_recorded = records_success.then(|| is_finished && !held.is_success_unrecorded());
     if is_success_recorded == Some(false) {
         let keys = quoted_keys(options);
         let warning = format!(

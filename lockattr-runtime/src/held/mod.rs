@@ -149,6 +149,13 @@ impl Held {
         })
     }
 
+    /// Whether the release of a successful `rerun_failed` run has ended without recording the success. For the CLI.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_success_unrecorded(&self) -> bool {
+        self.holds().any(|hold| hold.is_success_unrecorded.load(std::sync::atomic::Ordering::Acquire))
+    }
+
     /// Returns the error that is keeping the lease from being renewed, or `None` if renewal is not failing.
     ///
     /// Renewal is retried until the lease expires, so the lock may still be held.

@@ -31,6 +31,7 @@ pub(crate) struct HeldState {
     min_hold: Option<Duration>,
     /// Whether the run has reported that it succeeded. `None` without `rerun_failed`, where the outcome does not matter.
     has_succeeded: Option<AtomicBool>,
+    pub(super) is_success_unrecorded: AtomicBool,
     /// A leader holds its lock indefinitely, so it does not count toward the age of the oldest hold.
     is_leadership: bool,
     logs_lost_keys: bool,
@@ -122,6 +123,7 @@ impl HeldState {
             call_site,
             min_hold,
             has_succeeded: rerun_failed.then(AtomicBool::default),
+            is_success_unrecorded: AtomicBool::new(false),
             is_leadership,
             logs_lost_keys,
             names,
@@ -153,6 +155,11 @@ impl HeldState {
 
     pub(crate) fn mark_success(&self) {
         self.has_succeeded.iter().for_each(|succeeded| succeeded.store(true, Ordering::Release));
+    }
+
+    pub(crate) fn report_success_not_recorded(&self) {
+        self.is_success_unrecorded.store(true, Ordering::Release);
+        observe::log_success_not_recorded(self.first_key_name(), self.store.name());
     }
 
     /// Makes the keeper a second sender of this lock's release. Returns `false` if it already is one.

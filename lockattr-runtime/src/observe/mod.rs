@@ -303,7 +303,7 @@ pub(crate) fn report_success_recorded(locked: &Locked, store: &'static str) {
     counters::record_success(locked.metric_label(), store);
 }
 
-/// The release of a successful `rerun_failed` run has ended without recording the success. The CLI matches this target.
+/// The release of a successful `rerun_failed` run has ended without recording the success.
 pub(crate) fn log_success_not_recorded(locked: &Locked, store: &'static str) {
     warn!(
         target: "lockattr_runtime::unrecorded_success",

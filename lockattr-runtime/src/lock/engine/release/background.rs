@@ -17,7 +17,6 @@ use crate::lock::engine::inner::LockerInner;
 use crate::lock::state::retry::{
     delay_after_failed_release, delay_before_late_grant_check, max_attempt_timeout,
 };
-use crate::observe;
 use crate::rt::abandoned;
 use crate::rt::future::{run_until_cancelled, wait_for_either};
 use crate::time::Moment;
@@ -69,8 +68,8 @@ pub(crate) async fn release_until_clear(shared: Arc<LockerInner>, mut pending: P
             break;
         }
     }
-    if pending.is_success_at_stake() {
-        observe::log_success_not_recorded(&pending.locked, shared.store.name());
+    if let Some(hold) = pending.hold.as_ref().filter(|_| pending.is_success_at_stake()) {
+        hold.report_success_not_recorded();
     }
 }
 

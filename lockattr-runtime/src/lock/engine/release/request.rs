@@ -94,8 +94,8 @@ fn finish_release_and_wake_waiters(
     let may_run_again = is_success && (response == Released::NotHeld || lacks_min_hold());
 
     // Warn before the lease leaves the table, because the process may exit as soon as it has.
-    if is_success_at_stake && may_run_again {
-        observe::log_success_not_recorded(&pending.locked, store);
+    if let Some(hold) = hold.as_ref().filter(|_| is_success_at_stake && may_run_again) {
+        hold.report_success_not_recorded();
     }
     pending.outstanding.on_released(was_found);
     let is_first_response = shared.remove_released_lease(owner);
