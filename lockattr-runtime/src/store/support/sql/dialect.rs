@@ -26,6 +26,8 @@ pub(crate) type ListQuery = fn(&TableName, &str, &str, Option<&str>, usize, Opti
 pub(crate) trait Dialect: SqlDriver {
     const STORE_NAME: &'static str;
     const MAX_BATCH_SIZE: usize = 256;
+    /// Whether a batch has an explicit transaction, which an error leaves open.
+    const BATCH_OPENS_TRANSACTION: bool = false;
 
     const CREATE_TABLE_SQL: fn(&TableName) -> String;
     /// A statement that fails if the table is missing, incompatible or not readable.

@@ -89,7 +89,7 @@ impl<D: Dialect> SqlStore<D> {
     }
 
     pub(crate) async fn query(&self, statements: String) -> Result<Vec<D::Row>, QueryError> {
-        self.pool.send_query(|| Some(statements)).await
+        self.pool.send_query(|| Some(statements), false).await
     }
 
     /// Like [`query`](Self::query), but converts any failure to a `StoreError`.
@@ -124,12 +124,11 @@ impl<D: Dialect> SqlStore<D> {
         statements: fn(&Self, BatchKind, &[Lease]) -> String,
     ) -> Result<Vec<D::Row>, QueryError> {
         let (store, batch) = (self.clone(), Arc::clone(batch));
-        self.pool
-            .send_query(move || {
-                (!batch.get_or_take_leases().is_empty())
-                    .then(|| statements(&store, batch.kind, batch.get_or_take_leases()))
-            })
-            .await
+        let build_sql = move || {
+            let leases = batch.get_or_take_leases();
+            (!leases.is_empty()).then(|| statements(&store, batch.kind, leases))
+        };
+        self.pool.send_query(build_sql, D::BATCH_OPENS_TRANSACTION).await
     }
 
     /// Reads the records of `keys`, and returns them in the same order.

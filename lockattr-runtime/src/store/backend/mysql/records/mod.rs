@@ -29,6 +29,7 @@ use crate::store::support::sql::{
 impl Dialect for MySql {
     const STORE_NAME: &'static str = "mysql";
     const MAX_BATCH_SIZE: usize = batch::MAX_BATCH_SIZE;
+    const BATCH_OPENS_TRANSACTION: bool = true;
     const CREATE_TABLE_SQL: fn(&TableName) -> String = queries::create_table_sql;
     const CHECK_TABLE_QUERY: fn(&TableName) -> String = queries::check_table_sql;
     const HAS_ORDERED_RANGES: bool = true;

@@ -76,21 +76,22 @@ impl<DB: SqlDriver> Pool<DB> {
     pub(crate) async fn send_query(
         self: &Arc<Self>,
         build_sql: impl FnOnce() -> Option<String> + Send + 'static,
+        opens_transaction: bool,
     ) -> Result<Vec<DB::Row>, QueryError> {
         let this = Arc::clone(self);
-        self.dispatcher
-            .send_request_in_slot(async move { this.acquire_permit_and_execute(build_sql).await })
-            .await
+        let request = async move { this.acquire_permit_and_execute(build_sql, opens_transaction).await };
+        self.dispatcher.send_request_in_slot(request).await
     }
 
     async fn acquire_permit_and_execute(
         self: &Arc<Self>,
         build_sql: impl FnOnce() -> Option<String>,
+        opens_transaction: bool,
     ) -> Result<Vec<DB::Row>, QueryError> {
         let permit =
             dispatch::wait_unless_cancelled_or_timed_out(self.in_flight_permits.acquire()).await?.ok();
         let was_sent_promptly = AtomicBool::new(false);
-        let mut request = pin!(self.checkout_and_execute(build_sql, &was_sent_promptly));
+        let mut request = pin!(self.checkout_and_execute(build_sql, opens_transaction, &was_sent_promptly));
         if let Ok(response) = timeout(UNRESPONSIVE_THRESHOLD, &mut request).await {
             return response;
         }
@@ -117,6 +118,7 @@ impl<DB: SqlDriver> Pool<DB> {
     async fn checkout_and_execute(
         self: &Arc<Self>,
         build_sql: impl FnOnce() -> Option<String>,
+        opens_transaction: bool,
         was_sent_promptly: &AtomicBool,
     ) -> Result<Vec<DB::Row>, QueryError> {
         let priority = Priority::current();
@@ -124,7 +126,6 @@ impl<DB: SqlDriver> Pool<DB> {
         let started = Instant::now();
         let mut connection = self.checkout(is_urgent).await?;
         was_sent_promptly.store(started.elapsed() < SLOW_CONNECT_THRESHOLD, Ordering::Relaxed);
-        let mut opens_transaction = false;
         let rows = async {
             // Skip the check for operations with `Priority::Other`, so that operators can still inspect locks while
             // commits are stuck.
@@ -134,7 +135,6 @@ impl<DB: SqlDriver> Pool<DB> {
                 return Ok(None);
             }
             let Some(sql) = build_sql() else { return Ok(Some(Vec::new())) };
-            opens_transaction = sql.contains("start transaction;");
             DB::fetch(&mut connection, sql).await.map(Some)
         };
         match timeout(RESPONSE_TIMEOUT, rows).await {
