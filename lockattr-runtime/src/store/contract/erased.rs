@@ -99,6 +99,18 @@ struct Erased<S> {
     health: Health,
 }
 
+/// Implements methods that box the store's future. With `tracked`, their outcome counts toward its health.
+macro_rules! box_and_forward {
+    (@tracked $this:ident $request:expr) => { async move { $this.health.await_and_record_outcome(pin!($request)).await } };
+    (@untracked $this:ident $request:expr) => { $request };
+    ($($health:ident $method:ident($($name:ident: $type:ty),*) -> $output:ty;)+) => {$(
+        #[allow(clippy::elidable_lifetime_names, reason = "most methods borrow their arguments")]
+        fn $method<'a>(&'a self, $($name: $type),*) -> BoxFuture<'a, Result<$output, StoreError>> {
+            Box::pin(box_and_forward!(@$health self self.store.$method($($name),*)))
+        }
+    )+};
+}
+
 impl<S: Store> ErasedStore for Erased<S> {
     crate::__forward_store!(store: name location default_prefix ttl_range supports offsets_windows
             supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch
@@ -111,88 +123,22 @@ impl<S: Store> ErasedStore for Erased<S> {
     fn health(&self) -> &Health {
         &self.health
     }
-    fn acquire<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Acquired, StoreError>> {
-        Box::pin(async move { self.health.await_and_record_outcome(pin!(self.store.acquire(lease))).await })
-    }
-    fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> BoxFuture<'a, Result<Acquired, StoreError>> {
-        Box::pin(
-            async move { self.health.await_and_record_outcome(pin!(self.store.join(lease, waiting))).await },
-        )
-    }
-    fn waitlist<'a>(
-        &'a self,
-        lease: &'a Lease,
-        request: WaitlistRequest,
-    ) -> BoxFuture<'a, Result<WaitlistStatus, StoreError>> {
-        Box::pin(self.store.waitlist(lease, request))
-    }
-    fn renew<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Renewed, StoreError>> {
-        Box::pin(async move { self.health.await_and_record_outcome(pin!(self.store.renew(lease))).await })
-    }
-    fn release<'a>(
-        &'a self,
-        lease: &'a Lease,
-        keep: Option<Duration>,
-    ) -> BoxFuture<'a, Result<Released, StoreError>> {
-        Box::pin(
-            async move { self.health.await_and_record_outcome(pin!(self.store.release(lease, keep))).await },
-        )
-    }
-    fn acquire_many<'a>(&'a self, leases: &'a [Lease]) -> BoxFuture<'a, Result<AcquiredMany, StoreError>> {
-        Box::pin(
-            async move { self.health.await_and_record_outcome(pin!(self.store.acquire_many(leases))).await },
-        )
-    }
-    fn release_many<'a>(
-        &'a self,
-        leases: &'a [Lease],
-        keep: Option<Duration>,
-    ) -> BoxFuture<'a, Result<Vec<Released>, StoreError>> {
-        Box::pin(async move {
-            self.health.await_and_record_outcome(pin!(self.store.release_many(leases, keep))).await
-        })
-    }
-    fn inspect<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
-        Box::pin(self.store.inspect(key))
-    }
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        after: Option<&'a str>,
-        limit: usize,
-    ) -> BoxFuture<'a, Result<Vec<Record>, StoreError>> {
-        Box::pin(self.store.list(prefix, after, limit))
-    }
-    fn list_with_recent_runs<'a>(
-        &'a self,
-        prefix: &'a str,
-        after: Option<&'a str>,
-        limit: usize,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<Option<Vec<Record>>, StoreError>> {
-        Box::pin(self.store.list_with_recent_runs(prefix, after, limit, within))
-    }
-    fn force_release<'a>(
-        &'a self,
-        key: &'a str,
-        token: FencingToken,
-    ) -> BoxFuture<'a, Result<Forced, StoreError>> {
-        Box::pin(self.store.force_release(key, token))
-    }
-    fn reopen<'a>(
-        &'a self,
-        key: &'a str,
-        token: FencingToken,
-    ) -> BoxFuture<'a, Result<Reopened, StoreError>> {
-        Box::pin(self.store.reopen(key, token))
-    }
-    fn collect(&self, retention: Duration, limit: usize) -> BoxFuture<'_, Result<usize, StoreError>> {
-        Box::pin(self.store.collect(retention, limit))
-    }
-    fn audit(&self) -> BoxFuture<'_, Result<Audit, StoreError>> {
-        Box::pin(self.store.audit())
-    }
-    fn estimate_usage<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Option<Usage>, StoreError>> {
-        Box::pin(self.store.estimate_usage(prefix))
+
+    box_and_forward! {
+        tracked acquire(lease: &'a Lease) -> Acquired;
+        tracked join(lease: &'a Lease, waiting: Waiting) -> Acquired;
+        tracked renew(lease: &'a Lease) -> Renewed;
+        tracked release(lease: &'a Lease, keep: Option<Duration>) -> Released;
+        tracked acquire_many(leases: &'a [Lease]) -> AcquiredMany;
+        tracked release_many(leases: &'a [Lease], keep: Option<Duration>) -> Vec<Released>;
+        untracked waitlist(lease: &'a Lease, request: WaitlistRequest) -> WaitlistStatus;
+        untracked inspect(key: &'a str) -> Option<Record>;
+        untracked list(prefix: &'a str, after: Option<&'a str>, limit: usize) -> Vec<Record>;
+        untracked list_with_recent_runs(prefix: &'a str, after: Option<&'a str>, limit: usize, within: Duration) -> Option<Vec<Record>>;
+        untracked force_release(key: &'a str, token: FencingToken) -> Forced;
+        untracked reopen(key: &'a str, token: FencingToken) -> Reopened;
+        untracked collect(retention: Duration, limit: usize) -> usize;
+        untracked audit() -> Audit;
+        untracked estimate_usage(prefix: &'a str) -> Option<Usage>;
     }
 }
