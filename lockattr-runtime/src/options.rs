@@ -15,6 +15,13 @@ pub enum Wait {
     Forever,
 }
 
+impl Wait {
+    /// The limit. Adding that of `Forever` to a moment gives `Moment::NEVER`.
+    pub(crate) fn limit(self) -> Duration {
+        if let Self::AtMost(limit) = self { limit } else { Duration::MAX }
+    }
+}
+
 impl From<Duration> for Wait {
     fn from(limit: Duration) -> Self {
         Self::AtMost(limit)

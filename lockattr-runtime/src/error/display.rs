@@ -80,6 +80,11 @@ pub(super) fn renewal_error_clause(error: Option<&StoreError>) -> String {
     error.map(|error| format!(" (last renewal error: {})", format_causes(error))).unwrap_or_default()
 }
 
+/// An error's outcome and causes, for logs.
+pub(crate) fn format_chain(error: &StoreError) -> String {
+    format!("{error}: {}", format_causes(error))
+}
+
 /// Joins the messages of an error's causes, skipping duplicates: many driver errors repeat their own cause.
 pub(crate) fn format_causes(error: &StoreError) -> String {
     let mut text = String::new();

@@ -123,10 +123,7 @@ impl Locker {
         mut open: impl FnMut() -> F,
     ) -> Result<Self, LockError> {
         let env: Env = Arc::new(SystemEnv::new());
-        let deadline = match wait {
-            Wait::AtMost(limit) => env.now() + limit,
-            Wait::Forever => Moment::NEVER,
-        };
+        let deadline = env.now() + wait.limit();
         let (mut backoff, mut is_logged) = (Backoff::new(env.now(), deadline), false);
         loop {
             let result = Self::connect_once(open()).await;

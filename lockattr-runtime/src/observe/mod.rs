@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use tracing::{Span, debug, debug_span, error, info, info_span, warn};
 
+use crate::error::format_chain;
 use crate::error::{LockError, Locked, LossCause, StoreError};
 use crate::lease::{FencingToken, Forced, Holder};
 use crate::store::contract::erased::ErasedStore;
-use crate::store::contract::health::ErrorChain;
 use crate::time::Moment;
 
 /// An acquisition logs a warning once this many of its attempts have failed. Fewer failures may be transient.
@@ -132,9 +132,9 @@ pub(crate) fn log_failed_attempt(
 ) {
     let (template, name) = (locked.template(), store.name());
     if failures == FAILURE_WARNING_THRESHOLD && !store.health().has_logged_outage() {
-        warn!(template, store = name, failures, error = %ErrorChain(error), "acquisition keeps failing, retrying");
+        warn!(template, store = name, failures, error = %format_chain(error), "acquisition keeps failing, retrying");
     } else {
-        debug!(template, store = name, error = %ErrorChain(error), "acquisition failed, retrying");
+        debug!(template, store = name, error = %format_chain(error), "acquisition failed, retrying");
     }
 }
 
@@ -198,7 +198,7 @@ pub(crate) fn report_renewal_failed(
 ) {
     let template = locked.template();
     if let Some(error) = error {
-        debug!(template, store, error = %ErrorChain(error), "renewal failed, retrying");
+        debug!(template, store, error = %format_chain(error), "renewal failed, retrying");
     } else {
         debug!(template, store, "renewal timed out, retrying");
     }
@@ -294,7 +294,7 @@ pub(crate) fn log_offer_expired(locked: &Locked, store: &'static str) {
 
 /// A release failed, and is retried in the background until the lease expires.
 pub(crate) fn report_release_failed(locked: &Locked, store: &'static str, error: &StoreError) {
-    debug!(template = locked.template(), store, error = %ErrorChain(error), "release failed, retrying");
+    debug!(template = locked.template(), store, error = %format_chain(error), "release failed, retrying");
     counters::record_release_error(locked.metric_label(), store);
 }
 

@@ -1,14 +1,12 @@
 //! A call's part in a takeover: listing its lease, and attempting again once a dead holder's lease is released.
 
-use std::pin::pin;
-
 use super::acquisition::Acquisition;
+use super::wait::wait_for_releases;
 use crate::error::LockError;
 use crate::lease::{Lease, Mode};
 use crate::lock::engine::claim::Claim;
 use crate::lock::engine::takeover;
-use crate::lock::state::retry::{AttemptOutcome, GiveUpReason};
-use crate::rt::future::wait_for_either;
+use crate::lock::state::retry::AttemptOutcome;
 use crate::store::contract::Feature;
 use crate::time::Moment;
 
@@ -80,21 +78,8 @@ impl Acquisition<'_> {
     ) -> Result<(), LockError> {
         self.attempts_after_takeover += 1;
         let shared = &self.locker.shared;
-        loop {
-            let changed = shared.leases.changed.notified();
-            let leases = self.claim.as_ref().map(Claim::leases);
-            let Some(limit) = takeover::wait_deadline(shared, &self.request.store_keys, leases) else {
-                break;
-            };
-            if shared.env.now() >= limit {
-                return Err(self.give_up_error(GiveUpReason::Busy));
-            }
-            wait_for_either(pin!(changed), shared.env.sleep_until(limit)).await;
-        }
-        if matches!(outcome, AttemptOutcome::Held { rolled_back: true, .. }) {
-            // The rollback of the last attempt may still be releasing this owner, so the next attempt needs a new one.
-            self.claim = None;
-        }
-        self.check_not_shutting_down()
+        let (keys, leases) = (&self.request.store_keys, self.claim.as_ref().map(Claim::leases));
+        let is_released = wait_for_releases(shared, || takeover::wait_deadline(shared, keys, leases)).await;
+        self.retry_or_fail_busy(outcome, is_released)
     }
 }

@@ -62,10 +62,7 @@ impl Locker {
         if self.shared.env.is_forked() {
             return Err(LockError::Forked { locked: name.clone() });
         }
-        let deadline = match wait {
-            Wait::AtMost(limit) => started + limit,
-            Wait::Forever => Moment::NEVER,
-        };
+        let deadline = started + wait.limit();
         let (closed, opening) =
             (pin!(self.shared.closed.notified()), pin!(self.retry_opening(name, started, deadline)));
         let result = if self.shared.is_closing() { None } else { run_until_cancelled(closed, opening).await };

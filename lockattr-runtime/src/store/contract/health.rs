@@ -3,7 +3,6 @@
 //! Invariants: responses are only observed, never changed. An outage ends only when a response shows that the failed
 //! capability works again: a store that cannot grant leases may still release them.
 
-use std::error::Error;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -132,7 +131,7 @@ impl Health {
             Ok(_) => {}
             // The error may be due to the cancellation, and so says nothing about the store.
             Err(_) if is_abandoned() => {}
-            Err(error) => self.record_failure(error.failed_capability(), &ErrorChain(error)),
+            Err(error) => self.record_failure(error.failed_capability(), &crate::error::format_chain(error)),
         }
         response
     }
@@ -229,21 +228,6 @@ impl Drop for RecordTimeoutOnLateDrop<'_> {
         {
             self.health.record_timeout(waited);
         }
-    }
-}
-
-/// Displays an error and its sources on one line.
-pub(crate) struct ErrorChain<'a>(pub(crate) &'a StoreError);
-
-impl fmt::Display for ErrorChain<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)?;
-        let mut next = self.0.source();
-        while let Some(error) = next {
-            write!(f, ": {error}")?;
-            next = error.source();
-        }
-        Ok(())
     }
 }
 

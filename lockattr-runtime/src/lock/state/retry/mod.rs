@@ -126,10 +126,7 @@ pub(crate) struct AcquireRetryState {
 
 impl AcquireRetryState {
     pub(crate) fn new(policy: LeasePolicy, wait: Wait, now: Moment) -> Self {
-        let deadline = match wait {
-            Wait::AtMost(limit) => now + limit,
-            Wait::Forever => Moment::NEVER,
-        };
+        let deadline = now + wait.limit();
         Self {
             policy,
             started: now,
