@@ -7,6 +7,9 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::Duration;
 
+/// How long an operation may wait in a dispatcher's queue if its caller sets no timeout.
+pub(crate) const DEFAULT: Duration = Duration::from_secs(10);
+
 tokio::task_local! {
     static QUEUE_TIMEOUT: Option<Duration>;
 }

@@ -41,8 +41,6 @@ use crate::rt::queue_timeout;
 
 /// The maximum number of pending releases, and separately of other operations. Renewals are unlimited.
 const MAX_PENDING_OPERATIONS: usize = 32_768;
-/// How long an operation may wait in the queue if its caller sets no [`queue_timeout`].
-const DEFAULT_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_FULL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// How many operations of each kind a store runs at once.
@@ -183,7 +181,7 @@ impl Dispatcher {
         let pending = Arc::clone(&inner.limits_for(priority).pending).try_acquire_owned();
         let pending = pending.map_err(|_| overloaded_error().with_retry_after(QUEUE_FULL_BACKOFF))?;
         let acquisition = inner.acquisitions.register_if_acquisition(priority);
-        let timeout = queue_timeout::current().or((!is_release).then_some(DEFAULT_QUEUE_TIMEOUT));
+        let timeout = queue_timeout::current().or((!is_release).then_some(queue_timeout::DEFAULT));
         let (mut cancel_on_drop, caller) = (!is_release).then(|| watch::channel(())).unzip();
         let operation = Operation::new(&inner, caller, timeout.map(|timeout| keeper.now() + timeout));
         let mut task = keeper.spawn(operation.scope(async move {

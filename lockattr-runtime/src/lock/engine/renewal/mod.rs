@@ -22,6 +22,7 @@ use crate::lock::state::limiter::{self, LimiterPermit, RequestLoadAndDeadlines};
 use crate::lock::state::table::{DueWork, Offer};
 use crate::observe;
 use crate::rt::future::{run_until_cancelled, wait_for_either};
+use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
 use crate::time::Moment;
 
@@ -152,7 +153,11 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
         let timeout = pin!(wait_for_renewal_timeout(shared, hold, &slot, sent, limit));
         run_until_cancelled(
             wait_for_either(pin!(hold.wait_until_ended()), timeout),
-            pin!(renew_all_and_get_min_remaining(shared, &hold.leases)),
+            // The timeout also tells `CellStore` that this caller handles throttling.
+            queue_timeout::scope(
+                queue_timeout::DEFAULT,
+                pin!(renew_all_and_get_min_remaining(shared, &hold.leases)),
+            ),
         )
         .await
     };

@@ -252,7 +252,11 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        self.inner.retry_while_throttled(|| dispatched::renew(self, lease)).await
+        // The locker's timeout for a renewal would end these retries, and hide their cause.
+        match queue_timeout::current() {
+            Some(_) => dispatched::renew(self, lease).await,
+            None => self.inner.retry_while_throttled(|| dispatched::renew(self, lease)).await,
+        }
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
