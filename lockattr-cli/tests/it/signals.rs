@@ -157,7 +157,8 @@ fn a_short_lived_background_process_may_finish() {
 #[test]
 fn background_processes_are_terminated_unless_they_use_setsid() {
     let user = User::new();
-    let text = "sleep 1000 & echo $! > in; setsid sleep 1000 & echo $! > out; sleep 0.1; exit 0";
+    let text = "sleep 1000 & echo $! > in; setsid sh -c 'echo $$ > out; exec sleep 1000' & \
+                until [ -s out ]; do sleep 0.01; done";
     let mut run = user.run_script("-k k --kill-after 0.2", text);
     let run = run.stdout(Stdio::null()).stderr(fs::File::create(user.file("said")).unwrap());
     assert_eq!(exit_code(run.status().unwrap()), 0);

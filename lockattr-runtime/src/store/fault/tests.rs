@@ -57,15 +57,17 @@ async fn a_late_response_does_not_delay_the_effect() {
 
 #[tokio::test(start_paused = true)]
 async fn a_duplicate_release_does_not_affect_the_next_holder() {
-    let store = FaultStore::new(MemoryStore::new());
+    let server = FaultStore::new(MemoryStore::new());
+    let store = FaultStore::new(server.clone());
     let (first, second) = (lease("a"), lease("a"));
     store.acquire(&first).await.unwrap();
     store.faults().once(Verb::Release, Fault::Repeat(LONG / 2));
     assert_eq!(store.release(&first, None).await.unwrap(), Released::Released);
     store.acquire(&second).await.unwrap();
+    assert_eq!(server.faults().calls(Verb::Release), 1);
     tokio::time::sleep(LONG).await;
-    assert_eq!(store.faults().calls(Verb::Release), 1);
-    assert!(is_held(&store, "a").await);
+    assert_eq!((store.faults().calls(Verb::Release), server.faults().calls(Verb::Release)), (1, 2));
+    assert!(is_held(&server, "a").await);
 }
 
 #[tokio::test(start_paused = true)]

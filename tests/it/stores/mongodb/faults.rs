@@ -209,19 +209,23 @@ async fn a_renewal_does_not_wait_for_acquisitions() {
     let store = server.store().await;
     let (job, held) = (lease("job"), lease("held"));
     store.acquire(&job).await.unwrap();
+    store.release(&job, None).await.unwrap();
     store.acquire(&held).await.unwrap();
     let mut session = lock_in_other_transaction(&server).await;
     // These are more requests than may be in flight at once.
+    let mut acquisitions = JoinSet::new();
     for _ in 0..20 {
         let store = store.clone();
-        tokio::spawn(async move { store.acquire(&lease("job")).await });
+        acquisitions.spawn(async move { store.acquire(&lease("job")).await });
     }
-    tokio::time::sleep(Duration::from_millis(300)).await;
-    let started = Instant::now();
+    let admin = session.client().database("admin");
+    let blocked = doc! {"currentOp": 1, "active": true, "ns": {"$regex": "^lockattr"}, "microsecs_running": {"$gt": 200_000}};
+    while admin.run_command(blocked.clone()).await.unwrap().get_array("inprog").unwrap().is_empty() {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     assert!(matches!(store.renew(&held).await, Ok(Renewed::Renewed { .. })));
     assert_eq!(store.release(&held, None).await.unwrap(), Released::Released);
-    // The acquisitions take six seconds or more.
-    assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
+    assert!(acquisitions.try_join_next().is_none(), "an acquisition has ended first");
     session.abort_transaction().await.unwrap();
 }
 

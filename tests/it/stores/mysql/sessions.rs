@@ -65,6 +65,8 @@ async fn a_batch_leaves_no_transaction_open() {
         async move { must_acquire(&store, &lease(&format!("burst:{n}"))).await }
     });
     burst.collect::<tokio::task::JoinSet<_>>().join_all().await;
+    let begun = "show global status where variable_name = 'Com_begin' and value > 0";
+    assert_eq!(server.execute(begun).await.len(), 1, "no batch has started a transaction");
     must_acquire(&store, &lease("alone")).await;
     assert_eq!(server.execute("select 1 from lockattr_lock where owner is not null").await.len(), 201);
     assert!(server.execute("select 1 from information_schema.innodb_trx").await.is_empty());
