@@ -43,6 +43,19 @@ pub enum OnLost {
 ///
 /// Apply them with [`LockBuilder::options`](crate::LockBuilder::options). The builder method of the same name
 /// documents each field in detail.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// # use std::time::Duration;
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let locker = lockattr::Locker::connect("memory:").await?;
+/// // The struct may gain fields, so start from its default.
+/// let mut options = lockattr::LockOptions::default();
+/// options.expires = Duration::from_secs(10);
+/// options.wait = Duration::from_secs(2).into();
+/// let guard = locker.lock("report").options(options).acquire().await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[allow(clippy::struct_excessive_bools, reason = "the options are independent")]

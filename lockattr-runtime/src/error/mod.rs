@@ -35,6 +35,21 @@ use crate::lease::Holder;
 /// The message is a single line that includes all causes. It identifies the lock by its key template; use
 /// [`LockError::key`] to get the rendered key.
 ///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let locker = lockattr::Locker::connect("memory:").await?;
+/// use lockattr::LockError;
+///
+/// match locker.lock("report").run(async |_held| "the report").await {
+///     Ok(report) => println!("{report}"),
+///     Err(LockError::Busy { .. }) => println!("someone else has the lock, so the work did not start"),
+///     Err(LockError::Lost { .. }) => println!("the work may have stopped halfway"),
+///     Err(error) => return Err(error.into()),
+/// }
+/// # Ok(()) }
+/// ```
+///
 /// # HTTP responses
 ///
 /// [`LockError::http_status`] maps the error to a status code. Do not send the message to clients: it may

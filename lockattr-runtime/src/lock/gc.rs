@@ -41,6 +41,8 @@ impl Locker {
     /// On Redis, `RedisOptions::retention` is cheaper: a value below seven days here makes the locker scan the entire
     /// database every hour. Either setting replaces the default of 110 minutes for released locks.
     ///
+    /// Existing clones keep their setting.
+    ///
     /// # Errors
     ///
     /// Returns [`LockError::Setup`] if `retention` is shorter than one hour or than the

@@ -21,6 +21,15 @@ const MAX_EXPRESSION_BYTES: usize = 1024;
 
 /// The cron schedule of a job, for [`LockBuilder::once_per_schedule`](crate::LockBuilder::once_per_schedule).
 ///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let locker = lockattr::Locker::connect("memory:").await?;
+/// let nightly = lockattr::Schedule::with_time_zone("30 2 * * *", "UTC")?;
+/// locker.lock("backup").once_per_schedule(nightly).run(async |_held| println!("backing up")).await?;
+/// # Ok(()) }
+/// ```
+///
 /// An expression has the five fields of a crontab line, or six with the seconds first as in tokio-cron-scheduler, or is
 /// a name such as `@daily`. If both day fields are restricted, five fields match either day and six match both. A prefix
 /// may name the time zone, as in `CRON_TZ=Asia/Tokyo 30 2 * * *` or `TZ=UTC @daily`.

@@ -17,6 +17,17 @@ use crate::options::{LockOptions, OnLost, Wait};
 ///
 /// Nothing is sent until you await a method such as [`acquire`](Self::acquire),
 /// [`try_acquire`](Self::try_acquire) or [`run`](Self::run).
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// # use std::time::Duration;
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let locker = lockattr::Locker::connect("memory:").await?;
+/// let request = locker.lock("report").expires(Duration::from_secs(30)).wait(Duration::from_secs(5));
+/// let total = request.run(async |_held| 40 + 2).await?;
+/// assert_eq!(total, 42);
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until you call `acquire`, `try_acquire` or `run` and await it"]
 pub struct LockBuilder {
@@ -29,6 +40,17 @@ pub struct LockBuilder {
 impl Locker {
     /// Creates a request to lock `key`. The key is used verbatim, and must be 1 byte to 64 KiB without
     /// control characters.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = lockattr::Locker::connect("memory:").await?;
+    /// let id = 7;
+    /// let guard = locker.lock(format!("order:{id}")).acquire().await?;
+    /// // … process the order …
+    /// guard.release().await?;
+    /// # Ok(()) }
+    /// ```
     #[doc(alias = "mutex")]
     #[must_use = "a request does nothing until you call `acquire`, `try_acquire` or `run` and await it"]
     #[track_caller]

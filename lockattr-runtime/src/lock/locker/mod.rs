@@ -122,6 +122,8 @@ impl Locker {
     /// by seven days by default, and blocks `SET NX` on that key even after a rollback. Follow the migration
     /// guide in `lockattr::guide::recipes::migration` instead.
     ///
+    /// Existing clones keep their setting.
+    ///
     /// # Errors
     ///
     /// Returns [`LockError::Setup`] if the prefix is longer than 128 bytes or contains control characters.
@@ -147,6 +149,8 @@ impl Locker {
     ///
     /// Use 250 ms if a failover can change the store's clock, or longer if a crashed holder's writes may
     /// still be in flight. A delay also exempts this locker from [takeover](Self::takeover_dir).
+    ///
+    /// Existing clones keep their setting.
     #[must_use]
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = delay;
@@ -155,6 +159,8 @@ impl Locker {
 
     /// Sets the maximum number of tasks that may wait for this locker's locks. Further requests fail with
     /// [`LockError::QueueFull`]. Defaults to 1,000,000.
+    ///
+    /// Existing clones keep their setting.
     #[must_use]
     pub fn max_waiters(mut self, most: usize) -> Self {
         self.max_waiters = most;
@@ -164,6 +170,8 @@ impl Locker {
     /// Sets `expires` for attributes and builders that do not name it. Defaults to 60 seconds.
     ///
     /// A whole [`LockOptions`] names both `expires` and `wait`. An invalid duration fails each call that uses it.
+    ///
+    /// Existing clones keep their setting.
     #[must_use]
     pub fn default_expires(mut self, expires: Duration) -> Self {
         Arc::make_mut(self.defaults.get_or_insert_default()).expires = expires;
@@ -173,6 +181,8 @@ impl Locker {
     /// Sets `wait` for attributes and builders that do not name it. Defaults to zero.
     ///
     /// It also applies with `on_busy = skip`, so give such a job `wait = 0`. `try_acquire` and `try_run` never wait.
+    ///
+    /// Existing clones keep their setting.
     #[must_use]
     pub fn default_wait(mut self, wait: impl Into<Wait>) -> Self {
         Arc::make_mut(self.defaults.get_or_insert_default()).wait = wait.into();

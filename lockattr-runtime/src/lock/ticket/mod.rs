@@ -27,6 +27,19 @@ use crate::time::lease_deadline_with_drift_margin;
 ///
 /// A ticket is a secret, so it does not implement `Display`, and `Debug` redacts it. It is neither encrypted nor
 /// signed. Keep it on the server or in a signed cookie, because its bearer could alter the token and duration.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let locker = lockattr::Locker::connect("memory:").await?;
+/// let secret = locker.lock("document:7").acquire().await?.detach().await?.expose_secret();
+///
+/// // Later, in any process:
+/// let ticket: lockattr::Ticket = secret.parse()?;
+/// locker.renew(&ticket).await?;
+/// locker.release(&ticket).await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 #[must_use = "without its ticket, the lock stays held until it expires"]
 pub struct Ticket {
