@@ -98,6 +98,15 @@ macro_rules! assert_locked {
     };
 }
 
+/// Implements methods of [`Store`](store::custom::Store) by calling a wrapped store.
+///
+/// `forward_store!(inner: renew release)` forwards these two methods to the field `inner`. The
+/// [guide](guide::stores::custom#wrapping-a-store) has an example.
+#[macro_export]
+macro_rules! forward_store {
+    ($($field_and_methods:tt)+) => { $crate::__forward_store!($($field_and_methods)+); };
+}
+
 #[doc(hidden)]
 pub use lockattr_macros::assert_locked as __assert_locked;
 #[doc(hidden)]
