@@ -12,4 +12,5 @@ step "format" 60 cargo fmt --all --check
 # Select tests by pattern, since `--tests` skips those that are run by a separate command.
 step "clippy" 1200 cargo clippy "${all[@]}" --lib --bins --examples --benches --test '*' -- --deny warnings
 # Including an example gives the dependencies the same features as for clippy, so they are not rebuilt.
-RUSTDOCFLAGS="--deny warnings" step "documentation" 900 cargo doc "${all[@]}" --no-deps --lib --example guard
+RUSTDOCFLAGS="--deny warnings" step "documentation" 900 cargo doc "${all[@]}" --no-deps --lib --example guard \
+    --document-private-items

@@ -1,4 +1,4 @@
-//! The request path of every built-in store with a driver, except Redis.
+//! The request path of every built-in store with a driver, except Redis and S3.
 //!
 //! An *operation* is one call of a `Store` method, including all of its requests. It runs on the keeper, and queues for
 //! a slot before its first request. It keeps that slot until it ends, so under overload some operations finish and the

@@ -135,7 +135,7 @@ impl Broadcast {
         Ok(())
     }
 
-    /// Like [`notify`](Self::notify), but if the watcher has an inline handler, calls that on the current thread
+    /// Like [`Self::notify_watcher`], but if the watcher has an inline handler, calls that on the current thread
     /// instead of waking the watcher's task. The handler may invoke the application's wakers, so call this only where
     /// that is safe.
     pub(crate) fn deliver_inline_or_notify_watcher(&self, id: u64, wake: Wake) -> Result<(), Wake> {

@@ -226,7 +226,7 @@ impl<'a> Change<'a> {
         Self { bytes, mark, frees, only_starts_timing: false }
     }
 
-    /// Whether this writes an [untimed](Cell::untimed) value back unchanged, only so that the server starts timing it.
+    /// Whether this writes an [untimed](Cell::with_server_timing_lost) value back unchanged, only so that the server starts timing it.
     pub(crate) const fn only_starts_timing(&self) -> bool {
         self.only_starts_timing
     }

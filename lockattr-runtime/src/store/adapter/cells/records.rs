@@ -149,7 +149,7 @@ impl<C: Cells> CellStoreInner<C> {
         }
     }
 
-    /// Like [`snapshot`](Self::snapshot), for a cell from a scan. A free record needs no clock, and is not cached.
+    /// Like [`Self::decode_and_cache_snapshot`], for a cell from a scan. A free record needs no clock, and is not cached.
     pub(super) fn snapshot_from_scan(
         &self,
         key: &str,

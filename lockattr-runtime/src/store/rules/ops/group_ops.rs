@@ -47,7 +47,7 @@ fn are_all_permits_in_min_hold(record: &RecordData, lease: &Lease, at: ClockRead
     has_only_min_holds(record) && in_use >= permits.get()
 }
 
-/// [`reserve_for_writer`] as a separate request, for stores that update one record at a time.
+/// [`reserve_if_group_blocks_writer`] as a separate request, for stores that update one record at a time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReserveForWriter<'a>(pub(crate) &'a Lease);
 

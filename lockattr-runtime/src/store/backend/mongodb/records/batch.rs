@@ -64,7 +64,7 @@ impl BatchBackend for MongoDbStore {
     }
 }
 
-/// Sends the request in a batch, or returns that the caller must send it alone (see [`batch::route`]). Retries while
+/// Sends the request in a batch, or returns that the caller must send it alone (see [`batch::send_in_batch_if_busy`]). Retries while
 /// the replica set elects a primary. The `bool` is whether a failed attempt may have had an effect.
 pub(super) async fn batch_if_busy_and_flag_unknown_attempts<'a>(
     store: &'a MongoDbStore,

@@ -43,7 +43,7 @@ for i = 1, #KEYS do
     refusal = {-1, i}
     break
   else
-    -- After a shared lock perhaps only minimum holds are left of those who had it (`is_kept` in group.rs).
+    -- After a shared lock perhaps only minimum holds are left of those who had it (`has_only_min_holds` in rules/group).
     local kept = holder and holder:find('\nlockattr group ' .. r[2], 1, true) and not holder:find('\n%x+ ')
     if holder and not kept then left = left + delay end
     if left > 0 then
@@ -54,11 +54,11 @@ for i = 1, #KEYS do
     if once > 0 then
       local last = call('HMGET', key, 'granted', 'holder')
       local ahead = last[1] and last[1] - now or 0
-      -- A clock that was set back must not open a used window again (`window_left` in step.rs).
+      -- A clock that was set back must not open a used window again (rules/ops/window.rs).
       if ahead < 0 or ahead >= math.min(once, 3600000000) then ahead = 0 end
       local time = now + ahead
       local rest = once - (time - offset) % once + ahead
-      -- Both owners are provisional (UUID version 8), and the lease has expired: `refusal` in rules/ops.
+      -- Both owners are provisional (UUID version 8), and the lease has expired: see rules/ops.
       local rerun = expires > 0 and last[2] and r[2] and r[2]:sub(13, 13) == '8' and owner:sub(13, 13) == '8'
       if last[1] and not rerun and math.floor((last[1] - offset) / once) == math.floor((time - offset) / once) then
         refusal = refusal_with_record(i, rest)
