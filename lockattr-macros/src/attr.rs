@@ -60,7 +60,7 @@ arguments! {
     on_busy = "on_busy": "`error`, `skip`, `skip_done` or `value(<expr>)`",
     on_lost = "on_lost": "`cancel` or `continue`",
     on_error = "on_error": "`return`, `panic`, `map(<function>)` or `handle(<function>)`",
-    release = "release": "`awaited` or `detached`",
+    release = "release": "`awaited`, `detached` or `unit`",
     min_hold = "min_hold": EXPECTED_DURATION_HINT,
     max_hold = "max_hold": EXPECTED_DURATION_HINT,
     once_per = "once_per": "a duration such as `\"1d\"`, a cron schedule such as `\"30 2 * * *\"`, or an expression",

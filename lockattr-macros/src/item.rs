@@ -193,8 +193,8 @@ fn validate_as_blocking_fn(sig: &Signature, body: &Group) -> syn::Result<FnKind>
     match &sig.output {
         ReturnType::Type(_, ty) if mentions_future_or_stream(ty) => Err(syn::Error::new_spanned(
             ty,
-            "the lock would be released before the returned future or stream runs; use an `async fn`, and \
-             await the work in its body",
+            "the lock would be released before the returned future or stream runs, in an `async fn` too; await the \
+             work in the body and return its result, or remove the attribute and move a `Guard` into the stream",
         )),
         _ => Ok(FnKind::Blocking),
     }
@@ -207,7 +207,7 @@ fn mentions_future_or_stream(ty: &syn::Type) -> bool {
     ["Future<Output=", "Stream<Item=", "BoxFuture<", "BoxStream<"].iter().any(|name| text.contains(name))
 }
 
-fn without_whitespace(tokens: &impl ToTokens) -> String {
+pub(crate) fn without_whitespace(tokens: &impl ToTokens) -> String {
     tokens.to_token_stream().to_string().replace(char::is_whitespace, "")
 }
 

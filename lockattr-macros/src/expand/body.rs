@@ -6,7 +6,7 @@ use syn::ReturnType;
 
 use super::{hygienic_span_at, private_module_path};
 use crate::item::FnKind;
-use crate::plan::Plan;
+use crate::plan::{Plan, Release};
 use crate::{output, params};
 
 /// The user's body as a future or closure that owns the arguments: they are dropped with it, in the usual order.
@@ -51,7 +51,7 @@ pub(super) fn async_run_and_release_statements(
 ) -> TokenStream {
     let span = Span::mixed_site();
     let (private, bind_held) = (private_module_path(plan), held_let_statement(plan));
-    let release = if plan.is_release_detached {
+    let release = if plan.release == Release::Detached {
         quote_spanned!(span=> #private::detach(__lockattr_guard);)
     } else {
         quote_spanned!(span=> #private::release(__lockattr_guard).await;)
@@ -90,7 +90,7 @@ pub(super) fn async_run_and_release_statements(
 pub(super) fn blocking_run_and_release_statements(plan: &Plan, body: &TokenStream) -> TokenStream {
     let span = Span::mixed_site();
     let (private, bind_held, detached) =
-        (private_module_path(plan), held_let_statement(plan), plan.is_release_detached);
+        (private_module_path(plan), held_let_statement(plan), plan.release == Release::Detached);
     let function =
         if has_rerun_failed_option(plan) { quote!(run_blocking_job) } else { quote!(run_blocking) };
     let run = quote_spanned!(span=> #private::#function(__lockattr_guard, #detached, #body));

@@ -5,7 +5,7 @@
 //! So no borrow lives across an await, the body is dropped before the release, and `?` and `return` only exit the body.
 //! In a plain `fn`, the body is a closure instead of a future.
 //!
-//! Invariant: generated names have macro hygiene, and paths are absolute. The only generated item is a schedule's cache,
+//! Invariant: generated names have macro hygiene, and paths are absolute. The only generated items are statics, each
 //! in a block of its own. The only method call is the check that a plain `fn` returns no future. The user's tokens keep
 //! their spans.
 
@@ -25,7 +25,7 @@ use self::request::{add_key_statement, locker_expr, set_option_statement};
 use crate::item::{AnnotatedFn, FnKind, braces_with_body_span};
 use crate::output;
 use crate::params::{self, attribute_to_keep_in_signature};
-use crate::plan::{OnBusy, OnError, Plan};
+use crate::plan::{OnBusy, OnError, Plan, Release};
 
 /// Generates the locked function.
 pub(crate) fn expand(plan: &Plan) -> TokenStream {
@@ -96,8 +96,17 @@ fn acquire_run_release_statements(plan: &Plan, output: &TokenStream, body: &Toke
     } else {
         quote_spanned!(span=> return __lockattr_failed(__lockattr_error))
     };
+    let function = quote_spanned!(span=> ::core::concat!(::core::module_path!(), "::", #name));
+    let warning = plan.warning.map(|warn| {
+        let warn = syn::Ident::new(warn, span);
+        quote_spanned!(span=> {
+            static __LOCKATTR_WARNED: #private::AtomicBool = #private::AtomicBool::new(false);
+            #private::#warn(&__LOCKATTR_WARNED, #function);
+        })
+    });
+    let enter = syn::Ident::new(if plan.release == Release::Unit { "enter_unit" } else { "enter" }, span);
     let request = quote_spanned! {span=>
-        &#private::Site { function: ::core::concat!(::core::module_path!(), "::", #name) },
+        &#private::Site { function: #function },
         __lockattr_locker,
         __lockattr_keys,
         __lockattr_options,
@@ -108,12 +117,13 @@ fn acquire_run_release_statements(plan: &Plan, output: &TokenStream, body: &Toke
             blocking_run_and_release_statements(plan, body),
         ),
         _ => (
-            quote_spanned!(span=> #private::enter(#request).await),
+            quote_spanned!(span=> #private::#enter(#request).await),
             async_run_and_release_statements(plan, body, &fail),
         ),
     };
     let mutable = (!matches!(plan.item.kind, FnKind::Blocking)).then(|| quote_spanned!(span=> mut));
     quote_spanned! {span=>
+        #warning
         #failed
         let mut __lockattr_keys = #private::Keys::new();
         #(#keys)*

@@ -15,8 +15,10 @@ use crate::names::{self, ArgumentScope};
 use crate::value::{self, OptionValue};
 
 mod keys;
+mod release;
 mod settings;
 pub(crate) use keys::{KeySource, ResolvedTemplate, resolve_template_from_local_variables};
+pub(crate) use release::Release;
 
 /// Everything that is needed to generate the code.
 pub(crate) struct Plan {
@@ -28,7 +30,9 @@ pub(crate) struct Plan {
     pub(crate) settings: Vec<OptionSetterCall>,
     pub(crate) on_busy: OnBusy,
     pub(crate) on_error: OnError,
-    pub(crate) is_release_detached: bool,
+    pub(crate) release: Release,
+    /// The runtime function that warns that the work outlives the lock.
+    pub(crate) warning: Option<&'static str>,
     pub(crate) held_name: Option<Ident>,
     pub(crate) locker: Option<Expr>,
     /// The arguments of the function that the options read.
@@ -82,14 +86,14 @@ impl Plan {
             settings.push(OptionSetterCall { name: "stop_if_done", value: None });
         }
         let on_error = parse_on_error(args.on_error.as_ref(), errors);
-        let release = parse_keyword(args.release.as_ref(), ["awaited", "detached"], errors);
+        let release = release::parse(args, &item, &settings, errors);
         let held_name = parse_held_variable_name(args, &names, errors);
         let locker = arg_expr(args.locker.as_ref()).cloned();
         let krate = parse_crate_path(args.krate.as_ref(), errors);
         let mut used = names::arguments_used_by_keys_and_options(&names, &keys, &settings);
         let values = [on_busy.fallback_value_expr(), on_error.handler_expr(), locker.as_ref()];
         values.into_iter().flatten().for_each(|expr| names::collect_used_arguments(&names, expr, &mut used));
-        let detached = release == Some("detached");
+        let warning = release::warning(args, &item);
         let plan = Self {
             item,
             krate,
@@ -97,7 +101,8 @@ impl Plan {
             settings,
             on_busy,
             on_error,
-            is_release_detached: detached,
+            release,
+            warning,
             held_name,
             locker,
             used_arguments: used,
@@ -162,7 +167,11 @@ fn arg_expr(arg: Option<&Arg>) -> Option<&Expr> {
     }
 }
 
-fn parse_keyword(arg: Option<&Arg>, words: [&'static str; 2], errors: &mut Errors) -> Option<&'static str> {
+fn parse_keyword<const N: usize>(
+    arg: Option<&Arg>,
+    words: [&'static str; N],
+    errors: &mut Errors,
+) -> Option<&'static str> {
     let expr = arg_expr(arg)?;
     let word = value::as_bare_keyword(expr);
     let found = words.into_iter().find(|known| word.as_deref() == Some(known));

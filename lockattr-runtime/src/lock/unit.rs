@@ -105,8 +105,8 @@ impl Drop for EndOnDrop {
     }
 }
 
-/// Runs `work` as a unit of work, which holds every lock acquired with [`LockBuilder::in_unit`] until `work`
-/// returns, panics or is cancelled.
+/// Runs `work` as a unit of work, which holds every lock acquired with [`LockBuilder::in_unit`] or the attribute's
+/// `release = unit` until `work` returns, panics or is cancelled.
 ///
 /// Use it for code that cannot keep a guard, such as ORM hooks. A lock acquired in `before_save` must outlive
 /// the hook until the transaction commits or rolls back, so run the whole transaction inside the unit.
@@ -211,11 +211,13 @@ impl LockBuilder {
     pub async fn in_unit(self) -> Result<Held, LockError> {
         self.reject_rerun_failed()?;
         let locked = self.first_key_name();
-        let outside = || LockError::InvalidOptions {
+        let outside = || {
+            LockError::InvalidOptions {
             locked: locked.clone(),
-            reason: "`in_unit` was called outside a unit of work; run the whole transaction inside \
+            reason: "`in_unit` or `release = unit` was used outside a unit of work; run the whole transaction inside \
              `lockattr::unit(async { .. })`, without spawning a task"
                 .to_owned(),
+        }
         };
         let Some(unit) = CURRENT.with_borrow(Clone::clone) else {
             let held = self.enclosing_lock_covering_all_keys().ok_or_else(outside)?;

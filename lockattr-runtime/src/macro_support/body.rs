@@ -68,12 +68,39 @@ pub fn enter_blocking(
     keys: Keys,
     options: Options,
 ) -> Result<Guard, LockError> {
+    let request = build_request(locker, keys, options)?;
+    let _span = tracing::debug_span!("lock", function = site.function).entered();
+    request.acquire_blocking()
+}
+
+/// Like [`enter`], for `release = unit`. The guard only reenters the unit's lock, so its release frees nothing.
+///
+/// # Errors
+///
+/// Same as [`LockBuilder::in_unit`].
+#[track_caller]
+pub fn enter_unit(
+    site: &'static Site,
+    locker: Option<Locker>,
+    keys: Keys,
+    options: Options,
+) -> impl Future<Output = Result<Guard, LockError>> + Send + Sync {
+    let request = build_request(locker, keys, options);
+    let acquisition = async move {
+        let request = request?;
+        request.clone().in_unit().await?;
+        request.reentrant(true).acquire().await
+    };
+    SyncWrapper::new(acquisition).instrument(tracing::debug_span!("lock", function = site.function))
+}
+
+#[track_caller]
+fn build_request(locker: Option<Locker>, keys: Keys, options: Options) -> Result<LockBuilder, LockError> {
     let keys = keys.into_result()?;
     options.validate(&keys)?;
     let locker = given_or_installed_locker(locker, &keys)?;
     let options = options.with_defaults_of(&locker);
-    let _span = tracing::debug_span!("lock", function = site.function).entered();
-    LockBuilder::new(locker, keys).options(options).acquire_blocking()
+    Ok(LockBuilder::new(locker, keys).options(options))
 }
 
 fn given_or_installed_locker(locker: Option<Locker>, keys: &[Locked]) -> Result<Locker, LockError> {

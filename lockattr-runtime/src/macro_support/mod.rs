@@ -5,6 +5,7 @@
 
 mod assert;
 mod body;
+mod early_release;
 mod keys;
 mod locker;
 mod options;
@@ -16,11 +17,14 @@ mod sync_wrapper;
 /// For generated code only; may change in any release.
 #[doc(hidden)]
 pub mod private {
+    pub use std::sync::atomic::AtomicBool;
+
     pub use super::assert::assert_locked;
     pub use super::body::{
-        Body, Site, body, detach, enter, enter_blocking, held, is_done, is_skipped, is_taken, release,
-        report, run_blocking, run_blocking_job,
+        Body, Site, body, detach, enter, enter_blocking, enter_unit, held, is_done, is_skipped, is_taken,
+        release, report, run_blocking, run_blocking_job,
     };
+    pub use super::early_release::{warn_of_borrowed_transaction, warn_of_returned_stream};
     pub use super::keys::{
         KeyList, KeyPlace, Keys, LockKey, LockValue, each, each_of, expression, rendered, shown, template,
     };

@@ -76,7 +76,7 @@ impl<T, Path> Deref for Probe<T, Path> {
 #[diagnostic::on_unimplemented(
     message = "the lock would be released before the returned future runs",
     label = "the return type is or contains a future",
-    note = "use an `async fn`, and await the work in its body"
+    note = "await the work in the body of an `async fn`, and return its result instead of a future"
 )]
 pub trait NoFuture {}
 

@@ -1,0 +1,76 @@
+//! Decides when the lock is released, and notices signatures whose work outlives it.
+
+use syn::{FnArg, Type};
+
+use super::{OptionSetterCall, arg_expr, parse_keyword};
+use crate::attr::Args;
+use crate::diag::Errors;
+use crate::item::{AnnotatedFn, FnKind, without_whitespace};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Release {
+    Awaited,
+    Detached,
+    Unit,
+}
+
+pub(super) fn parse(
+    args: &Args,
+    item: &AnnotatedFn,
+    settings: &[OptionSetterCall],
+    errors: &mut Errors,
+) -> Release {
+    let arg = args.release.as_ref();
+    match parse_keyword(arg, ["awaited", "detached", "unit"], errors).zip(arg_expr(arg)) {
+        Some(("detached", _)) => Release::Detached,
+        Some(("unit", expr)) => {
+            if matches!(item.kind, FnKind::Blocking) {
+                errors.push_spanned(
+                    expr,
+                    "`release = unit` requires an `async fn`; lock the function that commits instead",
+                );
+            } else if settings.iter().any(|setting| setting.name == "rerun_failed") {
+                errors.push_spanned(expr, "a unit cannot tell `rerun_failed` whether it has succeeded; lock the function that commits instead");
+            }
+            Release::Unit
+        }
+        _ => Release::Awaited,
+    }
+}
+
+/// The runtime function that warns about this signature. An explicit `release` shows that the user has thought of it.
+pub(super) fn warning(args: &Args, item: &AnnotatedFn) -> Option<&'static str> {
+    let output = match &item.kind {
+        FnKind::BoxedFuture { output, .. } => without_whitespace(output),
+        _ => without_whitespace(&item.sig.output),
+    };
+    let is_transaction =
+        |input: &FnArg| matches!(input, FnArg::Typed(input) if is_borrowed_transaction(&input.ty));
+    if args.release.is_some() {
+        None
+    } else if item.sig.inputs.iter().any(is_transaction) {
+        Some("warn_of_borrowed_transaction")
+    } else {
+        ["Stream<Item=", "TryStream<", "BoxStream<", "ReceiverStream<", "Future<Output=", "BoxFuture<"]
+            .iter()
+            .any(|name| output.contains(name))
+            .then_some("warn_of_returned_stream")
+    }
+}
+
+fn is_borrowed_transaction(ty: &Type) -> bool {
+    let reference = match ty {
+        Type::Group(group) => return is_borrowed_transaction(&group.elem),
+        Type::Reference(reference) => reference,
+        _ => return false,
+    };
+    let text = without_whitespace(&reference.elem);
+    let path = text.split('<').next().unwrap_or_default();
+    match path.rsplit(':').next().unwrap_or_default() {
+        // A plain `&Transaction` is more likely a payment.
+        "Transaction" => reference.mutability.is_some() || text.contains("<'"),
+        name => {
+            matches!(name.strip_suffix("Transaction"), Some("Pg" | "MySql" | "Sqlite" | "Database" | "Db"))
+        }
+    }
+}
