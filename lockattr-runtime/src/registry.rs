@@ -8,6 +8,17 @@ use crate::rt::fork::ProcessLocal;
 
 static INSTALLED: ProcessLocal<RwLock<Option<Locker>>> = ProcessLocal::new();
 
+#[cfg(feature = "testing")]
+thread_local! {
+    /// Takes the place of `INSTALLED` on a test's thread.
+    pub(crate) static ISOLATED: std::cell::RefCell<Option<Locker>> = const { std::cell::RefCell::new(None) };
+}
+
+#[cfg(feature = "testing")]
+fn isolated() -> Option<Locker> {
+    ISOLATED.try_with(|locker| locker.borrow().clone()).ok().flatten()
+}
+
 /// Installs `locker` as the process-wide default, used by attributes without a `locker` argument.
 ///
 /// Returns the previously installed locker, if any. Locks acquired through it are unaffected.
@@ -20,6 +31,10 @@ static INSTALLED: ProcessLocal<RwLock<Option<Locker>>> = ProcessLocal::new();
 /// ```
 #[doc(alias = "init", alias = "set_global_default")]
 pub fn install(locker: Locker) -> Option<Locker> {
+    #[cfg(feature = "testing")]
+    if isolated().is_some() {
+        return ISOLATED.replace(Some(locker));
+    }
     INSTALLED.get().write().unwrap_or_else(PoisonError::into_inner).replace(locker)
 }
 
@@ -38,6 +53,10 @@ pub fn install(locker: Locker) -> Option<Locker> {
 /// ```
 #[must_use]
 pub fn installed() -> Option<Locker> {
+    #[cfg(feature = "testing")]
+    if let Some(locker) = isolated() {
+        return Some(locker);
+    }
     let installed = INSTALLED.get().read().unwrap_or_else(PoisonError::into_inner).clone();
     // Fall back to a locker from before a fork, so that calls fail with `Forked` rather than `NotInstalled`.
     installed

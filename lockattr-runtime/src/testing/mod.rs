@@ -1,10 +1,12 @@
 //! Utilities for testing code that uses locks.
 
+mod isolation;
 #[cfg(feature = "testing")]
 pub(crate) mod sim;
 
 use std::thread;
 
+pub use self::isolation::{Isolated, isolate, isolate_with};
 use crate::error::Locked;
 use crate::lease::RecordState;
 use crate::registry;

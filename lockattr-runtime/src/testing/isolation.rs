@@ -1,0 +1,54 @@
+//! Gives a test its own locker.
+
+use std::marker::PhantomData;
+use std::ops::Deref;
+
+use crate::lock::Locker;
+use crate::registry::ISOLATED;
+use crate::store::MemoryStore;
+
+/// Gives the current test its own in-memory locker until the result is dropped, so that tests can run in parallel.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), lockattr::LockError> {
+/// let locks = lockattr::testing::isolate();
+/// let _other_host = locks.lock("nightly").acquire().await?;
+/// assert!(lockattr::testing::is_held("nightly"));
+/// # Ok(()) }
+/// ```
+///
+/// It takes the place of the [installed](crate::install) locker **on this thread**, where `install` then affects only this
+/// test. That covers the tasks that a plain `#[tokio::test]` spawns. It does not cover `spawn_blocking` or the workers of a
+/// multi-threaded runtime, unless they call [`isolate_with`].
+pub fn isolate() -> Isolated {
+    isolate_with(Locker::new(MemoryStore::new()))
+}
+
+/// Like [`isolate`], with the given locker.
+pub fn isolate_with(locker: Locker) -> Isolated {
+    Isolated { previous: ISOLATED.replace(Some(locker.clone())), locker, not_send: PhantomData }
+}
+
+/// A test's own [`Locker`], from [`isolate`]. Dropping it restores the thread's previous one.
+#[derive(Debug)]
+#[must_use = "the test loses its locker when this is dropped; bind it, as in `let _locks = …`"]
+pub struct Isolated {
+    locker: Locker,
+    previous: Option<Locker>,
+    not_send: PhantomData<*const ()>,
+}
+
+impl Deref for Isolated {
+    type Target = Locker;
+
+    fn deref(&self) -> &Locker {
+        &self.locker
+    }
+}
+
+impl Drop for Isolated {
+    fn drop(&mut self) {
+        drop(ISOLATED.try_with(|locker| locker.replace(self.previous.take())));
+    }
+}
