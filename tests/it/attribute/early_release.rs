@@ -1,0 +1,93 @@
+//! Functions whose work outlives them: `release = unit`, and the warnings without it.
+
+use std::future::ready;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use lockattr::testing::{is_held, isolate};
+use lockattr::{LockError, distributed_lock, unit};
+use tokio::task::{JoinSet, yield_now};
+
+use crate::support::WarningCounter;
+
+#[derive(Default)]
+struct Transaction(u32);
+
+#[distributed_lock(key = "balance", wait = 30, release = unit)]
+async fn add_one(transaction: &mut Transaction, balance: &AtomicU32) -> Result<(), LockError> {
+    transaction.0 = transaction.0.max(balance.load(Ordering::SeqCst)) + 1;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_unit_holds_the_lock_until_the_commit() {
+    static BALANCE: AtomicU32 = AtomicU32::new(0);
+    let _locks = isolate();
+    let commit = |_| {
+        unit(async {
+            let mut transaction = Transaction::default();
+            add_one(&mut transaction, &BALANCE).await.unwrap();
+            add_one(&mut transaction, &BALANCE).await.unwrap();
+            yield_now().await;
+            assert!(is_held("balance"));
+            BALANCE.store(transaction.0, Ordering::SeqCst);
+        })
+    };
+    assert!((0..50).map(commit).collect::<JoinSet<_>>().join_all().await.iter().all(Result::is_ok));
+    assert_eq!((BALANCE.load(Ordering::SeqCst), is_held("balance")), (100, false));
+}
+
+#[tokio::test]
+async fn a_unit_holds_every_kind_of_lock() {
+    #[distributed_lock(keys = ["a", "b"], release = unit)]
+    #[distributed_lock(key = "c", mode = read, release = unit)]
+    #[distributed_lock(key = "d", permits = 1, release = unit)]
+    #[distributed_lock(key = "e", once_per = "1d", release = unit)]
+    async fn lock_all() -> Result<(), LockError> {
+        Ok(())
+    }
+    let _locks = isolate();
+    let held = || ["a", "b", "c", "d", "e"].map(is_held);
+    assert_eq!(
+        Box::pin(unit(async { lock_all().await.map(|()| held()) })).await.unwrap().unwrap(),
+        [true; 5]
+    );
+    assert_eq!(held(), [false; 5]);
+}
+
+#[tokio::test]
+async fn outside_a_unit_the_body_does_not_run() {
+    let (_locks, mut transaction) = (isolate(), Transaction::default());
+    let error = add_one(&mut transaction, &AtomicU32::new(0)).await.unwrap_err();
+    assert!(error.to_string().contains("lockattr::unit"), "{error}");
+    assert_eq!(transaction.0, 0);
+}
+
+#[tokio::test]
+async fn each_mistake_is_logged_once_unless_it_is_intended() {
+    #[distributed_lock(key = "k")]
+    async fn borrows(_: &mut Transaction) -> Result<(), LockError> {
+        Ok(())
+    }
+    #[distributed_lock(key = "k")]
+    async fn defers() -> Result<impl Future<Output = ()>, LockError> {
+        Ok(ready(()))
+    }
+    #[distributed_lock(key = "k", release = awaited)]
+    async fn intended(_: &mut Transaction) -> Result<(), LockError> {
+        Ok(())
+    }
+    #[distributed_lock(key = "k")]
+    async fn harmless(_payment: &Transaction, _owned: Transaction) -> Result<(), LockError> {
+        Ok(())
+    }
+    let (_locks, warnings, mut transaction) = (isolate(), WarningCounter::default(), Transaction::default());
+    let _subscriber = tracing::subscriber::set_default(warnings.clone());
+    intended(&mut transaction).await.unwrap();
+    harmless(&transaction, Transaction::default()).await.unwrap();
+    assert_eq!(warnings.count(), 0);
+    for _ in 0..2 {
+        borrows(&mut transaction).await.unwrap();
+        defers().await.unwrap().await;
+        assert_eq!(warnings.count(), 2);
+    }
+}
