@@ -2,6 +2,7 @@
 #![allow(clippy::doc_markdown, reason = "these texts are read on a terminal")]
 
 mod duration;
+mod flock;
 mod once_per;
 mod ticket;
 
@@ -70,7 +71,13 @@ pub(crate) struct Arguments {
 impl Arguments {
     /// Parses the command line, falling back to environment variables.
     pub(crate) fn parse_and_validate(args: &[OsString]) -> Result<Self, clap::Error> {
-        let matches = Self::command().try_get_matches_from(args)?;
+        let matches = Self::command().try_get_matches_from(args).map_err(|error| {
+            if args.iter().any(|word| word == "run" || word == "acquire") {
+                flock::suggest_equivalent(error)
+            } else {
+                error
+            }
+        })?;
         let parsed = Self::from_arg_matches(&matches);
         let mut arguments = parsed.map_err(|error| error.format(&mut Self::command()))?;
         // An empty prefix would override the store's default prefix and select different locks, and a variable may be
@@ -219,7 +226,7 @@ pub(crate) struct RunArguments {
     pub(crate) keys: Vec<String>,
 
     /// Fail immediately if the lock is busy or the store is unreachable
-    #[arg(short, long, conflicts_with = "wait")]
+    #[arg(short, long, aliases = ["nb", "nonblocking"], conflicts_with = "wait")]
     pub(crate) nonblock: bool,
 
     /// Maximum time to wait for the store and the lock, or `forever`
@@ -259,7 +266,7 @@ pub(crate) struct RunArguments {
 
     /// Run once across all hosts: per time of the job's cron schedule, such as '30 2 * * *' or @daily, or per time window.
     /// A 1d window starts at midnight UTC
-    #[arg(long, value_name = "SCHEDULE|TIME", value_parser = once_per::parse)]
+    #[arg(long, value_name = "SCHEDULE|TIME", value_parser = once_per::parse, conflicts_with = "shared")]
     pub(crate) once_per: Option<OncePer>,
 
     /// Time zone of the --once-per schedule, such as Europe/Helsinki. Defaults to the system's
@@ -283,6 +290,9 @@ pub(crate) struct RunArguments {
     /// Exit with 0, silently, if --once-per or --min-hold shows that the work is done. Any other busy lock is an error
     #[arg(long, requires = "limits")]
     pub(crate) skip_done: bool,
+
+    #[command(flatten)]
+    pub(crate) mode: flock::ModeArguments,
 
     /// Use the key as a semaphore with N permits. All callers must use the same count
     #[arg(long, value_name = "N")]
@@ -309,7 +319,13 @@ pub(crate) struct RunArguments {
     pub(crate) verbose: bool,
 
     /// Run a script with `sh -c`. Unlike flock, this ignores $SHELL; for Bash syntax such as `&>`, use `-- bash -c`
-    #[arg(short = 'c', value_name = "SCRIPT", conflicts_with = "command", allow_hyphen_values = true)]
+    #[arg(
+        short = 'c',
+        long = "command",
+        value_name = "SCRIPT",
+        conflicts_with = "command",
+        allow_hyphen_values = true
+    )]
     pub(crate) shell: Option<OsString>,
 
     /// Command to run, and its arguments

@@ -24,7 +24,7 @@ pub(crate) struct AcquireArguments {
     key: String,
 
     /// Fail immediately if the lock is busy or the store is unreachable
-    #[arg(short, long, conflicts_with = "wait")]
+    #[arg(short, long, aliases = ["nb", "nonblocking"], conflicts_with = "wait")]
     nonblock: bool,
 
     /// Maximum time to wait for the store and the lock, or `forever`
@@ -39,6 +39,9 @@ pub(crate) struct AcquireArguments {
     /// needs one
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     lock_delay: Duration,
+
+    #[command(flatten)]
+    mode: super::flock::ModeArguments,
 
     /// Use the key as a semaphore with N permits. All callers must use the same count
     #[arg(long, value_name = "N")]
@@ -69,6 +72,7 @@ impl From<AcquireArguments> for RunArguments {
             wait,
             expires,
             lock_delay,
+            mode,
             permits,
             label,
             conflict_exit_code,
@@ -92,6 +96,7 @@ impl From<AcquireArguments> for RunArguments {
             window_offset: None,
             rerun_failed: false,
             skip_done: false,
+            mode,
             permits,
             label,
             on_lost: OnLost::Kill,

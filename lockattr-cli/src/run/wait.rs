@@ -137,6 +137,7 @@ fn lock_request(locker: &Locker, options: &RunArguments) -> lockattr::LockBuilde
     if let Some(offset) = options.window_offset {
         request = request.window_offset(offset);
     }
+    request = request.read(options.mode.shared);
     if let Some(permits) = options.permits {
         request = request.permits(permits);
     }

@@ -12,6 +12,7 @@ mod distant;
 mod dns;
 mod doctor;
 mod exits;
+mod flock;
 mod kubernetes;
 mod last_run;
 mod libpq;
