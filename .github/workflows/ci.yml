@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -36,8 +37,8 @@ jobs:
     container:
       # The servers are Debian packages, and the lints and compile-error snapshots depend on the Rust version.
       image: rust:1.95-bookworm
-      # Reaps the processes that the tests orphan.
-      options: --init
+      # Reaps the processes that the tests orphan, and leaves room for their servers' data.
+      options: --init --shm-size 8g
     steps:
       - uses: actions/checkout@v5
         with:
