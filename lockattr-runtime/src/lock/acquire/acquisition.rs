@@ -142,6 +142,7 @@ impl<'a> Acquisition<'a> {
             started: self.request.started,
             deadline: self.retry.deadline(),
             is_front,
+            is_campaign: self.request.options.is_campaign,
         });
         let claim = self.claim.insert(claim);
         let (notify, entries) = self

@@ -49,6 +49,8 @@ pub(crate) struct WaitParams {
     pub(crate) deadline: Moment,
     /// Whether the caller is at the front of its process's local queue. Other callers get no entry in the store.
     pub(crate) is_front: bool,
+    /// Any standby may become the leader, so it need not pay for an on-demand waitlist.
+    pub(crate) is_campaign: bool,
 }
 
 pub(crate) struct AttemptResponse {
@@ -123,9 +125,9 @@ impl WaitClient {
         in_flight: &mut InFlightAttempt,
     ) -> Result<AttemptResponse, StoreError> {
         let is_last = params.waiting.stays.is_zero();
-        let is_too_short =
-            || params.started.until(params.deadline) < on_demand::MIN_WAIT && self.is_on_demand();
-        if is_last || !self.store.has_waitlist() || is_too_short() {
+        let prefers_competing =
+            params.is_campaign || params.started.until(params.deadline) < on_demand::MIN_WAIT;
+        if is_last || !self.store.has_waitlist() || prefers_competing && self.is_on_demand() {
             let is_starving = params.waiting.asked.since(params.started) >= on_demand::patience(params) / 4;
             let waiting =
                 Some(Waiting { is_starving, ..params.waiting }).filter(|_| is_last || params.is_front);

@@ -2,7 +2,7 @@
 //!
 //! Taking turns costs writes and raises the median wait, so callers compete for a key until one has run out of
 //! *patience*. That caller starts the list, and whoever sees entries queues behind them. A process that keeps reacquiring
-//! the key never finds it held, so an impatient first waiter *announces* the list to all lockers.
+//! the key never finds it held, so a first waiter that is overtaken *announces* the list to all lockers.
 //!
 //! A waiter counts wakeups to tell when its turn is near. Timers cover lost wakeups, and waiters that give up or die.
 
@@ -32,7 +32,8 @@ pub(super) struct OnDemand {
     blocked_since: Moment,
     /// When the caller announces the list, if nobody is ahead of it until then.
     announce_at: Moment,
-    announced_token: Option<u64>,
+    /// Whether the key has changed hands since the caller arrived or announced the list.
+    is_overtaken: bool,
     /// When the key was last seen to change hands.
     last_grant: Moment,
     /// The time per position between the last two polls, if the caller has advanced. At first, the list's estimate.
@@ -51,7 +52,7 @@ impl OnDemand {
             patience: patience(params),
             blocked_since,
             announce_at: blocked_since + patience(params),
-            announced_token: None,
+            is_overtaken: false,
             last_grant: params.waiting.asked,
             pace: None,
             poll_at: Moment::default(),
@@ -75,10 +76,7 @@ impl OnDemand {
         request.enlist = if is_patient { Enlist::BehindOthers } else { Enlist::Always };
         request.waited = now.since(self.blocked_since).min(self.patience);
         request.list_time = enlisted(last).and_then(|(status, at)| Some(status.list_time? + now.since(*at)));
-        request.announces = now >= self.announce_at
-            && last.is_none_or(|(status, _)| {
-                status.waiters_ahead == 0 && Some(status.token) != self.announced_token
-            });
+        request.announces = now >= self.announce_at && self.is_overtaken;
         // A response lifts this.
         self.suspended_until = now + SUSPENSION;
     }
@@ -93,14 +91,15 @@ impl OnDemand {
         if !status.is_bypassed {
             self.suspended_until = now;
         }
-        if request.announces && status.waiters_ahead == 0 {
-            self.announced_token = Some(status.token);
-        }
         if request.announces || status.waiters_ahead > 0 {
             self.announce_at = now + self.patience / 2;
+            self.is_overtaken = false;
         }
         if last.is_some_and(|(before, _)| before.token != status.token) {
             self.last_grant = now;
+            self.is_overtaken = !request.announces
+                && status.waiters_ahead == 0
+                && last.is_some_and(|(before, _)| before.waiters_ahead == 0);
         }
         self.pace = enlisted(last).map_or(Some(status.grant_interval), |(before, at)| {
             now.since(*at)

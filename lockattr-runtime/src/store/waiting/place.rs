@@ -260,7 +260,11 @@ impl WaitlistHandle {
     fn next_poll(&mut self, remaining: Duration, sent: Moment) -> NextPoll {
         let now = self.client.env.now();
         if let Some(on_demand) = &mut self.on_demand {
-            return on_demand.next_poll(self.status.as_ref(), remaining, now);
+            let poll = on_demand.next_poll(self.status.as_ref(), remaining, now);
+            return NextPoll {
+                after: self.client.pacing.lock().reserve_poll_and_get_delay(poll.after, now),
+                ..poll
+            };
         }
         let Some((status, at)) = &self.status else { return NextPoll { after: MS, ignored_releases: 0 } };
         let waited = now.since(self.started);

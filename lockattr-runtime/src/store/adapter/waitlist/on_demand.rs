@@ -23,6 +23,9 @@ use crate::time::Moment;
 /// For how many tokens the list is bypassed after a grant to an earlier release. Tokens count microseconds.
 const BYPASSED_TOKENS: u64 = 10_000_000;
 
+/// A crowd joins too slowly for one request's timeout. The caller keeps its arrival time, and its next poll tries again.
+const MAX_CONFLICTS_PER_POLL: usize = 3;
+
 /// Applies `request` to the list at `list_key`. Awaits `announce` if the request calls for it.
 pub(crate) async fn update(
     backend: &impl CasBackend,
@@ -52,6 +55,9 @@ pub(crate) async fn update(
             {
                 announce.await?;
             }
+            return Ok(status);
+        }
+        if conflicts >= MAX_CONFLICTS_PER_POLL && !request.is_cleanup {
             return Ok(status);
         }
         // A write conflict must not cost the waiter its position.
