@@ -164,3 +164,28 @@ async fn an_unusable_list_fails_no_call() {
     .await;
     assert_eq!(server.query::<String>(&["GET", LIST_KEY]), "other data");
 }
+
+#[tokio::test]
+async fn waiters_compete_again_once_the_first_gives_up() {
+    let (server, store) = cluster::node().await;
+    let wait_for_entries = async |count: usize| {
+        let list = || server.query::<Option<String>>(&["HGET", LIST_KEY, "holder"]).unwrap_or_default();
+        while list().matches(':').count() != 3 * count {
+            sleep(WORK).await;
+        }
+    };
+    let request = || WRITER(&Locker::new(store.clone())).wait(TTL * 10).acquire();
+    let (holder, mut waiters) = (request().await.unwrap(), Vec::new());
+    for count in 1..=3 {
+        waiters.push(tokio::spawn(request()));
+        wait_for_entries(count).await;
+    }
+    drop(holder);
+    let holder = waiters.remove(0).await.unwrap().unwrap();
+    // The next waiter polls meanwhile, and sees that it is first.
+    sleep(Duration::from_secs(2)).await;
+    waiters.remove(0).abort();
+    wait_for_entries(0).await;
+    drop(holder);
+    drop(waiters.remove(0).await.unwrap().unwrap());
+}

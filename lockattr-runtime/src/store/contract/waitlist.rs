@@ -65,6 +65,8 @@ pub struct WaitlistRequest {
     /// Whether this request removes the entry of a caller that has stopped waiting. It must then run after its owner's
     /// earlier requests, even if the caller has been cancelled.
     pub(crate) is_cleanup: bool,
+    /// For the cleanup of a caller that has given up while others were being served: the last token that it saw.
+    pub(crate) gave_up_at_token: Option<u64>,
     pub(crate) enlist: Enlist,
     /// How long the caller has waited without an entry. A new one is backdated by this much.
     pub(crate) waited: Duration,
@@ -83,6 +85,7 @@ impl WaitlistRequest {
             suspected_waiter: None,
             is_contended: false,
             is_cleanup: false,
+            gave_up_at_token: None,
             enlist: Enlist::IfBlocked,
             waited: Duration::ZERO,
             list_time: None,
@@ -109,7 +112,7 @@ pub struct WaitlistStatus {
     pub(crate) token: u64,
     pub(crate) key_state: KeyState,
     pub(crate) list_time: Option<Moment>,
-    /// Whether the key is in use by an earlier release that does not know this waitlist.
+    /// Whether waiters currently compete instead of using this on-demand waitlist.
     pub(crate) is_bypassed: bool,
 }
 

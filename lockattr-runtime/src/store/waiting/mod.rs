@@ -221,7 +221,11 @@ impl WaitClient {
                     handle.and_then(|handle| handle.next_poll_after_rejection(remaining, sent));
             }
             AcquiredMany::Taken { .. } => entries.leave(),
-            _ => {}
+            _ => entries
+                .0
+                .iter_mut()
+                .flat_map(|state| &mut state.handles)
+                .for_each(|handle| handle.is_advancing = false),
         }
         Ok(response)
     }

@@ -27,6 +27,7 @@ pub(super) const RESERVATION_REFRESH_INTERVAL: Duration = Duration::from_millis(
 const ENTRY_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to a waitlist entry. Dropping it removes the entry in the background.
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct WaitlistHandle {
     /// The index of this waitlist's key among the caller's leases.
     pub(super) key_index: usize,
@@ -47,6 +48,8 @@ pub(super) struct WaitlistHandle {
     /// How many times in a row the waitlist told the caller to attempt, without the attempt succeeding.
     rejections: u32,
     on_demand: Option<OnDemand>,
+    /// Whether the caller has moved up in the list, and still needs its turn.
+    pub(super) is_advancing: bool,
 }
 
 impl WaitlistHandle {
@@ -75,6 +78,7 @@ impl WaitlistHandle {
             status: None,
             suspected_waiter: None,
             rejections: 0,
+            is_advancing: false,
             on_demand,
         })
     }
@@ -170,6 +174,11 @@ impl WaitlistHandle {
         {
             self.started = now;
         }
+        // A caller with several keys also leaves a list to wait for another key.
+        self.is_advancing |= leases.len() == 1
+            && self.status.as_ref().is_some_and(|(before, _)| {
+                before.waiters_ahead > status.waiters_ahead && before.token != status.token
+            });
         self.status = Some((status.clone(), now));
         Some(status)
     }
@@ -304,7 +313,13 @@ impl Drop for WaitlistHandle {
             return;
         }
         let (client, lease) = (Arc::clone(&self.client), self.lease.clone());
-        let request = WaitlistRequest { is_cleanup: true, ..WaitlistRequest::new(self.id, Duration::ZERO) };
+        let gave_up_at_token =
+            self.status.as_ref().filter(|_| self.is_advancing).map(|(status, _)| status.token);
+        let request = WaitlistRequest {
+            is_cleanup: true,
+            gave_up_at_token,
+            ..WaitlistRequest::new(self.id, Duration::ZERO)
+        };
         self.client.env.spawn(Box::pin(async move {
             let timeout = client.env.sleep_until(client.env.now() + ENTRY_REMOVAL_TIMEOUT);
             // If the removal fails, the entry expires by itself.

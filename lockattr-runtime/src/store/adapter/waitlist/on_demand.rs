@@ -3,8 +3,10 @@
 //! Entries expire on the clock of the list's record, because etcd and ZooKeeper have none. That clock misses the time
 //! between a write and the next read, so waiters add what they have measured. It never runs ahead of real time.
 //!
-//! Releases up to 0.1.4 do not know these lists, and would take most grants from waiters that take turns. While one uses
-//! the key, the list's `host` field holds a recent token of its grants, and everyone competes.
+//! While the list's `host` field holds a recent token, the list is *bypassed*, and everyone competes. That has two causes:
+//!
+//! - A release up to 0.1.4 uses the key. It does not know the list, and would take most grants from those who take turns.
+//! - The first waiter gave up, so the backlog is longer than callers wait. The key would keep idling for waiters that are leaving.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +22,7 @@ use crate::store::rules::group;
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
-/// For how many tokens the list is bypassed after a grant to an earlier release. Tokens count microseconds.
+/// For how many tokens the list stays bypassed. Tokens count microseconds.
 const BYPASSED_TOKENS: u64 = 10_000_000;
 
 /// A crowd joins too slowly for one request's timeout. The caller keeps its arrival time, and its next poll tries again.
@@ -43,6 +45,9 @@ pub(crate) async fn update(
         list.at.now = list.at.now.max(request.list_time.unwrap_or_default());
         let mut after = list.record.clone();
         let timed = WaitlistRequest { list_time: Some(list.at.now), ..request };
+        if let Some(token) = request.gave_up_at_token.filter(|_| is_first(&after, request)) {
+            start_bypass(&mut after, token, list.at);
+        }
         let status = match lock {
             Some(lock) => apply_unless_bypassed(&lock.record, &mut after, lease, timed, lock.at),
             None => apply_request(&RecordData::default(), &mut after, lease, timed, list.at),
@@ -50,9 +55,7 @@ pub(crate) async fn update(
         if after == list.record
             || matches!(backend.compare_and_swap(list_key, &list, &after, None).await?, CasResult::Written)
         {
-            if request.announces
-                && decode(&after.holder.label).first().is_some_and(|first| first.id == request.id)
-            {
+            if request.announces && is_first(&after, request) {
                 announce.await?;
             }
             return Ok(status);
@@ -85,9 +88,16 @@ fn apply_unless_bypassed(
     let status =
         apply_request(lock, list, lease, WaitlistRequest { remaining: Duration::ZERO, ..request }, at);
     if is_in_use && list.holder.host.parse() != Ok(token) {
-        // One write removes all entries, instead of one by each waiter.
-        list.holder = Arc::new(crate::lease::Holder::new(token.to_string(), 0, ""));
-        list.idle_since = at.wall;
+        start_bypass(list, token, at);
     }
     WaitlistStatus { is_bypassed: true, ..status }
+}
+
+/// Also removes all entries, which saves each waiter a write.
+fn start_bypass(list: &mut RecordData, token: u64, at: ClockReading) {
+    (list.holder, list.idle_since) = (Arc::new(crate::lease::Holder::new(token.to_string(), 0, "")), at.wall);
+}
+
+fn is_first(list: &RecordData, request: WaitlistRequest) -> bool {
+    decode(&list.holder.label).first().is_some_and(|first| first.id == request.id)
 }
