@@ -39,6 +39,7 @@ pages! {
         tickets: "docs/guides/tickets.md"
         lock_types: "docs/guides/lock-types.md"
         guards: "docs/guides/guards.md"
+        transactions_and_streams: "docs/guides/transactions-and-streams.md" [needs "postgres"]
         testing: "docs/guides/testing.md"
         migration: "docs/guides/migration.md" [needs "redis"]
     }
