@@ -4,11 +4,11 @@
 // The first definition of a link wins, so `links.md` overrides the file paths at the end of each page.
 // A name without a file is an empty module, which keeps a public path valid.
 macro_rules! pages {
-    ($($(#[$links:meta])* $name:ident $(: $file:literal $([needs $feature:literal])?)? $({ $($inner:tt)* })?)*) => {$(
+    ($($(#[$links:meta])* $name:ident $(: $file:literal $([needs $($feature:literal)+])?)? $({ $($inner:tt)* })?)*) => {$(
         $(#[$links])*
         #[doc = include_str!("guide/links.md")]
         // Examples that name a driver are tested only when its feature is enabled.
-        $(#[cfg_attr(any(not(doctest), all($(feature = $feature)?)), doc = include_str!(concat!("../", $file)))])?
+        $(#[cfg_attr(any(not(doctest), all($($(feature = $feature),+)?)), doc = include_str!(concat!("../", $file)))])?
         pub mod $name { $(pages! { $($inner)* })? }
     )*};
 }
@@ -41,7 +41,7 @@ pages! {
         guards: "docs/guides/guards.md"
         transactions_and_streams: "docs/guides/transactions-and-streams.md" [needs "postgres"]
         testing: "docs/guides/testing.md"
-        migration: "docs/guides/migration.md" [needs "redis"]
+        migration: "docs/guides/migration.md" [needs "postgres" "redis"]
     }
     fencing: "docs/fencing.md" [needs "postgres"]
     guarantees: "docs/guarantees.md"
