@@ -29,7 +29,7 @@ for name in "$@"; do (
     case $name in
         minimal) pinned='[a-z0-9-]+' absent='aws-lc-rs v' ;;
         bson2) pinned='mongodb|tokio' absent='bson v3' ;;
-        aws-lc) pinned='etcd-client|sqlx|zookeeper-client' absent='ring v|libsqlite3-sys .*bundled' ;;
+        aws-lc) pinned='etcd-client|sqlx|tonic|zookeeper-client' absent='ring v|libsqlite3-sys .*bundled' ;;
         *) echo "there is no application named $name" && exit 2 ;;
     esac
     pin "$pinned" >"$copy/Cargo.toml"
