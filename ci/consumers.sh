@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the applications in tests/consumers against real servers. Each is built with its `rust-version`, and with
-# lockattr's dependencies at the lowest versions that Cargo.toml allows.
+# lockattr's dependencies at the lowest versions that Cargo.toml allows. The exception is `year-old`, which tests the
+# README's installation commands on an old lock file.
 #
 #   ci/consumers.sh minimal   only this application
 set -euo pipefail
@@ -23,8 +24,37 @@ pin() {
     }' Cargo.toml
 }
 
-if [ $# = 0 ]; then set -- minimal bson2 aws-lc; fi
+add_to_year_old_project() {
+    local original=$PWD/tests/consumers/year-old project=$CARGO_TARGET_DIR/year-old features tokio
+    use_oldest_rust "$original/Cargo.toml"
+    cp Cargo.toml "$copy"
+    git -C "$copy" init --quiet
+    git -C "$copy" add --all
+    git -C "$copy" -c user.name=CI -c user.email= commit --quiet --no-gpg-sign --message Snapshot
+    mkdir -p "$project"
+    cd "$project"
+    for features in redis postgres sqlite redis,postgres,sqlite; do
+        cp "$original"/{Cargo.lock,Cargo.toml,main.rs} .
+        tokio=$(cargo pkgid tokio)
+        cargo add --quiet lockattr --path "$copy" --features "$features"
+        cargo add --quiet lockattr --git "file://$copy"
+        # Fails unless the commands above left a complete lock file.
+        cargo update --quiet --workspace --locked
+        if [ "$(cargo pkgid tokio)" != "$tokio" ]; then
+            echo "adding lockattr with $features must not update tokio"
+            exit 1
+        fi
+        echo "$features: added"
+    done
+    cargo check --locked --package lockattr
+}
+
+if [ $# = 0 ]; then set -- year-old minimal bson2 aws-lc; fi
 for name in "$@"; do (
+    if [ "$name" = year-old ]; then
+        add_to_year_old_project
+        exit
+    fi
     # The applications select the drivers; `absent` must not appear in the build.
     case $name in
         minimal) pinned='[a-z0-9-]+' absent='aws-lc-rs v' ;;
