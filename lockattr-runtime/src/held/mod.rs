@@ -25,7 +25,8 @@ use crate::lease::FencingToken;
 /// A handle for checking a held lock and reading its fencing token.
 ///
 /// It is cheap to clone and can be sent to other tasks. It does not keep the lock alive: once the guard is
-/// dropped or the body finishes, the handle reports that the lock is no longer held.
+/// dropped or the body finishes, the handle reports that the lock is no longer held. A lock of a [`unit`](crate::unit())
+/// lasts until that unit ends.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;

@@ -91,3 +91,14 @@ async fn each_mistake_is_logged_once_unless_it_is_intended() {
         assert_eq!(warnings.count(), 2);
     }
 }
+
+#[tokio::test]
+async fn the_handle_is_valid_until_the_unit_ends() {
+    #[distributed_lock(key = "k", release = unit, held = held)]
+    async fn lock() -> Result<lockattr::Held, LockError> {
+        Ok(held)
+    }
+    let _locks = isolate();
+    let held = unit(async { lock().await.inspect(|held| assert!(held.is_held())) }).await.unwrap().unwrap();
+    assert!(!held.is_held());
+}
