@@ -30,7 +30,7 @@ pub(super) struct OnDemand {
     patience: Duration,
     /// When the caller first found one of its keys contended.
     blocked_since: Moment,
-    /// When the caller announces the list, if nobody is ahead of it until then.
+    /// The earliest time to announce the list.
     announce_at: Moment,
     /// Whether the key has changed hands since the caller arrived or announced the list.
     is_overtaken: bool,
@@ -40,6 +40,7 @@ pub(super) struct OnDemand {
     pace: Option<Duration>,
     /// A request before this time is caused by a wakeup.
     poll_at: Moment,
+    last_request: Moment,
     suspended_until: Moment,
 }
 
@@ -56,6 +57,7 @@ impl OnDemand {
             last_grant: params.waiting.asked,
             pace: None,
             poll_at: Moment::default(),
+            last_request: Moment::default(),
             suspended_until: Moment::default(),
         }
     }
@@ -77,8 +79,13 @@ impl OnDemand {
         request.waited = now.since(self.blocked_since).min(self.patience);
         request.list_time = enlisted(last).and_then(|(status, at)| Some(status.list_time? + now.since(*at)));
         request.announces = now >= self.announce_at && self.is_overtaken;
+        // A first waiter that only loses races is probably alive, and restoring its entry would take writes.
+        if let Some((_, unused)) = &mut request.suspected_waiter {
+            *unused = now.since(self.last_grant).clamp(unused.saturating_sub(MAX_PATIENCE), *unused);
+        }
         // A response lifts this.
         self.suspended_until = now + SUSPENSION;
+        self.last_request = now;
     }
 
     pub(super) fn on_response(
@@ -92,7 +99,7 @@ impl OnDemand {
             self.suspended_until = now;
         }
         if request.announces || status.waiters_ahead > 0 {
-            self.announce_at = now + self.patience / 2;
+            self.announce_at = now + MIN_FALLBACK_INTERVAL * if request.announces { 5 } else { 1 };
             self.is_overtaken = false;
         }
         if last.is_some_and(|(before, _)| before.token != status.token) {
@@ -120,6 +127,12 @@ impl OnDemand {
             return None;
         }
         if enlisted(last).is_none() && now < self.blocked_since + self.patience {
+            // Wakeups must not keep postponing the look at the list.
+            let after = now.until(self.poll_at);
+            if self.poll_at > self.last_request {
+                let after = if remaining.is_zero() { after } else { after.min(remaining) };
+                return Some(NextPoll { after, ignored_releases: 0 });
+            }
             return Some(self.next_poll(None, remaining, now));
         }
         self.poll_at = now;

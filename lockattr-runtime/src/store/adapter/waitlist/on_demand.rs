@@ -26,7 +26,7 @@ use crate::time::Moment;
 const BYPASSED_TOKENS: u64 = 10_000_000;
 
 /// A crowd joins too slowly for one request's timeout. The caller keeps its arrival time, and its next poll tries again.
-const MAX_CONFLICTS_PER_POLL: usize = 3;
+const MAX_POLL_TIME: Duration = Duration::from_millis(600);
 
 /// Applies `request` to the list at `list_key`. Awaits `announce` if the request calls for it.
 pub(crate) async fn update(
@@ -36,6 +36,7 @@ pub(crate) async fn update(
     mut request: WaitlistRequest,
     announce: impl Future<Output = Result<(), StoreError>>,
 ) -> Result<WaitlistStatus, StoreError> {
+    let deadline = Moment::now() + MAX_POLL_TIME;
     for conflicts in 1..=MAX_CAS_ATTEMPTS {
         let started = Moment::now();
         let lock =
@@ -60,7 +61,7 @@ pub(crate) async fn update(
             }
             return Ok(status);
         }
-        if conflicts >= MAX_CONFLICTS_PER_POLL && !request.is_cleanup {
+        if Moment::now() >= deadline && !request.is_cleanup {
             return Ok(status);
         }
         // A write conflict must not cost the waiter its position.
