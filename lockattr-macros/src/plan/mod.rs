@@ -86,7 +86,7 @@ impl Plan {
             settings.push(OptionSetterCall { name: "stop_if_done", value: None });
         }
         let on_error = parse_on_error(args.on_error.as_ref(), errors);
-        let release = release::parse(args, &item, &settings, errors);
+        let release = release::parse(args, &item, errors);
         let held_name = parse_held_variable_name(args, &names, errors);
         let locker = arg_expr(args.locker.as_ref()).cloned();
         let krate = parse_crate_path(args.krate.as_ref(), errors);

@@ -2,7 +2,7 @@
 
 use syn::{FnArg, Type};
 
-use super::{OptionSetterCall, arg_expr, parse_keyword};
+use super::{arg_expr, parse_keyword};
 use crate::attr::Args;
 use crate::diag::Errors;
 use crate::item::{AnnotatedFn, FnKind, without_whitespace};
@@ -14,12 +14,7 @@ pub(crate) enum Release {
     Unit,
 }
 
-pub(super) fn parse(
-    args: &Args,
-    item: &AnnotatedFn,
-    settings: &[OptionSetterCall],
-    errors: &mut Errors,
-) -> Release {
+pub(super) fn parse(args: &Args, item: &AnnotatedFn, errors: &mut Errors) -> Release {
     let arg = args.release.as_ref();
     match parse_keyword(arg, ["awaited", "detached", "unit"], errors).zip(arg_expr(arg)) {
         Some(("detached", _)) => Release::Detached,
@@ -29,8 +24,8 @@ pub(super) fn parse(
                     expr,
                     "`release = unit` requires an `async fn`; lock the function that commits instead",
                 );
-            } else if settings.iter().any(|setting| setting.name == "rerun_failed") {
-                errors.push_spanned(expr, "a unit cannot tell `rerun_failed` whether it has succeeded; lock the function that commits instead");
+            } else if args.once_per.is_some() || args.min_hold.is_some() {
+                errors.push_spanned(expr, "`once_per` and `min_hold` would miss a second call in the same unit, and count a rollback as done; lock the function that commits instead");
             }
             Release::Unit
         }

@@ -8,7 +8,7 @@ pub fn warn_of_borrowed_transaction(has_warned: &AtomicBool, function: &str) {
         tracing::warn!(
             function,
             "the lock is released before the caller commits this function's transaction, so updates can be lost; lock \
-             the function that commits, or add `release = unit` and run the transaction in `lockattr::unit`. If this \
+             the function that commits or, in async code, add `release = unit` and run the transaction in `lockattr::unit`. If this \
              is intended, add `release = awaited`"
         );
     }

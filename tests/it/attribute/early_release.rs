@@ -41,7 +41,7 @@ async fn a_unit_holds_every_kind_of_lock() {
     #[distributed_lock(keys = ["a", "b"], release = unit)]
     #[distributed_lock(key = "c", mode = read, release = unit)]
     #[distributed_lock(key = "d", permits = 1, release = unit)]
-    #[distributed_lock(key = "e", once_per = "1d", release = unit)]
+    #[distributed_lock(key = "e", renew = false, release = unit)]
     async fn lock_all() -> Result<(), LockError> {
         Ok(())
     }

@@ -5,7 +5,7 @@ fn blocking() -> Result<(), LockError> {
     Ok(())
 }
 
-#[distributed_lock(key = "a", once_per = "1d", rerun_failed, release = unit)]
+#[distributed_lock(key = "a", once_per = "1d", release = unit)]
 async fn job() -> Result<(), LockError> {
     Ok(())
 }
