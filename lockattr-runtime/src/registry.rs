@@ -10,13 +10,13 @@ static INSTALLED: ProcessLocal<RwLock<Option<Locker>>> = ProcessLocal::new();
 
 #[cfg(feature = "testing")]
 thread_local! {
-    /// Takes the place of `INSTALLED` on a test's thread.
-    pub(crate) static ISOLATED: std::cell::RefCell<Option<Locker>> = const { std::cell::RefCell::new(None) };
+    /// The last of these takes the place of `INSTALLED` on a test's thread. Each has the ID of its handle.
+    pub(crate) static ISOLATED: std::cell::RefCell<Vec<(usize, Locker)>> = const { std::cell::RefCell::new(Vec::new()) };
 }
 
 #[cfg(feature = "testing")]
 fn isolated() -> Option<Locker> {
-    ISOLATED.try_with(|locker| locker.borrow().clone()).ok().flatten()
+    ISOLATED.try_with(|lockers| Some(lockers.borrow().last()?.1.clone())).ok().flatten()
 }
 
 /// Installs `locker` as the process-wide default, used by attributes without a `locker` argument.
@@ -33,7 +33,8 @@ fn isolated() -> Option<Locker> {
 pub fn install(locker: Locker) -> Option<Locker> {
     #[cfg(feature = "testing")]
     if isolated().is_some() {
-        return ISOLATED.replace(Some(locker));
+        return ISOLATED
+            .with_borrow_mut(|lockers| Some(std::mem::replace(&mut lockers.last_mut()?.1, locker)));
     }
     INSTALLED.get().write().unwrap_or_else(PoisonError::into_inner).replace(locker)
 }

@@ -27,7 +27,11 @@ pub fn isolate() -> Isolated {
 
 /// Like [`isolate`], with the given locker.
 pub fn isolate_with(locker: Locker) -> Isolated {
-    Isolated { previous: ISOLATED.replace(Some(locker.clone())), locker, not_send: PhantomData }
+    ISOLATED.with_borrow_mut(|lockers| {
+        let id = lockers.last().map_or(0, |(last, _)| last + 1);
+        lockers.push((id, locker.clone()));
+        Isolated { locker, id, not_send: PhantomData }
+    })
 }
 
 /// A test's own [`Locker`], from [`isolate`]. Dropping it restores the thread's previous one.
@@ -35,7 +39,7 @@ pub fn isolate_with(locker: Locker) -> Isolated {
 #[must_use = "the test loses its locker when this is dropped; bind it, as in `let _locks = …`"]
 pub struct Isolated {
     locker: Locker,
-    previous: Option<Locker>,
+    id: usize,
     not_send: PhantomData<*const ()>,
 }
 
@@ -49,6 +53,6 @@ impl Deref for Isolated {
 
 impl Drop for Isolated {
     fn drop(&mut self) {
-        drop(ISOLATED.try_with(|locker| locker.replace(self.previous.take())));
+        ISOLATED.try_with(|lockers| lockers.borrow_mut().retain(|(id, _)| *id != self.id)).ok();
     }
 }

@@ -35,3 +35,14 @@ fn the_previous_locker_returns_afterwards() {
     drop(inner);
     assert_eq!(installed().unwrap().key_prefix(), "outer:");
 }
+
+#[test]
+fn handles_may_be_dropped_in_any_order() {
+    let [_outer, first, second] = ["outer:", "first:", "second:"].map(|prefix| {
+        lockattr::testing::isolate_with(Locker::new(MemoryStore::new()).prefix(prefix).unwrap())
+    });
+    drop(first);
+    assert_eq!(installed().unwrap().key_prefix(), "second:");
+    drop(second);
+    assert_eq!(installed().unwrap().key_prefix(), "outer:");
+}
