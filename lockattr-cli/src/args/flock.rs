@@ -35,7 +35,8 @@ pub(super) fn suggest_equivalent(mut error: clap::Error) -> clap::Error {
             "this option of flock has no equivalent, since a key is not a file"
         }
         "-V" | "--version" => "use `lockattr --version`",
-        file if file.starts_with('/') => {
+        descriptor if descriptor.parse::<u8>().is_ok() => "to lock without a command, use `lockattr acquire`",
+        file if !file.starts_with('-') => {
             "name the lock with `--key` instead of a file, and put `--` before the command"
         }
         _ => return error,

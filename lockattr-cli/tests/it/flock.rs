@@ -28,6 +28,8 @@ fn a_rejected_option_names_its_equivalent() {
     let user = User::new();
     for (option, tip) in [
         ("-u", "lockattr release"),
+        ("9", "lockattr acquire"),
+        ("./backup.sh", "`--` before the command"),
         ("-no", "no equivalent"),
         ("--no-fork", "no equivalent"),
         ("/run/a.lock", "instead of a file"),
