@@ -126,3 +126,14 @@ async fn a_release_logs_one_outcome() {
         assert_eq!(text.contains("may run again"), is_forced, "{text}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_ten_thousandth_task_gives_up_its_window() {
+    for (other_tasks, continues) in [(9_998, true), (9_999, false)] {
+        let (locker, faults) = faulty_locker();
+        (0..other_tasks).for_each(|_| locker.shared.release_limiter.on_task_started());
+        abandon(locker.lock("k").once_per(600 * MINUTE), &faults, false).await;
+        sleep(2 * MINUTE).await;
+        assert_eq!(releases_within(60 * MINUTE, &faults).await > 0, continues, "{other_tasks}");
+    }
+}

@@ -127,3 +127,16 @@ async fn a_shutdown_warns_of_a_success_that_is_still_unrecorded() {
     assert_eq!(faulty.shutdown(Duration::ZERO).await.len(), 1);
     assert!(log.text().contains("if this process exits, the job may run again"), "{}", log.text());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_forced_release_is_not_logged_once_the_minimum_hold_is_over() {
+    for (held_for, is_logged) in [(SECOND, true), (2 * SECOND, false)] {
+        let log = Log::default();
+        let _log = tracing::subscriber::set_default(log.clone());
+        let (guard, _, _, healthy) = succeed(|locker| locker.lock("k").min_hold(2 * SECOND)).await;
+        tokio::time::sleep(held_for).await;
+        healthy.force_release("k", guard.token()).await.expect("it is held");
+        assert!(guard.release().await.expect_err("it was forced").is_lost());
+        assert_eq!(log.text().contains(NOT_RECORDED), is_logged, "{held_for:?}");
+    }
+}

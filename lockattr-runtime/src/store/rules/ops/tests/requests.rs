@@ -198,3 +198,13 @@ fn a_token_ahead_of_the_clock_never_moves_a_grant_into_the_next_window() {
         assert_eq!(record.granted_wall, expected);
     }
 }
+
+#[test]
+fn a_dead_holders_lease_expires_at_once_unless_it_was_unused() {
+    for (is_unused, keeps_owner) in [(false, true), (true, false)] {
+        let (mut record, lease) = held_record();
+        let dead = Lease { is_holder_dead: true, is_unused, ..lease };
+        assert_eq!(apply(&mut record, Release(&dead, None), at(1)), Released::Released);
+        assert_eq!((record.remaining(at(1).now), record.owner.is_some()), (Duration::ZERO, keeps_owner));
+    }
+}

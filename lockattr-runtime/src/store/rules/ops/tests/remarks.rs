@@ -1,0 +1,58 @@
+//! Whether a rejected request is told that its work is done.
+
+use super::*;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// The first window ends at 40 seconds.
+fn job(is_provisional: bool) -> Lease {
+    let owner = if is_provisional { Owner::random().into_provisional() } else { Owner::random() };
+    Lease { owner, once_per: Some(MINUTE), ..lease() }
+}
+
+fn is_done(record: &mut RecordData, lease: &Lease, at: ClockReading) -> bool {
+    expect_held(record, lease, at);
+    lease.take_remark_and_blocking_run().1.is_some_and(|run| run.is_done)
+}
+
+#[test]
+fn a_run_must_have_ended_in_order_and_with_rerun_failed_have_succeeded() {
+    for case @ (was_provisional, is_released, is_provisional, expected) in [
+        (false, true, false, true),
+        (false, false, false, false),
+        (false, true, true, false),
+        (true, true, true, true),
+        (true, false, false, false),
+    ] {
+        let (mut record, run) = (RecordData::default(), job(was_provisional));
+        expect_grant(&mut record, &run, at(0));
+        if is_released {
+            apply(&mut record, Release(&run, None), at(1));
+        }
+        assert_eq!(is_done(&mut record, &job(is_provisional), at(20)), expected, "{case:?}");
+    }
+}
+
+#[test]
+fn a_minimum_hold_from_an_earlier_window_is_not_this_windows_work() {
+    let (mut record, run) = (RecordData::default(), job(false));
+    expect_grant(&mut record, &run, at(0));
+    apply(&mut record, Release(&run, Some(MINUTE)), at(1));
+    assert!(is_done(&mut record, &job(false), at(39)));
+    assert!(!is_done(&mut record, &job(false), at(40)));
+    assert!(is_done(&mut record, &lease(), at(40)));
+}
+
+#[test]
+fn a_semaphores_work_is_done_only_if_every_permit_is_in_a_minimum_hold() {
+    let permit = || Lease { mode: Mode::Permits(2.try_into().unwrap()), ..lease() };
+    let (mut record, first, second) = (RecordData::default(), permit(), permit());
+    expect_grant(&mut record, &first, at(0));
+    apply(&mut record, Release(&first, Some(MINUTE)), at(0));
+    expect_held(&mut record, &Lease { waits: SECOND, ..lease() }, at(0));
+    assert!(!is_done(&mut record, &permit(), at(0)), "the other permit is kept for a writer");
+    expect_grant(&mut record, &second, at(1));
+    assert!(!is_done(&mut record, &permit(), at(1)), "the other permit is held");
+    apply(&mut record, Release(&second, Some(MINUTE)), at(2));
+    assert!(is_done(&mut record, &permit(), at(2)));
+}
