@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Mutation testing of the I/O-free rules and the releaser, as configured in .cargo/mutants.toml. Fails if a mutant survives.
 #
-# Arguments go to cargo-mutants: `--iterate` skips the mutants that are already caught. Results: target/mutants.out.
+# `--iterate` reruns only the mutants that survived or have not run. Results: target/mutants/results.json.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -19,6 +19,4 @@ for module in ops group validity cleanup retry engine/release release_limiter; d
     fi
 done
 
-# 3 means that some tests timed out. A mutant that makes them loop forever has been caught.
-CARGO_INCREMENTAL=1 RUST_BACKTRACE=0 cargo mutants --package lockattr-runtime "$@" ||
-    { [ $? = 3 ] && [ ! -s target/mutants.out/missed.txt ]; }
+exec python3 ci/mutants.py "$@"
