@@ -113,6 +113,8 @@ impl Fixture {
         } else {
             direct.clone()
         };
+        // Calls race in either mode, so this one covers both.
+        let store = if store.starts_with("zookeeper:") { store + "?fair=true" } else { store };
         Ok(Self { store_url: store, direct_url: direct, servers, failover_group: None })
     }
 

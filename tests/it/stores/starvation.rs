@@ -74,7 +74,9 @@ async fn nobody_starves(url: &str) {
 
 #[tokio::test]
 async fn zookeeper() {
-    nobody_starves(&Server::start(ZooKeeper::standalone()).unwrap().url()).await;
+    let server = Server::start(ZooKeeper::standalone()).unwrap();
+    assert!(!lockattr::store::ZooKeeperStore::connect(&server.url()).await.unwrap().has_waitlist());
+    nobody_starves(&format!("{}?fair=true", server.url())).await;
 }
 
 #[tokio::test]

@@ -31,7 +31,7 @@ fn shared_url() -> String {
 }
 
 pub(super) async fn store_at(root: &str) -> ZooKeeperStore {
-    ZooKeeperOptions::new().root(root).connect(&shared_url()).await.unwrap()
+    ZooKeeperOptions::new().root(root).fair(true).connect(&shared_url()).await.unwrap()
 }
 
 lockattr::conformance! {

@@ -87,8 +87,8 @@ impl<C: Cells> CellStore<C> {
 
     /// Orders the waiters of contended keys. The cells' watch must report the deletion of every marker.
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
-    pub(crate) fn with_waitlist(self) -> Self {
-        Self { has_waitlist: true, ..self }
+    pub(crate) fn with_waitlist(self, has_waitlist: bool) -> Self {
+        Self { has_waitlist, ..self }
     }
 
     /// `clock` applies unless the cells have their server's.

@@ -96,7 +96,7 @@ impl Etcd {
 
     fn into_store(self) -> EtcdStore {
         let dispatcher = self.records.connection.dispatcher.clone();
-        EtcdStore::with_dispatcher(self, dispatcher).with_waitlist()
+        EtcdStore::with_dispatcher(self, dispatcher).with_waitlist(true)
     }
 
     /// The members and the directory, for error messages.

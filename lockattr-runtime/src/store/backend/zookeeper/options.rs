@@ -39,6 +39,7 @@ const TCP_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct ZooKeeperOptions {
     pub(super) root: String,
     pub(super) connector: Option<Connector>,
+    pub(super) is_fair: bool,
 }
 
 // Omits the connector, because the driver's `Debug` output for it would show some passwords.
@@ -50,7 +51,7 @@ impl fmt::Debug for ZooKeeperOptions {
 
 impl Default for ZooKeeperOptions {
     fn default() -> Self {
-        Self { root: "/lockattr".to_owned(), connector: None }
+        Self { root: "/lockattr".to_owned(), connector: None, is_fair: false }
     }
 }
 
@@ -76,13 +77,21 @@ impl ZooKeeperOptions {
         self
     }
 
+    /// Sets whether a backlog of waiting processes is served in arrival order, like `fair=true` in the URL. Off by default.
+    ///
+    /// This prevents starvation, but lowers a busy key's throughput. Use the same setting in all processes.
+    pub fn fair(mut self, enabled: bool) -> Self {
+        self.is_fair = enabled;
+        self
+    }
+
     /// Connects to `url` and checks permissions. See [`ZooKeeperStore::connect`] for the URL format.
     ///
     /// # Errors
     ///
     /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
-    pub async fn connect(self, url: &str) -> Result<ZooKeeperStore, LockError> {
+    pub async fn connect(mut self, url: &str) -> Result<ZooKeeperStore, LockError> {
         let setup = |reason| LockError::Setup { reason };
         let (hosts, root, mut connector, tls) =
             self.parse_url_into_hosts_root_and_connector(url).map_err(setup)?;
@@ -101,7 +110,7 @@ impl ZooKeeperOptions {
                 },
                 dispatcher.clone(),
             )
-            .with_waitlist()),
+            .with_waitlist(self.is_fair)),
             Err(source) => Err(LockError::store_error(&location, Step::Connect, "zookeeper", source)),
         }
     }

@@ -13,7 +13,7 @@ impl ZooKeeperOptions {
     /// Parses `url` into the servers' addresses, the root path, the driver's connector, and any TLS settings that the
     /// caller still has to apply to that connector.
     pub(crate) fn parse_url_into_hosts_root_and_connector(
-        self,
+        &mut self,
         url: &str,
     ) -> Result<(Vec<String>, String, Connector, Option<TlsUrlSettings>), String> {
         let mut address = ClusterUrl::parse(url, DEFAULT_PORT).ok_or(
@@ -22,22 +22,24 @@ impl ZooKeeperOptions {
         )?;
         let tls = address.take_tls_parameters(url, "zookeepers")?;
         for (name, value) in std::mem::take(&mut address.parameters) {
-            if name != "backup" || address.add_hosts(&value, DEFAULT_PORT).is_none() {
+            if let ("fair", Ok(is_fair)) = (&*name, value.parse()) {
+                self.is_fair = is_fair;
+            } else if name != "backup" || address.add_hosts(&value, DEFAULT_PORT).is_none() {
                 return Err(format!(
-                    "{} is unsupported or invalid; ZooKeeper accepts `ca=`, `cert=`, `key=` and `backup=host:port`",
+                    "{} is unsupported or invalid; ZooKeeper accepts `ca=`, `cert=`, `key=`, `fair=true` and `backup=host:port`",
                     split::describe_parameter(split::at_query(url).1, &name)
                 ));
             }
         }
         let is_secure = tls.is_some();
         let tls = tls.filter(|tls| !tls.is_empty() || self.connector.is_none());
-        let mut connector = self.connector.unwrap_or_else(Client::connector);
+        let mut connector = self.connector.take().unwrap_or_else(Client::connector);
         if let Some((name, password)) = &address.username_and_password {
             connector = connector.with_auth("digest", format!("{name}:{password}").as_bytes());
         }
         let hosts = address.hosts.into_iter();
         let hosts = hosts.map(|host| if is_secure { format!("{TLS_PREFIX}{host}") } else { host }).collect();
-        Ok((hosts, address.key_directory.unwrap_or(self.root), connector, tls))
+        Ok((hosts, address.key_directory.unwrap_or_else(|| self.root.clone()), connector, tls))
     }
 }
 
@@ -73,6 +75,7 @@ mod tests {
             ("zookeeper://ann:hunter2@one/zookeeper", "another root"),
             ("zookeepers://ann:hunter2@one", "ZooKeeperOptions::connector"),
             ("zookeeper://one?ssl=true&insecure=true", "cannot skip"),
+            ("zookeeper://one?fair=yes", "`fair=true`"),
             ("zookeeper://one?ca=hunter2", "`zookeepers:`"),
         ] {
             let why = ZooKeeperStore::connect(url).await.unwrap_err();
