@@ -88,7 +88,12 @@ struct EntriesInner {
 impl WaitlistEntries {
     /// Removes all entries. The caller regains its position if it joins again.
     pub(crate) fn leave(&mut self) {
+        self.mark_turn_unneeded();
         self.0.iter_mut().for_each(|state| state.handles.clear());
+    }
+
+    fn mark_turn_unneeded(&mut self) {
+        self.0.iter_mut().flat_map(|state| &mut state.handles).for_each(|handle| handle.is_advancing = false);
     }
 
     /// Keeps the entry for the key that the caller is waiting for, and those whose key index satisfies `is_reserved`.
@@ -221,11 +226,7 @@ impl WaitClient {
                     handle.and_then(|handle| handle.next_poll_after_rejection(remaining, sent));
             }
             AcquiredMany::Taken { .. } => entries.leave(),
-            _ => entries
-                .0
-                .iter_mut()
-                .flat_map(|state| &mut state.handles)
-                .for_each(|handle| handle.is_advancing = false),
+            _ => entries.mark_turn_unneeded(),
         }
         Ok(response)
     }

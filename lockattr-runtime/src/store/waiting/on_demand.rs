@@ -62,6 +62,10 @@ impl OnDemand {
         }
     }
 
+    pub(super) fn is_patient(&self, now: Moment) -> bool {
+        now < self.blocked_since + self.patience
+    }
+
     pub(super) fn is_suspended(&self, now: Moment) -> bool {
         now < self.suspended_until
     }
@@ -74,7 +78,7 @@ impl OnDemand {
     }
 
     pub(super) fn on_request(&mut self, request: &mut WaitlistRequest, last: Option<&Polled>, now: Moment) {
-        let is_patient = now < self.blocked_since + self.patience && request.arrival.is_none();
+        let is_patient = self.is_patient(now) && request.arrival.is_none();
         request.enlist = if is_patient { Enlist::BehindOthers } else { Enlist::Always };
         request.waited = now.since(self.blocked_since).min(self.patience);
         request.list_time = enlisted(last).and_then(|(status, at)| Some(status.list_time? + now.since(*at)));
@@ -126,7 +130,7 @@ impl OnDemand {
         if self.is_suspended(now) {
             return None;
         }
-        if enlisted(last).is_none() && now < self.blocked_since + self.patience {
+        if enlisted(last).is_none() && self.is_patient(now) {
             // Wakeups must not keep postponing the look at the list.
             let after = now.until(self.poll_at);
             if self.poll_at > self.last_request {

@@ -313,8 +313,9 @@ impl Drop for WaitlistHandle {
             return;
         }
         let (client, lease) = (Arc::clone(&self.client), self.lease.clone());
-        let gave_up_at_token =
-            self.status.as_ref().filter(|_| self.is_advancing).map(|(status, _)| status.token);
+        let is_overdue =
+            self.is_advancing && self.on_demand.as_ref().is_some_and(|it| !it.is_patient(client.env.now()));
+        let gave_up_at_token = self.status.as_ref().filter(|_| is_overdue).map(|(status, _)| status.token);
         let request = WaitlistRequest {
             is_cleanup: true,
             gave_up_at_token,
