@@ -140,3 +140,12 @@ async fn a_lazy_locker_can_share_its_lock_before_it_connects() {
         settings.try_acquire(Call::Exclusive).await.unwrap().release().await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn a_lazy_locker_follows_a_link_to_a_database_that_it_creates() {
+    let fixture = Fixture::sqlite();
+    symlink(fixture.path("new.db"), fixture.path("link.db")).unwrap();
+    let url = format!("sqlite:{}?takeover=true", fixture.path("link.db").display());
+    let _guard = lockattr::Locker::connect_lazy(&url).unwrap().lock("k").acquire().await.unwrap();
+    assert_eq!(journals_of(&fixture.path("new.db-takeover"), std::process::id()).len(), 1);
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
-use super::journaling::{Journaling, TakeoverSetting};
+use super::journaling::Journaling;
 use super::throttle::Throttle;
 use crate::error::StoreError;
 use crate::lease::{Holder, Lease, Mode, Owner};
@@ -128,10 +128,7 @@ impl LockerInner {
         if elapsed > Duration::from_millis(500) {
             self.min_timeout_per_key.get_or_init(|| (elapsed * 2).min(Duration::from_secs(10)));
         }
-        let info = store.takeover_info();
-        if let Some(directory) = info.directory.filter(|_| info.is_requested && self.journaling.is_unset()) {
-            self.journaling.configure(TakeoverSetting::Requested(directory));
-        }
+        self.journaling.apply_store_options(store);
         self.is_audit_due.store(is_audit_due, Ordering::Relaxed);
     }
 

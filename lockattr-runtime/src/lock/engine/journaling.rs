@@ -65,6 +65,13 @@ impl Journaling {
         self.is_enabled.store(is_enabled, Ordering::Release);
     }
 
+    pub(crate) fn apply_store_options(&self, store: &dyn ErasedStore) {
+        let info = store.takeover_info();
+        if let Some(directory) = info.directory.filter(|_| info.is_requested && self.is_unset()) {
+            self.configure(TakeoverSetting::Requested(directory));
+        }
+    }
+
     /// The journal, if it has been created.
     pub(crate) fn journal(&self) -> Option<&Journal> {
         self.journal.get()?.as_ref().map(|open| &open.journal)
@@ -76,8 +83,9 @@ impl Journaling {
         let is_open = store.open_if_lazy().is_none();
         if let Some(created) = self.journal.get() {
             if is_open && let Some(OpenJournal { journal, relocation: Some(once), .. }) = created {
-                // After a failure, the leases only expire.
-                once.call_once(|| drop(journal.set_store(&store_id())));
+                let mut outcome = Ok(());
+                once.call_once(|| outcome = journal.set_store(&store_id()));
+                outcome.unwrap_or_else(|error| self.report_failure(store.name(), &error));
             }
             return false;
         }

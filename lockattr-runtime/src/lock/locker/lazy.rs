@@ -39,8 +39,6 @@ impl Locker {
     pub fn connect_lazy(url: &str) -> Result<Self, LockError> {
         let store = LazyStore::new(url)?;
         let locker = Self::in_this_process(Arc::new(Arc::clone(&store)));
-        // `share_takeover_lock` may need the URL's takeover setting before the store is open.
-        locker.shared.finish_opening(&store, Duration::ZERO, false);
         let shared = Arc::downgrade(&locker.shared);
         store.on_open.get_or_init(|| {
             Box::new(move |store, elapsed| {

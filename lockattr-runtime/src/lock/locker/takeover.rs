@@ -75,6 +75,8 @@ impl Locker {
     ///
     /// Fails if the file descriptor cannot be duplicated.
     pub fn share_takeover_lock(&self) -> io::Result<Option<File>> {
+        // A lazy store may not be open yet, although its URL turns takeover on.
+        self.shared.journaling.apply_store_options(&*self.shared.store);
         get_or_create_journal(&self.shared).map(Journal::share_lock).transpose()
     }
 
