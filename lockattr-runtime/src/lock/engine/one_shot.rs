@@ -10,7 +10,7 @@ use crate::rt::future::BoxFuture;
 /// Built-in stores give up sooner, with a more specific error.
 pub(crate) const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// When a failed request is repeated. One that the store has throttled always is, for a few seconds.
+/// When a failed request is repeated. One that throttling has rejected always is, for a few seconds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Retry {
     /// For a write that must not be repeated after an unknown outcome.

@@ -12,6 +12,6 @@ pub struct TakeoverInfo {
     pub(crate) directory: Option<PathBuf>,
     /// Whether the store's options turn takeover on.
     pub(crate) is_requested: bool,
-    /// Whether `Locker::new` audits the store. A custom store must get no requests that earlier releases did not send.
+    /// Whether `Locker::new` audits the store: a built-in one, or a wrapper that forwards this.
     pub(crate) is_auditable: bool,
 }
