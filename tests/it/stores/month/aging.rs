@@ -105,7 +105,7 @@ async fn age(
         };
         let started = Instant::now();
         let collected = store.collect(retention, 100 * calls).await?;
-        if day == 20 || day == 30 {
+        if day % 10 == 0 {
             let status = std::fs::read_to_string("/proc/self/status")?;
             let resident = status.split("RssAnon:").nth(1).and_then(|rest| rest.split_whitespace().next());
             let files =
@@ -121,7 +121,8 @@ async fn age(
             });
         }
     }
-    Ok(samples)
+    // A sample's listing takes memory that the allocator keeps, so the first is only a warm-up.
+    Ok(samples.split_off(1))
 }
 
 async fn call(store: &impl Store, locker: &Locker, n: usize, day: Duration) -> Result<(), Failure> {
