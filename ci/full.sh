@@ -225,7 +225,7 @@ check "CLI, ZooKeeper over TLS" 1800 cargo test --locked --package lockattr-cli 
 check "Redis topologies" 1800 \
     nextest --test it --ignore-default-filter redis::nodes::suite redis::sentinel::suite redis::quorum::
 check "slow and repeated conformance cases" 1800 \
-    nextest --test it --ignore-default-filter -E 'test(/thousands|of_many_first|postgres::wrapper::/)'
+    nextest --test it --ignore-default-filter -E 'test(/thousands|of_many_first|postgres::wrapper::|month::/)'
 check "distant Redis" 600 waiting --ignored redis::tls::every_topology
 check "Redis 8 and Valkey 9" 1800 newer_redis
 check "Kvrocks" 900 kvrocks
