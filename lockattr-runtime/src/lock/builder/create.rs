@@ -1,0 +1,35 @@
+//! The methods of `Locker` that start a request.
+
+use super::LockBuilder;
+use crate::error::Locked;
+use crate::lock::locker::Locker;
+
+impl Locker {
+    /// Creates a request to lock `key`. The key is used verbatim, and must be 1 byte to 64 KiB without
+    /// control characters.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let locker = lockattr::Locker::connect("memory:").await?;
+    /// let id = 7;
+    /// let guard = locker.lock(format!("order:{id}")).acquire().await?;
+    /// // … process the order …
+    /// guard.release().await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "mutex")]
+    #[must_use = "a request does nothing until you call `acquire`, `try_acquire` or `run` and await it"]
+    #[track_caller]
+    pub fn lock(&self, key: impl AsRef<str>) -> LockBuilder {
+        LockBuilder::new(self.clone(), vec![Locked::from_key(key.as_ref())])
+    }
+
+    /// Creates a request that acquires all of `keys` or none of them. It accepts up to 64 keys in any order,
+    /// and ignores duplicates.
+    #[must_use = "a request does nothing until you call `acquire`, `try_acquire` or `run` and await it"]
+    #[track_caller]
+    pub fn lock_many<K: AsRef<str>>(&self, keys: impl IntoIterator<Item = K>) -> LockBuilder {
+        LockBuilder::new(self.clone(), keys.into_iter().map(|key| Locked::from_key(key.as_ref())).collect())
+    }
+}
