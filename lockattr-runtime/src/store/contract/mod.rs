@@ -2,6 +2,7 @@
 
 mod audit;
 pub(crate) mod erased;
+mod feature;
 mod forward;
 pub(crate) mod health;
 mod listing;
@@ -15,7 +16,8 @@ pub(crate) mod waitlist;
 pub(crate) mod watch;
 
 pub use self::audit::{Audit, Finding, Level};
-pub use self::store::{Feature, Store};
+pub use self::feature::Feature;
+pub use self::store::Store;
 pub use self::takeover::TakeoverInfo;
 pub use self::ttl_range::TtlRange;
 pub use self::usage::Usage;

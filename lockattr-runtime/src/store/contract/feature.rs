@@ -1,0 +1,62 @@
+//! The optional capabilities of a store.
+
+#[cfg(doc)]
+use super::Store;
+#[cfg(doc)]
+use crate::{error::StoreError, lease::Lease};
+
+/// An optional capability of a [`Store`].
+///
+/// An older store might claim a feature that was added later. New capabilities therefore always come with a
+/// [`Store`] method that has a safe default.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Feature {
+    /// Read-write locks: [`Mode::Shared`](crate::lease::Mode::Shared).
+    Shared,
+    /// Semaphores: [`Mode::Permits`](crate::lease::Mode::Permits).
+    Permits,
+    /// [`Store::acquire_many`] is atomic.
+    AtomicMany,
+    /// Minimum holds enforced by the store: the `keep` argument of [`Store::release`].
+    Keep,
+    /// At most one grant per window: [`Lease::once_per`].
+    OncePer,
+    /// Reserving multiple tokens in one grant: [`Lease::tokens`].
+    TokenBlocks,
+    /// A lower bound for tokens: [`Lease::token_floor`].
+    TokenFloor,
+    /// [`Store::watch`] returns a stream.
+    Watch,
+    /// `acquire` is a single atomic operation. An unsuccessful attempt leaves no state or request in flight,
+    /// so the same owner may retry.
+    ///
+    /// Without this feature, as in a [`Quorum`](crate::store::Quorum), the locker generates a new owner for
+    /// each attempt, except after an error that [had no effect](StoreError::refused).
+    OneStep,
+    /// [`Store::join`] maintains a wait queue. [`Store::watch`] delivers its grants and
+    /// [`Wake::Wanted`](super::Wake::Wanted).
+    Queue,
+    /// No store supports this, and the locker ignores it. A store that grants a key at its release reports
+    /// [`Queue`](Self::Queue).
+    Handoff,
+    /// The waitlist is used only for keys that are heavily contended. Not part of the public API.
+    #[doc(hidden)]
+    OnDemandWaitlist,
+}
+
+impl Feature {
+    /// Whether every store built on `rules::ops` supports this feature.
+    pub(crate) fn is_supported_by_rules(self) -> bool {
+        matches!(
+            self,
+            Self::Shared
+                | Self::Permits
+                | Self::Keep
+                | Self::OncePer
+                | Self::TokenBlocks
+                | Self::TokenFloor
+                | Self::OneStep
+        )
+    }
+}
