@@ -196,7 +196,10 @@ impl Connection {
         if dns::is_any_lookup_slow()
             && let Some(addresses) = hosts::fallback_addresses(&self.hosts).await
         {
-            return self.connect_to(&addresses, session_timeout, is_detached).await;
+            return match self.connect_to(&addresses, session_timeout, is_detached).await {
+                Err(error) => self.connect_to(&self.hosts, session_timeout, is_detached).await.or(Err(error)),
+                connected => connected,
+            };
         }
         let by_name = self.connect_to(&self.hosts, session_timeout, is_detached).await;
         if by_name.as_ref().is_err_and(StoreError::is_retryable)
