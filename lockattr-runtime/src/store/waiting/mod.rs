@@ -136,7 +136,11 @@ impl WaitClient {
             let is_starving = params.waiting.asked.since(params.started) >= on_demand::patience(params) / 4;
             let waiting =
                 Some(Waiting { is_starving, ..params.waiting }).filter(|_| is_last || params.is_front);
-            return in_flight.send(&self.store, leases, waiting).await;
+            let response = in_flight.send(&self.store, leases, waiting).await?;
+            if !matches!(response.acquired, AcquiredMany::Taken { .. }) {
+                entries.mark_turn_unneeded();
+            }
+            return Ok(response);
         }
         // Box the large waitlist future, so that it does not enlarge this function's future on stores without a
         // waitlist.
@@ -272,5 +276,30 @@ impl EntriesInner {
             reserved.refresh_reservation_if_due(leases, params, &mut self.arrival).await;
         }
         handle.poll_unless_attempt_is_due(leases, params, &mut self.arrival).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::Owner;
+    use crate::rt::env::SystemEnv;
+    use crate::store::MemoryStore;
+    use crate::store::contract::erased::erase;
+
+    #[tokio::test]
+    async fn a_last_attempt_counts_as_giving_up_only_if_the_key_is_held() {
+        let client = WaitClient::new(erase(MemoryStore::new()), Arc::new(SystemEnv::new()));
+        let now = client.env.now();
+        let waiting = Waiting::new(0, now, Duration::ZERO);
+        let params = WaitParams { waiting, started: now, deadline: now, is_front: true, is_campaign: false };
+        for is_held in [false, true] {
+            let leases: Arc<[Lease]> = Arc::new([Lease::new("k", Owner::random(), Duration::from_secs(60))]);
+            let mut state = Box::<EntriesInner>::default();
+            state.switch_awaited_key(&client, &leases, params, 0, true).unwrap().is_advancing = true;
+            let mut entries = WaitlistEntries(Some(state));
+            client.join(&mut entries, &leases, params, &mut InFlightAttempt::default()).await.unwrap();
+            assert_eq!(entries.0.unwrap().handles[0].is_advancing, is_held);
+        }
     }
 }
