@@ -176,16 +176,23 @@ async fn waiters_compete_again_once_the_first_gives_up() {
             sleep(WORK).await;
         }
     };
-    let request = || WRITER(&Locker::new(store.clone())).wait(TTL * 10).acquire();
-    let (holder, mut waiters) = (request().await.unwrap(), Vec::new());
+    let holder = WRITER(&Locker::new(store.clone())).acquire().await.unwrap();
+    let (mut waiters, mut requests) = (Vec::new(), Vec::new());
     for count in 1..=3 {
-        waiters.push(tokio::spawn(request()));
+        let store = FaultStore::new(store.clone());
+        requests.push(store.faults());
+        waiters.push(tokio::spawn(WRITER(&Locker::new(store)).wait(TTL * 10).acquire()));
         wait_for_entries(count).await;
     }
     drop(holder);
     let holder = waiters.remove(0).await.unwrap().unwrap();
-    // The next waiter polls meanwhile, and sees that it is first.
-    sleep(Duration::from_secs(2)).await;
+    // Only a waiter that has run out of patience counts as giving up.
+    sleep(Duration::from_millis(1_250)).await;
+    // By the start of its second poll, the next waiter has seen that it is first.
+    let polls = requests[1].calls(Verb::Inspect);
+    while requests[1].calls(Verb::Inspect) < polls + 2 {
+        sleep(WORK).await;
+    }
     waiters.remove(0).abort();
     wait_for_entries(0).await;
     drop(holder);
