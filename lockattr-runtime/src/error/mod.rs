@@ -179,7 +179,8 @@ pub enum LockError {
     #[error(
         "{locked} cannot be locked: no locker is installed; add \
          `lockattr::install(lockattr::Locker::connect(\"memory:\").await?);` with your store's URL to the \
-         start of `main` (`connect_blocking` needs no runtime), or pass `locker = ..` to the attribute"
+         start of `main` (`connect_blocking` needs no runtime), or pass `locker = ..` to the attribute{}",
+        if cfg!(feature = "testing") { "; in a test, call `lockattr::testing::isolate()`, which covers only its own thread" } else { "" }
     )]
     #[non_exhaustive]
     NotInstalled {

@@ -122,3 +122,9 @@ fn every_error_has_an_http_status() {
 fn an_error_fits_in_48_bytes() {
     assert!(size_of::<LockError>() <= 48, "{}", size_of::<LockError>());
 }
+
+#[cfg(feature = "testing")]
+#[test]
+fn a_missing_locker_points_tests_to_isolation() {
+    assert!(LockError::not_installed("k").to_string().contains("testing::isolate"));
+}
