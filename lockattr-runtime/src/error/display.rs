@@ -14,9 +14,15 @@ pub(super) fn busy_message(
     holder: Option<&Holder>,
     used: Option<&UsedWindow>,
     is_done: bool,
+    is_out_of_order: bool,
 ) -> String {
     let Some(used) = used else {
-        return format!("{}; retry later or increase `wait`", held_message(locked, waited, holder));
+        let remedy = if is_out_of_order {
+            "waiting could deadlock with the caller's other keys, so release those and retry, or acquire all keys at once"
+        } else {
+            "retry later or increase `wait`"
+        };
+        return format!("{}; {remedy}", held_message(locked, waited, holder));
     };
     let by = used.last_holder.as_deref().map(|last| format!(", in {}", format_holder(last, locked)));
     let (verb, caveat) =

@@ -42,6 +42,7 @@ impl LockError {
             used_window: None,
             is_done,
             had_wait: false,
+            is_out_of_order: false,
             free_in_millis: 0,
         }
     }

@@ -59,7 +59,7 @@ use crate::lease::Holder;
 pub enum LockError {
     /// The lock was busy until the wait timed out, or its `once_per` window is already used. Nothing was
     /// acquired.
-    #[error("{}", display::busy_message(locked, *waited, holder.as_deref(), used_window.as_deref(), *is_done))]
+    #[error("{}", display::busy_message(locked, *waited, holder.as_deref(), used_window.as_deref(), *is_done, *is_out_of_order))]
     #[non_exhaustive]
     Busy {
         /// The requested lock.
@@ -76,6 +76,9 @@ pub enum LockError {
         // Whether the caller had a `wait`. `waited` does not tell, because it includes the request.
         #[doc(hidden)]
         had_wait: bool,
+        // Whether a reentrant call's `wait` was ignored, because waiting could have deadlocked.
+        #[doc(hidden)]
+        is_out_of_order: bool,
         // See `LockError::retry_after`. Zero if unknown, and in milliseconds to keep the error small.
         #[doc(hidden)]
         free_in_millis: u32,

@@ -102,3 +102,25 @@ async fn the_handle_is_valid_until_the_unit_ends() {
     let held = unit(async { lock().await.inspect(|held| assert!(held.is_held())) }).await.unwrap().unwrap();
     assert!(!held.is_held());
 }
+
+#[tokio::test]
+async fn a_call_that_must_not_wait_says_why_and_is_not_skipped_silently() {
+    #[distributed_lock(keys = ["unordered:{from}", "unordered:{to}"], wait = 30, release = unit)]
+    async fn transfer(from: u32, to: u32) -> Result<(), LockError> {
+        Ok(())
+    }
+    #[distributed_lock(keys = ["unordered:5", "unordered:6"], wait = 30, release = unit, on_busy = skip)]
+    async fn skippable() -> Result<Option<()>, LockError> {
+        Ok(Some(()))
+    }
+    let (locks, warnings) = (isolate(), WarningCounter::default());
+    let _other_host = locks.lock("unordered:5").acquire().await.unwrap();
+    let _subscriber = tracing::subscriber::set_default(warnings.clone());
+    let transaction = unit(async {
+        transfer(6, 7).await.unwrap();
+        let error = transfer(5, 6).await.unwrap_err();
+        assert!(error.is_busy() && error.to_string().ends_with("all keys at once"), "{error}");
+        assert_eq!((skippable().await.unwrap(), warnings.count()), (None, 1));
+    });
+    Box::pin(transaction).await.unwrap();
+}

@@ -50,14 +50,21 @@ impl Locker {
             rest.push(name.clone());
         }
         let mut options = Cow::Borrowed(options);
-        if !reentered.is_empty() && first_new_key.is_some_and(|key| !self.sorts_after_held_keys(key)) {
+        let wanted_to_wait = options.wait != Wait::AtMost(Duration::ZERO);
+        let may_deadlock =
+            !reentered.is_empty() && first_new_key.is_some_and(|key| !self.sorts_after_held_keys(key));
+        if may_deadlock {
             options.to_mut().wait = Wait::AtMost(Duration::ZERO);
         }
         let inner = match reentered.pop() {
             Some(inner) if rest.is_empty() => inner,
             last => {
                 reentered.extend(last);
-                self.acquire_without_reentry(rest, &options, call_site, started).await?
+                let mut result = self.acquire_without_reentry(rest, &options, call_site, started).await;
+                if let Err(LockError::Busy { had_wait, is_out_of_order, .. }) = &mut result {
+                    (*had_wait, *is_out_of_order) = (wanted_to_wait, may_deadlock);
+                }
+                result?
             }
         };
         Ok(inner.with_reentered_guards(reentered))

@@ -85,6 +85,7 @@ impl LockRequest<'_> {
             used_window,
             is_done,
             had_wait: self.options.wait != Wait::AtMost(Duration::ZERO),
+            is_out_of_order: false,
         }
     }
 }
