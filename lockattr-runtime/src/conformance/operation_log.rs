@@ -76,7 +76,7 @@ impl OperationLog {
         }
         let response = match response {
             Ok(response) => format!("{response:?}").replace(&state.prefix, ""),
-            Err(error) => format!("{error}: {}", source_message(error)),
+            Err(error) => format!("{error}: {}", error.cause_message()),
         };
         if let Some(last) = state.entries.back_mut().filter(|last| last.request == request) {
             (last.response, last.repeats) = (response, last.repeats + 1);
@@ -128,8 +128,4 @@ fn describe_options(lease: &Lease) -> String {
     add(lease.is_success, "success".to_owned());
     add(!lease.window_offset.is_zero(), format!("window offset {:?}", lease.window_offset));
     text
-}
-
-fn source_message(error: &StoreError) -> String {
-    std::error::Error::source(error).map(ToString::to_string).unwrap_or_default()
 }

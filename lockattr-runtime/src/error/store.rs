@@ -79,6 +79,11 @@ impl StoreError {
         Self { retryable: self.retryable && !is_permanent, ..self }
     }
 
+    /// The error's cause, without the generic message in front of it.
+    pub(crate) fn cause_message(&self) -> String {
+        self.source.to_string()
+    }
+
     /// Copies the retry classification of the error that this one replaces.
     pub(crate) fn with_retry_policy_of(self, original: &Self) -> Self {
         Self {

@@ -143,7 +143,7 @@ pub(super) fn request_error(error: &Error) -> StoreError {
 /// server rejects a client certificate only after the handshake, and the driver often loses the alert that gives the
 /// reason.
 pub(super) fn add_tls_hint_if_connection_closed(error: StoreError) -> StoreError {
-    let why = error.source().map(ToString::to_string).unwrap_or_default();
+    let why = error.cause_message();
     if !error.is_retryable() || !["closed", "pipe", "reset"].iter().any(|word| why.contains(word)) {
         return error;
     }

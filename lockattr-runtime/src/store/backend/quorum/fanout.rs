@@ -1,6 +1,5 @@
 //! Sends a request to all nodes at once, and builds the error if too few respond.
 
-use std::error::Error as _;
 use std::time::Duration;
 
 use super::round::{AbandonedRequestPolicy, DynStore, RequestRound, RoundTimeouts, StoreFuture};
@@ -74,7 +73,7 @@ impl Quorum {
                     " (",
                     node.name(),
                     "): ",
-                    &cause_message(error),
+                    &error.cause_message(),
                 ]);
             }
         }
@@ -95,11 +94,6 @@ impl Quorum {
         }
         Ok(responses.into_iter().flatten().collect())
     }
-}
-
-/// The error's cause, without the generic message in front of it.
-pub(super) fn cause_message(error: &StoreError) -> String {
-    error.source().map_or_else(String::new, ToString::to_string)
 }
 
 pub(super) fn renew_on_node(node: DynStore, lease: Lease) -> StoreFuture<Renewed> {

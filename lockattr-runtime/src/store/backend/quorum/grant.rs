@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use super::Quorum;
-use super::fanout::{cause_message, release_on_node, renew_on_node};
+use super::fanout::{release_on_node, renew_on_node};
 use super::round::{AbandonedRequestPolicy, RequestRound};
 use super::votes::{self, AcquireVerdict, NodeResponses};
 use crate::error::StoreError;
@@ -70,7 +70,7 @@ impl Quorum {
                 // If the request had no effect on any node, the same owner may retry.
                 let did_any = responses.iter().any(votes::node_may_hold_lease);
                 Err(if did_any {
-                    StoreError::unknown(cause_message(&failure)).with_retry_policy_of(&failure)
+                    StoreError::unknown(failure.cause_message()).with_retry_policy_of(&failure)
                 } else {
                     failure
                 })
@@ -142,7 +142,7 @@ impl Quorum {
             round.send_and_collect_responses(self.timeouts_for_lease(lease.ttl), granted, |_| true).await;
         for failure in released.iter().filter_map(|response| response.as_ref().err()) {
             tracing::debug!(
-                error = cause_message(failure),
+                error = failure.cause_message(),
                 "failed to undo a grant on a quorum store; it remains until it expires"
             );
         }

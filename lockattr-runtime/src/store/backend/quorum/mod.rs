@@ -25,7 +25,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::fanout::{cause_message, release_on_node, renew_on_node};
+use self::fanout::{release_on_node, renew_on_node};
 pub use self::options::QuorumOptions;
 use self::records::MajorityRecord;
 use self::round::{AbandonedRequestPolicy, DynStore, RequestRound, RoundTimeouts};
@@ -335,7 +335,7 @@ impl Store for Quorum {
                 Err(error) => {
                     findings.push(Finding::new(
                         Level::P1,
-                        format!("{label} could not be audited: {}", cause_message(error)),
+                        format!("{label} could not be audited: {}", error.cause_message()),
                     ));
                 }
             }

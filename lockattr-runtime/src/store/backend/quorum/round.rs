@@ -152,7 +152,7 @@ async fn finish_abandoned_request_and_undo_grant<T>(
         tracing::debug!(
             store = flight.node.name(),
             %error,
-            why = super::fanout::cause_message(&error),
+            why = error.cause_message(),
             "failed to release a late grant on a quorum store; it remains until it expires"
         );
     }

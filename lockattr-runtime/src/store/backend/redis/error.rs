@@ -186,8 +186,7 @@ ErrorKind::InvalidData => format!("the TLS handshake failed ({error}); check tha
                 .to_owned()
         }
         redis::ErrorKind::Server(_) | redis::ErrorKind::Extension => {
-            let error = to_store_error(error, None);
-            error.source().map_or_else(String::new, ToString::to_string)
+            to_store_error(error, None).cause_message()
         }
         _ => text,
     }

@@ -57,7 +57,7 @@ async fn a_failure_says_which_nodes_failed_and_why() {
     fixture.inject_fault(&[1], Fault::Refuse);
     fixture.inject_fault(&[2, 3], Fault::Hang);
     let error = fixture.quorum().acquire(&lease("secret-key")).await.expect_err("two are too few");
-    let text = format!("{error}: {}", cause_message(&error));
+    let text = format!("{error}: {}", error.cause_message());
     for part in [
         "3 of the 5 stores must grant the lock",
         "store 2 (memory): injected fault: the request was rejected",

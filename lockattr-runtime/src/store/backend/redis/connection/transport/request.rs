@@ -1,6 +1,5 @@
 //! Sends scripts and commands to one node, and waits for its replicas.
 
-use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -152,8 +151,7 @@ async fn require_replica_acks(
                 let why = "the Redis user lacks the `+wait` permission, which `replicas` requires";
                 return Err(StoreError::unknown(why).lasting());
             }
-            let error = error::to_store_error(&error, None);
-            Err(StoreError::unknown(error.source().map_or_else(String::new, ToString::to_string)))
+            Err(StoreError::unknown(error::to_store_error(&error, None).cause_message()))
         }
     }
 }
