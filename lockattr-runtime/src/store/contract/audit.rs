@@ -29,6 +29,11 @@ impl Audit {
     pub const fn new(level: Level, findings: Vec<Finding>) -> Self {
         Self { level, findings }
     }
+
+    /// An audit at the lowest level of any finding, or at `P2` if there is none.
+    pub(crate) fn from_findings(findings: Vec<Finding>) -> Self {
+        Self::new(findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2), findings)
+    }
 }
 
 /// A single observation from an [`Audit`].

@@ -54,8 +54,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
     if members.is_some_and(|members| members < 3) {
         findings.push(Finding::new(Level::P2, FEW_MEMBERS_FINDING));
     }
-    let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
-    Ok(Audit::new(level, findings))
+    Ok(Audit::from_findings(findings))
 }
 
 fn has_stale_leader_revocation_fix(version: &str) -> bool {

@@ -196,8 +196,7 @@ impl ServerSettings {
              set `lock_delay` above the clock skew"
                 .to_owned(),
         );
-        let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
-        Audit::new(level, findings)
+        Audit::from_findings(findings)
     }
 
     /// The name of the server if it is not MongoDB.

@@ -173,8 +173,7 @@ impl<'a> ServerSettings<'a> {
             findings.extend(self.semi_sync_findings());
         }
         findings.extend(self.cluster_findings());
-        let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
-        Audit::new(level, findings)
+        Audit::from_findings(findings)
     }
 }
 

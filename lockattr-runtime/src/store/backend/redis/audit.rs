@@ -146,8 +146,7 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
         Level::P2,
         "leases expire by the server's wall clock, so setting it forward ends them early".to_owned(),
     );
-    let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::P2);
-    Audit::new(level, findings)
+    Audit::from_findings(findings)
 }
 
 /// The `INFO` fields that are missing or have an unexpected value. Each is paired with a phrase that completes the

@@ -18,7 +18,7 @@ use self::connection::Connection;
 pub use self::options::S3Options;
 use crate::error::{LockError, StoreError};
 use crate::store::adapter::cells::{Cell, CellStore, Cells, Change, ScanPage};
-use crate::store::contract::{Audit, Finding, Level, TtlRange, Usage};
+use crate::store::contract::{Audit, Finding, TtlRange, Usage};
 use crate::store::rules::server_clock::ServerClock;
 
 /// How far an object's age may be off: a second because the server's times are truncated, and one for the skew between
@@ -164,7 +164,6 @@ impl Cells for S3 {
 
     /// Sends no request, because connecting has verified all that a client can.
     async fn audit(&self) -> Result<Audit, StoreError> {
-        let level = self.endpoint_finding.as_ref().map_or(Level::P2, |finding| finding.level);
-        Ok(Audit::new(level, self.endpoint_finding.iter().cloned().collect()))
+        Ok(Audit::from_findings(self.endpoint_finding.iter().cloned().collect()))
     }
 }
