@@ -38,22 +38,15 @@ pub fn enter(
     keys: Keys,
     options: Options,
 ) -> impl Future<Output = Result<Guard, LockError>> + Send + Sync {
-    acquire_with_call_site(site, locker, keys, options, Location::caller())
-}
-
-async fn acquire_with_call_site(
-    site: &'static Site,
-    locker: Option<Locker>,
-    keys: Keys,
-    options: Options,
-    call_site: &'static Location<'static>,
-) -> Result<Guard, LockError> {
-    let keys = keys.into_result()?;
-    options.validate(&keys)?;
-    let locker = given_or_installed_locker(locker, &keys)?;
-    let options = options.with_defaults_of(&locker);
-    let span = tracing::debug_span!("lock", function = site.function);
-    SyncWrapper::new(locker.acquire(keys, options, call_site)).instrument(span).await
+    let call_site = Location::caller();
+    async move {
+        let keys = keys.into_result()?;
+        options.validate(&keys)?;
+        let locker = given_or_installed_locker(locker, &keys)?;
+        let options = options.with_defaults_of(&locker);
+        let span = tracing::debug_span!("lock", function = site.function);
+        SyncWrapper::new(locker.acquire(keys, options, call_site)).instrument(span).await
+    }
 }
 
 /// Like [`enter`], for a plain `fn`.
