@@ -149,10 +149,7 @@ impl LockOptions {
         }
         let window = schedule.current_window().map_err(|error| error.to_string())?;
         (self.once_per, self.window_offset) = (Some(window.length), window.offset);
-        self.wait = Wait::AtMost(match self.wait {
-            Wait::AtMost(limit) => limit.min(window.max_wait),
-            Wait::Forever => window.max_wait,
-        });
+        self.wait = Wait::AtMost(self.wait.limit().min(window.max_wait));
         self.schedule_window = Some(Box::new(window));
         Ok(())
     }
