@@ -96,45 +96,38 @@ async fn run_command_under_lock(
     let is_success = exit.as_ref().is_ok_and(ChildExit::is_uninterrupted_success);
     let release = release_lock(&locker, guard, is_success, options, &mut signals, output).await;
     stats.held = Some(Moment::now().since(acquired_at));
-    let ChildExit {
-        status,
-        loss_reason: earlier_loss,
-        was_terminated_on_loss: is_stopped,
-        has_reached_max_hold,
-        were_children_terminated,
-        cancelled_by,
-    } = exit.map_err(|error| {
+    let exit = exit.map_err(|error| {
         RunReport::from(Failure {
             code: NOT_EXECUTABLE,
             message: format!("failed to start the command: {error}"),
         })
     })?;
-    let mut report = RunReport::from_exit_status(status);
+    let mut report = RunReport::from_exit_status(exit.status);
     report.is_success_recorded = release.is_success_recorded;
-    report.were_children_terminated = were_children_terminated;
-    if were_children_terminated && !options.wait_for_children {
+    report.were_children_terminated = exit.were_children_terminated;
+    if exit.were_children_terminated && !options.wait_for_children {
         output.print_unless_json(&terminated_children_message(is_success));
     }
     // The command's own exit code says nothing about its children.
-    if let Some(signal) = cancelled_by.filter(|_| options.wait_for_children && report.code == 0) {
+    if let Some(signal) = exit.cancelled_by.filter(|_| options.wait_for_children && report.code == 0) {
         report.code = RunReport::interrupted(signal).code;
         report.signal = Some(signal.as_raw());
     }
-    if has_reached_max_hold {
+    if exit.has_reached_max_hold {
         report.outcome = RunOutcome::Lost;
         report.code = LOST;
         report.message = Some(max_hold_message(options));
         report.is_message_printed = true;
     }
-    let is_loss_printed = earlier_loss.is_some();
-    if let Some(why) = earlier_loss.or(release.loss_reason) {
+    let is_loss_printed = exit.loss_reason.is_some();
+    if let Some(why) = exit.loss_reason.or(release.loss_reason) {
         report.is_message_printed = is_loss_printed;
         report.outcome = RunOutcome::Lost;
         report.message = Some(format!(
             "lost the lock on {}: {why}; another holder may have run concurrently",
             quoted_keys(options)
         ));
-        if is_stopped || report.code == 0 {
+        if exit.was_terminated_on_loss || report.code == 0 {
             report.code = LOST;
         }
     }

@@ -61,7 +61,7 @@ pub(super) async fn run_job(
     command.env(&tag, "1");
     let child = Child::start(command).await?;
     drop(takeover_lock);
-    let mut supervisor = Supervisor {
+    let supervisor = Supervisor {
         held,
         options,
         output,
@@ -78,15 +78,7 @@ pub(super) async fn run_job(
         stage: TerminationStage::Running,
         next_proc_scan: Moment::now(),
     };
-    let (status, is_stopped) = supervisor.wait_for_exit_status_and_terminated_on_loss(child, signals).await;
-    Ok(ChildExit {
-        status,
-        loss_reason: supervisor.loss_reason,
-        was_terminated_on_loss: is_stopped,
-        has_reached_max_hold: supervisor.has_reached_max_hold,
-        were_children_terminated: supervisor.were_children_terminated,
-        cancelled_by: supervisor.cancelled_by,
-    })
+    Ok(supervisor.wait_for_exit(child, signals).await)
 }
 
 /// Builds the `lockattr child` invocation that execs the user's command.
@@ -145,12 +137,8 @@ struct Supervisor<'a> {
 }
 
 impl Supervisor<'_> {
-    /// Supervises the job until it exits. Returns the command's status, and whether it was terminated for a lost lock.
-    async fn wait_for_exit_status_and_terminated_on_loss(
-        &mut self,
-        mut child: Child,
-        signals: &mut SignalListener,
-    ) -> (WaitStatus, bool) {
+    /// Supervises the job until it exits.
+    async fn wait_for_exit(mut self, mut child: Child, signals: &mut SignalListener) -> ChildExit {
         let mut exit = None;
         let held = self.held;
         loop {
@@ -158,10 +146,15 @@ impl Supervisor<'_> {
             if let Some((status, was_terminated)) = exit
                 && (self.job_has_exited() || self.has_outlived_sigkill())
             {
-                return (
+                return ChildExit {
                     status,
-                    was_terminated || (self.options.wait_for_children && self.is_terminating_on_loss()),
-                );
+                    was_terminated_on_loss: was_terminated
+                        || (self.options.wait_for_children && self.is_terminating_on_loss()),
+                    loss_reason: self.loss_reason,
+                    has_reached_max_hold: self.has_reached_max_hold,
+                    were_children_terminated: self.were_children_terminated,
+                    cancelled_by: self.cancelled_by,
+                };
             }
             self.advance_termination();
             let pause = if exit.is_some() { EXIT_CHECK_INTERVAL } else { self.time_to_next_check() };
