@@ -16,7 +16,7 @@ use lockattr::lease::Holder;
 use lockattr::{Guard, Locker, Moment, Wait};
 
 use super::busy::report_acquire_error;
-use super::report::{MessagePrinter, RunReport, write_with_timeout};
+use super::report::{MessagePrinter, RunOutcome, RunReport, write_with_timeout};
 use super::signals::SignalListener;
 use super::terminal::Terminal;
 use crate::args::{OncePer, RunArguments, StoreArguments};
@@ -85,19 +85,19 @@ pub(super) async fn acquire(
         };
         signals.run_until_signal(Box::pin(work)).await
     };
-    let (report, is_interrupted) = match acquired {
+    let report = match acquired {
         Ok(Ok(guard)) => return Ok(guard),
         Ok(Err(error)) => {
-            (report_acquire_error(error, locker, options, Moment::now().since(started), output).await, false)
+            report_acquire_error(error, locker, options, Moment::now().since(started), output).await
         }
-        Err(signal) => (RunReport::interrupted(signal), true),
+        Err(signal) => RunReport::interrupted(signal),
     };
     // The store may still have granted the abandoned request. The library releases such a grant in the background, so
     // wait for that before exiting.
     if !try_shutdown_and_flush_releases(locker, RELEASE_FLUSH_TIMEOUT).await
         && options.once_per.is_some()
         && !options.rerun_failed
-        && is_interrupted
+        && report.outcome == RunOutcome::Interrupted
     {
         output.print_unless_json(&format!(
             "the store did not respond, so the window may be used although the command did not start; run `lockattr \
