@@ -7,6 +7,9 @@ use crate::attr::Args;
 use crate::diag::Errors;
 use crate::item::{AnnotatedFn, FnKind, without_whitespace};
 
+/// What precedes `Transaction` in the type names of database drivers.
+const TRANSACTION_PREFIXES: [&str; 5] = ["Pg", "MySql", "Sqlite", "Database", "Db"];
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Release {
     Awaited,
@@ -43,14 +46,24 @@ pub(super) fn warning(args: &Args, item: &AnnotatedFn) -> Option<&'static str> {
         |input: &FnArg| matches!(input, FnArg::Typed(input) if is_borrowed_transaction(&input.ty));
     if args.release.is_some() {
         None
-    } else if item.sig.inputs.iter().any(is_transaction) {
-        Some("warn_of_borrowed_transaction")
+    } else if item.sig.inputs.iter().any(is_transaction) || mentions_transaction(&output) {
+        Some("warn_of_open_transaction")
     } else {
         ["Stream<Item=", "TryStream<", "BoxStream<", "ReceiverStream<", "Future<Output=", "BoxFuture<"]
             .iter()
             .any(|name| output.contains(name))
             .then_some("warn_of_returned_stream")
     }
+}
+
+fn mentions_transaction(ty: &str) -> bool {
+    ty.match_indices("Transaction").any(|(at, word)| {
+        let rest = &ty[at + word.len()..];
+        match ty[..at].rsplit(|c: char| !c.is_alphanumeric()).next().unwrap_or_default() {
+            "" => rest.starts_with("<'"),
+            prefix => TRANSACTION_PREFIXES.contains(&prefix) && !rest.starts_with(char::is_alphanumeric),
+        }
+    })
 }
 
 fn is_borrowed_transaction(ty: &Type) -> bool {
@@ -64,8 +77,24 @@ fn is_borrowed_transaction(ty: &Type) -> bool {
     match path.rsplit(':').next().unwrap_or_default() {
         // A plain `&Transaction` is more likely a payment.
         "Transaction" => reference.mutability.is_some() || text.contains("<'"),
-        name => {
-            matches!(name.strip_suffix("Transaction"), Some("Pg" | "MySql" | "Sqlite" | "Database" | "Db"))
+        name => name.strip_suffix("Transaction").is_some_and(|prefix| TRANSACTION_PREFIXES.contains(&prefix)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::mentions_transaction;
+
+    #[test]
+    fn only_a_database_transaction_counts() {
+        for ty in
+            ["->Result<sqlx::Transaction<'_,Postgres>>", "->DatabaseTransaction", "->(u8,DbTransaction)"]
+        {
+            assert!(mentions_transaction(ty), "{ty}");
+        }
+        for ty in ["->Result<Transaction>", "->SignedTransaction<'static>", "->Result<(),DbTransactionError>"]
+        {
+            assert!(!mentions_transaction(ty), "{ty}");
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// For a function that borrows its caller's transaction.
-pub fn warn_of_borrowed_transaction(has_warned: &AtomicBool, function: &str) {
+/// For a function that borrows its caller's transaction, or returns one.
+pub fn warn_of_open_transaction(has_warned: &AtomicBool, function: &str) {
     if !has_warned.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             function,

@@ -24,7 +24,7 @@ pub mod private {
         Body, Site, body, detach, enter, enter_blocking, enter_unit, held, is_done, is_skipped, is_taken,
         release, report, run_blocking, run_blocking_job,
     };
-    pub use super::early_release::{warn_of_borrowed_transaction, warn_of_returned_stream};
+    pub use super::early_release::{warn_of_open_transaction, warn_of_returned_stream};
     pub use super::keys::{
         KeyList, KeyPlace, Keys, LockKey, LockValue, each, each_of, expression, rendered, shown, template,
     };

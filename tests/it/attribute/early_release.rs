@@ -72,13 +72,18 @@ async fn each_mistake_is_logged_once_unless_it_is_intended() {
     async fn defers() -> Result<impl Future<Output = ()>, LockError> {
         Ok(ready(()))
     }
+    type PgTransaction<'a> = &'a Transaction;
+    #[distributed_lock(key = "k")]
+    async fn begins() -> Result<PgTransaction<'static>, LockError> {
+        Ok(&Transaction(0))
+    }
     #[distributed_lock(key = "k", release = awaited)]
     async fn intended(_: &mut Transaction) -> Result<(), LockError> {
         Ok(())
     }
     #[distributed_lock(key = "k")]
-    async fn harmless(_payment: &Transaction, _owned: Transaction) -> Result<(), LockError> {
-        Ok(())
+    async fn harmless(_payment: &Transaction, owned: Transaction) -> Result<Transaction, LockError> {
+        Ok(owned)
     }
     let (_locks, warnings, mut transaction) = (isolate(), WarningCounter::default(), Transaction::default());
     let _subscriber = tracing::subscriber::set_default(warnings.clone());
@@ -88,7 +93,8 @@ async fn each_mistake_is_logged_once_unless_it_is_intended() {
     for _ in 0..2 {
         borrows(&mut transaction).await.unwrap();
         defers().await.unwrap().await;
-        assert_eq!(warnings.count(), 2);
+        begins().await.unwrap();
+        assert_eq!(warnings.count(), 3);
     }
 }
 
