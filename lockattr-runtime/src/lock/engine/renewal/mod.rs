@@ -153,7 +153,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
         let timeout = pin!(wait_for_renewal_timeout(shared, hold, &slot, sent, limit));
         run_until_cancelled(
             wait_for_either(pin!(hold.wait_until_ended()), timeout),
-            // The timeout also tells `CellStore` that this caller handles throttling.
+            // The timeout also tells `CellStore` that the caller is a locker.
             queue_timeout::scope(
                 queue_timeout::DEFAULT,
                 pin!(renew_all_and_get_min_remaining(shared, &hold.leases)),

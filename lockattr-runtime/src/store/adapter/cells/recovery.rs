@@ -15,7 +15,7 @@ use crate::rt::keeper::Keeper;
 use crate::time::Moment;
 
 /// How long one operation waits for throttling to end. The locker gives a release five seconds.
-const MAX_THROTTLED_TIME: Duration = Duration::from_secs(4);
+pub(super) const MAX_THROTTLED_TIME: Duration = Duration::from_secs(4);
 const MIN_THROTTLED_DELAY: Duration = Duration::from_millis(50);
 /// A few conflicts may leave a record unchanged, as when the server aborts both of two concurrent writes.
 const MAX_UNEXPLAINED_CONFLICTS: u8 = 12;
@@ -76,9 +76,10 @@ impl<C: Cells> CellStoreInner<C> {
     /// background.
     pub(super) async fn retry_while_throttled<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
+        limit: Duration,
         operation: impl Fn() -> F,
     ) -> Result<T, StoreError> {
-        let deadline = Moment::now() + MAX_THROTTLED_TIME;
+        let deadline = Moment::now() + limit;
         loop {
             let error = match operation().await {
                 Err(error) if self.is_custom() && error.is_retryable() && !error.is_unknown() => error,

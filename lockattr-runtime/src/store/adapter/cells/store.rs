@@ -9,6 +9,7 @@ use super::Cells;
 use super::admission::Admission;
 use super::cancellation::drop_if_abandoned;
 use super::records::CellStoreInner;
+use super::recovery::MAX_THROTTLED_TIME;
 use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Owner, Record, Released, Renewed, Reopened,
@@ -151,7 +152,11 @@ impl<C: Cells> CellStore<C> {
         // A locker, which sets a queue timeout, handles throttling itself and within the caller's `wait`.
         let acquired = match queue_timeout::current() {
             Some(_) => dispatched::acquire(self, lease).await?,
-            None => self.inner.retry_while_throttled(|| dispatched::acquire(self, lease)).await?,
+            None => {
+                self.inner
+                    .retry_while_throttled(MAX_THROTTLED_TIME, || dispatched::acquire(self, lease))
+                    .await?
+            }
         };
         // A writer must keep polling quickly, because only that keeps new readers and permit holders out.
         if let (Acquired::Taken { .. }, Some(interval)) = (&acquired, self.cells().max_poll_interval())
@@ -252,15 +257,18 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
-        // The locker's timeout for a renewal would end these retries, and hide their cause.
-        match queue_timeout::current() {
-            Some(_) => dispatched::renew(self, lease).await,
-            None => self.inner.retry_while_throttled(|| dispatched::renew(self, lease)).await,
-        }
+        // The locker times a renewal out after a sixth of the TTL, which would hide the cause. Its own retries back off, so
+        // they alone would lose leases.
+        let limit = match queue_timeout::current() {
+            Some(_) => MAX_THROTTLED_TIME.min(lease.ttl / 8),
+            None => MAX_THROTTLED_TIME,
+        };
+        self.inner.retry_while_throttled(limit, || dispatched::renew(self, lease)).await
     }
 
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        let release = self.inner.retry_while_throttled(|| dispatched::release(self, lease, keep));
+        let release =
+            self.inner.retry_while_throttled(MAX_THROTTLED_TIME, || dispatched::release(self, lease, keep));
         self.admit_release(from_ref(lease), Box::pin(release)).await
     }
 
@@ -294,11 +302,13 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        self.inner.retry_while_throttled(|| dispatched::force_release(self, key, token)).await
+        self.inner
+            .retry_while_throttled(MAX_THROTTLED_TIME, || dispatched::force_release(self, key, token))
+            .await
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        self.inner.retry_while_throttled(|| dispatched::reopen(self, key, token)).await
+        self.inner.retry_while_throttled(MAX_THROTTLED_TIME, || dispatched::reopen(self, key, token)).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

@@ -1,9 +1,12 @@
 //! Operations on custom cells survive the failure of a single request.
 
+use std::pin::pin;
+
 use super::mock_cells::Fault::{
     Delay, DeliverDelayed, FailRead, FalseConflict, LoseResponse, Refuse, Throttle,
 };
 use super::*;
+use crate::rt::queue_timeout;
 
 fn store() -> CellStore<MockCells> {
     CellStore::new(MockCells::default())
@@ -78,4 +81,13 @@ async fn a_lock_that_is_lost_to_throttling_names_that_cause() {
         panic!("no renewal failed")
     };
     assert!(source.retry_after().is_some(), "{source:?}");
+}
+
+#[tokio::test]
+async fn a_lockers_renewal_outlasts_brief_throttling() {
+    let (store, lease) = (store(), lease());
+    store.acquire(&lease).await.unwrap();
+    store.cells().inject(&[Throttle; 3]);
+    let renewed = queue_timeout::scope(queue_timeout::DEFAULT, pin!(store.renew(&lease))).await;
+    assert!(matches!(renewed, Ok(Renewed::Renewed { .. })), "{renewed:?}");
 }
