@@ -149,3 +149,23 @@ async fn a_lazy_locker_follows_a_link_to_a_database_that_it_creates() {
     let _guard = lockattr::Locker::connect_lazy(&url).unwrap().lock("k").acquire().await.unwrap();
     assert_eq!(journals_of(&fixture.path("new.db-takeover"), std::process::id()).len(), 1);
 }
+
+#[tokio::test]
+async fn sharing_early_follows_a_link_to_a_new_database() {
+    let fixture = Fixture::sqlite();
+    symlink("new.db", fixture.path("link.db")).unwrap();
+    let url = format!("sqlite:{}?takeover=true", fixture.path("link.db").display());
+    let settings = Settings { url, ..fixture.settings.without_directory() };
+    Holder::start_with(&settings, &[Call::Exclusive], Action::ShareBeforeConnecting).await.kill();
+    settings.try_acquire(Call::Exclusive).await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn sharing_early_does_not_create_the_directory_of_the_database() {
+    let fixture = Fixture::sqlite();
+    let url = format!("sqlite:{}?takeover=true", fixture.path("typo/locks.db").display());
+    let locker = lockattr::Locker::connect_lazy(&url).unwrap();
+    assert!(locker.share_takeover_lock().unwrap().is_none());
+    assert!(locker.lock("k").acquire().await.is_err());
+    assert!(!fixture.path("typo").exists());
+}

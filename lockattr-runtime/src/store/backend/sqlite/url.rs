@@ -1,6 +1,6 @@
 //! Parses a `sqlite:` URL.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::SqliteOptions;
@@ -10,11 +10,17 @@ use crate::store::support::url::{percent_decode, split, unknown_or_invalid_param
 
 /// Parameters that other drivers accept, which suggest that the URL is that of an application's database.
 const APPLICATION_DB_PARAMETERS: [&str; 4] = ["mode", "cache", "immutable", "vfs"];
+/// Linux's limit on a chain of symbolic links.
+const MAX_LINKS: usize = 40;
 
 /// The takeover settings of a database that is not open yet.
 pub(crate) fn takeover_info(url: &str) -> Option<TakeoverInfo> {
     let (options, path) = parse_options_and_path(url.split_once(':')?.1).ok()?;
-    Some(super::options::takeover_info(&std::path::absolute(path).ok()?, options.takeover))
+    // The database may be the missing target of a link, which `canonicalize` cannot follow.
+    let follow = |link: &PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
+    let path = std::iter::successors(std::path::absolute(path).ok(), follow).take(MAX_LINKS).last()?;
+    // The journal must not create the database's directory, whose absence may reveal a typo or an unmounted volume.
+    path.parent()?.is_dir().then(|| super::options::takeover_info(&path, options.takeover))
 }
 
 /// Parses the options and the path from the part after the scheme. An error may quote the path and a parameter's name.
