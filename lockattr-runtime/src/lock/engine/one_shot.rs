@@ -31,6 +31,7 @@ impl LockerInner {
         let (env, started, persists) = (&self.env, self.env.now(), retry == Retry::UntilTimeout);
         let (deadline, mut is_in_doubt) = (started + timeout, false);
         let mut backoff = Backoff::new(started, if persists { deadline } else { started });
+        let mut earlier_failure = String::new();
         loop {
             let response = if persists {
                 self.with_timeout(timeout, self.throttle.limit_request(env, timeout, request())).await
@@ -43,8 +44,13 @@ impl LockerInner {
                     StoreError::unknown(format_causes(&error)).with_retry_policy_of(&error)
                 }
                 Some(Err(error)) => error,
-                None => return Err(StoreError::unknown(format!("no response within {timeout:.0?}"))),
+                None => {
+                    return Err(StoreError::unknown(format!(
+                        "no response within {timeout:.0?}{earlier_failure}"
+                    )));
+                }
             };
+            earlier_failure = format!(", after an earlier try had failed: {}", error.cause_message());
             is_in_doubt = persists && error.is_unknown();
             if retry == Retry::Once && error.is_retryable() && error.retry_after().is_none() {
                 retry = Retry::Never;

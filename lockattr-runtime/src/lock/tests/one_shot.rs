@@ -47,3 +47,13 @@ async fn only_a_listing_may_take_over_a_minute() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_that_times_out_keeps_the_first_error() {
+    let store = FaultStore::new(store());
+    store.faults().once(Verb::Inspect, Fault::Refuse);
+    store.faults().once(Verb::Inspect, Fault::Hang);
+    let error = Locker::simulated(store, &SimMachine::new(1)).inspect("k").await.unwrap_err();
+    let text = format!("{error:?}");
+    assert!(text.contains("no response within") && text.contains("injected fault"), "{text}");
+}
