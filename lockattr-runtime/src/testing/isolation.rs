@@ -20,7 +20,7 @@ use crate::store::MemoryStore;
 ///
 /// It takes the place of the [installed](crate::install) locker **on this thread**, where `install` then affects only this
 /// test. That covers the tasks that a plain `#[tokio::test]` spawns. It does not cover `spawn_blocking` or the workers of a
-/// multi-threaded runtime, unless they call [`isolate_with`].
+/// multi-threaded runtime, unless they call [`isolate_with`]. After an `install`, the result still refers to the old locker.
 pub fn isolate() -> Isolated {
     isolate_with(Locker::new(MemoryStore::new()))
 }

@@ -7,7 +7,7 @@ use crate::error::{StoreError, format_causes};
 use crate::lock::state::retry::Backoff;
 use crate::rt::future::BoxFuture;
 
-/// Built-in stores give up sooner, with a more specific error.
+/// With their default settings, built-in stores give up sooner, with a more specific error.
 pub(crate) const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// When a failed request is repeated. One that throttling has rejected always is, for a few seconds.
