@@ -284,11 +284,11 @@ pub(crate) struct RunArguments {
 
     /// Count only a run that exits with 0 for --once-per and --min-hold. After a failure or a crash, a waiting host or
     /// a retry runs the command again
-    #[arg(long, requires = "limits")]
+    #[arg(long, requires = "limits", conflicts_with = "shared")]
     pub(crate) rerun_failed: bool,
 
     /// Exit with 0, silently, if --once-per or --min-hold shows that the work is done. Any other busy lock is an error
-    #[arg(long, requires = "limits")]
+    #[arg(long, requires = "limits", conflicts_with = "shared")]
     pub(crate) skip_done: bool,
 
     #[command(flatten)]

@@ -11,9 +11,14 @@ fn run(user: &User, arguments: &str) -> (i32, String) {
 fn shared_holders_exclude_only_exclusive_ones() {
     let user = User::new();
     let reader = user.start_holder("-k k -s", "started; exec sleep 1000");
-    for (options, code) in
-        [("-sn", 0), ("-x --shared --nb", 0), ("-xn", 1), ("-s -e -n", 1), ("-s --permits 2", 64)]
-    {
+    for (options, code) in [
+        ("-sn", 0),
+        ("-x --shared --nb", 0),
+        ("-xn", 1),
+        ("-s -e -n", 1),
+        ("-s --permits 2", 64),
+        ("-s --min-hold 1m --skip-done", 64),
+    ] {
         assert_eq!(run(&user, &format!("run -k k {options} --command true")).0, code, "{options}");
     }
     assert_eq!(run(&user, "acquire -k k -sn").0, 0);
