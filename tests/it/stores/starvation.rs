@@ -125,6 +125,20 @@ async fn uncontended_calls_do_not_read_the_list() {
     assert_eq!((faults.calls(Verb::Acquire), faults.calls(Verb::Inspect)), (10, 0));
 }
 
+#[tokio::test]
+async fn rate_limits_and_jobs_do_not_use_the_list() {
+    let (_server, store) = cluster::node().await;
+    let _holder = WRITER(&Locker::new(store.clone())).acquire().await.unwrap();
+    let store = FaultStore::new(store);
+    let (faults, request) = (store.faults(), WRITER(&Locker::new(store)).wait(WORK * 20));
+    for (request, uses_list) in
+        [(request.clone().min_hold(WORK), false), (request.clone().once_per(TTL), false), (request, true)]
+    {
+        assert!(request.acquire().await.unwrap_err().is_busy());
+        assert_eq!(faults.calls(Verb::Inspect) > 0, uses_list);
+    }
+}
+
 const LIST_KEY: &str = "lockattr:k\u{1f}{lockattr:k}";
 
 /// Makes a caller wait behind `owner` until `meanwhile` ends.

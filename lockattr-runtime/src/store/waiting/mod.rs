@@ -24,7 +24,7 @@ use self::place::{RESERVATION_REFRESH_INTERVAL, WaitlistHandle};
 use super::contract::Feature;
 use super::contract::erased::ErasedStore;
 use crate::error::StoreError;
-use crate::lease::{AcquiredMany, Lease, Mode, Waiting};
+use crate::lease::{AcquiredMany, Lease, Mode, RecordUse, Waiting};
 use crate::rt::env::Env;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
@@ -130,8 +130,10 @@ impl WaitClient {
         in_flight: &mut InFlightAttempt,
     ) -> Result<AttemptResponse, StoreError> {
         let is_last = params.waiting.stays.is_zero();
+        // An on-demand list advances on wakeups. Neither the end of a minimum hold nor a standby's departure sends one.
+        let is_job = matches!(leases[0].record_use, RecordUse::Job { .. });
         let prefers_competing =
-            params.is_campaign || params.started.until(params.deadline) < on_demand::MIN_WAIT;
+            is_job || params.is_campaign || params.started.until(params.deadline) < on_demand::MIN_WAIT;
         if is_last || !self.store.has_waitlist() || prefers_competing && self.is_on_demand() {
             let is_starving = params.waiting.asked.since(params.started) >= on_demand::patience(params) / 4;
             let waiting =
