@@ -1,5 +1,5 @@
 // Resolves `store.test` to the addresses in the file `addresses`. While the file `slow` exists, that takes as long as with
-// a dead first name server.
+// a dead first name server. The file `stuck` makes one lookup take a minute.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <netdb.h>
@@ -11,6 +11,7 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
     __typeof__(getaddrinfo) *real = dlsym(RTLD_NEXT, "getaddrinfo");
     if (!name || strcmp(name, "store.test")) return real(name, service, hints, result);
     if (!access("slow", F_OK)) usleep(5050000);
+    if (!unlink("stuck")) sleep(60);
     FILE *file = fopen("addresses", "re");
     if (!file) return EAI_NONAME;
     char address[64];

@@ -89,6 +89,15 @@ fn s3_connects() {
     assert_connects(s3::S3::Minio);
 }
 
+#[test]
+fn one_stuck_lookup_does_not_block_later_ones() {
+    let server = Server::start(redis::Redis::default()).unwrap();
+    let user = user_with_resolver(&server.url());
+    fs::write(user.file("stuck"), "").unwrap();
+    let (code, printed) = run(&user, "-w 10", "true");
+    assert!(code == 0 && printed.contains("slow DNS"), "{code}: {printed}");
+}
+
 fn assert_holder_reconnects(program: impl Program + 'static, expires: u32) {
     let mut server = Server::start(program).unwrap();
     let user = user_with_resolver(&server.url());

@@ -8,6 +8,7 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::rt::fork::ProcessLocal;
@@ -17,6 +18,8 @@ use crate::time::Moment;
 
 const SLOW_LOOKUP: Duration = Duration::from_secs(1);
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
+/// Each occupies a thread, and cannot be cancelled.
+const MAX_LOOKUPS_PER_HOST: usize = 8;
 const MAX_ANSWER_AGE: Duration = Duration::from_secs(60);
 
 static HOSTS: ProcessLocal<Mutex<HashMap<String, watch::Sender<Host>>>> = ProcessLocal::new();
@@ -89,14 +92,21 @@ fn join_or_start_lookup(name: &str) -> watch::Receiver<Host> {
 
 async fn look_up(name: String, host: watch::Sender<Host>, was_slow: bool) {
     let started = Moment::now();
-    let mut lookup = tokio::task::spawn_blocking(move || (name, 0).to_socket_addrs());
-    let result = if let Ok(result) = timeout(2 * SLOW_LOOKUP, &mut lookup).await {
-        result
-    } else {
-        if !was_slow {
+    let mut lookups = JoinSet::new();
+    // All callers wait for this task, so one stuck lookup must not hide that new ones succeed.
+    let result = loop {
+        let (name, is_first) = (name.clone(), lookups.is_empty());
+        if lookups.len() < MAX_LOOKUPS_PER_HOST {
+            lookups.spawn_blocking(move || (name, 0).to_socket_addrs());
+        }
+        if let Ok(Some(result)) =
+            timeout(SLOW_LOOKUP * if is_first { 2 } else { 4 }, lookups.join_next()).await
+        {
+            break result;
+        }
+        if is_first && !was_slow {
             tracing::warn!(target: OPERATOR_LOG_TARGET, "a slow DNS lookup delays connecting to the store; check the name servers");
         }
-        lookup.await
     };
     let delay = Some(Moment::now().since(started)).filter(|time| *time >= SLOW_LOOKUP).unwrap_or_default();
     let answer = match result.unwrap_or_else(|panic| Err(panic.into())) {
