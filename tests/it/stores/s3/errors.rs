@@ -154,3 +154,27 @@ async fn an_unknown_error_is_a_conflict_only_if_another_write_has_won() {
     super::open_store("race".to_owned()).await.release(&held, None).await.unwrap();
     assert!(!matches!(store.renew(&held).await.unwrap(), Renewed::Renewed { .. }));
 }
+
+#[tokio::test]
+async fn a_probe_that_loses_races_does_not_blame_the_server() {
+    let connect_after_losing = async |races: u32| {
+        let mut reads = 0;
+        let gateway = Gateway::start(move |head| {
+            if reads == 2 * races {
+                None
+            } else if head.starts_with("GET") {
+                reads += 1;
+                Some(format!(
+                    "HTTP/1.1 200 -\r\netag: \"{reads}\"\r\nlast-modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n\
+                     content-length: 1\r\nconnection: close\r\n\r\nx"
+                ))
+            } else {
+                Some(response(412, "PreconditionFailed", ""))
+            }
+        });
+        S3Store::connect(&gateway.url("races")).await
+    };
+    connect_after_losing(5).await.unwrap();
+    let text = retryable_error(connect_after_losing(1000).await);
+    assert!(text.contains("too many clients"), "{text}");
+}

@@ -17,34 +17,47 @@ const PROBE_CONTENT: &[u8] = b"lockattr tests conditional writes on this object.
 /// The MD5 of the content, which is its `ETag` on most servers. Trying it saves a read.
 const LIKELY_ETAG: &str = "\"7e7569e85072c712e5e96eb696aec8f0\"";
 /// Concurrent probes may fail each other's writes, so one failed probe proves nothing.
-const MAX_PROBES: usize = 3;
+const MAX_FAILED_PROBES: usize = 3;
+/// If every write changes the `ETag`, as with SSE-KMS, only one of an object's concurrent probes passes.
+const MAX_PROBES: usize = 10;
 const WRONG_ETAG: &str = "\"00000000000000000000000000000000\"";
 const MAX_THROTTLED_RETRIES: u32 = 12;
+
+enum Probe {
+    Passed,
+    Failed,
+    LostRace,
+}
 
 /// Also selects the form in which the connection sends an `ETag`. Needs a tokio runtime.
 pub(super) async fn require_conditional_writes(connection: &mut Connection) -> Result<(), StoreError> {
     let (mut name, mut max_retries) = (PROBE_NAME.to_owned(), 0);
+    let mut failures = 0;
     for _ in 0..MAX_PROBES {
         match probe(connection, &name, max_retries).await {
-            Ok(true) => return Ok(()),
+            Ok(Probe::Passed) => return Ok(()),
             // Scheduled jobs start together, and a server may allow one write a second to each object.
             Err(error) if max_retries > 0 || (error.retry_after().is_none() && !error.is_unknown()) => {
                 return Err(error);
             }
-            Ok(false) | Err(_) => {}
+            Ok(Probe::Failed) | Err(_) => failures += 1,
+            Ok(Probe::LostRace) => {}
+        }
+        if failures == MAX_FAILED_PROBES {
+            return Err(StoreError::refused(
+                "the server rejects `If-Match` with the object's own ETag, so a lock could not be renewed or released; check \
+                 that no proxy rewrites ETags or caches reads",
+            )
+            .lasting());
         }
         (name, max_retries) =
             (format!("{PROBE_NAME}-{}", Uuid::new_v4().as_bytes()[0]), MAX_THROTTLED_RETRIES);
     }
-    Err(StoreError::refused(
-        "the server rejects `If-Match` with the object's own ETag, so a lock could not be renewed or released; check \
-         that no proxy rewrites ETags or caches reads",
-    )
-    .lasting())
+    Err(StoreError::refused("too many clients are testing the bucket's conditional writes at once; retry"))
 }
 
 /// Fails if a write with a wrong condition is applied. Returns whether one with a right condition is.
-async fn probe(connection: &mut Connection, name: &str, max_retries: u32) -> Result<bool, StoreError> {
+async fn probe(connection: &mut Connection, name: &str, max_retries: u32) -> Result<Probe, StoreError> {
     let was_missing = write(connection, name, None, max_retries).await?.is_some();
     if was_missing && write(connection, name, None, max_retries).await?.is_some() {
         return Err(ignored_condition_error("If-None-Match"));
@@ -60,20 +73,20 @@ async fn probe(connection: &mut Connection, name: &str, max_retries: u32) -> Res
             rejected => rejected?,
         };
         let etag = match write(LIKELY_ETAG).await? {
-            Some(etag) if etag == LIKELY_ETAG => return Ok(true),
+            Some(etag) if etag == LIKELY_ETAG => return Ok(Probe::Passed),
             Some(etag) => Some(etag),
             None => connection.get(name).await?.map(|object| object.etag).filter(|etag| etag != LIKELY_ETAG),
         };
         let Some(etag) = etag else { continue };
         if write(&etag).await?.is_some() {
-            return Ok(true);
+            return Ok(Probe::Passed);
         }
         // Losing to another probe says nothing about the form.
         if connection.get(name).await?.is_some_and(|object| object.etag != etag) {
-            break;
+            return Ok(Probe::LostRace);
         }
     }
-    Ok(false)
+    Ok(Probe::Failed)
 }
 
 /// Finds an endpoint that includes the bucket. It is not corrected, because that would move the existing locks.
