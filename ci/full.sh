@@ -224,8 +224,9 @@ check "CLI, ZooKeeper over TLS" 1800 cargo test --locked --package lockattr-cli 
     --features postgres,redis,zookeeper,zookeeper-client/tls --test it -- --ignored tls::zookeeper
 check "Redis topologies" 1800 \
     nextest --test it --ignore-default-filter redis::nodes::suite redis::sentinel::suite redis::quorum::
-check "slow and repeated conformance cases" 1800 \
-    nextest --test it --ignore-default-filter -E 'test(/thousands|of_many_first|postgres::wrapper::|month::/)'
+check "slow and repeated cases" 1800 nextest --test it --ignore-default-filter -E '
+    test(/thousands|four_processes|of_many_first|postgres::wrapper::|month::|large_tables::|overloaded_|dns::/) |
+    test(/two_idle_minutes|two_shells|markers_of_a_session/)'
 check "distant Redis" 600 waiting --ignored redis::tls::every_topology
 check "Redis 8 and Valkey 9" 1800 newer_redis
 check "Kvrocks" 900 kvrocks

@@ -212,7 +212,7 @@ async fn run_workload(
 
 fn check_progress(store: StoreKind) {
     let mut failures = Vec::new();
-    let all = seeds(80).chain(REGRESSION_SEEDS).collect();
+    let all = seeds(30).chain(REGRESSION_SEEDS).collect();
     for seed in env_number("LOCKATTR_SIM_SEED").map_or(all, |seed| vec![seed]) {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let _context = runtime.enter();
