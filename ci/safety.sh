@@ -7,6 +7,12 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
 
+# Uses only the CPU time that the real-clock steps leave idle.
+model_checks() {
+    renice -n 19 -p "$BASHPID"
+    NEXTEST_TEST_THREADS=1 nextest --profile models
+}
+
 compared=(sqlite redis postgres etcd s3)
 step "history" 60 ci/versions.sh --latest --check
 
@@ -15,9 +21,10 @@ step "tools" 600 tools
 step "servers" 900 conda_servers
 step "build the tests" 1800 cargo test "${all[@]}" --lib --test '*' --no-run
 step "build the latest release" 900 ci/versions.sh --latest --build "${compared[@]}"
-step "model checks" 1200 nextest --profile models
+meanwhile step "model checks" 1200 model_checks
 
 # The remaining steps use one-second leases on the real clock, so nothing may compile meanwhile.
 step "torture" 1500 cargo test "${all[@]}" --test torture
 step "latest release" 600 ci/versions.sh --latest "${compared[@]}"
+joined
 step "nothing runs on" 60 nothing_runs_on

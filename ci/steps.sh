@@ -181,7 +181,7 @@ nextest() {
     if [ -n "$ignores_hangup" ] && command -v setsid >/dev/null; then detached=(setsid --wait); fi
     # Most tests wait for a server or a lease. With more than this, they queue for the CPU and miss their deadlines.
     local threads=$((7 * $(getconf _NPROCESSORS_ONLN) / 2))
-    if [[ $* == *cpu-bound* || $* == *"profile models"* ]]; then threads=num-cpus; fi
+    if [[ $* == *cpu-bound* ]]; then threads=num-cpus; fi
     NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$threads} \
         "${detached[@]}" cargo nextest run "${all[@]}" --no-tests=fail "$@"
 }
