@@ -199,6 +199,7 @@ check "consumers, system SQLite" 300 system_sqlite
 check "consumers, with minimal versions" 3600 ci/consumers.sh
 check "packages" 1800 packages
 check "release archive" 3600 ci/release.sh
+check "default features" 1800 cargo test --locked
 check "each feature alone" 3600 alone
 check "API compatibility" 3600 ci/semver.sh
 check "SeaORM" 1800 example sea-orm

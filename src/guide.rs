@@ -33,7 +33,7 @@ pages! {
     #[doc = "# Guides"]
     recipes {
         web_services: "docs/guides/web-services.md"
-        scheduled_jobs: "docs/guides/scheduled-jobs.md"
+        scheduled_jobs: "docs/guides/scheduled-jobs.md" [needs "cron"]
         duplicate_work: "docs/guides/duplicate-work.md"
         leader_election: "docs/guides/leader-election.md"
         tickets: "docs/guides/tickets.md"
