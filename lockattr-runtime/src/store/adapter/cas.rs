@@ -46,9 +46,15 @@ const KEY_MUTEX_TIMEOUT: Duration = Duration::from_millis(250);
 /// record at once, only one of them could write it.
 ///
 /// This only avoids retries, and is not needed for correctness. A mutex may be held by a future that is neither polled
-/// nor dropped, so waiters replace it after a timeout.
+/// nor dropped, so waiters replace it if it has not changed hands within a timeout.
 #[derive(Default)]
-pub(crate) struct KeyMutexes(Mutex<HashMap<Arc<str>, Arc<tokio::sync::Mutex<()>>>>);
+pub(crate) struct KeyMutexes(Mutex<HashMap<Arc<str>, KeyMutex>>);
+
+#[derive(Clone, Default)]
+struct KeyMutex {
+    mutex: Arc<tokio::sync::Mutex<()>>,
+    handoffs: u64,
+}
 
 impl std::fmt::Debug for KeyMutexes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -62,29 +68,34 @@ impl KeyMutexes {
     /// wait might then never end.
     async fn lock(&self, key: &str) -> Option<OwnedMutexGuard<()>> {
         loop {
-            let mutex = self.get_or_insert(key);
+            let KeyMutex { mutex, handoffs } = self.get_or_insert(key);
             if let Ok(guard) = Arc::clone(&mutex).try_lock_owned() {
                 return Some(guard);
             }
             let keeper = Keeper::get_or_start().ok()?;
             let timeout = pin!(keeper.sleep_until(Moment::now() + KEY_MUTEX_TIMEOUT));
-            if let Some(guard) = run_until_cancelled(timeout, pin!(Arc::clone(&mutex).lock_owned())).await {
-                return Some(guard);
+            let guard = run_until_cancelled(timeout, pin!(Arc::clone(&mutex).lock_owned())).await;
+            if let Some(current) = self.0.lock().get_mut(key).filter(|it| Arc::ptr_eq(&it.mutex, &mutex)) {
+                if guard.is_some() {
+                    current.handoffs += 1;
+                } else if current.handoffs == handoffs {
+                    *current = KeyMutex::default();
+                }
             }
-            if let Some(current) = self.0.lock().get_mut(key).filter(|current| Arc::ptr_eq(current, &mutex)) {
-                *current = Arc::default();
+            if guard.is_some() {
+                return guard;
             }
         }
     }
 
-    fn get_or_insert(&self, key: &str) -> Arc<tokio::sync::Mutex<()>> {
+    fn get_or_insert(&self, key: &str) -> KeyMutex {
         let mut mutexes = self.0.lock();
         if mutexes.len() == mutexes.capacity() {
-            mutexes.retain(|_, mutex| Arc::strong_count(mutex) > 1);
+            mutexes.retain(|_, entry| Arc::strong_count(&entry.mutex) > 1);
             let in_use = mutexes.len();
             mutexes.reserve(in_use);
         }
-        Arc::clone(mutexes.entry(key.into()).or_default())
+        mutexes.entry(key.into()).or_default().clone()
     }
 }
 
@@ -374,5 +385,18 @@ mod tests {
         drop(first);
         let third = tokio::time::timeout(Duration::from_secs(60), mutexes.lock("k")).await;
         assert!(third.is_ok(), "no turn comes");
+    }
+
+    #[tokio::test]
+    async fn a_queue_that_moves_keeps_its_mutex() {
+        let mutexes = KeyMutexes::default();
+        let first = mutexes.lock("k").await;
+        let (mut second, mut third) = (pin!(mutexes.lock("k")), pin!(mutexes.lock("k")));
+        assert!(poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_pending())).await);
+        assert!(poll_fn(|cx| Poll::Ready(third.as_mut().poll(cx).is_pending())).await);
+        drop(first);
+        let _second = second.await;
+        tokio::time::sleep(KEY_MUTEX_TIMEOUT * 2).await;
+        assert!(poll_fn(|cx| Poll::Ready(third.as_mut().poll(cx).is_pending())).await);
     }
 }
