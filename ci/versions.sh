@@ -12,18 +12,20 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 before_s3="sqlite redis postgres mysql mongodb etcd zookeeper kubernetes"
 all_stores="$before_s3 s3"
-# The commit of each release (0.1.0 to 0.1.4), and its stores.
+# The commit of each release (0.1.0 to 0.1.5), and its stores.
 releases=(
     "d75f702 sqlite redis postgres mysql mongodb"
     "c73f257 sqlite redis postgres mysql mongodb etcd zookeeper"
     "1abb116 $before_s3"
     "635c1db $before_s3"
     "6f87945f $all_stores"
+    "daac31a1 $all_stores"
 )
 # These have neither tickets nor waitlists.
 early="d75f702 c73f257"
 before_rerun_failed="$early 1abb116"
 before_takeover="$before_rerun_failed 635c1db"
+before_on_demand="$before_takeover 6f87945f"
 if [ "${1:-}" = --latest ]; then
     releases=("${releases[-1]}")
     shift
@@ -105,6 +107,7 @@ for release in "${releases[@]}"; do
     LOCKATTR_OLD_IS_EARLY=$([[ $early == *$commit* ]] && echo true || echo false) \
         LOCKATTR_OLD_RERUNS_FAILED=$([[ $before_rerun_failed == *$commit* ]] && echo false || echo true) \
         LOCKATTR_OLD_TAKES_OVER=$([[ $before_takeover == *$commit* ]] && echo false || echo true) \
+        LOCKATTR_OLD_QUEUES_ON_DEMAND=$([[ $before_on_demand == *$commit* ]] && echo false || echo true) \
         LOCKATTR_OLD_WORKER=$target/$folder/lockattr-worker-$commit \
         cargo test --locked --profile "$profile" --workspace --all-features --test versions -- "$mode" "${stores[@]}"
 done

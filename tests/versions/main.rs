@@ -7,6 +7,7 @@
 #![allow(clippy::print_stdout, reason = "the program prints a report")]
 
 mod bench;
+mod on_demand;
 mod race;
 mod records;
 mod redis_ttl;
@@ -38,6 +39,8 @@ const OLD_IS_EARLY_VAR: &str = "LOCKATTR_OLD_IS_EARLY";
 const OLD_RERUNS_FAILED_VAR: &str = "LOCKATTR_OLD_RERUNS_FAILED";
 /// Environment variable: `true` if the older release has takeover.
 const OLD_TAKES_OVER_VAR: &str = "LOCKATTR_OLD_TAKES_OVER";
+/// Environment variable: `true` if the older release has on-demand waitlists.
+const OLD_QUEUES_ON_DEMAND_VAR: &str = "LOCKATTR_OLD_QUEUES_ON_DEMAND";
 /// Environment variable: if set, this program acts as the current version's worker.
 const IS_WORKER_VAR: &str = "LOCKATTR_IS_WORKER";
 
@@ -91,6 +94,9 @@ fn run() -> Result<(), Failure> {
         }
         if std::env::var(OLD_TAKES_OVER_VAR)?.parse()? {
             records::check_journals(store, &url, &old, &new)?;
+        }
+        if std::env::var(OLD_QUEUES_ON_DEMAND_VAR)?.parse()? {
+            on_demand::check(store, &url, &old, &new)?;
         }
         if store == "redis" {
             redis_ttl::check(&old, &new)?;

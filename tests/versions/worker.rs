@@ -24,7 +24,7 @@ fn request(locker: &Locker, key: &str, scenario: &str, n: usize) -> Option<(Lock
     Some(match scenario {
         "several keys" | "the second of them" if n.is_multiple_of(2) => (locker.lock_many([key, &other]), 1),
         "the second of them" => (locker.lock(other), 1),
-        "alone" | "several keys" => (locker.lock(key), 1),
+        "alone" | "backlog" | "several keys" => (locker.lock(key), 1),
         "readers" if n % 4 == 3 => (locker.lock(key), 1),
         "readers" => (locker.lock(key).read(true), usize::MAX),
         "permits" => (locker.lock(key).permits(PERMITS.try_into().ok()?), PERMITS),

@@ -117,6 +117,11 @@ const V0_1_4: &[Row] = &[
     ),
 ];
 
+const V0_1_5: &[Row] = &[
+    ("lockattr run -k a --wait-for-children --json -- true", 0, "children_terminated:bool"),
+    ("lockattr run -k a -s --nb --command true && lockattr run -k a -x -- true", 0, ""),
+];
+
 fn type_of(value: Option<&Value>) -> &'static str {
     match value {
         None => "missing",
@@ -162,4 +167,9 @@ fn v0_1_3_commands_still_work() {
 #[test]
 fn v0_1_4_commands_still_work() {
     assert_still_works(V0_1_4);
+}
+
+#[test]
+fn v0_1_5_commands_still_work() {
+    assert_still_works(V0_1_5);
 }
