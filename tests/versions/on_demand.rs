@@ -25,9 +25,10 @@ pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<()
         return Err(format!("{store}: two had the key at once: {pair:?}").into());
     }
     let ordered_from = holds[0].entered + u64::try_from(OPENING_RACE.as_nanos())?;
-    let turns = holds.iter().filter(|hold| hold.asked > ordered_from).map(|hold| {
-        holds.iter().filter(|other| (hold.asked..hold.entered).contains(&other.entered)).count()
-    });
+    let turns = holds
+        .iter()
+        .filter(|hold| hold.asked > ordered_from)
+        .map(|hold| holds.iter().filter(|other| (hold.asked..hold.entered).contains(&other.entered)).count());
     let longest = turns.max().ok_or("no call began after the opening race")?;
     let report = format!("a call waited for at most {longest} of {} holds", holds.len());
     if longest > 3 * PROCESSES {

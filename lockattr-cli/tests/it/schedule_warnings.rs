@@ -115,3 +115,25 @@ fn an_early_call_after_a_long_gap_is_told_when_its_own_window_ends() {
     let text = call("-v");
     assert!(text.contains("the next window starts in 59m"), "{text}");
 }
+
+#[test]
+fn a_job_is_not_done_because_another_job_keeps_their_common_key() {
+    let user = User::new();
+    let run = |name: &str| {
+        let options = format!("-k db -k {name} --min-hold 1h -w 0.2 --skip-done --json");
+        code_and_output(&mut user.run_script(&options, "true"))
+    };
+    assert_eq!(run("backup").0, 0);
+    for (name, code, done) in [("backup", 0, r#""done":true"#), ("vacuum", 1, r#""done":false"#)] {
+        let (actual, report) = run(name);
+        assert!(actual == code && report.contains(done), "{name}: {report}");
+    }
+}
+
+#[test]
+fn a_run_that_is_early_for_its_minimum_hold_waits_and_warns() {
+    let user = User::new();
+    assert_eq!(output(&mut user.run_script("-k job --min-hold 4s", "true")), "");
+    let text = output(&mut user.run_script("-k job --min-hold 1m -w 30 --skip-done", "echo ran"));
+    assert!(text.starts_with("ran\n") && text.contains("--once-per"), "{text}");
+}

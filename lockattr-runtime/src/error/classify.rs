@@ -43,7 +43,8 @@ impl LockError {
     /// `once_per` window or a minimum hold. A `rerun_failed` run is done only once its success is recorded.
     ///
     /// Returns `false` while the key is held, and for a window whose run let its lease expire. Without `rerun_failed`, a
-    /// run that released the key counts as done even if it failed.
+    /// run that released the key counts as done even if it failed. A call with several keys is done only if all of them
+    /// are in a minimum hold.
     ///
     /// If a custom store attaches no [remark](crate::lease::Remark), a `once_per` or `min_hold` call infers one from a key
     /// that has no holder and stays unavailable for longer than `expires`.

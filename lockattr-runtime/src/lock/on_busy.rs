@@ -69,6 +69,13 @@ pub(crate) fn is_busy_and_warn_if_unfinished(error: &LockError) -> bool {
     is_busy_and_warn_on_self_deadlock(error)
 }
 
+/// Warns, once per call site, of a call that has arrived just before the previous run's minimum hold ends.
+pub(crate) fn warn_of_early_call(locked: &Locked, call_site: &'static Location<'static>) {
+    if WARNED_CALL_SITES.get().lock().insert(call_site) {
+        observe::jobs::warn_of_early_call(locked);
+    }
+}
+
 /// Converts a busy error to `None`.
 pub(crate) fn none_if_busy<T>(result: Result<T, LockError>) -> Result<Option<T>, LockError> {
     match result {

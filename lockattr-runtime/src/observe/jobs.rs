@@ -16,6 +16,14 @@ pub(crate) fn warn_of_skipped_unfinished_work(error: &LockError, suppressed: u64
     warn!(template, %error, suppressed, "skipped although the work may not be done; `on_busy = skip_done` returns this error");
 }
 
+pub(crate) fn warn_of_early_call(locked: &Locked) {
+    warn!(
+        template = locked.template(),
+        "a call arrived just before the last run's minimum hold ended, so runs may start ever later until one is \
+         skipped; set `min_hold` (`--min-hold`) well below the job's interval, or use `once_per` (`--once-per`)"
+    );
+}
+
 #[cfg(feature = "cron")]
 pub(crate) fn warn_of_late_start(locked: &Locked, delay: Duration) {
     warn!(

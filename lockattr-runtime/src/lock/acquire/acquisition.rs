@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::attempt::{AttemptHistory, send_acquire_request};
+use super::done::HoldVerdict;
 use super::request::LockRequest;
 use super::wait::{NextAttempt, WaitQueueEntries};
 use crate::error::LockError;
@@ -51,6 +52,9 @@ pub(super) struct Acquisition<'a> {
     /// Whether the release of one of this call's earlier owners has failed, so that its unused grant may have used up
     /// the `once_per` window.
     pub(super) may_have_wasted_window: bool,
+    pub(super) verdict: HoldVerdict,
+    /// Whether the call has outlasted a minimum hold for which it was early.
+    pub(super) was_early: bool,
 }
 
 impl<'a> Acquisition<'a> {
@@ -68,6 +72,8 @@ impl<'a> Acquisition<'a> {
             attempts_after_takeover: 0,
             long_wait_logged: false,
             may_have_wasted_window: false,
+            verdict: HoldVerdict::Unseen,
+            was_early: false,
             request,
         }
     }

@@ -4,9 +4,11 @@
 //! could miss it.
 
 use std::sync::Arc;
+#[cfg(feature = "cron")]
 use std::time::Duration;
 
 use super::acquisition::Acquisition;
+use super::done::HoldVerdict;
 #[cfg(feature = "cron")]
 use super::scheduled::ScheduledCall;
 use crate::error::{LockError, Step, StoreError, add_window_may_be_used_warning};
@@ -17,6 +19,7 @@ use crate::lock::guard::Guard;
 use crate::lock::state::retry::GiveUpReason;
 use crate::observe;
 use crate::options::Wait;
+#[cfg(feature = "cron")]
 use crate::time::Moment;
 
 impl Acquisition<'_> {
@@ -105,21 +108,6 @@ impl Acquisition<'_> {
         }))
     }
 
-    /// Whether to stop waiting because a finished run blocks the key, for another `remaining`.
-    pub(super) fn is_waiting_pointless(&self, remaining: Duration, now: Moment) -> bool {
-        let Some((_, blocker)) = &self.history.blocked_by else { return false };
-        // If the store's clock is off, its window can end before the wait does. The next grant would repeat the run.
-        #[cfg(feature = "cron")]
-        if let Some((call, used)) = ScheduledCall::of(&self.request).zip(blocker.window.as_deref()) {
-            return !call.is_for_earlier_time(used);
-        }
-        let options = self.request.options;
-        // A call with a window may be early for the next one, and the window keeps it from repeating this run.
-        let stops_at_min_hold = (options.stop_if_done && options.once_per.is_none())
-            || (options.rerun_failed && self.retry.deadline() < now + remaining);
-        stops_at_min_hold && blocker.is_done && blocker.window.is_none()
-    }
-
     /// Fails once the locker shuts down.
     pub(super) fn check_not_shutting_down(&self) -> Result<(), LockError> {
         if self.locker.shared.is_closing() {
@@ -132,7 +120,9 @@ impl Acquisition<'_> {
     pub(super) fn give_up_error(&mut self, reason: GiveUpReason) -> LockError {
         let source = match reason {
             GiveUpReason::Busy => {
-                let (index, blocker) = self.history.blocked_by.take().unwrap_or_default();
+                let (index, mut blocker) = self.history.blocked_by.take().unwrap_or_default();
+                blocker.is_done &= self.request.store_keys.len() == 1
+                    || matches!(self.verdict, HoldVerdict::Early | HoldVerdict::Done);
                 if !self.may_have_wasted_window || blocker.window.is_none() {
                     return self.request.busy_error(index, blocker, self.locker.shared.env.now());
                 }

@@ -4,6 +4,7 @@
 mod acquisition;
 mod admission;
 mod attempt;
+mod done;
 mod finish;
 mod reentry;
 mod rejection;
@@ -112,6 +113,9 @@ impl Locker {
                 && Box::pin(acquisition.clear_mode_conflict_if_holder_is_dead(outcome, sent)).await
             {
                 continue;
+            }
+            if acquisition.needs_verdict(outcome, sent) {
+                Box::pin(acquisition.judge_min_hold(sent)).await;
             }
             let now = shared.env.now();
             let next = acquisition.next_step(outcome, sent, now)?;

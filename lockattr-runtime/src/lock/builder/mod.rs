@@ -243,7 +243,9 @@ impl LockBuilder {
     /// with `on_busy = skip_done`. The error then [is done](crate::LockError::is_done). Defaults to `false`: a wait that
     /// outlasts the hold acquires the key.
     ///
-    /// A call with [`once_per`](Self::once_per) keeps waiting, since it may be slightly early for its own window.
+    /// A call that is early for the next run waits out that one hold, and logs a warning. It is early if at most a tenth
+    /// of its `min_hold`, and at most a minute, remains when it arrives. A call with [`once_per`](Self::once_per) always
+    /// keeps waiting, since its window prevents a repeat.
     #[doc(alias = "skip_done")]
     pub fn stop_if_done(mut self, stop_if_done: bool) -> Self {
         self.options.stop_if_done = stop_if_done;

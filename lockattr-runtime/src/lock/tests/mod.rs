@@ -15,6 +15,7 @@ mod burst;
 mod campaign;
 mod cancel;
 mod connecting;
+mod done;
 mod forked;
 mod gc;
 mod handoff;
