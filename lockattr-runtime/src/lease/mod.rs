@@ -35,7 +35,11 @@ impl Owner {
     /// Generates an owner from the operating system's random source.
     #[must_use]
     pub fn random() -> Self {
-        let mut bytes = Uuid::new_v4().into_bytes();
+        Self::tagged(Uuid::new_v4())
+    }
+
+    pub(crate) fn tagged(random: Uuid) -> Self {
+        let mut bytes = random.into_bytes();
         bytes[9] = Self::TAG;
         Self(Uuid::from_bytes(bytes))
     }

@@ -30,8 +30,13 @@ impl SimDatabase {
 
     pub(super) fn with_scenario(seed: u64, adjust: impl FnOnce(&mut Scenario)) -> Self {
         let mut rng = Rng::new(seed);
-        let mut scenario =
-            Scenario { max_delay: MS, wakeups: false, waitlist: true, ..Scenario::random(&mut rng) };
+        let mut scenario = Scenario {
+            max_delay: MS,
+            wakeups: false,
+            waitlist: true,
+            on_demand: false,
+            ..Scenario::random(&mut rng)
+        };
         adjust(&mut scenario);
         Self { world: World::new(&scenario, &mut rng, false), rng }
     }
@@ -43,6 +48,14 @@ impl SimDatabase {
         network.heal();
         let machine = SimMachine::new(self.rng.below(usize::MAX) as u64);
         (Locker::simulated(network.clone(), &machine), network)
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        self.world.clock.elapsed()
+    }
+
+    pub(super) fn request_count(&self) -> u64 {
+        self.world.oracle.request_count()
     }
 
     /// A lock request from a new process.

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::history::History;
 use super::oracle::Oracle;
 use super::rng::Rng;
-use super::scenario::Scenario;
+use super::scenario::{InjectedBug, Scenario};
 
 /// A machine's connection to the store.
 #[derive(Clone)]
@@ -167,6 +167,7 @@ impl Store for Network {
             Feature::Keep => self.0.scenario.supports_min_hold,
             Feature::Watch => self.0.scenario.wakeups,
             Feature::Queue => self.0.scenario.wakeups && self.0.scenario.queue,
+            Feature::OnDemandWaitlist => self.0.scenario.on_demand && self.has_waitlist(),
             feature => self.0.oracle.store().supports(feature),
         }
     }
@@ -202,7 +203,8 @@ impl Store for Network {
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let lease = lease.clone();
-        self.send(move |oracle| oracle.waitlist(&lease, request)).await
+        let is_on_demand = self.0.scenario.on_demand;
+        self.send(move |oracle| oracle.waitlist(&lease, request, is_on_demand)).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
@@ -264,6 +266,11 @@ impl Store for Network {
                     next = std::pin::pin!(inner.next()).poll(cx);
                 }
                 let Poll::Ready(Some(wake)) = next else { return next };
+                if matches!(wake, Wake::Wanted(_))
+                    && network.0.scenario.bug == Some(InjectedBug::LosesAnnouncements)
+                {
+                    continue;
+                }
                 let is_fault_free = network.0.scenario.is_fault_free();
                 match network.with_state(|state| state.rng.below(10)) {
                     0 | 1 if !is_fault_free => {}

@@ -47,6 +47,8 @@ pub(super) enum InjectedBug {
     IgnoresLateSuccess,
     /// The release of an expired lease has no effect, as if the locker had stopped sending it.
     LosesLateReleases,
+    /// No locker hears that an on-demand waitlist has waiters.
+    LosesAnnouncements,
 }
 
 /// The options of a scheduled job or webhook, which all of its callers share.
@@ -108,6 +110,8 @@ pub(super) struct Scenario {
     pub(super) queue: bool,
     /// Whether a store without a queue has a waitlist.
     pub(super) waitlist: bool,
+    /// Whether that waitlist starts only once there is a backlog.
+    pub(super) on_demand: bool,
     /// Every call is for one key, waits, and has a critical section that takes no time.
     pub(super) short_sections: bool,
     pub(super) sharing: Sharing,
@@ -154,6 +158,7 @@ impl Scenario {
             wakeups: rng.percent(70),
             queue: rng.percent(70),
             waitlist: rng.percent(70),
+            on_demand: rng.clone().split().percent(50),
             short_sections: false,
             sharing: Sharing::Exclusive,
             job: None,

@@ -149,6 +149,7 @@ impl<'a> Acquisition<'a> {
             deadline: self.retry.deadline(),
             is_front,
             is_campaign: self.request.options.is_campaign,
+            min_hold: self.request.options.min_hold,
         });
         let claim = self.claim.insert(claim);
         let (notify, entries) = self

@@ -70,6 +70,23 @@ impl MemoryStore {
         self.lock_records().clear();
     }
 
+    /// Like [`Store::waitlist`], as on etcd. For lockattr's own simulation.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn on_demand_waitlist(&self, lease: &Lease, request: WaitlistRequest) -> WaitlistStatus {
+        let mut records = self.lock_records();
+        let at = self.clock.read();
+        let lock = records.get(&lease.key).cloned().unwrap_or_default();
+        let list = records.entry(waitlist::waitlist_record_key(&lease.key).into()).or_default();
+        let status =
+            waitlist::on_demand::step((!request.is_cleanup).then_some((&lock, at)), list, at, lease, request);
+        if request.announces && waitlist::on_demand::is_first(list, request) {
+            self.notifier.notify_all_except(0, &Wake::Wanted(Arc::clone(&lease.key)));
+        }
+        status
+    }
+
     fn lock_records(&self) -> MutexGuard<'_, RecordMap> {
         // Every step leaves the map consistent, so a panic elsewhere does not damage it.
         self.records.lock()

@@ -24,7 +24,7 @@ use self::place::{RESERVATION_REFRESH_INTERVAL, WaitlistHandle};
 use super::contract::Feature;
 use super::contract::erased::ErasedStore;
 use crate::error::StoreError;
-use crate::lease::{AcquiredMany, Lease, Mode, RecordUse, Waiting};
+use crate::lease::{AcquiredMany, Lease, Mode, Waiting};
 use crate::rt::env::Env;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
@@ -51,6 +51,7 @@ pub(crate) struct WaitParams {
     pub(crate) is_front: bool,
     /// Any standby may become the leader, so it need not pay for an on-demand waitlist.
     pub(crate) is_campaign: bool,
+    pub(crate) min_hold: Option<Duration>,
 }
 
 pub(crate) struct AttemptResponse {
@@ -130,11 +131,8 @@ impl WaitClient {
         in_flight: &mut InFlightAttempt,
     ) -> Result<AttemptResponse, StoreError> {
         let is_last = params.waiting.stays.is_zero();
-        // An on-demand list advances on wakeups. Neither the end of a minimum hold nor a standby's departure sends one.
-        let is_job = matches!(leases[0].record_use, RecordUse::Job { .. });
-        let prefers_competing =
-            is_job || params.is_campaign || params.started.until(params.deadline) < on_demand::MIN_WAIT;
-        if is_last || !self.store.has_waitlist() || prefers_competing && self.is_on_demand() {
+        if is_last || !self.store.has_waitlist() || self.is_on_demand() && self.races(entries, leases, params)
+        {
             let is_starving = params.waiting.asked.since(params.started) >= on_demand::patience(params) / 4;
             let waiting =
                 Some(Waiting { is_starving, ..params.waiting }).filter(|_| is_last || params.is_front);
@@ -174,6 +172,19 @@ impl WaitClient {
     /// Makes the next call for `key` read its waitlist first.
     pub(crate) fn record_announced_waiter(&self, key: &str) {
         self.pacing.lock().update_contention(key, true, false, self.env.now());
+    }
+
+    /// Whether the caller ignores an on-demand waitlist. Jobs and short waits gain little from one, and do not start it.
+    /// But only its first waiter attempts, so they would take most grants from a backlog that they did not join.
+    fn races(&self, entries: &WaitlistEntries, leases: &[Lease], params: WaitParams) -> bool {
+        let is_job = params.min_hold.or(leases[0].once_per).is_some();
+        let is_short = params.started.until(params.deadline) < on_demand::MIN_WAIT;
+        let knows_backlog = || {
+            let pacing = self.pacing.lock();
+            entries.0.as_ref().is_some_and(|state| !state.handles.is_empty())
+                || leases.iter().any(|lease| pacing.was_recently_contended(&lease.key, params.waiting.asked))
+        };
+        params.is_campaign || (is_job || is_short) && !knows_backlog()
     }
 
     fn is_on_demand(&self) -> bool {
@@ -294,7 +305,14 @@ mod tests {
         let client = WaitClient::new(erase(MemoryStore::new()), Arc::new(SystemEnv::new()));
         let now = client.env.now();
         let waiting = Waiting::new(0, now, Duration::ZERO);
-        let params = WaitParams { waiting, started: now, deadline: now, is_front: true, is_campaign: false };
+        let params = WaitParams {
+            waiting,
+            started: now,
+            deadline: now,
+            is_front: true,
+            is_campaign: false,
+            min_hold: None,
+        };
         for is_held in [false, true] {
             let leases: Arc<[Lease]> = Arc::new([Lease::new("k", Owner::random(), Duration::from_secs(60))]);
             let mut state = Box::<EntriesInner>::default();

@@ -135,7 +135,9 @@ impl WaitlistHandle {
     ) -> Option<WaitlistStatus> {
         let (client, sent) = (Arc::clone(&self.client), self.client.env.now());
         // Omit `once_per`, so that the waitlist ignores the window. The caller learns of a used window by attempting.
-        self.lease = Lease { once_per: None, ..leases[self.key_index].clone() };
+        // On an on-demand list, standbys would then poll too rarely, and leave one at a time.
+        let lease = &leases[self.key_index];
+        self.lease = Lease { once_per: lease.once_per.filter(|_| self.on_demand.is_some()), ..lease.clone() };
         let remaining = if params.is_front { sent.until(params.deadline) } else { Duration::ZERO };
         let mut request = WaitlistRequest {
             arrival: *arrival,

@@ -141,8 +141,13 @@ impl Oracle {
         &self,
         lease: &Lease,
         request: WaitlistRequest,
+        is_on_demand: bool,
     ) -> Result<WaitlistStatus, StoreError> {
-        let status = expect_ready(self.store.waitlist(lease, request));
+        let status = if is_on_demand {
+            Ok(self.store.on_demand_waitlist(lease, request))
+        } else {
+            expect_ready(self.store.waitlist(lease, request))
+        };
         self.record_request(|| format!("waitlist of {} for {}: {status:?}", lease.key, op_of(lease)));
         status
     }

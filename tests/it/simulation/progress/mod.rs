@@ -1,7 +1,9 @@
 //! Progress as a property of seeded workloads that mix modes, key sets, waits, cancellations and dead waiters: a free key
 //! goes to a live waiter within a bound, and no waiter is overtaken without limit.
 
+mod fleets;
 mod nested;
+mod on_demand;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::fairness::SimDatabase;
 use super::rng::Rng;
+use super::scenario::Scenario;
 use super::seeds;
 
 const MS: Duration = Duration::from_millis(1);
@@ -27,6 +30,8 @@ const KEY_SETS: [&[&str]; 8] =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StoreKind {
     Waitlist,
+    /// As on etcd, callers race until there is a backlog.
+    OnDemand,
     /// As on Redis, it orders only exclusive calls with one key.
     Queue,
     Unordered,
@@ -34,11 +39,15 @@ enum StoreKind {
 
 impl StoreKind {
     fn database(self, seed: u64, rng: &mut Rng) -> SimDatabase {
-        let wakeups = self == Self::Queue || rng.percent(50);
-        SimDatabase::with_scenario(seed, |scenario| {
-            (scenario.wakeups, scenario.queue, scenario.waitlist) =
-                (wakeups, self == Self::Queue, self == Self::Waitlist);
-        })
+        let wakeups = matches!(self, Self::Queue | Self::OnDemand) || rng.percent(50);
+        SimDatabase::with_scenario(seed, |scenario| self.configure(scenario, wakeups))
+    }
+
+    fn configure(self, scenario: &mut Scenario, wakeups: bool) {
+        scenario.wakeups = wakeups;
+        scenario.queue = self == Self::Queue;
+        scenario.waitlist = matches!(self, Self::Waitlist | Self::OnDemand);
+        scenario.on_demand = self == Self::OnDemand;
     }
 }
 
@@ -202,6 +211,11 @@ fn check_progress(store: StoreKind) {
 #[test]
 fn calls_make_progress_with_a_waitlist() {
     check_progress(StoreKind::Waitlist);
+}
+
+#[test]
+fn calls_make_progress_with_an_on_demand_waitlist() {
+    check_progress(StoreKind::OnDemand);
 }
 
 #[test]

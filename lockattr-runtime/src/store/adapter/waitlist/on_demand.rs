@@ -45,14 +45,8 @@ pub(crate) async fn update(
         let (lock, mut list) = (lock?, list?);
         list.at.now = list.at.now.max(request.list_time.unwrap_or_default());
         let mut after = list.record.clone();
-        let timed = WaitlistRequest { list_time: Some(list.at.now), ..request };
-        if let Some(token) = request.gave_up_at_token.filter(|_| is_first(&after, request)) {
-            start_bypass(&mut after, token, list.at);
-        }
-        let status = match lock {
-            Some(lock) => apply_unless_bypassed(&lock.record, &mut after, lease, timed, lock.at),
-            None => apply_request(&RecordData::default(), &mut after, lease, timed, list.at),
-        };
+        let status =
+            step(lock.as_ref().map(|lock| (&lock.record, lock.at)), &mut after, list.at, lease, request);
         if after == list.record
             || matches!(backend.compare_and_swap(list_key, &list, &after, None).await?, CasResult::Written)
         {
@@ -69,6 +63,24 @@ pub(crate) async fn update(
         cas::back_off_after_conflicts(conflicts, Moment::now().since(started)).await;
     }
     Err(cas::too_many_conflicts_error())
+}
+
+/// Applies `request` to `list`, which was read `at` that time. A cleanup needs no `lock`.
+pub(crate) fn step(
+    lock: Option<(&RecordData, ClockReading)>,
+    list: &mut RecordData,
+    at: ClockReading,
+    lease: &Lease,
+    request: WaitlistRequest,
+) -> WaitlistStatus {
+    let request = WaitlistRequest { list_time: Some(at.now), ..request };
+    if let Some(token) = request.gave_up_at_token.filter(|_| is_first(list, request)) {
+        start_bypass(list, token, at);
+    }
+    match lock {
+        Some((lock, at)) => apply_unless_bypassed(lock, list, lease, request, at),
+        None => apply_request(&RecordData::default(), list, lease, request, at),
+    }
 }
 
 fn apply_unless_bypassed(
@@ -99,6 +111,6 @@ fn start_bypass(list: &mut RecordData, token: u64, at: ClockReading) {
     (list.holder, list.idle_since) = (Arc::new(crate::lease::Holder::new(token.to_string(), 0, "")), at.wall);
 }
 
-fn is_first(list: &RecordData, request: WaitlistRequest) -> bool {
+pub(crate) fn is_first(list: &RecordData, request: WaitlistRequest) -> bool {
     decode(&list.holder.label).first().is_some_and(|first| first.id == request.id)
 }

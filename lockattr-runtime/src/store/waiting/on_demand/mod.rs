@@ -6,6 +6,9 @@
 //!
 //! A waiter counts wakeups to tell when its turn is near. Timers cover lost wakeups, and waiters that give up or die.
 
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
 use super::pacing::MS;
@@ -15,7 +18,7 @@ use crate::store::contract::waitlist::{
 };
 use crate::time::Moment;
 
-/// A call with a shorter `wait` never uses the list, because it would leave as soon as it has joined.
+/// A call with a shorter `wait` uses the list only if its locker knows of a backlog, because it soon leaves again.
 pub(super) const MIN_WAIT: Duration = Duration::from_millis(400);
 /// At 70% utilization with 50 ms holds, about one call in a hundred waits this long.
 const MAX_PATIENCE: Duration = Duration::from_millis(1_250);
@@ -28,6 +31,7 @@ const MAX_FALLBACK_INTERVAL: Duration = Duration::from_millis(1_100);
 
 pub(super) struct OnDemand {
     patience: Duration,
+    min_hold: Option<Duration>,
     /// When the caller first found one of its keys contended.
     blocked_since: Moment,
     /// The earliest time to announce the list.
@@ -51,6 +55,7 @@ impl OnDemand {
     pub(super) fn new(params: WaitParams, blocked_since: Moment) -> Self {
         Self {
             patience: patience(params),
+            min_hold: params.min_hold,
             blocked_since,
             announce_at: blocked_since + patience(params),
             is_overtaken: false,
@@ -163,6 +168,14 @@ impl OnDemand {
         };
         if !remaining.is_zero() {
             after = after.min(remaining);
+        }
+        // No wakeup marks the end of a minimum hold. The callers of one key probably have the same one.
+        if let (Some((status, _)), Some(min_hold)) = (enlisted(last), self.min_hold) {
+            let age = if let KeyState::Held { age, .. } = status.key_state { age } else { Duration::ZERO };
+            let turn = (min_hold * releases_until_turn(status)).saturating_sub(age);
+            if !turn.is_zero() {
+                after = after.min(turn);
+            }
         }
         self.poll_at = now + after;
         NextPoll { after, ignored_releases }
