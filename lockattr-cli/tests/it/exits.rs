@@ -376,11 +376,13 @@ fn the_default_store_is_in_a_private_directory() {
 #[test]
 #[ignore = "needs root for a mount namespace; run by ci/full.sh"]
 fn a_full_disk_is_a_store_error() {
-    for setup in ["true", "lockattr list && rm -f disk/*-shm"] {
+    let [space, inodes] = ["cat /dev/zero >disk/log", "for n in $(seq 50); do touch disk/$n; done"];
+    let existing = "lockattr run -k job -- true && rm -f disk/*-shm";
+    for (setup, fill) in [("true", space), (existing, space), ("true", inodes), (existing, inodes)] {
         let user = User::with_url("sqlite://disk/locks.db");
         let script = format!(
-            "mkdir disk && mount -t tmpfs -o size=1m none disk && {setup} || exit\n\
-             cat /dev/zero >disk/log; exec lockattr run -n -k job -- true"
+            "mkdir disk && mount -t tmpfs -o size=1m,nr_inodes=30 none disk && {setup} || exit\n\
+             {fill}; exec lockattr run -n -k job -- true"
         );
         let output = user.command("unshare").args(["--mount", "sh", "-c", &script]).output().unwrap();
         let printed = output_text(&output);

@@ -122,3 +122,50 @@ async fn works_across_a_slow_link() {
     let address = proxy::with_latency(server.endpoint.address(), ROUND_TRIP).await.unwrap();
     assert_locks_work(&format!("mongodb://ann:hunter2@{address}/?{tls}")).await;
 }
+
+/// A proxy replaces the message of an injected error with one of Atlas's.
+#[tokio::test]
+async fn atlas_errors_name_their_cause() {
+    const INJECTED: &str = "Failing command via 'failCommand' failpoint";
+    let server = Server::start(MongoDb::with_faults()).unwrap();
+    let admin = Client::with_uri_str(server.url()).await.unwrap().database("admin");
+    for (message, words, is_retryable) in [
+        ("you are over your space quota, hunter2", "storage quota is full", true),
+        ("cannot create a new collection -- hunter2", "limit of collections", true),
+        ("user is not allowed to do action [hunter2]", "denied permission", false),
+        ("hunter2", "limits of its tier", true),
+    ] {
+        let address = proxy::start(server.endpoint.address(), move |client, server| async move {
+            use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+            let (mut requests, mut client) = client.into_split();
+            let (mut responses, mut server) = server.into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut requests, &mut server).await });
+            while let Ok(length) = responses.read_u32_le().await {
+                let mut response = vec![0; length as usize - 4];
+                responses.read_exact(&mut response).await?;
+                if let Some(at) =
+                    response.windows(INJECTED.len()).position(|text| text == INJECTED.as_bytes())
+                {
+                    response[at..at + INJECTED.len()].copy_from_slice(format!("{message:43}").as_bytes());
+                }
+                client.write_u32_le(length).await?;
+                client.write_all(&response).await?;
+            }
+            std::io::Result::Ok(())
+        });
+        let store = MongoDbStore::connect(&server.url_at(address.await.unwrap())).await.unwrap();
+        let data = doc! {"failCommands": ["findAndModify"], "errorCode": 8000};
+        admin
+            .run_command(doc! {"configureFailPoint": "failCommand", "mode": "alwaysOn", "data": data})
+            .await
+            .unwrap();
+        let error = lockattr::Locker::new(store).lock("job").acquire().await.unwrap_err();
+        admin.run_command(doc! {"configureFailPoint": "failCommand", "mode": "off"}).await.unwrap();
+        let text = error.to_string();
+        assert!(
+            text.contains(words) && !text.contains("hunter2") && error.is_retryable() == is_retryable,
+            "{text}"
+        );
+    }
+}

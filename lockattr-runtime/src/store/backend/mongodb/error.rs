@@ -93,6 +93,11 @@ pub(super) fn request_error(error: &Error) -> StoreError {
     if is_logged_out(error) {
         return StoreError::refused(AuthFailure::LoggedOut).not_retryable();
     }
+    if let ErrorKind::Command(command) = &*error.kind
+        && command.code == ATLAS_ERROR
+    {
+        return atlas_error(&command.message);
+    }
     if let Some((code, code_name)) = error_code_and_name(error) {
         return server_error(code, code_name);
     }
@@ -126,6 +131,25 @@ pub(super) fn request_error(error: &Error) -> StoreError {
             error.kind()
         )),
         _ => StoreError::unknown("invalid response from MongoDB"),
+    }
+}
+
+/// Atlas has one code for all its limits. Its message is not passed on, since it may quote the request.
+fn atlas_error(message: &str) -> StoreError {
+    if message.contains("space quota") {
+        StoreError::refused("the Atlas cluster's storage quota is full; delete data, or choose a larger tier")
+    } else if message.contains("cannot create a new collection") {
+        StoreError::refused(
+            "the Atlas cluster has reached its limit of collections; drop one, or choose a larger tier",
+        )
+    } else if message.contains("not allowed to do action") {
+        server_error(UNAUTHORIZED, "")
+    } else if message.contains("bad auth") {
+        server_error(AUTHENTICATION_FAILED, "")
+    } else {
+        StoreError::unknown(
+            "Atlas rejected the request (code 8000); check the cluster's alerts, and the limits of its tier",
+        )
     }
 }
 

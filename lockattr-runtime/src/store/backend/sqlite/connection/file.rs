@@ -12,7 +12,7 @@ use std::time::Duration;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{ConnectOptions as _, Connection as _, Executor as _};
 
-use super::path::{canonicalize, may_be_writable, network_file_system_name};
+use super::path::{canonicalize, is_out_of_inodes, may_be_writable, network_file_system_name};
 use crate::error::StoreError;
 use crate::store::backend::sqlite::error::{self, CANTOPEN, NOTADB, READONLY, SQLITE_ERROR};
 use crate::store::backend::sqlite::records::CREATE_TABLE;
@@ -316,9 +316,11 @@ impl DatabasePath {
                 "timed out waiting for another process to unlock {path}; retry, or increase `busy_timeout`"
             ));
         }
-        if error::is_disk_full(error) {
+        if error::is_disk_full(error)
+            || error::primary_code(error) == Some(CANTOPEN) && is_out_of_inodes(&self.path)
+        {
             return OpenError::Transient(format!(
-                "cannot write {path} because its disk is full; free some space"
+                "cannot write {path} because its disk is full; free some space or inodes"
             ));
         }
         OpenError::Unusable(match error::primary_code(error) {

@@ -35,6 +35,19 @@ pub(crate) fn may_be_writable(path: &Path) -> bool {
     !std::fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.permissions().readonly())
 }
 
+/// Whether no file can be created next to `path`. SQLite reports that like a lack of permissions.
+#[cfg(unix)]
+pub(crate) fn is_out_of_inodes(path: &Path) -> bool {
+    // A file system without a limit reports a total of zero.
+    rustix::fs::statvfs(path.parent().unwrap_or(path))
+        .is_ok_and(|disk| disk.f_files > 0 && disk.f_favail == 0)
+}
+
+#[cfg(not(unix))]
+pub(crate) fn is_out_of_inodes(_: &Path) -> bool {
+    false
+}
+
 /// Warns if the file is mounted without its directory, because containers then do not share the files next to it, such
 /// as SQLite's WAL.
 pub(crate) fn warn_if_mount_point(file: &Path) {
