@@ -49,6 +49,15 @@ again() {
     done
 }
 
+# Runs the conformance suite under each profile of tests/it/stores/settings.rs.
+server_settings() {
+    local profile
+    for profile in 0 1; do
+        LOCKATTR_TEST_SETTINGS=$profile \
+            nextest --test it --ignore-default-filter -E 'test(/^stores::(postgres|mysql|mongodb)::suite::/)'
+    done
+}
+
 galera() {
     if [ ! -f /usr/lib/galera/libgalera_smm.so ] || ! has rsync || ! has lsof; then install galera-4 rsync lsof; fi
     waiting --ignored mysql::galera
@@ -232,6 +241,7 @@ check "distant Redis" 600 waiting --ignored redis::tls::every_topology
 check "Redis 8 and Valkey 9" 1800 newer_redis
 check "Kvrocks" 900 kvrocks
 check "distant SQL servers" 600 waiting --ignored a_distant_sql_server
+check "server settings" 1800 server_settings
 check "Galera" 1800 galera
 check "MySQL 9" 1800 newer_mysql
 check "newest etcd" 1800 newer_etcd

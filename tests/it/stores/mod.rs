@@ -75,6 +75,8 @@ mod restored;
 #[cfg(all(unix, feature = "s3"))]
 mod s3;
 mod self_test;
+#[cfg(all(unix, any(feature = "mongodb", feature = "mysql", feature = "postgres")))]
+mod settings;
 mod shelf;
 #[cfg(all(unix, feature = "mysql", feature = "postgres"))]
 mod slow_connections;

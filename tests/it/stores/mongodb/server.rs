@@ -6,6 +6,7 @@ use mongodb::{Client, Collection, Database};
 use tokio::sync::OnceCell;
 
 use crate::servers::{self, Program, mongodb::MongoDb};
+use crate::stores::settings;
 
 /// Gives the URL of an external server, to replace the shared one. Tests may fill a database on it.
 const URL_ENV: &str = "LOCKATTR_TEST_MONGODB_URL";
@@ -67,6 +68,9 @@ pub(crate) async fn storage(name: String) -> MongoDbStore {
             for command in [role, user] {
                 // Another test process may have created them already.
                 admin.run_command(command).await.ok();
+            }
+            if let Some(profile) = settings::selected(settings::MONGODB) {
+                settings::set_default_concerns(&url, profile).await;
             }
         })
         .await;

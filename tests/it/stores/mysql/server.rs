@@ -6,6 +6,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Row as _};
 
 use crate::servers::mariadb::{self, MariaDb};
 use crate::servers::{self, Program};
+use crate::stores::settings;
 
 /// The URL of a database in which tests may create tables and leave them. With this, the conformance suite can run on
 /// a real MySQL, for example.
@@ -66,7 +67,10 @@ pub(crate) fn shared_url() -> String {
     std::env::var(URL_ENV).unwrap_or_else(|_| {
         let program = || -> Box<dyn Program> {
             // The suite does not crash the server, so it need not wait for the disk.
-            Box::new(MariaDb::with(&["innodb-flush-log-at-trx-commit=0", "max-connections=400"]))
+            let profile = settings::selected(settings::MARIADB).unwrap_or_default();
+            Box::new(MariaDb::with(
+                &[profile, &["innodb-flush-log-at-trx-commit=0", "max-connections=400"]].concat(),
+            ))
         };
         let place = servers::Server::shared("mariadb", program).unwrap();
         MariaDb::default().url(place.address())

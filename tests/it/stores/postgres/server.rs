@@ -5,6 +5,7 @@ use sqlx::postgres::{PgConnection, PgPool, PgRow};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Row as _};
 
 use crate::servers::{self, Program, postgres::Postgres};
+use crate::stores::settings;
 
 /// A dedicated server for one test.
 pub(crate) struct Server(pub(crate) servers::Server);
@@ -54,7 +55,8 @@ impl Server {
 pub(crate) fn shared_url() -> String {
     let program = || -> Box<dyn Program> {
         // The suite does not crash the server, so it need not wait for the disk.
-        Box::new(Postgres::with(&["fsync=off", "max_connections=400"]))
+        let profile = settings::selected(settings::POSTGRES).unwrap_or_default();
+        Box::new(Postgres::with(&[profile, &["fsync=off", "max_connections=400"]].concat()))
     };
     let place = servers::Server::shared("postgres", program).unwrap();
     Postgres::default().url(place.address())

@@ -13,14 +13,15 @@ use crate::store::support::sql::{TableName, capped_micros, hex_encode};
 /// Runs on every new connection, since the pool or the server may have other session defaults. Without it, a grant
 /// could stay invisible in an open transaction, an overlong value could be truncated silently, requests that wait for a
 /// locked row or table could exhaust the connections, the session could be read-only, and a fixed `timestamp` could
-/// replace the clock.
+/// replace the clock. The limits that protect interactive users could reject a statement or drop its rows.
 ///
 /// On Galera, a read must see what other nodes have committed.
 ///
 /// The last two statements may fail: some builds lack Galera, and some servers forbid setting the time.
 pub(super) const SESSION_SETUP: &str = "\
 set session autocommit = 1, session sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', \
-session innodb_lock_wait_timeout = 1, session lock_wait_timeout = 1, session group_concat_max_len = 1024; \
+session innodb_lock_wait_timeout = 1, session lock_wait_timeout = 1, session group_concat_max_len = 1024, \
+session sql_safe_updates = 0, session sql_big_selects = 1, session sql_select_limit = 18446744073709551615; \
 set session transaction read write; \
 set /*M! session wsrep_sync_wait = @@wsrep_sync_wait | 1, */ @lockattr_free = null; set session timestamp = default";
 
