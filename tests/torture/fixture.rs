@@ -60,6 +60,11 @@ impl Fixture {
             StoreKind::Quorum => {
                 (0..QUORUM_NODES).map(|_| -> Box<dyn Program> { Box::new(redis_for(row.nemesis)) }).collect()
             }
+            StoreKind::Postgres if row.nemesis == Nemesis::AsyncCommitCrash => {
+                vec![Box::new(
+                    Postgres::with(&["synchronous_commit=off", "wal_writer_delay=10s"]).migrating(),
+                )]
+            }
             StoreKind::Postgres => vec![Box::new(Postgres::default().migrating())],
             StoreKind::Mysql => vec![Box::new(MariaDb::default().migrating())],
             StoreKind::Mongodb if row.nemesis.needs_clock() => vec![Box::new(MongoDb::for_clock_changes())],
@@ -216,7 +221,7 @@ impl ProxiedServer {
                 std::thread::sleep(random.fraction_of(ttl, 20..200));
                 self.inner.resume()
             }
-            Nemesis::ServerRestart | Nemesis::ServerForgets => {
+            Nemesis::ServerRestart | Nemesis::AsyncCommitCrash | Nemesis::ServerForgets => {
                 self.inner.kill()?;
                 std::thread::sleep(random.fraction_of(ttl, 0..20));
                 self.inner.restart()

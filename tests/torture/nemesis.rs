@@ -28,6 +28,8 @@ pub(crate) enum Nemesis {
     ServerPause,
     /// The server is killed, and started again with the data that it has written to disk.
     ServerRestart,
+    /// The same for a PostgreSQL whose `synchronous_commit` is off.
+    AsyncCommitCrash,
     /// The server is killed, and started again without data.
     ServerForgets,
     /// The server removes records, because it needs memory for others.
@@ -55,7 +57,7 @@ pub(crate) enum Nemesis {
 }
 
 impl Nemesis {
-    pub(crate) const ALL: [(Self, &str); 25] = [
+    pub(crate) const ALL: [(Self, &str); 26] = [
         (Self::Calm, "calm"),
         (Self::Kill, "kill"),
         (Self::KillTakeover, "kill-takeover"),
@@ -69,6 +71,7 @@ impl Nemesis {
         (Self::Force, "force"),
         (Self::ServerPause, "server-pause"),
         (Self::ServerRestart, "server-restart"),
+        (Self::AsyncCommitCrash, "async-commit-crash"),
         (Self::ServerForgets, "server-forgets"),
         (Self::ServerEvicts, "server-evicts"),
         (Self::ClockBack, "clock-back"),
@@ -103,6 +106,7 @@ impl Nemesis {
             Self::Force => "an operator force-releases held locks",
             Self::ServerPause => "the server is paused",
             Self::ServerRestart => "the server crashes and keeps its data",
+            Self::AsyncCommitCrash => "the server crashes, and `synchronous_commit` is off",
             Self::ServerForgets => "the server crashes and loses its data",
             Self::ServerEvicts => "the server evicts records",
             Self::ClockBack => "the server's clock is set back, by up to an hour",
@@ -125,6 +129,7 @@ impl Nemesis {
     /// Whether it needs a server.
     pub(crate) fn needs_server(self) -> bool {
         matches!(self, Self::ServerPause | Self::ServerRestart | Self::ServerForgets | Self::ServerEvicts)
+            || self == Self::AsyncCommitCrash
             || self.needs_clock()
             || self.needs_proxy()
     }

@@ -141,7 +141,9 @@ impl Row {
         } else {
             1
         };
-        Duration::from_secs(if tests_release { 4 } else { shortest })
+        // A forgotten lease shows only if it outlasts the restart.
+        let tests_crash = self.nemesis == Nemesis::AsyncCommitCrash;
+        Duration::from_secs(if tests_release || tests_crash { 4 } else { shortest })
     }
 
     /// The duration that holds and the pauses between kills are fractions of. It is one lease, unless leases are not
@@ -286,13 +288,13 @@ const JOB_ROWS: [(StoreKind, Nemesis, u64); 14] = [
 ];
 
 /// The rows of the default run, by their names.
-const SAMPLE: [&str; 27] = [
+const SAMPLE: [&str; 28] = [
     "memory panic", "memory no-runtime", "memory busy", "sqlite fork", "sqlite file-delete",
     "sqlite kill, shared", "redis cancel", "redis pause", "redis server-forgets", "redis server-evicts",
     "redis calm", "postgres reply-lost, batched", "postgres clock-forward", "postgres force", "mysql late",
     "mysql clock-back", "mongodb half-open", "mongodb clock-forward-delay", "etcd kill", "etcd delay",
     "zookeeper reset", "sentinel server-pause", "cluster server-restart", "quorum black-hole",
-    "sqlite cancel, jobs", "redis outage, jobs", "sqlite kill-takeover",
+    "sqlite cancel, jobs", "redis outage, jobs", "sqlite kill-takeover", "postgres async-commit-crash",
 ];
 
 /// Each store and each kind of fault at least once, and the broken stores that test the checker.
@@ -368,6 +370,13 @@ pub(crate) fn all() -> Vec<Row> {
     for nemesis in [Nemesis::ServerForgets, Nemesis::ServerEvicts] {
         rows.push(row(StoreKind::Redis, nemesis, 6));
     }
+    let crash = row(StoreKind::Postgres, Nemesis::AsyncCommitCrash, 6);
+    rows.extend([
+        crash,
+        Row { is_shared: true, ..crash },
+        Row { is_batched: true, ..crash },
+        Row { runs_jobs: true, ..crash },
+    ]);
     for (nemesis, seconds) in QUORUM_FAULTS {
         rows.push(row(StoreKind::Quorum, nemesis, seconds));
     }

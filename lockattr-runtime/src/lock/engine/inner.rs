@@ -54,7 +54,7 @@ pub(crate) struct LockerInner {
     pub(crate) successful_responses: AtomicU64,
     /// Whether the store is to be audited after its next response.
     pub(crate) is_audit_due: AtomicBool,
-    pub(crate) urgent_findings: OnceLock<Vec<Finding>>,
+    pub(crate) findings: OnceLock<Vec<Finding>>,
     pub(crate) logs_lost_keys: AtomicBool,
     pub(crate) is_renewal_running: AtomicBool,
     pub(crate) is_listener_running: AtomicBool,
@@ -87,7 +87,7 @@ impl LockerInner {
             last_collected_at: AtomicU64::new(0),
             successful_responses: AtomicU64::new(0),
             is_audit_due: AtomicBool::new(false),
-            urgent_findings: OnceLock::new(),
+            findings: OnceLock::new(),
             logs_lost_keys: AtomicBool::new(false),
             is_renewal_running: AtomicBool::new(false),
             is_listener_running: AtomicBool::new(false),

@@ -73,7 +73,7 @@ impl Locker {
         }
     }
 
-    /// Audits the store's configuration, logs the findings, and keeps the urgent ones for `Locker::warnings`.
+    /// Audits the store's configuration, logs the findings, and keeps them for `Locker::findings`.
     pub(in crate::lock) async fn run_startup_audit(self) -> Result<Self, LockError> {
         let store = self.shared.store.name();
         let findings = match self.send_audit(AUDIT_TIMEOUT).await {
@@ -94,8 +94,7 @@ impl Locker {
                 tracing::debug!(target: LOG_TARGET, store, "{}", finding.text);
             }
         }
-        let urgent: Vec<Finding> = findings.into_iter().filter(|finding| finding.is_urgent).collect();
-        self.shared.urgent_findings.get_or_init(|| urgent);
+        self.shared.findings.get_or_init(|| findings);
         Ok(self)
     }
 

@@ -86,13 +86,15 @@ impl Locker {
     /// request.
     #[must_use]
     pub fn warnings(&self) -> Vec<Finding> {
-        self.shared
-            .urgent_findings
-            .get()
-            .into_iter()
-            .flat_map(|urgent| urgent.iter().cloned())
-            .chain(audit_prefix_for_quotes_or_whitespace(&self.prefix))
-            .collect()
+        let urgent = self.findings().iter().filter(|finding| finding.is_urgent).cloned();
+        urgent.chain(audit_prefix_for_quotes_or_whitespace(&self.prefix)).collect()
+    }
+
+    /// Returns the findings of the audit that ran when the locker connected, or none if it has not finished. Unlike
+    /// [`audit`](Self::audit), this sends no request.
+    #[must_use]
+    pub fn findings(&self) -> &[Finding] {
+        self.shared.findings.get().map_or(&[], Vec::as_slice)
     }
 
     /// A locker with the real clock and environment variables, as opposed to a simulated one.

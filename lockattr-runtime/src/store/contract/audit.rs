@@ -48,18 +48,26 @@ pub struct Finding {
     /// certificate is not verified. Such a finding is logged as a warning whatever its level, and is one of
     /// [`Locker::warnings`](crate::Locker::warnings).
     pub is_urgent: bool,
+    /// Whether whoever sets up the store should know of it, although it may be intended and limits no guarantee.
+    pub is_for_setup: bool,
 }
 
 impl Finding {
     /// Creates a finding that limits the guarantee to `level`.
     #[must_use]
     pub fn new(level: Level, text: impl Into<String>) -> Self {
-        Self { level, text: text.into(), is_urgent: false }
+        Self { level, text: text.into(), is_urgent: false, is_for_setup: false }
     }
 
     /// Marks the finding as [urgent](Self::is_urgent).
     #[must_use]
     pub fn urgent(self) -> Self {
         Self { is_urgent: true, ..self }
+    }
+
+    /// Marks the finding as [one for the setup](Self::is_for_setup).
+    #[must_use]
+    pub fn for_setup(self) -> Self {
+        Self { is_for_setup: true, ..self }
     }
 }

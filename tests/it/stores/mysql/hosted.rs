@@ -1,5 +1,8 @@
 //! What managed MySQL services do: backups, and proxies that lack the system tables.
 
+use std::time::Duration;
+
+use lockattr::Locker;
 use lockattr::store::{Level, MySqlStore, Store};
 use sqlx::Executor as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -47,4 +50,27 @@ async fn missing_system_tables_become_a_finding() {
     call_every_method(&store).await.unwrap();
     let audit = store.audit().await.unwrap();
     assert!(audit.level == Level::None && audit.findings[0].text.contains("information_schema"), "{audit:?}");
+}
+
+#[tokio::test]
+async fn the_audit_of_a_pool_finds_what_connecting_does() {
+    let server = Server::start(&[]);
+    server.store().await;
+    let pool = server.pool().await;
+    for (statements, words, is_retryable) in [
+        ("set global read_only = 1", "read-only", true),
+        ("set global read_only = 0; alter table lockattr_lock engine = MyISAM", "InnoDB", false),
+        ("alter table lockattr_lock drop column label", "not a lockattr table", false),
+        ("drop table lockattr_lock", "does not exist", false),
+    ] {
+        server.execute(statements).await;
+        let open = async || Ok(MySqlStore::from_pool(&pool));
+        let locker = Locker::connect_with(open, Duration::ZERO).await.unwrap();
+        for error in [
+            locker.require(Level::P2).await.unwrap_err(),
+            MySqlStore::connect(&server.url()).await.unwrap_err(),
+        ] {
+            assert!(error.to_string().contains(words) && error.is_retryable() == is_retryable, "{error}");
+        }
+    }
 }

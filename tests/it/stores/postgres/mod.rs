@@ -2,6 +2,8 @@
 
 mod access;
 mod campaign;
+mod checks;
+mod durability;
 mod faults;
 mod hosted;
 mod idle;

@@ -35,10 +35,12 @@ const KEY_IDLE_TIME_BEFORE_SUSPECTING_WAITER: Duration = Duration::from_millis(4
 /// A waiter that is suspected to have crashed gets at least this long to refresh its entry before it is evicted.
 const MIN_EVICTION_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
+pub(crate) const WAITLIST_KEY_PREFIX: &str = "\u{1}waitlist:";
+
 /// The key of the record that stores the waitlist of `key`. It starts with a control character, which no lock key
 /// contains. It uses a hash of `key`, because the longest lock key leaves no room for a prefix.
 pub(crate) fn waitlist_record_key(key: &str) -> String {
-    format!("\u{1}waitlist:{}", HEXLOWER.encode(&Sha256::digest(key)[..16]))
+    format!("{WAITLIST_KEY_PREFIX}{}", HEXLOWER.encode(&Sha256::digest(key)[..16]))
 }
 
 /// One waiter in a waitlist. Times are microseconds of the store's wall clock, but `expires` uses the list's own clock

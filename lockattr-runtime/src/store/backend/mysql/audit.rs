@@ -10,29 +10,56 @@ use sqlx::mysql::{MySql, MySqlRow};
 use super::{error, last_row_i64, queries};
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
-use crate::store::support::sql::{SqlDriver as _, SqlStore};
+use crate::store::support::sql::{SqlDriver as _, SqlStore, StoreResult, finding_for_failed_check};
 
 /// The shortest safe timeout for semi-synchronous replication. It is long enough for a failover to finish before the
 /// former primary stops waiting for its replicas and commits without them.
 const MIN_SEMI_SYNC_TIMEOUT_MS: u64 = 3_600_000;
 
 /// The server variables and replica count that `queries::AUDIT_QUERY` returns.
-pub(super) struct ServerSettings<'a> {
+struct ServerSettings<'a> {
     settings: HashMap<&'a str, &'a str>,
     /// The number of connected replicas, or `None` if the user cannot see other users' connections.
     replica_count: Option<i64>,
 }
 
+/// Builds the queries whose first row `check_status` takes.
+fn check_sql(store: &SqlStore<MySql>) -> String {
+    let table = &store.table;
+    format!(
+        "{}; {}",
+        queries::select_server_status_and_table_engine_sql(table),
+        queries::check_table_sql(table)
+    )
+}
+
+/// Sends `statements`. Returns `None` if the user may not run them, or the server or the table does not support them.
+async fn try_query(store: &SqlStore<MySql>, statements: String) -> StoreResult<Option<Vec<MySqlRow>>> {
+    match store.query(statements).await {
+        Err(failed) if error::is_denied_or_unsupported(&failed) => Ok(None),
+        rows => rows.map(Some).map_err(|failed| error::query_error_to_store_error(failed, &store.table)),
+    }
+}
+
 /// Checks that the server accepts writes and has a compatible lock table.
-pub(super) async fn check_server_and_table(store: &SqlStore<MySql>) -> Result<(), StoreError> {
-    let rows = match store.query(queries::select_server_status_and_table_engine_sql(&store.table)).await {
-        Err(failed) if error::is_denied_or_unsupported(&failed) => {
-            tracing::warn!("cannot check the MySQL lock table's engine; make sure that it is InnoDB");
-            return store.query_or_store_error(queries::check_table_sql(&store.table)).await.map(drop);
-        }
-        rows => rows.map_err(|failed| error::query_error_to_store_error(failed, &store.table))?,
-    };
-    let row = rows.first().ok_or_else(MySql::unexpected_response_error)?;
+pub(super) async fn check_server_and_table(store: &SqlStore<MySql>) -> StoreResult<()> {
+    if let Some(rows) = try_query(store, check_sql(store)).await? {
+        return check_status(store, rows.first(), Ok(()));
+    }
+    let table = store.query_or_store_error(queries::check_table_sql(&store.table)).await.map(drop);
+    if table.is_ok() {
+        tracing::warn!("cannot check the MySQL lock table's engine; make sure that it is InnoDB");
+        return table;
+    }
+    match try_query(store, queries::select_server_status_and_table_engine_sql(&store.table)).await? {
+        Some(rows) => check_status(store, rows.first(), table),
+        None => table,
+    }
+}
+
+/// An unfit server is reported before an unusable `table`, which it may explain.
+fn check_status(store: &SqlStore<MySql>, row: Option<&MySqlRow>, table: StoreResult<()>) -> StoreResult<()> {
+    let row = row.ok_or_else(MySql::unexpected_response_error)?;
     let product: &str = row.try_get("product").map_err(MySql::undecodable_response_error)?;
     if product.contains("TiDB") {
         return Err(StoreError::refused("TiDB is not supported; use another store").not_retryable());
@@ -41,7 +68,7 @@ pub(super) async fn check_server_and_table(store: &SqlStore<MySql>) -> Result<()
     if !matches!(is_read_only, "0" | "OFF") {
         return Err(StoreError::refused(error::READ_ONLY_MESSAGE));
     }
-    store.query_or_store_error(queries::check_table_sql(&store.table)).await?;
+    table?;
     let engine: Option<&str> = row.try_get("engine").map_err(MySql::undecodable_response_error)?;
     match engine {
         Some(engine) if engine.eq_ignore_ascii_case("InnoDB") => Ok(()),
@@ -56,15 +83,29 @@ pub(super) async fn check_server_and_table(store: &SqlStore<MySql>) -> Result<()
     }
 }
 
-/// The audit to report if the server rejects the audit queries.
-pub(super) fn access_denied_audit() -> Audit {
-    let text = "the server denies access to its settings, so it is unknown whether grants survive a crash or a failover; \
-                allow `SHOW GLOBAL VARIABLES`, `SHOW GLOBAL STATUS` and reading `information_schema`";
-    Audit::new(Level::None, vec![Finding::new(Level::None, text)])
+pub(super) async fn audit(store: &SqlStore<MySql>) -> StoreResult<Audit> {
+    let both = store.query(format!("{}; {}", check_sql(store), queries::AUDIT_QUERY)).await;
+    let (checked, rows) = match both {
+        Ok(mut rows) if !rows.is_empty() => (check_status(store, Some(&rows.remove(0)), Ok(())), Some(rows)),
+        Err(failed) if failed.database_error().is_none() => {
+            return Err(error::query_error_to_store_error(failed, &store.table));
+        }
+        _ => (check_server_and_table(store).await, try_query(store, queries::AUDIT_QUERY.to_owned()).await?),
+    };
+    let mut findings = Vec::from_iter(finding_for_failed_check(checked)?);
+    match rows {
+        Some(rows) => findings.extend(ServerSettings::from_rows(&rows)?.audit().findings),
+        None => findings.push(Finding::new(
+            Level::None,
+            "the server denies access to its settings, so it is unknown whether grants survive a crash or a failover; \
+             allow `SHOW GLOBAL VARIABLES`, `SHOW GLOBAL STATUS` and reading `information_schema`",
+        )),
+    }
+    Ok(Audit::from_findings(findings))
 }
 
 impl<'a> ServerSettings<'a> {
-    pub(super) fn from_rows(rows: &'a [MySqlRow]) -> Result<Self, StoreError> {
+    fn from_rows(rows: &'a [MySqlRow]) -> Result<Self, StoreError> {
         let (_, settings) = rows.split_last().ok_or_else(MySql::unexpected_response_error)?;
         let settings = settings.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));
         let settings = settings.collect::<Result<_, _>>().map_err(MySql::undecodable_response_error)?;
@@ -138,7 +179,7 @@ impl<'a> ServerSettings<'a> {
         findings
     }
 
-    pub(super) fn audit(&self) -> Audit {
+    fn audit(&self) -> Audit {
         let is = |name: &str, value: &str| self.settings.get(name) == Some(&value);
         let may_log = !is("log_bin", "OFF");
         let is_semi_synchronous = self.semi_sync_variable("rpl_semi_sync_*_enabled") == Some("ON");

@@ -15,11 +15,14 @@ impl SqlDriver for Postgres {
 
     const PRODUCT_NAME: &'static str = "PostgreSQL";
     const TLS_FEATURE: &'static str = "postgres-tls";
-    const IS_WRITABLE_QUERY: Option<&'static str> =
-        Some("select 1 where current_setting('transaction_read_only') = 'off'");
+    // The first statement of these queries keeps them on the primary, like `BEGIN`.
+    const IS_WRITABLE_QUERY: Option<&'static str> = Some(
+        "set local lock_timeout = 2000; select 1 where current_setting('transaction_read_only') = 'off'",
+    );
     const SESSION_SETUP: Option<&'static str> = None;
     // `pg_stat_activity` truncates long queries, so lockattr's statements are recognised by how they begin.
     const STUCK_COMMITS_QUERY: &'static str = "\
+        set local lock_timeout = 2000; \
         select 1 from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '5 seconds' \
         and query like 'set transaction isolation level read committed; set local lock_timeout%'";
 

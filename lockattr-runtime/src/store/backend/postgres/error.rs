@@ -27,10 +27,20 @@ pub(super) fn is_multi_key_write_conflict(failed: &QueryError) -> bool {
     failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == MULTI_KEY_CONFLICT)
 }
 
-/// Whether the role may not run the statement, or the server lacks a view, column, function or setting in it.
-pub(super) fn is_denied_or_unsupported(failed: &QueryError) -> bool {
-    let code = failed.database_error().and_then(DatabaseError::code);
-    code.is_some_and(|code| code.starts_with("42") || code == "0A000")
+/// The server's message if the role may not run the statement, or the server lacks a view, column, function or setting in
+/// it. In every language, it names that object.
+pub(super) fn rejection_message(failed: &QueryError) -> Option<&str> {
+    let error = failed.database_error()?;
+    error.code().is_some_and(|code| code.starts_with("42") || code == "0A000").then(|| error.message())
+}
+
+/// The remedy for a role from which row-level security hides the locks.
+pub(super) fn row_security_message(table: &TableName) -> String {
+    let name = table.unquoted();
+    format!(
+        "row-level security hides the locks in `{name}` from this PostgreSQL role; run `create policy lockattr on {name} \
+         to ROLE using (true)`, and leave `row_security` on"
+    )
 }
 
 /// Whether the server or the role is read-only.
@@ -133,6 +143,7 @@ pub(super) fn error_message(code: &str, message: &str, table: &TableName) -> Str
             "the PostgreSQL table `{name}` does not exist; {}",
             table.missing_table_advice("PostgresStore", queries::create_table_sql)
         ),
+        INSUFFICIENT_PRIVILEGE if message.contains("row-level security") => row_security_message(table),
         INSUFFICIENT_PRIVILEGE => format!(
             "the PostgreSQL user lacks permissions: {message}; run `grant select, insert, update, delete \
              on {name}` for it, and `grant usage on schema` for the table's schema"

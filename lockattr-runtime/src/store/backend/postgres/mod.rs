@@ -48,6 +48,8 @@ pub struct PostgresStore(SqlStore<Postgres>);
 pub(crate) struct PostgresState {
     /// The schema that contains the lock table, if the table's name has none. It is set when the table is checked.
     schema: OnceLock<String>,
+    /// Whether `synchronous_commit` is `off`. It is only set if the role may not check that in each transaction.
+    commits_asynchronously: OnceLock<bool>,
     notifies_on_release: bool,
     listener: Listener,
     /// Hashes of keys that are probably held. An attempt on such a key also reads its record, which saves a second

@@ -12,6 +12,7 @@ use crate::lease::{FencingToken, Lease, Owner};
 use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::sql::{TableName, capped_micros, hex_encode};
 
+/// It also keeps a query on the primary behind Pgpool-II, which balances only single statements.
 pub(super) const BEGIN: &str =
     "set transaction isolation level read committed; set local lock_timeout = 2000; ";
 /// How long an acquisition waits for a transaction that pins its record. Shorter than all of the locker's timeouts.
@@ -66,29 +67,7 @@ pub(super) fn create_schema_and_table_sql(table: &TableName) -> String {
 
 /// Builds a query that fails if the table is missing, incompatible or not readable.
 pub(super) fn check_table_sql(table: &TableName) -> String {
-    format!("{BEGIN}select {COLUMNS} from {} l limit 0", table.quoted())
-}
-
-/// The server's product name, since other databases speak PostgreSQL's protocol too.
-pub(super) const SELECT_PRODUCT: &str = "select version() as product";
-
-pub(super) const SELECT_SERVER_STATUS: &str = "\
-select pg_is_in_recovery() as is_standby, current_setting('transaction_read_only') = 'on' as is_read_only, \
-current_setting('server_version_num')::bigint as version";
-
-/// Selects, as `is_of_user`, whether the read-only setting comes from the role or the connection rather than from the
-/// server's configuration.
-pub(super) const SELECT_IS_ROLE_READ_ONLY: &str = "\
-select source in ('client', 'database user', 'user') as is_of_user from pg_settings \
-where name = 'default_transaction_read_only'";
-
-/// Builds a query for the schema that contains the table, or in which the table would be created.
-pub(super) fn select_schema_sql(table: &TableName) -> String {
-    format!(
-        "select coalesce((select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace \
-         where c.oid = to_regclass('{}')), current_schema(), '')::text as schema",
-        table.quoted()
-    )
+    format!("{BEGIN}select count(*) as checked from (select {COLUMNS} from {} l limit 0) l", table.quoted())
 }
 
 pub(super) fn text_literal(value: &str) -> String {
@@ -106,7 +85,10 @@ pub(super) fn uuid_literal(owner: Owner) -> String {
 
 /// Begins a transaction that waits at most `wait` for a locked row.
 pub(super) fn begin_with_lock_timeout_sql(wait: Duration) -> String {
-    format!("{BEGIN}set local lock_timeout = {}; ", wait.as_millis().max(1))
+    format!(
+        "set transaction isolation level read committed; set local lock_timeout = {}; ",
+        wait.as_millis().max(1)
+    )
 }
 
 fn now_plus_micros_sql(micros: i64) -> String {
@@ -355,31 +337,6 @@ pub(super) fn delete_unused_records_sql(table: &TableName, retention: Duration, 
          for update skip locked)) returning 1 as removed",
         keys.join(","),
         unused_record_condition_sql(retention)
-    )
-}
-
-/// A query that counts the replicas. It excludes backups and change data capture, which `pg_stat_replication` also
-/// lists. Backups are recognised by name too, because an unprivileged user cannot see their `state`.
-pub(super) const COUNT_REPLICAS_QUERY: &str = "\
-select count(*) from pg_stat_replication r where r.state is distinct from 'backup' \
-and coalesce(r.application_name, '') not in ('pg_basebackup', 'pg_receivewal') and not exists \
-(select 1 from pg_replication_slots s where s.active_pid = r.pid and s.slot_type = 'logical')";
-
-/// Builds the query for the server and table settings that the audit checks. `replicas` is the SQL expression that
-/// counts the replicas.
-pub(super) fn audit_settings_sql(table: &TableName, replicas: &str) -> String {
-    format!(
-        "select current_setting('fsync') as fsync, current_setting('synchronous_commit') as synchronous_commit, \
-         current_setting('full_page_writes') as full_page_writes, \
-         current_setting('synchronous_standby_names') as standbys, \
-         current_setting('default_transaction_isolation') as isolation, \
-         ({replicas}) as replicas, \
-         t.relpersistence::text as persistence, t.relnamespace::regnamespace::text || '.' || t.relname::text as name, \
-         (select min(o.relnamespace::regnamespace::text) from pg_class o where {is_unqualified} and o.relname = t.relname \
-         and o.oid <> t.oid and o.relkind in ('r', 'p') and o.relpersistence <> 't') as other_schema \
-         from pg_class t where t.oid = '{}'::regclass",
-        table.quoted(),
-        is_unqualified = !table.unquoted().contains('.'),
     )
 }
 

@@ -9,7 +9,7 @@ use crate::lease::{AcquiredMany, Lease, Released};
 use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
 use crate::store::adapter::collector::Candidates;
 use crate::store::adapter::dispatched;
-use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
+use crate::store::contract::{Audit, Feature, Finding, Level, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::rules::ops::WatchEvent;
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{Batch, BatchKind, BatchResult};
@@ -21,6 +21,16 @@ pub(crate) type StoreResult<T> = Result<T, StoreError>;
 /// the page also has the records that may have been granted that recently. Their token tells: it is at least the time
 /// of the grant in microseconds, and unlike `granted_at`, a failed run keeps it.
 pub(crate) type ListQuery = fn(&TableName, &str, &str, Option<&str>, usize, Option<Duration>) -> String;
+
+/// Reports in an audit what would make `connect` fail. A retryable error stays one, since it may be a passing failover.
+pub(crate) fn finding_for_failed_check(checked: StoreResult<()>) -> StoreResult<Option<Finding>> {
+    match checked {
+        Err(error) if !error.is_retryable() => {
+            Ok(Some(Finding::new(Level::None, error.cause_message()).urgent()))
+        }
+        checked => checked.map(|()| None),
+    }
+}
 
 /// The statements and record operations that differ between PostgreSQL and MySQL.
 pub(crate) trait Dialect: SqlDriver {

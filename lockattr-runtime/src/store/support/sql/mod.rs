@@ -20,7 +20,7 @@ mod table;
 mod tls;
 pub(crate) mod url;
 
-pub(crate) use self::dialect::{Dialect, ListQuery, StoreResult, Version};
+pub(crate) use self::dialect::{Dialect, ListQuery, StoreResult, Version, finding_for_failed_check};
 pub(crate) use self::driver::{QueryError, SqlDriver};
 pub(crate) use self::login::{ParsedUrl, SettingsSource};
 pub(crate) use self::options::SqlOptions;

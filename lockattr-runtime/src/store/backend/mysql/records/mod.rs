@@ -60,11 +60,7 @@ impl Dialect for MySql {
     }
 
     async fn audit(store: &SqlStore<Self>) -> StoreResult<Audit> {
-        match store.query(queries::AUDIT_QUERY.to_owned()).await {
-            Ok(rows) => Ok(audit::ServerSettings::from_rows(&rows)?.audit()),
-            Err(failed) if error::is_denied_or_unsupported(&failed) => Ok(audit::access_denied_audit()),
-            Err(failed) => Err(error::query_error_to_store_error(failed, &store.table)),
-        }
+        audit::audit(store).await
     }
 
     fn describe_table_location(store: &SqlStore<Self>) -> Option<String> {

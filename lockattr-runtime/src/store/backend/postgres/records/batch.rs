@@ -23,6 +23,7 @@ const FORCE_INDEX_SCAN: &str = "set local enable_seqscan = off; set local enable
 pub(super) async fn send(store: &SqlStore<Postgres>, batch: &Arc<Batch>) -> BatchResult {
     let sent = store.fill_and_query_batch(batch, |store, kind, leases| {
         batch_sql(&store.table, kind, leases, store.state.notifies_on_release)
+            + store.state.durable_commit_sql()
     });
     match sent.await {
         Ok(rows) => {

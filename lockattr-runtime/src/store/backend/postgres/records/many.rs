@@ -56,7 +56,7 @@ impl SqlStore<Postgres> {
             let text = statements
                 .into_values()
                 .fold(begin_sql_for_current_priority(), |message, text| message + &text);
-            match self.to_cas_result(self.query(text).await.map(|rows| !rows.is_empty())).await? {
+            match self.to_cas_result(self.write_durably(text).await.map(|rows| !rows.is_empty())).await? {
                 CasResult::Written => return Ok(response),
                 CasResult::Conflict => {}
                 CasResult::Pinned(error) => return while_pinned(&snapshots).ok_or(error),

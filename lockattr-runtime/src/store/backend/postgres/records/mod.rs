@@ -4,6 +4,7 @@
 //! the token, owner and expiry, because `xmin` is a transaction ID, and the server reuses IDs that it lost in a crash.
 
 mod batch;
+mod durability;
 mod many;
 mod waitlist;
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 use sqlx::Row as _;
 use sqlx::postgres::{PgRow, Postgres};
 
+use super::audit::probes;
 use super::queries::{
     self, ACQUIRE_LOCK_TIMEOUT, BEGIN, COLUMNS, begin_with_lock_timeout_sql, text_literal, uuid_literal,
 };
@@ -22,6 +24,7 @@ use crate::lease::{AcquiredMany, Lease, Owner, Released};
 use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
 use crate::store::adapter::collector::Candidates;
 use crate::store::adapter::dispatched::{self, common_owner};
+use crate::store::adapter::waitlist::WAITLIST_KEY_PREFIX;
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Priority;
 use crate::store::rules::ops::{self, WatchEvent};
@@ -71,7 +74,7 @@ impl Dialect for Postgres {
         }
         // The pool has closed the connection that got the read-only error, so this query reaches the current primary.
         // It finds out whether the role or the server is read-only.
-        let text = format!("{}; {}", queries::SELECT_SERVER_STATUS, queries::SELECT_IS_ROLE_READ_ONLY);
+        let text = format!("{}; {}", probes::SERVER_STATUS, probes::IS_ROLE_READ_ONLY);
         let server = store.query(text).await.ok();
         let is = |column| server.iter().flatten().find_map(|row| row.try_get::<bool, _>(column).ok());
         match (is("is_standby"), is("is_read_only"), is("is_of_user")) {
@@ -82,7 +85,12 @@ impl Dialect for Postgres {
     }
 
     async fn check_server_and_table(store: &SqlStore<Self>) -> StoreResult<()> {
-        store.check_server_and_table_and_cache_schema().await
+        let facts = store.probe(probes::for_check(&store.table)).await?;
+        store.check(&facts).await?;
+        if facts.get("is_read_only") == Some(true) {
+            tracing::warn!("the PostgreSQL role is read-only, so locks can be listed but not acquired");
+        }
+        Ok(())
     }
 
     async fn audit(store: &SqlStore<Self>) -> StoreResult<Audit> {
@@ -163,13 +171,15 @@ impl Dialect for Postgres {
         event: Option<&WatchEvent>,
     ) -> Result<bool, QueryError> {
         let notifies = store.state.notifies_on_release && matches!(event, Some(WatchEvent::Freed(_)));
-        Ok(!store
-            .query(
-                begin_sql_for_current_priority()
-                    + &replace_if_unchanged_sql(&store.table, key, snapshot, after, notifies),
-            )
-            .await?
-            .is_empty())
+        let sql = begin_sql_for_current_priority()
+            + &replace_if_unchanged_sql(&store.table, key, snapshot, after, notifies);
+        // A crash that loses a waitlist's entry affects only the order of waiters.
+        let rows = if key.starts_with(WAITLIST_KEY_PREFIX) {
+            store.query(sql).await
+        } else {
+            store.write_durably(sql).await
+        };
+        Ok(!rows?.is_empty())
     }
 
     async fn acquire_fast_path_unbatched(
@@ -177,10 +187,7 @@ impl Dialect for Postgres {
         lease: &Lease,
     ) -> StoreResult<FastPathAcquireResult<Version>> {
         let returns_record = store.state.swap_is_probably_held(&lease.key, true);
-        let rows = store
-            .query_or_store_error(queries::acquire_if_released_or_new_sql(
-                &store.table, lease, returns_record,
-            ))
+        let rows = write(store, queries::acquire_if_released_or_new_sql(&store.table, lease, returns_record))
             .await?;
         let Some(row) = rows.first() else { return Ok(Err(None)) };
         if let Some(last) =
@@ -195,7 +202,7 @@ impl Dialect for Postgres {
     }
 
     async fn renew_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
-        Ok(!store.query_or_store_error(queries::renew_sql(&store.table, lease)).await?.is_empty())
+        Ok(!write(store, queries::renew_sql(&store.table, lease)).await?.is_empty())
     }
 
     async fn release_unbatched(store: &SqlStore<Self>, kind: BatchKind, lease: &Lease) -> StoreResult<bool> {
@@ -204,7 +211,7 @@ impl Dialect for Postgres {
         } else {
             queries::release_sql(&store.table, lease, store.state.notifies_on_release)
         };
-        Ok(!store.query_or_store_error(statements).await?.is_empty())
+        Ok(!write(store, statements).await?.is_empty())
     }
 
     async fn waitlist(
@@ -259,6 +266,13 @@ impl Dialect for Postgres {
             store.apply_rule_atomically(&leases, rule, |_| false, |_| None).await
         };
         dispatched::run_as_operation(store, priority, release).await
+    }
+}
+
+async fn write(store: &SqlStore<Postgres>, statements: String) -> StoreResult<Vec<PgRow>> {
+    match store.write_durably(statements).await {
+        Ok(rows) => Ok(rows),
+        Err(failed) => Err(Postgres::to_store_error(store, failed).await),
     }
 }
 

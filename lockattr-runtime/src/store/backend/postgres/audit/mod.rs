@@ -1,0 +1,171 @@
+//! Checks the server and the table, and what the server's settings guarantee.
+
+pub(super) mod probes;
+
+use sqlx::postgres::Postgres;
+
+use self::probes::Facts;
+use super::{error, queries};
+use crate::error::StoreError;
+use crate::store::contract::{Audit, Finding, Level};
+use crate::store::support::sql::{SqlStore, StoreResult, finding_for_failed_check};
+
+/// The oldest supported version, as `server_version_num`.
+const MIN_SERVER_VERSION: i64 = 110_000;
+/// PostgreSQL-compatible servers that lack features the statements need: a substring of `version()`, and the name.
+const UNSUPPORTED_PRODUCTS: [(&str, &str); 3] =
+    [("CockroachDB", "CockroachDB"), ("-YB-", "YugabyteDB"), ("Redshift", "Amazon Redshift")];
+
+impl SqlStore<Postgres> {
+    /// Fails unless the server accepts writes, and has a lock table that the role can see.
+    pub(super) async fn check(&self, facts: &Facts) -> StoreResult<()> {
+        let reject = |why: String| Err(StoreError::refused(why).not_retryable());
+        let product = facts.text("product").unwrap_or_default();
+        if let Some((_, name)) = UNSUPPORTED_PRODUCTS.iter().find(|(word, _)| product.contains(word)) {
+            return reject(format!("{name} is not supported; use another store"));
+        }
+        if facts.get("is_standby") == Some(true) {
+            return Err(StoreError::refused(
+                "the PostgreSQL server is a read-only standby; connect to the primary, or list all hosts \
+                 in the URL",
+            ));
+        }
+        if facts.get("version").is_some_and(|version: i64| version < MIN_SERVER_VERSION) {
+            return reject("the PostgreSQL server is too old; upgrade to version 11 or later".to_owned());
+        }
+        if facts.get::<i64>("checked").is_none() {
+            self.query_or_store_error(queries::check_table_sql(&self.table)).await?;
+        }
+        // A role that may only read is an operator's. One that may insert but not update would find its locks lost.
+        let allows =
+            |command| facts.text("commands").is_none_or(|commands| commands.contains(['*', command]));
+        if !allows('r') || allows('a') && !allows('w') {
+            return reject(error::row_security_message(&self.table));
+        }
+        if let Some(schema) = facts.get("schema").filter(|_| !self.table.unquoted().contains('.')) {
+            self.state.schema.get_or_init(|| schema);
+        }
+        Ok(())
+    }
+
+    /// Fails unless the lock table is in one of `schemas`, the comma-separated value of a URL parameter such as
+    /// `schema=`. The driver ignores that parameter. Honouring it would move the locks, and so allow a second holder
+    /// while older lockattr versions still run.
+    pub(super) async fn check_table_is_in_schemas(&self, schemas: &str) -> Result<(), StoreError> {
+        let table = &self.table;
+        let rows =
+            self.query_or_store_error(format!("{}{}", queries::BEGIN, probes::schema_sql(table))).await?;
+        let facts = Facts(rows);
+        let used = facts.text("schema").unwrap_or_default();
+        if schemas.split(',').any(|name| name.trim().trim_matches('"') == used) {
+            return Ok(());
+        }
+        let name = table.unquoted();
+        Err(StoreError::refused(format!(
+            "the URL's schema parameter is not supported, and the lock table resolves to schema `{used}`; \
+             add `lockattr_table={used}.{name}` to use it, or stop all processes and name the other \
+             schema in `lockattr_table=`"
+        ))
+        .not_retryable())
+    }
+
+    pub(super) async fn audit_settings(&self) -> StoreResult<Audit> {
+        let facts = self.probe(probes::for_audit(&self.table)).await?;
+        let unfit = match self.check(&facts).await {
+            // `Locker::connect_with` relies on this to report a missing table.
+            Err(error) if error.is_lasting() && facts.text("name").is_none() => return Err(error),
+            checked => finding_for_failed_check(checked)?,
+        };
+        if let (Some(false), Some(commit)) = (facts.get("may_set"), facts.text("synchronous_commit")) {
+            self.state.commits_asynchronously.get_or_init(|| commit == "off");
+        }
+        let findings = unfit.into_iter().chain(durability_findings(&facts)).chain(table_findings(&facts));
+        Ok(Audit::from_findings(findings.collect()))
+    }
+}
+
+/// Reports the settings that put leases at risk.
+fn durability_findings(facts: &Facts) -> Vec<Finding> {
+    let (Some(commit), Some(standbys), Some(persistence)) =
+        (facts.text("synchronous_commit"), facts.text("standbys"), facts.text("persistence"))
+    else {
+        let text = "cannot read the server's settings, so locks may not survive a crash or a failover; allow \
+                    `current_setting` and reading `pg_class`";
+        return vec![Finding::new(Level::None, text)];
+    };
+    let skips_standbys = matches!(commit, "off" | "local");
+    // Neon's commits are durable once its safekeepers have them.
+    let is_on_neon =
+        standbys == "walproposer" && facts.text("safekeepers").is_some_and(|list| !list.is_empty());
+    let replicas: Option<i64> = facts.get("replicas");
+    let mut findings = Vec::new();
+    let mut find = |found: bool, level, text: &str| findings.extend(found.then(|| Finding::new(level, text)));
+    find(
+        facts.text("fsync") == Some("off") && (!is_on_neon || skips_standbys),
+        Level::None,
+        "`fsync` is off, so a machine crash can lose locks; turn it on",
+    );
+    find(
+        skips_standbys && !standbys.is_empty(),
+        Level::None,
+        &format!(
+            "`synchronous_commit` is `{commit}`, so a failover can lose locks; set it to `on` for this role or database"
+        ),
+    );
+    find(
+        persistence == "u",
+        Level::None,
+        "the table is unlogged, so a crash empties it; run `alter table … set logged`",
+    );
+    find(
+        replicas > Some(0) && standbys.is_empty(),
+        Level::None,
+        "the server streams to asynchronous replicas or backups, so a failover can lose locks; set \
+         `synchronous_standby_names`",
+    );
+    find(
+        replicas.is_none() && standbys.is_empty(),
+        Level::P2,
+        "cannot check for asynchronous replicas, with which a failover may lose locks; grant `select` on \
+         `pg_stat_replication` and `pg_replication_slots`",
+    );
+    find(
+        commit == "off",
+        Level::P2,
+        "`synchronous_commit` is off, so a crash can lose the locks of lockattr 0.1.5 and earlier; upgrade every client",
+    );
+    find(
+        facts.get("is_read_only") == Some(true),
+        Level::P2,
+        "`default_transaction_read_only` is on, so this role can list locks but not acquire them",
+    );
+    findings
+}
+
+/// Reports who else can reach the table, or may use another. Each can be intended, so none lowers the level.
+fn table_findings(facts: &Facts) -> impl Iterator<Item = Finding> {
+    let name = facts.text("name").unwrap_or_default();
+    let advice = |text| Finding::new(Level::P2, text).for_setup();
+    let other = facts.text("other_schema").map(|other| {
+        let finding = advice(format!(
+            "this role uses the table `{name}`, but schema `{other}` has a lock table too, and processes on different \
+             tables do not exclude each other; to share locks, stop the processes and give all of them the same \
+             `lockattr_table=SCHEMA.TABLE` in the URL; to keep them separate, add `lockattr_table={name}`"
+        ));
+        // A table that this role cannot use is probably another tenant's.
+        if facts.get("is_other_usable") == Some(true) { finding.urgent() } else { finding }
+    });
+    let writers = facts.text("writers").map(|roles| {
+        advice(format!(
+            "`{name}` is writable by {roles}, so any such client can release a lock; grant access to your own roles, then \
+             run `revoke all on {name} from {roles}`"
+        ))
+    });
+    let publications = facts.text("publications").map(|publications| {
+        advice(format!(
+            "the publication {publications} includes `{name}`, so a subscriber that lacks the table stops at the first \
+             lock; create the table there too, or leave it out of the publication"
+        ))
+    });
+    [other, writers, publications].into_iter().flatten()
+}
