@@ -5,7 +5,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use lockattr::store::{SqliteStore, normalize_url};
+use lockattr::store::{Finding, SqliteStore, normalize_url};
 use lockattr::{Locker, Wait};
 
 use crate::args::StoreArguments;
@@ -26,6 +26,13 @@ pub(crate) async fn open_and_print_warnings(store: &StoreArguments, wait: Wait) 
 pub(crate) fn print_warnings(locker: &Locker) {
     for warning in locker.warnings() {
         print_stderr(&format!("warning: {}", warning.text));
+    }
+}
+
+/// Prints the selected findings that are not among the warnings. By default they are omitted, since cron mails every line.
+pub(crate) fn print_other_findings(locker: &Locker, is_selected: fn(&Finding) -> bool) {
+    for finding in locker.findings().iter().filter(|finding| !finding.is_urgent && is_selected(finding)) {
+        print_stderr(&format!("warning: {}", finding.text));
     }
 }
 

@@ -206,7 +206,9 @@ fn format_report(
     let fencing = [Cell::new("·").add_attribute(Attribute::Dim), Cell::new(FENCING_GUARANTEE)];
     let findings = audit.findings.iter().map(|finding| {
         let symbol = match finding.level {
-            Level::P2 if !finding.is_urgent => Cell::new("·").add_attribute(Attribute::Dim),
+            Level::P2 if !finding.is_urgent && !finding.is_for_setup => {
+                Cell::new("·").add_attribute(Attribute::Dim)
+            }
             Level::P1 | Level::P2 => Cell::new("!").fg(Color::Yellow),
             _ => Cell::new("✗").fg(Color::Red),
         };

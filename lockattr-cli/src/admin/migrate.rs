@@ -1,8 +1,12 @@
 //! `lockattr migrate`: creates the lock table of an SQL store.
 
+use lockattr::store::Level;
+
 use crate::args::StoreArguments;
 use crate::exit::{CommandOutput, Failure};
-use crate::store::{NO_WAIT, connect_with_retry, normalize_urls_and_reject_memory, print_warnings};
+use crate::store::{
+    NO_WAIT, connect_with_retry, normalize_urls_and_reject_memory, print_other_findings, print_warnings,
+};
 use crate::store_url::redacted_location;
 
 /// Creates the table of the store, or of each store in a quorum.
@@ -27,6 +31,7 @@ pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Comma
         let separator = if url.contains('?') { '&' } else { '?' };
         let locker = connect_with_retry(&format!("{url}{separator}lockattr_migrate=true"), NO_WAIT).await?;
         print_warnings(&locker);
+        print_other_findings(&locker, |finding| finding.level < Level::P2 || finding.is_for_setup);
         lines.push(format!(
             "The lock table is ready in {}.",
             locker.location().unwrap_or_else(|| redacted_location(url))

@@ -13,6 +13,7 @@ use crossterm::cursor::MoveToColumn;
 use crossterm::queue;
 use crossterm::terminal::{Clear, ClearType, DisableLineWrap, EnableLineWrap};
 use lockattr::lease::Holder;
+use lockattr::store::Level;
 use lockattr::{Guard, Locker, Moment, Wait};
 
 use super::busy::report_acquire_error;
@@ -25,7 +26,7 @@ use crate::format::{
     DIM, describe_state_unless_free, format_exact_duration, format_rounded_duration, holders, shell_quote,
     styled,
 };
-use crate::store::{NO_WAIT, open_and_print_warnings};
+use crate::store::{NO_WAIT, open_and_print_warnings, print_other_findings};
 
 /// The delay before the first progress message, and between updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,7 +53,13 @@ pub(super) async fn connect(
     options: &RunArguments,
     output: MessagePrinter,
 ) -> Result<Locker, Failure> {
-    let mut connecting = pin!(open_and_print_warnings(store, effective_wait_limit(options)));
+    let mut connecting = pin!(async {
+        let locker = open_and_print_warnings(store, effective_wait_limit(options)).await?;
+        if options.verbose && output.is_human_readable() {
+            print_other_findings(&locker, |finding| finding.level < Level::P2);
+        }
+        Ok(locker)
+    });
     if let Ok(result) = tokio::time::timeout(SLOW_CONNECT_THRESHOLD, &mut connecting).await {
         return result;
     }

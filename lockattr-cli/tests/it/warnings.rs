@@ -51,6 +51,8 @@ fn separate_tables_per_postgres_role_warn() {
         .output()
         .unwrap();
     assert!(output_text(&denied).contains("grant usage on schema"), "{}", output_text(&denied));
+    assert_eq!(run("cron", "lockattr_migrate=true"), "", "a tenant is told of a table that it cannot use");
+    execute(&server.url(), "grant pg_read_all_data to app, cron").unwrap();
     for (role, other) in [("cron", "app"), ("app", "cron")] {
         let warning = run(role, "lockattr_migrate=true");
         assert!(warning.contains(&format!("uses the table `{role}.lockattr_lock`")), "{warning}");
@@ -72,5 +74,32 @@ fn a_line_on_stderr_is_written_with_one_call() {
         let length = reader.recv(&mut buffer).unwrap();
         let first_write = String::from_utf8_lossy(&buffer[..length]);
         assert!(first_write.ends_with('\n'), "{options}: {first_write}");
+    }
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn findings_are_printed_only_where_somebody_is_looking() {
+    use crate::servers::Server;
+    use crate::servers::postgres::{Postgres, execute};
+
+    let server = Server::start(Postgres::with(&["fsync=off"])).unwrap();
+    let setup =
+        "alter default privileges grant all on tables to public; create publication every for all tables";
+    execute(&server.url(), setup).unwrap();
+    let user = User::with_url(&server.url());
+    for (command, expected) in [
+        ("migrate", [true; 3]),
+        ("run -v -k k -- true", [true, false, false]),
+        ("run -v --json -k k -- true", [false; 3]),
+        ("run -k k -- true", [false; 3]),
+        ("list", [false; 3]),
+    ] {
+        let text = stderr(&mut user.lockattr(command));
+        assert_eq!(
+            ["`fsync`", "revoke", "publication"].map(|word| text.contains(word)),
+            expected,
+            "{command}: {text}"
+        );
     }
 }
