@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
 use object_store::{CredentialProvider, StaticCredentialProvider};
 
+use super::workload::WorkloadIdentity;
 use crate::rt::sync::Mutex;
 use crate::store::backend::s3::url::{Url, variable};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
@@ -26,17 +27,28 @@ const WORKLOAD_IDENTITIES: [&[&str]; 3] = [
 pub(super) const ADVICE: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or export a profile's credentials with \
                                  `eval \"$(aws configure export-credentials --format env)\"`";
 
-pub(super) fn configure(
+/// The outer error is about the credentials, and the inner one about the client.
+pub(super) fn build_client(
     builder: AmazonS3Builder,
     url: &Url,
     callback: Option<Arc<CachedCallback>>,
-) -> Result<AmazonS3Builder, String> {
+) -> Result<object_store::Result<AmazonS3>, String> {
     if let Some(callback) = callback {
-        return Ok(builder.with_credentials(callback));
+        return Ok(builder.with_credentials(callback).build());
     }
     if let Some(keys) = url.credentials.clone().map(Ok).or_else(keys_from_environment) {
-        return Ok(builder.with_credentials(Arc::new(StaticCredentialProvider::new(to_aws(&keys?)?))));
+        return Ok(builder
+            .with_credentials(Arc::new(StaticCredentialProvider::new(to_aws(&keys?)?)))
+            .build());
     }
+    let builder = with_workload_identity(builder, url)?;
+    // The driver exposes its provider only on a client.
+    Ok(builder.clone().build().and_then(|client| {
+        builder.with_credentials(Arc::new(WorkloadIdentity::new(Arc::clone(client.credentials())))).build()
+    }))
+}
+
+fn with_workload_identity(builder: AmazonS3Builder, url: &Url) -> Result<AmazonS3Builder, String> {
     if let Some(names) = WORKLOAD_IDENTITIES.into_iter().find(|names| variable(names[0]).is_some()) {
         if let Some(missing) = names.iter().find(|name| variable(name).is_none()) {
             return Err(format!("{} is set, but {missing} is not; set it too, or {ADVICE}", names[0]));

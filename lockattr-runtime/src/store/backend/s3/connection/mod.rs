@@ -4,6 +4,7 @@
 
 mod credentials;
 mod http;
+mod workload;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -70,7 +71,7 @@ impl Connection {
         let builder =
             credentials::with_variables(builder, &["AWS_SERVER_SIDE_ENCRYPTION", "AWS_SSE_KMS_KEY_ID"]);
         let callback = callback.map(CachedCallback::new);
-        let bucket = credentials::configure(builder, url, callback.clone())?.build().map_err(|error| {
+        let bucket = credentials::build_client(builder, url, callback.clone())?.map_err(|error| {
             format!(
                 "cannot create the S3 client: {}; if this machine has no CA certificates, pass `ca=`",
                 root_cause(&error)
