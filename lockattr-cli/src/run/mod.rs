@@ -30,7 +30,7 @@ use self::exec::check_executable;
 use self::release::release_lock;
 use self::report::{MessagePrinter, RunOutcome, RunReport, RunStats, report_json};
 use self::signals::SignalListener;
-use self::supervise::{ChildExit, max_hold_message, run_job, terminated_children_message};
+use self::supervise::{max_hold_message, run_job, terminated_children_message};
 use self::takeover::configure_takeover;
 use self::terminal::Terminal;
 use self::wait::{acquire, connect};
@@ -93,8 +93,7 @@ async fn run_command_under_lock(
     credentials::warn_if_credentials_expire_soon(options, store);
     let (held, acquired_at) = (guard.held(), Moment::now());
     let exit = run_job(&locker, &held, options, store, &mut signals, output).await;
-    let is_success = exit.as_ref().is_ok_and(ChildExit::is_uninterrupted_success);
-    let release = release_lock(&locker, guard, is_success, options, &mut signals, output).await;
+    let release = release_lock(&locker, guard, exit.as_ref().ok(), options, &mut signals, output).await;
     stats.held = Some(Moment::now().since(acquired_at));
     let exit = exit.map_err(|error| {
         RunReport::from(Failure {
@@ -106,7 +105,7 @@ async fn run_command_under_lock(
     report.is_success_recorded = release.is_success_recorded;
     report.were_children_terminated = exit.were_children_terminated;
     if exit.were_children_terminated && !options.wait_for_children {
-        output.print_unless_json(&terminated_children_message(is_success));
+        output.print_unless_json(&terminated_children_message(exit.is_uninterrupted_success()));
     }
     // The command's own exit code says nothing about its children.
     if let Some(signal) = exit.cancelled_by.filter(|_| options.wait_for_children && report.code == 0) {

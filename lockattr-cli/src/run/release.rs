@@ -10,7 +10,7 @@ use lockattr::{Guard, LockError, Locker, Moment};
 use super::quoted_keys;
 use super::report::{MessagePrinter, write_with_timeout};
 use super::signals::SignalListener;
-use super::supervise::append_renewal_error;
+use super::supervise::{ChildExit, append_renewal_error};
 use super::wait::{RELEASE_FLUSH_TIMEOUT, try_shutdown_and_flush_releases};
 use crate::args::RunArguments;
 use crate::exit::print_stderr;
@@ -36,12 +36,16 @@ pub(super) struct ReleaseOutcome {
 pub(super) async fn release_lock(
     locker: &Locker,
     guard: Guard,
-    is_success: bool,
+    exit: Option<&ChildExit>,
     options: &RunArguments,
     signals: &mut SignalListener,
     output: MessagePrinter,
 ) -> ReleaseOutcome {
-    let records_success = is_success && options.rerun_failed;
+    let records_success = exit.is_some_and(ChildExit::is_uninterrupted_success) && options.rerun_failed;
+    // Whoever has sent the signal kills this process after a grace period, which is ten seconds on Docker.
+    let stop_at = exit
+        .and_then(|exit| exit.cancelled_by)
+        .map_or(Moment::NEVER, |_| Moment::now() + RELEASE_FLUSH_TIMEOUT);
     if records_success {
         guard.mark_success();
     }
@@ -66,7 +70,8 @@ pub(super) async fn release_lock(
             (is_finished, Some(append_renewal_error(cause.to_string(), &held)))
         }
         Err(error) => {
-            let limit = release_retry_timeout(&error, records_success, Moment::now().until(expiry));
+            let limit =
+                release_retry_timeout(&error, records_success, Moment::now().until(expiry.min(stop_at)));
             output.print_verbose(&format!("{error}; retrying for up to {}", format_rounded_duration(limit)));
             let is_finished = flush(limit).await;
             if !is_finished {

@@ -83,6 +83,15 @@ fn a_signal_does_not_interrupt_the_release() {
 }
 
 #[test]
+fn a_cancelled_run_soon_gives_up_on_its_release() {
+    let mut server = Server::start(Redis::default()).unwrap();
+    let user = User::with_url(&server.url());
+    let running = user.start_holder("-k k", "started; exec sleep 1000");
+    server.kill().unwrap();
+    assert_eq!(signal_and_wait(running, Signal::TERM), 143);
+}
+
+#[test]
 fn ignored_signals_stay_ignored() {
     let user = User::new();
     let mut shell = user.command("sh");
