@@ -253,6 +253,11 @@ fn the_custom_store_guide_matches_the_tested_store() {
     assert_page_contains_source("docs/stores/custom.md", "tests/it/stores/shelf.rs");
 }
 
+#[test]
+fn the_graceful_shutdown_matches_the_tested_one() {
+    assert_page_contains_source("docs/guides/web-services.md", "tests/it/graceful_shutdown/guide.rs");
+}
+
 /// `ci/full.sh` compiles the example.
 #[test]
 fn the_scheduler_recipe_matches_the_example() {

@@ -14,6 +14,8 @@ mod exit_hook;
 mod features;
 #[cfg(unix)]
 mod forked;
+#[cfg(all(unix, feature = "sqlite"))]
+mod graceful_shutdown;
 mod key_encoding;
 mod layers;
 #[cfg(feature = "testing")]

@@ -1,0 +1,22 @@
+// The code of the web services guide.
+
+use std::time::Duration;
+
+use tokio::signal::unix::{SignalKind, signal};
+
+async fn serve(listener: tokio::net::TcpListener, app: axum::Router) -> std::io::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let server = axum::serve(listener, app).with_graceful_shutdown(async { _ = stopped.await });
+    let server = tokio::spawn(server.into_future());
+    terminate.recv().await;
+    drop(stop);
+    // An open event stream never drains.
+    if tokio::time::timeout(Duration::from_secs(10), server).await.is_err() {
+        eprintln!("some requests are still open");
+    }
+    for held in lockattr::shutdown(Duration::from_secs(10)).await {
+        eprintln!("{} is still held", held.locked());
+    }
+    Ok(())
+}
