@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process;
 
 use lockattr::store::normalize_url;
@@ -18,9 +18,11 @@ use crate::format::escape_control_chars;
 /// The environment variable for the store's URL. It is also set for commands that run under a lock.
 pub(crate) const URL_VARIABLE: &str = "LOCKATTR_URL";
 
-/// The characters to percent-encode in a SQLite path. Unencoded, they would end the URL's path, start an escape, or
+const PASSWORD_FILE_PARAMETER: &str = "lockattr_password_file=";
+
+/// The characters to percent-encode in a path. Unencoded, they would end the URL's path or parameter, start an escape, or
 /// split a quorum's list of URLs.
-const PATH_PERCENT_ENCODE_SET: AsciiSet = CONTROLS.add(b' ').add(b'#').add(b'%').add(b'?');
+const PATH_PERCENT_ENCODE_SET: AsciiSet = CONTROLS.add(b' ').add(b'#').add(b'%').add(b'&').add(b'?');
 
 /// If the store's URL is on the command line, where every local user can read it, re-executes this program with the URL
 /// in its environment instead.
@@ -88,15 +90,32 @@ pub(crate) fn redacted_location(url: &str) -> String {
     }
 }
 
-/// Makes the URL's SQLite paths absolute, for a child process that may change its working directory.
-pub(crate) fn with_absolute_sqlite_paths(url: &str) -> String {
+/// Makes the paths of the URL's SQLite files and password files absolute, for a child process that may change its working
+/// directory.
+pub(crate) fn with_absolute_paths(url: &str) -> String {
     let (quorum, stores) = split_quorum_prefix_and_urls(url);
     let stores = stores.into_iter().map(|url| {
-        let Some(file) = sqlite_path(url) else { return url.to_owned() };
-        let path = percent_encode(file.as_os_str().as_bytes(), &PATH_PERCENT_ENCODE_SET);
-        format!("sqlite://{path}{}", url.find('?').map_or("", |options| &url[options..]))
+        let (location, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+        let location = sqlite_path(url)
+            .map_or_else(|| location.to_owned(), |file| format!("sqlite://{}", encode_path(&file)));
+        let parameters = query.split_inclusive(['?', '&']).map(|parameter| {
+            match parameter.strip_prefix(PASSWORD_FILE_PARAMETER) {
+                Some(path) if percent_decode_str(path).next() != Some(b'/') => {
+                    format!(
+                        "{PASSWORD_FILE_PARAMETER}{}/{path}",
+                        encode_path(&std::env::current_dir().unwrap_or_default())
+                    )
+                }
+                _ => parameter.to_owned(),
+            }
+        });
+        location + &parameters.collect::<String>()
     });
     format!("{quorum}{}", stores.collect::<Vec<_>>().join(" "))
+}
+
+fn encode_path(path: &Path) -> String {
+    percent_encode(path.as_os_str().as_bytes(), &PATH_PERCENT_ENCODE_SET).to_string()
 }
 
 /// Returns the `quorum:` prefix, or an empty string, and the URL of each store.
@@ -150,6 +169,17 @@ mod tests {
             assert_eq!((rest.len(), url), (3, OsStr::new("redis://:a@h")), "{rest:?}");
         }
         assert!(split_off_url_argument(&args("lockattr list x")).is_none());
+    }
+
+    #[test]
+    fn children_get_absolute_paths() {
+        let here = encode_path(&std::env::current_dir().unwrap());
+        let url = "quorum:redis://a?lockattr_password_file=a%20b&db=0 redis://b?db=0&lockattr_password_file=%2Fb sqlite:c?x=y";
+        let expected = url
+            .replace("=a%20b", &format!("={here}/a%20b"))
+            .replace("sqlite:c", &format!("sqlite://{here}/c"));
+        assert_eq!(with_absolute_paths(url), expected);
+        assert_eq!(with_absolute_paths(&expected), expected);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use lockattr::{Held, Locker};
 use crate::args::{PREFIX_VARIABLE, StoreArguments};
 use crate::exit::Failure;
 use crate::format::{holders, shell_quote};
-use crate::store_url::{URL_VARIABLE, with_absolute_sqlite_paths};
+use crate::store_url::{URL_VARIABLE, with_absolute_paths};
 
 const KEY_VARIABLE: &str = "LOCKATTR_KEY";
 const TOKEN_VARIABLE: &str = "LOCKATTR_TOKEN";
@@ -32,7 +32,7 @@ pub(super) fn set_lock_env_vars(command: &mut Command, keys: &[String], store: &
         .env(TOKEN_VARIABLE, tokens.join("\n"))
         .env(HELD_VARIABLE, all.join("\n"));
     if let Some(url) = &store.url {
-        command.env(URL_VARIABLE, with_absolute_sqlite_paths(url));
+        command.env(URL_VARIABLE, with_absolute_paths(url));
     }
     if let Some(prefix) = &store.prefix {
         command.env(PREFIX_VARIABLE, prefix);

@@ -1,4 +1,4 @@
-//! TLS settings that libpq takes from the environment.
+//! TLS settings and passwords that libpq takes from the environment.
 #![cfg(feature = "postgres")]
 
 use std::fs;
@@ -10,7 +10,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use crate::certificate::{Authority, certificate};
 use crate::servers::Server;
 use crate::servers::postgres::{Postgres, execute};
-use crate::support::{User, exit_code, output_text};
+use crate::support::{User, eventually, exit_code, output_text};
 
 /// `identity` is a file with the server's certificate and key.
 fn start_tls_server(identity: &Path) -> Server {
@@ -151,4 +151,36 @@ fn a_unix_socket_ignores_the_mode_but_not_channel_binding() {
     ];
     check_cases(&user, &socket, &cases);
     check_cases(&user, &url, &[("sslmode=require", &*host, 0, "")]);
+}
+
+#[test]
+fn the_password_file_is_read_again_and_explained() {
+    let server = Server::start(Postgres::default()).unwrap();
+    let hba = "host all postgres 127.0.0.1/32 trust\nhost all ann 127.0.0.1/32 scram-sha-256";
+    fs::write(server.endpoint.directory.join("data/pg_hba.conf"), hba).unwrap();
+    execute(&server.url(), "create role ann login superuser password 'hunter2'; select pg_reload_conf()")
+        .unwrap();
+    let url = tcp_url(&server).replace("postgres@", "ann@");
+    let user = User::with_url(&url);
+    let file = user.file(".pgpass");
+    let write = |line: &str, mode| {
+        fs::write(&file, line).unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
+    };
+    check_cases(&user, &url, &[("", "", 69, ".pgpass cannot be read")]);
+    write("*:*:*:ann:hunter2", 0o640);
+    check_cases(&user, &url, &[("", "", 69, "chmod 600")]);
+    write("*:*:*:bob:hunter2", 0o600);
+    check_cases(&user, &url, &[("", "", 69, "has no line")]);
+
+    write("*:*:*:ann:hunter2", 0o600);
+    let script = "touch started; while ! [ -e go ]; do sleep 0.01; done";
+    let mut running = user.run_script("-k held", script).env("PGPASSFILE", &file).spawn().unwrap();
+    eventually("the command starts", || user.file("started").exists());
+    write("*:*:*:ann:hunter3", 0o600);
+    let kill = "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'ann'";
+    execute(&server.url(), &format!("alter role ann password 'hunter3'; {kill}")).unwrap();
+    fs::write(user.file("go"), "").unwrap();
+    assert!(running.wait().unwrap().success());
+    assert_eq!(User::with_url(&server.url()).state("held"), "free");
 }

@@ -73,3 +73,17 @@ fn a_password_appears_in_no_output_or_process_list() {
         }
     }
 }
+
+#[test]
+fn a_nested_run_finds_the_password_file_but_does_not_inherit_the_password() {
+    let server = Server::start(Redis::with(&["--requirepass", PASSWORD])).unwrap();
+    let user =
+        User::with_url(&format!("redis://{}?lockattr_password_file=my%20secret", server.endpoint.address()));
+    fs::write(user.file("my secret"), format!("{PASSWORD}\r\n")).unwrap();
+    let output = user.run_script("-v -k outer", "cd / && lockattr run -v -k inner -- env").output().unwrap();
+    let text = output_text(&output);
+    assert!(
+        output.status.success() && text.contains("LOCKATTR_KEY=inner") && !text.contains(PASSWORD),
+        "{text}"
+    );
+}

@@ -42,6 +42,14 @@ pub fn cluster_password(url: &str) -> Option<String> {
     ClusterUrl::parse(url, "1")?.username_and_password.map(|(_, password)| password)
 }
 
+/// A password file's credentials are the same after an editor has added a byte order mark and a line ending.
+pub fn password_file(text: &str) {
+    let parse = |text: &str| super::support::password_file::parse(text.as_bytes());
+    if let Ok(edited) = parse(&format!("\u{feff}{text}\r\n")) {
+        assert_eq!(parse(text), Ok(edited));
+    }
+}
+
 /// A `Cells` record has a stable round trip, and is still readable after any request.
 pub fn cells_record(bytes: &[u8]) {
     let Ok(mut stored) = format::decode(bytes) else { return };

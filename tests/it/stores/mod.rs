@@ -72,6 +72,8 @@ pub(crate) mod postgres;
 pub(crate) mod redis;
 #[cfg(all(unix, any(feature = "etcd", feature = "kubernetes", feature = "zookeeper")))]
 mod restored;
+#[cfg(all(unix, feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]
+mod rotation;
 #[cfg(all(unix, feature = "s3"))]
 mod s3;
 mod self_test;

@@ -13,9 +13,13 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::rt::future::BoxFuture;
+use crate::rt::sync::Mutex;
+use crate::time::Moment;
 
 /// How long the application's callback may take.
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A role that really lacks a permission must not cause a call of the provider for each request.
+const USER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The username and password for a new connection.
 ///
@@ -67,9 +71,14 @@ impl fmt::Debug for Credentials {
 
 /// The application's callback that supplies credentials.
 #[derive(Clone)]
-pub(crate) struct CredentialsProvider(
-    Arc<dyn Fn() -> BoxFuture<'static, Result<Credentials, String>> + Send + Sync>,
-);
+pub(crate) struct CredentialsProvider(Arc<Provider>);
+
+struct Provider {
+    call: Box<dyn Fn() -> BoxFuture<'static, Result<Credentials, String>> + Send + Sync>,
+    /// The user that the last successful call named, if any.
+    user: Mutex<Option<String>>,
+    next_user_check: tokio::sync::Mutex<Moment>,
+}
 
 // These impls make options with a provider usable across `catch_unwind`, like options without one. The callback's state
 // after a panic is the application's concern.
@@ -83,10 +92,27 @@ impl CredentialsProvider {
         W: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
-        Self(Arc::new(move || {
-            let future = provider();
-            Box::pin(async move { future.await.map_err(|error| error.to_string()) })
+        Self(Arc::new(Provider {
+            call: Box::new(move || {
+                let future = provider();
+                Box::pin(async move { future.await.map_err(|error| error.to_string()) })
+            }),
+            user: Mutex::default(),
+            next_user_check: tokio::sync::Mutex::default(),
         }))
+    }
+
+    /// Whether the provider now names a user other than `denied`. A secrets manager revokes the permissions of a user
+    /// that it has replaced, but leaves its sessions open.
+    pub(crate) async fn has_replaced(&self, denied: Option<&str>) -> bool {
+        let mut next_check = self.0.next_user_check.lock().await;
+        if *next_check <= Moment::now() {
+            *next_check = Moment::now() + USER_CHECK_INTERVAL;
+            // After a failure, the last known user stands. Requests that have waited for it do not call again.
+            self.fetch().await.ok();
+            *next_check = Moment::now() + USER_CHECK_INTERVAL;
+        }
+        self.0.user.lock().as_deref().is_some_and(|user| Some(user) != denied)
     }
 
     /// Calls the provider. If it fails, panics or times out, returns an error message.
@@ -94,12 +120,15 @@ impl CredentialsProvider {
         let mut future = None;
         // An uncaught panic would kill the connecting task without reporting why.
         let result = poll_fn(|cx| {
-            let poll = || future.get_or_insert_with(|| (self.0)()).as_mut().poll(cx);
+            let poll = || future.get_or_insert_with(|| (self.0.call)()).as_mut().poll(cx);
             catch_unwind(AssertUnwindSafe(poll))
                 .map_or_else(|panic| Poll::Ready(Err(panic)), |poll| poll.map(Ok))
         });
         match timeout(PROVIDER_TIMEOUT, result).await {
-            Ok(Ok(Ok(credentials))) => Ok(credentials),
+            Ok(Ok(Ok(credentials))) => {
+                self.0.user.lock().clone_from(&credentials.user);
+                Ok(credentials)
+            }
             Ok(Ok(Err(why))) => Err(format!("the credentials provider failed: {why}")),
             Ok(Err(_)) => Err("the credentials provider panicked".to_owned()),
             Err(_) => Err("the credentials provider did not return within five seconds".to_owned()),

@@ -6,6 +6,7 @@ pub(crate) mod broadcast;
 pub(crate) mod credentials;
 pub(crate) mod dns;
 pub(crate) mod listener;
+pub(crate) mod password_file;
 pub(crate) mod scheme;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod sql;

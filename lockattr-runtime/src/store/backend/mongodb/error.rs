@@ -46,6 +46,9 @@ pub(super) enum AuthFailure {
          credentials"
     )]
     LoggedOut,
+    /// The user lacks a privilege, perhaps because a secrets manager has replaced it.
+    #[error("MongoDB denied permission; connect as a user with {REQUIRED_PRIVILEGES}")]
+    Denied,
 }
 
 pub(super) fn auth_failure(error: &StoreError) -> Option<AuthFailure> {
@@ -213,10 +216,7 @@ fn server_error(code: i32, code_name: &str) -> StoreError {
         ));
     }
     match code {
-        UNAUTHORIZED => StoreError::refused(format!(
-            "MongoDB denied permission; connect as a user with {REQUIRED_PRIVILEGES}"
-        ))
-        .lasting(),
+        UNAUTHORIZED => StoreError::refused(AuthFailure::Denied).lasting(),
         AUTHENTICATION_FAILED => StoreError::refused(AuthFailure::Rejected).not_retryable(),
         NOT_SUPPORTED_ON_VIEW | NOT_SUPPORTED_ON_TIME_SERIES | DOCUMENT_VALIDATION_FAILURE => {
             StoreError::refused(format!(

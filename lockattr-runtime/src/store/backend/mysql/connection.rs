@@ -73,6 +73,14 @@ impl SqlDriver for MySql {
         options
     }
 
+    fn user(options: &MySqlConnectOptions) -> &str {
+        options.get_username()
+    }
+
+    fn is_denied(error: &dyn DatabaseError) -> bool {
+        is_permission_denied(error_number(error))
+    }
+
     fn with_credentials(
         options: MySqlConnectOptions,
         user: Option<&str>,

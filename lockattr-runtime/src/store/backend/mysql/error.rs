@@ -179,6 +179,15 @@ pub(super) fn connect_error_message(error: &sqlx::Error) -> Option<String> {
         });
     }
     Some(match error {
+        sqlx::Error::Protocol(why) if why.contains("cleartext") => format!(
+            "the server wants a token in clear text, as for an IAM or Entra login; to send it over verified TLS, add \
+             `ssl-mode=verify_identity&allowCleartextPasswords=true` to the URL{}",
+            if cfg!(feature = "mysql-tls") {
+                ""
+            } else {
+                ", and enable lockattr's Cargo feature `mysql-tls`"
+            }
+        ),
         sqlx::Error::Protocol(why) if why.contains("authentication") => {
             "unsupported authentication method; use an account with `mysql_native_password` or \
              `caching_sha2_password`"

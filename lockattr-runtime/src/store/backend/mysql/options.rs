@@ -137,7 +137,8 @@ impl MySqlOptions {
     /// Applies the URL's `lockattr_` parameters to these options, and parses the rest for the driver. Errors must not
     /// repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn parse_url(&mut self, url: &str) -> Result<ParsedUrl<MySqlConnectOptions>, String> {
-        let accepted = "`lockattr_migrate=true` or `=false`, `lockattr_table=name`, and the driver's own, such as `ssl-mode=`";
+        let accepted = "`lockattr_migrate=true` or `=false`, `lockattr_table=name`, `lockattr_password_file=path`, \
+                        and the driver's own, such as `ssl-mode=`";
         url::parse(&self.sql.apply_and_strip_lockattr_parameters(url, None, accepted)?, &self.sql.table)
     }
 }

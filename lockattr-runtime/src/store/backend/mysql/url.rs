@@ -8,6 +8,7 @@ use crate::store::support::sql::url::{
 use crate::store::support::sql::{
     ParsedUrl, TableName, UrlComponentLabelValueAliases, reject_contradicting_parameters,
 };
+use crate::store::support::tls::parse_flag;
 use crate::store::support::url::{ignored_parameter_values, percent_decode};
 
 const SOCKET_PARAMETERS: &[&str] = &["socket", "socketpath", "unixsock", "unixsocket", "unixsocketpath"];
@@ -17,7 +18,7 @@ const SOCKET_PARAMETERS: &[&str] = &["socket", "socketpath", "unixsock", "unixso
 const URL_PARAMETER_RULES: UrlParameterRules = UrlParameterRules {
     // The character set and time zone are omitted: the statements depend on neither, and other drivers use values for
     // them that the server would reject.
-    supported: &["socket", "user", "password", "statement-cache-capacity"],
+    supported: &["socket", "user", "password", "statement-cache-capacity", "allowCleartextPasswords"],
     ssl_mode_names: ["disabled", "preferred", "preferred", "required", "verify_ca", "verify_identity"],
     private_key_env_var: None,
     unsupported: &[
@@ -64,6 +65,11 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
         match name {
             "user" => options = options.username(&value?),
             "password" => options = options.password(&value?),
+            // Anyone who can pose as the server would get the token.
+            "allowCleartextPasswords" if matches!(options.get_ssl_mode(), MySqlSslMode::VerifyIdentity) => {
+                options = options
+                    .enable_cleartext_plugin(value.is_ok_and(|value| parse_flag(name, &value) == Ok(true)));
+            }
             _ => {}
         }
     }
@@ -97,6 +103,7 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
     let verification_notes = rewritten.tls.channel_binding_notes();
     Ok(ParsedUrl {
         host_options: vec![options],
+        password_file_urls: Vec::new(),
         connect_timeout: connect_timeout(url),
         is_tls_unverified: is_unverified,
         has_ca,

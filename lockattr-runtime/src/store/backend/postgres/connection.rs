@@ -7,8 +7,9 @@ use super::error::{
     self, INSUFFICIENT_PRIVILEGE, INVALID_SCHEMA_NAME, READ_ONLY, TRANSACTION_TIMEOUT_CODES, UNDEFINED_TABLE,
     is_fatal_to_session,
 };
+use super::url::pgpass;
 use crate::rt::future::BoxFuture;
-use crate::store::support::sql::SqlDriver;
+use crate::store::support::sql::{Reread, SqlDriver};
 
 impl SqlDriver for Postgres {
     type BackendState = super::PostgresState;
@@ -92,6 +93,21 @@ impl SqlDriver for Postgres {
     fn override_driver_options(options: PgConnectOptions) -> PgConnectOptions {
         // By default the driver sends this startup parameter, which a proxy may reject.
         options.extra_float_digits(None)
+    }
+
+    fn user(options: &PgConnectOptions) -> &str {
+        options.get_username()
+    }
+
+    fn is_denied(error: &dyn DatabaseError) -> bool {
+        error.code().is_some_and(|code| code == INSUFFICIENT_PRIVILEGE)
+    }
+
+    fn reread_password_file(url: &str, options: &PgConnectOptions, error: &sqlx::Error) -> Option<Reread> {
+        let error = error.as_database_error()?;
+        // PgBouncer has no code for this.
+        let is_rejected = error.code()? == "28P01" || error.message().contains("authentication failed");
+        is_rejected.then(|| pgpass::reread(url, options))
     }
 
     fn with_credentials(options: PgConnectOptions, user: Option<&str>, password: &str) -> PgConnectOptions {

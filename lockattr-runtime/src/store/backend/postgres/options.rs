@@ -163,8 +163,8 @@ impl PostgresOptions {
     /// Applies the URL's `lockattr_` parameters to these options, and parses the rest for the driver. Errors must not
     /// repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn parse_url(&mut self, url: &str) -> Result<ParsedUrl<PgConnectOptions>, String> {
-        let accepted = "`lockattr_migrate=` and `lockattr_notify=` with `true` or `false`, `lockattr_table=name`, and the \
-                        driver's own, such as `sslmode=`";
+        let accepted = "`lockattr_migrate=` and `lockattr_notify=` with `true` or `false`, `lockattr_table=name`, \
+                        `lockattr_password_file=path`, and the driver's own, such as `sslmode=`";
         url::parse(
             &self.sql.apply_and_strip_lockattr_parameters(url, Some(&mut self.notify), accepted)?,
             &self.sql.table,

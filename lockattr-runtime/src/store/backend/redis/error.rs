@@ -66,7 +66,7 @@ pub(super) fn to_store_error(error: &RedisError, script: Option<&Script>) -> Sto
     };
     let detail = detail_without_arguments(error);
     let command = script.and_then(|script| script.command_at_line(failed_script_line_number(&detail)?));
-    if is_permission_denied(&code, &detail) {
+    if is_denied(error) {
         let what = match command {
             Some(command) => format!("the command `{}` is denied", command.to_lowercase()),
             None => strip_script_location(&detail).to_owned(),
@@ -217,8 +217,9 @@ fn detail_without_arguments(error: &RedisError) -> String {
     text.split(", with args beginning with").next().unwrap_or_default().to_owned()
 }
 
-fn is_permission_denied(code: &str, detail: &str) -> bool {
-    code == "NOPERM"
+pub(super) fn is_denied(error: &RedisError) -> bool {
+    let detail = detail_without_arguments(error);
+    server_error_code(error).as_deref() == Some("NOPERM")
         || detail.contains("can't run this command or subcommand")
         || detail.contains("no permissions to")
 }

@@ -13,6 +13,13 @@ use crate::store::support::tls;
 
 pub(crate) type Options<DB> = <<DB as Database>::Connection as sqlx::Connection>::Options;
 
+/// What the driver's own password file has after a rejected login.
+pub(crate) enum Reread {
+    Changed(String),
+    /// A clause on the file, for the error.
+    Unchanged(String),
+}
+
 /// The connection handling that differs between PostgreSQL and MySQL.
 pub(crate) trait SqlDriver: Database + Sized {
     /// The backend-specific state that a `SqlStore` keeps besides its pool and its table name.
@@ -45,6 +52,16 @@ pub(crate) trait SqlDriver: Database + Sized {
 
     /// Overrides driver settings that the store must not use.
     fn override_driver_options(options: Options<Self>) -> Options<Self>;
+
+    fn user(options: &Options<Self>) -> &str;
+
+    /// Whether the user lacks a privilege. The request then had no effect.
+    fn is_denied(error: &dyn DatabaseError) -> bool;
+
+    /// If `error` rejects the password in `options`, parses `url` again, which reads the driver's own password file.
+    fn reread_password_file(_url: &str, _options: &Options<Self>, _error: &sqlx::Error) -> Option<Reread> {
+        None
+    }
 
     /// Sets the password and, if there is one, the user.
     fn with_credentials(options: Options<Self>, user: Option<&str>, password: &str) -> Options<Self>;
@@ -105,7 +122,7 @@ pub(crate) trait SqlDriver: Database + Sized {
                     "the response is not in the {} protocol; check the host and port",
                     Self::PRODUCT_NAME
                 ),
-                matches!(error, sqlx::Error::Protocol(message) if message.contains("authentication")),
+                matches!(error, sqlx::Error::Protocol(message) if message.contains("authentication") || message.contains("cleartext")),
             ),
         };
         (Self::server_specific_connect_error_message(error).unwrap_or(why), is_permanent)
@@ -154,6 +171,8 @@ fn io_error_reason_and_is_permanent(error: &std::io::Error, product: &str, addre
 pub(crate) enum QueryError {
     /// The server or the connection reported an error.
     Sqlx(sqlx::Error),
+    /// The server denied the request to a user that has since been replaced, so a new connection may succeed.
+    Replaced(sqlx::Error),
     /// The request was not sent, or got no response.
     Other(StoreError),
 }
@@ -167,7 +186,7 @@ impl From<StoreError> for QueryError {
 impl QueryError {
     /// The server's error, if the server reported one.
     pub(crate) fn database_error(&self) -> Option<&dyn DatabaseError> {
-        let Self::Sqlx(error) = self else { return None };
+        let (Self::Sqlx(error) | Self::Replaced(error)) = self else { return None };
         error.as_database_error()
     }
 
@@ -183,11 +202,15 @@ impl QueryError {
     pub(crate) fn try_into_database_error<DB: SqlDriver>(self) -> Result<Box<dyn DatabaseError>, StoreError> {
         let server = format!("the {} server", DB::PRODUCT_NAME);
         Err(match self {
-            Self::Sqlx(sqlx::Error::Database(db_error)) => return Ok(db_error),
+            Self::Sqlx(sqlx::Error::Database(db_error)) | Self::Replaced(sqlx::Error::Database(db_error)) => {
+                return Ok(db_error);
+            }
             Self::Sqlx(sqlx::Error::Io(_)) => {
                 StoreError::unknown(format!("the connection to {server} broke before it responded"))
             }
-            Self::Sqlx(_) => StoreError::unknown(format!("cannot decode {server}'s response")),
+            Self::Sqlx(_) | Self::Replaced(_) => {
+                StoreError::unknown(format!("cannot decode {server}'s response"))
+            }
             Self::Other(error) => error,
         })
     }

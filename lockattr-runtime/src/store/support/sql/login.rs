@@ -2,7 +2,7 @@
 //!
 //! Invariant: the TLS mode is fixed before connecting. A failed handshake is never retried with less verification.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -10,8 +10,9 @@ use sqlx::{ConnectOptions as _, Database, Pool};
 use tokio::time::timeout;
 
 use super::dial::{self, CONNECT_TIMEOUT};
-use super::driver::{Options, QueryError, SqlDriver};
+use super::driver::{Options, QueryError, Reread, SqlDriver};
 use crate::error::StoreError;
+use crate::rt::sync::Mutex;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::credentials::CredentialsProvider;
 use crate::store::support::{dns, tls};
@@ -34,6 +35,8 @@ pub(crate) enum SettingsSource<DB: Database> {
 pub(crate) struct ParsedUrl<O> {
     /// The driver's connection options for each host in the URL. Never empty.
     pub(crate) host_options: Vec<O>,
+    /// The driver's URL for each host, if it takes the password from its own file. Otherwise empty.
+    pub(crate) password_file_urls: Vec<String>,
     /// Whether the URL opts out of certificate verification, or names a CA that is not used.
     pub(crate) is_tls_unverified: bool,
     pub(crate) has_ca: bool,
@@ -49,6 +52,13 @@ pub(crate) struct Connector<DB: Database> {
     credentials_provider: Option<CredentialsProvider>,
     /// The index of the last known primary.
     primary_index: AtomicUsize,
+    /// By the host's index, the password that the driver's file had after a rejected login.
+    reread_passwords: Mutex<BTreeMap<usize, String>>,
+}
+
+pub(crate) struct Session<DB: Database> {
+    pub(super) connection: DB::Connection,
+    pub(super) user: String,
 }
 
 pub(super) struct ConnectError {
@@ -66,7 +76,12 @@ impl From<String> for ConnectError {
 
 impl<DB: SqlDriver> Connector<DB> {
     pub(crate) fn new(settings: SettingsSource<DB>, provider: Option<CredentialsProvider>) -> Self {
-        let login = Self { settings, credentials_provider: provider, primary_index: AtomicUsize::new(0) };
+        let login = Self {
+            settings,
+            credentials_provider: provider,
+            primary_index: AtomicUsize::new(0),
+            reread_passwords: Mutex::default(),
+        };
         for warning in login.warnings() {
             tracing::warn!("{warning}");
         }
@@ -129,7 +144,13 @@ impl<DB: SqlDriver> Connector<DB> {
     }
 
     async fn host_options_with_fetched_credentials(&self) -> Result<Vec<Options<DB>>, String> {
-        let Some(provider) = &self.credentials_provider else { return Ok(self.host_options()) };
+        let Some(provider) = &self.credentials_provider else {
+            let mut hosts = self.host_options();
+            for (index, password) in &*self.reread_passwords.lock() {
+                hosts[*index] = DB::with_credentials(hosts[*index].clone(), None, password);
+            }
+            return Ok(hosts);
+        };
         let credentials = provider.fetch().await?;
         let (user, password) = credentials.user_and_password();
         Ok(self
@@ -137,6 +158,19 @@ impl<DB: SqlDriver> Connector<DB> {
             .into_iter()
             .map(|options| DB::with_credentials(options, user, password))
             .collect())
+    }
+
+    /// Whether new connections would log in as another user than `denied`.
+    pub(super) async fn has_replaced(&self, denied: &str) -> bool {
+        match (&self.credentials_provider, &self.settings) {
+            (Some(provider), _) => provider.has_replaced(Some(denied)).await,
+            (None, SettingsSource::Pool(pool)) => DB::user(&pool.connect_options()) != denied,
+            (None, _) => false,
+        }
+    }
+
+    fn password_file_url(&self, index: usize) -> Option<&String> {
+        self.parsed_url().filter(|_| self.credentials_provider.is_none())?.password_file_urls.get(index)
     }
 
     /// Leaks the application's pool, which a forked child does not own and must never drop.
@@ -152,8 +186,8 @@ impl<DB: SqlDriver> Connector<DB> {
     pub(super) async fn connect_to_primary(
         &self,
         on_failover: impl FnOnce(),
-    ) -> Result<DB::Connection, ConnectError> {
-        let hosts = self.host_options_with_fetched_credentials().await?;
+    ) -> Result<Session<DB>, ConnectError> {
+        let mut hosts = self.host_options_with_fetched_credentials().await?;
         let first = self.primary_index.load(Ordering::Relaxed);
         let (mut reasons, mut has_tls_failed) = (Vec::new(), false);
         let (mut is_from_server, mut is_rejected, mut has_logged_in) = (false, false, false);
@@ -177,14 +211,28 @@ impl<DB: SqlDriver> Connector<DB> {
                     if self.primary_index.swap(index, Ordering::Relaxed) != index {
                         on_failover();
                     }
-                    return Ok(connection);
+                    return Ok(Session { connection, user: DB::user(&hosts[index]).to_owned() });
                 }
                 Some(Ok(None)) => {
                     has_logged_in = true;
                     "read-only".to_owned()
                 }
                 Some(Err(error)) => {
-                    let (reason, is_permanent) = DB::connect_error_reason_and_is_permanent(&error, &address);
+                    let (mut reason, is_permanent) =
+                        DB::connect_error_reason_and_is_permanent(&error, &address);
+                    match self
+                        .password_file_url(index)
+                        .and_then(|url| DB::reread_password_file(url, &hosts[index], &error))
+                    {
+                        Some(Reread::Changed(password)) => {
+                            hosts[index] = DB::with_credentials(hosts[index].clone(), None, &password);
+                            self.reread_passwords.lock().insert(index, password);
+                            turns.push_front((index, is_brief));
+                            continue;
+                        }
+                        Some(Reread::Unchanged(note)) => reason = format!("{reason}; {note}"),
+                        None => {}
+                    }
                     is_rejected |= is_permanent;
                     has_tls_failed |= is_tls_failure(&error);
                     is_from_server |= error.as_database_error().is_some();

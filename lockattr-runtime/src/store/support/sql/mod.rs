@@ -21,7 +21,7 @@ mod tls;
 pub(crate) mod url;
 
 pub(crate) use self::dialect::{Dialect, ListQuery, StoreResult, Version, finding_for_failed_check};
-pub(crate) use self::driver::{QueryError, SqlDriver};
+pub(crate) use self::driver::{QueryError, Reread, SqlDriver};
 pub(crate) use self::login::{ParsedUrl, SettingsSource};
 pub(crate) use self::options::SqlOptions;
 pub(crate) use self::pool::Pool;

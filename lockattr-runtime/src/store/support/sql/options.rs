@@ -2,6 +2,7 @@
 
 use super::TableName;
 use crate::store::support::credentials::CredentialsProvider;
+use crate::store::support::password_file;
 use crate::store::support::scheme::resolve_scheme_alias;
 use crate::store::support::url::{extract_lockattr_parameters, unknown_or_invalid_parameter_error};
 
@@ -37,6 +38,7 @@ impl SqlOptions {
                 ("lockattr_migrate", Ok(flag), _) => self.migrate = flag,
                 ("lockattr_notify", Ok(flag), Some(notify)) => **notify = flag,
                 ("lockattr_table", ..) => self.set_table(&value)?,
+                (password_file::PARAMETER, ..) => self.credentials = Some(password_file::provider(&value)?),
                 _ => return Err(unknown_or_invalid_parameter_error(url, &name, accepted)),
             }
         }

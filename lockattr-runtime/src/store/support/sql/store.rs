@@ -89,7 +89,7 @@ impl<D: Dialect> SqlStore<D> {
     }
 
     pub(crate) async fn query(&self, statements: String) -> Result<Vec<D::Row>, QueryError> {
-        self.pool.send_query(|| Some(statements), false).await
+        self.pool.send_query(move || Some(statements.clone()), false).await
     }
 
     /// Like [`query`](Self::query), but converts any failure to a `StoreError`.

@@ -1,6 +1,6 @@
 //! Caches the driver's client, whose credentials are fixed when it is created.
 //!
-//! Invariant: a client is replaced only if the server rejected its credentials and the provider returns different ones,
+//! Invariant: a client is replaced only if the server rejected or denied its credentials and the provider returns different ones,
 //! if the server dropped its authentication, or by `recovery`. Requests in flight finish on their original client,
 //! except for renewals, which `recovery` moves.
 
@@ -196,6 +196,13 @@ impl ClientCache {
         let may_log_in_again = why == AuthFailure::LoggedOut && self.settings.credential.is_some();
         if self.provider.is_none() && !may_log_in_again {
             return Ok(false);
+        }
+        if let (AuthFailure::Denied, Some(provider)) = (why, &self.provider) {
+            let user =
+                rejected.credentials.as_ref().and_then(|credentials| credentials.user_and_password().0);
+            if !provider.has_replaced(user).await {
+                return Ok(false);
+            }
         }
         let mut fetched = self.last_credentials.lock().await;
         if self.current_client().is_some_and(|cached| !Arc::ptr_eq(&cached, rejected)) {

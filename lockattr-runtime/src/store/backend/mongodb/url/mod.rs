@@ -9,6 +9,7 @@ use super::error;
 use super::options::MongoDbOptions;
 use crate::error::{LockError, Step, StoreError};
 use crate::rt::keeper::Keeper;
+use crate::store::support::password_file;
 use crate::store::support::url::{extract_lockattr_parameters, split, unknown_or_invalid_parameter_error};
 
 impl MongoDbOptions {
@@ -21,6 +22,9 @@ impl MongoDbOptions {
                 ("lockattr_collection", name) if is_valid_collection_name(name) => {
                     name.clone_into(&mut self.collection);
                 }
+                (password_file::PARAMETER, path) => {
+                    self.credentials_provider = Some(password_file::provider(path)?)
+                }
                 ("lockattr_notify", "true") => self.notify = true,
                 ("lockattr_notify", "false") => self.notify = false,
                 _ => {
@@ -28,7 +32,7 @@ impl MongoDbOptions {
                         url,
                         &name,
                         "`lockattr_collection=` with a name of letters, digits and underscores, `lockattr_notify=true` \
-                         or `=false`, and the driver's own, such as `replicaSet=`",
+                         or `=false`, `lockattr_password_file=path`, and the driver's own, such as `replicaSet=`",
                     ));
                 }
             }

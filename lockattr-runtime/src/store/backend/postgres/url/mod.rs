@@ -1,11 +1,11 @@
 //! Parses a `postgres:` URL into the driver's options.
 
+pub(super) mod pgpass;
 mod tls;
 
 use sqlx::postgres::PgConnectOptions;
-use tracing::dispatcher::{self, Dispatch};
 
-use crate::rt::sync::Mutex;
+use self::pgpass::without_logging;
 use crate::store::support::sql::url::{
     UnsupportedParameter, UrlParameterRules, connect_timeout, query_pairs, rewrite_for_driver, split_at_hosts,
 };
@@ -80,13 +80,17 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<PgConnectO
     };
     let rewritten = rewrite_for_driver(&URL_PARAMETER_RULES, url)?;
     let mut hosts = Vec::new();
-    for single in split_into_single_host_urls(&rewritten.url)? {
+    let singles = split_into_single_host_urls(&rewritten.url)?;
+    for single in &singles {
         let options: PgConnectOptions =
             without_logging(|| single.parse()).map_err(|_| INVALID_URL_MESSAGE)?;
         reject_contradicting_location(url, &options, table)?;
         hosts.push(options);
     }
     let mut target = tls::apply_url_and_env_settings(&rewritten.tls, hosts)?;
+    if pgpass::is_used_by(&rewritten.url) {
+        target.password_file_urls = singles;
+    }
     target.connect_timeout = connect_timeout(url);
     // Only warn about repeated `host=` parameters, of which the last one wins. Treating them as a list would send
     // existing URLs to a different server.
@@ -140,23 +144,6 @@ fn reject_contradicting_location(
     ];
     let form = "`postgres://user:password@host:5432/database?lockattr_table=name`";
     reject_contradicting_parameters(url, &["host", "hostaddr", "port", "dbname"], &used, form)
-}
-
-/// Runs `read` with logging off. If a URL has no password, the driver searches `~/.pgpass` and logs its malformed
-/// lines, which may contain passwords.
-fn without_logging<T>(read: impl FnOnce() -> T) -> T {
-    static LOG_LEVEL_LOCK: Mutex<()> = Mutex::new(());
-    if dispatcher::has_been_set() {
-        return dispatcher::with_default(&Dispatch::none(), read);
-    }
-    // With no `tracing` dispatcher, the program may receive events through the `log` crate. Setting a dispatcher, even
-    // briefly, would end that forwarding permanently, so turn off `log` instead.
-    let _guard = LOG_LEVEL_LOCK.lock();
-    let level = log::max_level();
-    log::set_max_level(log::LevelFilter::Off);
-    let read = read();
-    log::set_max_level(level);
-    read
 }
 
 /// Moves the user and password into the query string, because the driver rejects them before an empty host.

@@ -151,6 +151,7 @@ pub(super) fn apply_url_and_env_settings(
     Ok(ParsedUrl {
         host_options: hosts,
         connect_timeout: None,
+        password_file_urls: Vec::new(),
         is_tls_unverified: is_unverified,
         has_ca,
         tls_error_notes: verification_notes,

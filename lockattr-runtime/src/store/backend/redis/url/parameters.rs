@@ -1,6 +1,7 @@
 //! The query of a Redis URL, including the spellings of redis-py, go-redis, Lettuce and fred.
 
 use crate::store::backend::redis::connection::transport::config::{Config, HOUR};
+use crate::store::support::password_file;
 use crate::store::support::tls::{TlsUrlSettings, parse_flag};
 use crate::store::support::url::split;
 
@@ -42,9 +43,14 @@ impl QueryParameters {
                 };
                 return Err(format!(
                     "unknown URL parameter{name}; Redis accepts `allow_eviction=`, `retention=`, `replicas=`, `ca=`, \
-                     `cert=`, `key=`, `insecure=`, `sentinel_username=` and `sentinel_password=`"
+                     `cert=`, `key=`, `insecure=`, `lockattr_password_file=`, `sentinel_username=` and `sentinel_password=`"
                 ));
             }
+        }
+        // The driver's parser would turn a `+` in the path into a space.
+        if let Some((_, path)) = split::parameters(query).rfind(|(name, _)| *name == password_file::PARAMETER)
+        {
+            options.credentials_provider = Some(password_file::provider(path.unwrap_or_default())?);
         }
         Ok(all)
     }
@@ -63,6 +69,7 @@ impl QueryParameters {
                 options.replicas =
                     value.parse().map_err(|_| "`replicas=` must be a number, as in `replicas=1`")?;
             }
+            password_file::PARAMETER => {}
             "db" => self.database = Some(value.to_owned()),
             "user" | "username" => self.login.user = credential(),
             "pass" | "password" => self.login.password = credential(),

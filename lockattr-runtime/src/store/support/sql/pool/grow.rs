@@ -8,7 +8,7 @@ use super::idle::PoolConnection;
 use super::{MAX_CONNECTIONS, Pool, SLOW_CONNECT_THRESHOLD};
 use crate::rt::future::run_until_interrupted;
 use crate::store::support::sql::driver::SqlDriver;
-use crate::store::support::sql::login::ConnectError;
+use crate::store::support::sql::login::{ConnectError, Session};
 
 impl<DB: SqlDriver> Pool<DB> {
     /// Opens a new connection. If connecting is slow and another request frees a connection first, returns that one
@@ -16,7 +16,7 @@ impl<DB: SqlDriver> Pool<DB> {
     pub(super) async fn connect_or_reuse_if_connect_is_slow(
         self: &Arc<Self>,
         is_urgent: bool,
-    ) -> Result<PoolConnection<DB::Connection>, ConnectError> {
+    ) -> Result<PoolConnection<Session<DB>>, ConnectError> {
         let this = Arc::clone(self);
         let mut connect =
             Box::pin(

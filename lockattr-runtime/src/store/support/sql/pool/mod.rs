@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::idle::{CheckoutError, ConnectionList, PoolConnection};
 use super::driver::{QueryError, SqlDriver};
-use super::login::{ConnectError, Connector};
+use super::login::{ConnectError, Connector, Session};
 use super::stuck_commits::StuckCommitCheck;
 use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher, Priority, SlotLimits};
@@ -45,7 +45,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Pool<DB: SqlDriver> {
     pub(crate) connector: Connector<DB>,
-    connections: ConnectionList<DB::Connection>,
+    connections: ConnectionList<Session<DB>>,
     pub(crate) dispatcher: Dispatcher,
     in_flight_permits: Semaphore,
     unresponsive_permits: Semaphore,
@@ -75,7 +75,7 @@ impl<DB: SqlDriver> Pool<DB> {
     /// Calls `build_sql` once there is a connection, sends its statements as one message, and returns all their rows.
     pub(crate) async fn send_query(
         self: &Arc<Self>,
-        build_sql: impl FnOnce() -> Option<String> + Send + 'static,
+        build_sql: impl Fn() -> Option<String> + Send + Sync + 'static,
         opens_transaction: bool,
     ) -> Result<Vec<DB::Row>, QueryError> {
         let this = Arc::clone(self);
@@ -85,13 +85,19 @@ impl<DB: SqlDriver> Pool<DB> {
 
     async fn acquire_permit_and_execute(
         self: &Arc<Self>,
-        build_sql: impl FnOnce() -> Option<String>,
+        build_sql: impl Fn() -> Option<String>,
         opens_transaction: bool,
     ) -> Result<Vec<DB::Row>, QueryError> {
         let permit =
             dispatch::wait_unless_cancelled_or_timed_out(self.in_flight_permits.acquire()).await?.ok();
         let was_sent_promptly = AtomicBool::new(false);
-        let mut request = pin!(self.checkout_and_execute(build_sql, opens_transaction, &was_sent_promptly));
+        let mut request = pin!(async {
+            let execute = || self.checkout_and_execute(&build_sql, opens_transaction, &was_sent_promptly);
+            match execute().await {
+                Err(QueryError::Replaced(_)) => execute().await,
+                response => response,
+            }
+        });
         if let Ok(response) = timeout(UNRESPONSIVE_THRESHOLD, &mut request).await {
             return response;
         }
@@ -130,12 +136,15 @@ impl<DB: SqlDriver> Pool<DB> {
             // Skip the check for operations with `Priority::Other`, so that operators can still inspect locks while
             // commits are stuck.
             if priority != Priority::Other
-                && self.stuck_commit_check.has_too_many_stuck_commits::<DB>(&mut connection).await?
+                && self
+                    .stuck_commit_check
+                    .has_too_many_stuck_commits::<DB>(&mut connection.connection)
+                    .await?
             {
                 return Ok(None);
             }
             let Some(sql) = build_sql() else { return Ok(Some(Vec::new())) };
-            DB::fetch(&mut connection, sql).await.map(Some)
+            DB::fetch(&mut connection.connection, sql).await.map(Some)
         };
         match timeout(RESPONSE_TIMEOUT, rows).await {
             Ok(Ok(rows)) => {
@@ -149,6 +158,12 @@ impl<DB: SqlDriver> Pool<DB> {
                 })
             }
             Ok(Err(error)) => {
+                if error.as_database_error().is_some_and(DB::is_denied)
+                    && self.connector.has_replaced(&connection.user).await
+                {
+                    self.connections.close_idle();
+                    return Err(QueryError::Replaced(error));
+                }
                 match error.as_database_error() {
                     // The error made the server skip the remaining statements, including the `commit`. Close the
                     // connection to roll back the open transaction.
@@ -176,10 +191,7 @@ impl<DB: SqlDriver> Pool<DB> {
 
     /// Returns an idle connection or opens a new one. If the server rejects the new connection, waits for another
     /// request to return one: a server at its connection limit must not prevent a renewal or release.
-    async fn checkout(
-        self: &Arc<Self>,
-        is_urgent: bool,
-    ) -> Result<PoolConnection<DB::Connection>, QueryError> {
+    async fn checkout(self: &Arc<Self>, is_urgent: bool) -> Result<PoolConnection<Session<DB>>, QueryError> {
         let end = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             if let Some(idle) = self.connections.try_checkout() {

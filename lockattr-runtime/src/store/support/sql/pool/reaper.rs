@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sqlx::Connection;
+use sqlx::Connection as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::idle::IDLE_TIMEOUT;
@@ -13,6 +13,7 @@ use crate::lease::{Lease, Owner};
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::support::sql::driver::SqlDriver;
+use crate::store::support::sql::login::Session;
 use crate::time::Moment;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -81,8 +82,8 @@ impl<DB: SqlDriver> Pool<DB> {
 }
 
 /// Unlike dropping, this ends each session in order, so that the server logs no aborted connection.
-fn close_in_background<C: Connection + 'static>(connections: Vec<C>) {
-    for connection in connections {
+fn close_in_background<DB: SqlDriver>(sessions: Vec<Session<DB>>) {
+    for Session { connection, .. } in sessions {
         tokio::spawn(timeout(UNRESPONSIVE_THRESHOLD, connection.close()));
     }
 }

@@ -21,7 +21,7 @@ impl<DB: SqlDriver> Pool<DB> {
         for mut suspect in suspects {
             let idle_list = self.connections.clone();
             tokio::spawn(async move {
-                let response = timeout(ping_timeout, suspect.ping()).await;
+                let response = timeout(ping_timeout, suspect.connection.ping()).await;
                 if matches!(response, Ok(Ok(()))) && idle_list.idle_and_in_use_count() <= MAX_CONNECTIONS {
                     suspect.return_to_pool();
                 }

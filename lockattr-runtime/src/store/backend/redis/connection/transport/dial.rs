@@ -92,6 +92,7 @@ impl Dialer {
             let server = ServerInfo::fetch(&link).await?;
             self.is_sharded.fetch_or(server.may_be_sharding_proxy(), Ordering::Relaxed);
             link.address = address.to_string();
+            link.user = client.get_connection_info().redis_settings().username().map(str::to_owned);
             Ok::<_, RedisError>((link, server))
         };
         let opened = opened.await.map_err(|error| ConnectError::from_driver_error(address, error));

@@ -25,6 +25,7 @@ pub(crate) struct NodeConnection {
     pub(crate) id: u64,
     /// Host and port of the server.
     pub(super) address: String,
+    pub(super) user: Option<String>,
     pub(super) replica_acks: ReplicaAckTracker,
     pub(super) batch_queue: BatchQueue,
     pub(super) subscription_requested: AtomicBool,
@@ -81,6 +82,7 @@ impl NodeConnection {
             id,
             is_sharded,
             address: String::new(),
+            user: None,
             replica_acks: ReplicaAckTracker::default(),
             batch_queue: BatchQueue::default(),
             subscription_requested: AtomicBool::new(false),

@@ -251,9 +251,9 @@ impl Node {
     }
 
     /// Handles a request's error. Discards the connection if it broke or its server is now a replica. If the server
-    /// merely rejects writes, has the watchdog check for a failover.
+    /// merely rejects writes, has the watchdog check for a failover. If it denies the user, checks for a new one.
     pub(super) fn discard_or_check_failover_after_error(
-        &self,
+        self: &Arc<Self>,
         connection: &NodeConnection,
         error: &RedisError,
     ) {
@@ -261,6 +261,18 @@ impl Node {
             self.discard_connection_if_current(connection.id);
         } else if error::is_disk_or_min_replicas_error(error) {
             connection.schedule_failover_check();
+        } else if error::is_denied(error)
+            && let Some(provider) = self.dialer.credentials_provider.clone()
+            && let Ok(keeper) = self.get_or_start_keeper()
+        {
+            let node = Arc::clone(self);
+            let user = connection.user.clone();
+            let link_id = connection.id;
+            keeper.spawn(async move {
+                if provider.has_replaced(user.as_deref()).await {
+                    node.discard_connection_and_resubscribe(link_id);
+                }
+            });
         }
     }
 

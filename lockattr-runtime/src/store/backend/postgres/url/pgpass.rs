@@ -1,0 +1,73 @@
+//! PostgreSQL's own password file, which the driver reads while it parses a URL that has no password.
+
+use std::env;
+use std::fs::File;
+use std::path::PathBuf;
+
+use sqlx::ConnectOptions as _;
+use sqlx::postgres::PgConnectOptions;
+use tracing::dispatcher::{self, Dispatch};
+
+use crate::rt::sync::Mutex;
+use crate::store::support::sql::Reread;
+use crate::store::support::sql::url::{query_pairs, split_at_hosts};
+use crate::store::support::url::percent_decode;
+
+pub(super) fn is_used_by(url: &str) -> bool {
+    let login = split_at_hosts(url).0;
+    let has_password = login.matches(':').count() > 1 && !login.ends_with(":@");
+    !has_password
+        && query_pairs(url).all(|(name, _)| name != "password")
+        && env::var_os("PGPASSWORD").is_none()
+}
+
+/// Reads the file again, after the server has rejected the password in `rejected`.
+pub(crate) fn reread(url: &str, rejected: &PgConnectOptions) -> Reread {
+    match without_logging(|| url.parse()).ok().as_ref().and_then(password) {
+        Some(current) if Some(&current) != password(rejected).as_ref() => Reread::Changed(current),
+        current => Reread::Unchanged(describe_file(current.is_some())),
+    }
+}
+
+fn password(options: &PgConnectOptions) -> Option<String> {
+    // It has no getter. The driver panics if the host or user does not fit into a URL.
+    percent_decode(options.clone().host("host").username("user").to_url_lossy().password()?)
+}
+
+fn describe_file(has_password: bool) -> String {
+    let default = || {
+        if cfg!(windows) {
+            Some(PathBuf::from(env::var_os("APPDATA")?).join("postgresql/pgpass.conf"))
+        } else {
+            Some(env::home_dir()?.join(".pgpass"))
+        }
+    };
+    let path = env::var_os("PGPASSFILE").map(PathBuf::from).or_else(default).unwrap_or_default();
+    let state = match File::open(&path).and_then(|file| file.metadata()) {
+        Err(error) => format!("cannot be read: {error}. PGPASSFILE selects the file, not `passfile=`"),
+        #[cfg(target_os = "linux")]
+        Ok(file) if std::os::unix::fs::MetadataExt::mode(&file) & 0o77 != 0 => {
+            "is ignored because other users can access it; run `chmod 600` on it, or use `lockattr_password_file=`".to_owned()
+        }
+        Ok(_) if has_password => "has not changed".to_owned(),
+        Ok(_) => "has no line for this host, port, database and user. PGPASSFILE selects the file, not `passfile=`".to_owned(),
+    };
+    format!("the URL has no password, and the password file {} {state}", path.display())
+}
+
+/// Runs `read` with logging off. If a URL has no password, the driver searches `~/.pgpass` and logs its malformed
+/// lines, which may contain passwords.
+pub(super) fn without_logging<T>(read: impl FnOnce() -> T) -> T {
+    static LOG_LEVEL_LOCK: Mutex<()> = Mutex::new(());
+    if dispatcher::has_been_set() {
+        return dispatcher::with_default(&Dispatch::none(), read);
+    }
+    // With no `tracing` dispatcher, the program may receive events through the `log` crate. Setting a dispatcher, even
+    // briefly, would end that forwarding permanently, so turn off `log` instead.
+    let _guard = LOG_LEVEL_LOCK.lock();
+    let level = log::max_level();
+    log::set_max_level(log::LevelFilter::Off);
+    let read = read();
+    log::set_max_level(level);
+    read
+}
