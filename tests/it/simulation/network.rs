@@ -273,6 +273,7 @@ impl Store for Network {
                 }
                 let is_fault_free = network.0.scenario.is_fault_free();
                 match network.with_state(|state| state.rng.below(10)) {
+                    _ if network.0.scenario.exact_wakeups => return Poll::Ready(Some(wake)),
                     0 | 1 if !is_fault_free => {}
                     2 => return Poll::Ready(Some(Wake::Missed)),
                     _ => return Poll::Ready(Some(wake)),

@@ -106,6 +106,8 @@ pub(super) struct Scenario {
     pub(super) supports_min_hold: bool,
     pub(super) finishes_cancelled_requests: bool,
     pub(super) wakeups: bool,
+    /// Whether every wakeup arrives. Otherwise some arrive as `Missed`, and under faults some are lost.
+    pub(super) exact_wakeups: bool,
     /// Whether the store queues waiters. This needs `wakeups`.
     pub(super) queue: bool,
     /// Whether a store without a queue has a waitlist.
@@ -156,6 +158,7 @@ impl Scenario {
             supports_min_hold: rng.percent(70),
             finishes_cancelled_requests: rng.clone().split().percent(50),
             wakeups: rng.percent(70),
+            exact_wakeups: false,
             queue: rng.percent(70),
             waitlist: rng.percent(70),
             on_demand: rng.clone().split().percent(50),

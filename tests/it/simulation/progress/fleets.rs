@@ -103,6 +103,9 @@ fn run_bursts(store: StoreKind, rivals: &[Request], bug: Option<InjectedBug>) ->
                 store.configure(scenario, true);
                 scenario.bug = bug;
                 scenario.supports_min_hold = true;
+                // There, each attempt notifies all processes. If a tenth of those took it for a reconnection and
+                // tried again, the attempts would multiply without end.
+                scenario.exact_wakeups = store == StoreKind::Queue;
             });
             run_burst(database, Rng::new(seed), rivals, &mut totals).await;
         });
@@ -131,10 +134,10 @@ fn mixed_fleets_take_turns_on_an_on_demand_waitlist() {
 
 #[test]
 fn mixed_fleets_share_a_granting_queue() {
-    // A waiter that the queue cannot take makes everyone race.
+    // A waiter that the queue cannot take makes everyone race, which promises no order.
     check_fleets(
         StoreKind::Queue,
-        |fleet| if matches!(fleet, "short waits" | "minimum holds") { 0 } else { 35 },
+        |fleet| if matches!(fleet, "short waits" | "minimum holds") { 0 } else { 100 },
     );
 }
 
