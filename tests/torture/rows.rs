@@ -69,12 +69,15 @@ pub(crate) enum StoreKind {
 }
 
 /// One store under one fault.
+#[expect(clippy::struct_excessive_bools, reason = "the workloads are independent")]
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row {
     pub(crate) kind: StoreKind,
     pub(crate) nemesis: Nemesis,
     /// Whether some clients take read locks or permits, while others want the key exclusively.
     pub(crate) is_shared: bool,
+    /// Whether they use `lockattr_fast_sharing`.
+    pub(crate) is_fast: bool,
     /// Whether each client has so many tasks that its requests are batched.
     pub(crate) is_batched: bool,
     /// Whether clients run jobs, with `once_per` or `min_hold`, instead of contending for a few locks.
@@ -94,7 +97,12 @@ impl Row {
     pub(crate) fn fault_name(self) -> String {
         let batched = if self.is_batched { ", batched" } else { "" };
         let jobs = if self.runs_jobs { ", jobs" } else { "" };
-        format!("{}{}{batched}{jobs}", self.nemesis.name(), if self.is_shared { ", shared" } else { "" })
+        let fast = if self.is_fast { ", fast" } else { "" };
+        format!(
+            "{}{}{fast}{batched}{jobs}",
+            self.nemesis.name(),
+            if self.is_shared { ", shared" } else { "" }
+        )
     }
 
     pub(crate) fn store_name(self) -> String {
@@ -265,6 +273,17 @@ const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 9] = [
     (StoreKind::S3, Nemesis::ReplyLost, 8),
 ];
 
+/// Faults that repeat, delay or lose an edit of a group, or leave members behind.
+const FAST_SHARING_FAULTS: [Nemesis; 7] = [
+    Nemesis::Kill,
+    Nemesis::KillTakeover,
+    Nemesis::Cancel,
+    Nemesis::ReplyLost,
+    Nemesis::Late,
+    Nemesis::ServerRestart,
+    Nemesis::ClockBack,
+];
+
 /// Faults that hit one request of a batch, or all of them at once.
 const BATCH_FAULTS: [Nemesis; 4] =
     [Nemesis::Cancel, Nemesis::ReplyLost, Nemesis::Late, Nemesis::ServerRestart];
@@ -288,13 +307,14 @@ const JOB_ROWS: [(StoreKind, Nemesis, u64); 14] = [
 ];
 
 /// The rows of the default run, by their names.
-const SAMPLE: [&str; 28] = [
+const SAMPLE: [&str; 29] = [
     "memory panic", "memory no-runtime", "memory busy", "sqlite fork", "sqlite file-delete",
     "sqlite kill, shared", "redis cancel", "redis pause", "redis server-forgets", "redis server-evicts",
     "redis calm", "postgres reply-lost, batched", "postgres clock-forward", "postgres force", "mysql late",
     "mysql clock-back", "mongodb half-open", "mongodb clock-forward-delay", "etcd kill", "etcd delay",
     "zookeeper reset", "sentinel server-pause", "cluster server-restart", "quorum black-hole",
     "sqlite cancel, jobs", "redis outage, jobs", "sqlite kill-takeover", "postgres async-commit-crash",
+    "redis reply-lost, shared, fast",
 ];
 
 /// Each store and each kind of fault at least once, and the broken stores that test the checker.
@@ -321,6 +341,7 @@ pub(crate) fn all() -> Vec<Row> {
         kind,
         nemesis,
         is_shared: false,
+        is_fast: false,
         is_batched: false,
         runs_jobs: false,
         seconds,
@@ -384,6 +405,11 @@ pub(crate) fn all() -> Vec<Row> {
         SHARED_KEY_ROWS
             .map(|(kind, nemesis, seconds)| Row { is_shared: true, ..row(kind, nemesis, seconds) }),
     );
+    let fast = |kind, nemesis, seconds| Row { is_shared: true, is_fast: true, ..row(kind, nemesis, seconds) };
+    for kind in [StoreKind::Redis, StoreKind::Postgres] {
+        rows.extend(FAST_SHARING_FAULTS.map(|nemesis| fast(kind, nemesis, 6)));
+    }
+    rows.extend([StoreKind::Sentinel, StoreKind::Cluster].map(|kind| fast(kind, Nemesis::ServerRestart, 10)));
     for kind in [StoreKind::Redis, StoreKind::Postgres, StoreKind::Mysql, StoreKind::Mongodb] {
         rows.extend(BATCH_FAULTS.map(|nemesis| Row { is_batched: true, ..row(kind, nemesis, 4) }));
     }

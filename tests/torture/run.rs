@@ -68,10 +68,15 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         _ => (CLIENTS, TASKS, KEYS),
     };
     let job_window_offset = row.runs_jobs.then(jobs::centered_window_offset).transpose()?;
+    let mut store = fixture.store_url.clone();
+    if row.is_fast {
+        store += if store.contains('?') { "&" } else { "?" };
+        store += "lockattr_fast_sharing=true";
+    }
     let config = ClientConfig {
         directory: directory.path().to_owned(),
         name: String::new(),
-        store: fixture.store_url.clone(),
+        store,
         register: register.address(),
         nemesis: row.nemesis,
         shares: row.is_shared,

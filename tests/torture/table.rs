@@ -81,7 +81,7 @@ fn table_by_fault(rows: &[(Report, u64)]) -> String {
     for (nemesis, name, (shares, batches, runs_jobs, note)) in kinds.into_iter().flatten() {
         let cell = |store: &String| {
             let matches = |row: Row| {
-                (row.nemesis, row.is_shared, row.is_batched, row.runs_jobs)
+                (row.nemesis, row.is_shared, row.is_fast, row.is_batched, row.runs_jobs)
                     == (nemesis, shares, batches, runs_jobs)
                     && row.store_name() == *store
             };

@@ -4,22 +4,16 @@
 //! Invariant: a step that loses a race has no effect. A lease is timed from the read, so a late write leaves less time
 //! than the response reported, never more.
 
-use std::collections::HashMap;
-use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::OwnedMutexGuard;
-
+pub(crate) use super::key_mutexes::KeyMutexes;
 use crate::error::StoreError;
-use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Released, Renewed};
-use crate::rt::future::run_until_cancelled;
+use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Owner, Released, Renewed};
 use crate::rt::keeper::Keeper;
-use crate::rt::sync::Mutex;
 use crate::store::contract::{Store, store};
 use crate::store::dispatch;
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::group;
+use crate::store::rules::group::{self, edit::Edit};
 use crate::store::rules::ops::{
     self, Acquire, Release, Renew, ReserveForWriter, ReserveLowerRankedKey, ResponseDependsOn, Rule,
     WatchEvent,
@@ -37,67 +31,6 @@ const MAX_CONFLICT_BACKOFF: Duration = Duration::from_millis(100);
 /// How many times to try the write that reserves a key for a waiting writer. The limit is low because the writer's
 /// rejection is already known, and these tries delay it.
 const MAX_RESERVATION_ATTEMPTS: usize = 2;
-
-/// How long a request waits for its key's mutex before replacing it with a new one. This is
-/// well below the timeout of an acquisition attempt, which is a second or more.
-const KEY_MUTEX_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// Serializes this process's requests to join a group, using one mutex per key. If many requests read a
-/// record at once, only one of them could write it.
-///
-/// This only avoids retries, and is not needed for correctness. A mutex may be held by a future that is neither polled
-/// nor dropped, so waiters replace it if it has not changed hands within a timeout.
-#[derive(Default)]
-pub(crate) struct KeyMutexes(Mutex<HashMap<Arc<str>, KeyMutex>>);
-
-#[derive(Clone, Default)]
-struct KeyMutex {
-    mutex: Arc<tokio::sync::Mutex<()>>,
-    handoffs: u64,
-}
-
-impl std::fmt::Debug for KeyMutexes {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Keys may be personal data.
-        f.debug_struct("KeyMutexes").finish_non_exhaustive()
-    }
-}
-
-impl KeyMutexes {
-    /// Locks the mutex for `key`. Returns `None` instead of waiting if the keeper cannot provide a timer, because the
-    /// wait might then never end.
-    async fn lock(&self, key: &str) -> Option<OwnedMutexGuard<()>> {
-        loop {
-            let KeyMutex { mutex, handoffs } = self.get_or_insert(key);
-            if let Ok(guard) = Arc::clone(&mutex).try_lock_owned() {
-                return Some(guard);
-            }
-            let keeper = Keeper::get_or_start().ok()?;
-            let timeout = pin!(keeper.sleep_until(Moment::now() + KEY_MUTEX_TIMEOUT));
-            let guard = run_until_cancelled(timeout, pin!(Arc::clone(&mutex).lock_owned())).await;
-            if let Some(current) = self.0.lock().get_mut(key).filter(|it| Arc::ptr_eq(&it.mutex, &mutex)) {
-                if guard.is_some() {
-                    current.handoffs += 1;
-                } else if current.handoffs == handoffs {
-                    *current = KeyMutex::default();
-                }
-            }
-            if guard.is_some() {
-                return guard;
-            }
-        }
-    }
-
-    fn get_or_insert(&self, key: &str) -> KeyMutex {
-        let mut mutexes = self.0.lock();
-        if mutexes.len() == mutexes.capacity() {
-            mutexes.retain(|_, entry| Arc::strong_count(&entry.mutex) > 1);
-            let in_use = mutexes.len();
-            mutexes.reserve(in_use);
-        }
-        mutexes.entry(key.into()).or_default().clone()
-    }
-}
 
 /// A record as it was read.
 #[derive(Clone, Debug)]
@@ -121,6 +54,38 @@ pub(crate) enum CasResult {
     /// An application transaction pins the record. The error is for requests that have no [`Rule::response_while_pinned`]
     /// response.
     Pinned(StoreError),
+}
+
+/// Which steps on a group a store writes as an [`Edit`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Edits {
+    Never,
+    /// Only renewals and writers' reservations that have lost a race. They are too few to starve anyone.
+    AfterConflict,
+    /// Joins and leaves too. On a saturated key, they starve the processes that use compare-and-swap.
+    Always,
+}
+
+impl Edits {
+    pub(crate) fn with_fast_sharing(is_on: bool) -> Self {
+        if is_on { Self::Always } else { Self::AfterConflict }
+    }
+
+    /// The edit that writes `after`, or `None` for a compare-and-swap. `tries` counts from one.
+    pub(crate) fn plan<'a, V>(
+        self,
+        snapshot: &'a Snapshot<V>,
+        after: &'a RecordData,
+        member: Option<Owner>,
+        tries: usize,
+    ) -> Option<Edit<'a>> {
+        let edit = || Edit::between(&snapshot.record, after, member, snapshot.at.now);
+        match self {
+            Self::Always => edit(),
+            Self::AfterConflict if tries > 1 => edit().filter(|edit| !edit.changes_members()),
+            _ => None,
+        }
+    }
 }
 
 /// The storage operations that this adapter needs.
@@ -160,6 +125,20 @@ pub(crate) trait CasBackend: Sync {
         after: &RecordData,
         event: Option<&WatchEvent>,
     ) -> impl Future<Output = Result<CasResult, StoreError>> + Send;
+
+    fn edits(&self) -> Edits {
+        Edits::Never
+    }
+
+    /// Applies `edit`, publishes `event`, and returns the record's last token. `None` if one of the conditions fails.
+    fn edit_group(
+        &self,
+        _key: &str,
+        _edit: &Edit<'_>,
+        _event: Option<&WatchEvent>,
+    ) -> impl Future<Output = Result<Option<u64>, StoreError>> + Send {
+        async { Ok(None) }
+    }
 
     /// Whether to write the record even though the rule left it unchanged. A store needs this if only a successful
     /// write can confirm the response's assumption, `depends_on`.
@@ -222,6 +201,14 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
         {
             return Ok(response);
         }
+        if let Some(edit) = backend.edits().plan(&snapshot, &after, request.member(), tries) {
+            let Some(last) = Box::pin(backend.edit_group(key, &edit, event.as_ref())).await? else {
+                continue;
+            };
+            // The same step again, for a response with the tokens that the store has issued.
+            let mut record = RecordData { token: last - edit.tokens(), ..snapshot.record.clone() };
+            return Ok(ops::step(&mut record, request, snapshot.at)?.0);
+        }
         match backend.compare_and_swap(key, &snapshot, &after, event.as_ref()).await? {
             CasResult::Written => return Ok(response),
             CasResult::Conflict => {
@@ -268,7 +255,7 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
         // Skip the per-key mutex if this operation already has a dispatcher slot. The mutex's holder may be waiting for
         // that slot, so waiting for the mutex could deadlock.
         let lock = backend.group_join_mutexes().lock(&lease.key);
-        let _guard = if dispatch::has_ever_acquired_slot() {
+        let _guard = if backend.edits() == Edits::Always || dispatch::has_ever_acquired_slot() {
             None
         } else {
             Some(dispatch::wait_unless_cancelled_or_timed_out(lock).await?)
@@ -366,37 +353,4 @@ pub(crate) async fn acquire_one_by_one_or_reserve(
         reserve_keys_for_writer(backend, leases, index).await;
     }
     Ok(response)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::poll_fn;
-    use std::task::Poll;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn an_unpolled_future_does_not_block_its_key() {
-        let mutexes = KeyMutexes::default();
-        let first = mutexes.lock("k").await;
-        let mut second = pin!(mutexes.lock("k"));
-        assert!(poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_pending())).await);
-        // The mutex now passes to `second`, which is never polled again.
-        drop(first);
-        let third = tokio::time::timeout(Duration::from_secs(60), mutexes.lock("k")).await;
-        assert!(third.is_ok(), "no turn comes");
-    }
-
-    #[tokio::test]
-    async fn a_queue_that_moves_keeps_its_mutex() {
-        let mutexes = KeyMutexes::default();
-        let first = mutexes.lock("k").await;
-        let (mut second, mut third) = (pin!(mutexes.lock("k")), pin!(mutexes.lock("k")));
-        assert!(poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_pending())).await);
-        assert!(poll_fn(|cx| Poll::Ready(third.as_mut().poll(cx).is_pending())).await);
-        drop(first);
-        let _second = second.await;
-        tokio::time::sleep(KEY_MUTEX_TIMEOUT * 2).await;
-        assert!(poll_fn(|cx| Poll::Ready(third.as_mut().poll(cx).is_pending())).await);
-    }
 }

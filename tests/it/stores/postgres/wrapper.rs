@@ -64,7 +64,8 @@ impl Store for Wrapper {
 }
 
 async fn wrapped(name: String) -> Wrapper {
-    Wrapper(server::storage_with(format!("{name} wrapped"), "").await)
+    // The options are the opposite of the main suite's.
+    Wrapper(server::storage_with(format!("{name} wrapped"), "&lockattr_fast_sharing=true").await)
 }
 
 lockattr::conformance! {

@@ -93,9 +93,9 @@ pub(crate) fn apply_request(
     // back.
     entries.retain(|entry| now < entry.expires && entry.expires <= after(WAITLIST_ENTRY_TTL * 2));
     // Drop waiters that were already granted the key: they remove their own entries only later, in the background.
-    let is_served = |entry: &WaitlistEntry| {
-        lock.owner.into_iter().chain(lock.last_owner).any(|owner| entry.id.matches_owner(owner))
-    };
+    let mut served = group::owners(lock, at.now);
+    served.extend(lock.owner.into_iter().chain(lock.last_owner));
+    let is_served = |entry: &WaitlistEntry| served.iter().any(|owner| entry.id.matches_owner(*owner));
     entries.retain(|entry| entry.id == request.id || !is_served(entry));
     entries.sort_unstable();
     let before = entries.clone();

@@ -8,7 +8,9 @@ use sqlx::postgres::{PgConnectOptions, PgPool, Postgres};
 use super::{PostgresState, PostgresStore, queries, url};
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
-use crate::store::support::sql::{ParsedUrl, SettingsSource, SqlOptions, SqlStore, ignored_parameter_values};
+use crate::store::support::sql::{
+    ParsedUrl, PostgresFlags, SettingsSource, SqlOptions, SqlStore, ignored_parameter_values,
+};
 
 const IDENTIFIER_QUOTE: char = '"';
 
@@ -30,12 +32,12 @@ const IDENTIFIER_QUOTE: char = '"';
 #[must_use]
 pub struct PostgresOptions {
     sql: SqlOptions,
-    notify: bool,
+    postgres: PostgresFlags,
 }
 
 impl Default for PostgresOptions {
     fn default() -> Self {
-        Self { sql: SqlOptions::new(IDENTIFIER_QUOTE), notify: false }
+        Self { sql: SqlOptions::new(IDENTIFIER_QUOTE), postgres: PostgresFlags::default() }
     }
 }
 
@@ -72,7 +74,17 @@ impl PostgresOptions {
     ///
     /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/postgres/index.html#waiting
     pub fn notify(mut self, notify: bool) -> Self {
-        self.notify = notify;
+        self.postgres.notify = notify;
+        self
+    }
+
+    /// Lets readers and permit holders join and leave a key without conflicts, which is several times faster on a busy
+    /// key. Off by default. Enable it in all processes that use such a key, once they run 0.1.6 or later: the others
+    /// may get no turn. See the [guide].
+    ///
+    /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/recipes/lock_types/index.html#busy-shared-keys
+    pub fn fast_sharing(mut self, is_on: bool) -> Self {
+        self.postgres.fast_sharing = is_on;
         self
     }
 
@@ -120,7 +132,11 @@ impl PostgresOptions {
         PostgresStore(SqlStore::new(
             self.sql,
             settings,
-            PostgresState { notifies_on_release: self.notify, ..PostgresState::default() },
+            PostgresState {
+                notifies_on_release: self.postgres.notify,
+                fast_sharing: self.postgres.fast_sharing,
+                ..PostgresState::default()
+            },
         ))
     }
 
@@ -163,10 +179,10 @@ impl PostgresOptions {
     /// Applies the URL's `lockattr_` parameters to these options, and parses the rest for the driver. Errors must not
     /// repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn parse_url(&mut self, url: &str) -> Result<ParsedUrl<PgConnectOptions>, String> {
-        let accepted = "`lockattr_migrate=` and `lockattr_notify=` with `true` or `false`, `lockattr_table=name`, \
-                        `lockattr_password_file=path`, and the driver's own, such as `sslmode=`";
+        let accepted = "`lockattr_migrate=`, `lockattr_notify=` and `lockattr_fast_sharing=` with `true` or `false`, \
+                        `lockattr_table=name`, `lockattr_password_file=path`, and the driver's own, such as `sslmode=`";
         url::parse(
-            &self.sql.apply_and_strip_lockattr_parameters(url, Some(&mut self.notify), accepted)?,
+            &self.sql.apply_and_strip_lockattr_parameters(url, Some(&mut self.postgres), accepted)?,
             &self.sql.table,
         )
     }
@@ -183,7 +199,7 @@ mod tests {
         let read = options.parse_url(url).unwrap().host_options.remove(0);
         assert_eq!((read.get_host(), read.get_port(), read.get_database()), ("host", 7000, Some("app")));
         assert_eq!(
-            (options.sql.migrate, options.notify, options.sql.table.quoted()),
+            (options.sql.migrate, options.postgres.notify, options.sql.table.quoted()),
             (true, true, "\"a\".\"b\"")
         );
         let read = options

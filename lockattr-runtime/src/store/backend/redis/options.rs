@@ -67,6 +67,16 @@ impl RedisOptions {
         self
     }
 
+    /// Lets readers and permit holders join and leave a key without conflicts, which is several times faster on a busy
+    /// key. Off by default. Enable it in all processes that use such a key, once they run 0.1.6 or later: the others
+    /// may get no turn. See the [guide].
+    ///
+    /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/recipes/lock_types/index.html#busy-shared-keys
+    pub fn fast_sharing(mut self, is_on: bool) -> Self {
+        self.config.fast_sharing = is_on;
+        self
+    }
+
     /// Calls `give` for the credentials of each new connection, to support rotating passwords and expiring tokens.
     ///
     /// `give` runs on the store's background thread, and must not block. It times out
@@ -187,11 +197,13 @@ impl RedisOptions {
 
 impl fmt::Debug for RedisOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Config { allow_eviction, retention, replicas, credentials_provider: giver } = &self.config;
+        let Config { allow_eviction, retention, replicas, fast_sharing, credentials_provider: giver } =
+            &self.config;
         f.debug_struct("RedisOptions")
             .field("allow_eviction", allow_eviction)
             .field("retention", retention)
             .field("replicas", replicas)
+            .field("fast_sharing", fast_sharing)
             .field("giver", giver)
             .finish()
     }

@@ -1,6 +1,7 @@
 //! Encodes a group as a string: one line for the group, and one per member. Times are nanoseconds on the store's clock.
 //!
-//! Invariant: encoding round-trips, and no other string decodes as a group.
+//! Invariant: encoding round-trips, and no other string decodes as a group. The stores that apply an `edit` read the first
+//! line, and each member's owner, expiry and TTL.
 
 use std::fmt::Write as _;
 use std::num::NonZeroU32;
@@ -21,13 +22,17 @@ pub(super) fn is_group(label: &str) -> bool {
     label.starts_with(LABEL_PREFIX)
 }
 
-pub(crate) fn encode(group: &Group) -> String {
+/// The first line, without the former members.
+pub(super) fn encode_head(group: &Group) -> String {
     let permits = match group.mode {
         Mode::Permits(max) => max.get(),
         Mode::Exclusive | Mode::Shared => 0,
     };
-    let mut text =
-        format!("{LABEL_PREFIX}{} {permits} {}", encode_owner(group.owner), group.reserved_until.as_nanos());
+    format!("{LABEL_PREFIX}{} {permits} {}", encode_owner(group.owner), group.reserved_until.as_nanos())
+}
+
+pub(crate) fn encode(group: &Group) -> String {
+    let mut text = encode_head(group);
     // Writing to a string cannot fail.
     for former in &group.former_members {
         let _ = write!(text, " {}", encode_owner(*former));
@@ -68,7 +73,7 @@ fn decode_member(line: &str) -> Option<Member> {
     Some(Member { owner, token, expires, ttl, granted, holder: Arc::new(Holder::new(host, pid, label)) })
 }
 
-fn encode_owner(owner: Owner) -> String {
+pub(super) fn encode_owner(owner: Owner) -> String {
     owner.as_uuid().simple().to_string()
 }
 

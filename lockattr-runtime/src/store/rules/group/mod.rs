@@ -7,6 +7,7 @@
 //! Invariant: as in `rules::ops`, a step depends only on the record, the request and one reading of the clocks.
 
 pub(crate) mod aging;
+pub(crate) mod edit;
 pub(crate) mod encoding;
 
 use std::sync::Arc;
@@ -238,6 +239,12 @@ pub(crate) fn is_group(holder: &Holder) -> bool {
 
 pub(crate) fn is_member(record: &RecordData, owner: Owner, now: Moment) -> bool {
     Group::from_record(record, now).is_some_and(|group| group.member_index(owner).is_some())
+}
+
+/// The owners of the group's members and former members.
+pub(crate) fn owners(record: &RecordData, now: Moment) -> Vec<Owner> {
+    let Some(group) = Group::from_record(record, now) else { return Vec::new() };
+    group.members.iter().filter_map(|member| member.owner).chain(group.former_members).collect()
 }
 
 /// Whether the newest holder, or else the one that left last, runs a release up to 0.1.4.

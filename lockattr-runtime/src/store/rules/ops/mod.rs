@@ -23,7 +23,9 @@ use super::clock::ClockReading;
 use super::group;
 use super::record_data::{MAX_TOKEN, RecordData};
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode, Released, Remark, Renewed, Turn, Waiting};
+use crate::lease::{
+    Acquired, FencingToken, Forced, Lease, Mode, Owner, Released, Remark, Renewed, Turn, Waiting,
+};
 
 /// An event that the store publishes to its watches after writing the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +61,11 @@ pub(crate) trait Rule: Copy + Send + Sync {
 
     fn response_depends_on(_response: &Self::Response) -> ResponseDependsOn {
         ResponseDependsOn::Record
+    }
+
+    /// The owner whose lease the request grants or renews.
+    fn member(self) -> Option<Owner> {
+        None
     }
 
     /// The response while an application transaction pins the record. `None` if the request must be retried.
@@ -124,6 +131,10 @@ impl Rule for Acquire<'_> {
         } else {
             ResponseDependsOn::Record
         }
+    }
+
+    fn member(self) -> Option<Owner> {
+        Some(self.0.owner)
     }
 
     /// The holder keeps the key until its transaction ends, even if its lease has expired.
@@ -281,6 +292,10 @@ impl Rule for Renew<'_> {
 
     fn response_depends_on(response: &Renewed) -> ResponseDependsOn {
         if *response == Renewed::Lost { ResponseDependsOn::Record } else { ResponseDependsOn::Clock }
+    }
+
+    fn member(self) -> Option<Owner> {
+        Some(self.0.owner)
     }
 }
 

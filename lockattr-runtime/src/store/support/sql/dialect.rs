@@ -6,10 +6,11 @@ use std::time::Duration;
 use super::{QueryError, RecordRow, SqlDriver, SqlStore, TableName};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Released};
-use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
+use crate::store::adapter::cas::{Edits, FastPathAcquireResult, Snapshot};
 use crate::store::adapter::collector::Candidates;
 use crate::store::adapter::dispatched;
 use crate::store::contract::{Audit, Feature, Finding, Level, WaitlistRequest, WaitlistStatus, Watch};
+use crate::store::rules::group::edit::Edit;
 use crate::store::rules::ops::WatchEvent;
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{Batch, BatchKind, BatchResult};
@@ -58,6 +59,19 @@ pub(crate) trait Dialect: SqlDriver {
     fn row_version(row: &Self::Row, decoded: &RecordRow) -> StoreResult<Version>;
 
     fn to_store_error(store: &SqlStore<Self>, failed: QueryError) -> impl Future<Output = StoreError> + Send;
+
+    fn edits(_store: &SqlStore<Self>) -> Edits {
+        Edits::Never
+    }
+
+    fn edit_group(
+        _store: &SqlStore<Self>,
+        _key: &str,
+        _edit: &Edit<'_>,
+        _event: Option<&WatchEvent>,
+    ) -> impl Future<Output = StoreResult<Option<u64>>> + Send {
+        async { Ok(None) }
+    }
 
     /// Checks that the server accepts writes and has a compatible table.
     fn check_server_and_table(store: &SqlStore<Self>) -> impl Future<Output = StoreResult<()>> + Send;

@@ -23,7 +23,7 @@ pub(crate) mod url;
 pub(crate) use self::dialect::{Dialect, ListQuery, StoreResult, Version, finding_for_failed_check};
 pub(crate) use self::driver::{QueryError, Reread, SqlDriver};
 pub(crate) use self::login::{ParsedUrl, SettingsSource};
-pub(crate) use self::options::SqlOptions;
+pub(crate) use self::options::{PostgresFlags, SqlOptions};
 pub(crate) use self::pool::Pool;
 pub(crate) use self::rows::{RecordRow, capped_micros, hex_encode, to_unix_micros};
 pub(crate) use self::store::SqlStore;

@@ -14,6 +14,13 @@ pub(crate) struct SqlOptions {
     identifier_quote: char,
 }
 
+/// The URL parameters that MySQL lacks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PostgresFlags {
+    pub(crate) notify: bool,
+    pub(crate) fast_sharing: bool,
+}
+
 impl SqlOptions {
     pub(crate) fn new(quote: char) -> Self {
         Self { table: TableName::default(quote), migrate: false, credentials: None, identifier_quote: quote }
@@ -24,19 +31,20 @@ impl SqlOptions {
         Ok(())
     }
 
-    /// Applies the URL's `lockattr_` parameters, and returns the URL without them. `notify` is `None` if the dialect
-    /// has no notifications. `accepted` lists the valid parameters, for error messages.
+    /// Applies the URL's `lockattr_` parameters, and returns the URL without them. `accepted` lists
+    /// the valid parameters, for error messages.
     pub(crate) fn apply_and_strip_lockattr_parameters(
         &mut self,
         url: &str,
-        mut notify: Option<&mut bool>,
+        mut postgres: Option<&mut PostgresFlags>,
         accepted: &str,
     ) -> Result<String, String> {
         let (for_driver, ours) = extract_lockattr_parameters(&resolve_scheme_alias(url))?;
         for (name, value) in ours {
-            match (name.as_str(), value.parse(), &mut notify) {
+            match (name.as_str(), value.parse(), &mut postgres) {
                 ("lockattr_migrate", Ok(flag), _) => self.migrate = flag,
-                ("lockattr_notify", Ok(flag), Some(notify)) => **notify = flag,
+                ("lockattr_notify", Ok(flag), Some(postgres)) => postgres.notify = flag,
+                ("lockattr_fast_sharing", Ok(flag), Some(postgres)) => postgres.fast_sharing = flag,
                 ("lockattr_table", ..) => self.set_table(&value)?,
                 (password_file::PARAMETER, ..) => self.credentials = Some(password_file::provider(&value)?),
                 _ => return Err(unknown_or_invalid_parameter_error(url, &name, accepted)),

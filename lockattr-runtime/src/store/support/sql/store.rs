@@ -14,7 +14,7 @@ use crate::error::{LockError, Step};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
 };
-use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, KeyMutexes, Snapshot};
+use crate::store::adapter::cas::{CasBackend, CasResult, Edits, FastPathAcquireResult, KeyMutexes, Snapshot};
 use crate::store::adapter::collector::Collector;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
@@ -22,6 +22,7 @@ use crate::store::contract::{
     Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
 };
 use crate::store::dispatch::Dispatcher;
+use crate::store::rules::group::edit::Edit;
 use crate::store::rules::ops::{ResponseDependsOn, WatchEvent};
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{
@@ -191,6 +192,19 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
         event: Option<&WatchEvent>,
     ) -> StoreResult<CasResult> {
         self.to_cas_result(D::replace_if_unchanged(self, key, snapshot, after, event).await).await
+    }
+
+    fn edits(&self) -> Edits {
+        D::edits(self)
+    }
+
+    async fn edit_group(
+        &self,
+        key: &str,
+        edit: &Edit<'_>,
+        event: Option<&WatchEvent>,
+    ) -> StoreResult<Option<u64>> {
+        D::edit_group(self, key, edit, event).await
     }
 
     async fn acquire_fast_path(&self, lease: &Lease) -> StoreResult<FastPathAcquireResult<Version>> {

@@ -1,18 +1,21 @@
 //! Acquires or releases several keys atomically.
 
-use std::collections::BTreeMap;
+use std::fmt::Write as _;
 use std::sync::Arc;
 
 use sqlx::postgres::Postgres;
 
-use super::{begin_sql_for_current_priority, replace_if_unchanged_sql};
+use super::edit::edit_group_sql;
+use super::{begin_sql_for_current_priority, decode_token, replace_if_unchanged_sql};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease};
-use crate::store::adapter::cas::{CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts_error};
+use crate::store::adapter::cas::{
+    CasBackend as _, CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts_error,
+};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::{self, Acquire, Rule as _, WatchEvent};
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::sql::{SqlStore, Version};
+use crate::store::support::sql::{SqlDriver as _, SqlStore, Version};
 
 impl SqlStore<Postgres> {
     /// Runs `rule` on the records of several keys: reads all in one request, and replaces all or none in another.
@@ -24,39 +27,55 @@ impl SqlStore<Postgres> {
         while_pinned: impl Fn(&[Snapshot<Version>]) -> Option<T> + Sync,
     ) -> Result<T, StoreError> {
         let keys: Vec<_> = leases.iter().map(|lease| &*lease.key).collect();
-        for _ in 0..MAX_CAS_ATTEMPTS {
+        for tries in 1..=MAX_CAS_ATTEMPTS {
             let snapshots = self.read_snapshots(&keys).await?;
             let at = snapshots.last().map(|snapshot| snapshot.at).unwrap_or_default();
-            let mut records: Vec<_> = snapshots.iter().map(|snapshot| snapshot.record.clone()).collect();
+            let mut before: Vec<_> = snapshots.iter().map(|snapshot| snapshot.record.clone()).collect();
+            let mut records = before.clone();
             let (response, events) = rule(&mut records, at)?;
             // Write a repeated grant again although its records are unchanged, because the first write may not have
             // reached the synchronous replicas. See `must_write_unchanged_record`.
             let writes_all = is_grant(&response);
-            let changes = leases
-                .iter()
-                .zip(&snapshots)
-                .zip(&records)
-                .filter(|((_, snapshot), after)| writes_all || snapshot.record != **after);
-            let statements = changes.map(|((lease, snapshot), after)| {
-                let notifies = self.state.notifies_on_release && events.contains(&WatchEvent::Freed(Arc::clone(&lease.key)));
-                // If another caller has changed this record, the statement casts a message to `int`. That fails, and so
-                // rolls back the writes to the other keys.
-                let text = format!(
-                    "with done as ({}) select (case when count(*) = 1 then '1' else 'lockattr: another caller was faster \
-                     with one of several keys, so it tries again' end)::int from done; ",
-                    replace_if_unchanged_sql(&self.table, &lease.key, snapshot, after, notifies)
-                );
-                (&lease.key, text)
-            });
-            // Writing in key order prevents deadlocks between callers.
-            let statements: BTreeMap<_, _> = statements.collect();
-            if statements.is_empty() {
+            let mut changed: Vec<_> =
+                (0..keys.len()).filter(|&n| writes_all || before[n] != records[n]).collect();
+            if changed.is_empty() {
                 return Ok(response);
             }
-            let text = statements
-                .into_values()
-                .fold(begin_sql_for_current_priority(), |message, text| message + &text);
-            match self.to_cas_result(self.write_durably(text).await.map(|rows| !rows.is_empty())).await? {
+            // Writing in key order prevents deadlocks between callers.
+            changed.sort_by_key(|&n| keys[n]);
+            let mut text = begin_sql_for_current_priority();
+            let mut joins = Vec::new();
+            for (row, n) in changed.into_iter().enumerate() {
+                let Lease { key, owner, .. } = &leases[n];
+                let notifies =
+                    self.state.notifies_on_release && events.contains(&WatchEvent::Freed(Arc::clone(key)));
+                let write = match self.edits().plan(&snapshots[n], &records[n], Some(*owner), tries) {
+                    Some(edit) => {
+                        joins.extend(edit.joiner.map(|joiner| (row, n, joiner.tokens)));
+                        edit_group_sql(&self.table, key, &edit, notifies)
+                    }
+                    None => replace_if_unchanged_sql(&self.table, key, &snapshots[n], &records[n], notifies),
+                };
+                // If another caller has changed this record, the statement casts a message to `int`. That fails, and so
+                // rolls back the writes to the other keys.
+                let _ = write!(
+                    text,
+                    "with done as ({write}) select max(token) as token, (case when count(*) = 1 then '1' else \
+                     'lockattr: another caller was faster with one of several keys, so it tries again' end)::int from done; "
+                );
+            }
+            let written = self.write_durably(text).await;
+            if let Ok(rows) = &written
+                && !joins.is_empty()
+            {
+                // The same step again, for a response with the tokens that the server has issued.
+                for (row, n, tokens) in joins {
+                    let row = rows.get(row).ok_or_else(Postgres::unexpected_response_error)?;
+                    before[n].token = decode_token(row)? - tokens;
+                }
+                return Ok(rule(&mut before, at)?.0);
+            }
+            match self.to_cas_result(written.map(|rows| !rows.is_empty())).await? {
                 CasResult::Written => return Ok(response),
                 CasResult::Conflict => {}
                 CasResult::Pinned(error) => return while_pinned(&snapshots).ok_or(error),

@@ -5,6 +5,7 @@
 
 mod batch;
 mod durability;
+mod edit;
 mod many;
 mod waitlist;
 
@@ -21,12 +22,13 @@ use super::queries::{
 use super::{error, watch};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Owner, Released};
-use crate::store::adapter::cas::{FastPathAcquireResult, Snapshot};
+use crate::store::adapter::cas::{Edits, FastPathAcquireResult, Snapshot};
 use crate::store::adapter::collector::Candidates;
 use crate::store::adapter::dispatched::{self, common_owner};
 use crate::store::adapter::waitlist::WAITLIST_KEY_PREFIX;
 use crate::store::contract::{Audit, Feature, WaitlistRequest, WaitlistStatus, Watch};
 use crate::store::dispatch::Priority;
+use crate::store::rules::group::edit::Edit;
 use crate::store::rules::ops::{self, WatchEvent};
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
@@ -182,6 +184,21 @@ impl Dialect for Postgres {
         Ok(!rows?.is_empty())
     }
 
+    fn edits(store: &SqlStore<Self>) -> Edits {
+        Edits::with_fast_sharing(store.state.fast_sharing)
+    }
+
+    async fn edit_group(
+        store: &SqlStore<Self>,
+        key: &str,
+        edit: &Edit<'_>,
+        event: Option<&WatchEvent>,
+    ) -> StoreResult<Option<u64>> {
+        let sql =
+            edit::edit_group_sql(&store.table, key, edit, store.state.notifies_on_release && event.is_some());
+        write(store, begin_sql_for_current_priority() + &sql).await?.last().map(decode_token).transpose()
+    }
+
     async fn acquire_fast_path_unbatched(
         store: &SqlStore<Self>,
         lease: &Lease,
@@ -269,6 +286,10 @@ impl Dialect for Postgres {
     }
 }
 
+fn decode_token(row: &PgRow) -> StoreResult<u64> {
+    row.try_get("token").map(i64::unsigned_abs).map_err(Postgres::undecodable_response_error)
+}
+
 async fn write(store: &SqlStore<Postgres>, statements: String) -> StoreResult<Vec<PgRow>> {
     match store.write_durably(statements).await {
         Ok(rows) => Ok(rows),
@@ -329,7 +350,7 @@ fn replace_if_unchanged_sql(
         let (names, values) = (names.join(", "), values.join(", "));
         return format!(
             "insert into {table} (lock_key, {names}) values ({key}, {values}) \
-             on conflict (lock_key) do nothing returning 1 as done"
+             on conflict (lock_key) do nothing returning token"
         );
     };
     let values = values.map(|(name, value)| format!("{name} = {value}")).join(", ");
@@ -337,7 +358,7 @@ fn replace_if_unchanged_sql(
         "update {table} l set {values} where l.lock_key = {key} and l.xmin = '{version}'::xid and l.token = {token} \
          and l.owner is not distinct from {owner} \
          and (extract(epoch from l.expires_at) * 1000000)::bigint is not distinct from {expires} \
-         returning 1 as done{}",
+         returning l.token{}",
         queries::notify_clause(notifies),
         token = snapshot.record.token,
         owner = owner(snapshot.record.owner),

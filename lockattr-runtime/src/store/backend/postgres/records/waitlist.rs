@@ -1,4 +1,4 @@
-//! Reads a key's waitlist, and appends a new waiter to it in the same message.
+//! Reads a key's waitlist, and adds or removes a waiter in the same message.
 //!
 //! Compatibility: lockattr 0.1.3 also stores a note in the `host` column of the waitlist's row, and an extra row for
 //! each waiter that asks to be granted the key on release. Those rows are never held, so `list` omits them and
@@ -33,6 +33,9 @@ pub(super) async fn update(
     if request.is_contended && request.arrival.is_none() {
         message += &append_waiter_sql(&store.table, &list, lease.mode, request);
     }
+    if request.is_cleanup && store.state.fast_sharing && lease.mode != Mode::Exclusive {
+        message += &remove_waiter_sql(&store.table, &list, request);
+    }
     message += &select_by_keys_sql(&store.table, &[&lease.key, &list]);
     let snapshots = store
         .query_or_store_error(message)
@@ -60,5 +63,16 @@ fn append_waiter_sql(table: &TableName, list: &str, mode: Mode, request: Waitlis
         table = table.quoted(),
         list = text_literal(list),
         max_bytes = ENTRY_BYTES * (MAX_WAITLIST_ENTRIES - 1),
+    )
+}
+
+/// Builds SQL that removes a waiter's entry. Like an append, it conflicts with nothing.
+fn remove_waiter_sql(table: &TableName, list: &str, request: WaitlistRequest) -> String {
+    format!(
+        "update {table} set label = trim(regexp_replace(label, '{entry}', '')), idle_since = {CLOCK} \
+         where lock_key = {list} and label ~ '{entry}'; ",
+        table = table.quoted(),
+        list = text_literal(list),
+        entry = format_args!("(^| )[0-9a-f]+:0*{:x}:[^ ]*", request.id.0),
     )
 }

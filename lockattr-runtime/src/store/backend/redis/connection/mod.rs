@@ -21,7 +21,7 @@ use super::queries::Script;
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::rt::sync::Mutex;
-use crate::store::adapter::cas::KeyMutexes;
+use crate::store::adapter::cas::{Edits, KeyMutexes};
 use crate::store::adapter::collector::Collector;
 use crate::store::support::tls;
 
@@ -32,6 +32,7 @@ pub(crate) struct StoreConnection {
     pub(super) node: Arc<Node>,
     cluster: Option<Arc<Cluster>>,
     pub(super) cas_locks: KeyMutexes,
+    pub(super) edits: Edits,
     pub(super) collector: Collector<Arc<str>>,
     /// The prefixes of the lockers that have used minimum holds or windows.
     pub(super) job_prefixes: Mutex<BTreeSet<String>>,
@@ -42,6 +43,7 @@ impl StoreConnection {
         if endpoint.skips_tls_verification() {
             tls::warn_unverified();
         }
+        let edits = Edits::with_fast_sharing(config.fast_sharing);
         let (node, cluster) = match &endpoint.topology {
             Topology::Single => (endpoint.new_node(Arc::new(FixedAddressDiscovery), &config), None),
             Topology::Sentinel(sentinels) => (endpoint.new_node(sentinels.clone(), &config), None),
@@ -55,6 +57,7 @@ impl StoreConnection {
             node,
             cluster,
             cas_locks: KeyMutexes::default(),
+            edits,
             collector: Collector::default(),
             job_prefixes: Mutex::default(),
         })

@@ -25,7 +25,9 @@ impl Script {
 
     /// Whether this script can grant a lock to its caller.
     pub(super) fn is_acquisition_script(&self) -> bool {
-        [&ACQUIRE, &JOIN, &REPLACE_TO_GRANT].iter().any(|script| std::ptr::eq(self, LazyLock::force(script)))
+        [&ACQUIRE, &JOIN, &REPLACE_TO_GRANT, &EDIT_TO_GRANT]
+            .iter()
+            .any(|script| std::ptr::eq(self, LazyLock::force(script)))
     }
 
     /// The name of the Redis command that the script calls on `line`. The first line is 1.
@@ -59,12 +61,14 @@ scripts! {
     FORCE_RELEASE: "lua/now.lua" "lua/keep.lua" "lua/free.lua" "lua/force.lua";
     READ_RECORDS: "lua/now.lua" "lua/look.lua";
     REPLACE: "lua/now.lua" "lua/keep.lua" "lua/free.lua" "lua/replace.lua";
+    EDIT: "lua/now.lua" "lua/keep.lua" "lua/edit.lua";
     COLLECT: "lua/now.lua" "lua/collect.lua";
 }
 
 /// The same source as [`REPLACE`], used for writes that add a holder. It is a separate static so that
 /// `is_acquisition_script`, which compares addresses, can tell the two uses apart.
 pub(super) static REPLACE_TO_GRANT: LazyLock<Script> = LazyLock::new(|| Script::new(&REPLACE.body));
+pub(super) static EDIT_TO_GRANT: LazyLock<Script> = LazyLock::new(|| Script::new(&EDIT.body));
 
 /// The script that runs a batch of acquisitions and releases. It handles the common cases inline, and calls the
 /// single-request scripts, which it embeds in a Lua function, for all other cases.

@@ -13,12 +13,13 @@ use uuid::Uuid;
 use super::codec::{self, append_key_count_and_keys, as_array, unexpected_response_error};
 use super::connection::StoreConnection;
 use super::connection::transport::node::Node;
-use super::queries::{READ_RECORDS, REPLACE, REPLACE_TO_GRANT};
+use super::queries::{EDIT, EDIT_TO_GRANT, READ_RECORDS, REPLACE, REPLACE_TO_GRANT};
 use crate::error::StoreError;
 use crate::lease::{Owner, Record};
-use crate::store::adapter::cas::{CasBackend, CasResult, KeyMutexes, Snapshot};
+use crate::store::adapter::cas::{CasBackend, CasResult, Edits, KeyMutexes, Snapshot};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
+use crate::store::rules::group::edit::{Edit, MAX_FORMER_BYTES};
 use crate::store::rules::ops::{ResponseDependsOn, WatchEvent};
 use crate::store::rules::queue::GrantQueue;
 use crate::store::rules::record_data::RecordData;
@@ -187,7 +188,9 @@ impl CasBackend for Records<'_> {
 
     /// Renewals and writers' reservations go first. So would earlier releases, which never pause.
     fn backs_off_after_conflict(&self, rejected: &Snapshot<Self::Version>) -> bool {
-        self.is_reader && !group::was_last_granted_to_earlier_release(&rejected.record, rejected.at.now)
+        self.is_reader
+            && self.edits() != Edits::Always
+            && !group::was_last_granted_to_earlier_release(&rejected.record, rejected.at.now)
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {
@@ -204,6 +207,40 @@ impl CasBackend for Records<'_> {
             _ => Vec::new(),
         });
         Ok(Snapshot { record: records.pop().flatten().unwrap_or_default(), version, at })
+    }
+
+    fn edits(&self) -> Edits {
+        self.connection.edits
+    }
+
+    async fn edit_group(
+        &self,
+        key: &str,
+        edit: &Edit<'_>,
+        event: Option<&WatchEvent>,
+    ) -> Result<Option<u64>, StoreError> {
+        let joiner = edit.joiner.unwrap_or_default();
+        let fill = |command: &mut Cmd, node: &Node| {
+            append_key_count_and_keys(command, [key]);
+            node.append_retention_and_release_channel(command);
+            codec::append_owner(command, edit.owner);
+            command.arg(&edit.head).arg(&edit.new_head).arg(&edit.former).arg(MAX_FORMER_BYTES);
+            command.arg(edit.added.iter().flat_map(|line| ["\n", line]).collect::<String>()).arg(edit.limit);
+            command.arg(joiner.owner).arg(joiner.tokens).arg(joiner.rest);
+            command.arg(edit.after.token).arg(moment_to_micros(edit.after.granted));
+            command.arg(u8::from(event.is_some()));
+            for line in &edit.removed {
+                command.arg(format!("\n{line}"));
+            }
+        };
+        let script = if edit.joiner.is_some() { &EDIT_TO_GRANT } else { &EDIT };
+        let response = self.connection.run_script(key, script, fill).await?;
+        let Value::Int(token) = response.value else { return Err(unexpected_response_error()) };
+        // As in `compare_and_swap`, a release waits for the replicas only if it leaves a minimum hold.
+        if token > 0 && (edit.joiner.is_some() || edit.added.len() >= edit.removed.len()) {
+            response.wait_for_replicas(edit.after.ttl).await?;
+        }
+        Ok((token > 0).then_some(token.unsigned_abs()))
     }
 
     async fn compare_and_swap(

@@ -5,7 +5,7 @@ mod remarks;
 mod requests;
 
 use super::*;
-use crate::lease::{AcquiredMany, Owner, RecordState};
+use crate::lease::{AcquiredMany, RecordState};
 use crate::time::Moment;
 
 const SECOND: Duration = Duration::from_secs(1);

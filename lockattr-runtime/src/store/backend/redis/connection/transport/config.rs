@@ -13,5 +13,6 @@ pub(crate) struct Config {
     pub(crate) allow_eviction: bool,
     pub(crate) retention: Option<Duration>,
     pub(crate) replicas: u32,
+    pub(crate) fast_sharing: bool,
     pub(crate) credentials_provider: Option<CredentialsProvider>,
 }
