@@ -49,6 +49,10 @@ impl Bar {
 
 pub(crate) fn write(panels: &[Panel], directory: &Path) -> Result<(), Failure> {
     let Some(lines) = panels.iter().map(|panel| panel.bars.len() + 4).max() else { return Ok(()) };
+    // The two panels of a workload share a row.
+    let mut panels: Vec<_> = panels.chunk_by(|one, next| one.title == next.title).collect();
+    panels.sort_by_key(|workload| workload.len() < COLUMNS);
+    let panels: Vec<_> = panels.into_iter().flatten().collect();
     let height = u32::try_from(lines)? * LINE.unsigned_abs();
     let rows = panels.len().div_ceil(COLUMNS);
     let size = (WIDTH * u32::try_from(COLUMNS)?, height * u32::try_from(rows)?);

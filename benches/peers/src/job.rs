@@ -13,11 +13,18 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
+/// The number of holders of a read lock.
+pub const READERS: u32 = u32::MAX;
+
 /// One worker's part in a round. Instants are those of [`now`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Job {
     /// The key to lock.
     pub key: String,
+    /// How many tasks may hold the key at once. Above one, it needs `wait`. Rust workers only.
+    pub holders: u32,
+    /// The worker's number in its round.
+    pub process: usize,
     /// Whether each task has a separate key, which begins with `key`.
     pub own_keys: bool,
     /// Whether each section appends its number to the task's key, so that the store has never seen it.

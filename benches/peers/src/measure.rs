@@ -109,17 +109,18 @@ impl Round {
         self.sections.len()
     }
 
-    /// How often a task acquired the lock while another still considered it held.
+    /// How often a task acquired the lock while all that may hold it still considered it held.
     pub(crate) fn overlaps(&self) -> usize {
         if self.workload.is_alone() {
             return 0;
         }
-        let mut free = BTreeMap::new();
+        let mut inside = BTreeMap::<u64, Vec<u64>>::new();
         let mut overlaps = 0;
         for section in &self.sections {
-            let free = free.entry(self.key(section)).or_insert(0);
-            overlaps += usize::from(section.entered < *free);
-            *free = self.left(section).max(*free);
+            let ends = inside.entry(self.key(section)).or_default();
+            ends.retain(|end| section.entered < *end);
+            overlaps += usize::from(ends.len() >= self.workload.holders as usize);
+            ends.push(self.left(section));
         }
         overlaps
     }

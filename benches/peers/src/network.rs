@@ -21,6 +21,8 @@ use crate::servers::proxy;
 pub(crate) const NEAR: Duration = Duration::from_micros(200);
 /// The round trip between the zones of a region.
 pub(crate) const FAR: Duration = Duration::from_millis(2);
+/// The round trip between nearby regions.
+pub(crate) const DISTANT: Duration = Duration::from_millis(10);
 
 /// Starts a proxy on its own thread, where it runs until the process exits.
 pub(crate) fn start(upstream: SocketAddr, delay: Duration) -> io::Result<SocketAddr> {

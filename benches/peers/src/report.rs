@@ -32,14 +32,18 @@ pub(crate) fn write(results: &Results, directory: &Path) -> Result<(), Failure> 
     fs::create_dir_all(directory)?;
     fs::write(directory.join("README.md"), text(results))?;
     let charted = workload::ALL.iter().filter(|workload| CHARTED.contains(&workload.name));
-    let panels: Vec<_> =
-        charted.filter_map(|workload| Some(panel(workload, results.workloads.get(workload.name)?))).collect();
+    let mut panels = Vec::new();
+    for workload in charted {
+        let Some(measured) = results.workloads.get(workload.name) else { continue };
+        panels.extend(
+            workload.charted_measures().into_iter().map(|measure| panel(workload, measured, measure)),
+        );
+    }
     chart::write(&panels, directory)
 }
 
-/// The first measure of a workload, best library first.
-fn panel(workload: &Workload, measured: &Measured) -> Panel {
-    let measure = workload.measures[0];
+/// The best library comes first.
+fn panel(workload: &Workload, measured: &Measured, measure: Measure) -> Panel {
     let mut bars: Vec<_> = measured
         .rows
         .iter()
@@ -59,8 +63,11 @@ pub(crate) fn overview(results: &Results) -> String {
             results.workloads.values().map(|measured| field(&measured.setting)).collect();
         Vec::from_iter(values).join(separator)
     };
+    let ours =
+        results.workloads.values().flat_map(|measured| &measured.rows).filter(|row| row.library == OURS);
+    let versions = Vec::from_iter(ours.map(|row| &*row.version).collect::<BTreeSet<_>>()).join(" and ");
     format!(
-        "{LEGEND}\n\nMeasured on {}, on {}. The idle proxies added {} ms, and {} ms.\nServers: {}.\n\n\
+        "{LEGEND}\n\nMeasured with lockattr {versions} on {}, on {}. The idle proxies added {} ms, and {} ms.\nServers: {}.\n\n\
          ![Overview][overview]\n\n[overview]: overview.svg\n",
         all(|setting| &setting.date, " and "),
         all(|setting| &setting.machine, " or "),
@@ -86,8 +93,8 @@ pub(crate) fn table(workload: &Workload, measured: &Measured) -> String {
     let mut text = table_head(workload, "library | language");
     let competes = |row: &Row| library(row).is_some_and(|library| library.waits);
     for row in &measured.rows {
-        write!(text, "| {} | {} |", format!("{} {}", row.library, row.version).trim_end(), language(row))
-            .ok();
+        let version = if row.library == OURS { "" } else { &row.version };
+        write!(text, "| {} | {} |", format!("{} {version}", row.library).trim_end(), language(row)).ok();
         if let Some(reason) = &row.skip_reason {
             writeln!(text, " skipped: {reason} |").ok();
             continue;

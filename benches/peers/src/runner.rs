@@ -91,6 +91,8 @@ impl Workers {
             let late = Duration::from_micros(fastrand::u64(0..=micros(crew.spread)));
             let job = Job {
                 key: format!("peers-{from}"),
+                holders: workload.holders,
+                process: number,
                 own_keys: crew.own_keys,
                 new_keys: crew.new_keys,
                 tasks: crew.tasks,

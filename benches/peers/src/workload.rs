@@ -39,6 +39,8 @@ pub(crate) struct Workload {
     /// The first measure is the one to compare libraries by.
     pub(crate) measures: &'static [Measure],
     pub(crate) crews: &'static [Crew],
+    /// How many tasks may hold a key at once. Readers have [`READERS`](lockattr_peers::job::READERS).
+    pub(crate) holders: u32,
     pub(crate) expiry: Duration,
     pub(crate) lasts: Duration,
     /// The initial part of a round, which is excluded from rates.
@@ -71,6 +73,13 @@ impl Workload {
     pub(crate) fn outlives(&self) -> bool {
         self.crews.iter().any(|crew| crew.section > self.expiry)
             || self.signals.iter().any(|(_, _, signal)| *signal == Signal::CONT)
+    }
+
+    /// The measures to chart. A high rate on a contended key can hide that some callers starve.
+    pub(crate) fn charted_measures(&self) -> Vec<Measure> {
+        let pair = [Measure::Rate, Measure::LongestWait];
+        let is_pair = pair.iter().all(|measure| self.measures.contains(measure));
+        if is_pair { pair.to_vec() } else { vec![self.measures[0]] }
     }
 
     pub(crate) fn contenders(&self) -> u64 {
@@ -110,6 +119,7 @@ pub(crate) const CONTENDED: Workload = Workload {
         Measure::LongestWait,
     ],
     crews: &[],
+    holders: 1,
     expiry: ms(10_000),
     lasts: ms(1000),
     warm_up: Duration::ZERO,

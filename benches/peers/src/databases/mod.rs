@@ -56,8 +56,10 @@ pub(crate) fn run(common: &crate::Options, options: &Options) -> Result<(), Fail
         println!("Measuring {}", setting.server);
         for (_, case, link) in runs {
             let mut libraries = libraries.clone();
-            libraries.retain(|library| library.name != NATIVE || store.has_native_locks());
-            let url = running.url(*link) + if store == Store::Zookeeper { "?fair=true" } else { "" };
+            libraries.retain(|library| {
+                library.name != NATIVE || store.has_native_locks(case.workload.holders > 1)
+            });
+            let url = running.url(*link) + store.url_suffix();
             let comparison = Comparison {
                 libraries: &libraries,
                 worker: &worker,

@@ -21,18 +21,21 @@ use crate::servers::{Server, cluster};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Store {
     Postgres,
+    FastPostgres,
     #[value(alias = "mysql")]
     Mariadb,
     Mongodb,
     Sqlite,
     Etcd,
     Zookeeper,
+    Redis,
+    FastRedis,
     Replicas,
     Cluster,
 }
 
 pub(super) enum Running {
-    Server { server: Server, proxy: SocketAddr, replica: Option<Box<Server>> },
+    Server { server: Server, proxy: SocketAddr, distant_proxy: SocketAddr, replica: Option<Box<Server>> },
     File(TempDir),
 }
 
@@ -40,6 +43,9 @@ impl Store {
     pub(super) fn title(self) -> &'static str {
         match self {
             Self::Postgres => "PostgreSQL",
+            Self::FastPostgres => "PostgreSQL, fast",
+            Self::Redis => "Redis",
+            Self::FastRedis => "Redis, fast",
             Self::Mariadb => "MariaDB",
             Self::Mongodb => "MongoDB",
             Self::Sqlite => "SQLite",
@@ -50,13 +56,25 @@ impl Store {
         }
     }
 
-    pub(super) fn has_native_locks(self) -> bool {
-        matches!(self, Self::Postgres | Self::Mariadb | Self::Etcd | Self::Zookeeper)
+    pub(super) fn has_native_locks(self, is_shared: bool) -> bool {
+        matches!(self, Self::Postgres | Self::FastPostgres | Self::Redis | Self::FastRedis)
+            || !is_shared && matches!(self, Self::Mariadb | Self::Etcd | Self::Zookeeper)
+    }
+
+    pub(super) fn url_suffix(self) -> &'static str {
+        match self {
+            Self::FastPostgres => "&lockattr_fast_sharing=true",
+            Self::FastRedis => "?lockattr_fast_sharing=true",
+            Self::Zookeeper => "?fair=true",
+            _ => "",
+        }
     }
 
     pub(super) fn start(self) -> Result<Running, Failure> {
         let server = match self {
-            Self::Postgres => Server::start(Postgres::with(&["max_connections=300"]).migrating()),
+            Self::Postgres | Self::FastPostgres => {
+                Server::start(Postgres::with(&["max_connections=300"]).migrating())
+            }
             Self::Mariadb => {
                 // Restores the server's default sizes, which the tests reduce.
                 let settings =
@@ -67,7 +85,7 @@ impl Store {
             Self::Sqlite => return Ok(Running::File(tempfile::tempdir()?)),
             Self::Etcd => Server::start(Etcd::standalone()?),
             Self::Zookeeper => Server::start(ZooKeeper::standalone().setting("forceSync=yes")),
-            Self::Replicas => Server::start(Redis::default()),
+            Self::Redis | Self::FastRedis | Self::Replicas => Server::start(Redis::default()),
             Self::Cluster => Server::start(cluster::node()?),
         }?;
         let address = server.endpoint.address();
@@ -79,15 +97,24 @@ impl Store {
         } else if self == Self::Replicas {
             replica = Some(Box::new(Server::start(Redis::replica_of(proxy.port()))?));
         }
-        Ok(Running::Server { server, proxy, replica })
+        Ok(Running::Server {
+            server,
+            proxy,
+            distant_proxy: network::start(address, network::DISTANT)?,
+            replica,
+        })
     }
 }
 
 impl Running {
     pub(super) fn url(&self, link: Link) -> String {
         match self {
-            Self::Server { server, proxy, replica } => {
-                let url = if link == Link::Local { server.url() } else { server.url_at(*proxy) };
+            Self::Server { server, proxy, distant_proxy, replica } => {
+                let url = match link {
+                    Link::Local => server.url(),
+                    Link::Delayed => server.url_at(*proxy),
+                    Link::Distant => server.url_at(*distant_proxy),
+                };
                 if replica.is_some() { url + "?replicas=1" } else { url }
             }
             Self::File(directory) => format!("sqlite://{}/locks.db", directory.path().display()),
@@ -107,7 +134,7 @@ impl Running {
             text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().to_owned()
         };
         let version: String = match store {
-            Store::Postgres => {
+            Store::Postgres | Store::FastPostgres => {
                 let mut connection = PgConnection::connect(&url).await?;
                 sqlx::query_scalar("show server_version").fetch_one(&mut connection).await?
             }
@@ -125,10 +152,14 @@ impl Running {
                 client.status().await?.version().to_owned()
             }
             Store::Zookeeper => value(zookeeper::describe(address)?, "Zookeeper version: "),
-            Store::Replicas | Store::Cluster => {
+            Store::Redis | Store::FastRedis | Store::Replicas | Store::Cluster => {
                 return Ok(format!("Redis {}", value(Redis::send(address, &["INFO"])?, "redis_version:")));
             }
         };
-        Ok(format!("{} {}", store.title(), version.split([' ', '-']).next().unwrap_or_default()))
+        Ok(format!(
+            "{} {}",
+            store.title().trim_end_matches(", fast"),
+            version.split([' ', '-']).next().unwrap_or_default()
+        ))
     }
 }

@@ -1,8 +1,12 @@
 //! The workloads of the database comparison.
 
 use clap::ValueEnum;
+use lockattr_peers::job::READERS;
 
-use super::store::Store::{self, Cluster, Etcd, Mariadb, Mongodb, Postgres, Replicas, Sqlite, Zookeeper};
+use super::store::Store::{
+    self, Cluster, Etcd, FastPostgres, FastRedis, Mariadb, Mongodb, Postgres, Redis, Replicas, Sqlite,
+    Zookeeper,
+};
 use crate::measure::Measure;
 use crate::workload::{CONTENDED, CREW, Crew, Workload, ms};
 
@@ -12,6 +16,8 @@ pub(super) enum Link {
     Local,
     #[value(name = "2ms")]
     Delayed,
+    #[value(name = "10ms")]
+    Distant,
 }
 
 impl Link {
@@ -19,6 +25,7 @@ impl Link {
         match self {
             Self::Local => "local",
             Self::Delayed => "2 ms",
+            Self::Distant => "10 ms",
         }
     }
 }
@@ -75,7 +82,23 @@ const BACKLOG: Case = Case {
     links: &[Link::Delayed],
 };
 
-pub(super) const ALL: [Case; 12] = [
+const SHARED: Case = Case {
+    workload: Workload {
+        name: "readers",
+        title: "One key, 32 readers, 50 ms of work",
+        text: "Each reader is a process. \"Fast\" is `lockattr_fast_sharing=true`.",
+        measures: &[Measure::Rate, Measure::Busy, Measure::LongestWait],
+        crews: &[Crew { processes: 32, section: ms(50), ..CREW }],
+        holders: READERS,
+        lasts: ms(5500),
+        warm_up: ms(500),
+        ..BASE
+    },
+    stores: &[FastRedis, Redis, FastPostgres, Postgres, Mariadb, Mongodb, Etcd],
+    links: &[Link::Delayed],
+};
+
+pub(super) const ALL: [Case; 15] = [
     Case {
         workload: Workload {
             name: "crowd",
@@ -96,7 +119,7 @@ pub(super) const ALL: [Case; 12] = [
             name: "order",
             title: "One key, 8 processes, 5 ms of work",
             text: "In strict arrival order, the lock is granted at most seven times while a caller waits.",
-            measures: &[Measure::Overtaken, Measure::Rate],
+            measures: &[Measure::Overtaken, Measure::Rate, Measure::LongestWait],
             crews: &[Crew { processes: 8, section: ms(5), ..CREW }],
             lasts: ms(1500),
             rounds: 3,
@@ -129,6 +152,28 @@ pub(super) const ALL: [Case; 12] = [
         },
         stores: THROUGHPUT,
         ..BACKLOG
+    },
+    SHARED,
+    Case {
+        workload: Workload {
+            name: "permits",
+            title: "8 permits, 32 processes, 50 ms of work",
+            text: "PostgreSQL's native semaphore is eight locks, with a fixed one for each process.",
+            holders: 8,
+            ..SHARED.workload
+        },
+        ..SHARED
+    },
+    Case {
+        workload: Workload {
+            name: "readers-10ms",
+            title: "32 readers in one process, 50 ms of work",
+            text: "Advisory locks use 32 connections, and lockattr four.",
+            crews: &[Crew { tasks: 32, section: ms(50), ..CREW }],
+            ..SHARED.workload
+        },
+        stores: &[FastRedis, Redis, FastPostgres, Postgres],
+        links: &[Link::Distant],
     },
     Case {
         workload: Workload {

@@ -6,6 +6,7 @@ use lockattr::{Guard, LockError, Locker, Wait};
 
 use super::Contender;
 use crate::Failure;
+use crate::job::{Job, READERS};
 
 #[derive(Clone)]
 pub(super) struct Lockattr {
@@ -26,6 +27,15 @@ impl Contender for Lockattr {
 
     async fn lock_within(&self, key: &str, limit: Duration) -> Result<Option<Guard>, Failure> {
         match self.locker.lock(key).expires(self.expiry).wait(limit).acquire().await {
+            Err(LockError::Busy { .. }) => Ok(None),
+            outcome => Ok(Some(outcome?)),
+        }
+    }
+
+    async fn share(&self, job: &Job, limit: Duration) -> Result<Option<Guard>, Failure> {
+        let lock = self.locker.lock(&*job.key).expires(self.expiry).wait(limit);
+        let lock = if job.holders == READERS { lock.read(true) } else { lock.permits(job.holders) };
+        match lock.acquire().await {
             Err(LockError::Busy { .. }) => Ok(None),
             outcome => Ok(Some(outcome?)),
         }

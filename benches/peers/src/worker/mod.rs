@@ -16,6 +16,7 @@ mod recipes;
 mod redisson;
 #[cfg(feature = "libraries")]
 mod rslock;
+mod sorted_set;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -41,6 +42,15 @@ trait Contender: Clone + Send + Sync + 'static {
         _limit: Duration,
     ) -> impl Future<Output = Result<Option<Self::Held>, Failure>> + Send {
         async move { self.lock(key).await.map(Some) }
+    }
+
+    /// Like `lock_within`, for a reader or a permit.
+    fn share(
+        &self,
+        _job: &Job,
+        _limit: Duration,
+    ) -> impl Future<Output = Result<Option<Self::Held>, Failure>> + Send {
+        async { Err("it has no shared locks".into()) }
     }
 
     /// Whether the library knows, without a request, that the lock was lost.
@@ -69,6 +79,9 @@ pub fn work(library: &str, version: &str, url: &str, expiry: Duration) -> Result
             "native" if url.starts_with("etcd:") => serve::<recipes::EtcdLock>(version, url, expiry).await,
             "native" if url.starts_with("zookeeper:") => {
                 serve::<recipes::ZooKeeperLock>(version, url, expiry).await
+            }
+            "native" if url.starts_with("redis:") => {
+                serve::<sorted_set::SortedSet>(version, url, expiry).await
             }
             "native" => serve::<native::Native>(version, url, expiry).await,
             "lockattr" => serve::<lockattr::Lockattr>(version, url, expiry).await,
@@ -135,6 +148,7 @@ async fn take_part<C: Contender>(contender: C, job: Arc<Job>, number: u64) -> Re
                 key = format!("{}-{number}-{}", job.key, done.len());
             }
             let outcome = match job.wait {
+                Some(limit) if job.holders > 1 => contender.share(&job, limit).await,
                 Some(limit) => contender.lock_within(&key, limit).await,
                 None => Ok(Some(contender.lock(&key).await?)),
             };

@@ -9,6 +9,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use super::Contender;
 use crate::Failure;
+use crate::job::{Job, READERS};
 
 const CONNECTIONS: usize = 64;
 
@@ -25,8 +26,31 @@ pub(super) enum Session {
     MySql(MySqlConnection),
 }
 
+/// The statements for PostgreSQL that acquire and release.
+type Statements = [&'static str; 2];
+const EXCLUSIVE: Statements = ["select true from pg_advisory_lock($1)", "select pg_advisory_unlock($1)"];
+const SHARED: Statements =
+    ["select true from pg_advisory_lock_shared($1)", "select pg_advisory_unlock_shared($1)"];
+
+impl Native {
+    async fn acquire(
+        &self,
+        key: &str,
+        [lock, unlock]: Statements,
+    ) -> Result<<Self as Contender>::Held, Failure> {
+        let permit = Arc::clone(&self.permits).acquire_owned().await?;
+        let idle = self.idle.lock().await.pop();
+        let mut session = match idle {
+            Some(session) => session,
+            None => Session::open(&self.url).await?,
+        };
+        session.call(lock, "select get_lock(?, 3600)", key).await?;
+        Ok((session, key.to_owned(), unlock, permit))
+    }
+}
+
 impl Contender for Native {
-    type Held = (Session, String, OwnedSemaphorePermit);
+    type Held = (Session, String, &'static str, OwnedSemaphorePermit);
 
     async fn connect(url: &str, _expiry: Duration) -> Result<Self, Failure> {
         let url = url.split("&lockattr").next().unwrap_or(url).to_owned();
@@ -35,18 +59,19 @@ impl Contender for Native {
     }
 
     async fn lock(&self, key: &str) -> Result<Self::Held, Failure> {
-        let permit = Arc::clone(&self.permits).acquire_owned().await?;
-        let idle = self.idle.lock().await.pop();
-        let mut session = match idle {
-            Some(session) => session,
-            None => Session::open(&self.url).await?,
-        };
-        session.call("select true from pg_advisory_lock($1)", "select get_lock(?, 3600)", key).await?;
-        Ok((session, key.to_owned(), permit))
+        self.acquire(key, EXCLUSIVE).await
     }
 
-    async fn unlock(&self, (mut session, key, _permit): Self::Held) -> Result<(), Failure> {
-        session.call("select pg_advisory_unlock($1)", "select release_lock(?)", &key).await?;
+    /// A semaphore is one lock per permit, and each process has a fixed one.
+    async fn share(&self, job: &Job, _limit: Duration) -> Result<Option<Self::Held>, Failure> {
+        if job.holders == READERS {
+            return self.acquire(&job.key, SHARED).await.map(Some);
+        }
+        self.lock(&format!("{}-{}", job.key, job.process % job.holders as usize)).await.map(Some)
+    }
+
+    async fn unlock(&self, (mut session, key, unlock, _permit): Self::Held) -> Result<(), Failure> {
+        session.call(unlock, "select release_lock(?)", &key).await?;
         self.idle.lock().await.push(session);
         Ok(())
     }
