@@ -195,6 +195,8 @@ pub struct Lease {
     /// that reports how runs ended should treat it as expired, so that the crash does not count as finished work.
     pub is_holder_dead: bool,
     pub(crate) record_use: RecordUse,
+    /// Whether a locker sends this lease. It retries throttled requests itself, and gives each a short timeout.
+    pub(crate) is_from_locker: bool,
     pub(crate) remarks: RemarkSlot,
 }
 
@@ -223,6 +225,7 @@ impl Lease {
             rank: 0,
             is_holder_dead: false,
             record_use: RecordUse::History,
+            is_from_locker: false,
             remarks: RemarkSlot::default(),
         }
     }

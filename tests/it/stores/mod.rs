@@ -27,6 +27,8 @@ mod contenders;
 mod dead_connections;
 #[cfg(all(unix, feature = "etcd"))]
 mod etcd;
+#[cfg(all(unix, feature = "postgres", feature = "redis"))]
+mod fast_sharing;
 mod file_cells;
 #[cfg(all(unix, feature = "kubernetes"))]
 mod kubernetes;
@@ -92,6 +94,7 @@ mod starvation;
 mod stuck_commits;
 #[cfg(all(unix, any(feature = "postgres", feature = "redis")))]
 mod waiters;
+mod wrappers;
 #[cfg(all(unix, feature = "zookeeper"))]
 mod zookeeper;
 

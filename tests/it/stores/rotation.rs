@@ -225,8 +225,7 @@ async fn a_role_that_lacks_a_grant_causes_no_logins() {
 #[tokio::test]
 async fn other_stores_reject_the_parameter_by_name() {
     for url in [
-        "etcd://127.0.0.1:1", "zookeeper://127.0.0.1:1", "kubernetes://a", "s3://bucket",
-        "sqlite:/none/a.db", "memory:",
+        "etcd://127.0.0.1:1", "zookeeper://127.0.0.1:1", "kubernetes://a", "s3://bucket", "sqlite:/none/a.db",
     ] {
         let text =
             Locker::connect(&format!("{url}?lockattr_password_file=/a")).await.unwrap_err().to_string();

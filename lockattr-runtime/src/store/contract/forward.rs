@@ -17,7 +17,7 @@ macro_rules! __forward_store {
         }
     };
     (@async $field:tt $method:ident($($name:ident: $type:ty),*) -> $output:ty) => {
-        async fn $method(&self, $($name: $type),*) -> Result<$output, $crate::store::StoreError> {
+        async fn $method(&self, $($name: $type),*) -> ::std::result::Result<$output, $crate::store::StoreError> {
             self.$field.$method($($name),*).await
         }
     };
@@ -25,7 +25,7 @@ macro_rules! __forward_store {
         $crate::__forward_store!(@sync $field name() -> &'static str);
     };
     (@ $field:tt location) => {
-        $crate::__forward_store!(@sync $field location() -> Option<String>);
+        $crate::__forward_store!(@sync $field location() -> ::std::option::Option<::std::string::String>);
     };
     (@ $field:tt takeover_info) => {
         $crate::__forward_store!(@sync $field takeover_info() -> $crate::store::TakeoverInfo);
@@ -61,7 +61,7 @@ macro_rules! __forward_store {
         $crate::__forward_store!(@sync $field has_waitlist() -> bool);
     };
     (@ $field:tt watch) => {
-        $crate::__forward_store!(@sync $field watch() -> Option<$crate::store::Watch>);
+        $crate::__forward_store!(@sync $field watch() -> ::std::option::Option<$crate::store::Watch>);
     };
     (@ $field:tt acquire) => {
         $crate::__forward_store!(@async $field acquire(lease: &$crate::lease::Lease) -> $crate::lease::Acquired);
@@ -78,7 +78,7 @@ macro_rules! __forward_store {
         $crate::__forward_store!(@async $field renew(lease: &$crate::lease::Lease) -> $crate::lease::Renewed);
     };
     (@ $field:tt release) => {
-        $crate::__forward_store!(@async $field release(lease: &$crate::lease::Lease, keep: Option<::std::time::Duration>)
+        $crate::__forward_store!(@async $field release(lease: &$crate::lease::Lease, keep: ::std::option::Option<::std::time::Duration>)
             -> $crate::lease::Released);
     };
     (@ $field:tt acquire_many) => {
@@ -86,20 +86,20 @@ macro_rules! __forward_store {
             -> $crate::lease::AcquiredMany);
     };
     (@ $field:tt release_many) => {
-        $crate::__forward_store!(@async $field release_many(leases: &[$crate::lease::Lease], keep: Option<::std::time::Duration>)
-            -> Vec<$crate::lease::Released>);
+        $crate::__forward_store!(@async $field release_many(leases: &[$crate::lease::Lease], keep: ::std::option::Option<::std::time::Duration>)
+            -> ::std::vec::Vec<$crate::lease::Released>);
     };
     (@ $field:tt inspect) => {
-        $crate::__forward_store!(@async $field inspect(key: &str) -> Option<$crate::lease::Record>);
+        $crate::__forward_store!(@async $field inspect(key: &str) -> ::std::option::Option<$crate::lease::Record>);
     };
     (@ $field:tt list) => {
-        $crate::__forward_store!(@async $field list(prefix: &str, after: Option<&str>, limit: usize)
-            -> Vec<$crate::lease::Record>);
+        $crate::__forward_store!(@async $field list(prefix: &str, after: ::std::option::Option<&str>, limit: usize)
+            -> ::std::vec::Vec<$crate::lease::Record>);
     };
     (@ $field:tt list_with_recent_runs) => {
         $crate::__forward_store!(@async $field list_with_recent_runs(
-            prefix: &str, after: Option<&str>, limit: usize, within: ::std::time::Duration
-        ) -> Option<Vec<$crate::lease::Record>>);
+            prefix: &str, after: ::std::option::Option<&str>, limit: usize, within: ::std::time::Duration
+        ) -> ::std::option::Option<::std::vec::Vec<$crate::lease::Record>>);
     };
     (@ $field:tt force_release) => {
         $crate::__forward_store!(@async $field force_release(key: &str, token: $crate::lease::FencingToken)
@@ -113,7 +113,7 @@ macro_rules! __forward_store {
         $crate::__forward_store!(@async $field collect(retention: ::std::time::Duration, limit: usize) -> usize);
     };
     (@ $field:tt estimate_usage) => {
-        $crate::__forward_store!(@async $field estimate_usage(prefix: &str) -> Option<$crate::store::Usage>);
+        $crate::__forward_store!(@async $field estimate_usage(prefix: &str) -> ::std::option::Option<$crate::store::Usage>);
     };
     (@ $field:tt audit) => {
         $crate::__forward_store!(@async $field audit() -> $crate::store::Audit);

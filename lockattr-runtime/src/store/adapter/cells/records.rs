@@ -4,7 +4,7 @@
 //! A lease therefore never ends earlier than its owner expects, whatever the wall clocks show. Wall clocks can end only
 //! a minimum hold, or the lock delay of a lease that the server has already expired.
 
-use std::sync::Once;
+use std::sync::{Once, OnceLock};
 use std::time::Duration;
 
 use uuid::Uuid;
@@ -45,6 +45,8 @@ pub(super) struct CellStoreInner<C: Cells> {
     key_locks: KeyMutexes,
     pub(super) collector: Collector<(String, Option<C::Version>)>,
     pub(super) restored_warning: Once,
+    /// Whether the first record that was read had an age or a marker.
+    has_ages: OnceLock<bool>,
 }
 
 /// A cell's version, with the timing of the read that returned it.
@@ -82,6 +84,7 @@ impl<C: Cells> CellStoreInner<C> {
             key_locks: KeyMutexes::default(),
             collector: Collector::default(),
             restored_warning: Once::new(),
+            has_ages: OnceLock::new(),
         }
     }
 
@@ -96,7 +99,25 @@ impl<C: Cells> CellStoreInner<C> {
         key: &str,
     ) -> Result<Snapshot<RecordVersion<C::Version>>, StoreError> {
         let cell = self.read_with_retry(key).await?;
+        self.note_age(&cell);
         self.decode_and_cache_snapshot(key, cell)
+    }
+
+    fn note_age(&self, cell: &Cell<C::Version>) {
+        if !cell.bytes.is_empty() {
+            self.has_ages.get_or_init(|| cell.age.is_some() || cell.is_marked.is_some());
+        }
+    }
+
+    /// Whether records come without an age or a marker. Only an existing record shows that.
+    pub(super) async fn lacks_ages(&self) -> bool {
+        if self.has_ages.get().is_none()
+            && let Ok(found) = self.cells.scan(self.cells.default_prefix(), None, 1).await
+            && let Some((key, _)) = found.first()
+        {
+            self.read_without_writing(key).await.ok();
+        }
+        self.has_ages.get() == Some(&false)
     }
 
     /// Decodes `cell`, which was read before this call, and computes the record's current time.
@@ -264,8 +285,9 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {
-        let snapshot =
-            self.decode_and_cache_snapshot(key, self.read_and_restart_timing_if_lost(key).await?)?;
+        let cell = self.read_and_restart_timing_if_lost(key).await?;
+        self.note_age(&cell);
+        let snapshot = self.decode_and_cache_snapshot(key, cell)?;
         Ok(self.apply_or_start_timer_if_due(key, snapshot).await)
     }
 

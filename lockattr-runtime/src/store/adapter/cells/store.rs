@@ -21,7 +21,8 @@ use crate::store::adapter::cas::CasBackend;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
 use crate::store::contract::{
-    Audit, Feature, Store, TakeoverInfo, TtlRange, Usage, WaitlistRequest, WaitlistStatus, Watch,
+    Audit, Feature, Finding, Level, Store, TakeoverInfo, TtlRange, Usage, WaitlistRequest, WaitlistStatus,
+    Watch,
 };
 use crate::store::dispatch::{Dispatcher, Priority};
 use crate::store::rules::clock::Clock;
@@ -149,14 +150,11 @@ impl<C: Cells> CellStore<C> {
     }
 
     async fn acquire_and_pace_polling(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        // A locker, which sets a queue timeout, handles throttling itself and within the caller's `wait`.
-        let acquired = match queue_timeout::current() {
-            Some(_) => dispatched::acquire(self, lease).await?,
-            None => {
-                self.inner
-                    .retry_while_throttled(MAX_THROTTLED_TIME, || dispatched::acquire(self, lease))
-                    .await?
-            }
+        // A locker handles throttling itself, within the caller's `wait`.
+        let acquired = if is_from_locker(lease) {
+            dispatched::acquire(self, lease).await?
+        } else {
+            self.inner.retry_while_throttled(MAX_THROTTLED_TIME, || dispatched::acquire(self, lease)).await?
         };
         // A writer must keep polling quickly, because only that keeps new readers and permit holders out.
         if let (Acquired::Taken { .. }, Some(interval)) = (&acquired, self.cells().max_poll_interval())
@@ -166,6 +164,11 @@ impl<C: Cells> CellStore<C> {
         }
         Ok(acquired)
     }
+}
+
+/// A wrapper may move the call to another task, which has no queue timeout, or build a lease of its own.
+fn is_from_locker(lease: &Lease) -> bool {
+    lease.is_from_locker || queue_timeout::current().is_some()
 }
 
 impl<C: Cells> DispatchedStore for CellStore<C> {
@@ -259,10 +262,8 @@ impl<C: Cells> Store for CellStore<C> {
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         // The locker times a renewal out after a sixth of the TTL, which would hide the cause. Its own retries back off, so
         // they alone would lose leases.
-        let limit = match queue_timeout::current() {
-            Some(_) => MAX_THROTTLED_TIME.min(lease.ttl / 8),
-            None => MAX_THROTTLED_TIME,
-        };
+        let limit =
+            if is_from_locker(lease) { MAX_THROTTLED_TIME.min(lease.ttl / 8) } else { MAX_THROTTLED_TIME };
         self.inner.retry_while_throttled(limit, || dispatched::renew(self, lease)).await
     }
 
@@ -324,6 +325,13 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
-        self.cells().audit().await
+        let mut audit = self.cells().audit().await?;
+        if self.inner.is_custom() && self.inner.lacks_ages().await {
+            let text = "the store reports no ages, so each new process must watch a crashed holder's key for a full \
+                        `expires`, and one crash can stop a short-lived job for good; implement `Cell::aged`, or give \
+                        such jobs a `wait` above `expires`";
+            audit.findings.push(Finding::new(Level::P2, text));
+        }
+        Ok(audit)
     }
 }
