@@ -126,4 +126,10 @@ impl LockError {
     pub fn forked(key: &str) -> Self {
         Self::Forked { locked: Locked::from_key(key) }
     }
+
+    /// Creates an [`InvalidTicket`](Self::InvalidTicket) error for use in tests.
+    #[must_use]
+    pub fn invalid_ticket(reason: &'static str) -> Self {
+        Self::InvalidTicket { reason }
+    }
 }

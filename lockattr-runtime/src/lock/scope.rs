@@ -84,7 +84,8 @@ fn has_ended(hold: &HeldState) -> bool {
 /// A *body* is a function with the attribute, or a closure passed to
 /// [`LockBuilder::run`](crate::LockBuilder::run), including everything it calls or awaits. Spawned tasks are
 /// not part of it, and a lock held through a [`Guard`](crate::Guard) has no body. In a [`unit`](crate::unit),
-/// this returns the most recently acquired lock.
+/// this returns only the most recently acquired lock, so **pinning it does not protect the unit's other locks**.
+/// Keep the [`Held`] of each, and pin them all.
 ///
 /// Use it to access the lock without passing a [`Held`] down the call stack.
 ///

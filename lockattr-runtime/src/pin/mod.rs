@@ -21,6 +21,9 @@ use crate::held::{Held, PinCheck};
 use crate::lease::{Mode, RecordState};
 use crate::store::contract::pin::PinStore;
 
+const IN_MEMORY_REASON: &str = "the lock is in a memory store, so a transaction cannot pin it; in a test, pass a locker on \
+                                the same database to `testing::isolate_with`, and otherwise use fencing tokens";
+
 /// Checks in `transaction` that all of the lock's leases are still held, and keeps others from acquiring their keys
 /// until the transaction ends.
 async fn pin<S: PinStore>(store: &S, held: &Held, transaction: &mut S::Connection) -> Result<(), LockError> {
@@ -61,6 +64,8 @@ fn disable_handoff_and_check_pinnable(store: &'static str, held: &Held) -> Resul
         let kept_in = hold.store.name();
         let reason = if kept_in == "quorum" {
             "a transaction cannot pin a lock in a quorum of stores; use fencing tokens instead".to_owned()
+        } else if kept_in == "memory" {
+            IN_MEMORY_REASON.to_owned()
         } else if kept_in != store {
             format!(
                 "the lock is in a {kept_in} store, so a {store} transaction cannot pin it; use fencing tokens instead"

@@ -33,8 +33,12 @@ impl Held {
             return store.pin_statement(self);
         }
         self.check()?;
-        let reason = "the locker's store is not a `PostgresStore` or `MySqlStore`; if it wraps one, call \
-                      `pin_statement` on that store, and otherwise use fencing tokens";
+        let reason = if self.holds().any(|hold| hold.store.name() == "memory") {
+            super::IN_MEMORY_REASON
+        } else {
+            "the locker's store is not a `PostgresStore` or `MySqlStore`; if it wraps one, call `pin_statement` on that \
+             store, and otherwise use fencing tokens"
+        };
         Err(LockError::NotPinned { locked: self.locked().clone(), reason: reason.to_owned() })
     }
 }

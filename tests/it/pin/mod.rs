@@ -7,6 +7,8 @@ mod postgres;
 mod sqlite;
 #[cfg(all(unix, feature = "mysql", feature = "postgres"))]
 mod stopped;
+#[cfg(all(unix, feature = "postgres"))]
+mod unit;
 
 use std::time::Duration;
 
