@@ -49,7 +49,7 @@ add_to_year_old_project() {
     cargo check --locked --package lockattr
 }
 
-if [ $# = 0 ]; then set -- year-old minimal bson2 aws-lc; fi
+if [ $# = 0 ]; then set -- year-old minimal bson2 aws-lc drivers; fi
 for name in "$@"; do (
     if [ "$name" = year-old ]; then
         add_to_year_old_project
@@ -60,6 +60,7 @@ for name in "$@"; do (
         minimal) pinned='[a-z0-9-]+' absent='aws-lc-rs v' ;;
         bson2) pinned='mongodb|tokio' absent='bson v3' ;;
         aws-lc) pinned='etcd-client|sqlx|tonic|zookeeper-client' absent='ring v|libsqlite3-sys .*bundled' ;;
+        drivers) pinned='sqlx' absent='libsqlite3-sys v|pq-sys v' ;;
         *) echo "there is no application named $name" && exit 2 ;;
     esac
     pin "$pinned" >"$copy/Cargo.toml"

@@ -40,6 +40,7 @@ pages! {
         lock_types: "docs/guides/lock-types.md"
         guards: "docs/guides/guards.md"
         transactions_and_streams: "docs/guides/transactions-and-streams.md" [needs "postgres"]
+        other_drivers: "docs/guides/other-drivers.md" [needs "postgres" "redis-tls"]
         testing: "docs/guides/testing.md"
         migration: "docs/guides/migration.md" [needs "postgres" "redis"]
     }

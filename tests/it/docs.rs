@@ -254,7 +254,14 @@ fn the_custom_store_guide_matches_the_tested_store() {
 }
 
 #[test]
-fn the_graceful_shutdown_matches_the_tested_one() {
+fn the_guides_match_their_tested_code() {
+    for file in ["connect", "with_deadpool", "with_diesel", "with_sea_orm", "with_sqlx"] {
+        assert_page_contains_source(
+            "docs/guides/other-drivers.md",
+            &format!("tests/consumers/drivers/{file}.rs"),
+        );
+    }
+    assert_page_contains_source("docs/guides/transactions-and-streams.md", "tests/it/pin/unit/guide.rs");
     assert_page_contains_source("docs/guides/web-services.md", "tests/it/graceful_shutdown/guide.rs");
 }
 
