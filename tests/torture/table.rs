@@ -72,17 +72,18 @@ fn table_by_fault(rows: &[(Report, u64)]) -> String {
     let mut text =
         markdown_header(&[vec![String::new(), "what happens".to_owned()], stores.clone()].concat());
     let loads = [
-        (false, false, false, ""),
-        (true, false, false, "; keys are shared"),
-        (false, true, false, "; requests are batched"),
-        (false, false, true, "; clients run jobs"),
+        (false, false, false, false, ""),
+        (true, false, false, false, "; keys are shared"),
+        (true, true, false, false, "; keys are shared, with fast sharing"),
+        (false, false, true, false, "; requests are batched"),
+        (false, false, false, true, "; clients run jobs"),
     ];
     let kinds = loads.map(|load| Nemesis::ALL.map(|(nemesis, name)| (nemesis, name, load)));
-    for (nemesis, name, (shares, batches, runs_jobs, note)) in kinds.into_iter().flatten() {
+    for (nemesis, name, (shares, is_fast, batches, runs_jobs, note)) in kinds.into_iter().flatten() {
         let cell = |store: &String| {
             let matches = |row: Row| {
                 (row.nemesis, row.is_shared, row.is_fast, row.is_batched, row.runs_jobs)
-                    == (nemesis, shares, batches, runs_jobs)
+                    == (nemesis, shares, is_fast, batches, runs_jobs)
                     && row.store_name() == *store
             };
             let runs = rows.iter().map(|(report, _)| report).filter(|report| matches(report.row));

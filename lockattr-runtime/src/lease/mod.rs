@@ -154,6 +154,7 @@ pub(crate) enum RecordUse {
 /// A request to a store to lease one key to one owner for a limited time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Lease {
     /// The stored key, including the prefix: 1 to 383 bytes, without control characters.
     pub key: Arc<str>,

@@ -270,4 +270,12 @@ async fn postgres() {
     }
     assert_no_conflicts(&gate, &delayed, &direct, 1).await;
     assert_renewal_gets_through(&gate, &PostgresStore::connect(&url).await.unwrap(), &direct).await;
+
+    // A writer that cannot reserve a locked row still finds the key busy.
+    let mut transaction = server.pool().await.begin().await.unwrap();
+    sqlx::query("select from lockattr_lock where lock_key = 'c' for update")
+        .execute(&mut *transaction)
+        .await
+        .unwrap();
+    assert_eq!(send(&direct, Request::Acquire, &lease("c", 2, Mode::Exclusive)).await.0, "Taken");
 }

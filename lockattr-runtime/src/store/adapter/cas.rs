@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-pub(crate) use super::key_mutexes::KeyMutexes;
+use super::key_mutexes::KeyMutexes;
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Owner, Released, Renewed};
 use crate::rt::keeper::Keeper;
@@ -55,6 +55,9 @@ pub(crate) enum CasResult {
     /// response.
     Pinned(StoreError),
 }
+
+/// The record's last token after an edit, or else why the edit was not applied.
+pub(crate) type EditResult = Result<u64, CasResult>;
 
 /// Which steps on a group a store writes as an [`Edit`].
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -130,14 +133,14 @@ pub(crate) trait CasBackend: Sync {
         Edits::Never
     }
 
-    /// Applies `edit`, publishes `event`, and returns the record's last token. `None` if one of the conditions fails.
+    /// Applies `edit` if its conditions hold, and publishes `event`.
     fn edit_group(
         &self,
         _key: &str,
         _edit: &Edit<'_>,
         _event: Option<&WatchEvent>,
-    ) -> impl Future<Output = Result<Option<u64>, StoreError>> + Send {
-        async { Ok(None) }
+    ) -> impl Future<Output = Result<EditResult, StoreError>> + Send {
+        async { Ok(Err(CasResult::Conflict)) }
     }
 
     /// Whether to write the record even though the rule left it unchanged. A store needs this if only a successful
@@ -201,15 +204,19 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
         {
             return Ok(response);
         }
-        if let Some(edit) = backend.edits().plan(&snapshot, &after, request.member(), tries) {
-            let Some(last) = Box::pin(backend.edit_group(key, &edit, event.as_ref())).await? else {
-                continue;
-            };
-            // The same step again, for a response with the tokens that the store has issued.
-            let mut record = RecordData { token: last - edit.tokens(), ..snapshot.record.clone() };
-            return Ok(ops::step(&mut record, request, snapshot.at)?.0);
-        }
-        match backend.compare_and_swap(key, &snapshot, &after, event.as_ref()).await? {
+        let result = match backend.edits().plan(&snapshot, &after, request.member(), tries) {
+            None => backend.compare_and_swap(key, &snapshot, &after, event.as_ref()).await?,
+            Some(edit) => match Box::pin(backend.edit_group(key, &edit, event.as_ref())).await? {
+                Ok(last) => {
+                    let Some(joiner) = edit.joiner else { return Ok(response) };
+                    // The same step again, for a response with the tokens that the store has issued.
+                    let mut record = RecordData { token: last - joiner.tokens, ..snapshot.record.clone() };
+                    return Ok(ops::step(&mut record, request, snapshot.at)?.0);
+                }
+                Err(result) => result,
+            },
+        };
+        match result {
             CasResult::Written => return Ok(response),
             CasResult::Conflict => {
                 if backend.backs_off_after_conflict(&snapshot) {

@@ -4,5 +4,5 @@ pub(crate) mod cas;
 pub(crate) mod cells;
 pub(crate) mod collector;
 pub(crate) mod dispatched;
-mod key_mutexes;
+pub(crate) mod key_mutexes;
 pub(crate) mod waitlist;

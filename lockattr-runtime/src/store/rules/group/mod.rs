@@ -251,7 +251,8 @@ pub(crate) fn owners(record: &RecordData, now: Moment) -> Vec<Owner> {
 pub(crate) fn was_last_granted_to_earlier_release(record: &RecordData, now: Moment) -> bool {
     let owner = match Group::from_record(record, now) {
         Some(group) => {
-            group.members.last().and_then(|member| member.owner).or(group.former_members.last().copied())
+            let newest = group.members.iter().max_by_key(|member| member.token);
+            newest.and_then(|member| member.owner).or(group.former_members.last().copied())
         }
         None => record.owner.or(record.last_owner),
     };

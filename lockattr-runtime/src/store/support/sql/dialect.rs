@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{QueryError, RecordRow, SqlDriver, SqlStore, TableName};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Released};
-use crate::store::adapter::cas::{Edits, FastPathAcquireResult, Snapshot};
+use crate::store::adapter::cas::{CasResult, EditResult, Edits, FastPathAcquireResult, Snapshot};
 use crate::store::adapter::collector::Candidates;
 use crate::store::adapter::dispatched;
 use crate::store::contract::{Audit, Feature, Finding, Level, WaitlistRequest, WaitlistStatus, Watch};
@@ -69,8 +69,8 @@ pub(crate) trait Dialect: SqlDriver {
         _key: &str,
         _edit: &Edit<'_>,
         _event: Option<&WatchEvent>,
-    ) -> impl Future<Output = StoreResult<Option<u64>>> + Send {
-        async { Ok(None) }
+    ) -> impl Future<Output = StoreResult<EditResult>> + Send {
+        async { Ok(Err(CasResult::Conflict)) }
     }
 
     /// Checks that the server accepts writes and has a compatible table.

@@ -14,9 +14,10 @@ use crate::error::{LockError, Step};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
 };
-use crate::store::adapter::cas::{CasBackend, CasResult, Edits, FastPathAcquireResult, KeyMutexes, Snapshot};
+use crate::store::adapter::cas::{CasBackend, CasResult, EditResult, Edits, FastPathAcquireResult, Snapshot};
 use crate::store::adapter::collector::Collector;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
+use crate::store::adapter::key_mutexes::KeyMutexes;
 use crate::store::adapter::waitlist;
 use crate::store::contract::{
     Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
@@ -203,7 +204,7 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
         key: &str,
         edit: &Edit<'_>,
         event: Option<&WatchEvent>,
-    ) -> StoreResult<Option<u64>> {
+    ) -> StoreResult<EditResult> {
         D::edit_group(self, key, edit, event).await
     }
 

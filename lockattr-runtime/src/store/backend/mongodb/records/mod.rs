@@ -17,7 +17,8 @@ use super::queries::{
 use super::{COMMAND_TIMEOUT, MongoDbStore, error};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner, Released};
-use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, KeyMutexes, Snapshot};
+use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot};
+use crate::store::adapter::key_mutexes::KeyMutexes;
 use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::WatchEvent;

@@ -23,7 +23,7 @@ impl MongoDbOptions {
                     name.clone_into(&mut self.collection);
                 }
                 (password_file::PARAMETER, path) => {
-                    self.credentials_provider = Some(password_file::provider(path)?)
+                    self.credentials_provider = Some(password_file::provider(path)?);
                 }
                 ("lockattr_notify", "true") => self.notify = true,
                 ("lockattr_notify", "false") => self.notify = false,

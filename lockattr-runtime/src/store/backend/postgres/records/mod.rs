@@ -22,7 +22,7 @@ use super::queries::{
 use super::{error, watch};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Owner, Released};
-use crate::store::adapter::cas::{Edits, FastPathAcquireResult, Snapshot};
+use crate::store::adapter::cas::{EditResult, Edits, FastPathAcquireResult, Snapshot};
 use crate::store::adapter::collector::Candidates;
 use crate::store::adapter::dispatched::{self, common_owner};
 use crate::store::adapter::waitlist::WAITLIST_KEY_PREFIX;
@@ -193,10 +193,14 @@ impl Dialect for Postgres {
         key: &str,
         edit: &Edit<'_>,
         event: Option<&WatchEvent>,
-    ) -> StoreResult<Option<u64>> {
+    ) -> StoreResult<EditResult> {
         let sql =
             edit::edit_group_sql(&store.table, key, edit, store.state.notifies_on_release && event.is_some());
-        write(store, begin_sql_for_current_priority() + &sql).await?.last().map(decode_token).transpose()
+        let written = store.write_durably(begin_sql_for_current_priority() + &sql).await;
+        if let Ok([row]) = written.as_deref() {
+            return decode_token(row).map(Ok);
+        }
+        store.to_cas_result(written.map(|_| false)).await.map(Err)
     }
 
     async fn acquire_fast_path_unbatched(

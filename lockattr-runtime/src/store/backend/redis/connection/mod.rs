@@ -21,8 +21,9 @@ use super::queries::Script;
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::rt::sync::Mutex;
-use crate::store::adapter::cas::{Edits, KeyMutexes};
+use crate::store::adapter::cas::Edits;
 use crate::store::adapter::collector::Collector;
+use crate::store::adapter::key_mutexes::KeyMutexes;
 use crate::store::support::tls;
 
 /// The connections to all servers of one `RedisStore`, shared by its clones.

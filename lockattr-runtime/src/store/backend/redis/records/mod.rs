@@ -16,7 +16,8 @@ use super::connection::transport::node::Node;
 use super::queries::{EDIT, EDIT_TO_GRANT, READ_RECORDS, REPLACE, REPLACE_TO_GRANT};
 use crate::error::StoreError;
 use crate::lease::{Owner, Record};
-use crate::store::adapter::cas::{CasBackend, CasResult, Edits, KeyMutexes, Snapshot};
+use crate::store::adapter::cas::{CasBackend, CasResult, EditResult, Edits, Snapshot};
+use crate::store::adapter::key_mutexes::KeyMutexes;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::group::edit::{Edit, MAX_FORMER_BYTES};
@@ -218,7 +219,7 @@ impl CasBackend for Records<'_> {
         key: &str,
         edit: &Edit<'_>,
         event: Option<&WatchEvent>,
-    ) -> Result<Option<u64>, StoreError> {
+    ) -> Result<EditResult, StoreError> {
         let joiner = edit.joiner.unwrap_or_default();
         let fill = |command: &mut Cmd, node: &Node| {
             append_key_count_and_keys(command, [key]);
@@ -240,7 +241,7 @@ impl CasBackend for Records<'_> {
         if token > 0 && (edit.joiner.is_some() || edit.added.len() >= edit.removed.len()) {
             response.wait_for_replicas(edit.after.ttl).await?;
         }
-        Ok((token > 0).then_some(token.unsigned_abs()))
+        Ok(if token > 0 { Ok(token.unsigned_abs()) } else { Err(CasResult::Conflict) })
     }
 
     async fn compare_and_swap(

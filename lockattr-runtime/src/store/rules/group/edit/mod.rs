@@ -63,6 +63,10 @@ impl<'a> Edit<'a> {
         now: Moment,
     ) -> Option<Self> {
         let owner = before.owner.filter(|_| before.owner == after.owner)?;
+        // The clock has gone back, so the step has shortened the record's expiry. An edit would restore it from the lines.
+        if before.expires? > now + before.ttl {
+            return None;
+        }
         let old = Group::from_record(before, now)?;
         let new = Group::from_record(after, now).filter(|new| new.mode == old.mode)?;
         let member = member.map(encoding::encode_owner);
@@ -99,10 +103,5 @@ impl<'a> Edit<'a> {
     /// Whether a member joins or leaves, as opposed to a renewal or a writer's reservation.
     pub(crate) fn changes_members(&self) -> bool {
         self.joiner.is_some() || !self.former.is_empty()
-    }
-
-    /// The number of tokens that the edit issues.
-    pub(crate) fn tokens(&self) -> u64 {
-        self.joiner.unwrap_or_default().tokens
     }
 }

@@ -127,8 +127,10 @@ impl Pending {
             crate::store::rules::group::reserve_lower_ranked_key(&mut expected, self.lease.waits, self.at);
             return view(&expected) == view(edited);
         }
-        let response =
-            self.step(&mut RecordData { token: edited.token - edit.tokens(), ..self.snapshot.clone() });
+        let response = self.step(&mut RecordData {
+            token: edited.token - edit.joiner.unwrap_or_default().tokens,
+            ..self.snapshot.clone()
+        });
         response == self.step(&mut expected) && view(&expected) == view(edited)
     }
 }
@@ -211,4 +213,16 @@ fn every_condition_is_needed() {
     for condition in 1..=5 {
         assert!((0..2_000).any(|seed| simulate(seed, condition).1 > 0), "{condition}");
     }
+}
+
+#[test]
+fn a_crashed_member_expires_after_the_clock_has_gone_back() {
+    let permit = Mode::Permits(NonZeroU32::MIN);
+    let mut record = RecordData::default();
+    for (number, seconds) in [(0, 3_600), (1, 0), (1, 3)] {
+        let lease = lease(number, permit);
+        Pending { lease, request: Request::Acquire, snapshot: record.clone(), at: at(seconds) }
+            .write(&mut record, true, 0);
+    }
+    assert!(crate::store::rules::group::is_member(&record, lease(1, permit).owner, at(3).now));
 }
