@@ -172,6 +172,10 @@ fn the_password_file_is_read_again_and_explained() {
     check_cases(&user, &url, &[("", "", 69, "chmod 600")]);
     write("*:*:*:bob:hunter2", 0o600);
     check_cases(&user, &url, &[("", "", 69, "has no line")]);
+    let mut piped = user.command("bash");
+    let script =
+        "mkfifo -m 600 pipe; echo '*:*:*:ann:wrong' > pipe & PGPASSFILE=pipe lockattr run -n -k k -- true";
+    assert_eq!(exit_code(piped.args(["-c", script]).output().unwrap().status), 69);
 
     write("*:*:*:ann:hunter2", 0o600);
     let script = "touch started; while ! [ -e go ]; do sleep 0.01; done";

@@ -3,6 +3,7 @@
 //!
 //! Invariant: no debug output shows them.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe, catch_unwind};
@@ -20,6 +21,8 @@ use crate::time::Moment;
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A role that really lacks a permission must not cause a call of the provider for each request.
 const USER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// More than a store opens connections in that time.
+const MAX_RECENT_USERS: usize = 32;
 
 /// The username and password for a new connection.
 ///
@@ -75,8 +78,9 @@ pub(crate) struct CredentialsProvider(Arc<Provider>);
 
 struct Provider {
     call: Box<dyn Fn() -> BoxFuture<'static, Result<Credentials, String>> + Send + Sync>,
-    /// The user that the last successful call named, if any.
-    user: Mutex<Option<String>>,
+    /// The users that the calls since the last check have named, ending with the latest. A provider may create one for
+    /// each call, and those do not replace each other.
+    users: Mutex<VecDeque<Option<String>>>,
     next_user_check: tokio::sync::Mutex<Moment>,
 }
 
@@ -97,7 +101,7 @@ impl CredentialsProvider {
                 let future = provider();
                 Box::pin(async move { future.await.map_err(|error| error.to_string()) })
             }),
-            user: Mutex::default(),
+            users: Mutex::default(),
             next_user_check: tokio::sync::Mutex::default(),
         }))
     }
@@ -110,9 +114,17 @@ impl CredentialsProvider {
             *next_check = Moment::now() + USER_CHECK_INTERVAL;
             // After a failure, the last known user stands. Requests that have waited for it do not call again.
             self.fetch().await.ok();
+            self.keep_last_users(1);
             *next_check = Moment::now() + USER_CHECK_INTERVAL;
         }
-        self.0.user.lock().as_deref().is_some_and(|user| Some(user) != denied)
+        let users = self.0.users.lock();
+        users.back().is_some_and(Option::is_some) && users.iter().all(|user| user.as_deref() != denied)
+    }
+
+    fn keep_last_users(&self, count: usize) {
+        let mut users = self.0.users.lock();
+        let surplus = users.len().saturating_sub(count);
+        users.drain(..surplus);
     }
 
     /// Calls the provider. If it fails, panics or times out, returns an error message.
@@ -126,7 +138,8 @@ impl CredentialsProvider {
         });
         match timeout(PROVIDER_TIMEOUT, result).await {
             Ok(Ok(Ok(credentials))) => {
-                self.0.user.lock().clone_from(&credentials.user);
+                self.0.users.lock().push_back(credentials.user.clone());
+                self.keep_last_users(MAX_RECENT_USERS);
                 Ok(credentials)
             }
             Ok(Ok(Err(why))) => Err(format!("the credentials provider failed: {why}")),
@@ -149,6 +162,18 @@ mod tests {
     use super::*;
     use crate::error::LockError;
     use crate::store::MongoDbOptions;
+
+    #[tokio::test]
+    async fn users_that_are_created_for_each_call_do_not_replace_each_other() {
+        let provider = CredentialsProvider::new(|| async {
+            Ok::<_, String>(Credentials::new(uuid::Uuid::new_v4().to_string(), "secret"))
+        });
+        assert!(provider.has_replaced(Some("revoked")).await);
+        let first = provider.fetch().await.unwrap();
+        provider.fetch().await.unwrap();
+        *provider.0.next_user_check.lock().await = Moment::NEVER;
+        assert!(!provider.has_replaced(first.user.as_deref()).await);
+    }
 
     #[tokio::test]
     async fn a_panicking_provider_is_reported_in_the_connect_error() {

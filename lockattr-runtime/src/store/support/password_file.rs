@@ -35,10 +35,13 @@ pub(crate) fn provider(value: &str) -> Result<CredentialsProvider, String> {
                 (Ok(credentials), last) => Ok(Credentials::clone(last.insert(credentials))),
                 // The file may be in the middle of being rewritten.
                 (Err(why), Some(last)) => {
-                    tracing::warn!(why, "cannot use the file in `{PARAMETER}=`; using its last content");
+                    tracing::warn!(
+                        why,
+                        "cannot use the file that `{PARAMETER}` names; using its last content"
+                    );
                     Ok(last.clone())
                 }
-                (Err(why), None) => Err(format!("cannot use the file in `{PARAMETER}=`: {why}")),
+                (Err(why), None) => Err(format!("cannot use the file that `{PARAMETER}` names: {why}")),
             }
         }
     }))

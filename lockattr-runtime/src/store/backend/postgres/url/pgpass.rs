@@ -2,7 +2,7 @@
 
 use std::env;
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::PgConnectOptions;
@@ -23,9 +23,14 @@ pub(super) fn is_used_by(url: &str) -> bool {
 
 /// Reads the file again, after the server has rejected the password in `rejected`.
 pub(crate) fn reread(url: &str, rejected: &PgConnectOptions) -> Reread {
+    let path = path();
+    // Opening a pipe again would block.
+    if path.metadata().is_ok_and(|file| !file.is_file()) {
+        return Reread::Unchanged(format!("the password file {} is not a regular file", path.display()));
+    }
     match without_logging(|| url.parse()).ok().as_ref().and_then(password) {
         Some(current) if Some(&current) != password(rejected).as_ref() => Reread::Changed(current),
-        current => Reread::Unchanged(describe_file(current.is_some())),
+        current => Reread::Unchanged(describe_file(&path, current.is_some())),
     }
 }
 
@@ -34,7 +39,7 @@ fn password(options: &PgConnectOptions) -> Option<String> {
     percent_decode(options.clone().host("host").username("user").to_url_lossy().password()?)
 }
 
-fn describe_file(has_password: bool) -> String {
+fn path() -> PathBuf {
     let default = || {
         if cfg!(windows) {
             Some(PathBuf::from(env::var_os("APPDATA")?).join("postgresql/pgpass.conf"))
@@ -42,8 +47,11 @@ fn describe_file(has_password: bool) -> String {
             Some(env::home_dir()?.join(".pgpass"))
         }
     };
-    let path = env::var_os("PGPASSFILE").map(PathBuf::from).or_else(default).unwrap_or_default();
-    let state = match File::open(&path).and_then(|file| file.metadata()) {
+    env::var_os("PGPASSFILE").map(PathBuf::from).or_else(default).unwrap_or_default()
+}
+
+fn describe_file(path: &Path, has_password: bool) -> String {
+    let state = match File::open(path).and_then(|file| file.metadata()) {
         Err(error) => format!("cannot be read: {error}. PGPASSFILE selects the file, not `passfile=`"),
         #[cfg(target_os = "linux")]
         Ok(file) if std::os::unix::fs::MetadataExt::mode(&file) & 0o77 != 0 => {

@@ -93,10 +93,14 @@ impl<DB: SqlDriver> Pool<DB> {
         let was_sent_promptly = AtomicBool::new(false);
         let mut request = pin!(async {
             let execute = || self.checkout_and_execute(&build_sql, opens_transaction, &was_sent_promptly);
-            match execute().await {
-                Err(QueryError::Replaced(_)) => execute().await,
-                response => response,
+            // Connections that were in use when the others were closed still have the old user.
+            for _ in 0..MAX_CONNECTIONS {
+                match execute().await {
+                    Err(QueryError::Replaced(_)) => {}
+                    response => return response,
+                }
             }
+            execute().await
         });
         if let Ok(response) = timeout(UNRESPONSIVE_THRESHOLD, &mut request).await {
             return response;
