@@ -189,3 +189,46 @@ async fn connecting_sends_two_messages_of_several_statements() {
     // Pgpool-II may send a single `select` to a standby.
     assert!(statements()[before..].iter().all(|message| message.starts_with("set ")), "{:?}", statements());
 }
+
+#[tokio::test]
+async fn a_revoked_function_costs_no_finding_that_can_do_without_it() {
+    let (server, ann) = server_with_ann().await;
+    let other = "create schema other; create table other.lockattr_lock (like lockattr_lock)";
+    server.execute(other).await;
+    for function in ["to_regclass(text)", "pg_stat_get_activity(int)", "pg_get_replication_slots()"] {
+        server.execute(&format!("revoke execute on function {function} from public")).await;
+        let findings = findings(&ann).await;
+        assert!(
+            findings.iter().any(|finding| finding.text.contains("schema `other`")),
+            "{function}: {findings:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn row_security_admits_an_operator_who_may_only_read() {
+    let (server, ann) = server_with_ann().await;
+    let policies = "alter table lockattr_lock enable row level security; \
+                    create policy r on lockattr_lock for select using (true); \
+                    create policy a on lockattr_lock for insert with check (true)";
+    server.execute(&format!("{policies}; revoke insert, update, delete on lockattr_lock from ann")).await;
+    Locker::connect(&ann).await.unwrap().list("", None, 1).await.unwrap();
+}
+
+#[tokio::test]
+async fn only_publications_of_the_table_or_its_schema_are_reported() {
+    let (server, ann) = server_with_ann().await;
+    server
+        .execute(
+            "create table orders (id int); create publication unrelated for table orders; \
+             create publication by_name for table lockattr_lock; create publication by_schema for tables in schema public",
+        )
+        .await;
+    let mut migration = server.pool().await.begin().await.unwrap();
+    sqlx::query("lock table orders").execute(&mut *migration).await.unwrap();
+    let findings = findings(&ann).await;
+    assert!(
+        findings.iter().any(|finding| finding.text.contains("publication by_name, by_schema includes")),
+        "{findings:?}"
+    );
+}

@@ -82,7 +82,7 @@ impl PostgresOptions {
     /// key. Off by default. Enable it in all processes that use such a key, once they run 0.1.6 or later: the others
     /// may get no turn. See the [guide].
     ///
-    /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/recipes/lock_types/index.html#busy-shared-keys
+    /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/recipes/lock_types/index.html#fast-sharing
     pub fn fast_sharing(mut self, is_on: bool) -> Self {
         self.postgres.fast_sharing = is_on;
         self

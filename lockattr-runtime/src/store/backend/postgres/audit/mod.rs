@@ -39,7 +39,7 @@ impl SqlStore<Postgres> {
         // A role that may only read is an operator's. One that may insert but not update would find its locks lost.
         let allows =
             |command| facts.text("commands").is_none_or(|commands| commands.contains(['*', command]));
-        if !allows('r') || allows('a') && !allows('w') {
+        if !allows('r') || facts.get("may_insert") == Some(true) && allows('a') && !allows('w') {
             return reject(error::row_security_message(&self.table));
         }
         if let Some(schema) = facts.get("schema").filter(|_| !self.table.unquoted().contains('.')) {

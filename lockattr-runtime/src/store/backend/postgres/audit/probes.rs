@@ -24,9 +24,10 @@ select current_setting('fsync') as fsync, current_setting('synchronous_commit') 
 current_setting('synchronous_standby_names') as standbys";
 
 /// The count excludes backups and change data capture, which `pg_stat_replication` also lists. Backups are recognised by
-/// name too, because an unprivileged user cannot see their `state`.
+/// name too, because an unprivileged user cannot see their `state`. The comment has the functions behind the views, which a
+/// denial names.
 const REPLICAS: &str = "\
-select count(*) as replicas from pg_stat_replication r where r.state is distinct from 'backup' \
+select /* pg_stat_get_activity pg_stat_get_wal_senders pg_get_replication_slots */ count(*) as replicas from pg_stat_replication r where r.state is distinct from 'backup' \
 and coalesce(r.application_name, '') not in ('pg_basebackup', 'pg_receivewal') and not exists \
 (select 1 from pg_replication_slots s where s.active_pid = r.pid and s.slot_type = 'logical')";
 
@@ -50,7 +51,7 @@ pub(crate) fn for_check(table: &TableName) -> Vec<String> {
         // The commands that a permissive policy allows this role, or `*` for all. Role 0 is `public`.
         format!(
             "select case when row_security_active({oid}) then coalesce(string_agg(polcmd::text, ''), '') else '*' end \
-             as commands from pg_policy where polrelid = {oid} and polpermissive and exists \
+             as commands, has_table_privilege({oid}, 'insert') as may_insert from pg_policy where polrelid = {oid} and polpermissive and exists \
              (select from unnest(polroles) r where case r when 0 then true else pg_has_role(r, 'usage') end)"
         ),
     ]
@@ -80,10 +81,11 @@ pub(crate) fn for_audit(table: &TableName) -> Vec<String> {
              where rolname in ('anon', 'authenticated')) roles (r) where not t.relrowsecurity \
              and has_table_privilege(r, t.oid, 'insert, update, delete, truncate')) as writers {from_table}"
         ),
-        // `pg_publication_tables` would list every table of a publication for all tables.
+        // `pg_publication_tables` would lock every published table. The dependencies cover a published schema too.
         format!(
-            "select (select string_agg(quote_ident(pubname), ', ') from pg_publication where puballtables \
-             or t.oid in (select relid from pg_get_publication_tables(pubname::text))) as publications {from_table}"
+            "select (select string_agg(quote_ident(pubname), ', ') from pg_publication p where puballtables or exists \
+             (select from pg_depend a join pg_depend b using (classid, objid) where a.refclassid = p.tableoid \
+             and a.refobjid = p.oid and b.refobjid in (t.oid, t.relnamespace))) as publications {from_table}"
         ),
         "select has_function_privilege('set_config(text, text, boolean)', 'execute') as may_set".to_owned(),
         "select current_setting('neon.safekeepers', true) as safekeepers".to_owned(),
@@ -119,6 +121,11 @@ impl SqlStore<Postgres> {
             let Some(message) = error::rejection_message(&failed) else {
                 return Err(Postgres::to_store_error(self, failed).await);
             };
+            // The cast fails if the table is missing, so it is the second choice.
+            if message.contains("to_regclass") && probes.iter().any(|probe| probe.contains("to_regclass")) {
+                probes = probes.iter().map(|probe| probe.replace("to_regclass", "regclass")).collect();
+                continue;
+            }
             let words = message.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
             let names: Vec<_> = words
                 .filter(|word| word.contains('_') && !self.table.unquoted().contains(word))
