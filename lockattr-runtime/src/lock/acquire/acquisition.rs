@@ -72,7 +72,7 @@ impl<'a> Acquisition<'a> {
             attempts_after_takeover: 0,
             long_wait_logged: false,
             may_have_wasted_window: false,
-            verdict: HoldVerdict::Unseen,
+            verdict: HoldVerdict::NotDone,
             was_early: false,
             request,
         }

@@ -19,13 +19,12 @@ const MAX_EARLINESS: Duration = Duration::from_secs(60);
 /// What the minimum hold that blocks a call means for that call.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum HoldVerdict {
+    /// None blocks it, or one of the call's keys has none.
     #[default]
-    Unseen,
+    NotDone,
     /// The hold is this job's, but the call has come for the next run.
     Early,
     Done,
-    /// One of the call's keys has no minimum hold.
-    NotDone,
 }
 
 impl Acquisition<'_> {
@@ -101,7 +100,7 @@ impl Acquisition<'_> {
                 self.stops_at_min_hold() || self.request.options.rerun_failed && outlasts_wait
             }
             HoldVerdict::Early => outlasts_wait,
-            HoldVerdict::Unseen | HoldVerdict::NotDone => false,
+            HoldVerdict::NotDone => false,
         }
     }
 }
