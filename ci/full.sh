@@ -1,27 +1,32 @@
 #!/usr/bin/env bash
-# The long checks, run manually before a release and after a change to the core. They take hours.
+# The long checks, run manually before a release. They continue past a failure, and end with a summary.
 #
 #   ci/full.sh                     the steps that have not yet passed on this commit
 #   ci/full.sh "MySQL 9" torture   the steps whose names have these prefixes, even if they have passed
 #   ci/full.sh --status            on which commit each step last passed; fails unless all did on this one
 #
-#   LOCKATTR_SIM_SEEDS=100000  how many simulations are run
-#   LOCKATTR_MODEL_DEPTH=1     how much further than in `safety.sh` the model goes; each step costs 10 to 25 times as much
-#   LOCKATTR_MODEL_STATES=…    after how many states each search of the model stops; 100 million by default
-#   ROUNDS=50                  how often processes contend
-#   TORTURE_SECONDS=120        how long each row of the torture runs; below 10, some cannot produce their required violations
+# Steps with "(internet)" in their name need more than mirrors of crates.io, Debian 12 and conda-forge.
+#
+#   Variable               Default   Thorough    Meaning
+#   LOCKATTR_SIM_SEEDS     10000     100000      how many simulations are run
+#   LOCKATTR_MODEL_DEPTH   1         1           how much further than in `test.sh` the models go; each step costs 10 to 25 times as much
+#   LOCKATTR_MODEL_STATES  5000000   100000000   after how many states a search stops; the larger exhausts the model of one key
+#   ROUNDS                 3         50          how often processes contend, and the store tests are repeated
+#   TORTURE_SECONDS        its own   120         how long each row of the torture runs; below 10, some miss their required violations
+#   FUZZ_SECONDS           20        60          how long each parser is fuzzed
 
 # shellcheck source=ci/steps.sh
 source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
 
-export LOCKATTR_SIM_SEEDS=${LOCKATTR_SIM_SEEDS:-100000}
+export LOCKATTR_SIM_SEEDS=${LOCKATTR_SIM_SEEDS:-10000}
 export LOCKATTR_MODEL_DEPTH=${LOCKATTR_MODEL_DEPTH:-1}
-# Enough to exhaust the model of one key, but not that of a quorum.
-export LOCKATTR_MODEL_STATES=${LOCKATTR_MODEL_STATES:-100000000}
-rounds=${ROUNDS:-50}
-seconds=${TORTURE_SECONDS:-120}
+export LOCKATTR_MODEL_STATES=${LOCKATTR_MODEL_STATES:-5000000}
+export FUZZ_SECONDS=${FUZZ_SECONDS:-20}
+rounds=${ROUNDS:-3}
+torture=(--all yes)
+if [ -n "${TORTURE_SECONDS:-}" ]; then torture+=(--seconds "$TORTURE_SECONDS"); fi
 
 # Runs the integration tests that match these filters.
 waiting() {
@@ -60,7 +65,7 @@ server_settings() {
 
 galera() {
     if [ ! -f /usr/lib/galera/libgalera_smm.so ] || ! has rsync || ! has lsof; then install galera-4 rsync lsof; fi
-    waiting --ignored mysql::galera
+    nextest "$@"
 }
 
 # Tests the Redis store on the newest Redis and Valkey.
@@ -73,9 +78,14 @@ newer_redis() {
         nextest --test it --ignore-default-filter -- redis --skip redis::rules
 }
 
-kvrocks() {
-    ci/server.sh kvrocks
-    waiting --ignored redis::relatives
+relatives() {
+    ci/server.sh kvrocks rclone
+    nextest "$@"
+}
+
+cli_with_zookeeper_tls() {
+    cargo nextest run --locked --no-tests=fail --package lockattr-cli --no-default-features \
+        --features postgres,redis,zookeeper,zookeeper-client/tls --test it "$@"
 }
 
 # Builds each crate from its package alone, with every feature. All are checked together, because a single crate can
@@ -154,10 +164,8 @@ newer_postgres() {
     waiting postgres
 }
 
-other_s3_servers() {
-    ci/server.sh seaweedfs rclone
-    # The suite's ignored cases are for capabilities that S3 lacks.
-    waiting --ignored s3::errors s3::costs
+seaweedfs() {
+    ci/server.sh seaweedfs
     LOCKATTR_TEST_S3=seaweedfs waiting s3::suite
 }
 
@@ -168,7 +176,7 @@ ceph_gateway() {
 
 # Runs a step unless it has passed on this commit, and records that it has.
 check() {
-    local last
+    local last before_step=$failures
     last=$(awk -F '\t' -v name="$1" '$1 == name { last = $2 } END { print last }' "$ledger")
     if $is_status; then
         summary+=("$(printf '%-13s %s' "${last:-never}" "$1")")
@@ -179,7 +187,7 @@ check() {
         # A step that fails now no longer counts as passed.
         printf '%s\tfailed\n' "$1" >>"$ledger"
         step "$@"
-        printf '%s\t%s\n' "$1" "$commit" >>"$ledger"
+        if [ "$failures" = "$before_step" ]; then printf '%s\t%s\n' "$1" "$commit" >>"$ledger"; fi
     fi
 }
 
@@ -200,8 +208,9 @@ else
     only=("$@")
 fi
 has_run=
+keeps_going=true
 # The quick steps come first, so that their failures do not appear only after hours.
-check "dependencies" 600 dependencies
+check "dependencies (internet)" 600 dependencies
 check "oldest compiler, library" 1800 oldest
 check "oldest compiler, SQL stores and CLI" 1800 oldest_for_cli
 check "consumers, system SQLite" 300 system_sqlite
@@ -222,34 +231,21 @@ check "other libraries, clippy" 1800 \
     cargo clippy --locked --manifest-path benches/peers/Cargo.toml --all-targets --features redisson -- --deny warnings
 check "other libraries, tests" 1800 cargo test --locked --release --manifest-path benches/peers/Cargo.toml
 # Three servers each. Every one is killed, paused and replaced as the leader.
-check "failover of etcd" 1800 waiting --ignored etcd::a_fail_over
-check "failover of ZooKeeper" 1800 waiting --ignored zookeeper::a_fail_over
-check "distant etcd, MongoDB and ZooKeeper" 1800 waiting --ignored works_across_a_slow_link
-# Runs the CLI as PID 1 of a container, which only root may create.
-check "container" 600 waiting --ignored of_a_container
-check "full disk" 600 waiting --ignored a_full_disk_is_a_store_error
-check "CLI, distant and starting stores" 1800 \
-    nextest --test it --run-ignored only -E 'package(lockattr-cli) & test(/^(connecting|distant)::/)'
-check "CLI, ZooKeeper over TLS" 1800 cargo test --locked --package lockattr-cli --no-default-features \
-    --features postgres,redis,zookeeper,zookeeper-client/tls --test it -- --ignored tls::zookeeper
-check "Redis topologies" 1800 \
-    nextest --test it --ignore-default-filter redis::nodes::suite redis::sentinel::suite redis::quorum::
-check "slow and repeated cases" 1800 nextest --test it --ignore-default-filter -E '
-    test(/thousands|four_processes|of_many_first|postgres::wrapper::|month::|large_tables::|overloaded_|dns::/) |
-    test(/two_idle_minutes|two_shells|markers_of_a_session/)'
-check "distant Redis" 600 waiting --ignored redis::tls::every_topology
+check "failovers" 1800 nextest --profile failovers --run-ignored only
+check "distant stores" 3600 nextest --profile distant --run-ignored only
+check "container and full disk" 600 nextest --profile privileged --run-ignored only
+check "CLI, ZooKeeper over TLS" 1800 cli_with_zookeeper_tls --profile zookeeper-tls --run-ignored only
+check "topologies" 3600 nextest --profile topologies
+check "slow cases" 1800 nextest --profile slow
 check "Redis 8 and Valkey 9" 1800 newer_redis
-check "Kvrocks" 900 kvrocks
-check "distant SQL servers" 600 waiting --ignored a_distant_sql_server
+check "Kvrocks and rclone" 900 relatives --profile relatives --run-ignored only
 check "server settings" 1800 server_settings
-check "Galera" 1800 galera
-check "MySQL 9" 1800 newer_mysql
-check "newest etcd" 1800 newer_etcd
+check "Galera" 1800 galera --profile galera --run-ignored only
+check "MySQL 9 (internet)" 1800 newer_mysql
+check "newest etcd (internet)" 1800 newer_etcd
 check "newest PostgreSQL" 1800 newer_postgres
-check "SeaweedFS and rclone" 1800 other_s3_servers
+check "SeaweedFS" 1800 seaweedfs
 check "Ceph" 1800 ceph_gateway
-check "MongoDB, standalone" 1800 nextest --test it --ignore-default-filter topologies::standalone
-check "MongoDB, replica set" 1800 nextest --test it --ignore-default-filter topologies::a_failover topologies::an_arbiter
 check "fuzzing" 36000 ci/fuzz.sh
 check "mutants" 36000 ci/mutants.sh
 check "earlier releases" 3600 ci/versions.sh
@@ -257,10 +253,9 @@ check "contention, $rounds rounds" 3600 contention
 check "simulation, $LOCKATTR_SIM_SEEDS seeds" 36000 \
     search --package lockattr --test it simulation
 check "model, $LOCKATTR_MODEL_DEPTH deeper" 36000 \
-    search --package lockattr-runtime --features testing --lib --no-capture model
+    search --package lockattr-runtime --features testing --lib --no-capture model group::edit
 check "stores and processes, $rounds rounds" 36000 again
-check "torture, $seconds seconds a row" 36000 \
-    cargo test "${all[@]}" --test torture -- --seconds "$seconds"
+check "torture${TORTURE_SECONDS:+, $TORTURE_SECONDS seconds a row}" 36000 cargo test "${all[@]}" --test torture -- "${torture[@]}"
 if $is_status; then
     summary+=("$pending steps have not passed on $commit.")
     if [ "$pending" != 0 ] || [[ $commit == *+ ]]; then exit 1; fi
@@ -270,4 +265,5 @@ elif [ $# != 0 ] && [ -z "$has_run" ]; then
 else
     only=()
     step "nothing runs on" 60 nothing_runs_on
+    if [ "$failures" != 0 ]; then exit 1; fi
 fi

@@ -7,7 +7,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 source ci/tools.sh
 
 no_incremental_if_cold
-step "tools" 600 tools
+step "build tools" 600 build_tools
 step "format" 60 cargo fmt --all --check
 # Select tests by pattern, since `--tests` skips those that are run by a separate command.
 step "clippy" 1200 cargo clippy "${all[@]}" --lib --bins --examples --benches --test '*' -- --deny warnings

@@ -1,17 +1,13 @@
 #!/usr/bin/env bash
-# Searches for violations of mutual exclusion: in the models, in a sample of the fault matrix, and together with the
-# latest release. full.sh goes deeper, and covers every release and store. Installs what it needs, like test.sh.
+# Searches for violations of mutual exclusion in a sample of the fault matrix, and together with the latest release.
+# full.sh covers every row, release and store. Installs what it needs, like test.sh.
+#
+#   ci/safety.sh COMMAND…   also runs the command, on the CPU time that the fault injection leaves idle
 
 # shellcheck source=ci/steps.sh
 source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
-
-# Uses only the CPU time that the real-clock steps leave idle.
-model_checks() {
-    renice -n 19 -p "$BASHPID"
-    NEXTEST_TEST_THREADS=1 nextest --profile models
-}
 
 compared=(sqlite redis postgres etcd s3)
 step "history" 60 ci/versions.sh --latest --check
@@ -21,10 +17,11 @@ step "tools" 600 tools
 step "servers" 900 conda_servers
 step "build the tests" 1800 cargo test "${all[@]}" --lib --test '*' --no-run
 step "build the latest release" 900 ci/versions.sh --latest --build "${compared[@]}"
-meanwhile step "model checks" 1200 model_checks
+# Cargo would wait for the other command's lock on the target directory.
+torture=$(cargo test "${all[@]}" --test torture --no-run --color never 2>&1 | sed -n 's/^ *Executable .*(\(.*\))$/\1/p')
 
-# The remaining steps use one-second leases on the real clock, so nothing may compile meanwhile.
-step "torture" 1500 cargo test "${all[@]}" --test torture
 step "latest release" 600 ci/versions.sh --latest "${compared[@]}"
+if [ $# != 0 ]; then meanwhile step "$*" 2400 nice -n 19 "$@"; fi
+step "torture" 1500 "$torture"
 joined
 step "nothing runs on" 60 nothing_runs_on

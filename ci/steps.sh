@@ -1,6 +1,6 @@
 # Shared by the scripts of this directory: named, timed steps, and cleanup of leftover processes.
 #
-# A step that fails ends the script. On any exit, processes that were started from the target directory and still run
+# A step that fails ends the script, unless it sets `keeps_going`. On any exit, processes that were started from the target directory and still run
 # are killed, and the temporary directory is removed.
 
 set -euo pipefail
@@ -43,6 +43,8 @@ summary=()
 ignores_hangup=$(trap -p HUP)
 # Name prefixes of the steps to run. If empty, all steps run.
 only=()
+keeps_going=false
+failures=0
 # The process group of the steps that `meanwhile` has started.
 beside=
 
@@ -141,7 +143,10 @@ step() {
     } 9> >(watch "$limit")
     set -e
     summary+=("$(printf '%6d s  %s%s' $((SECONDS - start)) "$name" "$([ "$code" = 0 ] || echo ": FAILED with $code")")")
-    if [ "$code" != 0 ]; then exit 1; fi
+    if [ "$code" != 0 ]; then
+        failures=$((failures + 1))
+        $keeps_going || exit 1
+    fi
     # If the background steps have ended, collect their result now, so that a failure stops the script early.
     if [ -n "$beside" ] && ! kill -0 "$beside" 2>/dev/null; then joined; fi
 }

@@ -14,12 +14,16 @@ has_kubernetes() {
         { has kubectl || [ -x "$servers/kubernetes-client/bin/kubectl" ]; }
 }
 
-# Prints the missing Debian packages: a C compiler, since SQLite is built from source, and the servers that the tests
-# start.
-missing_packages() {
+# Prints the missing Debian packages that the build needs: a C compiler, since SQLite is built from source, and protoc.
+missing_build_packages() {
     if ! has cc; then echo gcc libc6-dev; fi
     # The etcd driver is generated from protobuf definitions.
     if ! has protoc; then echo protobuf-compiler libprotobuf-dev; fi
+}
+
+# The same, with the servers that the tests start.
+missing_packages() {
+    missing_build_packages
     if ! has etcd; then echo etcd-server; fi
     # The package `zookeeper` would install a service, and all of Java.
     if ! has java; then echo default-jre-headless; fi
@@ -76,7 +80,7 @@ say_what_is_missing() {
     fi
 }
 
-tools() {
+build_tools() {
     if ! has cargo; then
         echo "there is no Rust toolchain here; https://rustup.rs installs one"
         return 1
@@ -85,9 +89,19 @@ tools() {
     for component in rustfmt clippy; do
         if ! cargo "${component/rust/}" --version >/dev/null 2>&1; then rustup component add "$component"; fi
     done
+    packages=$(missing_build_packages)
+    # shellcheck disable=SC2086
+    if [ -n "$packages" ]; then install $packages; fi
+    # The servers are installed in the background, where sudo cannot ask for a password.
+    if [ "$(id -u)" != 0 ] && [ -n "$(missing_packages)" ] && [ -t 0 ]; then sudo --validate; fi
+    cargo --version
+}
+
+tools() {
+    local packages
+    build_tools
     packages=$(missing_packages)
     # shellcheck disable=SC2086
     if [ -n "$packages" ]; then install $packages; fi
     if ! has cargo-nextest; then ci/server.sh cargo-nextest; fi
-    cargo --version
 }

@@ -34,7 +34,7 @@ use scenario::{InjectedBug, MAX_ONE_BY_ONE_DELAY, Scenario, Sharing};
 
 /// The denominator of each test's share of the seeds.
 const SEEDS: u64 = 2_000;
-/// Enough for a quick check. `ci/full.sh` runs hundreds of times as many.
+/// Enough for a quick check. `ci/full.sh` runs many more.
 const DEFAULT_SEEDS: u64 = 200;
 
 fn env_number(variable: &str) -> Option<u64> {
@@ -42,9 +42,9 @@ fn env_number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is {text:?}, which is not a number")))
 }
 
-/// The seeds for a test that runs `share` out of every [`SEEDS`] of the configured number.
+/// The seeds for a test that runs `share` out of every [`SEEDS`] of the configured number, and at least five.
 fn seeds(share: u64) -> Range<u64> {
-    0..share * env_number("LOCKATTR_SIM_SEEDS").unwrap_or(DEFAULT_SEEDS) / SEEDS
+    0..(share * env_number("LOCKATTR_SIM_SEEDS").unwrap_or(DEFAULT_SEEDS) / SEEDS).max(5)
 }
 
 #[derive(Default)]
