@@ -221,7 +221,7 @@ pub(crate) enum HiddenCommand {
 #[command(group = ArgGroup::new("limits").args(["once_per", "min_hold"]).multiple(true))]
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct RunArguments {
-    /// Key to lock. Repeat to acquire several keys, all or none
+    /// Key to lock. Repeat to acquire several keys, all or none, except with --once-per
     #[arg(short, long = "key", value_name = "KEY", required = true)]
     pub(crate) keys: Vec<String>,
 
@@ -287,7 +287,8 @@ pub(crate) struct RunArguments {
     #[arg(long, requires = "limits", conflicts_with = "shared")]
     pub(crate) rerun_failed: bool,
 
-    /// Exit with 0, silently, if --once-per or --min-hold shows that the work is done. Any other busy lock is an error
+    /// Exit with 0, silently, if --once-per or --min-hold shows that a run has finished, even a failed one unless you
+    /// add --rerun-failed. Any other busy lock is an error
     #[arg(long, requires = "limits", conflicts_with = "shared")]
     pub(crate) skip_done: bool,
 
