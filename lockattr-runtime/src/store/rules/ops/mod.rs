@@ -6,6 +6,7 @@
 
 mod group_ops;
 mod many;
+mod queue_ops;
 mod reopen;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,8 @@ use std::time::Duration;
 
 pub(crate) use self::group_ops::{ReserveForWriter, ReserveLowerRankedKey};
 pub(crate) use self::many::{acquire_many, release_many};
+use self::queue_ops::grant_to_first_queued;
+pub(crate) use self::queue_ops::{AcquireOrEnqueue, SuspendQueueGrants};
 pub(crate) use self::reopen::Reopen;
 use self::window::time_left_in_used_window;
 pub(crate) use self::window::{MAX_CLOCK_SKEW, remark_on_min_hold_or_used_window};
@@ -23,9 +26,7 @@ use super::clock::ClockReading;
 use super::group;
 use super::record_data::{MAX_TOKEN, RecordData};
 use crate::error::StoreError;
-use crate::lease::{
-    Acquired, FencingToken, Forced, Lease, Mode, Owner, Released, Remark, Renewed, Turn, Waiting,
-};
+use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode, Owner, Released, Remark, Renewed, Turn};
 
 /// An event that the store publishes to its watches after writing the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,59 +207,6 @@ fn last_token_of_block(first: u64, lease: &Lease) -> u64 {
     first.saturating_add(u64::from(lease.tokens.max(1)) - 1)
 }
 
-/// Acquires the key if it is free. Otherwise adds the owner to the queue, if it is eligible.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AcquireOrEnqueue<'a>(pub(crate) &'a Lease, pub(crate) Waiting);
-
-impl Rule for AcquireOrEnqueue<'_> {
-    type Response = Acquired;
-
-    fn apply(
-        self,
-        record: &mut RecordData,
-        at: ClockReading,
-    ) -> Result<(Acquired, Option<WatchEvent>), StoreError> {
-        let Self(lease, waiting) = self;
-        let (response, _) = Acquire(lease).apply(record, at)?;
-        let Acquired::Taken { remaining, holder, .. } = response else {
-            record.queue.leave(lease.owner);
-            return Ok((response, None));
-        };
-        let held = |queued| Acquired::Taken { remaining, holder, queued };
-        if waiting.stays.is_zero() {
-            record.queue.leave(lease.owner);
-            return Ok((held(false), None));
-        }
-        // A queue grant needs a watch for delivery, and is always an exclusive lease without `once_per`.
-        let can_be_queued = waiting.watch != 0 && lease.mode == Mode::Exclusive && lease.once_per.is_none();
-        let queued = can_be_queued && record.queue.try_enqueue_or_refresh(lease, waiting, at.now);
-        if !queued {
-            record.queue.suspend_grants_briefly(at.now);
-        }
-        // Notify the waiter's own process too if it cannot be queued: the holder may be there, and must release the
-        // key.
-        let except_watch = if can_be_queued { waiting.watch } else { 0 };
-        Ok((held(queued), Some(WatchEvent::Wanted(Arc::clone(&lease.key), except_watch))))
-    }
-}
-
-/// Suspends queue grants, because a caller that cannot be queued is waiting for this key.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SuspendQueueGrants<'a>(pub(crate) &'a Arc<str>);
-
-impl Rule for SuspendQueueGrants<'_> {
-    type Response = ();
-
-    fn apply(
-        self,
-        record: &mut RecordData,
-        at: ClockReading,
-    ) -> Result<((), Option<WatchEvent>), StoreError> {
-        record.queue.suspend_grants_briefly(at.now);
-        Ok(((), Some(WatchEvent::Wanted(Arc::clone(self.0), 0))))
-    }
-}
-
 /// Extends a live lease. Never shortens it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Renew<'a>(pub(crate) &'a Lease);
@@ -372,19 +320,6 @@ fn release_exclusive(
         record.idle_since = at.wall.saturating_add(min_hold_left);
     }
     Released::Released
-}
-
-/// Grants a free key to the first waiter in its queue, as if that waiter had just requested it.
-fn grant_to_first_queued(record: &mut RecordData, at: ClockReading) -> Option<WatchEvent> {
-    while let Some(waiter) = record.queue.pop_unexpired_unless_suspended(at.now) {
-        if let Ok((Acquired::Granted { token, .. }, _)) = Acquire(&waiter.lease).apply(record, at) {
-            let mut queue_grant =
-                Turn::new(waiter.lease.key, waiter.lease.owner, token, waiter.waiting.asked);
-            queue_grant.others_wait = !record.queue.is_empty();
-            return Some(WatchEvent::Granted(waiter.waiting.watch, queue_grant));
-        }
-    }
-    None
 }
 
 /// Ends the lease or minimum hold that has this token, regardless of its owner.

@@ -12,6 +12,7 @@ mod driver;
 mod login;
 mod options;
 mod pool;
+mod records;
 mod rows;
 mod scan;
 mod store;

@@ -14,7 +14,7 @@ use crate::error::{LockError, Step};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
 };
-use crate::store::adapter::cas::{CasBackend, CasResult, EditResult, Edits, FastPathAcquireResult, Snapshot};
+use crate::store::adapter::cas::{CasBackend, CasResult, Snapshot};
 use crate::store::adapter::collector::Collector;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::key_mutexes::KeyMutexes;
@@ -23,12 +23,7 @@ use crate::store::contract::{
     Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
 };
 use crate::store::dispatch::Dispatcher;
-use crate::store::rules::group::edit::Edit;
-use crate::store::rules::ops::{ResponseDependsOn, WatchEvent};
-use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{
-    self, Batch, BatchAttempt, BatchBackend, BatchKind, BatchResult, Batcher,
-};
+use crate::store::support::batch::{Batch, BatchKind, Batcher};
 
 pub(crate) struct SqlStore<D: SqlDriver>(Arc<SqlStoreInner<D>>);
 
@@ -37,7 +32,7 @@ pub(crate) struct SqlStoreInner<D: SqlDriver> {
     pub(crate) table: TableName,
     pub(crate) state: D::BackendState,
     pub(crate) batcher: Batcher,
-    key_locks: KeyMutexes,
+    pub(super) key_locks: KeyMutexes,
     collector: Collector<String>,
 }
 
@@ -158,94 +153,6 @@ impl<D: Dialect> SqlStore<D> {
     pub(crate) fn decode_snapshot(row: &D::Row) -> StoreResult<Snapshot<Version>> {
         let decoded = D::decode_record_row(row)?;
         Ok(Snapshot { version: D::row_version(row, &decoded)?, record: decoded.record, at: decoded.read_at })
-    }
-}
-
-impl<D: Dialect> CasBackend for SqlStore<D> {
-    type Version = Version;
-
-    const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
-
-    fn group_join_mutexes(&self) -> &KeyMutexes {
-        &self.key_locks
-    }
-
-    /// A retried acquisition that finds its own grant writes the record again, although nothing changes. The first
-    /// write may not have reached the synchronous replicas yet, and the second one commits only once both have.
-    fn must_write_unchanged_record(
-        &self,
-        _key: &str,
-        _snapshot: &Snapshot<Version>,
-        depends_on: ResponseDependsOn,
-    ) -> bool {
-        depends_on == ResponseDependsOn::Clock
-    }
-
-    async fn read(&self, key: &str) -> StoreResult<Snapshot<Version>> {
-        self.read_snapshots(&[key]).await?.pop().ok_or_else(D::unexpected_response_error)
-    }
-
-    async fn compare_and_swap(
-        &self,
-        key: &str,
-        snapshot: &Snapshot<Version>,
-        after: &RecordData,
-        event: Option<&WatchEvent>,
-    ) -> StoreResult<CasResult> {
-        self.to_cas_result(D::replace_if_unchanged(self, key, snapshot, after, event).await).await
-    }
-
-    fn edits(&self) -> Edits {
-        D::edits(self)
-    }
-
-    async fn edit_group(
-        &self,
-        key: &str,
-        edit: &Edit<'_>,
-        event: Option<&WatchEvent>,
-    ) -> StoreResult<EditResult> {
-        D::edit_group(self, key, edit, event).await
-    }
-
-    async fn acquire_fast_path(&self, lease: &Lease) -> StoreResult<FastPathAcquireResult<Version>> {
-        match batch::send_in_batch_if_busy(self, BatchKind::Acquire, lease).await? {
-            BatchAttempt::Batched(applied) => Ok(Ok(applied.into_grant(lease))),
-            BatchAttempt::Unbatched(_in_progress) => D::acquire_fast_path_unbatched(self, lease).await,
-        }
-    }
-
-    async fn renew_fast_path(&self, lease: &Lease) -> StoreResult<Option<Duration>> {
-        match batch::send_in_batch_if_busy(self, BatchKind::Renew, lease).await? {
-            BatchAttempt::Batched(applied) => Ok(Some(applied.remaining_ttl)),
-            BatchAttempt::Unbatched(_in_progress) => {
-                Ok(D::renew_unbatched(self, lease).await?.then_some(lease.ttl))
-            }
-        }
-    }
-
-    async fn release_fast_path(
-        &self,
-        lease: &Lease,
-        keep: Option<Duration>,
-    ) -> StoreResult<Option<Released>> {
-        batch::release_fast_path_batching_if_busy(self, lease, keep).await
-    }
-}
-
-impl<D: Dialect> BatchBackend for SqlStore<D> {
-    const MAX_BATCH_SIZE: usize = D::MAX_BATCH_SIZE;
-
-    fn batcher(&self) -> &Batcher {
-        &self.batcher
-    }
-
-    async fn send(&self, batch: Arc<Batch>) -> BatchResult {
-        D::send_batch(self, batch).await
-    }
-
-    async fn release_unbatched(&self, kind: BatchKind, lease: &Lease) -> StoreResult<bool> {
-        D::release_unbatched(self, kind, lease).await
     }
 }
 

@@ -5,7 +5,7 @@ mod remarks;
 mod requests;
 
 use super::*;
-use crate::lease::{AcquiredMany, RecordState};
+use crate::lease::{AcquiredMany, RecordState, Waiting};
 use crate::time::Moment;
 
 const SECOND: Duration = Duration::from_secs(1);
