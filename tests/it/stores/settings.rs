@@ -106,6 +106,11 @@ async fn assert_locks_work<S: Store + Clone>(store: S) {
     job().await.unwrap();
     assert!(job().await.unwrap_err().is_done());
     assert!(store.collect(Duration::ZERO, 1_000).await.unwrap() >= 200);
+    for _ in 0..100 {
+        let (collected, taken) =
+            tokio::join!(store.collect(Duration::ZERO, 10), locker.lock("raced").run(async |_| ()));
+        assert!(collected.is_ok() && taken.is_ok(), "{collected:?} {taken:?}");
+    }
     store.estimate_usage("").await.unwrap();
 }
 

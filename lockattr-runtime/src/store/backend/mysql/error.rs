@@ -33,9 +33,12 @@ pub(super) fn error_number(error: &dyn DatabaseError) -> u16 {
     error.try_downcast_ref::<MySqlDatabaseError>().map_or(0, MySqlDatabaseError::number)
 }
 
-/// Whether the server rolled back the statement because of a deadlock with another transaction.
-pub(super) fn is_deadlock(failed: &QueryError) -> bool {
-    failed.database_error().is_some_and(|error| error_number(error) == DEADLOCK)
+/// Whether the server rolled back the statement in favour of another transaction. With MariaDB's
+/// `innodb_snapshot_isolation`, waiting for a row that then changes is enough.
+pub(super) fn is_conflict(failed: &QueryError) -> bool {
+    failed
+        .database_error()
+        .is_some_and(|error| matches!(error_number(error), DEADLOCK | RECORD_CHANGED_SINCE_READ))
 }
 
 /// Whether the server cannot parse the statement.
@@ -59,7 +62,10 @@ pub(super) fn is_row_lock_error(failed: &QueryError) -> bool {
 /// Whether the error guarantees that the request changed nothing (MySQL's manual, "Server Error Message Reference").
 /// These errors occur in or before the only statement that changes a record.
 pub(super) fn had_no_effect(number: u16) -> bool {
-    let is_transient = matches!(number, LOCK_WAIT_TIMEOUT | LOCK_NOWAIT | DEADLOCK | 1021 | 1114 | 1206);
+    let is_transient = matches!(
+        number,
+        LOCK_WAIT_TIMEOUT | LOCK_NOWAIT | DEADLOCK | RECORD_CHANGED_SINCE_READ | 1021 | 1114 | 1206
+    );
     is_transient
         || is_permanent(number)
         || is_read_only(number)
@@ -141,7 +147,7 @@ fn error_message(number: u16, message: &str, table: &TableName) -> String {
         number if is_schema_mismatch(number) => format!(
             "`{name}` is not a lockattr table (error {number}); choose another name with `lockattr_table`"
         ),
-        DEADLOCK => "MySQL rolled back the request after a conflict".to_owned(),
+        DEADLOCK | RECORD_CHANGED_SINCE_READ => "MySQL rolled back the request after a conflict".to_owned(),
         LOCK_WAIT_TIMEOUT | LOCK_NOWAIT => {
             "another session has locked the row or the table; run `mysqldump` with `--single-transaction`, commit promptly \
              after `pin`, and check that semi-synchronous replicas are up"

@@ -35,7 +35,7 @@ impl Dialect for MySql {
     const HAS_ORDERED_RANGES: bool = true;
     const LIST_QUERY: ListQuery = queries::list_page_sql;
     const IS_ROW_LOCK_ERROR: fn(&QueryError) -> bool = error::is_row_lock_error;
-    const IS_CONFLICT_ERROR: fn(&QueryError) -> bool = error::is_deadlock;
+    const IS_CONFLICT_ERROR: fn(&QueryError) -> bool = error::is_conflict;
     const CREATE_TABLE_ERROR: fn(QueryError, &TableName) -> StoreError = error::create_table_error;
 
     fn select_records_sql(table: &TableName, keys: &[&str]) -> String {
@@ -116,10 +116,8 @@ impl Dialect for MySql {
         retention: Duration,
         keys: &[String],
     ) -> StoreResult<usize> {
-        let rows = store
-            .query_or_store_error(queries::delete_unused_records_sql(&store.table, retention, keys))
-            .await?;
-        Ok(usize::try_from(last_row_i64(&rows, "removed")?).unwrap_or_default())
+        let delete = queries::delete_unused_records_sql(&store.table, retention, keys);
+        Ok(usize::try_from(count_changed_rows(store, delete, "removed").await?).unwrap_or_default())
     }
 
     async fn replace_if_unchanged(
@@ -149,7 +147,7 @@ impl Dialect for MySql {
         let rows = match store.query(queries::acquire_if_released_or_new_sql(&store.table, lease)).await {
             Ok(rows) => rows,
             // Another caller is creating the same record concurrently.
-            Err(failed) if error::is_deadlock(&failed) => return Ok(Err(None)),
+            Err(failed) if error::is_conflict(&failed) => return Ok(Err(None)),
             Err(failed) => return Err(error::query_error_to_store_error(failed, &store.table)),
         };
         let last = last_row_i64(&rows, "granted")?;
@@ -163,8 +161,7 @@ impl Dialect for MySql {
     }
 
     async fn renew_unbatched(store: &SqlStore<Self>, lease: &Lease) -> StoreResult<bool> {
-        Ok(last_row_i64(&store.query_or_store_error(queries::renew_sql(&store.table, lease)).await?, "done")?
-            > 0)
+        Ok(count_changed_rows(store, queries::renew_sql(&store.table, lease), "done").await? > 0)
     }
 
     async fn release_unbatched(store: &SqlStore<Self>, kind: BatchKind, lease: &Lease) -> StoreResult<bool> {
@@ -173,11 +170,20 @@ impl Dialect for MySql {
         } else {
             queries::release_sql(&store.table, lease)
         };
-        Ok(last_row_i64(&store.query_or_store_error(statements).await?, "done")? > 0)
+        Ok(count_changed_rows(store, statements, "done").await? > 0)
     }
 
     async fn send_batch(store: &SqlStore<Self>, batch: Arc<Batch>) -> BatchResult {
         batch::send(store, &batch).await
+    }
+}
+
+/// Runs a write, and returns the `column` of its last row. A write that has lost a conflict has changed no row.
+async fn count_changed_rows(store: &SqlStore<MySql>, statements: String, column: &str) -> StoreResult<i64> {
+    match store.query(statements).await {
+        Ok(rows) => last_row_i64(&rows, column),
+        Err(failed) if error::is_conflict(&failed) => Ok(0),
+        Err(failed) => Err(error::query_error_to_store_error(failed, &store.table)),
     }
 }
 
