@@ -6,6 +6,9 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
 
+# This script starts no server, and must not end the processes of tests that run beside it.
+running() { :; }
+
 no_incremental_if_cold
 step "build tools" 600 build_tools
 step "format" 60 cargo fmt --all --check
