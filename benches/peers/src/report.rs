@@ -10,6 +10,7 @@ use lockattr_peers::Failure;
 use crate::chart::{self, Bar, Panel};
 use crate::figure::{LEGEND, grouped};
 use crate::libraries::{self, Library, OURS};
+use crate::measure::Measure;
 use crate::results::{Measured, Results, Row, Setting};
 use crate::workload::{self, Workload};
 
