@@ -326,7 +326,7 @@ impl<C: Cells> Store for CellStore<C> {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         let mut audit = self.cells().audit().await?;
-        if self.inner.is_custom() && self.inner.lacks_ages().await {
+        if !self.is_built_in && self.inner.lacks_ages().await {
             let text = "the store reports no ages, so each new process must watch a crashed holder's key for a full \
                         `expires`, and one crash can stop a short-lived job for good; implement `Cell::aged`, or give \
                         such jobs a `wait` above `expires`";
