@@ -1,7 +1,7 @@
 //! The Redis baselines: the store's own scripts, and a conventional `SET NX PX` lock.
 
 use ::redis::aio::MultiplexedConnection;
-use ::redis::{Client, IntoConnectionInfo as _, ProtocolVersion, Script, Value};
+use ::redis::{Client, IntoConnectionInfo as _, ProtocolVersion, Script, Value, from_redis_value_ref};
 use lockattr::lease::Lease;
 
 use super::Baseline;
@@ -79,7 +79,7 @@ impl Baseline for Redis {
         acquire.arg(script).arg(1).arg(&*lease.key).arg(RETENTION).arg(CHANNEL).arg(owner(lease));
         acquire.arg(TTL * 1000).arg(holder).arg("");
         let reply = connection.send_packed_command(&acquire).await.expect("the server answers");
-        assert!(matches!(reply, Value::Int(token) if token > 0), "{reply:?}");
+        assert!(from_redis_value_ref::<u64>(&reply).is_ok_and(|token| token > 0), "{reply:?}");
     }
 
     async fn release(&self, lease: &Lease) {
@@ -95,6 +95,6 @@ impl Baseline for Redis {
             release.arg(1);
         }
         let reply = self.connection.clone().send_packed_command(&release).await.expect("the server answers");
-        assert_eq!(reply, Value::Int(1));
+        assert_eq!(from_redis_value_ref(&reply).ok(), Some(1), "{reply:?}");
     }
 }

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::adapter::cells::format;
 use super::adapter::waitlist;
 use super::backend::mongodb::codec::LockDocument;
-use super::backend::redis::{codec, records};
+use super::backend::redis::{codec, queries, records};
 use super::backend::s3::codec::{key_of_object, object_name};
 use super::connect::scheme;
 use super::rules::clock::ClockReading;
@@ -95,9 +95,10 @@ pub fn redis_record(fields: &[redis::Value]) {
     }
 }
 
-/// Parses a Pub/Sub message to waiters.
+/// Parses a Pub/Sub message to waiters, and a script's response.
 pub fn redis_message(message: &str) {
     codec::decode_watch_id_and_wakeup(message);
+    queries::unwrap_response(redis::Value::BulkString(message.into()), b"1");
 }
 
 /// Parses `text` as an object's name. As a key, it can be recovered from its own name.

@@ -75,7 +75,7 @@ async fn a_duplicated_response_is_not_the_next_grant() {
     let repeat_first_grant: Rewrite = |frame, _| {
         static FIRST: std::sync::OnceLock<Vec<u8>> = std::sync::OnceLock::new();
         let has_token =
-            frame.split(|byte| *byte == b'\n').any(|line| line.starts_with(b":") && line.len() > 16);
+            frame.len() < 40 && frame.windows(16).any(|digits| digits.iter().all(u8::is_ascii_digit));
         if has_token { FIRST.get_or_init(|| frame).clone() } else { FIRST.get().cloned().unwrap_or(frame) }
     };
     let store = RedisStore::connect(&imitate(&server, UNCHANGED, repeat_first_grant).await).await.unwrap();

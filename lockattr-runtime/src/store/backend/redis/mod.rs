@@ -22,7 +22,7 @@ pub(crate) mod codec;
 mod connection;
 mod error;
 mod options;
-mod queries;
+pub(crate) mod queries;
 pub(crate) mod records;
 mod url;
 mod watch;

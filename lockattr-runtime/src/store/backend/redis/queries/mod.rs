@@ -5,13 +5,13 @@
 
 use std::sync::LazyLock;
 
-use redis::Script as Text;
+use redis::{Script as Text, Value};
 
 /// A script, and the hash by which the server knows it.
 #[derive(Debug)]
 pub(crate) struct Script {
     body: String,
-    /// The body, wrapped so that it responds with its last argument, a request ID, and the body's result.
+    /// The body, wrapped so that it responds with its last argument, a request ID, and the body's result. See [`unwrap_response`].
     pub(super) text: String,
     pub(super) hash: String,
 }
@@ -19,7 +19,10 @@ pub(crate) struct Script {
 impl Script {
     fn new(body: impl Into<String>) -> Self {
         let body = body.into();
-        let text = format!("return {{table.remove(ARGV), (function() {body}end)()}}");
+        let text = format!(
+            "local id = ARGV[#ARGV] ARGV[#ARGV] = nil local r = (function() {body}end)() \
+             return type(r) == 'string' and id .. ' ' .. r or {{id, r}}"
+        );
         Self { hash: Text::new(&text).get_hash().to_owned(), body, text }
     }
 
@@ -35,6 +38,23 @@ impl Script {
         let line = self.text.lines().nth(line.checked_sub(1)?)?;
         let (_, call) = line.split_once("call('")?;
         call.split('\'').next()
+    }
+}
+
+/// The result in a script's response, or `None` if that is not the response to request `id`.
+///
+/// The common paths return an integer as text. It shares one string with the ID, which costs both sides less than an array.
+pub(crate) fn unwrap_response(response: Value, id: &[u8]) -> Option<Value> {
+    match response {
+        Value::BulkString(text) => {
+            let digits = text.strip_prefix(id)?.strip_prefix(b" ")?;
+            str::from_utf8(digits).ok()?.parse().ok().map(Value::Int)
+        }
+        Value::Array(items) => match <[Value; 2]>::try_from(items) {
+            Ok([Value::BulkString(echoed), result]) if echoed == id => Some(result),
+            _ => None,
+        },
+        _ => None,
     }
 }
 
@@ -86,6 +106,19 @@ pub(super) static BATCH_SCRIPT: LazyLock<Script> = LazyLock::new(|| {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_whole_id_matches_a_response() {
+        let text = |text: &str| Value::BulkString(text.into());
+        let pair = |id| Value::Array(vec![text(id), Value::Int(7)]);
+        for own in [text("12 7"), pair("12")] {
+            assert_eq!(unwrap_response(own, b"12"), Some(Value::Int(7)));
+        }
+        let others = ["1 7", "123 7", "127", "12", "12 ", "12 x"].map(text);
+        for other in others.into_iter().chain([pair("1"), pair("123"), Value::Int(12)]) {
+            assert_eq!(unwrap_response(other.clone(), b"12"), None, "{other:?}");
+        }
+    }
 
     #[test]
     fn each_line_has_at_most_one_command_which_is_found_by_line_number() {

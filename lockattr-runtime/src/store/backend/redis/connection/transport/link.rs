@@ -17,7 +17,7 @@ use super::replicas::ReplicaAckTracker;
 use crate::rt::abandoned::is_abandoned;
 use crate::rt::future::run_until_cancelled;
 use crate::store::backend::redis::error;
-use crate::store::backend::redis::queries::Script;
+use crate::store::backend::redis::queries::{Script, unwrap_response};
 
 pub(crate) struct NodeConnection {
     connection: MultiplexedConnection,
@@ -145,11 +145,8 @@ impl NodeConnection {
         if response.as_ref().is_err_and(|error| error.code() == Some("CROSSSLOT")) {
             self.is_sharded.store(true, Ordering::Relaxed);
         }
-        if let Value::Array(items) = &mut response?
-            && let [Value::BulkString(echoed), result] = &mut items[..]
-            && echoed == id
-        {
-            return Ok(std::mem::take(result));
+        if let Some(result) = unwrap_response(response?, id) {
+            return Ok(result);
         }
         // The protocol matches responses to requests only by their order, so all later ones would be wrong too.
         self.is_out_of_step.store(true, Ordering::Relaxed);

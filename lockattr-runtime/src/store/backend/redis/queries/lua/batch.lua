@@ -66,9 +66,9 @@ while ARGV[a] do
       local name = watch and 'join' or holder and 'acquire' or 'release'
       local has_run, response = pcall(script, name, call, format, at, now, {key}, arguments)
       responses[#responses + 1] = i
-      responses[#responses + 1] = has_run and response
+      responses[#responses + 1] = has_run and (tonumber(response) or response)
     end
   end
   first = first + size
 end
-return responses or now
+return responses or at

@@ -19,7 +19,7 @@ if #KEYS == 1 then
       else
         call('PEXPIRE', key, format('%d', math.ceil(retention + ttl / 1000 + 3000000)))
       end
-      return now
+      return at
     end
   end
 end

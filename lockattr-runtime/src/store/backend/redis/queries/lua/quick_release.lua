@@ -13,6 +13,6 @@ if #KEYS == 1 then
       -- Processes of the first version take the key ttl from a key for which somebody waits.
       redis.call('PEXPIRE', key, math.abs(ARGV[1]) + 3000000)
     end
-    if type(redis.pcall('HSET', key, 'expires', '-' .. read[2])) == 'number' then return 1 end
+    if type(redis.pcall('HSET', key, 'expires', '-' .. read[2])) == 'number' then return '1' end
   end
 end
