@@ -39,14 +39,15 @@ const BY_RUN_INTRO: &str = "## By run
 
 ";
 
-/// Writes the tables to `file`, with the date and the number of cores.
+/// Writes the tables to `file`, with the version, the date and the number of cores.
 pub(crate) fn write(rows: &[(Report, u64)], file: &Path) -> Result<(), Failure> {
     let output_of = |program: &str, argument: &str| -> Result<String, Failure> {
         Ok(String::from_utf8(Command::new(program).arg(argument).output()?.stdout)?.trim().to_owned())
     };
     let (day, cores) = (output_of("date", "+%F")?, output_of("nproc", "--all")?);
     let text = format!(
-        "{INTRO}Measured on {day}, on a machine of {cores} cores.\n\n{BY_FAULT_INTRO}{}\n{BY_RUN_INTRO}{}",
+        "{INTRO}Measured with lockattr {} on {day}, on a machine of {cores} cores.\n\n{BY_FAULT_INTRO}{}\n{BY_RUN_INTRO}{}",
+        env!("CARGO_PKG_VERSION"),
         table_by_fault(rows),
         table_by_run(rows)
     );
