@@ -13,7 +13,7 @@ list() { cargo nextest list --locked --workspace --all-features --cargo-quiet --
 runs() {
     local line
     grep -e --profile ci/test.sh
-    grep -E '^check .*--profile' ci/full.sh | while read -r line; do
+    grep -E '^ *check .*--profile' ci/full.sh | while read -r line; do
         if grep -qF "\"$(cut -d '"' -f 2 <<<"$line")\"" .github/workflows/ci.yml; then echo "$line"; fi
     done
 }

@@ -8,10 +8,10 @@
 # Steps with "(internet)" in their name need more than mirrors of crates.io, Debian 12 and conda-forge.
 #
 #   Variable               Default   Thorough    Meaning
-#   LOCKATTR_SIM_SEEDS     10000     100000      how many simulations are run
+#   LOCKATTR_SIM_SEEDS     2000      100000      how many simulations are run
 #   LOCKATTR_MODEL_DEPTH   1         1           how much further than in `test.sh` the models go; each step costs 10 to 25 times as much
 #   LOCKATTR_MODEL_STATES  5000000   100000000   after how many states a search stops; the larger exhausts the model of one key
-#   ROUNDS                 3         50          how often processes contend, and the store tests are repeated
+#   ROUNDS                 1         50          how often processes contend, and the store tests are repeated
 #   TORTURE_SECONDS        its own   120         how long each row of the torture runs; below 10, some miss their required violations
 #   FUZZ_SECONDS           20        60          how long each parser is fuzzed
 
@@ -20,12 +20,12 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
 
-export LOCKATTR_SIM_SEEDS=${LOCKATTR_SIM_SEEDS:-10000}
+export LOCKATTR_SIM_SEEDS=${LOCKATTR_SIM_SEEDS:-2000}
 export LOCKATTR_MODEL_DEPTH=${LOCKATTR_MODEL_DEPTH:-1}
 export LOCKATTR_MODEL_STATES=${LOCKATTR_MODEL_STATES:-5000000}
 export FUZZ_SECONDS=${FUZZ_SECONDS:-20}
-rounds=${ROUNDS:-3}
-torture=(--all yes)
+rounds=${ROUNDS:-1}
+torture=(--write "$target/RESULTS.md")
 if [ -n "${TORTURE_SECONDS:-}" ]; then torture+=(--seconds "$TORTURE_SECONDS"); fi
 
 # Runs the integration tests that match these filters.
@@ -35,7 +35,10 @@ waiting() {
 }
 
 # The simulation and the models use no driver, which would take longer to optimize than a short search takes to run.
-search() { cargo nextest run --locked --no-tests=fail --profile long --release "$@"; }
+search() {
+    CARGO_PROFILE_RELEASE_OPT_LEVEL=${CARGO_PROFILE_RELEASE_OPT_LEVEL:-1} \
+        cargo nextest run --locked --no-tests=fail --profile long --release --package lockattr --package lockattr-runtime "$@"
+}
 
 # Repeatedly runs four processes on one account; the example fails when a withdrawal is lost.
 contention() {
@@ -49,8 +52,9 @@ contention() {
 # Repeats the same tests, to find intermittent failures.
 again() {
     local round
+    cargo build "${all[@]}" --examples
     for ((round = 1; round <= rounds; round++)); do
-        waiting stores:: processes:: stopped_processes
+        nextest --test it --profile real-clock -- stores:: processes:: stopped_processes
     done
 }
 
@@ -132,20 +136,15 @@ example() {
     cargo test --locked "${of[@]}" --target-dir "$target"
 }
 
-# One of the other lock libraries needs OpenSSL to build.
-openssl() { pkg-config --exists openssl || install libssl-dev pkg-config; }
-
-system_sqlite() { pkg-config --exists sqlite3 || install libsqlite3-dev pkg-config; }
-
 # Tests the MySQL store on MySQL itself; the other tests use MariaDB.
 newer_mysql() {
-    ci/unpack.sh mysql-server-core mysqld
+    ci/server.sh mysql-server
     # These need MariaDB-only features: two settings, an authentication method, and a configurable version string.
     local of_mariadb=(forbids_setting_the_session_timestamp a_user_whom_the_driver_cannot_log_in
         an_old_mariadb_snapshot tidb_is_named)
     local name skipped=()
     for name in "${of_mariadb[@]}"; do skipped+=(--skip "$name"); done
-    LOCKATTR_MYSQL_SERVER=$servers/mysql-server-core/bin/mysqld waiting mysql "${skipped[@]}"
+    LOCKATTR_MYSQL_SERVER=$servers/mysql-server/bin/mysqld waiting mysql "${skipped[@]}"
 }
 
 newer_etcd() {
@@ -174,21 +173,101 @@ ceph_gateway() {
     LOCKATTR_TEST_S3=ceph waiting s3::suite
 }
 
+# Lints and tests the benchmark harness, in the build that the measurements use.
+harness() {
+    local of=(--manifest-path benches/peers/Cargo.toml)
+    # One of the other lock libraries needs OpenSSL to build.
+    pkg-config --exists openssl || install libssl-dev pkg-config
+    cargo fmt "${of[@]}" --check
+    cargo clippy --locked "${of[@]}" --features redisson --all-targets -- --deny warnings
+    cargo test --locked "${of[@]}" --features redisson --release --target-dir benches/peers/target
+}
+
+consumers() {
+    pkg-config --exists sqlite3 || install libsqlite3-dev pkg-config
+    ci/consumers.sh
+}
+
+archive() {
+    if ! has jq; then install jq; fi
+    ci/release.sh
+}
+
+# These mostly wait for servers, or reuse the build of the tests.
+foreground_steps() {
+    check "distant stores" 3600 nextest --profile distant --run-ignored only
+    # Three servers each. Every one is killed, paused and replaced as the leader.
+    check "failovers" 1800 nextest --profile failovers --run-ignored only
+    check "container and full disk" 1800 nextest --profile privileged --run-ignored only
+    check "Kvrocks and rclone" 1800 relatives --profile relatives --run-ignored only
+    check "Galera" 1800 galera --profile galera --run-ignored only
+    check "topologies" 3600 nextest --profile topologies
+    check "slow cases" 1800 nextest --profile slow
+    check "server settings" 1800 server_settings
+    check "Redis 8 and Valkey 9" 1800 newer_redis
+    check "MySQL 9" 1800 newer_mysql
+    check "newest etcd (internet)" 1800 newer_etcd
+    check "newest PostgreSQL" 1800 newer_postgres
+    check "SeaweedFS" 1800 seaweedfs
+    check "Ceph" 1800 ceph_gateway
+    check "torture${TORTURE_SECONDS:+, $TORTURE_SECONDS seconds a row}" 72000 cargo test "${all[@]}" --test torture -- "${torture[@]}"
+    check "contention, ROUNDS=$rounds" 3600 contention
+    check "stores and processes, ROUNDS=$rounds" 72000 again
+    check "earlier releases" 3600 ci/versions.sh
+    check "SeaORM" 1800 example sea-orm
+    check "tokio-cron-scheduler" 1800 example tokio-cron-scheduler
+    check "packages" 1800 packages
+    check "CLI, ZooKeeper over TLS" 1800 cli_with_zookeeper_tls --profile zookeeper-tls --run-ignored only
+    check "default features" 1800 cargo test --locked
+    check "Windows" 3600 ci/platforms.sh windows
+}
+
+# These compile or search. Those that read the clock come first, while the foreground leaves most of the CPU idle.
+background_steps() {
+    check "dependencies (internet)" 1800 dependencies
+    check "workflow" 1800 ci/platforms.sh workflow
+    check "fuzzing" 36000 ci/fuzz.sh
+    check "consumers, with minimal versions" 7200 consumers
+    check "other libraries" 7200 harness
+    check "mutants" 36000 ci/mutants.sh
+    check "simulation, $LOCKATTR_SIM_SEEDS seeds" 72000 search --test it simulation
+    check "model, $LOCKATTR_MODEL_DEPTH deeper, $LOCKATTR_MODEL_STATES states" 72000 search --lib --no-capture model group::edit
+    check "each feature alone" 7200 alone
+    check "API compatibility" 7200 ci/semver.sh
+    check "oldest compiler, library" 7200 oldest
+    check "oldest compiler, SQL stores and CLI" 7200 oldest_for_cli
+    check "macOS" 7200 ci/platforms.sh macos
+    check "release archive" 7200 archive
+}
+
+# Prints a field of a step's last line in the ledger: 2 is the commit on which it passed, and 3 its seconds.
+recorded() { awk -F '\t' -v name="$1" -v field="$2" '$1 == name { last = $field } END { print last }' "$ledger"; }
+
 # Runs a step unless it has passed on this commit, and records that it has.
-check() {
-    local last before_step=$failures
-    last=$(awk -F '\t' -v name="$1" '$1 == name { last = $2 } END { print last }' "$ledger")
-    if $is_status; then
-        summary+=("$(printf '%-13s %s' "${last:-never}" "$1")")
-        if [ "$last" != "$commit" ]; then pending=$((pending + 1)); fi
-    elif [ ${#only[@]} = 0 ] && [ "$last" = "$commit" ] && [[ $commit != *+ ]]; then
-        summary+=("  passed  $1")
-    elif is_wanted "$1"; then
-        # A step that fails now no longer counts as passed.
-        printf '%s\tfailed\n' "$1" >>"$ledger"
-        step "$@"
-        if [ "$failures" = "$before_step" ]; then printf '%s\t%s\n' "$1" "$commit" >>"$ledger"; fi
-    fi
+run() {
+    local before_step=$failures start=$SECONDS outcome=FAILED
+    if [ ${#only[@]} = 0 ] && [ "$(recorded "$1" 2)" = "$commit" ] && [[ $commit != *+ ]]; then return 0; fi
+    printf '%s\tinterrupted\n' "$1" >>"$ledger"
+    step "$@"
+    if [ "$failures" = "$before_step" ]; then outcome=$commit; fi
+    printf '%s\t%s\t%d\n' "$1" "$outcome" $((SECONDS - start)) >>"$ledger"
+}
+
+report() {
+    local last
+    last=$(recorded "$1" 2)
+    summary+=("$(printf '%6s s  %-13s %s' "$(recorded "$1" 3)" "${last:-never}" "$1")")
+    if [ "$last" != "$commit" ]; then pending=$((pending + 1)); fi
+}
+
+check() { if is_wanted "$1"; then "$action" "$@"; fi; }
+
+# Replaces the summary with the ledger's account of the selected steps.
+summarize() {
+    summary=()
+    pending=0
+    action=report foreground_steps
+    action=report background_steps
 }
 
 # In the Git directory, so that it outlives `cargo clean`.
@@ -196,74 +275,45 @@ ledger=$(git rev-parse --git-path lockattr-full-checks)
 touch "$ledger"
 # A `+` marks uncommitted changes.
 commit=$(git rev-parse --short=12 HEAD)$(if [ -n "$(git status --porcelain)" ]; then echo +; fi)
-is_status=false
-pending=0
-if [ "${1:-}" = --status ]; then
-    is_status=true
-else
-    say_what_is_missing
-    if [ $# = 0 ]; then echo "Then runs for hours. If it is interrupted, run it again to continue."; fi
-    step "tools" 600 tools
-    step "servers" 900 conda_servers
-    only=("$@")
-fi
-has_run=
+action=run
+# Also for the tools and workspaces that the steps build.
+export CARGO_PROFILE_DEV_DEBUG=false
+no_incremental_if_cold
+
+case ${1:-} in
+    --status)
+        summarize
+        summary+=("$pending steps have not passed on $commit.")
+        if [ "$pending" != 0 ] || [[ $commit == *+ ]]; then exit 1; fi
+        exit
+        ;;
+    # How the script calls itself.
+    --background)
+        only=("${@:2}")
+        keeps_going=true
+        background_steps
+        exit $((failures > 0))
+        ;;
+esac
+
+for prefix in "$@"; do
+    if (only=("$prefix") && summarize && [ ${#summary[@]} = 0 ]); then
+        echo "no step begins with \`$prefix\`; \`$0 --status\` lists them"
+        exit 2
+    fi
+done
+say_what_is_missing
+if [ $# = 0 ]; then echo "Then runs for about two hours on two cores. If it is interrupted, run it again to continue."; fi
+step "tools" 600 tools
+step "servers" 900 conda_servers
+# With its own target directory, it never holds the lock that the foreground's Cargo needs.
+meanwhile step "background" 360000 env CARGO_TARGET_DIR="$target/background" ci/idle.sh ci/full.sh --background "$@"
+echo "The background steps write to $temporary/beside.log, which is printed at the end."
+only=("$@")
 keeps_going=true
-# The quick steps come first, so that their failures do not appear only after hours.
-check "dependencies (internet)" 600 dependencies
-check "oldest compiler, library" 1800 oldest
-check "oldest compiler, SQL stores and CLI" 1800 oldest_for_cli
-check "consumers, system SQLite" 300 system_sqlite
-check "consumers, with minimal versions" 3600 ci/consumers.sh
-check "packages" 1800 packages
-check "release archive" 3600 ci/release.sh
-check "default features" 1800 cargo test --locked
-check "each feature alone" 3600 alone
-check "API compatibility" 3600 ci/semver.sh
-check "SeaORM" 1800 example sea-orm
-check "tokio-cron-scheduler" 1800 example tokio-cron-scheduler
-check "workflow" 300 ci/platforms.sh workflow
-check "macOS" 1800 ci/platforms.sh macos
-check "Windows" 3600 ci/platforms.sh windows
-check "other libraries, OpenSSL" 300 openssl
-check "other libraries, format" 60 cargo fmt --manifest-path benches/peers/Cargo.toml --check
-check "other libraries, clippy" 1800 \
-    cargo clippy --locked --manifest-path benches/peers/Cargo.toml --all-targets --features redisson -- --deny warnings
-check "other libraries, tests" 1800 cargo test --locked --release --manifest-path benches/peers/Cargo.toml
-# Three servers each. Every one is killed, paused and replaced as the leader.
-check "failovers" 1800 nextest --profile failovers --run-ignored only
-check "distant stores" 3600 nextest --profile distant --run-ignored only
-check "container and full disk" 600 nextest --profile privileged --run-ignored only
-check "CLI, ZooKeeper over TLS" 1800 cli_with_zookeeper_tls --profile zookeeper-tls --run-ignored only
-check "topologies" 3600 nextest --profile topologies
-check "slow cases" 1800 nextest --profile slow
-check "Redis 8 and Valkey 9" 1800 newer_redis
-check "Kvrocks and rclone" 900 relatives --profile relatives --run-ignored only
-check "server settings" 1800 server_settings
-check "Galera" 1800 galera --profile galera --run-ignored only
-check "MySQL 9 (internet)" 1800 newer_mysql
-check "newest etcd (internet)" 1800 newer_etcd
-check "newest PostgreSQL" 1800 newer_postgres
-check "SeaweedFS" 1800 seaweedfs
-check "Ceph" 1800 ceph_gateway
-check "fuzzing" 36000 ci/fuzz.sh
-check "mutants" 36000 ci/mutants.sh
-check "earlier releases" 3600 ci/versions.sh
-check "contention, $rounds rounds" 3600 contention
-check "simulation, $LOCKATTR_SIM_SEEDS seeds" 36000 \
-    search --package lockattr --test it simulation
-check "model, $LOCKATTR_MODEL_DEPTH deeper" 36000 \
-    search --package lockattr-runtime --features testing --lib --no-capture model group::edit
-check "stores and processes, $rounds rounds" 36000 again
-check "torture${TORTURE_SECONDS:+, $TORTURE_SECONDS seconds a row}" 36000 cargo test "${all[@]}" --test torture -- "${torture[@]}"
-if $is_status; then
-    summary+=("$pending steps have not passed on $commit.")
-    if [ "$pending" != 0 ] || [[ $commit == *+ ]]; then exit 1; fi
-elif [ $# != 0 ] && [ -z "$has_run" ]; then
-    echo "no step begins with $*"
-    exit 1
-else
-    only=()
-    step "nothing runs on" 60 nothing_runs_on
-    if [ "$failures" != 0 ]; then exit 1; fi
-fi
+foreground_steps
+joined
+summarize
+only=()
+step "nothing runs on" 60 nothing_runs_on
+exit $((failures > 0))

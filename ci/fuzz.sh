@@ -13,7 +13,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source ci/tools.sh
 
 if ! has c++; then install g++; fi
-if ! has cargo-fuzz; then cargo install --locked --root "$servers" cargo-fuzz@0.13.2; fi
+if ! has cargo-fuzz; then cargo install --debug --locked --root "$servers" cargo-fuzz@0.13.2; fi
 
 if [ $# = 0 ]; then
     cargo fmt --manifest-path fuzz/Cargo.toml --check

@@ -8,7 +8,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
 
-if ! has cargo-mutants; then cargo install --locked --root "$servers" cargo-mutants@27.1.0; fi
+if ! has cargo-mutants; then cargo install --debug --locked --root "$servers" cargo-mutants@27.1.0; fi
 
 # cargo-mutants succeeds if a pattern matches nothing, which would hide a renamed module.
 files=$(cargo mutants --package lockattr-runtime --list-files)

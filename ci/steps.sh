@@ -45,7 +45,7 @@ ignores_hangup=$(trap -p HUP)
 only=()
 keeps_going=false
 failures=0
-# The process group of the steps that `meanwhile` has started.
+# The process that `meanwhile` has started.
 beside=
 
 # Prints a line `pid program` for each process whose binary is in the target directory, or whose working directory is in
@@ -72,7 +72,7 @@ finish() {
     local code=$? process
     trap - EXIT
     if [ -n "$beside" ]; then
-        { kill -KILL -- "-$beside" && wait "$beside"; } 2>/dev/null || true
+        { kill_all "$beside" && wait "$beside"; } 2>/dev/null || true
     fi
     while read -r process _; do
         # It may have ended meanwhile.
@@ -122,12 +122,18 @@ watch() {
     fi
 }
 
+# Takes the exit code of a step.
+count_failure() {
+    if [ "$1" = 0 ]; then return 0; fi
+    failures=$((failures + 1))
+    $keeps_going || exit 1
+}
+
 # step NAME LIMIT COMMAND…: runs the command, a program or a function, for at most LIMIT seconds.
 step() {
     local name=$1 limit=$2 start=$SECONDS code=0
     shift 2
     if ! is_wanted "$name"; then return 0; fi
-    has_run=yes
     printf '\n=== %s: %s\n' "$name" "$*"
     # Do not run it as a condition, where bash ignores `set -e` inside functions.
     set +e
@@ -143,22 +149,20 @@ step() {
     } 9> >(watch "$limit")
     set -e
     summary+=("$(printf '%6d s  %s%s' $((SECONDS - start)) "$name" "$([ "$code" = 0 ] || echo ": FAILED with $code")")")
-    if [ "$code" != 0 ]; then
-        failures=$((failures + 1))
-        $keeps_going || exit 1
-    fi
+    count_failure "$code"
     # If the background steps have ended, collect their result now, so that a failure stops the script early.
-    if [ -n "$beside" ] && ! kill -0 "$beside" 2>/dev/null; then joined; fi
+    if ! $keeps_going && [ -n "$beside" ] && ! kill -0 "$beside" 2>/dev/null; then joined; fi
 }
 
 # meanwhile COMMAND…: runs its steps in the background, until `joined` is called.
 meanwhile() {
-    # Job control gives it a separate process group, which can be killed as a whole.
+    # In its own process group it survives Ctrl-C, so that `finish` can still find its descendants.
     set -m
     (
         set +m
         beside=
         summary=()
+        keeps_going=false
         trap 'printf "%s (meanwhile)\n" "${summary[@]}" >"$temporary/beside.summary"' EXIT
         "$@"
     ) >"$temporary/beside.log" 2>&1 </dev/null &
@@ -176,7 +180,7 @@ joined() {
     cat "$temporary/beside.log"
     mapfile -t steps <"$temporary/beside.summary"
     summary+=("${steps[@]}")
-    if [ "$code" != 0 ]; then exit 1; fi
+    count_failure "$code"
 }
 
 # Runs tests, each in its own process and with a timeout (.config/nextest.toml). A filter that matches none is an error.

@@ -46,8 +46,9 @@ install() {
     fi
     local as_root=()
     if [ "$(id -u)" != 0 ]; then as_root=(sudo); fi
-    "${as_root[@]}" apt-get update --quiet
-    "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 \
+    # apt-get fails, rather than waits, if another step is installing.
+    flock /etc/apt "${as_root[@]}" apt-get update --quiet
+    flock /etc/apt "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 \
         apt-get install --yes --quiet --no-install-recommends "$@"
 }
 

@@ -2,7 +2,7 @@
 # Unpacks a program from Debian unstable, with all its libraries, into the user's cache folder, where the checks find
 # it. The machine's own packages are not changed.
 #
-#   ci/unpack.sh mysql-server-core mysqld     the package, and its program
+#   ci/unpack.sh etcd-server etcd     the package, and its program
 set -euo pipefail
 # shellcheck source=ci/tools.sh
 source "$(dirname "${BASH_SOURCE[0]}")/tools.sh"

@@ -1,0 +1,5 @@
+#!/usr/bin/env bash
+# Runs a command on the CPU time that other processes leave idle, so that tests on the real clock can run beside it.
+#
+# `nice` is not enough where Linux divides the CPU among sessions first, because each test server has its own session.
+exec setsid --wait bash -c '{ echo 19 >/proc/self/autogroup; } 2>/dev/null; exec chrt --idle 0 "$@"' idle "$@"
