@@ -32,17 +32,19 @@ jobs:
           - { name: api, run: 'ci/full.sh "API compatibility"' }
           - { name: releases, run: 'ci/full.sh "earlier releases"' }
           - { name: topologies, run: 'ci/full.sh "topologies" "failovers" "Galera"' }
-          - { name: slow, run: 'ci/full.sh "slow cases" "distant stores" "container and full disk"' }
+          - { name: slow, run: 'ci/full.sh "slow cases" "distant stores"' }
+          - { name: mounts, run: 'ci/full.sh "container and full disk"', options: --privileged }
           - { name: servers, run: 'ci/full.sh "Kvrocks and rclone" "CLI, ZooKeeper over TLS" "server settings"' }
-          - { name: examples, run: 'ci/full.sh "SeaORM" "tokio-cron-scheduler" "consumers" "other libraries"' }
+          - { name: examples, run: 'ci/full.sh "SeaORM" "tokio-cron-scheduler"' }
+          - { name: consumers, run: 'ci/full.sh "consumers" "other libraries"' }
           - { name: torture, run: 'ci/full.sh "torture"' }
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
       # The servers are Debian packages, and the lints and compile-error snapshots depend on the Rust version.
       image: rust:1.95-bookworm
-      # Reaps the processes that the tests orphan, lets them mount, and leaves room for their servers' data.
-      options: --init --privileged --shm-size 8g
+      # Reaps the processes that the tests orphan, and leaves room for their servers' data.
+      options: --init --shm-size 8g ${{ matrix.options }}
     steps:
       - uses: actions/checkout@v5
         with:
