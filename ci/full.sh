@@ -125,7 +125,7 @@ dependencies() {
         ci/server.sh cargo-deny
         PATH=$PATH:$servers/cargo-deny/bin
     fi
-    cargo deny --all-features check
+    cargo deny --all-features check "$@"
 }
 
 # Lints and tests an example that is a separate workspace.
@@ -224,7 +224,8 @@ foreground_steps() {
 
 # These compile or search. Those that read the clock come first, while the foreground leaves most of the CPU idle.
 background_steps() {
-    check "dependencies (internet)" 1800 dependencies
+    check "dependencies, advisories (internet)" 1800 dependencies advisories
+    check "dependencies, licences" 1800 dependencies bans licenses sources
     check "workflow" 1800 ci/platforms.sh workflow
     check "fuzzing" 36000 ci/fuzz.sh
     check "consumers, with minimal versions" 7200 consumers
