@@ -2,7 +2,7 @@
 # Searches for violations of mutual exclusion in a sample of the fault matrix, and together with the latest release.
 # full.sh covers every row, release and store. Installs what it needs, like test.sh.
 #
-#   ci/safety.sh COMMAND…   also runs the command, on the CPU time that the fault injection leaves idle
+#   ci/safety.sh COMMAND…   also runs the command, on the CPU time that these tests leave idle
 
 # shellcheck source=ci/steps.sh
 source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
@@ -18,10 +18,10 @@ step "servers" 900 conda_servers
 step "build the tests" 1800 cargo test "${all[@]}" --lib --test '*' --no-run
 step "build the latest release" 900 ci/versions.sh --latest --build "${compared[@]}"
 # Cargo would wait for the other command's lock on the target directory.
-torture=$(cargo test "${all[@]}" --test torture --no-run --color never 2>&1 | sed -n 's/^ *Executable .*(\(.*\))$/\1/p')
+torture=$(build_test torture)
 
-step "latest release" 600 ci/versions.sh --latest "${compared[@]}"
-if [ $# != 0 ]; then meanwhile step "$*" 2400 nice -n 19 "$@"; fi
+if [ $# != 0 ]; then meanwhile step "$*" 2400 ci/idle.sh "$@"; fi
+step "latest release" 600 ci/versions.sh --latest --run "${compared[@]}"
 step "torture" 1500 "$torture"
 joined
 step "nothing runs on" 60 nothing_runs_on

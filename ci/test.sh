@@ -10,12 +10,6 @@ source ci/tools.sh
 say_what_is_missing
 echo "Then runs the tests: about 20 minutes on two cores, a third of it to compile them."
 
-# Uses only the CPU time that the real-clock tests leave idle.
-searches() {
-    renice -n 19 -p "$BASHPID"
-    NEXTEST_TEST_THREADS=1 nextest --profile searches
-}
-
 install_servers() {
     step "Debian's servers" 600 tools
     step "servers" 900 conda_servers
@@ -28,12 +22,10 @@ step "dependencies" 300 cargo fetch --locked
 step "build the tests" 1800 cargo test "${all[@]}" --lib --bins --test '*' --no-run
 step "build the examples" 900 cargo build "${all[@]}" --examples
 joined
+meanwhile step "simulations and model checks" 3600 ci/idle.sh cargo nextest run "${all[@]}" --no-tests=fail --profile searches
 step "every test runs somewhere" 300 ci/coverage.sh
 step "CPU-bound tests" 1200 nextest --profile cpu-bound
 step "doc tests" 600 cargo test "${all[@]}" --doc
-
-# The remaining steps use one-second leases on the real clock, so nothing may compile meanwhile.
-meanwhile step "simulations and model checks" 1800 searches
 step "real-clock tests" 1800 nextest --profile real-clock
 joined
 step "nothing runs on" 60 nothing_runs_on

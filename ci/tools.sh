@@ -59,6 +59,12 @@ conda_servers() {
     if ! has_kubernetes; then ci/server.sh kubernetes-server kubernetes-client; fi
 }
 
+# build_test NAME [OPTION…]: builds a test of the workspace, and prints the path of its executable.
+build_test() {
+    cargo test --locked --workspace --all-features --no-run --message-format json-render-diagnostics --test "$@" |
+        sed -n 's|.*"executable":"\([^"]*/deps/'"$1"'-[^"]*\)".*|\1|p'
+}
+
 # Puts the compiler that a manifest names as its `rust-version` first on the path.
 use_oldest_rust() {
     local rust

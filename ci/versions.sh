@@ -5,10 +5,13 @@
 #   ci/versions.sh [STORE…]           the test, on all stores by default
 #   ci/versions.sh --latest …         any of these with only the latest release
 #   ci/versions.sh --check            checks that the history is there, and prints the releases' commits
-#   ci/versions.sh --build [STORE…]   only builds the older workers
+#   ci/versions.sh --build [STORE…]   only builds the test and the older workers
+#   ci/versions.sh --run [STORE…]     runs what `--build` has built, even while Cargo is busy
 #   ci/versions.sh --bench [STORE…]   compares throughput and the longest wait, with optimized builds
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=ci/tools.sh
+source ci/tools.sh
 
 before_s3="sqlite redis postgres mysql mongodb etcd zookeeper kubernetes"
 all_stores="$before_s3 s3"
@@ -43,7 +46,7 @@ if [ "${1:-}" = --check ]; then
 fi
 
 mode=--test
-if [[ ${1:-} == --build || ${1:-} == --bench ]]; then
+if [[ ${1:-} == --build || ${1:-} == --run || ${1:-} == --bench ]]; then
     mode=$1
     shift
 fi
@@ -94,6 +97,11 @@ TOML
     cargo rustc --profile "$profile" --manifest-path "$old/worker/Cargo.toml" --target-dir "$target" -- "${flags[@]}"
 }
 
+driver=$target/$folder/lockattr-versions
+if [ "$mode" != --run ]; then
+    executable=$(build_test versions --profile "$profile")
+    ln -sf "$executable" "$driver"
+fi
 for release in "${releases[@]}"; do
     commit=${release%% *}
     stores=()
@@ -101,7 +109,7 @@ for release in "${releases[@]}"; do
         if [[ "$release " == *" $store "* ]]; then stores+=("$store"); fi
     done
     if [ ${#stores[@]} = 0 ]; then continue; fi
-    build "$commit" "${stores[@]}"
+    if [ "$mode" != --run ]; then build "$commit" "${stores[@]}"; fi
     if [ "$mode" = --build ]; then continue; fi
     echo "Beside $commit:"
     LOCKATTR_OLD_IS_EARLY=$([[ $early == *$commit* ]] && echo true || echo false) \
@@ -109,5 +117,5 @@ for release in "${releases[@]}"; do
         LOCKATTR_OLD_TAKES_OVER=$([[ $before_takeover == *$commit* ]] && echo false || echo true) \
         LOCKATTR_OLD_QUEUES_ON_DEMAND=$([[ $before_on_demand == *$commit* ]] && echo false || echo true) \
         LOCKATTR_OLD_WORKER=$target/$folder/lockattr-worker-$commit \
-        cargo test --locked --profile "$profile" --workspace --all-features --test versions -- "$mode" "${stores[@]}"
+        "$driver" "${mode/--run/--test}" "${stores[@]}"
 done
