@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockattr::lease::{Acquired, Lease, Released, Renewed};
 use lockattr::store::{Level, MySqlStore, Store};
@@ -74,6 +74,30 @@ async fn a_race_across_nodes_has_one_winner() {
     for round in 0..20 {
         race(&stores, 80, None, &format!("batched:{}", round / 2)).await;
     }
+}
+
+/// A conflict can abort a batch just before its `commit`. That takes hundreds of conflicts to happen once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Galera; ci/full.sh runs it"]
+async fn an_aborted_batch_grants_nothing() {
+    let (_servers, stores) = cluster().await;
+    let end = Instant::now() + Duration::from_secs(30);
+    let mut tasks = JoinSet::new();
+    for (task, store) in (0..48).zip(stores.into_iter().cycle()) {
+        tasks.spawn(async move {
+            let mut grants = 0;
+            while Instant::now() < end {
+                let job = lease(&format!("job:{}", task / 2));
+                if let Acquired::Granted { .. } = store.acquire(&job).await.unwrap() {
+                    assert_ne!(store.renew(&job).await.unwrap(), Renewed::Lost, "the grant was not stored");
+                    store.release(&job, None).await.unwrap();
+                    grants += 1;
+                }
+            }
+            grants
+        });
+    }
+    assert!(tasks.join_all().await.iter().all(|grants| *grants > 0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,7 +15,8 @@ use crate::store::support::sql::{TableName, capped_micros, hex_encode};
 /// locked row or table could exhaust the connections, the session could be read-only, and a fixed `timestamp` could
 /// replace the clock. The limits that protect interactive users could reject a statement or drop its rows.
 ///
-/// On Galera, a read must see what other nodes have committed.
+/// On Galera, a read must see what other nodes have committed. And if a conflict aborts a batch between two of its
+/// statements, the server must not retry the next one: that clears the error, and the `commit` of nothing succeeds.
 ///
 /// The last two statements may fail: some builds lack Galera, and some servers forbid setting the time.
 pub(super) const SESSION_SETUP: &str = "\
@@ -23,7 +24,8 @@ set session autocommit = 1, session sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBS
 session innodb_lock_wait_timeout = 1, session lock_wait_timeout = 1, session group_concat_max_len = 1024, \
 session sql_safe_updates = 0, session sql_big_selects = 1, session sql_select_limit = 18446744073709551615; \
 set session transaction read write; \
-set /*M! session wsrep_sync_wait = @@wsrep_sync_wait | 1, */ @lockattr_free = null; set session timestamp = default";
+set /*M! session wsrep_sync_wait = @@wsrep_sync_wait | 1, session wsrep_retry_autocommit = 0, */ \
+@lockattr_free = null; set session timestamp = default";
 
 pub(super) const CLOCK: &str = "utc_timestamp(6)";
 pub(super) const EPOCH: &str = "timestamp'1970-01-01 00:00:00'";
