@@ -10,7 +10,7 @@ use mongodb::bson::{Document, doc};
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool, SqlitePool, raw_sql};
 
 use crate::servers::Server;
-use crate::servers::mariadb::MariaDb;
+use crate::servers::mariadb::{MariaDb, is_mysql};
 use crate::servers::mongodb::MongoDb;
 use crate::servers::postgres::Postgres;
 
@@ -53,14 +53,20 @@ async fn mysql_reads_each_row_once() {
     let store = MySqlStore::connect(&server.url()).await.unwrap();
     let pool = MySqlPool::connect(&server.url()).await.unwrap();
     let fill = format!(
-        "{INSERT} select concat('order:', md5(seq)), 1, 1, utc_timestamp(), \
-         utc_timestamp() - interval if(seq % {OLD_ONE_IN}, 1, 8) day, 'host', 1, '' from seq_1_to_{} order by 1",
-        record_count()
+        "set {max_depth} = {count}; \
+         {INSERT} with recursive s(seq) as (select 1 union all select seq + 1 from s where seq < {count}) \
+         select concat('order:', left(sha2(seq, 256), 32)), 1, 1, utc_timestamp(), \
+         utc_timestamp() - interval if(seq % {OLD_ONE_IN}, 1, 8) day, 'host', 1, '' from s order by 1",
+        max_depth = if is_mysql() { "cte_max_recursion_depth" } else { "max_recursive_iterations" },
+        count = record_count()
     );
     raw_sql(AssertSqlSafe(fill)).execute(&pool).await.unwrap();
     let rows_read = async || {
         let (_, count): (String, String) =
-            sqlx::query_as("show global status like 'Rows_read'").fetch_one(&pool).await.unwrap();
+            sqlx::query_as("show global status where variable_name in ('Rows_read', 'Innodb_rows_read')")
+                .fetch_one(&pool)
+                .await
+                .unwrap();
         count.parse::<usize>().unwrap()
     };
     let before = rows_read().await;
