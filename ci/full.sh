@@ -5,7 +5,7 @@
 #   ci/full.sh "MySQL 9" torture   the steps whose names have these prefixes, even if they have passed
 #   ci/full.sh --status            on which commit each step last passed; fails unless all did on this one
 #
-# Steps with "(internet)" in their name need more than mirrors of crates.io, Debian 12 and conda-forge.
+# Steps with "(internet)" in their name need more than mirrors of crates.io, Debian and conda-forge.
 #
 #   Variable               Default   Thorough    Meaning
 #   LOCKATTR_SIM_SEEDS     2000      100000      how many simulations are run
@@ -69,7 +69,7 @@ server_settings() {
 
 galera() {
     if [ ! -f /usr/lib/galera/libgalera_smm.so ] || ! has rsync || ! has lsof; then install galera-4 rsync lsof; fi
-    nextest "$@"
+    nextest --test it "$@"
 }
 
 # Tests the Redis store on the newest Redis and Valkey.
@@ -128,12 +128,12 @@ dependencies() {
     cargo deny --all-features check "$@"
 }
 
-# Lints and tests an example that is a separate workspace.
-example() {
-    local of=(--manifest-path "examples/$1/Cargo.toml")
+# workspace DIRECTORY [OPTION…]: lints and tests a separate workspace.
+workspace() {
+    local of=(--manifest-path "$1/Cargo.toml")
     cargo fmt "${of[@]}" --check
-    cargo clippy --locked "${of[@]}" --target-dir "$target" --all-targets -- --deny warnings
-    cargo test --locked "${of[@]}" --target-dir "$target"
+    # Lints it as it is built. `cargo clippy` would check every dependency again.
+    RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=--deny=warnings cargo test --locked "${of[@]}" "${@:2}"
 }
 
 # Tests the MySQL store on MySQL itself; the other tests use MariaDB.
@@ -175,12 +175,9 @@ ceph_gateway() {
 
 # Lints and tests the benchmark harness, in the build that the measurements use.
 harness() {
-    local of=(--manifest-path benches/peers/Cargo.toml)
     # One of the other lock libraries needs OpenSSL to build.
     pkg-config --exists openssl || install libssl-dev pkg-config
-    cargo fmt "${of[@]}" --check
-    cargo clippy --locked "${of[@]}" --features redisson --all-targets -- --deny warnings
-    cargo test --locked "${of[@]}" --features redisson --release --target-dir benches/peers/target
+    workspace benches/peers --features redisson --release --target-dir benches/peers/target
 }
 
 consumers() {
@@ -188,9 +185,11 @@ consumers() {
     ci/consumers.sh
 }
 
+# The Release workflow builds the optimized archive. This one is removed, so that nobody ships it.
 archive() {
     if ! has jq; then install jq; fi
-    ci/release.sh
+    CARGO_PROFILE_ARCHIVE_OPT_LEVEL=0 ci/release.sh
+    rm -r target/dist
 }
 
 # These mostly wait for servers, or reuse the build of the tests.
@@ -206,7 +205,7 @@ foreground_steps() {
     check "server settings" 1800 server_settings
     check "Redis 8 and Valkey 9" 1800 newer_redis
     check "MySQL 9" 1800 newer_mysql
-    check "newest etcd (internet)" 1800 newer_etcd
+    check "newest etcd" 1800 newer_etcd
     check "newest PostgreSQL" 1800 newer_postgres
     check "SeaweedFS" 1800 seaweedfs
     check "Ceph" 1800 ceph_gateway
@@ -214,11 +213,12 @@ foreground_steps() {
     check "contention, ROUNDS=$rounds" 3600 contention
     check "stores and processes, ROUNDS=$rounds" 72000 again
     check "earlier releases" 3600 ci/versions.sh
-    check "SeaORM" 1800 example sea-orm
-    check "tokio-cron-scheduler" 1800 example tokio-cron-scheduler
+    check "SeaORM" 1800 workspace examples/sea-orm --target-dir "$target"
+    check "tokio-cron-scheduler" 1800 workspace examples/tokio-cron-scheduler --target-dir "$target"
     check "packages" 1800 packages
     check "CLI, ZooKeeper over TLS" 1800 cli_with_zookeeper_tls --profile zookeeper-tls --run-ignored only
-    check "default features" 1800 cargo test --locked
+    # Other steps run the searches with these features, and the compile errors depend on none.
+    check "default features" 1800 cargo test --locked -- --skip simulation:: --skip ::model:: --skip wrong_uses
     check "Windows" 3600 ci/platforms.sh windows
 }
 
@@ -231,7 +231,7 @@ background_steps() {
     check "consumers, with minimal versions" 7200 consumers
     check "other libraries" 7200 harness
     check "mutants" 36000 ci/mutants.sh
-    check "simulation, $LOCKATTR_SIM_SEEDS seeds" 72000 search --test it simulation
+    check "simulation, $LOCKATTR_SIM_SEEDS seeds" 72000 search --test it simulation stores::model::
     check "model, $LOCKATTR_MODEL_DEPTH deeper, $LOCKATTR_MODEL_STATES states" 72000 search --lib --no-capture model group::edit
     check "each feature alone" 7200 alone
     check "API compatibility" 7200 ci/semver.sh

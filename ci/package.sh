@@ -55,4 +55,4 @@ grep --quiet 'paid$' output
 # so that the dependencies are not compiled again.
 printf '#!/bin/sh\nexec "$@" --cfg doc\n' >documented
 chmod +x documented
-RUSTC_WORKSPACE_WRAPPER=$PWD/documented cargo check --offline
+RUSTC_WORKSPACE_WRAPPER=$PWD/documented cargo build --offline
