@@ -76,10 +76,10 @@ async fn a_race_across_nodes_has_one_winner() {
     }
 }
 
-/// A conflict can abort a batch just before its `commit`. That takes hundreds of conflicts to happen once.
+/// A conflict can abort a batch between two of its statements. That takes hundreds of conflicts to happen once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Galera; ci/full.sh runs it"]
-async fn an_aborted_batch_grants_nothing() {
+async fn an_aborted_batch_changes_nothing() {
     let (_servers, stores) = cluster().await;
     let end = Instant::now() + Duration::from_secs(30);
     let mut tasks = JoinSet::new();
@@ -90,7 +90,7 @@ async fn an_aborted_batch_grants_nothing() {
                 let job = lease(&format!("job:{}", task / 2));
                 if let Acquired::Granted { .. } = store.acquire(&job).await.unwrap() {
                     assert_ne!(store.renew(&job).await.unwrap(), Renewed::Lost, "the grant was not stored");
-                    store.release(&job, None).await.unwrap();
+                    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
                     grants += 1;
                 }
             }

@@ -161,13 +161,14 @@ impl<'a> ServerSettings<'a> {
         if is_set("wsrep_provider") {
             findings.push(Finding::new(
                 Level::P2,
-                "this is a Galera cluster; with writes on several nodes, every client needs lockattr 0.1.3 or later, \
+                "this is a Galera cluster; with writes on several nodes, every client needs lockattr 0.1.6 or later, \
                  `lock_delay` must cover the skew between the nodes' clocks, and `pin` does not fence",
             ));
             let sync_wait = self.settings.get("wsrep_sync_wait").and_then(|mask| mask.parse::<u8>().ok());
-            if sync_wait.is_none_or(|mask| mask & 1 == 0) {
-                let text = "this Galera variant is unverified, and its reads may miss another node's locks; set \
-                            `wsrep_sync_wait = 1`, or connect every client to one node";
+            let retries = self.settings.get("wsrep_retry_autocommit").is_some_and(|count| *count != "0");
+            if retries || sync_wait.is_none_or(|mask| mask & 1 == 0) {
+                let text = "this Galera variant is unverified, and may miss another node's locks; set \
+                            `wsrep_sync_wait = 1` and `wsrep_retry_autocommit = 0`, or connect every client to one node";
                 findings.push(Finding::new(Level::P2, text).urgent());
             }
         }
@@ -228,6 +229,8 @@ mod tests {
         for (cluster, expected) in [
             (&[("wsrep_provider", "none"), ("group_replication_group_name", "")][..], None),
             (&[galera, ("wsrep_sync_wait", "7")], None),
+            (&[galera, ("wsrep_sync_wait", "7"), ("wsrep_retry_autocommit", "0")], None),
+            (&[galera, ("wsrep_sync_wait", "7"), ("wsrep_retry_autocommit", "1")], Some("Galera")),
             (&[galera, ("wsrep_sync_wait", "0")], Some("Galera")),
             (&[("group_replication_group_name", "a")], Some("Group Replication")),
         ] {

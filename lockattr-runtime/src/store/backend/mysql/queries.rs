@@ -341,7 +341,8 @@ pub(super) fn delete_unused_records_sql(table: &TableName, retention: Duration, 
 /// replicas visible to the user. Backups and change data capture read the same log, and count as replicas.
 pub(super) const AUDIT_QUERY: &str = "\
 show variables where variable_name in ('innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', 'wsrep_provider', \
-'wsrep_sync_wait', 'group_replication_group_name') or variable_name like 'rpl_semi_sync_%'; \
+'wsrep_sync_wait', 'wsrep_retry_autocommit', 'group_replication_group_name') \
+or variable_name like 'rpl_semi_sync_%'; \
 show global status where variable_name in ('Rpl_semi_sync_master_status', 'Rpl_semi_sync_source_status'); \
 select count(*) as replicas, (select count(*) from information_schema.user_privileges where privilege_type = 'PROCESS' \
 and cast(replace(grantee, '''', '') as binary) = cast(current_user() as binary)) as sees_replicas \

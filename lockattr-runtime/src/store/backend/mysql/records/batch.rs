@@ -154,6 +154,7 @@ fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
     };
     // `max(token)` is selected only to read a column outside the primary key. Otherwise MySQL scans a small table's
     // whole index and locks every row.
+    // Once Galera has aborted the transaction, the `update` would commit alone, although the batch reports a conflict.
     format!(
         "{prepare}start transaction; \
          select count(*) = {count}, group_concat({position}), '', {not_held}, max(token) \
@@ -162,7 +163,7 @@ fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
          update {rows} set {changes}, \
          idle_since = if(length(@lockattr_log := concat(@lockattr_log, {position}, ':', token, ',')), \
            coalesce(expires_at, {CLOCK}), null) \
-         where @lockattr_ready is not null and lock_key in ({ready}) and {condition}; \
+         where @lockattr_ready is not null /*M! and @@in_transaction */ and lock_key in ({ready}) and {condition}; \
          set @lockattr_changed = row_count(); commit and no chain no release; \
          select cast(@lockattr_log as char) as applied, cast(@lockattr_not_held as char) as not_held, \
            cast({existing} as char) as existing, cast(@lockattr_changed as signed) as changed",
