@@ -43,7 +43,8 @@ impl Script {
 
 /// The result in a script's response, or `None` if that is not the response to request `id`.
 ///
-/// The common paths return an integer as text. It shares one string with the ID, which costs both sides less than an array.
+/// A body that returns a string must return an integer's digits, as the common paths do. They share one string with the
+/// ID, which costs less than an array.
 pub(crate) fn unwrap_response(response: Value, id: &[u8]) -> Option<Value> {
     match response {
         Value::BulkString(text) => {
