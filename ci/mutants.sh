@@ -8,6 +8,9 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
 
+# The verdicts must not depend on how thorough `ci/full.sh` is.
+unset LOCKATTR_SIM_SEEDS
+
 if ! has cargo-mutants; then cargo install --debug --locked --root "$servers" cargo-mutants@27.1.0; fi
 
 # cargo-mutants succeeds if a pattern matches nothing, which would hide a renamed module.
