@@ -42,6 +42,8 @@ impl ServerProcess {
         // SAFETY: `setsid` is async-signal-safe, and the closure allocates nothing.
         unsafe { supervisor.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
         supervisor.arg(command.get_program()).args(command.get_args());
+        // The scripts tune the compiler's allocator, which some servers use too.
+        supervisor.env_remove("MALLOC_CONF");
         for (name, value) in command.get_envs() {
             match value {
                 Some(value) => supervisor.env(name, value),
