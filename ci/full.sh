@@ -49,7 +49,7 @@ contention() {
     done
 }
 
-# Repeats the same tests, to find intermittent failures.
+# Repeats the gate's tests of stores and processes, to find intermittent failures.
 again() {
     local round
     cargo build "${all[@]}" --examples
@@ -192,7 +192,7 @@ archive() {
     rm -r target/dist
 }
 
-# These mostly wait for servers, or reuse the build of the tests.
+# These run tests on the real clock, or reuse the build of the tests.
 foreground_steps() {
     check "distant stores" 3600 nextest --profile distant --run-ignored only
     # Three servers each. Every one is killed, paused and replaced as the leader.
@@ -241,7 +241,7 @@ background_steps() {
     check "release archive" 7200 archive
 }
 
-# Prints a field of a step's last line in the ledger: 2 is the commit on which it passed, and 3 its seconds.
+# Prints a field of a step's last line in the ledger: 2 is the commit on which it passed or else its outcome, and 3 its seconds.
 recorded() { awk -F '\t' -v name="$1" -v field="$2" '$1 == name { last = $field } END { print last }' "$ledger"; }
 
 # Runs a step unless it has passed on this commit, and records that it has.
@@ -293,6 +293,8 @@ case ${1:-} in
         only=("${@:2}")
         keeps_going=true
         background_steps
+        only=()
+        step "nothing runs on" 60 nothing_runs_on
         exit $((failures > 0))
         ;;
 esac

@@ -48,6 +48,8 @@ ignores_hangup=$(trap -p HUP)
 only=()
 keeps_going=false
 failures=0
+# Until a step has run, any new process belongs to another script.
+has_run=false
 # The process that `meanwhile` has started.
 beside=
 
@@ -76,11 +78,13 @@ finish() {
     trap - EXIT
     if [ -n "$beside" ]; then
         { kill_all "$beside" && wait "$beside"; } 2>/dev/null || true
+        # Some of its steps may have failed already.
+        if $keeps_going; then cat "$temporary/beside.log" || true; fi
     fi
     while read -r process _; do
         # It may have ended meanwhile.
         if [ -n "$process" ]; then kill -KILL "$process" 2>/dev/null || true; fi
-    done < <(left_behind)
+    done < <(if $has_run; then left_behind; fi)
     # Save the histories of failed torture rows.
     if [ "$code" != 0 ] && compgen -G "$temporary/lockattr-torture-*" >/dev/null; then
         mkdir -p "$target/torture"
@@ -137,6 +141,7 @@ step() {
     local name=$1 limit=$2 start=$SECONDS code=0
     shift 2
     if ! is_wanted "$name"; then return 0; fi
+    has_run=true
     printf '\n=== %s: %s\n' "$name" "$*"
     # Do not run it as a condition, where bash ignores `set -e` inside functions.
     set +e

@@ -101,6 +101,9 @@ driver=$target/$folder/lockattr-versions
 if [ "$mode" != --run ]; then
     executable=$(build_test versions --profile "$profile")
     ln -sf "$executable" "$driver"
+elif [ ! -x "$driver" ]; then
+    echo "nothing is built yet; use \`--build\` first"
+    exit 2
 fi
 for release in "${releases[@]}"; do
     commit=${release%% *}
