@@ -69,7 +69,7 @@ build_test() {
 use_oldest_rust() {
     local rust
     rust=rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$1")
-    if [ ! -d "$servers/$rust" ]; then ci/server.sh "$rust"; fi
+    if [ ! -x "$servers/$rust/bin/rustc" ]; then ci/server.sh "$rust"; fi
     PATH=$servers/$rust/bin:$PATH
     rustc --version
 }
