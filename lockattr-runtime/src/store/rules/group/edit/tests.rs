@@ -226,3 +226,22 @@ fn a_crashed_member_expires_after_the_clock_has_gone_back() {
     }
     assert!(crate::store::rules::group::is_member(&record, lease(1, permit).owner, at(3).now));
 }
+
+#[test]
+fn a_join_and_a_release_change_the_members_but_a_renewal_does_not() {
+    let mut record = RecordData::default();
+    step(&mut record, Acquire(&lease(0, Mode::Shared)), at(0)).unwrap();
+    for (request, seconds, changes) in [
+        (Request::Acquire, 0, true),
+        (Request::Renew, 1, false),
+        (Request::Renew, 1, false),
+        (Request::Release, 1, true),
+    ] {
+        let pending =
+            Pending { lease: lease(1, Mode::Shared), request, snapshot: record.clone(), at: at(seconds) };
+        pending.step(&mut record);
+        let edit =
+            Edit::between(&pending.snapshot, &record, Some(pending.lease.owner), pending.at.now).unwrap();
+        assert_eq!(edit.changes_members(), changes, "{request:?}");
+    }
+}
