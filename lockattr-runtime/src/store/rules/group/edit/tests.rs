@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::{Edit, Group, MAX_FORMER_BYTES, encoding};
 use crate::lease::{Holder, Lease, Mode, Owner};
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::ops::{Acquire, ForceRelease, Release, Renew, step};
+use crate::store::rules::ops::{Acquire, ForceRelease, Release, Renew, Rule as _, step};
 use crate::store::rules::record_data::{MAX_TOKEN, RecordData};
 use crate::time::Moment;
 
@@ -243,5 +243,25 @@ fn a_join_and_a_release_change_the_members_but_a_renewal_does_not() {
         let edit =
             Edit::between(&pending.snapshot, &record, Some(pending.lease.owner), pending.at.now).unwrap();
         assert_eq!(edit.changes_members(), changes, "{request:?}");
+    }
+    let owners = crate::store::rules::group::owners(&record, at(1).now);
+    assert_eq!(
+        owners,
+        [0, 1].map(|number| lease(number, Mode::Shared).owner),
+        "a former member is still known"
+    );
+}
+
+/// The write makes the store wait for its replicas, which may have missed the first request.
+#[test]
+fn a_repeated_grant_or_renewal_rewrites_its_own_line() {
+    let reader = lease(0, Mode::Shared);
+    let mut record = RecordData::default();
+    step(&mut record, Acquire(&reader), at(0)).unwrap();
+    step(&mut record, Acquire(&lease(1, Mode::Shared)), at(0)).unwrap();
+    let line = record.holder.label.lines().nth(1).unwrap();
+    for member in [Acquire(&reader).member(), Renew(&reader).member()] {
+        let edit = Edit::between(&record, &record, member, at(0).now).unwrap();
+        assert_eq!((edit.removed, edit.added), (vec![line], vec![line]));
     }
 }
