@@ -306,7 +306,7 @@ for prefix in "$@"; do
     fi
 done
 say_what_is_missing
-if [ $# = 0 ]; then echo "Then runs for about two hours on two cores. If it is interrupted, run it again to continue."; fi
+if [ $# = 0 ]; then echo "Allow three hours on two cores. If it is interrupted, run it again to continue."; fi
 step "tools" 600 tools
 step "servers" 900 conda_servers
 # With its own target directory, it never holds the lock that the foreground's Cargo needs.
