@@ -19,6 +19,8 @@
 source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
+# shellcheck source=ci/ledger.sh
+source ci/ledger.sh
 
 export LOCKATTR_SIM_SEEDS=${LOCKATTR_SIM_SEEDS:-2000}
 export LOCKATTR_MODEL_DEPTH=${LOCKATTR_MODEL_DEPTH:-1}
@@ -241,49 +243,13 @@ background_steps() {
     check "release archive" 7200 archive
 }
 
-# Prints a field of a step's last line in the ledger: 2 is the commit on which it passed or else its outcome, and 3 its seconds.
-recorded() { awk -F '\t' -v name="$1" -v field="$2" '$1 == name { last = $field } END { print last }' "$ledger"; }
-
-# Runs a step unless it has passed on this commit, and records that it has.
-run() {
-    local before_step=$failures start=$SECONDS outcome=FAILED
-    if [ ${#only[@]} = 0 ] && [ "$(recorded "$1" 2)" = "$commit" ] && [[ $commit != *+ ]]; then return 0; fi
-    printf '%s\tinterrupted\n' "$1" >>"$ledger"
-    step "$@"
-    if [ "$failures" = "$before_step" ]; then outcome=$commit; fi
-    printf '%s\t%s\t%d\n' "$1" "$outcome" $((SECONDS - start)) >>"$ledger"
-}
-
-report() {
-    local last
-    last=$(recorded "$1" 2)
-    summary+=("$(printf '%6s s  %-13s %s' "$(recorded "$1" 3)" "${last:-never}" "$1")")
-    if [ "$last" != "$commit" ]; then pending=$((pending + 1)); fi
-}
-
-check() { if is_wanted "$1"; then "$action" "$@"; fi; }
-
-# Replaces the summary with the ledger's account of the selected steps.
-summarize() {
-    summary=()
-    pending=0
-    action=report foreground_steps
-    action=report background_steps
-}
-
-# In the Git directory, so that it outlives `cargo clean`.
-ledger=$(git rev-parse --git-path lockattr-full-checks)
-touch "$ledger"
-# A `+` marks uncommitted changes.
-commit=$(git rev-parse --short=12 HEAD)$(if [ -n "$(git status --porcelain)" ]; then echo +; fi)
-action=run
 # Also for the tools and workspaces that the steps build.
 export CARGO_PROFILE_DEV_DEBUG=false
 no_incremental_if_cold
 
 case ${1:-} in
     --status)
-        summarize
+        summarize foreground_steps background_steps
         summary+=("$pending steps have not passed on $commit.")
         if [ "$pending" != 0 ] || [[ $commit == *+ ]]; then exit 1; fi
         exit
@@ -300,7 +266,7 @@ case ${1:-} in
 esac
 
 for prefix in "$@"; do
-    if (only=("$prefix") && summarize && [ ${#summary[@]} = 0 ]); then
+    if ! (only=("$prefix") && any_selected foreground_steps background_steps); then
         echo "no step begins with \`$prefix\`; \`$0 --status\` lists them"
         exit 2
     fi
@@ -316,7 +282,7 @@ only=("$@")
 keeps_going=true
 foreground_steps
 joined
-summarize
+summarize foreground_steps background_steps
 only=()
 step "nothing runs on" 60 nothing_runs_on
 exit $((failures > 0))
