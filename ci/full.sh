@@ -175,21 +175,8 @@ ceph_gateway() {
     LOCKATTR_TEST_S3=ceph waiting s3::suite
 }
 
-# Lints and tests the benchmark harness, in the build that the measurements use.
-harness() {
-    # One of the other lock libraries needs OpenSSL to build.
-    pkg-config --exists openssl || install libssl-dev pkg-config
-    workspace benches/peers --features redisson --release --target-dir benches/peers/target
-}
-
-consumers() {
-    pkg-config --exists sqlite3 || install libsqlite3-dev pkg-config
-    ci/consumers.sh
-}
-
 # The Release workflow builds the optimized archive. This one is removed, so that nobody ships it.
 archive() {
-    if ! has jq; then install jq; fi
     CARGO_PROFILE_ARCHIVE_OPT_LEVEL=0 ci/release.sh
     rm -r target/dist
 }
@@ -230,8 +217,8 @@ background_steps() {
     check "dependencies, licences" 1800 dependencies bans licenses sources
     check "workflow" 1800 ci/platforms.sh workflow
     check "fuzzing" 36000 ci/fuzz.sh
-    check "consumers, with minimal versions" 7200 consumers
-    check "other libraries" 7200 harness
+    check "consumers, with minimal versions" 7200 ci/consumers.sh
+    check "other libraries" 7200 workspace benches/peers --features redisson --release --target-dir benches/peers/target
     check "mutants" 36000 ci/mutants.sh
     check "simulation, $LOCKATTR_SIM_SEEDS seeds" 72000 search --test it simulation stores::model::
     check "model, $LOCKATTR_MODEL_DEPTH deeper, $LOCKATTR_MODEL_STATES states" 72000 search --lib --no-capture model group::edit
@@ -241,6 +228,20 @@ background_steps() {
     check "oldest compiler, SQL stores and CLI" 7200 oldest_for_cli
     check "macOS" 7200 ci/platforms.sh macos
     check "release archive" 7200 archive
+}
+
+# Installs Debian's packages for those steps in advance, because sudo cannot ask for a password in the background.
+background_tools() {
+    if ! has jq || ! has c++ || ! pkg-config --exists openssl sqlite3; then
+        install g++ jq libsqlite3-dev libssl-dev pkg-config
+    fi
+}
+
+# background [WRAPPER]: runs them in their own target directory, so that they never hold the foreground's Cargo lock.
+background() {
+    local prefixes=("${only[@]}")
+    local only=()
+    step "background" 360000 env CARGO_TARGET_DIR="$target/background" "$@" ci/full.sh --background "${prefixes[@]}"
 }
 
 # Also for the tools and workspaces that the steps build.
@@ -275,11 +276,17 @@ say_what_is_missing
 if [ $# = 0 ]; then echo "Allow three hours on two cores. If it is interrupted, run it again to continue."; fi
 step "tools" 600 tools
 step "servers" 900 conda_servers
-# With its own target directory, it never holds the lock that the foreground's Cargo needs.
-meanwhile step "background" 360000 env CARGO_TARGET_DIR="$target/background" ci/idle.sh ci/full.sh --background "$@"
-echo "The background steps write to $temporary/beside.log, which is printed at the end."
 only=("$@")
 keeps_going=true
+if any_selected background_steps; then
+    background_tools
+    if any_selected foreground_steps; then
+        meanwhile background ci/idle.sh
+        echo "The background steps write to $temporary/beside.log, which is printed at the end."
+    else
+        background
+    fi
+fi
 foreground_steps
 joined
 summarize foreground_steps background_steps
