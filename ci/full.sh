@@ -218,7 +218,7 @@ background_steps() {
     check "workflow" 1800 ci/platforms.sh workflow
     check "fuzzing" 36000 ci/fuzz.sh
     check "consumers, with minimal versions" 7200 ci/consumers.sh
-    check "other libraries" 7200 workspace benches/peers --features redisson --release --target-dir benches/peers/target
+    check "other libraries" 7200 workspace benches/peers --features redisson
     check "mutants" 36000 ci/mutants.sh
     check "simulation, $LOCKATTR_SIM_SEEDS seeds" 72000 search --test it simulation stores::model::
     check "model, $LOCKATTR_MODEL_DEPTH deeper, $LOCKATTR_MODEL_STATES states" 72000 search --lib --no-capture model group::edit
