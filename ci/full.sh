@@ -181,7 +181,7 @@ archive() {
     rm -r target/dist
 }
 
-# These run tests on the real clock, or reuse the build of the tests.
+# These run tests on the real clock, or reuse the gate's builds.
 foreground_steps() {
     check "distant stores" 3600 nextest --profile distant --run-ignored only
     # Three servers each. Every one is killed, paused and replaced as the leader.
@@ -208,6 +208,8 @@ foreground_steps() {
     check "CLI, ZooKeeper over TLS" 1800 cli_with_zookeeper_tls --profile zookeeper-tls --run-ignored only
     # Other steps run the searches with these features, and the compile errors depend on none.
     check "default features" 1800 cargo test --locked -- --skip simulation:: --skip ::model:: --skip wrong_uses
+    check "fuzzing" 36000 ci/fuzz.sh
+    check "API compatibility" 7200 ci/semver.sh
     check "Windows" 3600 ci/platforms.sh windows
 }
 
@@ -216,14 +218,12 @@ background_steps() {
     check "dependencies, advisories (internet)" 1800 dependencies advisories
     check "dependencies, licences" 1800 dependencies bans licenses sources
     check "workflow" 1800 ci/platforms.sh workflow
-    check "fuzzing" 36000 ci/fuzz.sh
     check "consumers, with minimal versions" 7200 ci/consumers.sh
     check "other libraries" 7200 workspace benches/peers --features redisson
     check "mutants" 36000 ci/mutants.sh
     check "simulation, $LOCKATTR_SIM_SEEDS seeds" 72000 search --test it simulation stores::model::
     check "model, $LOCKATTR_MODEL_DEPTH deeper, $LOCKATTR_MODEL_STATES states" 72000 search --lib --no-capture model group::edit
     check "each feature alone" 7200 alone
-    check "API compatibility" 7200 ci/semver.sh
     check "oldest compiler, library" 7200 oldest
     check "oldest compiler, SQL stores and CLI" 7200 oldest_for_cli
     check "macOS" 7200 ci/platforms.sh macos
