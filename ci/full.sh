@@ -14,6 +14,10 @@
 #   ROUNDS                 1         50          how often processes contend, and the store tests are repeated
 #   TORTURE_SECONDS        its own   120         how long each row of the torture runs; below 10, some miss their required violations
 #   FUZZ_SECONDS           20        60          how long each parser is fuzzed
+#
+# For thorough searches, also set CARGO_PROFILE_RELEASE_OPT_LEVEL=3. CARGO_PROFILE_ARCHIVE_OPT_LEVEL=s builds the archive as it ships.
+
+if [[ ${1:-} == -h || ${1:-} == --help ]]; then exec sed -n '2,/^$/s/^# \?//p' "$0"; fi
 
 # shellcheck source=ci/steps.sh
 source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
@@ -51,12 +55,14 @@ contention() {
     done
 }
 
-# Repeats the gate's tests of stores and processes, to find intermittent failures.
+# Repeats the tests of stores and processes, to find intermittent failures.
 again() {
     local round
     cargo build "${all[@]}" --examples
     for ((round = 1; round <= rounds; round++)); do
         nextest --test it --profile real-clock -- stores:: processes:: stopped_processes
+        # Their first round is a step of its own.
+        if ((round > 1)); then nextest --test it --profile slow stores::; fi
     done
 }
 
@@ -177,7 +183,7 @@ ceph_gateway() {
 
 # The Release workflow builds the optimized archive. This one is removed, so that nobody ships it.
 archive() {
-    CARGO_PROFILE_ARCHIVE_OPT_LEVEL=0 ci/release.sh
+    CARGO_PROFILE_ARCHIVE_OPT_LEVEL=${CARGO_PROFILE_ARCHIVE_OPT_LEVEL:-0} ci/release.sh
     rm -r target/dist
 }
 
@@ -245,7 +251,7 @@ background() {
 }
 
 # Also for the tools and workspaces that the steps build.
-export CARGO_PROFILE_DEV_DEBUG=false
+export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-false}
 no_incremental_if_cold
 
 case ${1:-} in
