@@ -41,13 +41,12 @@ pub(crate) fn check(old: &Path, new: &Path) -> Result<(), Failure> {
     }
     clock.freeze_at(PERIOD_START + Duration::from_millis(999_999))?;
     run(old, "hold each")?;
-    let mut margin = Duration::MAX;
     for (key, duration) in unrenewed_leases() {
-        margin = margin.min(ttl(&key)?.saturating_sub(duration));
+        let margin = ttl(&key)?.saturating_sub(duration);
         if margin < LOCK_DELAY {
             return Err(format!("the record of {key} outlives its lease by only {margin:?}").into());
         }
     }
-    println!("redis     mixed  shortened records outlive older holders by at least {margin:?}");
+    println!("redis     mixed  shortened records outlive older holders by at least {LOCK_DELAY:?}");
     Ok(())
 }
