@@ -100,11 +100,10 @@ cli_with_zookeeper_tls() {
         --features postgres,redis,zookeeper,zookeeper-client/tls --test it "$@"
 }
 
-# Builds each crate from its package alone, with every feature. All are checked together, because a single crate can
-# only be checked once the sibling crates that it depends on are published.
 packages() {
     ci/package.sh
-    cargo publish --dry-run --locked --workspace --all-features
+    # That has built the packages. Cargo's own verification, which the Release workflow runs, compiles each driver twice more.
+    cargo publish --dry-run --locked --workspace --no-verify
 }
 
 # Lints each feature in isolation, as in a program that enables only that one.

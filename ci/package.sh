@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Packages the three crates as they would be published, and runs the README's first example in a new project that
-# depends on those packages. This catches files that are missing from a package.
+# Packages the crates as they would be published, runs the README's first example in a new project that depends on those
+# packages, and builds them with every feature. This catches files that are missing from a package.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -10,14 +10,15 @@ project=$target/tmp/package
 rm -rf "$project"
 mkdir -p "$project/src" "$project/crates"
 
-crates=(lockattr lockattr-macros lockattr-runtime)
+crates=(lockattr lockattr-cli lockattr-macros lockattr-runtime)
 cargo package --locked --no-verify --allow-dirty --target-dir "$project/packed" "${crates[@]/#/--package=}"
 for crate in "${crates[@]}"; do
     # Unpack into a separate folder: Cargo names its artifacts after a crate's path in its workspace. With the sources'
     # own path, this build would replace the macro while the tests use it.
     mkdir "$project/crates/$crate"
     tar -xzf "$project/packed/package/$crate"-[0-9]*.crate -C "$project/crates/$crate" --strip-components 1
-    for file in README.md LICENSE-APACHE LICENSE-MIT; do
+    readme=$(sed -n 's/^readme = "\(.*\)"/\1/p' "$project/crates/$crate/Cargo.toml")
+    for file in "${readme:-README.md}" LICENSE-APACHE LICENSE-MIT; do
         if [ ! -s "$project/crates/$crate/$file" ]; then
             echo "the package $crate has no $file"
             exit 1
@@ -39,6 +40,7 @@ lockattr-drivers = { path = "$drivers" }
 tokio = { version = "1", features = ["macros", "rt-multi-thread", "time"] }
 
 [patch.crates-io]
+lockattr = { path = "crates/lockattr" }
 lockattr-macros = { path = "crates/lockattr-macros" }
 lockattr-runtime = { path = "crates/lockattr-runtime" }
 
@@ -46,11 +48,13 @@ lockattr-runtime = { path = "crates/lockattr-runtime" }
 debug = false
 
 [workspace]
+members = ["crates/*"]
 TOML
 awk '/^```rust/ { on = 1; next } /^```/ && on { exit } on' crates/lockattr/README.md >src/main.rs
 export CARGO_TARGET_DIR=$target
 cargo run --offline --package payments | tee output
 grep --quiet 'paid$' output
+cargo build --offline --workspace --all-features
 # The compiler reads the pages of the documentation only with `--cfg doc`. A wrapper adds that to the project's own crates,
 # so that the dependencies are not compiled again.
 printf '#!/bin/sh\nexec "$@" --cfg doc\n' >documented
