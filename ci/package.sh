@@ -16,7 +16,8 @@ for crate in "${crates[@]}"; do
     # Unpack into a separate folder: Cargo names its artifacts after a crate's path in its workspace. With the sources'
     # own path, this build would replace the macro while the tests use it.
     mkdir "$project/crates/$crate"
-    tar -xzf "$project/packed/package/$crate"-[0-9]*.crate -C "$project/crates/$crate" --strip-components 1
+    # Packaged files have a fixed date, with which Cargo would reuse an earlier build.
+    tar -xmzf "$project/packed/package/$crate"-[0-9]*.crate -C "$project/crates/$crate" --strip-components 1
     readme=$(sed -n 's/^readme = "\(.*\)"/\1/p' "$project/crates/$crate/Cargo.toml")
     for file in "${readme:-README.md}" LICENSE-APACHE LICENSE-MIT; do
         if [ ! -s "$project/crates/$crate/$file" ]; then
