@@ -27,7 +27,7 @@ jobs:
           persist-credentials: false
       - run: sudo apt-get update && sudo apt-get install --yes musl-tools protobuf-compiler libprotobuf-dev
       - run: rustup update stable --no-self-update && rustup target add ${{ matrix.target }}
-      - run: cargo publish --workspace --locked --dry-run
+      - run: cargo publish --workspace --locked --all-features --dry-run
       - run: ci/release.sh ${{ matrix.target }}
       - run: docker build --tag lockattr:${{ matrix.arch }} .
       - name: Run the image, and check that the tag is its version
