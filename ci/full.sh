@@ -5,6 +5,7 @@
 #   ci/full.sh "MySQL 9" torture   the steps whose names have these prefixes, even if they have passed
 #   ci/full.sh --status            on which commit each step last passed; fails unless all did on this one
 #
+# A pass with uncommitted or untracked files is marked `+`, and does not count.
 # Steps with "(internet)" in their name need more than mirrors of crates.io, Debian and conda-forge.
 #
 #   Variable               Default   Thorough    Meaning
@@ -30,7 +31,12 @@ export LOCKATTR_SIM_SEEDS=${LOCKATTR_SIM_SEEDS:-2000}
 export LOCKATTR_MODEL_DEPTH=${LOCKATTR_MODEL_DEPTH:-1}
 export LOCKATTR_MODEL_STATES=${LOCKATTR_MODEL_STATES:-5000000}
 export FUZZ_SECONDS=${FUZZ_SECONDS:-20}
+export CARGO_PROFILE_ARCHIVE_OPT_LEVEL=${CARGO_PROFILE_ARCHIVE_OPT_LEVEL:-0}
 rounds=${ROUNDS:-1}
+if [[ ! $rounds =~ ^[1-9][0-9]*$ ]]; then
+    echo "ROUNDS must be a positive number"
+    exit 2
+fi
 torture=(--write "$target/RESULTS.md")
 if [ -n "${TORTURE_SECONDS:-}" ]; then torture+=(--seconds "$TORTURE_SECONDS"); fi
 
@@ -182,7 +188,7 @@ ceph_gateway() {
 
 # The Release workflow builds the optimized archive. This one is removed, so that nobody ships it.
 archive() {
-    CARGO_PROFILE_ARCHIVE_OPT_LEVEL=${CARGO_PROFILE_ARCHIVE_OPT_LEVEL:-0} ci/release.sh
+    ci/release.sh
     rm -r target/dist
 }
 
@@ -213,7 +219,7 @@ foreground_steps() {
     check "CLI, ZooKeeper over TLS" 1800 cli_with_zookeeper_tls --profile zookeeper-tls --run-ignored only
     # Other steps run the searches with these features, and the compile errors depend on none.
     check "default features" 1800 cargo test --locked -- --skip simulation:: --skip ::model:: --skip wrong_uses
-    check "fuzzing" 36000 ci/fuzz.sh
+    check "fuzzing, $FUZZ_SECONDS seconds a parser" 36000 ci/fuzz.sh
     check "API compatibility" 7200 ci/semver.sh
     check "Windows" 3600 ci/platforms.sh windows
 }
@@ -232,7 +238,7 @@ background_steps() {
     check "oldest compiler, library" 7200 oldest
     check "oldest compiler, SQL stores and CLI" 7200 oldest_for_cli
     check "macOS" 7200 ci/platforms.sh macos
-    check "release archive" 7200 archive
+    check "release archive, opt-level $CARGO_PROFILE_ARCHIVE_OPT_LEVEL" 7200 archive
 }
 
 # Installs Debian's packages for those steps in advance, because sudo cannot ask for a password in the background.
@@ -272,7 +278,7 @@ case ${1:-} in
 esac
 
 for prefix in "$@"; do
-    if ! (only=("$prefix") && any_selected foreground_steps background_steps); then
+    if [ -z "$prefix" ] || ! (only=("$prefix") && any_selected foreground_steps background_steps); then
         echo "no step begins with \`$prefix\`; \`$0 --status\` lists them"
         exit 2
     fi

@@ -4,7 +4,8 @@
 ledger=$(git rev-parse --git-path lockattr-full-checks)
 touch "$ledger"
 # A `+` marks uncommitted changes.
-commit=$(git rev-parse --short=12 HEAD)$(if [ -n "$(git status --porcelain)" ]; then echo +; fi)
+checked_out() { echo "$(git rev-parse --short=12 HEAD)$(if [ -n "$(git status --porcelain)" ]; then echo +; fi)"; }
+commit=$(checked_out)
 
 # Prints a field of a step's last line in the ledger: 2 is the commit on which it passed or else its outcome, and 3 its seconds.
 recorded() { awk -F '\t' -v name="$1" -v field="$2" '$1 == name { last = $field } END { print last }' "$ledger"; }
@@ -15,7 +16,10 @@ run() {
     if [ ${#only[@]} = 0 ] && [ "$(recorded "$1" 2)" = "$commit" ] && [[ $commit != *+ ]]; then return 0; fi
     printf '%s\tinterrupted\n' "$1" >>"$ledger"
     step "$@"
-    if [ "$failures" = "$before_step" ]; then outcome=$commit; fi
+    if [ "$failures" = "$before_step" ]; then
+        outcome=$commit
+        if [ "$(checked_out)" != "$commit" ]; then outcome=${commit%+}+; fi
+    fi
     printf '%s\t%s\t%d\n' "$1" "$outcome" $((SECONDS - start)) >>"$ledger"
 }
 
