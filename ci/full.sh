@@ -289,6 +289,7 @@ step "tools" 600 tools
 step "servers" 900 conda_servers
 only=("$@")
 keeps_going=true
+trap 'summarize foreground_steps background_steps; exit 130' INT
 if any_selected background_steps; then
     background_tools
     if any_selected foreground_steps; then
@@ -301,6 +302,7 @@ fi
 foreground_steps
 joined
 summarize foreground_steps background_steps
+if [ "$failures" != 0 ] && [ "$pending" = 0 ]; then summary+=("The background left processes running; see its output."); fi
 only=()
 step "nothing runs on" 60 nothing_runs_on
 exit $((failures > 0))
