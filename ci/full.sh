@@ -134,10 +134,8 @@ oldest_for_cli() {
 
 # Known vulnerabilities, licences and sources of the dependencies; see deny.toml.
 dependencies() {
-    if ! has cargo-deny; then
-        ci/server.sh cargo-deny
-        PATH=$PATH:$servers/cargo-deny/bin
-    fi
+    PATH=$PATH:$servers/cargo-deny/bin
+    if ! has cargo-deny; then ci/server.sh cargo-deny; fi
     cargo deny --all-features check "$@"
 }
 
