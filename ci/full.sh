@@ -190,7 +190,7 @@ archive() {
     rm -r target/dist
 }
 
-# These run tests on the real clock, or reuse the gate's builds.
+# These run tests on the real clock, or reuse the builds of the gate or of an earlier step.
 foreground_steps() {
     check "distant stores" 3600 nextest --profile distant --run-ignored only
     # Three servers each. Every one is killed, paused and replaced as the leader.
@@ -220,6 +220,7 @@ foreground_steps() {
     check "fuzzing, $FUZZ_SECONDS seconds a parser" 36000 ci/fuzz.sh
     check "API compatibility" 7200 ci/semver.sh
     check "Windows" 3600 ci/platforms.sh windows
+    check "macOS" 3600 ci/platforms.sh macos
 }
 
 # These compile or search. Those that read the clock come first, while the foreground leaves most of the CPU idle.
@@ -235,18 +236,18 @@ background_steps() {
     check "each feature alone" 7200 alone
     check "oldest compiler, library" 7200 oldest
     check "oldest compiler, SQL stores and CLI" 7200 oldest_for_cli
-    check "macOS" 7200 ci/platforms.sh macos
     check "release archive, opt-level $CARGO_PROFILE_ARCHIVE_OPT_LEVEL" 7200 archive
 }
 
 # Installs Debian's packages for those steps in advance, because sudo cannot ask for a password in the background.
 background_tools() {
-    if ! has jq || ! has c++ || ! pkg-config --exists openssl sqlite3; then
-        install g++ jq libsqlite3-dev libssl-dev pkg-config
+    if ! has jq || ! pkg-config --exists openssl sqlite3; then
+        install jq libsqlite3-dev libssl-dev pkg-config
     fi
 }
 
 # background [WRAPPER]: runs them in their own target directory, so that they never hold the foreground's Cargo lock.
+# shellcheck disable=SC2120
 background() {
     local prefixes=("${only[@]}")
     local only=()
