@@ -91,7 +91,7 @@ fn panel(case: &Case, lines: &[Line<'_>], measure: Measure) -> Option<Panel> {
         let bar = |row: &Row| Bar::of(format!("{}, {}", store.title(), row.library), row, measure);
         bars.extend(rows.iter().filter_map(bar));
     }
-    let suffix = if charted == Link::Local { String::new() } else { format!(", {} away", charted.title()) };
-    let title = format!("{}{suffix}", case.workload.title);
+    let suffix = if charted == Link::Local { "" } else { " away" };
+    let title = format!("{}, {}{suffix}", case.workload.title, charted.title());
     (!bars.is_empty() && !case.holds_many()).then_some(Panel { title, measure, bars })
 }
