@@ -76,6 +76,15 @@ async fn a_race_across_nodes_has_one_winner() {
     }
 }
 
+#[tokio::test]
+#[ignore = "needs Galera; ci/full.sh runs it"]
+async fn a_batched_update_requires_its_transaction() {
+    let (server, _) = node(None);
+    for update in server.batched_updates(&server.store().await).await {
+        assert!(update.contains("@@in_transaction"), "{update}");
+    }
+}
+
 /// A conflict can abort a batch between two of its statements. That takes hundreds of conflicts to happen once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Galera; ci/full.sh runs it"]

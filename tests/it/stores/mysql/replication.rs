@@ -1,4 +1,4 @@
-//! A semi-synchronous primary whose replica is down.
+//! The binary log, and a semi-synchronous primary whose replica is down.
 
 use std::time::Duration;
 
@@ -57,4 +57,13 @@ async fn a_short_semi_sync_timeout_grants_without_a_replica_and_lowers_the_audit
     let audit = store.audit().await.unwrap();
     assert!(audit.level == Level::None && format!("{audit:?}").contains("_timeout"), "{audit:?}");
     must_acquire(&store, &lease("job")).await;
+}
+
+/// MariaDB would log it as rows, which are larger, or warn that it is unsafe.
+#[tokio::test]
+async fn a_batched_update_reads_no_system_variable() {
+    let server = Server::start(&["log-bin"]);
+    for update in server.batched_updates(&server.store().await).await {
+        assert!(!update.contains("@@"), "{update}");
+    }
 }

@@ -3,9 +3,11 @@
 use lockattr::store::MySqlStore;
 use sqlx::mysql::{MySqlConnection, MySqlPool, MySqlRow};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Row as _};
+use tokio::task::JoinSet;
 
 use crate::servers::mariadb::{self, MariaDb};
 use crate::servers::{self, Program};
+use crate::stores::common::{lease, must_acquire};
 use crate::stores::settings;
 
 /// The URL of a database in which tests may create tables and leave them. With this, the conformance suite can run on
@@ -48,6 +50,24 @@ impl Server {
     pub(crate) async fn execute(&self, statements: &str) -> Vec<MySqlRow> {
         let statements = sqlx::raw_sql(AssertSqlSafe(statements.to_owned()));
         self.connection().await.fetch_all(statements).await.unwrap()
+    }
+
+    /// Returns the batched updates that `store` sends after its first batches.
+    pub(crate) async fn batched_updates(&self, store: &MySqlStore) -> Vec<String> {
+        for round in 0..2 {
+            self.execute(&format!("set global log_output = 'TABLE', global general_log = {round}")).await;
+            let mut tasks = JoinSet::new();
+            for key in 0..200 {
+                let store = store.clone();
+                tasks.spawn(async move { must_acquire(&store, &lease(&format!("{round}:{key}"))).await });
+            }
+            tasks.join_all().await;
+        }
+        let log = self.execute("select cast(argument as char) from mysql.general_log").await;
+        let mut updates: Vec<String> = log.iter().map(|row| row.get(0)).collect();
+        updates.retain(|statement| statement.contains("where @lockattr_ready"));
+        assert!(!updates.is_empty(), "no request was batched");
+        updates
     }
 
     /// Kills the connections of `user`.

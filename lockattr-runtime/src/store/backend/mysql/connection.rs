@@ -12,7 +12,7 @@ use crate::rt::future::BoxFuture;
 use crate::store::support::sql::SqlDriver;
 
 impl SqlDriver for MySql {
-    type BackendState = ();
+    type BackendState = super::MySqlState;
 
     const PRODUCT_NAME: &'static str = "MySQL";
     const TLS_FEATURE: &'static str = "mysql-tls";

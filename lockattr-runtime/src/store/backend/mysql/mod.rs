@@ -12,6 +12,8 @@ mod queries;
 mod records;
 mod url;
 
+use std::sync::atomic::AtomicBool;
+
 use sqlx::Row as _;
 use sqlx::mysql::{MySql, MySqlPool, MySqlRow};
 
@@ -39,6 +41,12 @@ use crate::store::support::sql::{SqlDriver as _, SqlStore};
 /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/mysql/index.html
 #[derive(Clone, Debug)]
 pub struct MySqlStore(SqlStore<MySql>);
+
+#[derive(Debug, Default)]
+pub(crate) struct MySqlState {
+    /// Whether the last batch found that its server is not a Galera node.
+    lacks_galera: AtomicBool,
+}
 
 impl MySqlStore {
     /// Connects with the default [`MySqlOptions`], and checks the server and the lock table.

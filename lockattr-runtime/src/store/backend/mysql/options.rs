@@ -104,7 +104,7 @@ impl MySqlOptions {
     }
 
     fn open_with(self, settings: SettingsSource<MySql>) -> MySqlStore {
-        MySqlStore(SqlStore::new(self.sql, settings, ()))
+        MySqlStore(SqlStore::new(self.sql, settings, super::MySqlState::default()))
     }
 
     /// Creates a store with a pool's connection settings. It connects lazily.

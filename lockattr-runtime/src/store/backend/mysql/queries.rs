@@ -24,8 +24,8 @@ set session autocommit = 1, session sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBS
 session innodb_lock_wait_timeout = 1, session lock_wait_timeout = 1, session group_concat_max_len = 1024, \
 session sql_safe_updates = 0, session sql_big_selects = 1, session sql_select_limit = 18446744073709551615; \
 set session transaction read write; \
-set /*M! session wsrep_sync_wait = @@wsrep_sync_wait | 1, session wsrep_retry_autocommit = 0, */ \
-@lockattr_free = null; set session timestamp = default";
+set /*M! session wsrep_sync_wait = @@wsrep_sync_wait | 1, session wsrep_retry_autocommit = 0, \
+@lockattr_galera = @@wsrep_on, */ @lockattr_free = null; set session timestamp = default";
 
 pub(super) const CLOCK: &str = "utc_timestamp(6)";
 pub(super) const EPOCH: &str = "timestamp'1970-01-01 00:00:00'";

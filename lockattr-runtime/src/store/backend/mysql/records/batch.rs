@@ -5,6 +5,7 @@
 //! The variables identify a key by its 1-based position in the batch.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use sqlx::Row as _;
 use sqlx::mysql::MySql;
@@ -17,7 +18,7 @@ use crate::store::backend::mysql::queries::{
 use crate::store::backend::mysql::{error, last_row_i64};
 use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::batch::{AppliedRequest, Batch, BatchKind, BatchResult};
-use crate::store::support::sql::{SqlDriver as _, SqlStore, TableName, capped_micros};
+use crate::store::support::sql::{SqlDriver as _, SqlStore, capped_micros};
 
 /// The maximum number of requests in a batch. Each row is matched to its request with MySQL's `field()`, which searches
 /// linearly, so a larger batch costs more per key.
@@ -25,10 +26,7 @@ pub(super) const MAX_BATCH_SIZE: usize = 96;
 const _: () = assert!(MAX_BATCH_SIZE * 4 <= 1024, "positions must fit `group_concat_max_len`");
 
 pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> BatchResult {
-    let rows = match store
-        .fill_and_query_batch(batch, |store, kind, leases| batch_sql(&store.table, kind, leases))
-        .await
-    {
+    let rows = match store.fill_and_query_batch(batch, batch_sql).await {
         Ok(rows) => rows,
         Err(failed) => {
             // A syntax error means that the server lacks `skip locked`, as before MySQL 8.0 and MariaDB 10.6. Stop
@@ -42,6 +40,7 @@ pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> BatchRe
         }
     };
     let Some(row) = rows.last() else { return Ok(Vec::new()) };
+    store.state.lacks_galera.store(last_row_i64(&rows, "lacks_galera")? == 1, Relaxed);
     let log: &str = row.try_get("applied").map_err(MySql::undecodable_response_error)?;
     // Session variables survive a rollback, so if the server retried the `update`, the log may list rows that were not
     // changed. Trust the log only if its length matches the count of changed rows.
@@ -78,7 +77,8 @@ fn decode_index_and_applied_request(entry: &str, leases: &[Lease]) -> Option<(us
 /// Builds the batched form of an acquisition, a renewal or a release in `queries`. The SQL returns
 /// `position:token,` for each changed row, and the positions of the releases whose owner is not in the record. If a
 /// release could not lock all of its rows, it also returns the positions of those that exist.
-fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
+fn batch_sql(store: &SqlStore<MySql>, kind: BatchKind, leases: &[Lease]) -> String {
+    let table = &store.table;
     let keys: Vec<_> = leases.iter().map(|lease| bytes_literal(&lease.key)).collect();
     let each_key = |between: &str, text: &dyn Fn(usize, &str) -> String| {
         keys.iter().zip(1..).map(|(key, n)| text(n, key)).collect::<Vec<_>>().join(between)
@@ -152,9 +152,11 @@ fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
     } else {
         ("null".to_owned(), "null".to_owned())
     };
+    // Once Galera has aborted the transaction, the `update` would commit alone, although the batch reports a conflict.
+    // Elsewhere, reading a system variable would only make the statement unsafe for the binary log.
+    let guard = if store.state.lacks_galera.load(Relaxed) { "" } else { "/*M! and @@in_transaction */" };
     // `max(token)` is selected only to read a column outside the primary key. Otherwise MySQL scans a small table's
     // whole index and locks every row.
-    // Once Galera has aborted the transaction, the `update` would commit alone, although the batch reports a conflict.
     format!(
         "{prepare}start transaction; \
          select count(*) = {count}, group_concat({position}), '', {not_held}, max(token) \
@@ -163,10 +165,11 @@ fn batch_sql(table: &TableName, kind: BatchKind, leases: &[Lease]) -> String {
          update {rows} set {changes}, \
          idle_since = if(length(@lockattr_log := concat(@lockattr_log, {position}, ':', token, ',')), \
            coalesce(expires_at, {CLOCK}), null) \
-         where @lockattr_ready is not null /*M! and @@in_transaction */ and lock_key in ({ready}) and {condition}; \
+         where @lockattr_ready is not null {guard} and lock_key in ({ready}) and {condition}; \
          set @lockattr_changed = row_count(); commit and no chain no release; \
          select cast(@lockattr_log as char) as applied, cast(@lockattr_not_held as char) as not_held, \
-           cast({existing} as char) as existing, cast(@lockattr_changed as signed) as changed",
+           cast({existing} as char) as existing, cast(@lockattr_changed as signed) as changed, \
+           cast(not (@lockattr_galera <=> 1) as signed) as lacks_galera",
         ready = each_key(",", &|n, key| format!(
             "if(@lockattr_all or find_in_set('{n}',@lockattr_ready),{key},null)"
         )),
