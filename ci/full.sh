@@ -216,7 +216,7 @@ foreground_steps() {
     check "packages" 1800 packages
     check "CLI, ZooKeeper over TLS" 1800 cli_with_zookeeper_tls --profile zookeeper-tls --run-ignored only
     # Other steps run the searches with these features, and the compile errors depend on none.
-    check "default features" 1800 cargo test --locked -- --skip simulation:: --skip ::model:: --skip wrong_uses
+    check "default features" 1800 cargo test --locked --no-fail-fast -- --skip simulation:: --skip ::model:: --skip wrong_uses
     check "fuzzing, $FUZZ_SECONDS seconds a parser" 36000 ci/fuzz.sh
     check "API compatibility" 7200 ci/semver.sh
     check "Windows" 3600 ci/platforms.sh windows

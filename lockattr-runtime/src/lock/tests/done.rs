@@ -15,6 +15,8 @@ fn hosts<const N: usize>() -> [Locker; N] {
     std::array::from_fn(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed as u64)))
 }
 
+/// A process warns once per call site, so tests must not share one.
+#[track_caller]
 fn job(locker: &Locker, keys: &[&str], min_hold: Duration) -> LockBuilder {
     locker.lock_many(keys.iter().copied()).min_hold(min_hold).wait(min_hold * 4).stop_if_done(true)
 }
