@@ -283,7 +283,7 @@ for prefix in "$@"; do
     fi
 done
 say_what_is_missing
-if [ $# = 0 ]; then echo "Allow three hours on two cores. If it is interrupted, run it again to continue."; fi
+if [ $# = 0 ]; then echo "Allow two and a half hours on two cores. If it is interrupted, run it again to continue."; fi
 step "tools" 600 tools
 step "servers" 900 conda_servers
 only=("$@")
