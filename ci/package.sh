@@ -56,6 +56,8 @@ export CARGO_TARGET_DIR=$target
 cargo run --offline --package payments | tee output
 grep --quiet 'paid$' output
 cargo build --offline --workspace --all-features
+# That build unifies the features of dependencies, which hides any that a package fails to request.
+for crate in "${crates[@]}"; do cargo check --offline --package "$crate" --all-features; done
 # The compiler reads the pages of the documentation only with `--cfg doc`. A wrapper adds that to the project's own crates,
 # so that the dependencies are not compiled again.
 printf '#!/bin/sh\nexec "$@" --cfg doc\n' >documented
