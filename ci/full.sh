@@ -108,7 +108,7 @@ cli_with_zookeeper_tls() {
 
 packages() {
     ci/package.sh
-    # That has built the packages. Cargo's own verification, which the Release workflow runs, compiles each driver twice more.
+    # That has checked each package. Cargo's own verification, which the Release workflow runs, takes eight minutes.
     cargo publish --dry-run --locked --workspace --no-verify
 }
 
@@ -301,7 +301,7 @@ fi
 foreground_steps
 joined
 summarize foreground_steps background_steps
-if [ "$failures" != 0 ] && [ "$pending" = 0 ]; then summary+=("The background left processes running; see its output."); fi
+if [ "$failures" != 0 ] && [ "$pending" = 0 ]; then summary+=("The background failed outside its steps; see its output."); fi
 only=()
 step "nothing runs on" 60 nothing_runs_on
 exit $((failures > 0))
