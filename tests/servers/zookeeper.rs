@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -56,8 +56,13 @@ pub(crate) fn describe(address: SocketAddr) -> Result<String, Failure> {
     let mut server = TcpStream::connect(address)?;
     server.set_read_timeout(Some(Duration::from_secs(5)))?;
     server.write_all(b"srvr")?;
+    let mut reader = BufReader::new(server);
     let mut reply = String::new();
-    server.read_to_string(&mut reply)?;
+    reader.read_line(&mut reply)?;
+    // A starting server can leave the connection open after this line.
+    if !reply.contains("not currently serving") {
+        reader.read_to_string(&mut reply)?;
+    }
     Ok(reply)
 }
 
