@@ -78,7 +78,7 @@ fn problem(row: &Row) -> Option<String> {
     if row.overlaps > 0 {
         Some(format!("{} critical sections overlapped", row.overlaps))
     } else if row.failures > 0 {
-        Some(format!("{} calls failed or lost their lock", row.failures))
+        Some(format!("{} of its calls failed or lost the lock", row.failures))
     } else {
         row.skip_reason.clone()
     }
