@@ -14,10 +14,11 @@ use crate::servers::free_port;
 use crate::stores::common::{lease, must_acquire};
 
 /// Starts a node, and returns it with its group port. Without a `peer`, it bootstraps the cluster.
-fn node(peer: Option<u16>) -> (Server, u16) {
+fn node(peer: Option<u16>, log_bin: bool) -> (Server, u16) {
     let [group, state, increments] = [(); 3].map(|()| free_port().unwrap());
     let peer = peer.map(|port| format!("127.0.0.1:{port}")).unwrap_or_default();
     let server = Server::start(&[
+        if log_bin { "log-bin" } else { "skip-log-bin" },
         "binlog-format=ROW",
         "innodb-autoinc-lock-mode=2",
         "wsrep-on=ON",
@@ -34,9 +35,9 @@ fn node(peer: Option<u16>) -> (Server, u16) {
 }
 
 async fn cluster() -> ([Server; 2], [MySqlStore; 2]) {
-    let (first, port) = node(None);
+    let (first, port) = node(None, false);
     let store = first.store().await;
-    let (second, _) = node(Some(port));
+    let (second, _) = node(Some(port), false);
     // A joining node accepts connections before it serves queries.
     Locker::connect_with_retry(&second.url(), Duration::from_secs(30)).await.unwrap();
     let stores = [store, second.store().await];
@@ -76,11 +77,13 @@ async fn a_race_across_nodes_has_one_winner() {
     }
 }
 
+/// Also before the store knows that its server is a Galera node, as after a move from a plain MariaDB.
 #[tokio::test]
 #[ignore = "needs Galera; ci/full.sh runs it"]
 async fn a_batched_update_requires_its_transaction() {
-    let (server, _) = node(None);
-    for update in server.batched_updates(&server.store().await).await {
+    let (server, _) = node(None, true);
+    // The binary log has only the statements that changed a row.
+    for update in server.batched_updates("show binlog events", "Info").await {
         assert!(update.contains("@@in_transaction"), "{update}");
     }
 }

@@ -63,7 +63,9 @@ async fn a_short_semi_sync_timeout_grants_without_a_replica_and_lowers_the_audit
 #[tokio::test]
 async fn a_batched_update_reads_no_system_variable() {
     let server = Server::start(&["log-bin"]);
-    for update in server.batched_updates(&server.store().await).await {
+    server.execute("set global log_output = 'TABLE', global general_log = 1").await;
+    let log = "select cast(argument as char) as statement from mysql.general_log";
+    for update in server.batched_updates(log, "statement").await {
         assert!(!update.contains("@@"), "{update}");
     }
 }

@@ -52,10 +52,10 @@ impl Server {
         self.connection().await.fetch_all(statements).await.unwrap()
     }
 
-    /// Returns the batched updates that `store` sends after its first batches.
-    pub(crate) async fn batched_updates(&self, store: &MySqlStore) -> Vec<String> {
+    /// Makes a new store batch its requests, and returns the batched updates in a column of the query `log`.
+    pub(crate) async fn batched_updates(&self, log: &str, column: &str) -> Vec<String> {
+        let store = self.store().await;
         for round in 0..2 {
-            self.execute(&format!("set global log_output = 'TABLE', global general_log = {round}")).await;
             let mut tasks = JoinSet::new();
             for key in 0..200 {
                 let store = store.clone();
@@ -63,8 +63,7 @@ impl Server {
             }
             tasks.join_all().await;
         }
-        let log = self.execute("select cast(argument as char) from mysql.general_log").await;
-        let mut updates: Vec<String> = log.iter().map(|row| row.get(0)).collect();
+        let mut updates: Vec<String> = self.execute(log).await.iter().map(|row| row.get(column)).collect();
         updates.retain(|statement| statement.contains("where @lockattr_ready"));
         assert!(!updates.is_empty(), "no request was batched");
         updates

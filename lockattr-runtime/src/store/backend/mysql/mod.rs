@@ -44,8 +44,8 @@ pub struct MySqlStore(SqlStore<MySql>);
 
 #[derive(Debug, Default)]
 pub(crate) struct MySqlState {
-    /// Whether the last batch found that its server is not a Galera node.
-    lacks_galera: AtomicBool,
+    /// Whether the last batch found that its server is a Galera node.
+    is_galera: AtomicBool,
 }
 
 impl MySqlStore {

@@ -40,7 +40,7 @@ pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> BatchRe
         }
     };
     let Some(row) = rows.last() else { return Ok(Vec::new()) };
-    store.state.lacks_galera.store(last_row_i64(&rows, "lacks_galera")? == 1, Relaxed);
+    store.state.is_galera.store(last_row_i64(&rows, "is_galera")? == 1, Relaxed);
     let log: &str = row.try_get("applied").map_err(MySql::undecodable_response_error)?;
     // Session variables survive a rollback, so if the server retried the `update`, the log may list rows that were not
     // changed. Trust the log only if its length matches the count of changed rows.
@@ -153,8 +153,10 @@ fn batch_sql(store: &SqlStore<MySql>, kind: BatchKind, leases: &[Lease]) -> Stri
         ("null".to_owned(), "null".to_owned())
     };
     // Once Galera has aborted the transaction, the `update` would commit alone, although the batch reports a conflict.
-    // Elsewhere, reading a system variable would only make the statement unsafe for the binary log.
-    let guard = if store.state.lacks_galera.load(Relaxed) { "" } else { "/*M! and @@in_transaction */" };
+    // Elsewhere, reading a system variable would only make the statement unsafe for the binary log. So a batch that does
+    // not expect Galera changes nothing there, and its requests are sent again one by one.
+    let is_galera = store.state.is_galera.load(Relaxed);
+    let guard = if is_galera { "@@in_transaction" } else { "@lockattr_galera is not true" };
     // `max(token)` is selected only to read a column outside the primary key. Otherwise MySQL scans a small table's
     // whole index and locks every row.
     format!(
@@ -165,11 +167,11 @@ fn batch_sql(store: &SqlStore<MySql>, kind: BatchKind, leases: &[Lease]) -> Stri
          update {rows} set {changes}, \
          idle_since = if(length(@lockattr_log := concat(@lockattr_log, {position}, ':', token, ',')), \
            coalesce(expires_at, {CLOCK}), null) \
-         where @lockattr_ready is not null {guard} and lock_key in ({ready}) and {condition}; \
+         where @lockattr_ready is not null /*M! and {guard} */ and lock_key in ({ready}) and {condition}; \
          set @lockattr_changed = row_count(); commit and no chain no release; \
          select cast(@lockattr_log as char) as applied, cast(@lockattr_not_held as char) as not_held, \
            cast({existing} as char) as existing, cast(@lockattr_changed as signed) as changed, \
-           cast(not (@lockattr_galera <=> 1) as signed) as lacks_galera",
+           cast(@lockattr_galera <=> 1 as signed) as is_galera",
         ready = each_key(",", &|n, key| format!(
             "if(@lockattr_all or find_in_set('{n}',@lockattr_ready),{key},null)"
         )),
