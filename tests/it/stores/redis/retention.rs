@@ -97,13 +97,19 @@ async fn only_a_store_with_jobs_sweeps_and_only_their_prefix() {
                 .unwrap()
                 .contains("cmdstat_scan")
         };
-        let earlier = Locker::connect(&server.url()).await.unwrap();
+        // One locker in a hundred collects at its first grant, which would be a sweep if that were a job's.
+        let connect = async || {
+            let locker = Locker::connect(&server.url()).await.unwrap();
+            run(locker.lock("plain")).await;
+            locker
+        };
+        let earlier = connect().await;
         run(earlier.lock("event").min_hold(24 * HOUR)).await;
         run(earlier.lock("daily").once_per(24 * HOUR)).await;
         run(earlier.prefix("other:").unwrap().lock("event").min_hold(24 * HOUR)).await;
         clock.forward(9 * 24 * HOUR).unwrap();
 
-        run(Locker::connect(&server.url()).await.unwrap().lock("yesterday").min_hold(HOUR)).await;
+        run(connect().await.lock("yesterday").min_hold(HOUR)).await;
         clock.forward(24 * HOUR).unwrap();
 
         // One service's short retention must not remove the records of others.
