@@ -135,15 +135,17 @@ fn error_advice_is_specific_to_the_cli() {
     {
         assert_code(user.lockattr(words), 64, "`redis://HOST:6379`");
     }
-    #[cfg(not(feature = "postgres"))]
-    {
-        let user = User::with_url(&format!("postgres://127.0.0.1:{}/x", free_port().unwrap()));
-        for words in ["list", "migrate", "migrate --print"] {
-            assert_code(user.lockattr(words), 64, "install with `--features postgres`");
-        }
-    }
     // Help is not redacted, even when it is printed for a usage error.
     assert_code(user.lockattr(""), 64, "LOCKATTR_URL=redis://locks.example.org");
+}
+
+#[test]
+#[ignore = "needs a build without the feature mysql; run by ci/full.sh"]
+fn a_missing_store_names_its_feature() {
+    let user = User::with_url(&format!("mysql://127.0.0.1:{}/x", free_port().unwrap()));
+    for words in ["list", "migrate", "migrate --print"] {
+        assert_code(user.lockattr(words), 64, "install with `--features mysql`");
+    }
 }
 
 #[test]
