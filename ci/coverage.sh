@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Fails if a test runs neither in `ci/test.sh`, nor in a step of `ci/full.sh` that the workflow runs too. A conformance
+# Fails if a test runs neither in the gate, nor in a step of `ci/full.sh` that the workflow runs too. A conformance
 # case that a store's missing capability rules out is exempt.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -9,14 +9,23 @@ source ci/tools.sh
 # Prints `BINARY TEST` for each test that these arguments select.
 list() { cargo nextest list --locked --workspace --all-features --cargo-quiet --message-format oneline "$@"; }
 
-# Prints the lines of the scripts that run a profile.
-runs() {
-    local line
-    grep -e --profile ci/test.sh
-    grep -E '^ *check .*--profile' ci/full.sh | while read -r line; do
-        if grep -qF "\"$(cut -d '"' -f 2 <<<"$line")\"" .github/workflows/ci.yml; then echo "$line"; fi
+# Prints the steps of the gate, and those of `ci/full.sh` whose name begins with a prefix in the workflow.
+steps() {
+    local prefix
+    grep -hE '^(meanwhile )?step ' ci/test.sh ci/safety.sh
+    grep -E '^[^#]*ci/full.sh' .github/workflows/ci.yml | grep -oE '"[^"]+"' | while read -r prefix; do
+        grep -E '^ *check ' ci/full.sh | grep -F "check ${prefix%\"}" || true
     done
 }
+steps=$(steps)
+
+# nextest does not list the tests that these commands run.
+for command in --doc '--test torture' ci/versions.sh$ ci/consumers.sh examples/{sea-orm,tokio-cron-scheduler} benches/peers; do
+    if ! grep -qe "$command" <<<"$steps"; then
+        echo "No step of the gate or the workflow matches \`$command\`."
+        exit 1
+    fi
+done
 
 everything=$(list --ignore-default-filter --run-ignored all)
 ignored=$(list --ignore-default-filter --run-ignored only)
@@ -25,7 +34,7 @@ cases=$(sed -n 's/^lockattr::it stores::memory\(::.*\)/\1/p' <<<"$everything")
 covered=$(grep -F "$cases" <<<"$ignored")
 while read -ra arguments; do
     covered+=$'\n'$(list "${arguments[@]}")
-done < <(runs | grep -oE -e '--profile [a-z-]+( --run-ignored only)?')
+done < <(grep -oE -e '--profile [a-z-]+( --run-ignored only)?' <<<"$steps")
 
 missing=$(comm -23 <(sort -u <<<"$everything") <(sort -u <<<"$covered"))
 if [ -n "$missing" ]; then
