@@ -6,7 +6,8 @@
 #   ci/full.sh --status            on which commit each step last passed; fails unless all did on this one
 #
 # A pass with uncommitted or untracked files is marked `+`, and does not count.
-# Steps with "(internet)" in their name need more than mirrors of crates.io, Debian and conda-forge.
+# Steps with "(internet)" in their name need more than mirrors of crates.io, Debian and conda-forge. So does fetching
+# micromamba, unless it is installed.
 #
 #   Variable               Default   Thorough    Meaning
 #   LOCKATTR_SIM_SEEDS     2000      100000      how many simulations are run
@@ -108,7 +109,7 @@ cli_with_zookeeper_tls() {
 
 packages() {
     ci/package.sh
-    # That has checked each package. Cargo's own verification, which the Release workflow runs, takes eight minutes.
+    # The Release workflow also runs Cargo's verification, which is much slower.
     cargo publish --dry-run --locked --workspace --no-verify
 }
 
@@ -283,14 +284,14 @@ for prefix in "$@"; do
     fi
 done
 say_what_is_missing
-if [ $# = 0 ]; then echo "Allow two and a half hours on two cores. If it is interrupted, run it again to continue."; fi
+if [ $# = 0 ]; then echo "This takes hours. If it is interrupted, run it again to continue."; fi
 step "tools" 600 tools
 step "servers" 900 conda_servers
 only=("$@")
 keeps_going=true
 trap 'summarize foreground_steps background_steps; exit 130' INT
 if any_selected background_steps; then
-    background_tools
+    background_tools || echo "The steps that need these packages will fail."
     if any_selected foreground_steps; then
         meanwhile background ci/idle.sh
         echo "The background steps write to $temporary/beside.log, which is printed at the end."

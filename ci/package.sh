@@ -19,7 +19,7 @@ for crate in "${crates[@]}"; do
     # Packaged files have a fixed date, with which Cargo would reuse an earlier build.
     tar -xmzf "$project/packed/package/$crate"-[0-9]*.crate -C "$project/crates/$crate" --strip-components 1
     readme=$(sed -n 's/^readme = "\(.*\)"/\1/p' "$project/crates/$crate/Cargo.toml")
-    for file in "${readme:-README.md}" LICENSE-APACHE LICENSE-MIT; do
+    for file in "$readme" LICENSE-APACHE LICENSE-MIT; do
         if [ ! -s "$project/crates/$crate/$file" ]; then
             echo "the package $crate has no $file"
             exit 1
