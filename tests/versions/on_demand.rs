@@ -8,7 +8,8 @@ use crate::race::race;
 use crate::servers::Failure;
 use crate::servers::cluster::Cluster;
 
-/// The list starts after 1.25 seconds at most.
+/// The workers' long first hold starts the list within this time. A race alone may not: it can serve every call before
+/// one has waited long enough.
 const OPENING_RACE: Duration = Duration::from_secs(2);
 const LENGTH: Duration = Duration::from_secs(5);
 

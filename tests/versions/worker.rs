@@ -13,6 +13,8 @@ use lockattr::{LockBuilder, LockError, Locker, Moment};
 const EXPIRES: Duration = Duration::from_secs(10);
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 const HOLD_TIME: Duration = Duration::from_millis(20);
+/// The first hold of a backlog. It outlasts the 1.25 seconds after which a waiter starts an on-demand waitlist.
+const OPENING_HOLD: Duration = Duration::from_millis(1_500);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The length of a window of `once_per`.
 pub(crate) const WINDOW: Duration = Duration::from_millis(100);
@@ -242,6 +244,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let mut end = String::new();
     std::io::stdin().read_line(&mut end)?;
     let end = Moment::from_nanos(end.trim().parse()?);
+    let opening_end = tokio::time::Instant::now() + OPENING_HOLD;
     let mut holds = Vec::new();
     loop {
         let requested = Moment::now();
@@ -257,6 +260,9 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         } else {
             if max_holders > 1 && holds.is_empty() {
                 wait_for_second_holder(&locker, key, token, end).await?;
+            }
+            if scenario == "backlog" {
+                tokio::time::sleep_until(opening_end).await;
             }
             // Long enough for others to acquire the key too, if it is shared.
             tokio::time::sleep(HOLD_TIME).await;
