@@ -26,11 +26,11 @@ pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<()
         return Err(format!("{store}: two had the key at once: {pair:?}").into());
     }
     let ordered_from = holds[0].entered + u64::try_from(OPENING_RACE.as_nanos())?;
-    let turns = holds
-        .iter()
-        .filter(|hold| hold.asked > ordered_from)
-        .map(|hold| holds.iter().filter(|other| (hold.asked..hold.entered).contains(&other.entered)).count());
-    let longest = turns.max().ok_or("no call began after the opening race")?;
+    let turns = holds.iter().filter(|hold| hold.entered > ordered_from).map(|hold| {
+        let waited = hold.asked.max(ordered_from)..hold.entered;
+        holds.iter().filter(|other| waited.contains(&other.entered)).count()
+    });
+    let longest = turns.max().ok_or("nobody had the key after the opening race")?;
     let report = format!("a call waited for at most {longest} of {} holds", holds.len());
     if longest > 3 * PROCESSES {
         return Err(format!("{store}: the versions did not take turns: {report}").into());
