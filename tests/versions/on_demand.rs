@@ -26,11 +26,14 @@ pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<()
         return Err(format!("{store}: two had the key at once: {pair:?}").into());
     }
     let ordered_from = holds[0].entered + u64::try_from(OPENING_RACE.as_nanos())?;
-    let turns = holds.iter().filter(|hold| hold.entered > ordered_from).map(|hold| {
+    if holds.iter().all(|hold| hold.asked <= ordered_from) {
+        return Err(format!("{store}: no call began after the opening race").into());
+    }
+    let turns = holds.iter().map(|hold| {
         let waited = hold.asked.max(ordered_from)..hold.entered;
         holds.iter().filter(|other| waited.contains(&other.entered)).count()
     });
-    let longest = turns.max().ok_or("nobody had the key after the opening race")?;
+    let longest = turns.max().unwrap_or_default();
     let report = format!("a call waited for at most {longest} of {} holds", holds.len());
     if longest > 3 * PROCESSES {
         return Err(format!("{store}: the versions did not take turns: {report}").into());
