@@ -306,8 +306,8 @@ const JOB_ROWS: [(StoreKind, Nemesis, u64); 14] = [
     (StoreKind::S3, Nemesis::Outage, 6),
 ];
 
-/// The rows of the default run, by their names. `kill` on etcd and ZooKeeper is left to the full matrix, because it has
-/// known failures; see "Faults" in `docs/measurements.md`.
+/// The rows of the default run, by their names. `kill` on etcd and ZooKeeper is left to the full matrix, because it often
+/// fails; see "Faults" in `docs/measurements.md`.
 const SAMPLE: [&str; 29] = [
     "memory panic", "memory no-runtime", "memory busy", "sqlite fork", "sqlite file-delete",
     "sqlite kill, shared", "redis cancel", "redis pause", "redis server-forgets", "redis server-evicts",
