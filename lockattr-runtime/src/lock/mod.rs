@@ -22,6 +22,7 @@ mod shutdown;
 mod state;
 mod ticket;
 mod unit;
+mod waiting;
 
 #[cfg(test)]
 mod model;

@@ -20,7 +20,6 @@ mod fault;
 pub mod fuzzing;
 pub(crate) mod rules;
 mod support;
-pub(crate) mod waiting;
 
 pub use crate::error::StoreError;
 pub use adapter::cells::{Cell, CellStore, Cells, Change, run_in_background};

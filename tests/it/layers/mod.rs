@@ -25,15 +25,15 @@ const LAYERS: &[(&str, &[&str])] = &[
         &["rt", "store::contract", "store::rules", "store::dispatch", "store::adapter", "store::support"],
     ),
     ("store::connect", &["rt", "store::contract", "store::support", "store::backend"]),
-    ("store::waiting", &["rt", "store::contract"]),
     ("store::fault", &["rt", "store::contract"]),
     ("observe", &["rt", "store::contract"]),
     ("held", &["rt", "store::contract", "observe"]),
     ("pin", &["store::contract", "store::backend", "held"]),
     ("lock::state", &["rt", "held"]),
+    ("lock::waiting", &["rt", "store::contract"]),
     (
         "lock::engine",
-        &["rt", "journal", "store::contract", "store::waiting", "observe", "held", "lock::state"],
+        &["rt", "journal", "store::contract", "lock::waiting", "observe", "held", "lock::state"],
     ),
     (
         "lock::locker",
@@ -42,7 +42,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "lock",
         &[
-            "rt", "store::contract", "store::waiting", "observe", "held", "lock::state", "lock::engine",
+            "rt", "store::contract", "lock::waiting", "observe", "held", "lock::state", "lock::engine",
             "lock::locker",
         ],
     ),

@@ -23,11 +23,11 @@ use crate::lock::state::retry::{
     AcquireRetryState, AttemptOutcome, GiveUpReason, LONG_WAIT_THRESHOLD, RetryDecision,
 };
 use crate::lock::state::table::OfferExpired;
+use crate::lock::waiting::WaitParams;
 use crate::observe;
 use crate::options::Wait;
 use crate::rt::future::run_until_cancelled;
 use crate::store::contract::Feature;
-use crate::store::waiting::WaitParams;
 use crate::time::Moment;
 
 /// The state that the attempts of one call share.

@@ -15,10 +15,10 @@ use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark};
 use crate::lock::engine::inner::LockerInner;
 use crate::lock::state::queue::{BusyReason, LastResponse};
 use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout, slow_poll_interval};
+use crate::lock::waiting::{AttemptResponse, InFlightAttempt, NextPoll, WaitParams, WaitlistEntries};
 use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
-use crate::store::waiting::{AttemptResponse, InFlightAttempt, NextPoll, WaitParams, WaitlistEntries};
 use crate::time::Moment;
 
 /// The store's response to one attempt; `None` if it timed out.

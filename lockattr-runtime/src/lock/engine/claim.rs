@@ -17,8 +17,8 @@ use crate::held::{Grant, HandoffBudget, HeldState, HoldParams};
 use crate::lease::Lease;
 use crate::lock::state::retry::{AcquireRetryState, AttemptOutcome, WakeupKind};
 use crate::lock::state::table::{Offer, OfferExpired};
+use crate::lock::waiting::InFlightAttempt;
 use crate::options::LockOptions;
-use crate::store::waiting::InFlightAttempt;
 use crate::time::Moment;
 
 pub(crate) struct Claim {

@@ -17,6 +17,7 @@ use crate::lock::state::limiter::RenewalLimiters;
 use crate::lock::state::queue::WaitQueues;
 use crate::lock::state::release_limiter::ReleaseLimiter;
 use crate::lock::state::table::LeaseTable;
+use crate::lock::waiting::WaitClient;
 use crate::observe::WaiterGauge;
 use crate::rt::env::Env;
 use crate::rt::fork::ProcessLocal;
@@ -24,7 +25,6 @@ use crate::rt::future::run_until_cancelled;
 use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
 use crate::store::contract::{Feature, Finding};
-use crate::store::waiting::WaitClient;
 
 /// All lockers of the process, so that a shutdown can reach them.
 static LOCKERS: ProcessLocal<Mutex<Vec<Weak<LockerInner>>>> = ProcessLocal::new();

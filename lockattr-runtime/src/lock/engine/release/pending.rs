@@ -7,8 +7,8 @@ use crate::error::Locked;
 use crate::held::HeldState;
 use crate::held::validity::{Outstanding, Status};
 use crate::lease::{Lease, Owner};
+use crate::lock::waiting::InFlightAttempt;
 use crate::store::contract::Feature;
-use crate::store::waiting::InFlightAttempt;
 use crate::time::Moment;
 
 /// Everything that the releaser needs to know about one owner. Dropping it has no effect.

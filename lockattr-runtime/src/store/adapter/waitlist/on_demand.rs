@@ -1,4 +1,4 @@
-//! Stores the waitlist of etcd, ZooKeeper and Redis, which `store::waiting::on_demand` uses only under heavy contention.
+//! Stores the waitlist of etcd, ZooKeeper and Redis, which `lock::waiting::on_demand` uses only under heavy contention.
 //!
 //! Entries expire on the clock of the list's record, because etcd and ZooKeeper have none. That clock misses the time
 //! between a write and the next read, so waiters add what they have measured. It never runs ahead of real time.

@@ -1,7 +1,7 @@
 //! The waiting protocol for all stores: [`WaitClient::join`] acquires the keys or keeps the caller queued, and may
 //! suggest when to call it again.
 //!
-//! Most stores need only [`Store::join`](super::Store::join). On a store with a waitlist, a [`WaitlistHandle`] polls
+//! Most stores need only [`Store::join`](crate::store::Store::join). On a store with a waitlist, a [`WaitlistHandle`] polls
 //! the list, and the caller attempts once it is first.
 //!
 //! Invariant: a waitlist only delays attempts, and never those of a caller that will not stay queued. Its errors never
@@ -21,12 +21,12 @@ pub(crate) use self::in_flight::InFlightAttempt;
 use self::on_demand::OnDemand;
 use self::pacing::Pacing;
 use self::place::{RESERVATION_REFRESH_INTERVAL, WaitlistHandle};
-use super::contract::Feature;
-use super::contract::erased::ErasedStore;
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Mode, Waiting};
 use crate::rt::env::Env;
 use crate::rt::sync::Mutex;
+use crate::store::contract::Feature;
+use crate::store::contract::erased::ErasedStore;
 use crate::time::Moment;
 
 /// The maximum number of waitlist entries per locker. Further callers retry without one.
