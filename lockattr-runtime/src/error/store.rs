@@ -4,6 +4,8 @@ use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
+use crate::lease::Lease;
+
 /// The levels at which a store can be working, from lowest to highest. A store that has one capability has the earlier
 /// ones too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +32,7 @@ pub struct StoreError {
     /// The delay that the store requested before a retry. It is in milliseconds to keep the error small.
     retry_after: Option<u16>,
     is_for_all_keys: bool,
+    is_contention: bool,
     source: Box<dyn Error + Send + Sync>,
 }
 
@@ -53,6 +56,7 @@ impl StoreError {
             failed_capability: Capability::Respond,
             retry_after: None,
             is_for_all_keys: false,
+            is_contention: false,
             source: source.into(),
         }
     }
@@ -100,6 +104,26 @@ impl StoreError {
     #[must_use]
     pub fn with_retry_after(self, delay: Duration) -> Self {
         Self { retry_after: Some(u16::try_from(delay.as_millis()).unwrap_or(u16::MAX)), ..self }
+    }
+
+    /// An error for a request that kept losing races for a record, on a healthy store. `is_unknown` if a try is pending.
+    pub(crate) fn contention(is_unknown: bool) -> Self {
+        let cause = "contention on the key: too many concurrent updates to its record; spread its readers or permits over \
+                     several keys, or set `lockattr_fast_sharing=true` on PostgreSQL and Redis";
+        Self { unknown: is_unknown, is_contention: true, ..Self::unknown(cause) }
+    }
+
+    /// The error for a request on `leases` that has timed out after `waited`.
+    pub(crate) fn timeout(leases: &[Lease], waited: fmt::Arguments<'_>) -> Self {
+        if leases.iter().any(Lease::is_contended) {
+            Self::contention(true)
+        } else {
+            Self::unknown(format!("no response within {waited}"))
+        }
+    }
+
+    pub(crate) const fn is_contention(&self) -> bool {
+        self.is_contention
     }
 
     /// Marks the error as applying to every key of an `acquire_many`, rather than to one key after others were granted.

@@ -4,10 +4,15 @@
 //! whether the work is done.
 
 use std::fmt;
+use std::mem::replace;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::{Holder, Lease};
+use crate::time::Moment;
+
+/// If the store has reported a write conflict this recently, a timeout is due to contention.
+const RECENT_CONFLICT: Duration = Duration::from_secs(1);
 
 /// A detail that a store can attach to a response with [`Lease::remark`]. It appears in errors and logs, can end a
 /// wait, and tells the caller whether [the work is done](crate::LockError::is_done).
@@ -39,6 +44,8 @@ struct Details {
     remark: Option<Remark>,
     blocking_run: Option<BlockingRun>,
     max_poll_interval: Option<Duration>,
+    /// Outlasts the other fields, which each try resets.
+    last_conflict: Option<Moment>,
 }
 
 /// Holds the latest remark that a store has attached to a `Lease`. Clones of the lease share the same remark.
@@ -48,6 +55,16 @@ pub(crate) struct RemarkSlot(Arc<Mutex<Details>>);
 impl RemarkSlot {
     fn lock(&self) -> MutexGuard<'_, Details> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn replace(
+        &self,
+        remark: Option<Remark>,
+        run: Option<BlockingRun>,
+    ) -> (Option<Remark>, Option<BlockingRun>) {
+        let mut details = self.lock();
+        details.max_poll_interval = None;
+        (replace(&mut details.remark, remark), replace(&mut details.blocking_run, run))
     }
 }
 
@@ -69,11 +86,11 @@ impl Eq for RemarkSlot {}
 impl Lease {
     /// Attaches a remark to the response, replacing any earlier one.
     pub fn remark(&self, remark: Remark) {
-        *self.remarks.lock() = Details { remark: Some(remark), ..Details::default() };
+        self.remarks.replace(Some(remark), None);
     }
 
     pub(crate) fn remark_with_blocking_run(&self, remark: Option<Remark>, run: BlockingRun) {
-        *self.remarks.lock() = Details { remark, blocking_run: Some(run), ..Details::default() };
+        self.remarks.replace(remark, Some(run));
     }
 
     /// Removes and returns the latest remark, if any.
@@ -83,8 +100,16 @@ impl Lease {
     }
 
     pub(crate) fn take_remark_and_blocking_run(&self) -> (Option<Remark>, Option<BlockingRun>) {
-        let Details { remark, blocking_run, .. } = std::mem::take(&mut *self.remarks.lock());
-        (remark, blocking_run)
+        self.remarks.replace(None, None)
+    }
+
+    pub(crate) fn record_conflict(&self) {
+        self.remarks.lock().last_conflict = Some(Moment::now());
+    }
+
+    /// Whether a request that has just timed out was losing races, rather than waiting for a silent store.
+    pub(crate) fn is_contended(&self) -> bool {
+        self.remarks.lock().last_conflict.is_some_and(|at| Moment::now().since(at) < RECENT_CONFLICT)
     }
 
     /// Lets a caller that has waited for long poll as rarely as `interval`. Setting or taking the remark clears it.

@@ -159,8 +159,7 @@ impl AttemptHistory {
             None => {
                 let since = **self.unresponsive_since.insert(silent_since.unwrap_or_else(|| sent.into()));
                 let silence = round_down_to_tenths(shared.env.now().since(since));
-                self.last_error =
-                    Some(Arc::new(StoreError::unknown(format!("no response within {silence:?}"))));
+                self.last_error = Some(Arc::new(StoreError::timeout(leases, format_args!("{silence:?}"))));
                 AttemptOutcome::Failed {
                     rolled_back: shared.acquires_keys_one_by_one(leases) || is_multi_step,
                 }

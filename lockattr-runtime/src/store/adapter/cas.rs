@@ -219,6 +219,7 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
         match result {
             CasResult::Written => return Ok(response),
             CasResult::Conflict => {
+                request.lease().inspect(|lease| lease.record_conflict());
                 if backend.backs_off_after_conflict(&snapshot) {
                     Box::pin(back_off_after_conflicts(tries, Moment::now().since(started))).await;
                 }
@@ -227,7 +228,7 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
             CasResult::Pinned(error) => return request.response_while_pinned(&snapshot.record).ok_or(error),
         }
     }
-    Err(too_many_conflicts_error())
+    Err(StoreError::contention(false))
 }
 
 /// Pauses a write that has lost `conflicts` races in a row, each of which takes `try_time`. A record accepts one write per
@@ -242,10 +243,6 @@ pub(crate) async fn back_off_after_conflicts(conflicts: usize, try_time: Duratio
     if let Ok(keeper) = Keeper::get_or_start() {
         keeper.sleep_until(Moment::now() + longest * uuid::Uuid::new_v4().as_bytes()[0].into() / 255).await;
     }
-}
-
-pub(crate) fn too_many_conflicts_error() -> StoreError {
-    StoreError::refused("too many concurrent updates to the record; retry later")
 }
 
 /// Reads the record, applies `request` and writes the result, retrying on conflicts.

@@ -4,6 +4,7 @@
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 use std::any::Any;
 use std::pin::pin;
+use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -99,14 +100,17 @@ struct Erased<S> {
     health: Health,
 }
 
-/// Implements methods that box the store's future. With `tracked`, their outcome counts toward its health.
+/// Implements methods that box the store's future. If a method names its leases, its outcome counts toward the store's
+/// health.
 macro_rules! box_and_forward {
-    (@tracked $this:ident $request:expr) => { async move { $this.health.await_and_record_outcome(pin!($request)).await } };
-    (@untracked $this:ident $request:expr) => { $request };
-    ($($health:ident $method:ident($($name:ident: $type:ty),*) -> $output:ty;)+) => {$(
+    (@ $this:ident $request:expr, $leases:expr) => {
+        async move { $this.health.await_and_record_outcome($leases, pin!($request)).await }
+    };
+    (@ $this:ident $request:expr) => { $request };
+    ($($method:ident($($name:ident: $type:ty),*) -> $output:ty $(, $leases:expr)?;)+) => {$(
         #[allow(clippy::elidable_lifetime_names, reason = "most methods borrow their arguments")]
         fn $method<'a>(&'a self, $($name: $type),*) -> BoxFuture<'a, Result<$output, StoreError>> {
-            Box::pin(box_and_forward!(@$health self self.store.$method($($name),*)))
+            Box::pin(box_and_forward!(@ self self.store.$method($($name),*) $(, $leases)?))
         }
     )+};
 }
@@ -125,20 +129,20 @@ impl<S: Store> ErasedStore for Erased<S> {
     }
 
     box_and_forward! {
-        tracked acquire(lease: &'a Lease) -> Acquired;
-        tracked join(lease: &'a Lease, waiting: Waiting) -> Acquired;
-        tracked renew(lease: &'a Lease) -> Renewed;
-        tracked release(lease: &'a Lease, keep: Option<Duration>) -> Released;
-        tracked acquire_many(leases: &'a [Lease]) -> AcquiredMany;
-        tracked release_many(leases: &'a [Lease], keep: Option<Duration>) -> Vec<Released>;
-        untracked waitlist(lease: &'a Lease, request: WaitlistRequest) -> WaitlistStatus;
-        untracked inspect(key: &'a str) -> Option<Record>;
-        untracked list(prefix: &'a str, after: Option<&'a str>, limit: usize) -> Vec<Record>;
-        untracked list_with_recent_runs(prefix: &'a str, after: Option<&'a str>, limit: usize, within: Duration) -> Option<Vec<Record>>;
-        untracked force_release(key: &'a str, token: FencingToken) -> Forced;
-        untracked reopen(key: &'a str, token: FencingToken) -> Reopened;
-        untracked collect(retention: Duration, limit: usize) -> usize;
-        untracked audit() -> Audit;
-        untracked estimate_usage(prefix: &'a str) -> Option<Usage>;
+        acquire(lease: &'a Lease) -> Acquired, from_ref(lease);
+        join(lease: &'a Lease, waiting: Waiting) -> Acquired, from_ref(lease);
+        renew(lease: &'a Lease) -> Renewed, from_ref(lease);
+        release(lease: &'a Lease, keep: Option<Duration>) -> Released, from_ref(lease);
+        acquire_many(leases: &'a [Lease]) -> AcquiredMany, leases;
+        release_many(leases: &'a [Lease], keep: Option<Duration>) -> Vec<Released>, leases;
+        waitlist(lease: &'a Lease, request: WaitlistRequest) -> WaitlistStatus;
+        inspect(key: &'a str) -> Option<Record>;
+        list(prefix: &'a str, after: Option<&'a str>, limit: usize) -> Vec<Record>;
+        list_with_recent_runs(prefix: &'a str, after: Option<&'a str>, limit: usize, within: Duration) -> Option<Vec<Record>>;
+        force_release(key: &'a str, token: FencingToken) -> Forced;
+        reopen(key: &'a str, token: FencingToken) -> Reopened;
+        collect(retention: Duration, limit: usize) -> usize;
+        audit() -> Audit;
+        estimate_usage(prefix: &'a str) -> Option<Usage>;
     }
 }

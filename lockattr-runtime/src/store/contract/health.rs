@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use crate::error::{Capability, LockError, StoreError};
-use crate::lease::{Acquired, AcquiredMany, Released, Renewed};
+use crate::lease::{Acquired, AcquiredMany, Lease, Released, Renewed};
 use crate::rt::abandoned::is_abandoned;
 use crate::rt::sync::Mutex;
 
@@ -118,10 +118,11 @@ impl Health {
     /// reserves space twice for a future that it takes by value.
     pub(crate) async fn await_and_record_outcome<T: HealthSignal>(
         &self,
+        leases: &[Lease],
         request: Pin<&mut impl Future<Output = Result<T, StoreError>>>,
     ) -> Result<T, StoreError> {
         let since = (!T::CALLER_REPORTS_TIMEOUT).then(Instant::now);
-        let mut in_flight = RecordTimeoutOnLateDrop { health: self, since };
+        let mut in_flight = RecordTimeoutOnLateDrop { health: self, leases, since };
         let response = request.await;
         in_flight.since = None;
         match &response {
@@ -131,14 +132,17 @@ impl Health {
             Ok(_) => {}
             // The error may be due to the cancellation, and so says nothing about the store.
             Err(_) if is_abandoned() => {}
+            Err(error) if error.is_contention() => {}
             Err(error) => self.record_failure(error.failed_capability(), &crate::error::format_chain(error)),
         }
         response
     }
 
     /// Records that a request was abandoned after `waited` without a response.
-    pub(crate) fn record_timeout(&self, waited: Duration) {
-        self.record_failure(Capability::Respond, &format_args!("no response within {waited:.1?}"));
+    pub(crate) fn record_timeout(&self, leases: &[Lease], waited: Duration) {
+        if !leases.iter().any(Lease::is_contended) {
+            self.record_failure(Capability::Respond, &format_args!("no response within {waited:.1?}"));
+        }
     }
 
     pub(crate) fn record_connection_attempt(&self, error: Option<&LockError>) {
@@ -218,6 +222,7 @@ impl Health {
 /// Guards an in-flight request. Records a timeout if it is dropped after a long wait.
 struct RecordTimeoutOnLateDrop<'a> {
     health: &'a Health,
+    leases: &'a [Lease],
     since: Option<Instant>,
 }
 
@@ -226,7 +231,7 @@ impl Drop for RecordTimeoutOnLateDrop<'_> {
         if let Some(waited) =
             self.since.map(|since| since.elapsed()).filter(|waited| *waited >= MIN_WAIT_TO_COUNT_AS_TIMEOUT)
         {
-            self.health.record_timeout(waited);
+            self.health.record_timeout(self.leases, waited);
         }
     }
 }
@@ -241,7 +246,7 @@ mod tests {
     #[tokio::test]
     async fn an_outage_ends_only_when_the_failed_capability_works_again() {
         async fn has_outage_after<T: HealthSignal>(health: &Health, response: Result<T, StoreError>) -> bool {
-            let _ = health.await_and_record_outcome(pin!(async { response })).await;
+            let _ = health.await_and_record_outcome(&[], pin!(async { response })).await;
             health.has_outage.load(Ordering::Relaxed)
         }
         let remaining = Duration::from_secs(1);

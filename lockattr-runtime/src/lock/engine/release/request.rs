@@ -30,7 +30,7 @@ pub(super) async fn send_release(
         let request = queue_timeout::scope(queue_timeout::for_call_timeout(limit), request);
         shared.with_timeout(limit, request).await
     };
-    match response.unwrap_or_else(|| Err(StoreError::unknown(format!("no response within {limit:.0?}")))) {
+    match response.unwrap_or_else(|| Err(StoreError::timeout(&pending.leases, format_args!("{limit:.0?}")))) {
         Ok(response) => Ok(finish_release_and_wake_waiters(shared, pending, response, held_for)),
         Err(error) => {
             pending.rejected_count += u32::from(!error.is_unknown());

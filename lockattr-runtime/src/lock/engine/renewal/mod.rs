@@ -193,11 +193,11 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
         None if hold.cached_status() != Status::Held => {}
         None => {
             // An earlier error from the store is more informative than a timeout.
-            let timed_out = || Arc::new(StoreError::unknown(format!("no response within {limit:.1?}")));
+            let timed_out = || Arc::new(StoreError::timeout(&hold.leases, format_args!("{limit:.1?}")));
             hold.renewal_error.lock().get_or_insert_with(timed_out);
             slot.record_timeout();
             hold.update_validity(|validity| validity.record_renewal_failure(now, random));
-            shared.store.health().record_timeout(now.since(sent));
+            shared.store.health().record_timeout(&hold.leases, now.since(sent));
             observe::report_renewal_failed(hold.first_key_name(), shared.store.name(), now, None);
         }
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
-use super::cas::{CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts_error};
+use super::cas::{CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Holder, Lease, Mode};
 use crate::store::contract::waitlist::{
@@ -260,7 +260,7 @@ pub(crate) async fn apply_request_with_cas<S: CasBackend>(
             CasResult::Pinned(error) => return Err(error),
         }
     }
-    Err(too_many_conflicts_error())
+    Err(StoreError::contention(false))
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ pub(crate) async fn update(
         request.arrival = status.arrival.or(request.arrival);
         cas::back_off_after_conflicts(conflicts, Moment::now().since(started)).await;
     }
-    Err(cas::too_many_conflicts_error())
+    Err(StoreError::contention(false))
 }
 
 /// Applies `request` to `list`, which was read `at` that time. A cleanup needs no `lock`.

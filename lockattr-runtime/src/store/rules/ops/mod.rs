@@ -69,6 +69,10 @@ pub(crate) trait Rule: Copy + Send + Sync {
         None
     }
 
+    fn lease(&self) -> Option<&Lease> {
+        None
+    }
+
     /// The response while an application transaction pins the record. `None` if the request must be retried.
     fn response_while_pinned(self, _record: &RecordData) -> Option<Self::Response> {
         None
@@ -136,6 +140,10 @@ impl Rule for Acquire<'_> {
 
     fn member(self) -> Option<Owner> {
         Some(self.0.owner)
+    }
+
+    fn lease(&self) -> Option<&Lease> {
+        Some(self.0)
     }
 
     /// The holder keeps the key until its transaction ends, even if its lease has expired.
@@ -245,6 +253,10 @@ impl Rule for Renew<'_> {
     fn member(self) -> Option<Owner> {
         Some(self.0.owner)
     }
+
+    fn lease(&self) -> Option<&Lease> {
+        Some(self.0)
+    }
 }
 
 /// Ends a lease, or removes its owner from the queue. With a minimum hold, the key stays reserved until that long after
@@ -290,6 +302,10 @@ impl Rule for Release<'_> {
         } else {
             ResponseDependsOn::NoPendingWrite
         }
+    }
+
+    fn lease(&self) -> Option<&Lease> {
+        Some(self.0)
     }
 }
 

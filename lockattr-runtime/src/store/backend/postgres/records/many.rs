@@ -9,9 +9,7 @@ use super::edit::edit_group_sql;
 use super::{begin_sql_for_current_priority, decode_token, replace_if_unchanged_sql};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease};
-use crate::store::adapter::cas::{
-    CasBackend as _, CasResult, MAX_CAS_ATTEMPTS, Snapshot, too_many_conflicts_error,
-};
+use crate::store::adapter::cas::{CasBackend as _, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::{self, Acquire, Rule as _, WatchEvent};
 use crate::store::rules::record_data::RecordData;
@@ -77,11 +75,11 @@ impl SqlStore<Postgres> {
             }
             match self.to_cas_result(written.map(|rows| !rows.is_empty())).await? {
                 CasResult::Written => return Ok(response),
-                CasResult::Conflict => {}
+                CasResult::Conflict => leases[0].record_conflict(),
                 CasResult::Pinned(error) => return while_pinned(&snapshots).ok_or(error),
             }
         }
-        Err(too_many_conflicts_error())
+        Err(StoreError::contention(false))
     }
 
     pub(super) async fn acquire_many_atomically(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
