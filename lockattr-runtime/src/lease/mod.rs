@@ -198,6 +198,9 @@ pub struct Lease {
     pub(crate) record_use: RecordUse,
     /// Whether a locker sends this lease. It retries throttled requests itself, and gives each a short timeout.
     pub(crate) is_from_locker: bool,
+    /// Whether the caller retries a join that has lost its races. Only for a call's first key, because an error at a
+    /// later one undoes the earlier grants.
+    pub(crate) retries_join: bool,
     pub(crate) remarks: RemarkSlot,
 }
 
@@ -227,6 +230,7 @@ impl Lease {
             is_holder_dead: false,
             record_use: RecordUse::History,
             is_from_locker: false,
+            retries_join: false,
             remarks: RemarkSlot::default(),
         }
     }

@@ -278,6 +278,9 @@ impl<'a> Acquisition<'a> {
             (AttemptOutcome::Failed { .. }, Some(failure)) if failure.is_lasting() => {
                 Ok(RetryDecision::GiveUp(GiveUpReason::Store))
             }
+            (AttemptOutcome::Failed { rolled_back }, Some(failure)) if failure.is_contention() => {
+                Ok(self.retry.on_contention(sent, now, rolled_back, self.locker.shared.env.random()))
+            }
             // A leader election has no deadline, so it would retry a permanent error forever and never report it.
             (AttemptOutcome::Failed { .. }, Some(failure))
                 if self.request.options.is_campaign && !failure.is_retryable() =>
@@ -317,7 +320,7 @@ impl<'a> Acquisition<'a> {
     /// neither, since the call does not return yet.
     pub(super) fn log_failed_attempt_or_long_wait(&mut self, outcome: AttemptOutcome) {
         match (outcome, &self.history.last_error) {
-            (AttemptOutcome::Failed { .. }, Some(error)) => {
+            (AttemptOutcome::Failed { .. }, Some(error)) if !error.is_contention() => {
                 let store = &*self.locker.shared.store;
                 observe::log_failed_attempt(&self.request.key_names[0], store, error, self.retry.failures());
             }

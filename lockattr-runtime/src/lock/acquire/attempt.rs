@@ -182,7 +182,7 @@ impl AttemptHistory {
         outcome: AttemptOutcome,
     ) -> (Option<usize>, LastResponse) {
         match (outcome, &self.last_error, &self.blocked_by) {
-            (AttemptOutcome::Failed { .. }, Some(failure), _) => {
+            (AttemptOutcome::Failed { .. }, Some(failure), _) if !failure.is_contention() => {
                 (None, LastResponse::Failed(Arc::clone(failure)))
             }
             // The key is free, but reserved for a waiter in another process.

@@ -11,7 +11,7 @@ use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Owner, Released, Renewed};
 use crate::rt::keeper::Keeper;
 use crate::store::contract::{Store, store};
-use crate::store::dispatch;
+use crate::store::dispatch::{self, Priority};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::{self, edit::Edit};
 use crate::store::rules::ops::{
@@ -102,6 +102,9 @@ pub(crate) trait CasBackend: Sync {
     /// for compatibility with lockattr's first version.
     const WINDOW_RESOLUTION: Duration = Duration::from_nanos(1);
 
+    /// How many races a locker's join may lose. The locker then pauses, and times the lease from its next attempt.
+    const JOIN_TRIES: usize = 2;
+
     fn group_join_mutexes(&self) -> &KeyMutexes;
 
     fn read(&self, key: &str) -> impl Future<Output = Result<Snapshot<Self::Version>, StoreError>> + Send;
@@ -115,9 +118,9 @@ pub(crate) trait CasBackend: Sync {
         self.read(key)
     }
 
-    /// Whether to pause after repeated conflicts. Not on most stores, where the pause would occupy a dispatcher's slot.
+    /// Whether to pause after repeated conflicts. Renewals and writers' reservations must not, so that they go first.
     fn backs_off_after_conflict(&self, _rejected: &Snapshot<Self::Version>) -> bool {
-        false
+        matches!(Priority::current(), Priority::Release(_))
     }
 
     /// Replaces the record with `after` if it is unchanged since `snapshot`, and publishes `event`.
@@ -239,6 +242,7 @@ pub(crate) async fn back_off_after_conflicts(conflicts: usize, try_time: Duratio
         2 => 8,
         _ => 20,
     };
+    dispatch::requeue();
     let longest = (try_time * tries).min(MAX_CONFLICT_BACKOFF);
     if let Ok(keeper) = Keeper::get_or_start() {
         keeper.sleep_until(Moment::now() + longest * uuid::Uuid::new_v4().as_bytes()[0].into() / 255).await;
@@ -264,7 +268,7 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
         } else {
             Some(dispatch::wait_unless_cancelled_or_timed_out(lock).await?)
         };
-        return apply_rule(backend, &lease.key, Acquire(lease)).await;
+        return apply_with_retries(backend, max_tries::<S>(lease), &lease.key, Acquire(lease), None).await;
     }
     let mut snapshot = None;
     if lease.once_per.is_none() && lease.token_floor.is_none() {
@@ -281,6 +285,11 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
         snapshot,
     )
     .await
+}
+
+/// How many times to try the acquisition of `lease`.
+pub(crate) fn max_tries<S: CasBackend>(lease: &Lease) -> usize {
+    if lease.retries_join { S::JOIN_TRIES } else { MAX_CAS_ATTEMPTS }
 }
 
 /// `lease`, with its window truncated to the store's resolution.

@@ -115,6 +115,12 @@ pub(crate) fn release_slot_early() {
     with_current_or_default(|operation| drop(operation.slot.take()));
 }
 
+/// Gives up the current operation's slot before a pause, so that other keys do not wait. Its next request queues again.
+pub(crate) fn requeue() {
+    release_slot_early();
+    with_current_or_default(|operation| operation.is_admitted.set(false));
+}
+
 /// Records that the operation may have had an effect, after which it no longer times out in a queue.
 pub(crate) fn mark_may_have_had_effect() {
     with_current_or_default(|operation| operation.has_started.set(true));

@@ -42,8 +42,12 @@ const MAX_BACKOFF_STEP: u32 = 6;
 const NEW_HOLDER_BACKOFF_STEP: u32 = 2;
 /// The expiry time computed for one lease may differ by this much between responses, because their latency varies.
 const EXPIRY_ESTIMATE_TOLERANCE: Duration = Duration::from_millis(10);
+/// The backoff after lost races stops growing at that of this attempt number, at most 400 ms.
+const MAX_CONTENTION_STEP: u8 = 4;
+/// How long a call's last attempt is repeated while it loses races. This equals its shortest timeout.
+const LAST_ATTEMPT_TIME: Duration = Duration::from_secs(1);
 /// A store that returns `Spent` more often than this to one call violates its contract.
-const MAX_SPENT_RESPONSES: u32 = 3;
+const MAX_SPENT_RESPONSES: u8 = 3;
 
 /// The result of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -111,7 +115,11 @@ pub(crate) struct AcquireRetryState {
     failures: u32,
     /// Whether the last attempt failed with an error or a timeout.
     has_just_failed: bool,
-    spent_responses: u32,
+    spent_responses: u8,
+    /// How many attempts before the deadline have lost their races since the key was last held.
+    lost_races: u8,
+    /// The reason to give up, if the last attempt that did not lose its races found the key held.
+    held_reason: Option<GiveUpReason>,
     /// Whether the store has returned `Spent` since it last reported the key as held.
     was_spent: bool,
     /// Until this time, the key may be held by an earlier owner that this same call has abandoned. A key that blocks
@@ -135,6 +143,8 @@ impl AcquireRetryState {
             failures: 0,
             has_just_failed: false,
             spent_responses: 0,
+            lost_races: 0,
+            held_reason: None,
             was_spent: false,
             self_blocked_until: now,
             self_blocked_reason: GiveUpReason::Busy,
@@ -197,6 +207,7 @@ impl AcquireRetryState {
     ) -> RetryDecision {
         let had_failed =
             std::mem::replace(&mut self.has_just_failed, matches!(outcome, AttemptOutcome::Failed { .. }));
+        self.held_reason = None;
         let step = match outcome {
             AttemptOutcome::Granted { remaining } => {
                 let validity = Validity::from_grant(self.policy, sent, now, remaining, random);
@@ -217,6 +228,8 @@ impl AcquireRetryState {
                 } else {
                     GiveUpReason::Busy
                 };
+                self.held_reason = Some(reason);
+                self.lost_races = 0;
                 if wakeup == WakeupKind::Window && self.deadline < now + remaining {
                     return RetryDecision::GiveUp(reason);
                 }
@@ -290,6 +303,38 @@ impl AcquireRetryState {
             Some(at) => RetryDecision::Retry { at, new_owner: rolled_back },
             None => RetryDecision::GiveUp(GiveUpReason::Store),
         }
+    }
+
+    /// Like [`on_outcome`](Self::on_outcome), for an attempt that has lost its races for the record. A call without a
+    /// `wait` retries as if it were throttled.
+    pub(crate) fn on_contention(
+        &mut self,
+        sent: Moment,
+        now: Moment,
+        rolled_back: bool,
+        random: u64,
+    ) -> RetryDecision {
+        self.attempts = self.attempts.max(1);
+        self.has_just_failed = false;
+        if rolled_back {
+            self.on_rollback(now);
+        }
+        let deadline = if self.deadline == self.started {
+            Backoff::new(self.started, self.deadline).deadline_when_throttled()
+        } else {
+            self.deadline
+        };
+        let at = if now < deadline {
+            self.lost_races = MAX_CONTENTION_STEP.min(self.lost_races + 1);
+            deadline.min(now + jittered_backoff(self.lost_races.into(), random))
+        } else if sent < deadline || now + now.since(sent) < deadline + LAST_ATTEMPT_TIME {
+            now + MIN_BACKOFF
+        } else {
+            // Each lost race shows a key that could be granted, so many of them outdate an earlier rejection.
+            let reason = self.held_reason.filter(|_| self.lost_races < MAX_CONTENTION_STEP);
+            return RetryDecision::GiveUp(reason.unwrap_or(GiveUpReason::Store));
+        };
+        RetryDecision::Retry { at, new_owner: rolled_back }
     }
 
     /// Records that the key is held for another `remaining`, and guesses from the change in its expiry whether it has a

@@ -281,6 +281,9 @@ fn wall_time_not_before_last_grant(local: Duration, record: &RecordData) -> Dura
 impl<C: Cells> CasBackend for CellStoreInner<C> {
     type Version = RecordVersion<C::Version>;
 
+    /// The first try may only find that the cache is stale.
+    const JOIN_TRIES: usize = 3;
+
     fn group_join_mutexes(&self) -> &KeyMutexes {
         &self.key_locks
     }

@@ -16,7 +16,7 @@ use super::connection::transport::node::Node;
 use super::queries::{EDIT, EDIT_TO_GRANT, READ_RECORDS, REPLACE, REPLACE_TO_GRANT};
 use crate::error::StoreError;
 use crate::lease::{Owner, Record};
-use crate::store::adapter::cas::{CasBackend, CasResult, EditResult, Edits, Snapshot};
+use crate::store::adapter::cas::{self, CasBackend, CasResult, EditResult, Edits, Snapshot};
 use crate::store::adapter::key_mutexes::KeyMutexes;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
@@ -165,6 +165,9 @@ impl CasBackend for Records<'_> {
     type Version = [Vec<u8>; 4];
 
     const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
+
+    /// Redis pauses between the tries instead.
+    const JOIN_TRIES: usize = cas::MAX_CAS_ATTEMPTS;
 
     fn group_join_mutexes(&self) -> &KeyMutexes {
         &self.connection.cas_locks
