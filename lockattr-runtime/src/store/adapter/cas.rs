@@ -65,15 +65,13 @@ pub(crate) enum Edits {
     Never,
     /// Only renewals and writers' reservations that have lost a race. They are too few to starve anyone.
     AfterConflict,
+    /// Also leaves that have lost a race. Joins still take turns with all processes.
+    AfterConflictUnlessJoining,
     /// Joins and leaves too. On a saturated key, they starve the processes that use compare-and-swap.
     Always,
 }
 
 impl Edits {
-    pub(crate) fn with_fast_sharing(is_on: bool) -> Self {
-        if is_on { Self::Always } else { Self::AfterConflict }
-    }
-
     /// The edit that writes `after`, or `None` for a compare-and-swap. `tries` counts from one.
     pub(crate) fn plan<'a, V>(
         self,
@@ -86,6 +84,7 @@ impl Edits {
         match self {
             Self::Always => edit(),
             Self::AfterConflict if tries > 1 => edit().filter(|edit| !edit.changes_members()),
+            Self::AfterConflictUnlessJoining if tries > 1 => edit().filter(|edit| edit.joiner.is_none()),
             _ => None,
         }
     }

@@ -185,7 +185,7 @@ impl Dialect for Postgres {
     }
 
     fn edits(store: &SqlStore<Self>) -> Edits {
-        Edits::with_fast_sharing(store.state.fast_sharing)
+        if store.state.fast_sharing { Edits::Always } else { Edits::AfterConflictUnlessJoining }
     }
 
     async fn edit_group(

@@ -44,7 +44,7 @@ impl StoreConnection {
         if endpoint.skips_tls_verification() {
             tls::warn_unverified();
         }
-        let edits = Edits::with_fast_sharing(config.fast_sharing);
+        let edits = if config.fast_sharing { Edits::Always } else { Edits::AfterConflict };
         let (node, cluster) = match &endpoint.topology {
             Topology::Single => (endpoint.new_node(Arc::new(FixedAddressDiscovery), &config), None),
             Topology::Sentinel(sentinels) => (endpoint.new_node(sentinels.clone(), &config), None),
