@@ -13,7 +13,7 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
-use super::cas::{CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
+use super::cas::{self, CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Holder, Lease, Mode};
 use crate::store::contract::waitlist::{
@@ -24,6 +24,7 @@ use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::ops::{self, Acquire};
 use crate::store::rules::record_data::RecordData;
+use crate::time::Moment;
 
 /// The maximum length of a waitlist. Further waiters get an entry once there is room, still in arrival order.
 pub(crate) const MAX_WAITLIST_ENTRIES: usize = 128;
@@ -232,18 +233,23 @@ pub(crate) fn dispatch_priority(lease: &Lease, request: WaitlistRequest) -> Prio
     if request.is_cleanup { Priority::Release(lease.owner) } else { Priority::Acquisition(lease.owner) }
 }
 
-/// Runs [`apply_request`] and writes the waitlist by compare-and-swap. `snapshots` has the records of the key and of
-/// its waitlist, read in one request.
-pub(crate) async fn apply_request_with_cas<S: CasBackend>(
+/// Runs [`apply_request`] and writes the waitlist by compare-and-swap. `read` returns the records of the key and of its
+/// waitlist. Its argument is whether this is the first try.
+pub(crate) async fn apply_request_with_cas<S: CasBackend, F>(
     backend: &S,
     lease: &Lease,
     mut request: WaitlistRequest,
-    snapshots: Vec<Snapshot<S::Version>>,
-) -> Result<WaitlistStatus, StoreError> {
-    let Ok([lock, mut list]) = <[_; 2]>::try_from(snapshots) else {
-        return Err(StoreError::refused("the store did not return both the lock and its waitlist"));
-    };
-    for _ in 0..MAX_CAS_ATTEMPTS {
+    read: impl Fn(bool) -> F,
+) -> Result<WaitlistStatus, StoreError>
+where
+    F: Future<Output = Result<Vec<Snapshot<S::Version>>, StoreError>>,
+{
+    for tries in 1..=MAX_CAS_ATTEMPTS {
+        let started = Moment::now();
+        // After a pause, the key's record and its time are stale too, which could evict live waiters.
+        let Ok([lock, list]) = <[_; 2]>::try_from(read(tries == 1).await?) else {
+            return Err(StoreError::refused("the store did not return both the lock and its waitlist"));
+        };
         // MongoDB reports no time for a missing record.
         let at = if lock.at.wall.is_zero() { list.at } else { lock.at };
         let mut after = list.record.clone();
@@ -256,7 +262,10 @@ pub(crate) async fn apply_request_with_cas<S: CasBackend>(
         let key = waitlist_record_key(&lease.key);
         match backend.compare_and_swap(&key, &list, &after, None).await? {
             CasResult::Written => return Ok(status),
-            CasResult::Conflict => list = backend.read(&key).await?,
+            CasResult::Conflict => {
+                lease.record_conflict();
+                cas::back_off_after_conflicts(tries, Moment::now().since(started)).await;
+            }
             CasResult::Pinned(error) => return Err(error),
         }
     }
@@ -267,7 +276,6 @@ pub(crate) async fn apply_request_with_cas<S: CasBackend>(
 mod tests {
     use super::*;
     use crate::lease::Owner;
-    use crate::time::Moment;
 
     #[test]
     fn a_waiter_that_already_has_the_lease_attempts_although_others_are_ahead() {

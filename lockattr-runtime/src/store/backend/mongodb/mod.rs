@@ -100,12 +100,7 @@ impl MongoDbStore {
         }
     }
 
-    async fn update_waitlist(
-        &self,
-        lease: &Lease,
-        request: WaitlistRequest,
-    ) -> Result<WaitlistStatus, StoreError> {
-        let keys = [&*lease.key, &waitlist::waitlist_record_key(&lease.key)];
+    async fn read_snapshots(&self, keys: [&str; 2]) -> Result<Vec<cas::Snapshot<()>>, StoreError> {
         let pipeline = vec![doc! {"$match": {"_id": {"$in": keys.to_vec()}}}, queries::server_time_stage()];
         let documents = self.aggregate(pipeline, keys.len(), ReadConcern::local()).await?;
         let mut snapshots = Vec::new();
@@ -116,7 +111,7 @@ impl MongoDbStore {
             let (record, at) = found.map(|found| (found.record, found.server_time)).unwrap_or_default();
             snapshots.push(cas::Snapshot { record, version: (), at });
         }
-        waitlist::apply_request_with_cas(self, lease, request, snapshots).await
+        Ok(snapshots)
     }
 }
 
@@ -181,7 +176,8 @@ impl Store for MongoDbStore {
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let (priority, lease) = (waitlist::dispatch_priority(lease, request), lease.clone());
         dispatched::run_as_operation(self, priority, |store| async move {
-            store.update_waitlist(&lease, request).await
+            let keys = [&*lease.key, &waitlist::waitlist_record_key(&lease.key)];
+            waitlist::apply_request_with_cas(&store, &lease, request, |_| store.read_snapshots(keys)).await
         })
         .await
     }

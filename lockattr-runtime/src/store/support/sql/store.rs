@@ -157,9 +157,8 @@ impl<D: Dialect> SqlStore<D> {
         lease: &Lease,
         request: WaitlistRequest,
     ) -> StoreResult<WaitlistStatus> {
-        let snapshots =
-            self.read_snapshots(&[&lease.key, &waitlist::waitlist_record_key(&lease.key)]).await?;
-        waitlist::apply_request_with_cas(self, lease, request, snapshots).await
+        let keys = [&*lease.key, &waitlist::waitlist_record_key(&lease.key)];
+        waitlist::apply_request_with_cas(self, lease, request, |_| self.read_snapshots(&keys)).await
     }
 
     pub(crate) fn decode_snapshot(row: &D::Row) -> StoreResult<Snapshot<Version>> {

@@ -28,22 +28,19 @@ pub(super) async fn update(
     if request.is_contended || request.arrival.is_some() {
         store.state.swap_is_probably_held(&lease.key, true);
     }
-    let list = waitlist::waitlist_record_key(&lease.key);
-    let mut message = begin_sql_for_current_priority() + TRANSACTION_SETTINGS_SQL;
-    if request.is_contended && request.arrival.is_none() {
-        message += &append_waiter_sql(&store.table, &list, lease.mode, request);
-    }
-    if request.is_cleanup && store.state.fast_sharing && lease.mode != Mode::Exclusive {
-        message += &remove_waiter_sql(&store.table, &list, request);
-    }
-    message += &select_by_keys_sql(&store.table, &[&lease.key, &list]);
-    let snapshots = store
-        .query_or_store_error(message)
-        .await?
-        .iter()
-        .map(SqlStore::<Postgres>::decode_snapshot)
-        .collect::<StoreResult<_>>()?;
-    waitlist::apply_request_with_cas(store, lease, request, snapshots).await
+    let list = &waitlist::waitlist_record_key(&lease.key);
+    let read = |is_first: bool| async move {
+        let mut message = begin_sql_for_current_priority() + TRANSACTION_SETTINGS_SQL;
+        if is_first && request.is_contended && request.arrival.is_none() {
+            message += &append_waiter_sql(&store.table, list, lease.mode, request);
+        }
+        if is_first && request.is_cleanup && store.state.fast_sharing && lease.mode != Mode::Exclusive {
+            message += &remove_waiter_sql(&store.table, list, request);
+        }
+        message += &select_by_keys_sql(&store.table, &[&lease.key, list]);
+        store.query_or_store_error(message).await?.iter().map(SqlStore::<Postgres>::decode_snapshot).collect()
+    };
+    waitlist::apply_request_with_cas(store, lease, request, read).await
 }
 
 /// Builds SQL that appends a waiter to the waitlist's row. It does not depend on an earlier read of the list, so
