@@ -34,7 +34,7 @@ pub(super) async fn update(
         if is_first && request.is_contended && request.arrival.is_none() {
             message += &append_waiter_sql(&store.table, list, lease.mode, request);
         }
-        if is_first && request.is_cleanup && store.state.fast_sharing && lease.mode != Mode::Exclusive {
+        if is_first && request.is_cleanup {
             message += &remove_waiter_sql(&store.table, list, request);
         }
         message += &select_by_keys_sql(&store.table, &[&lease.key, list]);
