@@ -83,26 +83,29 @@ pub(super) fn current_belongs_to(dispatcher: &Arc<DispatcherInner>) -> bool {
 /// Call this before each request. For an operation's first request it waits for a slot. For later requests it only
 /// fails if the caller was cancelled.
 pub(super) async fn acquire_slot_or_check_cancelled(slots: &Arc<SlotQueue>) -> Result<(), StoreError> {
-    fail_if_caller_cancelled()?;
-    if has_ever_acquired_slot() {
-        return Ok(());
-    }
-    let (slot, granted) = slots.take_or_enqueue();
-    if let Some(granted) = granted
-        && let Err(error) = wait_unless_cancelled_or_timed_out(granted).await
-    {
-        // Renewals keep their order, because the oldest is closest to its lease's expiry.
-        if Priority::current() != Priority::Renewal && fail_if_caller_cancelled().is_err() {
-            slot.record_cancellation_if_queued();
+    let admitted = async {
+        fail_if_caller_cancelled()?;
+        if has_ever_acquired_slot() {
+            return Ok(());
         }
-        return Err(error);
-    }
-    with_current_or_default(|operation| {
-        operation.slot.set(Some(slot));
-        operation.is_admitted.set(true);
-    });
-    mark_may_have_had_effect();
-    Ok(())
+        let (slot, granted) = slots.take_or_enqueue();
+        with_current_or_default(|operation| operation.slot.set(Some(slot)));
+        if let Some(granted) = granted {
+            wait_unless_cancelled_or_timed_out(granted).await?.ok();
+        }
+        with_current_or_default(|operation| operation.is_admitted.set(true));
+        mark_may_have_had_effect();
+        Ok(())
+    };
+    admitted.await.inspect_err(|_| {
+        let slot = with_current_or_default(|operation| operation.slot.take());
+        // Renewals keep their order, because the oldest is closest to its lease's expiry.
+        if let Some(slot) =
+            slot.filter(|_| Priority::current() != Priority::Renewal && fail_if_caller_cancelled().is_err())
+        {
+            slot.record_cancellation();
+        }
+    })
 }
 
 pub(crate) fn has_ever_acquired_slot() -> bool {

@@ -1,7 +1,7 @@
 //! The slots for one kind of operation, and the order in which waiting operations get them.
 //!
 //! That is normally their arrival order. But under overload it would serve callers that have a timeout just before they
-//! give up, so that almost none completes. While callers give up in the queue, the newest operation therefore goes first.
+//! give up, so that almost none completes. While callers give up in or after the queue, the newest operation therefore goes first.
 //!
 //! Invariant: an operation that has waited twice as long as the last cancelled one is never overtaken.
 
@@ -52,7 +52,8 @@ impl SlotQueue {
             state.waiters.insert(id, Waiter { queued_at: Instant::now(), on_granted });
             Some(granted)
         };
-        (Slot { queue: Arc::clone(self), id }, granted)
+        let queued_at = granted.is_some().then(Instant::now);
+        (Slot { queue: Arc::clone(self), id, queued_at }, granted)
     }
 }
 
@@ -73,14 +74,15 @@ impl State {
 pub(super) struct Slot {
     queue: Arc<SlotQueue>,
     id: u64,
+    queued_at: Option<Instant>,
 }
 
 impl Slot {
-    /// Records that the operation's caller gave up while it was queued.
-    pub(super) fn record_cancellation_if_queued(&self) {
-        let mut state = self.queue.0.lock();
-        if let Some(queued_at) = state.waiters.get(&self.id).map(|waiter| waiter.queued_at) {
-            state.last_cancellation = Some(Cancellation { queued_at, cancelled_at: Instant::now() });
+    /// Records that the operation's caller has given up, if the operation had to queue.
+    pub(super) fn record_cancellation(&self) {
+        if let Some(queued_at) = self.queued_at {
+            self.queue.0.lock().last_cancellation =
+                Some(Cancellation { queued_at, cancelled_at: Instant::now() });
         }
     }
 }

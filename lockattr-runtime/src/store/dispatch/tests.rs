@@ -130,3 +130,44 @@ async fn only_a_recent_cancellation_puts_the_newest_acquisition_first() {
         assert_eq!(calls.join_all().await, expected, "{priority:?}, cancelled after {cancelled_after:?}");
     }
 }
+
+/// As on etcd, callers give up between two requests, and never in the queue.
+#[tokio::test(start_paused = true)]
+async fn a_peak_of_operations_with_several_requests_is_served_near_capacity() {
+    // The capacity is 533 operations in the peak's five seconds.
+    let dispatcher = Dispatcher::simulated(SlotLimits { renewals: 1, releases: 1, others: 16 });
+    let mut calls = JoinSet::new();
+    for _ in 0..1_250 {
+        let (dispatcher, inner) = (dispatcher.clone(), dispatcher.clone());
+        let priority = Priority::Acquisition(Owner::random());
+        let requests = async move {
+            for _ in 0..3 {
+                request(&inner, priority, SECOND / 20).await?;
+            }
+            Ok::<_, StoreError>(())
+        };
+        calls.spawn(async move {
+            timeout(SECOND / 2, dispatcher.run_operation(priority, requests)).await.is_ok()
+        });
+        sleep(SECOND / 250).await;
+    }
+    let served = calls.join_all().await.into_iter().filter(|is_served| *is_served).count();
+    assert!(served >= 300, "{served} calls were served");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_operation_that_pauses_lets_others_pass_and_then_queues_again() {
+    let dispatcher = dispatcher(2);
+    let (inner, started) = (dispatcher.clone(), tokio::time::Instant::now());
+    let pauses = dispatcher.run_operation(Priority::Other, async move {
+        request(&inner, Priority::Other, SECOND).await?;
+        requeue();
+        sleep(SECOND).await;
+        request(&inner, Priority::Other, SECOND).await.map(|()| started.elapsed().as_secs())
+    });
+    let other = async {
+        request(&dispatcher, Priority::Other, SECOND * 2).await.map(|()| started.elapsed().as_secs())
+    };
+    let (pauses, other) = tokio::join!(biased; pauses, other);
+    assert_eq!((other.unwrap(), pauses.unwrap()), (3, 4));
+}
