@@ -209,6 +209,27 @@ async fn a_standby_sends_at_most_two_requests_a_second_and_is_served_first() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_waiters_poll_slowly_only_behind_a_hold_of_over_a_minute() {
+    for (age, max_requests, max_handover) in [(61, 100, MS * 600), (50, u64::MAX, MS * 50)] {
+        let mut database = SimDatabase::new();
+        let guard = database.lock_from_new_process("k").acquire().await.unwrap();
+        sleep(SECOND * age).await;
+        let before = database.request_count();
+        let waiters: Vec<_> = (0..5).map(|_| spawn_waiter(database.lock_from_new_process("k"))).collect();
+        sleep(SECOND * 4).await;
+        let requests = database.request_count() - before;
+        assert!(requests <= max_requests, "{requests} requests after {age} s");
+        guard.release().await.unwrap();
+        let released = Instant::now();
+        let mut first = released + HOUR;
+        for waiter in waiters {
+            first = first.min(waiter.await.unwrap());
+        }
+        assert!(first - released <= max_handover, "{:?} after {age} s", first - released);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_standby_that_loses_a_race_does_not_back_off() {
     let mut races = 0;
     for seed in 0..10 {

@@ -15,7 +15,8 @@ use super::{AttemptResponse, NextPoll, WaitClient, WaitParams};
 use crate::lease::{AcquiredMany, Lease, Mode};
 use crate::rt::future::run_until_cancelled;
 use crate::store::contract::waitlist::{
-    EVICTION_GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, WaiterId, WaitlistRequest, WaitlistStatus,
+    EVICTION_GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, OLD_HOLD_AGE, WaiterId, WaitlistRequest,
+    WaitlistStatus,
 };
 use crate::time::Moment;
 
@@ -286,6 +287,9 @@ impl WaitlistHandle {
         let relief = (latency * status.waiters_ahead.saturating_sub(2)).min(MAX_POLL_INTERVAL);
         let mut after =
             interval.saturating_sub(latency).max(relief).max(pacing::min_poll_interval_after_waiting(waited));
+        if matches!(status.key_state, KeyState::Held { age, .. } if age >= OLD_HOLD_AGE) {
+            after = MAX_POLL_INTERVAL;
+        }
         // Readers do not wait for each other, so they would all poll at the first waiter's fast rate. Slow them down.
         if self.lease.mode == Mode::Shared {
             after = after.max(MS * 20);

@@ -13,6 +13,9 @@ pub(crate) const MAX_POLL_INTERVAL: Duration = Duration::from_millis(550);
 /// allows for waiters that poll at the slowest rate.
 pub(crate) const EVICTION_GRACE_PERIOD: Duration = Duration::from_millis(700);
 
+/// A hold of this age is unlikely to end soon, so even a new waiter polls at the slowest rate.
+pub(crate) const OLD_HOLD_AGE: Duration = Duration::from_secs(60);
+
 /// Follows the lock's key in the key of an on-demand waitlist. No lock key contains a control character, and the common
 /// prefix lets the same ACL cover both.
 pub(crate) const ON_DEMAND_KEY_SEPARATOR: char = '\u{1f}';
