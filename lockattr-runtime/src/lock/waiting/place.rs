@@ -15,7 +15,7 @@ use super::{AttemptResponse, NextPoll, WaitClient, WaitParams};
 use crate::lease::{AcquiredMany, Lease, Mode};
 use crate::rt::future::run_until_cancelled;
 use crate::store::contract::waitlist::{
-    EVICTION_GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, OLD_HOLD_AGE, WaiterId, WaitlistRequest,
+    EVICTION_GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, OLD_HOLD_AGE, Stability, WaiterId, WaitlistRequest,
     WaitlistStatus,
 };
 use crate::time::Moment;
@@ -25,6 +25,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(300);
 /// How often a multi-key caller refreshes its entry at one key while it waits for another. This must be frequent: the
 /// entry lasts for [`EVICTION_GRACE_PERIOD`], and a refresh extends it only in the second half of that time.
 pub(super) const RESERVATION_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a waiter behind a settled hold reads the list. An entry is extended in the second half of its minute.
+const SETTLED_REFRESH_INTERVAL: Duration = Duration::from_secs(20);
 const ENTRY_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to a waitlist entry. Dropping it removes the entry in the background.
@@ -140,7 +142,16 @@ impl WaitlistHandle {
         let lease = &leases[self.key_index];
         self.lease = Lease { once_per: lease.once_per.filter(|_| self.on_demand.is_some()), ..lease.clone() };
         let remaining = if params.is_front { sent.until(params.deadline) } else { Duration::ZERO };
+        // A reservation's entry is brief, and a caller that is no longer the front must remove its own.
+        let settled = self.status.as_ref().filter(|(status, at)| {
+            status.stability == Stability::Settled
+                && remaining > EVICTION_GRACE_PERIOD
+                && leases.len() == 1
+                && status.arrival.is_some()
+                && sent.since(*at) < SETTLED_REFRESH_INTERVAL
+        });
         let mut request = WaitlistRequest {
+            known_token: settled.map(|(status, _)| status.token),
             arrival: *arrival,
             suspected_waiter: self.suspected_waiter.map(|(id, since)| (id, sent.since(since))),
             is_contended: params.is_front && self.is_contended && self.status.is_none(),
@@ -158,6 +169,9 @@ impl WaitlistHandle {
         let status =
             status.inspect_err(|error| tracing::debug!(%error, "the waitlist is unavailable")).ok()?;
         (self.entry_may_exist, self.last_request_failed) = (existed || status.arrival.is_some(), false);
+        if status.stability == Stability::Unchanged {
+            return self.status.as_ref().map(|(status, _)| status.clone());
+        }
         *arrival = status.arrival.or(*arrival);
         let now = client.env.now();
         let is_contended = match &mut self.on_demand {

@@ -77,6 +77,8 @@ pub struct WaitlistRequest {
     pub(crate) list_time: Option<Moment>,
     /// Whether to send [`Wake::Wanted`](super::Wake::Wanted) to all lockers, if the caller has the first entry.
     pub(crate) announces: bool,
+    /// If the key is still held with this token, the store may respond with [`WaitlistStatus::UNCHANGED`].
+    pub(crate) known_token: Option<u64>,
 }
 
 impl WaitlistRequest {
@@ -93,6 +95,7 @@ impl WaitlistRequest {
             waited: Duration::ZERO,
             list_time: None,
             announces: false,
+            known_token: None,
         }
     }
 }
@@ -117,6 +120,33 @@ pub struct WaitlistStatus {
     pub(crate) list_time: Option<Moment>,
     /// Whether waiters currently compete instead of using this on-demand waitlist.
     pub(crate) is_bypassed: bool,
+    pub(crate) stability: Stability,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stability {
+    Changing,
+    /// One owner has held the key for [`OLD_HOLD_AGE`]. Until that ends, the caller's position does not matter.
+    Settled,
+    /// The last response still applies, and the other fields mean nothing.
+    Unchanged,
+}
+
+impl WaitlistStatus {
+    #[cfg(feature = "postgres")]
+    pub(crate) const UNCHANGED: Self = Self {
+        arrival: None,
+        waiters_ahead: 0,
+        first_waiter: None,
+        other_waiters: 0,
+        grant_interval: Duration::ZERO,
+        should_attempt: false,
+        token: 0,
+        key_state: KeyState::Available { idle: Duration::ZERO },
+        list_time: None,
+        is_bypassed: false,
+        stability: Stability::Unchanged,
+    };
 }
 
 #[derive(Clone, Debug)]

@@ -78,6 +78,25 @@ async fn waiters_are_served_in_order_without_session_state() {
     assert_eq!(count(&server, "lockattr_lock").await, 2, "the key and its waitlist");
 }
 
+/// Each way in which an old hold can end is noticed long before the waiter next reads the list.
+#[tokio::test]
+async fn a_waiter_behind_an_old_hold_only_asks_whether_it_lasts() {
+    let server = start().await;
+    let last_queries = "pg_stat_activity where application_name = 'waiter' and query like '%select from %'";
+    for end in ["owner = null, expires_at = null", "expires_at = now()"] {
+        server.execute("delete from lockattr_lock").await;
+        let guard = locker(&server.url()).await.lock("k").expires(TTL * 10).acquire().await.unwrap();
+        server.execute("update lockattr_lock set granted_at = granted_at - interval '2 minutes'").await;
+        let waiter = spawn_waiter(&format!("{}&application_name=waiter", server.url())).await;
+        wait_for_count(&server, last_queries, 1).await;
+        server.execute(&format!("update lockattr_lock set {end} where owner is not null")).await;
+        let next = timeout(GRANT_TIMEOUT * 3 / 4, waiter).await.expect(end).unwrap().unwrap();
+        assert!(next.token() > guard.token());
+        next.release().await.unwrap();
+        wait_for_count(&server, last_queries, 0).await;
+    }
+}
+
 #[tokio::test]
 async fn a_waiting_process_needs_only_one_connection() {
     const WAITERS: i64 = 12;

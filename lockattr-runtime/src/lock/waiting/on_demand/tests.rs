@@ -44,6 +44,7 @@ fn status(waiters_ahead: u32, key_state: KeyState, token: u64) -> WaitlistStatus
         key_state,
         list_time: Some(Moment::default()),
         is_bypassed: false,
+        stability: crate::store::contract::waitlist::Stability::Changing,
     }
 }
 

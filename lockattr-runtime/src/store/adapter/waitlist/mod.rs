@@ -17,7 +17,8 @@ use super::cas::{self, CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Holder, Lease, Mode};
 use crate::store::contract::waitlist::{
-    EVICTION_GRACE_PERIOD, Enlist, KeyState, WaiterId, WaitlistRequest, WaitlistStatus,
+    EVICTION_GRACE_PERIOD, Enlist, KeyState, OLD_HOLD_AGE, Stability, WaiterId, WaitlistRequest,
+    WaitlistStatus,
 };
 use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
@@ -158,6 +159,9 @@ pub(crate) fn apply_request(
         Enlist::Always => true,
     };
     let needs_entry = !ttl.is_zero() && (known.is_some() || enlists);
+    let is_settled = matches!(key, KeyState::Held { age, holder: Some(_), .. } if age >= OLD_HOLD_AGE)
+        && !must_attempt
+        && !group::is_group(&lock.holder);
     let status = WaitlistStatus {
         arrival: needs_entry.then_some(own.arrival),
         waiters_ahead: ahead,
@@ -173,6 +177,7 @@ pub(crate) fn apply_request(
         key_state: key,
         list_time: request.list_time,
         is_bypassed: false,
+        stability: if is_settled { Stability::Settled } else { Stability::Changing },
     };
     if needs_entry {
         entries.push(own);

@@ -28,6 +28,19 @@ pub(super) async fn update(
     if request.is_contended || request.arrival.is_some() {
         store.state.swap_is_probably_held(&lease.key, true);
     }
+    if let Some(token) = request.known_token {
+        // Without columns, the response has a twentieth of the size of the two records.
+        let is_held = format!(
+            "{}set local enable_seqscan = off; select from {} \
+             where lock_key = {} and token = {token} and owner is not null and expires_at > {CLOCK}",
+            begin_sql_for_current_priority(),
+            store.table.quoted(),
+            text_literal(&lease.key),
+        );
+        if !store.query_or_store_error(is_held).await?.is_empty() {
+            return Ok(WaitlistStatus::UNCHANGED);
+        }
+    }
     let list = &waitlist::waitlist_record_key(&lease.key);
     let read = |is_first: bool| async move {
         let mut message = begin_sql_for_current_priority() + TRANSACTION_SETTINGS_SQL;
