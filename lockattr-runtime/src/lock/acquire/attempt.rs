@@ -15,7 +15,9 @@ use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark};
 use crate::lock::engine::inner::LockerInner;
 use crate::lock::state::queue::{BusyReason, LastResponse};
 use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout, slow_poll_interval};
-use crate::lock::waiting::{AttemptResponse, InFlightAttempt, NextPoll, WaitParams, WaitlistEntries};
+use crate::lock::waiting::{
+    AttemptResponse, InFlightAttempt, NextPoll, PauseRule, WaitParams, WaitlistEntries,
+};
 use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
@@ -122,7 +124,7 @@ impl AttemptHistory {
             .and_then(Lease::suggested_max_poll_interval)
         {
             let interval = slow_poll_interval(sent.since(request.started), max, shared.env.random());
-            self.next_poll = interval.map(|after| NextPoll { after, ignored_releases: 0 });
+            self.next_poll = interval.map(|after| NextPoll::new(after, PauseRule::LongWait));
         }
         let (rejection_remark, run) = blocked_at.map(Lease::take_remark_and_blocking_run).unwrap_or_default();
         let remark = leases.iter().filter_map(Lease::take_remark).reduce(|first, _| first);

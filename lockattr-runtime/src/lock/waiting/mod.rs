@@ -66,6 +66,36 @@ pub(crate) struct NextPoll {
     pub(crate) after: Duration,
     /// How many releases of the key pass before one ends the sleep early. Far back in a waitlist, they change nothing.
     pub(crate) ignored_releases: u32,
+    pub(crate) rule: PauseRule,
+    /// The number of waiters ahead in the waitlist, if known.
+    pub(crate) position: Option<u8>,
+}
+
+impl NextPoll {
+    pub(crate) fn new(after: Duration, rule: PauseRule) -> Self {
+        Self { after, ignored_releases: 0, rule, position: None }
+    }
+}
+
+/// What has decided the length of a waiter's pause. It is only logged. The order breaks ties.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum PauseRule {
+    SlowStore,
+    LongWait,
+    Position,
+    OldHold,
+    Reader,
+    ManyKeys,
+    LeaseExpiry,
+    IdleKey,
+    Reservation,
+    OnDemandList,
+    Backoff,
+    Contention,
+    Wakeup,
+    Window,
+    LocalHolder,
+    Deadline,
 }
 
 /// One caller's waitlist entries. Dropping it removes them.
@@ -146,10 +176,12 @@ impl WaitClient {
         // waitlist.
         let mut response =
             Box::pin(self.acquire_or_poll_waitlist(entries, leases, params, in_flight)).await?;
-        if let Some(poll) = &mut response.next_poll
-            && entries.0.as_ref().is_some_and(|state| state.handles.len() > 1)
-        {
-            poll.after = poll.after.min(RESERVATION_REFRESH_INTERVAL);
+        if let Some((poll, state)) = response.next_poll.as_mut().zip(entries.0.as_ref()) {
+            poll.position = state.handles.last().and_then(WaitlistHandle::position);
+            if state.handles.len() > 1 && poll.after > RESERVATION_REFRESH_INTERVAL {
+                poll.after = RESERVATION_REFRESH_INTERVAL;
+                poll.rule = PauseRule::Reservation;
+            }
         }
         Ok(response)
     }

@@ -11,7 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::on_demand::{CONTENDED_ENTRIES, OnDemand};
 use super::pacing::{self, MS};
-use super::{AttemptResponse, NextPoll, WaitClient, WaitParams};
+use super::{AttemptResponse, NextPoll, PauseRule, WaitClient, WaitParams};
 use crate::lease::{AcquiredMany, Lease, Mode};
 use crate::rt::future::run_until_cancelled;
 use crate::store::contract::waitlist::{
@@ -257,7 +257,11 @@ impl WaitlistHandle {
             Some(_) => return Some(self.next_poll(remaining, sent)),
         };
         self.last_request_failed = false;
-        Some(NextPoll { after, ignored_releases: 0 })
+        Some(NextPoll::new(after, PauseRule::Backoff))
+    }
+
+    pub(super) fn position(&self) -> Option<u8> {
+        self.status.as_ref().and_then(|(status, _)| status.waiters_ahead.try_into().ok())
     }
 
     fn needs_refresh(&self) -> bool {
@@ -292,32 +296,39 @@ impl WaitlistHandle {
                 ..poll
             };
         }
-        let Some((status, at)) = &self.status else { return NextPoll { after: MS, ignored_releases: 0 } };
+        let Some((status, at)) = &self.status else { return NextPoll::new(MS, PauseRule::Position) };
         let waited = now.since(self.started);
         let interval = pacing::poll_interval(status, now.since(*at));
         // Subtract the last request's latency from the interval. Waiters far back in the list instead wait longer as
         // latency grows, to relieve a slow store.
         let latency = now.since(sent);
         let relief = (latency * status.waiters_ahead.saturating_sub(2)).min(MAX_POLL_INTERVAL);
-        let mut after =
-            interval.saturating_sub(latency).max(relief).max(pacing::min_poll_interval_after_waiting(waited));
+        let floor = pacing::min_poll_interval_after_waiting(waited);
+        let mut pause = (interval.saturating_sub(latency), PauseRule::Position)
+            .max((relief, PauseRule::SlowStore))
+            .max((floor, PauseRule::LongWait));
         if matches!(status.key_state, KeyState::Held { age, .. } if age >= OLD_HOLD_AGE) {
-            after = MAX_POLL_INTERVAL;
+            pause = (MAX_POLL_INTERVAL, PauseRule::OldHold);
         }
         // Readers do not wait for each other, so they would all poll at the first waiter's fast rate. Slow them down.
         if self.lease.mode == Mode::Shared {
-            after = after.max(MS * 20);
+            pause = pause.max((MS * 20, PauseRule::Reader));
         }
-        after = self.client.pacing.lock().reserve_poll_and_get_delay(after, now);
-        if !remaining.is_zero() && pacing::min_poll_interval_after_waiting(waited) < MAX_POLL_INTERVAL {
-            after = after.min(remaining);
+        let limited = self.client.pacing.lock().reserve_poll_and_get_delay(pause.0, now);
+        if limited > pause.0 {
+            pause = (limited, PauseRule::ManyKeys);
+        }
+        if !remaining.is_zero() && floor < MAX_POLL_INTERVAL {
+            pause = pause.min((remaining, PauseRule::LeaseExpiry));
         }
         if let (KeyState::Available { idle }, Some((_, expires_in))) =
             (&status.key_state, status.first_waiter)
         {
-            after = after.min(expires_in + MS).min(if idle.is_zero() { MS * 100 } else { MAX_POLL_INTERVAL });
+            let limit = (expires_in + MS).min(if idle.is_zero() { MS * 100 } else { MAX_POLL_INTERVAL });
+            pause = pause.min((limit, PauseRule::IdleKey));
         }
-        NextPoll { after, ignored_releases: if status.waiters_ahead <= 1 { 0 } else { u32::MAX } }
+        let ignored_releases = if status.waiters_ahead <= 1 { 0 } else { u32::MAX };
+        NextPoll { ignored_releases, ..NextPoll::new(pause.0, pause.1) }
     }
 }
 

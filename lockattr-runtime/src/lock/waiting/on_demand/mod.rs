@@ -12,7 +12,7 @@ mod tests;
 use std::time::Duration;
 
 use super::pacing::MS;
-use super::{NextPoll, WaitParams};
+use super::{NextPoll, PauseRule, WaitParams};
 use crate::store::contract::waitlist::{
     Enlist, KeyState, MAX_POLL_INTERVAL, WaitlistRequest, WaitlistStatus,
 };
@@ -140,12 +140,12 @@ impl OnDemand {
             let after = now.until(self.poll_at);
             if self.poll_at > self.last_request {
                 let after = if remaining.is_zero() { after } else { after.min(remaining) };
-                return Some(NextPoll { after, ignored_releases: 0 });
+                return Some(NextPoll::new(after, PauseRule::OnDemandList));
             }
             return Some(self.next_poll(None, remaining, now));
         }
         self.poll_at = now;
-        Some(NextPoll { after: backoff, ignored_releases: 0 })
+        Some(NextPoll::new(backoff, PauseRule::Backoff))
     }
 
     pub(super) fn next_poll(&mut self, last: Option<&Polled>, remaining: Duration, now: Moment) -> NextPoll {
@@ -178,7 +178,7 @@ impl OnDemand {
             }
         }
         self.poll_at = now + after;
-        NextPoll { after, ignored_releases }
+        NextPoll { ignored_releases, ..NextPoll::new(after, PauseRule::OnDemandList) }
     }
 }
 
