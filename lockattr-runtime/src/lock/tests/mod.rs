@@ -15,6 +15,7 @@ mod burst;
 mod campaign;
 mod cancel;
 mod connecting;
+mod contention;
 mod done;
 mod expire;
 mod finish;

@@ -5,4 +5,6 @@ pub(crate) mod cells;
 pub(crate) mod collector;
 pub(crate) mod dispatched;
 pub(crate) mod key_mutexes;
+#[cfg(test)]
+mod tests;
 pub(crate) mod waitlist;

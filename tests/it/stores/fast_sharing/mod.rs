@@ -214,8 +214,8 @@ async fn assert_no_conflicts(
     assert_eq!(send(direct, Request::Acquire, &reader("a")).await.0, "Taken");
 }
 
-/// A process without the option needs at most a second write to renew.
-async fn assert_renewal_gets_through(gate: &Gate, plain: &impl Store, direct: &impl Store) {
+/// A process without the option needs at most a second write for `request`.
+async fn assert_gets_through(gate: &Gate, plain: &impl Store, direct: &impl Store, request: Request) {
     let own = lease("c", 0, Mode::Shared);
     send(plain, Request::Acquire, &own).await;
     let other = lease("c", 1, Mode::Shared);
@@ -228,12 +228,13 @@ async fn assert_renewal_gets_through(gate: &Gate, plain: &impl Store, direct: &i
     };
     gate.is_armed.store(true, SeqCst);
     gate.writes.store(0, SeqCst);
-    let ((response, _), ()) = tokio::join!(send(plain, Request::Renew, &own), async {
+    let ((response, _), ()) = tokio::join!(send(plain, request, &own), async {
         gate.reached.notified().await;
         meanwhile.await;
         gate.opened.notify_one();
     });
-    assert_eq!((&*response, gate.writes.load(SeqCst)), ("Renewed", 2));
+    let expected = if request == Request::Renew { "Renewed" } else { "Released" };
+    assert_eq!((&*response, gate.writes.load(SeqCst)), (expected, 2));
 }
 
 const SEEDS: u64 = 60;
@@ -252,10 +253,11 @@ async fn redis() {
         compare_with_memory(&gate, &delayed, &direct, seed).await;
     }
     assert_no_conflicts(&gate, &delayed, &direct, 2).await;
-    assert_renewal_gets_through(
+    assert_gets_through(
         &gate,
         &RedisStore::connect(&format!("redis://{address}")).await.unwrap(),
         &direct,
+        Request::Renew,
     )
     .await;
 }
@@ -277,7 +279,10 @@ async fn postgres() {
         compare_with_memory(&gate, &delayed, &direct, seed).await;
     }
     assert_no_conflicts(&gate, &delayed, &direct, 1).await;
-    assert_renewal_gets_through(&gate, &PostgresStore::connect(&url).await.unwrap(), &direct).await;
+    let plain = PostgresStore::connect(&url).await.unwrap();
+    for request in [Request::Renew, Request::Release(None)] {
+        assert_gets_through(&gate, &plain, &direct, request).await;
+    }
 
     // A writer that cannot reserve a locked row still finds the key busy.
     let mut transaction = server.pool().await.begin().await.unwrap();

@@ -1,0 +1,77 @@
+//! What a request does after it has lost a race for its record.
+
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+use super::cas::{self, CasBackend, CasResult, Snapshot};
+use super::key_mutexes::KeyMutexes;
+use super::waitlist;
+use crate::error::StoreError;
+use crate::lease::{Lease, Mode, Owner};
+use crate::store::contract::waitlist::{WaiterId, WaitlistRequest};
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::ops::{self, Acquire, WatchEvent};
+use crate::store::rules::record_data::RecordData;
+use crate::time::Moment;
+
+const TTL: Duration = Duration::from_secs(60);
+const AT: ClockReading = ClockReading { now: Moment::from_nanos(1), wall: Duration::from_secs(1_000) };
+
+/// Every record is free, and every write conflicts.
+#[derive(Default)]
+struct Crowded {
+    mutexes: KeyMutexes,
+    writes: AtomicU32,
+}
+
+fn snapshot(record: RecordData) -> Snapshot<()> {
+    Snapshot { record, version: (), at: AT }
+}
+
+impl CasBackend for Crowded {
+    type Version = ();
+
+    fn group_join_mutexes(&self) -> &KeyMutexes {
+        &self.mutexes
+    }
+
+    async fn read(&self, _: &str) -> Result<Snapshot<()>, StoreError> {
+        Ok(snapshot(RecordData::default()))
+    }
+
+    async fn compare_and_swap(
+        &self,
+        _: &str,
+        _: &Snapshot<()>,
+        _: &RecordData,
+        _: Option<&WatchEvent>,
+    ) -> Result<CasResult, StoreError> {
+        self.writes.fetch_add(1, Relaxed);
+        Ok(CasResult::Conflict)
+    }
+}
+
+#[tokio::test]
+async fn only_a_join_that_its_caller_retries_gives_up_early() {
+    for (retries_join, writes) in [(true, 2), (false, 64)] {
+        let backend = Crowded::default();
+        let lease = Lease { mode: Mode::Shared, retries_join, ..Lease::new("k", Owner::random(), TTL) };
+        let error = cas::acquire(&backend, &lease).await.unwrap_err();
+        assert!(error.is_contention() && !error.is_unknown());
+        assert_eq!(backend.writes.load(Relaxed), writes);
+    }
+}
+
+#[tokio::test]
+async fn a_waiter_that_has_lost_a_race_for_the_list_reads_the_key_again() {
+    let (backend, lease) = (Crowded::default(), Lease::new("k", Owner::random(), TTL));
+    let mut held = RecordData::default();
+    ops::step(&mut held, Acquire(&Lease::new("k", Owner::random(), TTL)), AT).unwrap();
+    let read = |_| {
+        let lock = if backend.writes.load(Relaxed) < 3 { held.clone() } else { RecordData::default() };
+        async { Ok(vec![snapshot(lock), snapshot(RecordData::default())]) }
+    };
+    let request = WaitlistRequest::new(WaiterId(1), TTL);
+    let status = waitlist::apply_request_with_cas(&backend, &lease, request, read).await.unwrap();
+    assert!(status.should_attempt && backend.writes.load(Relaxed) == 3, "{status:?}");
+}
