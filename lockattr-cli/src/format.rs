@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anstyle::Style;
-use lockattr::lease::{Holder, LastRun, Mode, Record, RecordState, RunOutcome};
+use lockattr::lease::{Holder, LastRun, Mode, Record, RecordState, RunOutcome, Waiters};
 use serde_json::{Value, json};
 
 pub(crate) const BOLD: Style = Style::new().bold();
@@ -126,6 +126,11 @@ pub(crate) fn total_permits(state: &RecordState) -> Option<u32> {
     }
 }
 
+/// The number of waiting processes, such as "3", or "3+" if there may be more.
+pub(crate) fn format_waiter_count(waiters: &Waiters) -> String {
+    format!("{}{}", waiters.count, if waiters.is_lower_bound { "+" } else { "" })
+}
+
 pub(crate) fn record_json(record: &Record) -> Value {
     let state = match &record.state {
         RecordState::Free => "free",
@@ -143,6 +148,9 @@ pub(crate) fn record_json(record: &Record) -> Value {
         "expires_in_ms": remaining_ttl_or_min_hold(&record.state).map(duration_to_json_millis),
         "token": record.token.get(),
         "last_run": record.last_run.as_ref().map(last_run_json),
+        "waiting": record.waiters.as_ref().filter(|it| it.count > 0 || !it.is_lower_bound).map(|it| it.count),
+        "waiting_is_lower_bound": record.waiters.as_ref().map(|it| it.is_lower_bound),
+        "waiters": record.waiters.iter().flat_map(|it| &it.processes).map(|it| holder_json(it)).collect::<Value>(),
     })
 }
 

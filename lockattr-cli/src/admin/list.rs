@@ -33,6 +33,24 @@ pub(crate) async fn list(
     Ok(format_lock_list(&locker, prefix, recent, &records, json).into())
 }
 
+pub(crate) async fn list_waiting(
+    store: &StoreArguments,
+    prefix: &str,
+    json: bool,
+) -> Result<CommandOutput, Failure> {
+    let locker = open_existing(store).await?;
+    let records = locker.list_waiting(prefix).await?;
+    if records.is_empty() {
+        warn_if_default_store(store, &locker, json);
+    }
+    Ok(if records.is_empty() && !json {
+        format!("No waiting process is recorded in {}.", describe_store(&locker))
+    } else {
+        format_lock_list(&locker, prefix, None, &records, json)
+    }
+    .into())
+}
+
 fn is_left_by_doctor(record: &Record) -> bool {
     record.state == RecordState::Free
         && (&*record.key == PROBE_KEY || record.key.starts_with("lockattr-self-test:"))

@@ -15,7 +15,7 @@ use lockattr::lease::{FencingToken, Forced, RecordState, Reopened};
 use serde_json::json;
 
 pub(crate) use self::doctor::doctor;
-pub(crate) use self::list::list;
+pub(crate) use self::list::{list, list_waiting};
 pub(crate) use self::migrate::migrate;
 pub(crate) use self::show::show;
 pub(crate) use self::watch::watch;

@@ -24,7 +24,11 @@ pub(crate) async fn show(
     json: bool,
 ) -> Result<CommandOutput, Failure> {
     let locker = open_existing(store).await?;
-    let found = locker.inspect(key).await?;
+    let mut found = locker.inspect(key).await?;
+    if let Some(record) = &mut found {
+        // The holder matters more, so a failure only leaves the waiters unknown.
+        record.waiters = locker.waiters(record).await.ok().flatten();
+    }
     if found.as_ref().is_none_or(|found| found.state == RecordState::Free && found.window_remaining.is_none())
     {
         warn_if_default_store(store, &locker, json);
@@ -37,6 +41,7 @@ pub(crate) async fn show(
         let free = json!({
             "key": redact_and_escape_key(key), "state": "free", "holders": [], "permits": null, "held_ms": null,
             "expires_in_ms": null, "token": null, "last_run": null,
+            "waiting": 0, "waiting_is_lower_bound": false, "waiters": [],
         });
         return Ok(CommandOutput { text: found.as_ref().map_or(free, record_json).to_string(), code });
     }
@@ -45,6 +50,14 @@ pub(crate) async fn show(
         Some(found) => free_lines(&locker, key, found.window_remaining, last_run).await?,
         None => free_lines(&locker, key, None, None).await?,
     };
+    let is_waited_for = |found: &&Record| found.waiters.as_ref().is_some_and(|waiters| waiters.count > 0);
+    lines.extend(
+        found
+            .iter()
+            .filter(|found| found.state == RecordState::Free)
+            .filter(is_waited_for)
+            .flat_map(waiter_lines),
+    );
     // Without a URL, the warning above has named the store.
     if found.is_none() && store.url.is_some() {
         let no_prefix = if locker.key_prefix().is_empty() { " without a prefix" } else { "" };
@@ -137,12 +150,31 @@ fn held_or_reserved_lines(found: &Record) -> Vec<String> {
             field_line("expires", &format!("in {left} unless renewed"))
         });
     }
+    lines.extend(waiter_lines(found));
     lines.push(field_line("token", &found.token.to_string()));
     lines.push(field_line(
         "to break",
         &format!("lockattr break {} --token {}", shell_quote(&found.key), found.token),
     ));
     lines
+}
+
+fn waiter_lines(found: &Record) -> Vec<String> {
+    let Some(waiters) = &found.waiters else {
+        return vec![field_line("waiting", "unknown: the store does not report it")];
+    };
+    let count = match (waiters.count, waiters.is_lower_bound) {
+        (0, false) => "nobody".to_owned(),
+        (0, true) => "unknown: the store records only waiters under heavy contention".to_owned(),
+        (count, is_lower_bound) => format!(
+            "{}{count} process{} (may include crashed ones)",
+            if is_lower_bound { "at least " } else { "" },
+            if count == 1 { "" } else { "es" }
+        ),
+    };
+    let named =
+        waiters.processes.iter().map(|waiter| field_line("waiter", &describe_holder(waiter, &found.key)));
+    [field_line("waiting", &count)].into_iter().chain(named).collect()
 }
 
 fn last_run_lines(run: &LastRun, key: &str) -> Vec<String> {

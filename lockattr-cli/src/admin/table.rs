@@ -5,8 +5,8 @@ use comfy_table::{Attribute, Cell, CellAlignment, ContentArrangement, Table};
 use lockattr::lease::{Record, RecordState};
 
 use crate::format::{
-    escape_control_chars, format_rounded_duration, holders, remaining_ttl_or_min_hold, run_outcome_name,
-    time_since_acquired,
+    escape_control_chars, format_rounded_duration, format_waiter_count, holders, remaining_ttl_or_min_hold,
+    run_outcome_name, time_since_acquired,
 };
 
 const COLUMNS: [&str; 6] = ["KEY", "HOST", "PID", "HELD", "EXPIRES", "TOKEN"];
@@ -19,6 +19,9 @@ pub(super) fn format_records(records: &[Record], shows_last_run: bool) -> String
     if shows_last_run {
         names.extend(LAST_RUN_COLUMNS);
     }
+    if records.iter().any(|record| record.waiters.is_some()) {
+        names.push("WAITING");
+    }
     table.set_header(names.into_iter().map(|name| Cell::new(name).add_attribute(Attribute::Dim)));
     for record in records {
         let mut row = Vec::from(record_row(record));
@@ -26,6 +29,7 @@ pub(super) fn format_records(records: &[Record], shows_last_run: bool) -> String
             row.push(Cell::new(format!("{} ago", format_rounded_duration(run.age))));
             row.push(Cell::new(run_outcome_name(run)));
         }
+        row.extend(record.waiters.as_ref().map(format_waiter_count).map(Cell::new));
         table.add_row(row);
     }
     // Right-align the numbers and durations. The first two columns are names.

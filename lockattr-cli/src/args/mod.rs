@@ -158,8 +158,12 @@ pub(crate) enum Command {
         /// Also include free keys whose last run started within this time, and show how each run ended
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         recent: Option<Duration>,
+        /// Only include keys that processes wait for, those with the most first. "3+" means that more may wait. A
+        /// crashed waiter may be counted for up to a minute
+        #[arg(long, conflicts_with = "recent")]
+        waiting: bool,
     },
-    /// Show a lock's holder, expiry, fencing token and last run
+    /// Show a lock's holders, waiters, expiry, fencing token and last run
     Show {
         /// Lock key, in full or as printed by `list`
         key: String,

@@ -26,13 +26,36 @@ pub struct Record {
     pub window_remaining: Option<Duration>,
     /// The key's latest run. `None` if readers or permit holders had the key last, or if the store does not report runs.
     pub last_run: Option<LastRun>,
+    /// Who waits for the key. Only [`Locker::list_waiting`](crate::Locker::list_waiting) sets it.
+    pub waiters: Option<Waiters>,
+}
+
+/// The processes that wait for a key. A process counts once for each of its lockers, however many of its tasks wait.
+///
+/// A process that has crashed may be counted for up to a minute.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Waiters {
+    /// The number of waiting processes.
+    pub count: usize,
+    /// Whether more may wait: the store's list is full, or does not have every kind of waiter.
+    pub is_lower_bound: bool,
+    /// The waiters that the store can name, in their order. Only Redis and the memory store name any.
+    pub processes: Vec<Arc<Holder>>,
+}
+
+impl Waiters {
+    /// The `processes` in a granting queue. If `has_others`, at least one more waits that cannot be queued.
+    pub(crate) fn queued(processes: Vec<Arc<Holder>>, has_others: bool) -> Self {
+        Self { count: processes.len() + usize::from(has_others), is_lower_bound: has_others, processes }
+    }
 }
 
 impl Record {
     /// Creates a record.
     #[must_use]
     pub const fn new(key: Arc<str>, token: FencingToken, state: RecordState) -> Self {
-        Self { key, token, state, window_remaining: None, last_run: None }
+        Self { key, token, state, window_remaining: None, last_run: None, waiters: None }
     }
 }
 

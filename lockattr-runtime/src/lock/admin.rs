@@ -1,16 +1,25 @@
 //! Operator commands: inspecting records, force-releasing leases and reopening windows.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::engine::one_shot::{ADMIN_TIMEOUT, Retry};
 use super::locker::Locker;
-use crate::error::{LIST_RECENT_RUNS_FEATURE_NAME, LockError, Locked, REOPEN_FEATURE_NAME, Step, StoreError};
+use crate::error::{
+    LIST_RECENT_RUNS_FEATURE_NAME, LIST_WAITERS_FEATURE_NAME, LockError, Locked, REOPEN_FEATURE_NAME, Step,
+    StoreError,
+};
 use crate::key;
-use crate::lease::{FencingToken, Forced, Record, RecordState, Reopened};
+use crate::lease::{FencingToken, Forced, Record, RecordState, Reopened, Waiters};
 use crate::observe;
 use crate::rt::future::BoxFuture;
 use crate::store::contract::Usage;
+
+/// A hot key is often between two holders, so a search for waiters includes the keys that were granted this recently.
+const RECENT_GRANT: Duration = Duration::from_secs(10);
+/// How many keys a search for waiters lists per request.
+const KEYS_PER_PAGE: usize = 1000;
 
 impl Locker {
     /// Returns the record of `key`, or `None` if there is none.
@@ -74,14 +83,69 @@ impl Locker {
         let full = format!("{}{prefix}", self.prefix);
         let after = after.map(|after| format!("{}{after}", self.prefix));
         let request = || store.list_with_recent_runs(&full, after.as_deref(), limit, within);
-        let records = self.send_admin_request(prefix, Step::List, request).await?.ok_or_else(|| {
-            LockError::Unsupported {
-                locked: Locked::from_key(prefix),
-                feature: LIST_RECENT_RUNS_FEATURE_NAME,
-                store: store.name(),
-            }
-        })?;
+        let records = self.send_admin_request(prefix, Step::List, request).await?;
+        let records = records.ok_or_else(|| self.unsupported(prefix, LIST_RECENT_RUNS_FEATURE_NAME))?;
         Ok(records.into_iter().map(|record| self.strip_key_prefix(record)).collect())
+    }
+
+    /// Returns who waits for the key of `record`, which [`inspect`](Self::inspect) or [`list`](Self::list) has returned.
+    /// Returns `None` if the store cannot know, as on Kubernetes, S3 and a quorum.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LockError::Store`] if the store fails.
+    pub async fn waiters(&self, record: &Record) -> Result<Option<Waiters>, LockError> {
+        let found = self.read_waiters(&record.key, Step::Inspect, std::slice::from_ref(record)).await?;
+        Ok(found.and_then(|mut found| found.pop()))
+    }
+
+    /// Lists the keys that start with `prefix` and have [waiters](Record::waiters), those with the most first.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # async fn report(locker: &lockattr::Locker) -> Result<(), lockattr::LockError> {
+    /// for record in locker.list_waiting("account:").await? {
+    ///     println!("{}: {}", record.key, record.waiters.unwrap_or_default().count);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LockError::Store`] if the store fails, or [`LockError::Unsupported`] if it cannot know who waits.
+    #[doc(alias = "contended", alias = "hot")]
+    pub async fn list_waiting(&self, prefix: &str) -> Result<Vec<Record>, LockError> {
+        let unsupported = || self.unsupported(prefix, LIST_WAITERS_FEATURE_NAME);
+        self.read_waiters(prefix, Step::List, &[]).await?.ok_or_else(unsupported)?;
+        let mut found = Vec::new();
+        let mut after = None;
+        loop {
+            let page =
+                self.list_with_recent_runs(prefix, after.as_deref(), KEYS_PER_PAGE, RECENT_GRANT).await?;
+            after = page.get(KEYS_PER_PAGE - 1).map(|last| Arc::clone(&last.key));
+            let waiters = self.read_waiters(prefix, Step::List, &page).await?.unwrap_or_default();
+            let waited_for = page.into_iter().zip(waiters).filter(|(_, waiters)| waiters.count > 0);
+            found.extend(waited_for.map(|(record, waiters)| Record { waiters: Some(waiters), ..record }));
+            if after.is_none() {
+                found.sort_by_key(|record| Reverse(record.waiters.as_ref().map(|waiters| waiters.count)));
+                return Ok(found);
+            }
+        }
+    }
+
+    async fn read_waiters(
+        &self,
+        what: &str,
+        step: Step,
+        records: &[Record],
+    ) -> Result<Option<Vec<Waiters>>, LockError> {
+        let keys: Vec<_> =
+            records.iter().map(|record| [&*self.prefix, &*record.key].concat().into()).collect();
+        self.send_admin_request(what, step, || self.shared.store.waiters(&keys)).await
+    }
+
+    fn unsupported(&self, key: &str, feature: &'static str) -> LockError {
+        LockError::Unsupported { locked: Locked::from_key(key), feature, store: self.shared.store.name() }
     }
 
     /// Estimates the number and size of the store's lock records, including the released ones that
@@ -174,11 +238,7 @@ impl Locker {
         };
         let store = self.shared.store.name();
         match self.send_admin_request(key, Step::Reopen, || self.shared.store.reopen(&stored, token)).await? {
-            Reopened::Unsupported => Err(LockError::Unsupported {
-                locked: Locked::from_key(key),
-                feature: REOPEN_FEATURE_NAME,
-                store,
-            }),
+            Reopened::Unsupported => Err(self.unsupported(key, REOPEN_FEATURE_NAME)),
             Reopened::Reopened => {
                 tracing::warn!(key, store, "a `once_per` window was reopened manually");
                 Ok(Reopened::Reopened)

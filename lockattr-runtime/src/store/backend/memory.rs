@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use crate::error::StoreError;
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
+    Waiting,
 };
 use crate::rt::sync::Mutex;
 use crate::store::adapter::collector::{Candidates, Collectable, Collector, RECORDS_PER_RANGE};
@@ -304,6 +305,12 @@ impl Store for MemoryStore {
         within: Duration,
     ) -> Result<Option<Vec<Record>>, StoreError> {
         Ok(Some(self.list_records(prefix, after, limit, Some(within))))
+    }
+
+    async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {
+        let (records, at) = (self.lock_records(), self.clock.read());
+        let waiters = |key| records.get(key).map(|record| record.queue.waiters(at.now)).unwrap_or_default();
+        Ok(Some(keys.iter().map(waiters).collect()))
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {

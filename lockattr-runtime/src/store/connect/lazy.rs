@@ -10,7 +10,8 @@ use tokio::sync::watch;
 use super::scheme::{split_known_scheme, store_entry_for_scheme, validate_url};
 use crate::error::{LockError, Step, StoreError, format_causes};
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
+    Waiting,
 };
 use crate::rt::fork::ForkGuard;
 use crate::rt::future::BoxFuture;
@@ -220,6 +221,7 @@ impl ErasedStore for Arc<LazyStore> {
         list_with_recent_runs(prefix: &'a str, after: Option<&'a str>, limit: usize, within: Duration) -> Option<Vec<Record>>;
         force_release(key: &'a str, token: FencingToken) -> Forced;
         reopen(key: &'a str, token: FencingToken) -> Reopened;
+        waiters(keys: &'a [Arc<str>]) -> Option<Vec<Waiters>>;
         collect(retention: Duration, limit: usize) -> usize;
         audit() -> Audit;
         estimate_usage(prefix: &'a str) -> Option<Usage>;

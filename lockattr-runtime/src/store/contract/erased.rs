@@ -12,7 +12,8 @@ use super::health::Health;
 use super::{Audit, Feature, Store, TakeoverInfo, TtlRange, Usage, WaitlistRequest, WaitlistStatus, Watch};
 use crate::error::{LockError, StoreError};
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
+    Waiting,
 };
 use crate::rt::future::BoxFuture;
 
@@ -82,6 +83,8 @@ pub(crate) trait ErasedStore: Send + Sync {
     ) -> BoxFuture<'a, Result<Forced, StoreError>>;
     fn reopen<'a>(&'a self, key: &'a str, token: FencingToken)
     -> BoxFuture<'a, Result<Reopened, StoreError>>;
+    fn waiters<'a>(&'a self, keys: &'a [Arc<str>])
+    -> BoxFuture<'a, Result<Option<Vec<Waiters>>, StoreError>>;
     fn collect(&self, retention: Duration, limit: usize) -> BoxFuture<'_, Result<usize, StoreError>>;
     fn estimate_usage<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Option<Usage>, StoreError>>;
     fn watch(&self) -> Option<Watch>;
@@ -141,6 +144,7 @@ impl<S: Store> ErasedStore for Erased<S> {
         list_with_recent_runs(prefix: &'a str, after: Option<&'a str>, limit: usize, within: Duration) -> Option<Vec<Record>>;
         force_release(key: &'a str, token: FencingToken) -> Forced;
         reopen(key: &'a str, token: FencingToken) -> Reopened;
+        waiters(keys: &'a [Arc<str>]) -> Option<Vec<Waiters>>;
         collect(retention: Duration, limit: usize) -> usize;
         audit() -> Audit;
         estimate_usage(prefix: &'a str) -> Option<Usage>;

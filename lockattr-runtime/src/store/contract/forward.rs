@@ -8,7 +8,7 @@ macro_rules! __forward_store {
         $crate::__forward_store!($field: name location default_prefix ttl_range supports offsets_windows
             supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch
             acquire join waitlist renew release acquire_many release_many inspect list list_with_recent_runs
-            force_release reopen collect audit takeover_info close_idle_connections estimate_usage);
+            force_release reopen collect audit takeover_info close_idle_connections waiters estimate_usage);
     };
     ($field:tt: $($method:ident)+) => { $($crate::__forward_store!(@ $field $method);)+ };
     (@sync $field:tt $method:ident($($name:ident: $type:ty),*) -> $output:ty) => {
@@ -108,6 +108,10 @@ macro_rules! __forward_store {
     (@ $field:tt reopen) => {
         $crate::__forward_store!(@async $field reopen(key: &str, token: $crate::lease::FencingToken)
             -> $crate::lease::Reopened);
+    };
+    (@ $field:tt waiters) => {
+        $crate::__forward_store!(@async $field waiters(keys: &[::std::sync::Arc<str>])
+            -> ::std::option::Option<::std::vec::Vec<$crate::lease::Waiters>>);
     };
     (@ $field:tt collect) => {
         $crate::__forward_store!(@async $field collect(retention: ::std::time::Duration, limit: usize) -> usize);

@@ -1,12 +1,14 @@
 //! The trait every store implements.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Audit, Feature, TakeoverInfo, TtlRange, WaitlistRequest, WaitlistStatus, Watch};
 use crate::error::StoreError;
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
+    Waiting,
 };
 
 /// A storage backend for leases.
@@ -235,6 +237,14 @@ pub trait Store: Send + Sync + 'static {
         _limit: usize,
         _within: Duration,
     ) -> impl Future<Output = Result<Option<Vec<Record>>, StoreError>> + Send {
+        async { Ok(None) }
+    }
+
+    /// Returns who waits for each of `keys`, in the same order, or `None` if the store cannot know, which is the default.
+    fn waiters(
+        &self,
+        _keys: &[Arc<str>],
+    ) -> impl Future<Output = Result<Option<Vec<Waiters>>, StoreError>> + Send {
         async { Ok(None) }
     }
 

@@ -12,7 +12,8 @@ use super::contract::store::{acquire_one_by_one, release_one_by_one};
 use super::contract::{Audit, Feature, Store, WaitlistRequest, WaitlistStatus, Watch};
 use crate::error::StoreError;
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
+    Waiting,
 };
 
 /// A store wrapper that injects the failures configured in its [`Faults`]. Clones share the store and the
@@ -242,6 +243,15 @@ impl<S: Store> Store for FaultStore<S> {
         self.send_with_fault(Verb::List, move |inner| {
             let (prefix, after) = (Arc::clone(&prefix), after.clone());
             async move { inner.list_with_recent_runs(&prefix, after.as_deref(), limit, within).await }
+        })
+        .await
+    }
+
+    async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {
+        let keys: Arc<[Arc<str>]> = keys.into();
+        self.send_with_fault(Verb::Inspect, move |inner| {
+            let keys = Arc::clone(&keys);
+            async move { inner.waiters(&keys).await }
         })
         .await
     }

@@ -19,7 +19,7 @@ pub enum Verb {
     Renew,
     /// `release` and `release_many`. Multiple keys are counted as for [`Acquire`](Self::Acquire).
     Release,
-    /// `inspect`.
+    /// `inspect` and `waiters`.
     Inspect,
     /// `list` and `list_with_recent_runs`.
     List,

@@ -3,9 +3,10 @@
 //! Invariant: an owner has at most one entry.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lease::{Lease, Owner, Waiting};
+use crate::lease::{Lease, Owner, Waiters, Waiting};
 use crate::time::Moment;
 
 const MAX_ENTRIES: usize = 1024;
@@ -72,6 +73,14 @@ impl GrantQueue {
             }
         }
         None
+    }
+
+    pub(crate) fn waiters(&self, now: Moment) -> Waiters {
+        let live = self.entries.iter().filter(|entry| now < entry.expires);
+        Waiters::queued(
+            live.map(|entry| Arc::clone(&entry.lease.holder)).collect(),
+            now < self.suspended_until,
+        )
     }
 
     /// The owners that wait, each with the time of its last request.

@@ -13,6 +13,7 @@ use super::recovery::MAX_THROTTLED_TIME;
 use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Owner, Record, Released, Renewed, Reopened,
+    Waiters,
 };
 use crate::rt::env::{Env, SystemEnv};
 use crate::rt::future::BoxFuture;
@@ -300,6 +301,10 @@ impl<C: Cells> Store for CellStore<C> {
         within: Duration,
     ) -> Result<Option<Vec<Record>>, StoreError> {
         self.inner.list_records(prefix, after, limit, Some(within)).await.map(Some)
+    }
+
+    async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {
+        if self.has_waitlist { self.inner.waiters(keys).await.map(Some) } else { Ok(None) }
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {

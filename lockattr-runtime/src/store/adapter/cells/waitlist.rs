@@ -1,13 +1,18 @@
 //! The on-demand waitlist of a key, in a second cell.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::records::CellStoreInner;
 use super::{Cells, Change};
 use crate::error::StoreError;
-use crate::lease::Lease;
+use crate::lease::{Lease, Waiters};
 use crate::store::adapter::waitlist::on_demand;
 use crate::store::contract::waitlist::{ON_DEMAND_KEY_SEPARATOR, WaitlistRequest, WaitlistStatus};
+
+fn list_key(key: &str) -> String {
+    format!("{key}{ON_DEMAND_KEY_SEPARATOR}waitlist")
+}
 
 impl<C: Cells> CellStoreInner<C> {
     pub(super) async fn update_waitlist(
@@ -15,8 +20,16 @@ impl<C: Cells> CellStoreInner<C> {
         lease: &Lease,
         request: WaitlistRequest,
     ) -> Result<WaitlistStatus, StoreError> {
-        let key = format!("{}{ON_DEMAND_KEY_SEPARATOR}waitlist", lease.key);
+        let key = list_key(&lease.key);
         on_demand::update(self, &key, lease, request, self.announce(&key, lease.ttl)).await
+    }
+
+    pub(super) async fn waiters(&self, keys: &[Arc<str>]) -> Result<Vec<Waiters>, StoreError> {
+        let mut found = Vec::new();
+        for key in keys {
+            found.push(on_demand::waiters(&self.read_without_writing(&list_key(key)).await?));
+        }
+        Ok(found)
     }
 
     /// Sets the list's marker and deletes it, because a watch reports only such deletions.

@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::cas::{self, CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
 use crate::error::StoreError;
-use crate::lease::{Acquired, Holder, Lease, Mode};
+use crate::lease::{Acquired, Holder, Lease, Mode, Waiters};
 use crate::store::contract::waitlist::{
     EVICTION_GRACE_PERIOD, Enlist, KeyState, OLD_HOLD_AGE, Stability, WaiterId, WaitlistRequest,
     WaitlistStatus,
@@ -188,6 +188,16 @@ pub(crate) fn apply_request(
         (list.holder, list.idle_since) = (Arc::new(Holder::new("", 0, encode(&entries))), at.wall);
     }
     status
+}
+
+/// The waiters in the waitlist record `list`, at the time `now` of the clock by which its entries expire.
+pub(crate) fn waiters(list: &RecordData, now: Duration) -> Waiters {
+    let entries = decode(&list.holder.label);
+    Waiters {
+        count: entries.iter().filter(|entry| saturating_micros(now) < entry.expires).count(),
+        is_lower_bound: entries.len() == MAX_WAITLIST_ENTRIES,
+        processes: Vec::new(),
+    }
 }
 
 fn saturating_micros(time: Duration) -> u64 {

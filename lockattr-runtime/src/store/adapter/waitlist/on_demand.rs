@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use super::{apply_request, decode};
 use crate::error::StoreError;
-use crate::lease::Lease;
+use crate::lease::{Lease, Waiters};
 use crate::rt::future::join;
-use crate::store::adapter::cas::{self, CasBackend, CasResult, MAX_CAS_ATTEMPTS};
+use crate::store::adapter::cas::{self, CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
 use crate::store::contract::waitlist::{Enlist, WaitlistRequest, WaitlistStatus};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
@@ -109,6 +109,11 @@ fn apply_unless_bypassed(
 /// Also removes all entries, which saves each waiter a write.
 fn start_bypass(list: &mut RecordData, token: u64, at: ClockReading) {
     (list.holder, list.idle_since) = (Arc::new(crate::lease::Holder::new(token.to_string(), 0, "")), at.wall);
+}
+
+/// The waiters in `list`. Others may still be competing for the key.
+pub(crate) fn waiters<V>(list: &Snapshot<V>) -> Waiters {
+    Waiters { is_lower_bound: true, ..super::waiters(&list.record, list.at.now.since(Moment::default())) }
 }
 
 pub(crate) fn is_first(list: &RecordData, request: WaitlistRequest) -> bool {

@@ -24,7 +24,7 @@ use self::connection::Connection;
 pub use self::options::MongoDbOptions;
 use crate::error::{LockError, StoreError};
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
 };
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::{cas, waitlist};
@@ -100,11 +100,11 @@ impl MongoDbStore {
         }
     }
 
-    async fn read_snapshots(&self, keys: [&str; 2]) -> Result<Vec<cas::Snapshot<()>>, StoreError> {
+    async fn read_snapshots(&self, keys: &[&str]) -> Result<Vec<cas::Snapshot<()>>, StoreError> {
         let pipeline = vec![doc! {"$match": {"_id": {"$in": keys.to_vec()}}}, queries::server_time_stage()];
         let documents = self.aggregate(pipeline, keys.len(), ReadConcern::local()).await?;
         let mut snapshots = Vec::new();
-        for key in keys {
+        for &key in keys {
             let document =
                 documents.iter().find(|document| document.get_str("_id").is_ok_and(|id| id == key));
             let found = document.map(|document| LockDocument::decode(key, document)).transpose()?;
@@ -177,7 +177,7 @@ impl Store for MongoDbStore {
         let (priority, lease) = (waitlist::dispatch_priority(lease, request), lease.clone());
         dispatched::run_as_operation(self, priority, |store| async move {
             let keys = [&*lease.key, &waitlist::waitlist_record_key(&lease.key)];
-            waitlist::apply_request_with_cas(&store, &lease, request, |_| store.read_snapshots(keys)).await
+            waitlist::apply_request_with_cas(&store, &lease, request, |_| store.read_snapshots(&keys)).await
         })
         .await
     }
@@ -216,6 +216,12 @@ impl Store for MongoDbStore {
         within: Duration,
     ) -> Result<Option<Vec<Record>>, StoreError> {
         self.list_records(prefix, after, limit, Some(within)).await.map(Some)
+    }
+
+    async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {
+        let lists: Vec<_> = keys.iter().map(|key| waitlist::waitlist_record_key(key)).collect();
+        let lists = self.read_snapshots(&Vec::from_iter(lists.iter().map(String::as_str))).await?;
+        Ok(Some(lists.iter().map(|list| waitlist::waiters(&list.record, list.at.wall)).collect()))
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {

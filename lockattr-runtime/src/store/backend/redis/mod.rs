@@ -38,7 +38,8 @@ pub use self::options::RedisOptions;
 use self::records::{locks, scan};
 use crate::error::{LockError, StoreError};
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
+    Waiting,
 };
 use crate::rt::abandoned;
 use crate::store::adapter::cas;
@@ -216,6 +217,10 @@ impl Store for RedisStore {
     ) -> Result<Option<Vec<Record>>, StoreError> {
         let list = move || scan::list_records(&self.0, prefix, after, limit, Some(within));
         self.0.retry_if_sharding_detected(list).await.map(Some)
+    }
+
+    async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {
+        records::waiters::read(&self.0, keys).await.map(Some)
     }
 
     fn force_release(

@@ -29,7 +29,7 @@ pub use self::options::SqliteOptions;
 pub(crate) use self::url::parse_options_and_path as read_url;
 use crate::error::{LockError, StoreError};
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
 };
 use crate::store::adapter::dispatched::common_owner;
 use crate::store::adapter::waitlist;
@@ -320,6 +320,19 @@ impl Store for SqliteStore {
         within: Duration,
     ) -> Result<Option<Vec<Record>>, StoreError> {
         self.list_records(prefix, after, limit, Some(within)).await.map(Some)
+    }
+
+    async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {
+        let keys = keys.to_vec();
+        self.run_on_keeper(Priority::Other, |connection| async move {
+            let mut found = Vec::new();
+            for key in keys {
+                let list = connection.read(&waitlist::waitlist_record_key(&key)).await?;
+                found.push(waitlist::waiters(&list.unwrap_or_default(), connection.clock.read().wall));
+            }
+            Ok(Some(found))
+        })
+        .await
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {

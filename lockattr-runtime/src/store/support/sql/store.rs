@@ -13,7 +13,7 @@ use super::{
 };
 use crate::error::{LockError, Step};
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
 };
 use crate::store::adapter::cas::{CasBackend, CasResult, Snapshot};
 use crate::store::adapter::collector::Collector;
@@ -268,6 +268,12 @@ impl<D: Dialect> Store for SqlStore<D> {
         within: Duration,
     ) -> StoreResult<Option<Vec<Record>>> {
         self.list_records(prefix, after, limit, Some(within)).await.map(Some)
+    }
+
+    async fn waiters(&self, keys: &[Arc<str>]) -> StoreResult<Option<Vec<Waiters>>> {
+        let lists: Vec<_> = keys.iter().map(|key| waitlist::waitlist_record_key(key)).collect();
+        let lists = self.read_snapshots(&Vec::from_iter(lists.iter().map(String::as_str))).await?;
+        Ok(Some(lists.iter().map(|list| waitlist::waiters(&list.record, list.at.wall)).collect()))
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> StoreResult<Forced> {

@@ -81,6 +81,7 @@ scripts! {
         "lua/release.lua";
     FORCE_RELEASE: "lua/now.lua" "lua/keep.lua" "lua/free.lua" "lua/force.lua";
     READ_RECORDS: "lua/now.lua" "lua/look.lua";
+    READ_WAITERS: "lua/now.lua" "lua/waiters.lua";
     REPLACE: "lua/now.lua" "lua/keep.lua" "lua/free.lua" "lua/replace.lua";
     EDIT: "lua/now.lua" "lua/keep.lua" "lua/edit.lua";
     COLLECT: "lua/now.lua" "lua/collect.lua";

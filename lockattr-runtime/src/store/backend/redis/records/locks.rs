@@ -22,7 +22,7 @@ use crate::store::backend::redis::queries::{
 };
 use crate::store::contract::Store;
 use crate::store::contract::store::release_one_by_one;
-use crate::store::contract::waitlist::{ON_DEMAND_KEY_SEPARATOR, WaitlistRequest, WaitlistStatus};
+use crate::store::contract::waitlist::{WaitlistRequest, WaitlistStatus};
 use crate::store::rules::{group, ops};
 use crate::time::Moment;
 
@@ -90,8 +90,7 @@ pub(crate) async fn update_waitlist(
     request: WaitlistRequest,
 ) -> Result<WaitlistStatus, StoreError> {
     let (node, key) = (&connection.node, &lease.key);
-    // The hash tag keeps the list in the key's slot, unless the key has stray braces.
-    let list_key = format!("{key}{ON_DEMAND_KEY_SEPARATOR}{{{key}}}");
+    let list_key = super::waiters::list_key(key);
     let announce = async {
         request::send_command(node, redis::cmd("PUBLISH").arg(&*node.release_channel).arg(&list_key))
             .await

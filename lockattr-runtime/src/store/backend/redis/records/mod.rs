@@ -3,6 +3,7 @@
 pub(super) mod collect;
 pub(super) mod locks;
 pub(super) mod scan;
+pub(super) mod waiters;
 
 use std::sync::Arc;
 use std::time::Duration;
