@@ -119,6 +119,8 @@ pub struct LockOptions {
     pub label: Option<String>,
     /// Set for leader election, where an indefinite wait is normal.
     pub(crate) is_campaign: bool,
+    /// Set for `on_busy = skip`, whose timeouts have their own warning.
+    pub(crate) is_skipped_if_busy: bool,
     pub(crate) body: BodyKind,
     /// The window of the schedule in which the call started. Boxed, because every call carries its options.
     #[cfg(feature = "cron")]
@@ -147,6 +149,7 @@ impl Default for LockOptions {
             reentrant: false,
             label: None,
             is_campaign: false,
+            is_skipped_if_busy: false,
             body: BodyKind::None,
             #[cfg(feature = "cron")]
             schedule_window: None,

@@ -85,8 +85,10 @@ impl Plan {
         let keys = keys::parse_keys(args, &names, errors);
         let mut settings = settings::parse_setter_calls(args, &keys, errors);
         let on_busy = parse_on_busy(args, errors);
-        if matches!(on_busy, OnBusy::SkipDone) {
-            settings.push(OptionSetterCall { name: "stop_if_done", value: None });
+        match on_busy {
+            OnBusy::Skip => settings.push(OptionSetterCall { name: "skip", value: None }),
+            OnBusy::SkipDone => settings.push(OptionSetterCall { name: "stop_if_done", value: None }),
+            OnBusy::Error | OnBusy::Value(_) => {}
         }
         let on_error = parse_on_error(args.on_error.as_ref(), errors);
         let release = release::parse(args, &item, errors);

@@ -14,6 +14,8 @@ use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 static SKIP_WARNINGS: ProcessLocal<Mutex<SkipWarnings>> = ProcessLocal::new();
+/// Limited like skips.
+static TIMEOUT_WARNINGS: ProcessLocal<Mutex<SkipWarnings>> = ProcessLocal::new();
 
 const SKIP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Enough to name each of a few jobs that are skipped together.
@@ -62,6 +64,16 @@ pub(crate) fn is_busy_and_warn_if_unfinished(error: &LockError) -> bool {
         }
     }
     is_busy_and_warn_on_self_deadlock(error)
+}
+
+/// Warns with the key if `error` means that a call has waited in vain for work that is not done.
+pub(crate) fn warn_if_timed_out(error: &LockError) {
+    if let LockError::Busy { locked, had_wait: true, is_done: false, used_window: None, .. } = error {
+        let suppressed = TIMEOUT_WARNINGS.get().lock().record_skip(locked.metric_label(), Moment::now());
+        if let Some(suppressed) = suppressed {
+            observe::warn_of_timeout(locked, error, suppressed);
+        }
+    }
 }
 
 /// Converts a busy error to `None`.

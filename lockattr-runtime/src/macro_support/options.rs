@@ -117,6 +117,11 @@ pub fn stop_if_done(options: &mut Options) {
     options.lock.stop_if_done = true;
 }
 
+/// Sets `on_busy = skip`.
+pub fn skip(options: &mut Options) {
+    options.lock.is_skipped_if_busy = true;
+}
+
 /// Sets `catch_up`.
 pub fn catch_up(options: &mut Options) {
     options.lock.catch_up = true;

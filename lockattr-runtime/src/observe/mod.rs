@@ -1,7 +1,7 @@
 //! What locks report: `tracing` events and, with the `metrics` feature, metrics.
 //!
 //! Invariant: labels carry the template, so there are only as many series as templates. Log fields carry the template
-//! too, or the key if there is none. A loss may have the key on request. Neither ever contains the owner.
+//! too, or the key if there is none. A loss or a long wait may have the key on request. Neither ever contains the owner.
 
 pub(crate) mod cancel;
 mod counters;
@@ -51,6 +51,7 @@ pub(crate) fn report_acquired(
     waited: Duration,
     limit: Option<Duration>,
     before: Option<&Holder>,
+    key: Option<&str>,
 ) {
     let template = locked.template();
     debug!(template, store, ?waited, "lock acquired");
@@ -58,6 +59,7 @@ pub(crate) fn report_acquired(
         let before = before.map(tracing::field::display);
         warn!(
             template,
+            key,
             store,
             ?waited,
             ?limit,
@@ -66,6 +68,11 @@ pub(crate) fn report_acquired(
         );
     }
     counters::record_acquisition(locked.metric_label(), store, "acquired", waited);
+}
+
+/// A call has timed out. `suppressed` is how many such warnings were left out since the last.
+pub(crate) fn warn_of_timeout(locked: &Locked, error: &LockError, suppressed: u64) {
+    warn!(template = locked.template(), key = locked.key(), %error, suppressed, "timed out waiting for a lock");
 }
 
 /// Logs that a request is still waiting after a long time. `holder` is set if the store reports who holds the key.

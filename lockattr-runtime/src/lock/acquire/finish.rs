@@ -4,6 +4,7 @@
 //! could miss it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 #[cfg(feature = "cron")]
 use std::time::Duration;
 
@@ -65,7 +66,11 @@ impl Acquisition<'_> {
         }
         let previous_holder =
             self.history.blocked_by.as_ref().and_then(|(_, blocker)| blocker.holder.as_deref());
-        observe::report_acquired(&locked, store, waited, limit, previous_holder);
+        let key = shared.logs_contended_keys.load(Ordering::Relaxed).then(|| {
+            let blocked_at = self.history.blocked_by.as_ref().map_or(0, |(index, _)| *index);
+            request.store_keys[blocked_at].strip_prefix(&*self.locker.prefix).unwrap_or_default()
+        });
+        observe::report_acquired(&locked, store, waited, limit, previous_holder, key);
         self.locker.spawn_gc_if_due(now);
         // A task that was woken before a fork continues in both processes, and only the parent has the lease.
         if shared.env.is_forked() {

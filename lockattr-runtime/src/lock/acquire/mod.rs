@@ -16,6 +16,7 @@ mod unpolled;
 mod wait;
 
 use std::panic::Location;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tracing::Instrument as _;
@@ -78,6 +79,9 @@ impl Locker {
             if let Err(error) = &result {
                 let waited = self.shared.env.now().since(started);
                 observe::report_not_acquired(error, self.shared.store.name(), waited, waits);
+                if !options.is_skipped_if_busy && self.shared.logs_contended_keys.load(Ordering::Relaxed) {
+                    super::on_busy::warn_if_timed_out(error);
+                }
             }
             result
         }

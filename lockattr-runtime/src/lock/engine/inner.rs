@@ -56,6 +56,7 @@ pub(crate) struct LockerInner {
     pub(crate) is_audit_due: AtomicBool,
     pub(crate) findings: OnceLock<Vec<Finding>>,
     pub(crate) logs_lost_keys: AtomicBool,
+    pub(crate) logs_contended_keys: AtomicBool,
     pub(crate) is_renewal_running: AtomicBool,
     pub(crate) is_listener_running: AtomicBool,
     /// Notified when the locker is dropped or has shut down, which ends its wakeup stream.
@@ -89,6 +90,7 @@ impl LockerInner {
             is_audit_due: AtomicBool::new(false),
             findings: OnceLock::new(),
             logs_lost_keys: AtomicBool::new(false),
+            logs_contended_keys: AtomicBool::new(false),
             is_renewal_running: AtomicBool::new(false),
             is_listener_running: AtomicBool::new(false),
             dropped: Arc::default(),

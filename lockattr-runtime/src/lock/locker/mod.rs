@@ -204,6 +204,14 @@ impl Locker {
         self
     }
 
+    /// Sets whether the warning about a slow acquisition names its key, and whether timeouts are logged with theirs, up to
+    /// five a minute for each template. It applies to all clones, and is off by default because keys may identify people.
+    #[must_use]
+    pub fn log_contended_keys(self, enabled: bool) -> Self {
+        self.shared.logs_contended_keys.store(enabled, Ordering::Relaxed);
+        self
+    }
+
     /// Describes where the locks are stored: the host, database, schema and table in effect, without
     /// credentials. The text is for people, and its format may change.
     ///

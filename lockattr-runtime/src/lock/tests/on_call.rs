@@ -61,3 +61,36 @@ async fn retry_after_is_known_once_nobody_holds_the_key() {
         assert_eq!(request.acquire().await.unwrap_err().retry_after(), Some(seconds * SECOND));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_calls_and_a_few_timeouts_name_their_key_on_request() {
+    for logs_keys in [false, true] {
+        let log = Log::default();
+        let _default = tracing::subscriber::set_default(log.clone());
+        let locker = locker().0.prefix("3:").unwrap().log_contended_keys(logs_keys);
+        let keys = || ["hot:7", "hot:8"].map(|key| Locked::from_attribute("hot:{id}", key, false));
+        let request = || crate::LockBuilder::new(locker.clone(), keys().into());
+        let guard = locker.lock("hot:8").label("other").acquire().await.unwrap();
+        assert!(request().try_acquire().await.unwrap().is_none());
+        let skip = crate::LockOptions { wait: SECOND.into(), is_skipped_if_busy: true, ..Default::default() };
+        request().options(skip).acquire().await.unwrap_err();
+        assert!(!log.text().contains("WARN"), "{}", log.text());
+        for _ in 0..20 {
+            request().wait(SECOND).acquire().await.unwrap_err();
+        }
+        let release = async {
+            tokio::time::sleep(3 * SECOND).await;
+            guard.release().await
+        };
+        tokio::join!(request().wait(4 * SECOND).acquire(), release).0.unwrap();
+        let text = log.text();
+        let count = |words| {
+            text.lines().filter(|line| line.contains(words) && line.contains(r#"key="hot:8""#)).count()
+        };
+        assert_eq!(
+            [count("timed out"), count("more than half")],
+            if logs_keys { [5, 1] } else { [0, 0] },
+            "{text}"
+        );
+    }
+}
