@@ -72,6 +72,7 @@ arguments! {
     mode = "mode": "`read` or `write`",
     permits = "permits": "an integer such as `5`, or an expression",
     reentrant = "reentrant": EXPECTED_BOOL_HINT,
+    label = "label": "a template such as `\"order {id}\"`, or an expression",
     lease = "lease": EXPECTED_VARIABLE_NAME_HINT,
     held = "held": EXPECTED_VARIABLE_NAME_HINT,
     locker = "locker": "a `Locker` expression such as `self.locks`",

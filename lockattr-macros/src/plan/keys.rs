@@ -135,6 +135,19 @@ fn parse_template_key(literal: &LitStr, names: &ArgumentScope<'_>, errors: &mut 
     Some(KeySource::Template { literal: literal.clone(), rendered, names: used })
 }
 
+/// The value of `label`. A template becomes `format_args!`, because a label's values are not encoded.
+pub(super) fn parse_label(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<Expr> {
+    let Some(literal) = value::string_literal(expr) else { return Some(expr.clone()) };
+    let KeySource::Template { rendered, .. } = parse_template_key(literal, names, errors)? else {
+        return None;
+    };
+    let (specs, values): (Vec<_>, Vec<_>) = rendered.values.into_iter().unzip();
+    let placeholders = specs.iter().map(|spec| format!("{{:{spec}}}")).chain([String::new()]);
+    let escaped = rendered.texts.iter().map(|text| text.replace('{', "{{").replace('}', "}}"));
+    let format: String = escaped.zip(placeholders).flat_map(<[String; 2]>::from).collect();
+    Some(Expr::Verbatim(quote!(::core::format_args!(#format #(, #values)*))))
+}
+
 /// Parses a template into a `ResolvedTemplate`. `resolve` maps the root of each placeholder, such as `user` in
 /// `{user.id}`, to the variable that it refers to.
 fn resolve_template(

@@ -84,6 +84,11 @@ impl Plan {
         let names = ArgumentScope::new(&item);
         let keys = keys::parse_keys(args, &names, errors);
         let mut settings = settings::parse_setter_calls(args, &keys, errors);
+        if let Some(label) =
+            arg_expr(args.label.as_ref()).and_then(|expr| keys::parse_label(expr, &names, errors))
+        {
+            settings.push(OptionSetterCall { name: "label", value: Some(OptionValue::Expr(label.into())) });
+        }
         let on_busy = parse_on_busy(args, errors);
         match on_busy {
             OnBusy::Skip => settings.push(OptionSetterCall { name: "skip", value: None }),

@@ -2,6 +2,7 @@
 //!
 //! Invariant: an option that was not given has the locker's default, or else that of [`LockOptions`].
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use crate::error::{LockError, Locked};
@@ -135,6 +136,11 @@ pub fn read(options: &mut Options) {
 /// Sets `permits`.
 pub fn permits<N: LockPermits + ?Sized>(options: &mut Options, given: &N) {
     options.lock.permits = Some(given.lock_permits());
+}
+
+/// Sets `label`.
+pub fn label<L: Display + ?Sized>(options: &mut Options, given: &L) {
+    options.lock.label = Some(given.to_string());
 }
 
 /// Sets `window_offset`.

@@ -231,3 +231,32 @@ fn the_locker_may_be_behind_any_deref() {
     assert_eq!(run(generic(&own)).unwrap(), 1);
     assert_eq!(run(wrapped(Data(own.into()))).unwrap(), 1);
 }
+
+#[test]
+fn a_label_is_a_template_or_an_expression() {
+    struct Order {
+        id: u8,
+    }
+    async fn label(locks: &Locker) -> Result<String, LockError> {
+        Ok(locks.leader("k").await?.expect("the key is held").label.clone())
+    }
+    #[distributed_lock(key = "k", label = "{{order}} {order.id:03} of {name}", locker = locks)]
+    async fn template(locks: &Locker, order: Order, name: &str) -> Result<String, LockError> {
+        label(locks).await
+    }
+    #[distributed_lock(key = "k", label = id + 1, locker = locks)]
+    async fn expression(locks: &Locker, id: u8) -> Result<String, LockError> {
+        label(locks).await
+    }
+    #[distributed_lock(key = "k", label = "import", locker = locks)]
+    async fn fixed(locks: &Locker) -> Result<String, LockError> {
+        label(locks).await
+    }
+    run(async {
+        let locks = Locker::new(MemoryStore::new());
+        let sent = tokio::spawn(async move {
+            [template(&locks, Order { id: 7 }, "a:b").await, expression(&locks, 1).await, fixed(&locks).await]
+        });
+        assert_eq!(sent.await.unwrap().map(Result::unwrap), ["{order} 007 of a:b", "2", "import"]);
+    });
+}

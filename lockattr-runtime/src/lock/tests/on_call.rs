@@ -94,3 +94,28 @@ async fn slow_calls_and_a_few_timeouts_name_their_key_on_request() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_handoff_leaves_no_other_calls_label() {
+    let store = FaultStore::new(store());
+    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let first = locker.lock("k").acquire().await.unwrap();
+    let mut calls = tokio::task::JoinSet::new();
+    for label in ["a", "a", "a", "b", "k", "k", "c"] {
+        let locker = locker.clone();
+        calls.spawn(async move {
+            let request = locker.lock("k").wait(Wait::Forever);
+            let _guard = if label == "k" { request } else { request.label(label) }.acquire().await.unwrap();
+            let state = locker.inspect("k").await.unwrap().unwrap().state;
+            assert!(
+                matches!(&state, RecordState::Held { holder, .. } if holder.label == label),
+                "{label}: {state:?}"
+            );
+        });
+    }
+    tokio::time::sleep(SECOND / 10).await;
+    first.release().await.unwrap();
+    calls.join_all().await;
+    tokio::time::sleep(SECOND).await;
+    assert!(store.faults().calls(Verb::Release) < 8, "equal labels were not handed off");
+}

@@ -3,6 +3,7 @@
 //! Invariant: a release wakes only the front, along with the *sharers* (readers or permit holders) that are admitted with it.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::KeySet;
+use crate::error::Locked;
 use crate::error::StoreError;
 use crate::lease::{Holder, Mode, Owner};
 use crate::time::Moment;
@@ -24,6 +26,20 @@ pub(super) const UNUSED_RESERVATION_TIMEOUT: Duration = Duration::from_millis(50
 pub(crate) struct HandoffRequirements {
     pub(crate) ttl: Duration,
     pub(crate) lock_delay: Duration,
+    /// The hash of the call's own label, which would stay in the record. Zero if the label is the key's template.
+    pub(crate) label: u32,
+}
+
+impl HandoffRequirements {
+    pub(crate) fn new(ttl: Duration, lock_delay: Duration, holder: &Holder, name: &Locked) -> Self {
+        let label = if holder.label == name.template() {
+            0
+        } else {
+            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&holder.label);
+            u32::try_from(hash >> 32).unwrap_or_default()
+        };
+        Self { ttl, lock_delay, label }
+    }
 }
 
 /// Why a key is unavailable.
