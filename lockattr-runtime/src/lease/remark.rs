@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::mem::replace;
+use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -44,8 +45,9 @@ struct Details {
     remark: Option<Remark>,
     blocking_run: Option<BlockingRun>,
     max_poll_interval: Option<Duration>,
-    /// Outlasts the other fields, which each try resets.
+    /// This field and the next outlast the others, which each try resets.
     last_conflict: Option<Moment>,
+    other_permits: Option<NonZeroU32>,
 }
 
 /// Holds the latest remark that a store has attached to a `Lease`. Clones of the lease share the same remark.
@@ -101,6 +103,15 @@ impl Lease {
 
     pub(crate) fn take_remark_and_blocking_run(&self) -> (Option<Remark>, Option<BlockingRun>) {
         self.remarks.replace(None, None)
+    }
+
+    /// Records that the key's holders began with another permit count than this request's.
+    pub(crate) fn record_other_permits(&self, permits: NonZeroU32) {
+        self.remarks.lock().other_permits = Some(permits);
+    }
+
+    pub(crate) fn take_other_permits(&self) -> Option<NonZeroU32> {
+        self.remarks.lock().other_permits.take()
     }
 
     pub(crate) fn record_conflict(&self) {

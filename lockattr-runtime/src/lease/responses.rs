@@ -41,7 +41,8 @@ pub enum Acquired {
         /// Whether the owner was added to the store's wait queue.
         queued: bool,
     },
-    /// The key is shared in an incompatible mode: readers versus permits, or a different permit count.
+    /// The key is shared in an incompatible mode: readers versus permits. A store that cannot apply each
+    /// caller's own permit count may also return it for a different count.
     OtherMode {
         /// The mode of the current holders.
         mode: Mode,

@@ -129,6 +129,18 @@ pub(crate) fn log_call_skipped_for_self_deadlock(error: &LockError) {
     warn!(template, error = %error, "skipped because the caller already holds the lock");
 }
 
+/// A call with `permits` has found a semaphore whose holders began with the count `stored`.
+pub(crate) fn warn_of_other_permits(locked: &Locked, call_site: &Location<'_>, permits: u32, stored: u32) {
+    warn!(
+        template = locked.template(),
+        %call_site,
+        permits,
+        stored,
+        "the permit counts of this key differ, and each caller applies its own; unless the semaphore is being resized, \
+         use the same count everywhere"
+    );
+}
+
 /// Two bodies have reentered one lock side by side, so nothing keeps them from overlapping.
 pub(crate) fn warn_of_concurrent_reentry(locked: &Locked, call_site: &Location<'_>) {
     warn!(

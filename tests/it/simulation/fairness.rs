@@ -178,7 +178,10 @@ async fn past_contention_does_not_serialize_a_semaphore() {
     }
     let waiter = tokio::spawn(request(20));
     sleep(MS * 100).await;
-    assert!(matches!(request(4).await, Err(lockattr::LockError::InvalidOptions { .. })));
+    assert!(matches!(
+        locker.lock("k").read(true).wait(SECOND * 5).acquire().await,
+        Err(lockattr::LockError::InvalidOptions { .. })
+    ));
     drop(guards);
     drop(waiter.await.unwrap().unwrap());
     sleep(MS * 100).await;

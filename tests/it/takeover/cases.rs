@@ -91,9 +91,9 @@ pub(super) async fn only_a_dead_holders_permit_returns(Fixture { settings, .. }:
 pub(super) async fn only_a_live_holder_causes_a_mode_conflict(Fixture { settings, .. }: &Fixture) {
     for wait in [Wait::AtMost(Duration::ZERO), Wait::Forever] {
         let mut holder = Holder::start(settings, &[Call::Permit]).await;
-        let request = Call::Permit.request(&settings.connect().await).permits(3).wait(wait);
+        let request = Call::Reader.request(&settings.connect().await).wait(wait);
         let error = before_expiry(request.clone().acquire()).await.unwrap_err();
-        assert!(error.to_string().contains("use the same mode and permit count"), "{error}");
+        assert!(error.to_string().contains("use the same mode"), "{error}");
         holder.kill();
         before_expiry(request.acquire()).await.unwrap().release().await.unwrap();
     }

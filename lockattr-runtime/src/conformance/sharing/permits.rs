@@ -62,17 +62,28 @@ pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(bench
     assert!(waited >= keep * 49 / 50, "free after {waited:?} of {keep:?}");
 }
 
+/// Readers are refused. A store may refuse another count too, but if it admits that, it applies the caller's own.
 pub(in crate::conformance) async fn another_number_of_permits_is_refused<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let three = permits(&bench.lease("k"), 3);
-    must_acquire(store, &three).await;
-    for other in [permits(&three, 4), reader(&three)] {
-        let response = store.acquire(&other).await.unwrap();
-        let Acquired::OtherMode { mode, .. } = response else { panic!("{response:?}") };
-        assert_eq!(mode, three.mode);
+    let two = permits(&bench.lease("k"), 2);
+    must_acquire(store, &two).await;
+    let response = store.acquire(&reader(&two)).await.unwrap();
+    assert!(matches!(response, Acquired::OtherMode { mode, .. } if mode == two.mode), "{response:?}");
+    let mut inside = vec![two.clone(), permits(&two, 3)];
+    match store.acquire(&inside[1]).await.unwrap() {
+        Acquired::OtherMode { mode, .. } => assert_eq!(mode, two.mode),
+        response => {
+            assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
+            assert_busy(store, &rival(&two)).await;
+            inside.push(permits(&two, 3));
+            must_acquire(store, &inside[2]).await;
+            assert_busy(store, &permits(&two, 3)).await;
+        }
     }
-    store.release(&three, None).await.unwrap();
-    must_acquire(store, &permits(&three, 4)).await;
+    for lease in &inside {
+        store.release(lease, None).await.unwrap();
+    }
+    must_acquire(store, &permits(&two, 4)).await;
 }
 
 pub(in crate::conformance) async fn permits_are_never_exceeded<S: Store>(bench: &Bench<S>) {

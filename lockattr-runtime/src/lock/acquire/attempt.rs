@@ -12,12 +12,14 @@ use super::rejection::Rejection;
 use super::request::LockRequest;
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark};
+use crate::lock::call_sites;
 use crate::lock::engine::inner::LockerInner;
 use crate::lock::state::queue::{BusyReason, LastResponse};
 use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout, slow_poll_interval};
 use crate::lock::waiting::{
     AttemptResponse, InFlightAttempt, NextPoll, PauseRule, WaitParams, WaitlistEntries,
 };
+use crate::observe;
 use crate::rt::future::BoxFuture;
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
@@ -128,6 +130,14 @@ impl AttemptHistory {
         }
         let (rejection_remark, run) = blocked_at.map(Lease::take_remark_and_blocking_run).unwrap_or_default();
         let remark = leases.iter().filter_map(Lease::take_remark).reduce(|first, _| first);
+        if let Mode::Permits(own) = request.mode
+            && let Some(other) = leases.iter().find_map(Lease::take_other_permits)
+        {
+            let site = request.call_site;
+            call_sites::warn_once(site, || {
+                observe::warn_of_other_permits(&request.key_names[0], site, own.get(), other.get())
+            });
+        }
         let silent_since = self.unresponsive_since.take();
         let outcome = match result.map(|result| result.map(|response| response.acquired)) {
             Some(Ok(AcquiredMany::Granted { tokens, remaining })) => {

@@ -52,7 +52,7 @@ impl Acquisition<'_> {
         self.attempts_after_takeover == 0 && takeover::has_any_release_ended_since(shared, sent)
     }
 
-    /// Takes over if a dead process shares the key in another mode, as after a restart with a new permit count. Returns
+    /// Takes over if a dead process shares the key in another mode, as after a restart with other options. Returns
     /// whether the mode conflict is cleared, so that the call makes another attempt.
     pub(super) async fn clear_mode_conflict_if_holder_is_dead(
         &mut self,

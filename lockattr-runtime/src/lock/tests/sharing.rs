@@ -159,16 +159,44 @@ async fn upgrading_a_read_lock_fails_with_would_deadlock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_different_permit_count_fails_immediately() {
+async fn a_reader_beside_permits_fails_immediately() {
     let (locker, _) = locker();
     let _three = locker.lock("k").permits(3).label("crawler").acquire().await.expect("it is free");
-    let error = locker.lock("k").permits(5).wait(Wait::Forever).acquire().await.expect_err("they differ");
+    let error = locker.lock("k").read(true).wait(Wait::Forever).acquire().await.expect_err("they differ");
     let text = error.to_string();
     assert!(matches!(error, LockError::InvalidOptions { .. }) && !error.is_busy());
-    for expected in ["permits = 5", "permits = 3", "crawler"] {
+    for expected in ["mode = read", "permits = 3", "crawler"] {
         assert!(text.contains(expected), "{text}");
     }
     assert_eq!(locker.held().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_caller_applies_its_own_permit_count_and_warns_once() {
+    let log = super::log::Log::default();
+    let _default = tracing::subscriber::set_default(log.clone());
+    let (locker, _) = locker();
+    let request = |permits| locker.lock("k").permits(permits).min_hold(10 * SECOND);
+    request(2).run(async |_| ()).await.unwrap();
+    let mut guards = vec![request(2).acquire().await.unwrap()];
+    assert!(request(2).acquire().await.unwrap_err().is_busy(), "the minimum hold does not count");
+    for _ in 0..2 {
+        guards.push(request(4).acquire().await.unwrap());
+    }
+    assert!(request(4).acquire().await.unwrap_err().is_busy());
+    let stored = async || match locker.inspect("k").await.unwrap().unwrap().state {
+        RecordState::Shared { mode: crate::lease::Mode::Permits(permits), .. } => permits.get(),
+        state => panic!("{state:?}"),
+    };
+    assert_eq!(stored().await, 2);
+    assert_eq!(log.text().matches("permit counts of this key differ").count(), 1, "{}", log.text());
+    let started = tokio::time::Instant::now();
+    guards.push(request(4).wait(Wait::Forever).acquire().await.unwrap());
+    assert_eq!(started.elapsed().as_secs(), 10);
+    guards.clear();
+    tokio::time::sleep(11 * SECOND).await;
+    let _guard = request(4).acquire().await.unwrap();
+    assert_eq!(stored().await, 4);
 }
 
 #[tokio::test(start_paused = true)]

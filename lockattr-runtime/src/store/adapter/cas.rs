@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::key_mutexes::KeyMutexes;
 use crate::error::StoreError;
-use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Owner, Released, Renewed};
+use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Released, Renewed};
 use crate::rt::keeper::Keeper;
 use crate::store::contract::{Store, store};
 use crate::store::dispatch::{self, Priority};
@@ -77,7 +77,7 @@ impl Edits {
         self,
         snapshot: &'a Snapshot<V>,
         after: &'a RecordData,
-        member: Option<Owner>,
+        member: Option<&Lease>,
         tries: usize,
     ) -> Option<Edit<'a>> {
         let edit = || Edit::between(&snapshot.record, after, member, snapshot.at.now);

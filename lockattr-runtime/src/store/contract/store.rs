@@ -131,7 +131,8 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// In a shared [mode](crate::lease::Mode), each holder has its own lease, and these rules apply to each.
     /// An exclusive request treats them as one lease with the latest expiry. Return [`Acquired::OtherMode`]
-    /// for an incompatible shared mode. Once a [waiting](crate::lease::Lease::waits) exclusive request finds
+    /// for readers beside permits. Admit a permit holder while the key has fewer holders than that request's count.
+    /// Once a [waiting](crate::lease::Lease::waits) exclusive request finds
     /// the key shared, admit no new holders until it is granted or has not been repeated for a few seconds.
     ///
     /// Use [`Lease::remark`] to report whose lease was taken over, or who used a window.

@@ -39,6 +39,7 @@ impl<S: Store> Clients<'_, S> {
         self.the_last_release_frees_the_record().await;
         self.a_join_gets_the_last_permit().await;
         self.a_join_does_not_exceed_the_permits().await;
+        self.a_join_applies_its_own_permit_count().await;
     }
 
     async fn a_forced_release_stops_a_renewal(&self) {
@@ -50,6 +51,15 @@ impl<S: Store> Clients<'_, S> {
         };
         assert_eq!(self.delay(Request::Renew, &own, force).await, "Lost");
         self.assert_free(&own.key).await;
+    }
+
+    async fn a_join_applies_its_own_permit_count(&self) {
+        for (key, stored, own, expected) in [("shrunk", 5, 3, "Taken"), ("grown", 2, 4, "Granted")] {
+            let [first, _] = self.start_group(key, permits(stored)).await;
+            let other = lease(&first.key, 2, permits(5));
+            let own = lease(&first.key, 3, permits(own));
+            assert_eq!(self.delay(Request::Acquire, &own, self.acquire(&other)).await, expected);
+        }
     }
 
     async fn a_writer_stops_a_join(&self) {

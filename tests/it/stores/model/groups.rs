@@ -115,7 +115,7 @@ impl Model {
             let occupied: Vec<_> = left.into_iter().filter(|left| *left > 0).collect();
             let held =
                 |left| Acquired::Taken { remaining: ms(left), holder: group.any_holder(), queued: false };
-            if !occupied.is_empty() && group.mode != mode {
+            if !occupied.is_empty() && (group.mode == Mode::Shared) != (mode == Mode::Shared) {
                 return Acquired::OtherMode { mode: group.mode, holder: group.any_holder() };
             }
             if group.blocked_until > now {
@@ -138,9 +138,11 @@ impl Model {
             slots: Vec::new(),
             former_owners: BTreeSet::new(),
         });
-        group.mode = mode;
         let (expired, mut staying): (Vec<_>, Vec<_>) =
             group.slots.into_iter().partition(|slot| slot.free_at(request.lock_delay) <= now);
+        if staying.is_empty() {
+            group.mode = mode;
+        }
         group.former_owners.extend(expired.into_iter().filter_map(|slot| slot.owner));
         staying.push(Slot {
             owner: Some(request.owner),

@@ -175,7 +175,7 @@ impl KeyQueue {
     }
 
     /// Whether a call in `mode` cannot get the key by `deadline`, because the window is used or the front shares the key
-    /// in another mode.
+    /// in another mode. With another permit count, it may not need to wait at all.
     pub(super) fn would_store_reject(&self, mode: Mode, deadline: Moment) -> bool {
         let is_window_used = matches!(&self.response,
             LastResponse::Busy(BusyReason { window: Some(window), .. }) if deadline < window.ends_at);

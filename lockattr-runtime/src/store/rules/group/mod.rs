@@ -126,8 +126,10 @@ impl Group {
         let blocked_for = self.members.iter().map(|member| member.remaining_blocking_time(lease, now));
         let in_use: Vec<_> = blocked_for.filter(|left| !left.is_zero()).collect();
         let holder = self.first_holder();
-        if !in_use.is_empty() && self.mode != lease.mode {
-            return Some(Acquired::OtherMode { mode: self.mode, holder });
+        match (self.mode, lease.mode) {
+            (stored, asked) if stored == asked || in_use.is_empty() => {}
+            (Mode::Permits(stored), Mode::Permits(_)) => lease.record_other_permits(stored),
+            (mode, _) => return Some(Acquired::OtherMode { mode, holder }),
         }
         let reservation = now.until(self.reserved_until);
         // A waiting writer blocks new members. Ignore a reservation that is longer than any writer can make: it dates
@@ -145,11 +147,14 @@ impl Group {
 
     /// Adds `lease` as a member, and removes the members whose leases have expired and whose lock delay has passed.
     pub(super) fn add_member_and_prune_expired(&mut self, lease: &Lease, token: u64, now: Moment) {
-        self.mode = lease.mode;
         let is_expired = |member: &Member| member.remaining_blocking_time(lease, now).is_zero();
         let (expired, staying) =
             std::mem::take(&mut self.members).into_iter().partition::<Vec<_>, _>(is_expired);
         self.members = staying;
+        // Earlier releases refuse to join a group with another permit count, so it changes only when the group empties.
+        if self.members.is_empty() {
+            self.mode = lease.mode;
+        }
         expired.iter().filter_map(|member| member.owner).for_each(|owner| self.add_former_member(owner));
         self.members.push(Member {
             owner: Some(lease.owner),
@@ -295,13 +300,14 @@ fn group_if_member_left(before: &Holder, after: &Holder) -> Option<Group> {
     (before.members.len() > after.members.len()).then_some(after)
 }
 
-/// Whether a permit can be granted now.
+/// Whether a caller whose count is `permits` can be granted one now.
 #[cfg(any(test, feature = "sqlite-system"))]
-pub(crate) fn has_free_permit(record: &RecordData, now: Moment) -> bool {
+pub(crate) fn has_free_permit(record: &RecordData, permits: u32, now: Moment) -> bool {
     Group::from_record(record, now).is_some_and(|group| {
         let in_use = group.members.iter().filter(|member| member.expires > now).count();
-        let Mode::Permits(permits) = group.mode else { return false };
-        now >= group.reserved_until && in_use < usize::try_from(permits.get()).unwrap_or(usize::MAX)
+        group.mode != Mode::Shared
+            && now >= group.reserved_until
+            && in_use < usize::try_from(permits).unwrap_or(usize::MAX)
     })
 }
 

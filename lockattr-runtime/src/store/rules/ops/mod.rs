@@ -26,7 +26,7 @@ use super::clock::ClockReading;
 use super::group;
 use super::record_data::{MAX_TOKEN, RecordData};
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode, Owner, Released, Remark, Renewed, Turn};
+use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode, Released, Remark, Renewed, Turn};
 
 /// An event that the store publishes to its watches after writing the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,9 +64,9 @@ pub(crate) trait Rule: Copy + Send + Sync {
         ResponseDependsOn::Record
     }
 
-    /// The owner whose lease the request grants or renews.
-    fn member(self) -> Option<Owner> {
-        None
+    /// The lease that the request grants or renews.
+    fn member(&self) -> Option<&Lease> {
+        self.lease()
     }
 
     fn lease(&self) -> Option<&Lease> {
@@ -136,10 +136,6 @@ impl Rule for Acquire<'_> {
         } else {
             ResponseDependsOn::Record
         }
-    }
-
-    fn member(self) -> Option<Owner> {
-        Some(self.0.owner)
     }
 
     fn lease(&self) -> Option<&Lease> {
@@ -250,10 +246,6 @@ impl Rule for Renew<'_> {
         if *response == Renewed::Lost { ResponseDependsOn::Record } else { ResponseDependsOn::Clock }
     }
 
-    fn member(self) -> Option<Owner> {
-        Some(self.0.owner)
-    }
-
     fn lease(&self) -> Option<&Lease> {
         Some(self.0)
     }
@@ -302,6 +294,10 @@ impl Rule for Release<'_> {
         } else {
             ResponseDependsOn::NoPendingWrite
         }
+    }
+
+    fn member(&self) -> Option<&Lease> {
+        None
     }
 
     fn lease(&self) -> Option<&Lease> {

@@ -45,10 +45,10 @@ impl SqlStore<Postgres> {
             let mut text = begin_sql_for_current_priority();
             let mut joins = Vec::new();
             for (row, n) in changed.into_iter().enumerate() {
-                let Lease { key, owner, .. } = &leases[n];
+                let key = &leases[n].key;
                 let notifies =
                     self.state.notifies_on_release && events.contains(&WatchEvent::Freed(Arc::clone(key)));
-                let write = match self.edits().plan(&snapshots[n], &records[n], Some(*owner), tries) {
+                let write = match self.edits().plan(&snapshots[n], &records[n], Some(&leases[n]), tries) {
                     Some(edit) => {
                         joins.extend(edit.joiner.map(|joiner| (row, n, joiner.tokens)));
                         edit_group_sql(&self.table, key, &edit, notifies)

@@ -124,20 +124,21 @@ impl SharedStoreState {
     /// Never reopens the file: a store that only listens must not recreate a deleted database.
     pub(super) async fn filter_available_keys(
         &self,
-        keys: Vec<(Arc<str>, bool)>,
+        keys: Vec<(Arc<str>, u32)>,
     ) -> Result<Vec<Arc<str>>, StoreError> {
         let mut slot = self.with_queue_timeout(self.handle.lock()).await?;
         let Some(mut handle) = slot.take_if(|handle| self.file.is_same_file_as(handle)) else {
             return Err(StoreError::refused("the database connection is closed"));
         };
         let mut free = Vec::new();
-        for (key, permit) in keys {
+        for (key, permits) in keys {
             let mut is_free = records::is_released(&mut handle.sqlite, &key).await?;
-            if permit && !is_free {
+            if permits > 0 && !is_free {
                 let row = records::read_row_without_write_lock(&mut handle.sqlite, &key).await?;
                 let clock = self.read_boot_clock();
                 let entries = row.decode_records(&clock)?;
-                is_free = entries.values().any(|entry| group::has_free_permit(entry, clock.time.now));
+                is_free =
+                    entries.values().any(|entry| group::has_free_permit(entry, permits, clock.time.now));
             }
             if is_free {
                 free.push(key);

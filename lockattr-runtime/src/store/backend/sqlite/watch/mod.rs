@@ -33,21 +33,21 @@ pub(super) struct WatchedKeys(Mutex<RotatingKeySets>);
 
 #[derive(Debug, Default)]
 struct RotatingKeySets {
-    /// The keys added since `rotated_at`. A key's value is `true` if one of its waiters needs only a free permit,
-    /// rather than a release of the whole key.
-    current: HashMap<Arc<str>, bool>,
-    previous: HashMap<Arc<str>, bool>,
+    /// The keys added since `rotated_at`, each with the largest permit count of its waiters. That is zero if they all
+    /// need a release of the whole key.
+    current: HashMap<Arc<str>, u32>,
+    previous: HashMap<Arc<str>, u32>,
     rotated_at: Moment,
 }
 
 impl WatchedKeys {
     pub(super) fn insert(&self, lease: &Lease) {
-        let permit = matches!(lease.mode, Mode::Permits(_));
+        let permits = if let Mode::Permits(permits) = lease.mode { permits.get() } else { 0 };
         let mut generations = self.lock_and_evict_expired();
         match generations.current.get_mut(&lease.key) {
-            Some(known) => *known |= permit,
+            Some(known) => *known = permits.max(*known),
             None => {
-                generations.current.insert(Arc::clone(&lease.key), permit);
+                generations.current.insert(Arc::clone(&lease.key), permits);
             }
         }
     }
@@ -58,11 +58,12 @@ impl WatchedKeys {
         generations.previous.remove(key);
     }
 
-    fn keys_with_has_permit_waiter_flags(&self) -> Vec<(Arc<str>, bool)> {
+    fn keys_with_permits(&self) -> Vec<(Arc<str>, u32)> {
         let generations = self.lock_and_evict_expired();
         let mut all = generations.previous.clone();
-        for (key, permit) in &generations.current {
-            *all.entry(Arc::clone(key)).or_default() |= permit;
+        for (key, &permits) in &generations.current {
+            let known = all.entry(Arc::clone(key)).or_default();
+            *known = permits.max(*known);
         }
         all.into_iter().collect()
     }
@@ -98,7 +99,7 @@ pub(super) async fn send_wakeups_until_error(
         if !notifier.watches_current_file() {
             return StoreError::refused("the database file was replaced or deleted");
         }
-        let watched = connection.watched_keys.keys_with_has_permit_waiter_flags();
+        let watched = connection.watched_keys.keys_with_permits();
         if !is_notified || watched.is_empty() {
             continue;
         }
@@ -136,10 +137,10 @@ mod tests {
         age(WATCH_TTL);
         watched.insert(&Lease { mode: Mode::Permits(NonZeroU32::MIN), ..lease("other") });
         watched.insert(&lease("other"));
-        assert_eq!(watched.keys_with_has_permit_waiter_flags().len(), 2);
+        assert_eq!(watched.keys_with_permits().len(), 2);
         age(WATCH_TTL);
-        assert_eq!(watched.keys_with_has_permit_waiter_flags(), [(Arc::from("other"), true)]);
+        assert_eq!(watched.keys_with_permits(), [(Arc::from("other"), 1)]);
         age(WATCH_TTL * 3);
-        assert!(watched.keys_with_has_permit_waiter_flags().is_empty());
+        assert!(watched.keys_with_permits().is_empty());
     }
 }

@@ -12,7 +12,7 @@ mod tests;
 use std::collections::HashSet;
 
 use super::{Group, MAX_FORMER_MEMBERS, encoding};
-use crate::lease::{Mode, Owner};
+use crate::lease::{Lease, Mode, Owner};
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
@@ -25,7 +25,7 @@ pub(crate) const MAX_FORMER_BYTES: usize = MAX_FORMER_MEMBERS * 33;
 /// 2. The label begins with `head`, so the mode is the same, and no writer has reserved the key since.
 /// 3. Every line in `removed` is there, so no such member has renewed, left or been pruned since.
 /// 4. The joiner is neither a member nor a former one, and its tokens do not exceed `MAX_TOKEN`.
-/// 5. Between one and `limit` members remain. Only a compare-and-swap frees a record.
+/// 5. Between one and `limit` members remain, which is the joiner's own permit count. Only a compare-and-swap frees a record.
 ///
 /// The record's expiry and TTL become the greatest of its members'.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl<'a> Edit<'a> {
     pub(crate) fn between(
         before: &'a RecordData,
         after: &'a RecordData,
-        member: Option<Owner>,
+        member: Option<&Lease>,
         now: Moment,
     ) -> Option<Self> {
         let owner = before.owner.filter(|_| before.owner == after.owner)?;
@@ -69,7 +69,8 @@ impl<'a> Edit<'a> {
         }
         let old = Group::from_record(before, now)?;
         let new = Group::from_record(after, now).filter(|new| new.mode == old.mode)?;
-        let member = member.map(encoding::encode_owner);
+        let mode = member.map(|lease| lease.mode);
+        let member = member.map(|lease| encoding::encode_owner(lease.owner));
         let lines = |record: &'a RecordData| record.holder.label.split('\n').skip(1);
         let changed = |record, other| {
             let other: HashSet<_> = lines(other).collect();
@@ -92,7 +93,7 @@ impl<'a> Edit<'a> {
             let (owner, line) = edit.added.pop()?.split_once(' ')?;
             let tokens = after.token - new.members.last()?.token + 1;
             edit.joiner = Some(Joiner { owner, tokens, rest: line.split_once(' ')?.1 });
-            if let Mode::Permits(permits) = new.mode {
+            if let Mode::Permits(permits) = mode? {
                 edit.limit = permits.get();
             }
         }

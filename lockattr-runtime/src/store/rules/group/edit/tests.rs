@@ -94,7 +94,7 @@ impl Pending {
         if after == self.snapshot && !response.starts_with("Granted") && !response.starts_with("Renewed") {
             return Outcome::Other;
         }
-        let edit = Edit::between(&self.snapshot, &after, Some(self.lease.owner), self.at.now);
+        let edit = Edit::between(&self.snapshot, &after, Some(&self.lease), self.at.now);
         let Some(edit) = edit.filter(|_| uses_edits) else {
             if *record == self.snapshot {
                 *record = after;
@@ -240,8 +240,7 @@ fn a_join_and_a_release_change_the_members_but_a_renewal_does_not() {
         let pending =
             Pending { lease: lease(1, Mode::Shared), request, snapshot: record.clone(), at: at(seconds) };
         pending.step(&mut record);
-        let edit =
-            Edit::between(&pending.snapshot, &record, Some(pending.lease.owner), pending.at.now).unwrap();
+        let edit = Edit::between(&pending.snapshot, &record, Some(&pending.lease), pending.at.now).unwrap();
         assert_eq!(edit.changes_members(), changes, "{request:?}");
     }
     let owners = crate::store::rules::group::owners(&record, at(1).now);

@@ -139,9 +139,12 @@ fn a_rejected_multi_key_request_releases_its_earlier_membership() {
 #[test]
 fn a_permit_is_available_unless_all_are_held_or_a_writer_waits() {
     let mut record = held_by(&[&permit(), &permit()]);
-    assert!(!group::has_free_permit(&record, at(9).now) && group::has_free_permit(&record, at(10).now));
+    assert!(!group::has_free_permit(&record, 2, at(9).now) && group::has_free_permit(&record, 2, at(10).now));
+    assert!(group::has_free_permit(&record, 3, at(9).now));
     expect_held(&mut record, &writer(), at(10));
-    assert!(!group::has_free_permit(&record, at(11).now) && group::has_free_permit(&record, at(12).now));
+    assert!(
+        !group::has_free_permit(&record, 2, at(11).now) && group::has_free_permit(&record, 2, at(12).now)
+    );
 }
 
 #[test]
