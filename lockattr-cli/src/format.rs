@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anstyle::Style;
-use lockattr::lease::{Holder, LastRun, Mode, Record, RecordState, RunOutcome, Waiters};
+use lockattr::lease::{Holder, LastRun, Mode, Record, RecordState, RunOutcome, Share, Waiters};
 use serde_json::{Value, json};
 
 pub(crate) const BOLD: Style = Style::new().bold();
@@ -100,6 +100,15 @@ pub(crate) fn holders(state: &RecordState) -> Vec<&Holder> {
     }
 }
 
+/// Like [`holders`], with the token and age of each, if the store reports them.
+pub(crate) fn holders_with_shares(record: &Record) -> impl Iterator<Item = (&Holder, Option<Share>)> {
+    let exclusive = time_since_acquired(&record.state).map(|age| Share::new(record.token, age));
+    holders(&record.state)
+        .into_iter()
+        .enumerate()
+        .map(move |(index, holder)| (holder, record.shares.get(index).copied().or(exclusive)))
+}
+
 /// How long until the key is free if nothing is renewed.
 pub(crate) fn remaining_ttl_or_min_hold(state: &RecordState) -> Option<Duration> {
     match state {
@@ -139,10 +148,16 @@ pub(crate) fn record_json(record: &Record) -> Value {
         RecordState::Kept { .. } => "kept",
         _ => "other",
     };
+    let holder_list = holders_with_shares(record).map(|(holder, share)| {
+        let mut json = holder_json(holder);
+        json["held_ms"] = share.map(|share| duration_to_json_millis(share.age)).into();
+        json["token"] = share.map(|share| share.token.get()).into();
+        json
+    });
     json!({
         "key": *record.key,
         "state": state,
-        "holders": holders(&record.state).into_iter().map(holder_json).collect::<Vec<_>>(),
+        "holders": holder_list.collect::<Value>(),
         "permits": total_permits(&record.state),
         "held_ms": time_since_acquired(&record.state).map(duration_to_json_millis),
         "expires_in_ms": remaining_ttl_or_min_hold(&record.state).map(duration_to_json_millis),

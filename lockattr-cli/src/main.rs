@@ -71,7 +71,13 @@ async fn run_subcommand(arguments: Arguments) -> ExitCode {
         Command::List { beginning, waiting: true, .. } => admin::list_waiting(&store, &beginning, json).await,
         Command::List { beginning, recent, .. } => admin::list(&store, &beginning, recent, json).await,
         Command::Show { key, succeeded_within } => admin::show(&store, &key, succeeded_within, json).await,
-        Command::Break { key, token } => admin::force_release(&store, &key, token, json).await,
+        Command::Break { key, token: Some(token), .. } => {
+            admin::force_release(&store, &key, token, json).await
+        }
+        Command::Break { key, holder, .. } => {
+            admin::force_release_holder(&store, &key, holder.expect("clap requires one of the two"), json)
+                .await
+        }
         Command::Reopen { key } => admin::reopen(&store, &key, json).await,
         Command::Doctor => admin::doctor(&store, json).await,
         Command::Migrate { print } => admin::migrate(&store, print).await,

@@ -23,7 +23,7 @@ use crate::args::StoreArguments;
 use crate::exit::{BUSY, CommandOutput, Failure, print_stderr};
 use crate::format::{
     BOLD, describe_holder, duration_to_json_millis, format_rounded_duration, holder_json, holders,
-    remaining_ttl_or_min_hold, shell_quote, styled,
+    holders_with_shares, remaining_ttl_or_min_hold, shell_quote, styled,
 };
 use crate::store::{describe_store, open_existing};
 use crate::store_url::redact_and_escape_key;
@@ -91,6 +91,46 @@ pub(crate) async fn force_release(
         )
     };
     Ok(CommandOutput { text, code })
+}
+
+/// Ends the one holder of `key` that has `token`.
+pub(crate) async fn force_release_holder(
+    store: &StoreArguments,
+    key: &str,
+    token: FencingToken,
+    json: bool,
+) -> Result<CommandOutput, Failure> {
+    let locker = open_existing(store).await?;
+    let before = locker.inspect(key).await?;
+    let is_released = locker.force_release_holder(key, token).await? == Forced::Released;
+    let before = before.filter(|_| is_released);
+    let mut ended = before.iter().flat_map(holders_with_shares);
+    let ended =
+        ended.find(|(_, share)| share.is_some_and(|share| share.token == token)).map(|(holder, _)| holder);
+    let left =
+        before.as_ref().and_then(|record| remaining_ttl_or_min_hold(&record.state)).unwrap_or_default();
+    let key = redact_and_escape_key(key);
+    let text = if json {
+        let holder_list = Vec::from_iter(ended.map(holder_json));
+        json!({ "ended": is_released, "holders": holder_list, "may_run_ms": duration_to_json_millis(left) })
+            .to_string()
+    } else if is_released {
+        format!(
+            "Ended only the lease of {}.\nIt will detect the loss within {}, but may keep running. Stop that process if \
+             the work must not overlap.",
+            ended.map_or("an expired holder".to_owned(), |holder| describe_holder(holder, &key)),
+            format_rounded_duration(left)
+        )
+    } else {
+        warn_if_default_store(store, &locker, json);
+        format!(
+            "Nothing was released: {} has no holder with token {token} in {}.\nRun `lockattr show {}` for its holders.",
+            styled(BOLD, &key),
+            describe_store(&locker),
+            shell_quote(&key)
+        )
+    };
+    Ok(CommandOutput { text, code: if is_released { 0 } else { BUSY } })
 }
 
 /// Reopens the `--once-per` window of `key`.

@@ -131,8 +131,12 @@ fn held_or_reserved_lines(found: &Record) -> Vec<String> {
     } else {
         lines.push(format!("{name} is held."));
     }
-    for by in holders(&found.state) {
-        lines.push(field_line("holder", &describe_holder(by, &by.label)));
+    for (index, by) in holders(&found.state).into_iter().enumerate() {
+        let share = found
+            .shares
+            .get(index)
+            .map(|share| format!(", for {}, token {}", format_rounded_duration(share.age), share.token));
+        lines.push(field_line("holder", &(describe_holder(by, &by.label) + &share.unwrap_or_default())));
         if !by.label.is_empty() && *by.label != *found.key {
             lines.push(field_line("label", &escape_control_chars(&by.label)));
         }
@@ -152,10 +156,13 @@ fn held_or_reserved_lines(found: &Record) -> Vec<String> {
     }
     lines.extend(waiter_lines(found));
     lines.push(field_line("token", &found.token.to_string()));
-    lines.push(field_line(
-        "to break",
-        &format!("lockattr break {} --token {}", shell_quote(&found.key), found.token),
-    ));
+    let command = format!("lockattr break {}", shell_quote(&found.key));
+    if let RecordState::Shared { .. } = found.state {
+        lines.push(field_line("end one", &format!("{command} --holder TOKEN")));
+        lines.push(field_line("end all", &format!("{command} --token {}", found.token)));
+    } else {
+        lines.push(field_line("to break", &format!("{command} --token {}", found.token)));
+    }
     lines
 }
 

@@ -173,12 +173,17 @@ pub(crate) enum Command {
         succeeded_within: Option<Duration>,
     },
     /// Force-release a lock held by another process
+    #[command(group(ArgGroup::new("lease").required(true).args(["token", "holder"])))]
     Break {
         /// Lock key, in full or as printed by `list`
         key: String,
-        /// Fencing token from `list` or `show`. The lock is only released if the token still matches
+        /// Fencing token from `list` or `show`. The lock is only released if the token still matches. This ends all
+        /// holders of a key with readers or permits
         #[arg(long, value_name = "N")]
-        token: FencingToken,
+        token: Option<FencingToken>,
+        /// End only the holder that has this token in `show`
+        #[arg(long, value_name = "N")]
+        holder: Option<FencingToken>,
     },
     /// Let a --once-per job run again in the current window
     Reopen {

@@ -19,6 +19,7 @@ mod last_run;
 mod libpq;
 mod library_interop;
 mod loss;
+mod on_call;
 mod once_per;
 mod operators;
 mod process_groups;

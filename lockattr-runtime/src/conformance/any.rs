@@ -44,7 +44,8 @@ impl fmt::Debug for AnyStore {
 #[deny(clippy::missing_trait_methods, reason = "a method that is missing here would test the default")]
 impl Store for AnyStore {
     crate::__forward_store!(0: name location default_prefix ttl_range supports offsets_windows
-            supports_rerun_failed keeps_late_success retention has_waitlist waitlist watch audit waiters);
+            supports_rerun_failed keeps_late_success retention has_waitlist waitlist watch audit waiters
+            force_release_holder);
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let response = self.0.acquire(lease).await;

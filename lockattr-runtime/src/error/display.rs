@@ -110,6 +110,7 @@ pub(super) fn held_for_clause(held_for: Duration) -> String {
 /// The feature name in the `Unsupported` error of a store that cannot list free keys.
 pub(crate) const LIST_RECENT_RUNS_FEATURE_NAME: &str = "listing recent runs";
 pub(crate) const LIST_WAITERS_FEATURE_NAME: &str = "counting waiters";
+pub(crate) const END_HOLDER_FEATURE_NAME: &str = "ending one of several holders";
 
 pub(super) fn unsupported_message(locked: &Locked, feature: &str, store: &str) -> String {
     let (verb, remedy) = match feature {
@@ -118,6 +119,7 @@ pub(super) fn unsupported_message(locked: &Locked, feature: &str, store: &str) -
         LIST_WAITERS_FEATURE_NAME => {
             ("listed", "log the keys of slow calls with `Locker::log_contended_keys`")
         }
+        END_HOLDER_FEATURE_NAME => ("released", "stop that holder's process instead"),
         _ => ("locked", "use a store that does"),
     };
     format!("{locked} cannot be {verb}: the {store} store does not support {feature}; {remedy}")

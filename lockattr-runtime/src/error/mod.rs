@@ -21,7 +21,8 @@ use std::time::Duration;
 #[cfg(feature = "cron")]
 pub(crate) use self::display::format_duration;
 pub(crate) use self::display::{
-    LIST_RECENT_RUNS_FEATURE_NAME, LIST_WAITERS_FEATURE_NAME, format_causes, format_chain,
+    END_HOLDER_FEATURE_NAME, LIST_RECENT_RUNS_FEATURE_NAME, LIST_WAITERS_FEATURE_NAME, format_causes,
+    format_chain,
 };
 pub use self::locked::Locked;
 pub use self::reasons::{LossCause, Step, UsedWindow};

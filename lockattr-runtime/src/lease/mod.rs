@@ -17,7 +17,7 @@ mod sanitize;
 mod token;
 mod waiting;
 pub use last_run::{LastRun, RunOutcome};
-pub use records::{Record, RecordState, Waiters};
+pub use records::{Record, RecordState, Share, Waiters};
 pub use remark::Remark;
 pub(crate) use remark::{BlockingRun, RemarkSlot};
 pub use responses::{Acquired, AcquiredMany, Forced, Released, Renewed, Reopened};

@@ -28,6 +28,26 @@ pub struct Record {
     pub last_run: Option<LastRun>,
     /// Who waits for the key. Only [`Locker::list_waiting`](crate::Locker::list_waiting) sets it.
     pub waiters: Option<Waiters>,
+    /// The lease of each holder in [`RecordState::Shared`], in the same order. Empty if the store does not report them.
+    pub shares: Vec<Share>,
+}
+
+/// The lease of one reader or permit holder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Share {
+    /// The holder's own fencing token, for [`Locker::force_release_holder`](crate::Locker::force_release_holder).
+    pub token: FencingToken,
+    /// The time since it was granted.
+    pub age: Duration,
+}
+
+impl Share {
+    /// Describes a lease.
+    #[must_use]
+    pub const fn new(token: FencingToken, age: Duration) -> Self {
+        Self { token, age }
+    }
 }
 
 /// The processes that wait for a key. A process counts once for each of its lockers, however many of its tasks wait.
@@ -55,7 +75,7 @@ impl Record {
     /// Creates a record.
     #[must_use]
     pub const fn new(key: Arc<str>, token: FencingToken, state: RecordState) -> Self {
-        Self { key, token, state, window_remaining: None, last_run: None, waiters: None }
+        Self { key, token, state, window_remaining: None, last_run: None, waiters: None, shares: Vec::new() }
     }
 }
 

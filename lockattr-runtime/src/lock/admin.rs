@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::engine::one_shot::{ADMIN_TIMEOUT, Retry};
 use super::locker::Locker;
 use crate::error::{
-    LIST_RECENT_RUNS_FEATURE_NAME, LIST_WAITERS_FEATURE_NAME, LockError, Locked, REOPEN_FEATURE_NAME, Step,
-    StoreError,
+    END_HOLDER_FEATURE_NAME, LIST_RECENT_RUNS_FEATURE_NAME, LIST_WAITERS_FEATURE_NAME, LockError, Locked,
+    REOPEN_FEATURE_NAME, Step, StoreError,
 };
 use crate::key;
 use crate::lease::{FencingToken, Forced, Record, RecordState, Reopened, Waiters};
@@ -161,7 +161,8 @@ impl Locker {
             .await
     }
 
-    /// Forcibly releases the lease on `key` that has `token`, whichever process holds it.
+    /// Forcibly releases the lease on `key` that has `token`, whichever process holds it. On a key with readers or permits,
+    /// this ends every holder's lease; [`force_release_holder`](Self::force_release_holder) ends one.
     ///
     /// **Make sure that the holder has stopped.** It keeps running until it detects the loss at its next
     /// renewal or, with renewal disabled, until its lease ends.
@@ -201,6 +202,33 @@ impl Locker {
             });
         }
         observe::log_force_release(key, token, self.shared.store.name(), holder.as_deref(), forced);
+        Ok(forced)
+    }
+
+    /// Like [`force_release`](Self::force_release), but ends only the holder that has `token`, however many others come
+    /// and go. [`Record::shares`] has the tokens of readers and permit holders.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`inspect`](Self::inspect). Also returns [`LockError::Unsupported`] if the store cannot end one of
+    /// several holders.
+    pub async fn force_release_holder(&self, key: &str, token: FencingToken) -> Result<Forced, LockError> {
+        let Some(record) = self.inspect(key).await? else { return Ok(Forced::Changed) };
+        let holder = match &record.state {
+            // The store compares the token, which a later group cannot have.
+            RecordState::Held { .. } if record.token == token => return self.force_release(key, token).await,
+            RecordState::Shared { holders, .. } => holders
+                .iter()
+                .zip(&record.shares)
+                .find(|(_, share)| share.token == token)
+                .map(|(holder, _)| &**holder),
+            _ => return Ok(Forced::Changed),
+        };
+        let stored = [&*self.prefix, &*record.key].concat();
+        let request = || self.shared.store.force_release_holder(&stored, token);
+        let forced = self.send_admin_request(key, Step::ForceRelease, request).await?;
+        let forced = forced.ok_or_else(|| self.unsupported(key, END_HOLDER_FEATURE_NAME))?;
+        observe::log_force_release(key, token, self.shared.store.name(), holder, forced);
         Ok(forced)
     }
 

@@ -56,6 +56,7 @@ pub(crate) mod mongodb;
 mod month;
 #[cfg(all(unix, feature = "mysql"))]
 pub(crate) mod mysql;
+mod on_call;
 #[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "redis"))]
 mod outages;
 #[cfg(all(

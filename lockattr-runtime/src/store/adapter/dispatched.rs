@@ -9,7 +9,7 @@ use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, R
 use crate::store::contract::Store;
 use crate::store::contract::store::release_one_by_one;
 use crate::store::dispatch::{Dispatcher, Priority};
-use crate::store::rules::ops::{ForceRelease, Reopen};
+use crate::store::rules::ops::{ForceRelease, ForceReleaseMember, Reopen};
 
 pub(crate) trait DispatchedStore: Store + Clone {
     fn cas_backend(&self) -> &impl CasBackend;
@@ -103,6 +103,18 @@ pub(crate) async fn force_release(
     let key: Arc<str> = key.into();
     run_as_operation(store, Priority::Other, |store| async move {
         cas::apply_rule(store.cas_backend(), &key, ForceRelease(&key, token)).await
+    })
+    .await
+}
+
+pub(crate) async fn force_release_holder(
+    store: &impl DispatchedStore,
+    key: &str,
+    token: FencingToken,
+) -> Result<Option<Forced>, StoreError> {
+    let key: Arc<str> = key.into();
+    run_as_operation(store, Priority::Other, |store| async move {
+        cas::apply_rule(store.cas_backend(), &key, ForceReleaseMember(&key, token)).await.map(Some)
     })
     .await
 }

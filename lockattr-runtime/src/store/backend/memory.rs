@@ -22,8 +22,8 @@ use crate::store::contract::{
 };
 use crate::store::rules::clock::{Clock, ClockReading};
 use crate::store::rules::ops::{
-    self, Acquire, AcquireOrEnqueue, ForceRelease, Release, Renew, Reopen, Rule, SuspendQueueGrants,
-    WatchEvent, step,
+    self, Acquire, AcquireOrEnqueue, ForceRelease, ForceReleaseMember, Release, Renew, Reopen, Rule,
+    SuspendQueueGrants, WatchEvent, step,
 };
 use crate::store::rules::record_data::RecordData;
 use crate::store::support::broadcast::Broadcast;
@@ -316,6 +316,15 @@ impl Store for MemoryStore {
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let key = Arc::from(key);
         self.apply_rule_and_notify(&key, ForceRelease(&key, token))
+    }
+
+    async fn force_release_holder(
+        &self,
+        key: &str,
+        token: FencingToken,
+    ) -> Result<Option<Forced>, StoreError> {
+        let key = Arc::from(key);
+        self.apply_rule_and_notify(&key, ForceReleaseMember(&key, token)).map(Some)
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {

@@ -222,6 +222,7 @@ impl ErasedStore for Arc<LazyStore> {
         force_release(key: &'a str, token: FencingToken) -> Forced;
         reopen(key: &'a str, token: FencingToken) -> Reopened;
         waiters(keys: &'a [Arc<str>]) -> Option<Vec<Waiters>>;
+        force_release_holder(key: &'a str, token: FencingToken) -> Option<Forced>;
         collect(retention: Duration, limit: usize) -> usize;
         audit() -> Audit;
         estimate_usage(prefix: &'a str) -> Option<Usage>;

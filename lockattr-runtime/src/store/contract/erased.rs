@@ -85,6 +85,11 @@ pub(crate) trait ErasedStore: Send + Sync {
     -> BoxFuture<'a, Result<Reopened, StoreError>>;
     fn waiters<'a>(&'a self, keys: &'a [Arc<str>])
     -> BoxFuture<'a, Result<Option<Vec<Waiters>>, StoreError>>;
+    fn force_release_holder<'a>(
+        &'a self,
+        key: &'a str,
+        token: FencingToken,
+    ) -> BoxFuture<'a, Result<Option<Forced>, StoreError>>;
     fn collect(&self, retention: Duration, limit: usize) -> BoxFuture<'_, Result<usize, StoreError>>;
     fn estimate_usage<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Option<Usage>, StoreError>>;
     fn watch(&self) -> Option<Watch>;
@@ -145,6 +150,7 @@ impl<S: Store> ErasedStore for Erased<S> {
         force_release(key: &'a str, token: FencingToken) -> Forced;
         reopen(key: &'a str, token: FencingToken) -> Reopened;
         waiters(keys: &'a [Arc<str>]) -> Option<Vec<Waiters>>;
+        force_release_holder(key: &'a str, token: FencingToken) -> Option<Forced>;
         collect(retention: Duration, limit: usize) -> usize;
         audit() -> Audit;
         estimate_usage(prefix: &'a str) -> Option<Usage>;

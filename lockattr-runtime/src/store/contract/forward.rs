@@ -8,7 +8,8 @@ macro_rules! __forward_store {
         $crate::__forward_store!($field: name location default_prefix ttl_range supports offsets_windows
             supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch
             acquire join waitlist renew release acquire_many release_many inspect list list_with_recent_runs
-            force_release reopen collect audit takeover_info close_idle_connections waiters estimate_usage);
+            force_release reopen collect audit takeover_info close_idle_connections waiters estimate_usage
+            force_release_holder);
     };
     ($field:tt: $($method:ident)+) => { $($crate::__forward_store!(@ $field $method);)+ };
     (@sync $field:tt $method:ident($($name:ident: $type:ty),*) -> $output:ty) => {
@@ -112,6 +113,10 @@ macro_rules! __forward_store {
     (@ $field:tt waiters) => {
         $crate::__forward_store!(@async $field waiters(keys: &[::std::sync::Arc<str>])
             -> ::std::option::Option<::std::vec::Vec<$crate::lease::Waiters>>);
+    };
+    (@ $field:tt force_release_holder) => {
+        $crate::__forward_store!(@async $field force_release_holder(key: &str, token: $crate::lease::FencingToken)
+            -> ::std::option::Option<$crate::lease::Forced>);
     };
     (@ $field:tt collect) => {
         $crate::__forward_store!(@async $field collect(retention: ::std::time::Duration, limit: usize) -> usize);

@@ -260,6 +260,16 @@ pub trait Store: Send + Sync + 'static {
         token: FencingToken,
     ) -> impl Future<Output = Result<Forced, StoreError>> + Send;
 
+    /// Ends the lease of the one reader or permit holder that was granted `token`, as if it had released the key without a
+    /// minimum hold. Returns `None` if the store cannot, which is the default. It must never end other leases.
+    fn force_release_holder(
+        &self,
+        _key: &str,
+        _token: FencingToken,
+    ) -> impl Future<Output = Result<Option<Forced>, StoreError>> + Send {
+        async { Ok(None) }
+    }
+
     /// Forgets when the key was last granted, so that `once_per` allows another grant in the current window.
     ///
     /// The key must be free and `token` must be the record's token, which then grows by one. A delayed duplicate of this

@@ -265,6 +265,19 @@ impl<S: Store> Store for FaultStore<S> {
         .await
     }
 
+    async fn force_release_holder(
+        &self,
+        key: &str,
+        token: FencingToken,
+    ) -> Result<Option<Forced>, StoreError> {
+        let key: Arc<str> = key.into();
+        self.send_with_fault(Verb::ForceRelease, move |inner| {
+            let key = Arc::clone(&key);
+            async move { inner.force_release_holder(&key, token).await }
+        })
+        .await
+    }
+
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
         let key: Arc<str> = key.into();
         self.send_with_fault(Verb::Reopen, move |inner| {

@@ -23,7 +23,7 @@ pub enum Verb {
     Inspect,
     /// `list` and `list_with_recent_runs`.
     List,
-    /// `force_release`.
+    /// `force_release` and `force_release_holder`.
     ForceRelease,
     /// `collect`.
     Collect,

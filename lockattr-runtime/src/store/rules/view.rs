@@ -13,7 +13,7 @@ impl RecordData {
         let remaining = self.remaining(now);
         if remaining.is_zero() {
             RecordState::Free
-        } else if let Some(state) = group::state(self, now) {
+        } else if let Some((state, _)) = group::state(self, now) {
             state
         } else if self.owner.is_some() {
             RecordState::Held { remaining, age: now.since(self.granted), holder: Arc::clone(&self.holder) }
@@ -25,6 +25,9 @@ impl RecordData {
     /// Converts to the public [`Record`].
     pub(crate) fn to_record(&self, key: Arc<str>, at: ClockReading) -> Record {
         let mut record = Record::new(key, FencingToken::new(self.token), self.state(at.now));
+        if let RecordState::Shared { .. } = record.state {
+            record.shares = group::state(self, at.now).map(|(_, shares)| shares).unwrap_or_default();
+        }
         record.last_run = self.last_run(at);
         // A zero `granted_wall` means that the window was reopened, which leaves a stale `window_end`.
         if record.state == RecordState::Free && !self.granted_wall.is_zero() {

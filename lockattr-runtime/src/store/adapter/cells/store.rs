@@ -313,6 +313,16 @@ impl<C: Cells> Store for CellStore<C> {
             .await
     }
 
+    async fn force_release_holder(
+        &self,
+        key: &str,
+        token: FencingToken,
+    ) -> Result<Option<Forced>, StoreError> {
+        self.inner
+            .retry_while_throttled(MAX_THROTTLED_TIME, || dispatched::force_release_holder(self, key, token))
+            .await
+    }
+
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
         self.inner.retry_while_throttled(MAX_THROTTLED_TIME, || dispatched::reopen(self, key, token)).await
     }

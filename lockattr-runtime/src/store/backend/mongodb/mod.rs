@@ -229,6 +229,14 @@ impl Store for MongoDbStore {
         self.release_with_election_retry(|| dispatched::force_release(self, key, token), reinterpret).await
     }
 
+    async fn force_release_holder(
+        &self,
+        key: &str,
+        token: FencingToken,
+    ) -> Result<Option<Forced>, StoreError> {
+        dispatched::force_release_holder(self, key, token).await
+    }
+
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
         dispatched::reopen(self, key, token).await
     }

@@ -46,7 +46,7 @@ use crate::store::adapter::cas;
 use crate::store::contract::{
     Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
 };
-use crate::store::rules::ops::Reopen;
+use crate::store::rules::ops::{ForceReleaseMember, Reopen};
 
 /// Stores locks in Redis 6 or later, or Valkey.
 ///
@@ -229,6 +229,16 @@ impl Store for RedisStore {
         token: FencingToken,
     ) -> impl Future<Output = Result<Forced, StoreError>> + Send {
         locks::force_release(&self.0, key, token)
+    }
+
+    async fn force_release_holder(
+        &self,
+        key: &str,
+        token: FencingToken,
+    ) -> Result<Option<Forced>, StoreError> {
+        cas::apply_rule(&records::Records::of(&self.0), key, ForceReleaseMember(&key.into(), token))
+            .await
+            .map(Some)
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {

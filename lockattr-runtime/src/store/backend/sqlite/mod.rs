@@ -38,7 +38,9 @@ use crate::store::contract::{
 };
 use crate::store::dispatch::{Priority, SlotLimits};
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::ops::{self, Acquire, ForceRelease, Release, Renew, Reopen, WatchEvent, step};
+use crate::store::rules::ops::{
+    self, Acquire, ForceRelease, ForceReleaseMember, Release, Renew, Reopen, WatchEvent, step,
+};
 use crate::store::rules::record_data::RecordData;
 
 /// How many operations of each kind may be in progress at once. They take turns on one connection, so the low limits on
@@ -341,6 +343,19 @@ impl Store for SqliteStore {
             step(&mut records[0], ForceRelease(&key, token), at)
         })
         .await
+    }
+
+    async fn force_release_holder(
+        &self,
+        key: &str,
+        token: FencingToken,
+    ) -> Result<Option<Forced>, StoreError> {
+        let key: Arc<str> = Arc::from(key);
+        self.apply_rule(Priority::Other, vec![Arc::clone(&key)], false, move |records, at| {
+            step(&mut records[0], ForceReleaseMember(&key, token), at)
+        })
+        .await
+        .map(Some)
     }
 
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {

@@ -17,7 +17,9 @@ use uuid::Uuid;
 
 use super::clock::ClockReading;
 use super::record_data::RecordData;
-use crate::lease::{Acquired, FencingToken, Holder, Lease, Mode, Owner, RecordState, Released, Renewed};
+use crate::lease::{
+    Acquired, FencingToken, Holder, Lease, Mode, Owner, RecordState, Released, Renewed, Share,
+};
 use crate::time::Moment;
 
 /// A waiting writer blocks new members for this long after each of its requests, or until its wait ends if that is
@@ -246,6 +248,11 @@ pub(crate) fn is_member(record: &RecordData, owner: Owner, now: Moment) -> bool 
     Group::from_record(record, now).is_some_and(|group| group.member_index(owner).is_some())
 }
 
+/// The member that was granted `token`, unless it has released the key.
+pub(crate) fn owner_of_token(record: &RecordData, token: FencingToken, now: Moment) -> Option<Owner> {
+    Group::from_record(record, now)?.members.iter().find(|member| member.token == token.get())?.owner
+}
+
 /// The owners of the group's members and former members.
 pub(crate) fn owners(record: &RecordData, now: Moment) -> Vec<Owner> {
     let Some(group) = Group::from_record(record, now) else { return Vec::new() };
@@ -363,18 +370,22 @@ pub(crate) fn lower_ranked_key_indexes(leases: &[Lease], blocked: usize) -> impl
     (0..leases.len()).filter(move |&index| (leases[index].rank, index) < (leases[blocked].rank, blocked))
 }
 
-/// The state of a group's record as `inspect` and `list` report it. `None` if no group holds the record.
-pub(crate) fn state(record: &RecordData, now: Moment) -> Option<RecordState> {
+/// The state of a group's record as `inspect` and `list` report it, and its holders' leases. `None` if no group holds
+/// the record.
+pub(crate) fn state(record: &RecordData, now: Moment) -> Option<(RecordState, Vec<Share>)> {
     let group = Group::from_record(record, now)?;
-    let live = |member: &&Member| member.expires > now;
-    let holders: Vec<_> =
-        group.unreleased_members().filter(live).map(|member| Arc::clone(&member.holder)).collect();
+    let view = |member: &Member| {
+        (Arc::clone(&member.holder), Share::new(FencingToken::new(member.token), now.since(member.granted)))
+    };
+    let (holders, shares): (Vec<_>, _) =
+        group.unreleased_members().filter(|member| member.expires > now).map(view).unzip();
     let remaining = group.members.iter().map(|member| now.until(member.expires)).max()?;
-    Some(if holders.is_empty() {
+    let state = if holders.is_empty() {
         RecordState::Kept { remaining }
     } else {
         RecordState::Shared { remaining, mode: group.mode, holders }
-    })
+    };
+    Some((state, shares))
 }
 
 /// The holder to report in a response. For a group this is one of its members, because the group's label is internal.

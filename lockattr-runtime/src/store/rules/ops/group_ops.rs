@@ -1,13 +1,15 @@
-//! Requests on a shared key: joining its group, and keeping new members out while a writer waits.
+//! Requests on a shared key: joining its group, ending one member, and keeping new members out while a writer waits.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Rule, WatchEvent};
+use super::{Release, Rule, WatchEvent};
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Lease, Mode};
+use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::{
-    Group, has_only_min_holds, permits_in_use, reserve_if_group_blocks_writer, reserve_lower_ranked_key,
+    Group, has_only_min_holds, owner_of_token, permits_in_use, reserve_if_group_blocks_writer,
+    reserve_lower_ranked_key,
 };
 use crate::store::rules::record_data::RecordData;
 
@@ -45,6 +47,25 @@ fn are_all_permits_in_min_hold(record: &RecordData, lease: &Lease, at: ClockRead
     let Mode::Permits(permits) = lease.mode else { return false };
     let in_use = u32::try_from(permits_in_use(record, lease, at.now)).unwrap_or(u32::MAX);
     has_only_min_holds(record) && in_use >= permits.get()
+}
+
+/// Releases the lease of the member that was granted this token.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ForceReleaseMember<'a>(pub(crate) &'a Arc<str>, pub(crate) FencingToken);
+
+impl Rule for ForceReleaseMember<'_> {
+    type Response = Forced;
+
+    fn apply(
+        self,
+        record: &mut RecordData,
+        at: ClockReading,
+    ) -> Result<(Forced, Option<WatchEvent>), StoreError> {
+        let Self(key, token) = self;
+        let Some(owner) = owner_of_token(record, token, at.now) else { return Ok((Forced::Changed, None)) };
+        let lease = Lease { mode: Mode::Shared, ..Lease::new(Arc::clone(key), owner, Duration::ZERO) };
+        Ok((Forced::Released, Release(&lease, None).apply(record, at)?.1))
+    }
 }
 
 /// [`reserve_if_group_blocks_writer`] as a separate request, for stores that update one record at a time.

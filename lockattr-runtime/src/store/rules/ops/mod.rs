@@ -15,7 +15,7 @@ mod window;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::group_ops::{ReserveForWriter, ReserveLowerRankedKey};
+pub(crate) use self::group_ops::{ForceReleaseMember, ReserveForWriter, ReserveLowerRankedKey};
 pub(crate) use self::many::{acquire_many, release_many};
 use self::queue_ops::grant_to_first_queued;
 pub(crate) use self::queue_ops::{AcquireOrEnqueue, SuspendQueueGrants};

@@ -280,6 +280,10 @@ impl<D: Dialect> Store for SqlStore<D> {
         dispatched::force_release(self, key, token).await
     }
 
+    async fn force_release_holder(&self, key: &str, token: FencingToken) -> StoreResult<Option<Forced>> {
+        dispatched::force_release_holder(self, key, token).await
+    }
+
     async fn reopen(&self, key: &str, token: FencingToken) -> StoreResult<Reopened> {
         dispatched::reopen(self, key, token).await
     }

@@ -1,0 +1,164 @@
+//! What the person on call can see and do on each store: count waiters, and end one of several holders.
+
+use std::time::Duration;
+
+use lockattr::lease::{Forced, RecordState};
+use lockattr::store::{MemoryStore, Store};
+use lockattr::{LockError, Locker};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+async fn assert_waiters_are_listed<S: Store>(connect: &impl AsyncFn() -> S, names_waiters: bool) {
+    let locker = async || Locker::new(connect().await).prefix("app:").unwrap();
+    let admin = locker().await;
+    let mut guards = Vec::new();
+    let mut calls = JoinSet::new();
+    for (key, waiters) in [("calm", 0), ("a warm", 1), ("hot", 3)] {
+        guards.push(admin.lock(key).acquire().await.unwrap());
+        for _ in 0..waiters {
+            calls.spawn(locker().await.lock(key).label("a\tb 1 2").wait(MINUTE * 2).run(async |_| ()));
+        }
+    }
+    let wait_for = async |expected: &[(&str, usize)]| {
+        let listed = async {
+            loop {
+                let listed = admin.list_waiting("").await.unwrap();
+                let counts =
+                    listed.iter().map(|record| (&*record.key, record.waiters.as_ref().unwrap().count));
+                if counts.eq(expected.iter().copied()) {
+                    return listed;
+                }
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(MINUTE, listed).await.unwrap_or_else(|_| panic!("never {expected:?}"))
+    };
+    let hot = wait_for(&[("hot", 3), ("a warm", 1)]).await.remove(0).waiters.unwrap();
+    let labels: Vec<_> = hot.processes.iter().map(|waiter| &waiter.label).collect();
+    assert_eq!(labels, ["a b 1 2"; 3][..3 * usize::from(names_waiters)].iter().collect::<Vec<_>>());
+    let calm = admin.inspect("calm").await.unwrap().unwrap();
+    assert_eq!(admin.waiters(&calm).await.unwrap().unwrap().count, 0);
+    assert!(admin.list_waiting("calm").await.unwrap().is_empty());
+    guards.clear();
+    calls.join_all().await.into_iter().for_each(Result::unwrap);
+    wait_for(&[]).await;
+}
+
+async fn assert_one_holder_ends(store: impl Store) {
+    let locker = Locker::new(store).prefix("app:").unwrap();
+    for request in [locker.lock("permits").permits(3), locker.lock("readers").read(true)] {
+        let mut guards = Vec::new();
+        for _ in 0..3 {
+            guards.push(request.clone().acquire().await.unwrap());
+        }
+        let key = guards[0].key().to_owned();
+        let shares = async || locker.inspect(&key).await.unwrap().unwrap().shares;
+        let before = shares().await;
+        assert!(before.iter().map(|share| share.token).eq(guards.iter().map(lockattr::Guard::token)));
+        assert!(before[0].age >= before[2].age, "{before:?}");
+        let hung = guards.remove(1);
+        for expected in [Forced::Released, Forced::Changed] {
+            assert_eq!(locker.force_release_holder(&key, hung.token()).await.unwrap(), expected);
+        }
+        guards.push(request.acquire().await.unwrap());
+        assert!(hung.release().await.unwrap_err().is_lost());
+        let last = guards.pop().unwrap();
+        for guard in guards {
+            guard.release().await.unwrap();
+        }
+        assert_eq!(locker.force_release_holder(&key, last.token()).await.unwrap(), Forced::Released);
+        assert_eq!(locker.inspect(&key).await.unwrap().unwrap().state, RecordState::Free);
+        let writer = locker.lock(&key).acquire().await.unwrap();
+        assert_eq!(locker.force_release_holder(&key, last.token()).await.unwrap(), Forced::Changed);
+        assert_eq!(locker.force_release_holder(&key, writer.token()).await.unwrap(), Forced::Released);
+    }
+}
+
+async fn check<S: Store>(connect: impl AsyncFn() -> S, names_waiters: bool) {
+    assert_waiters_are_listed(&connect, names_waiters).await;
+    assert_one_holder_ends(connect().await).await;
+}
+
+#[tokio::test]
+async fn memory() {
+    let store = MemoryStore::new();
+    check(async || store.clone(), true).await;
+}
+
+#[tokio::test]
+async fn sqlite() {
+    let directory = tempfile::tempdir().unwrap();
+    let url = format!("sqlite:{}", directory.path().join("locks.db").display());
+    check(async || lockattr::store::SqliteStore::connect(&url).await.unwrap(), false).await;
+}
+
+#[cfg(all(unix, feature = "redis"))]
+#[tokio::test]
+async fn redis() {
+    let server = super::redis::server::Server::start(&[]);
+    check(async || server.store().await, true).await;
+
+    // A waiter for a permit has no place in the queue.
+    let locker = Locker::new(server.store().await);
+    let _guard = locker.lock("k").permits(1).acquire().await.unwrap();
+    tokio::spawn(Locker::new(server.store().await).lock("k").permits(1).wait(MINUTE).acquire());
+    let waiters = super::common::eventually(async || {
+        locker
+            .list_waiting("")
+            .await
+            .unwrap()
+            .pop()
+            .ok_or_else(|| lockattr::store::StoreError::refused("none"))
+    });
+    assert!(waiters.await.waiters.is_some_and(|waiters| waiters.count == 1 && waiters.is_lower_bound));
+}
+
+#[cfg(all(unix, feature = "postgres"))]
+#[tokio::test]
+async fn postgres() {
+    let server = super::postgres::server::Server::start(&["fsync=off"]);
+    check(async || server.store().await, false).await;
+}
+
+#[cfg(all(unix, feature = "mysql"))]
+#[tokio::test]
+async fn mysql() {
+    let server = super::mysql::server::Server::start(&[]);
+    check(async || server.store().await, false).await;
+}
+
+#[cfg(all(unix, feature = "mongodb"))]
+#[tokio::test]
+async fn mongodb() {
+    let server = super::mongodb::server::Server::start();
+    check(async || server.store().await, false).await;
+}
+
+#[cfg(all(unix, feature = "etcd"))]
+#[tokio::test]
+async fn etcd() {
+    use crate::servers::{Server, etcd::Etcd};
+
+    let server = Server::start(Etcd::standalone().unwrap()).unwrap();
+    check(async || lockattr::store::EtcdStore::connect(&server.url()).await.unwrap(), false).await;
+}
+
+/// A wrapper that was written before these methods existed.
+struct OldWrapper(MemoryStore);
+
+impl Store for OldWrapper {
+    lockattr::forward_store!(0: name supports acquire renew release inspect list force_release collect audit);
+}
+
+#[tokio::test]
+async fn a_store_without_the_methods_says_so_and_ends_nobody() {
+    let locker = Locker::new(OldWrapper(MemoryStore::new()));
+    let guard = locker.lock("k").permits(2).acquire().await.unwrap();
+    let error = locker.force_release_holder("k", guard.token()).await.unwrap_err();
+    assert!(matches!(error, LockError::Unsupported { .. }), "{error}");
+    assert!(matches!(locker.list_waiting("").await, Err(LockError::Unsupported { .. })));
+    assert_eq!(locker.waiters(&locker.inspect("k").await.unwrap().unwrap()).await.unwrap(), None);
+    guard.release().await.unwrap();
+}
