@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::table::format_two_columns;
 use crate::args::StoreArguments;
-use crate::exit::{BUSY, CommandOutput, Failure, UNAVAILABLE};
+use crate::exit::{BUSY, CommandOutput, Failure, UNAVAILABLE, print_stdout};
 use crate::format::duration_to_json_millis;
 use crate::store::{NO_WAIT, describe_store, open_without_warnings, prepare_default_database_path};
 use crate::store_url::redacted_location;
@@ -40,7 +40,24 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
     let connected = Moment::now().since(started);
     let round_trips =
         sample_sorted_latencies(async || inspect_probe_key(&locker).await).await.map_err(not_run)?;
-    let report = locker.self_test(&open().await.map_err(not_run)?).await?;
+    let show = |text: String| drop(print_stdout(if json { "" } else { &text }));
+    let location = describe_store(&locker);
+    show(format_facts([
+        (
+            "store",
+            if store.url.is_some() { location } else { format!("{location} (default; no URL is set)") },
+        ),
+        ("connected", format!("in {}", format_millis(connected))),
+        ("round trip", summarize(&round_trips)),
+    ]));
+    // Checks that did not run wait for the end, because they usually share one reason.
+    let on_check = |check: &Check| match check.outcome {
+        CheckOutcome::Passed => show(format_check("✓", Color::Green, check)),
+        CheckOutcome::Failed(_) => show(format_check("✗", Color::Red, check)),
+        CheckOutcome::NotRun(_) => {}
+    };
+    let report = locker.self_test_with_progress(&open().await.map_err(not_run)?, on_check).await?;
+    format_checks_not_run(&report).into_iter().for_each(show);
     let mut audit = locker.audit().await.unwrap_or_else(|error| {
         // Without an audit, report only level P1: the self-test shows that grants are exclusive, but not whether they
         // survive a server crash.
@@ -95,10 +112,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
         })
         .to_string()
     } else {
-        let location = describe_store(&locker);
-        let location =
-            if store.url.is_some() { location } else { format!("{location} (default; no URL is set)") };
-        format_report(&location, connected, &round_trips, &cycles, usage, &report, &audit)
+        format_report(&cycles, usage, &report, &audit)
     };
     Ok(CommandOutput { text, code })
 }
@@ -117,22 +131,23 @@ fn check_to_json(check: &Check) -> Value {
     json!({ "name": check.name, "outcome": outcome, "reason": reason })
 }
 
-fn format_checks(report: &SelfTest) -> String {
-    let row = |symbol: &str, colour: Color, text: String| [Cell::new(symbol).fg(colour), Cell::new(text)];
-    if let [Check { outcome: CheckOutcome::NotRun(reason), .. }, rest @ ..] = &report.checks[..]
-        && rest.iter().all(|check| matches!(check.outcome, CheckOutcome::NotRun(_)))
-    {
-        return format_two_columns([row(
-            "?",
-            Color::Yellow,
-            format!("the self-test did not run because a write failed: {reason}"),
-        )]);
+fn format_check(symbol: &str, colour: Color, text: impl ToString) -> String {
+    format_two_columns([[Cell::new(symbol).fg(colour), Cell::new(text)]])
+}
+
+fn format_checks_not_run(report: &SelfTest) -> Vec<String> {
+    let not_run: Vec<_> =
+        report.checks.iter().filter(|check| matches!(check.outcome, CheckOutcome::NotRun(_))).collect();
+    match &not_run[..] {
+        [Check { outcome: CheckOutcome::NotRun(reason), .. }, ..] if not_run.len() == report.checks.len() => {
+            vec![format_check(
+                "?",
+                Color::Yellow,
+                format!("the self-test did not run because a write failed: {reason}"),
+            )]
+        }
+        _ => not_run.iter().map(|check| format_check("?", Color::Yellow, check)).collect(),
     }
-    format_two_columns(report.checks.iter().map(|check| match check.outcome {
-        CheckOutcome::Passed => row("✓", Color::Green, check.to_string()),
-        CheckOutcome::Failed(_) => row("✗", Color::Red, check.to_string()),
-        CheckOutcome::NotRun(_) => row("?", Color::Yellow, check.to_string()),
-    }))
 }
 
 /// Runs `step` repeatedly and returns its latencies, sorted.
@@ -169,30 +184,26 @@ fn median(sorted: &[Duration]) -> Duration {
     sorted.get(sorted.len() / 2).copied().unwrap_or_default()
 }
 
-fn format_report(
-    location: &str,
-    connected: Duration,
-    round_trips: &[Duration],
-    cycles: &[Duration],
-    usage: Option<Usage>,
-    report: &SelfTest,
-    audit: &Audit,
-) -> String {
-    let summarize = |times: &[Duration]| {
-        format!(
-            "median {}, max {}",
-            format_millis(median(times)),
-            format_millis(times.last().copied().unwrap_or_default())
-        )
-    };
-    let facts = [
-        ("store", location.to_owned()),
-        ("connected", format!("in {}", format_millis(connected))),
-        ("round trip", summarize(round_trips)),
+fn summarize(sorted: &[Duration]) -> String {
+    format!(
+        "median {}, max {}",
+        format_millis(median(sorted)),
+        format_millis(sorted.last().copied().unwrap_or_default())
+    )
+}
+
+fn format_facts<const N: usize>(facts: [(&str, String); N]) -> String {
+    format_two_columns(
+        facts.map(|(name, fact)| [Cell::new(name).add_attribute(Attribute::Dim), Cell::new(fact)]),
+    )
+}
+
+/// The part of the report that follows the checks.
+fn format_report(cycles: &[Duration], usage: Option<Usage>, report: &SelfTest, audit: &Audit) -> String {
+    let facts = format_facts([
         ("lock, unlock", if cycles.is_empty() { "not measured".to_owned() } else { summarize(cycles) }),
         ("records", usage.map_or_else(|| "unknown".to_owned(), format_usage)),
-    ];
-    let facts = facts.map(|(name, fact)| [Cell::new(name).add_attribute(Attribute::Dim), Cell::new(fact)]);
+    ]);
     let guarantees = GUARANTEE_DESCRIPTIONS.map(|(level, guarantee)| {
         let (symbol, colour) = if audit.level >= level {
             ("✓", Color::Green)
@@ -215,8 +226,7 @@ fn format_report(
         [symbol, Cell::new(&finding.text)]
     });
     [
-        format_two_columns(facts),
-        format_checks(report),
+        format!("\n{facts}"),
         format_two_columns(guarantees.into_iter().chain([fencing])),
         format_two_columns(findings),
     ]

@@ -112,6 +112,24 @@ impl Locker {
     ///
     /// If the future is dropped, the test's leases expire within a minute.
     pub async fn self_test(&self, other: &Self) -> Result<SelfTest, LockError> {
+        self.self_test_with_progress(other, |_| ()).await
+    }
+
+    /// Like [`self_test`](Self::self_test), and calls `on_check` as each check finishes.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`self_test`](Self::self_test).
+    pub async fn self_test_with_progress(
+        &self,
+        other: &Self,
+        on_check: impl Fn(&Check),
+    ) -> Result<SelfTest, LockError> {
+        let finish = &|name, description, outcome| {
+            let check = Check { name, description, outcome };
+            on_check(&check);
+            check
+        };
         if self.shared.store_id() == other.shared.store_id() {
             let reason =
                 "the self-test needs two independent connections; connect a second locker instead of cloning";
@@ -124,11 +142,7 @@ impl Locker {
             }
         }
         let checks = checks::ALL_CHECKS.map(|(name, description, check)| async move {
-            Check {
-                name,
-                description,
-                outcome: run_check_retrying_with_longer_ttls([self, other], check).await,
-            }
+            finish(name, description, run_check_retrying_with_longer_ttls([self, other], check).await)
         });
         let mut report = SelfTest { checks: join_all(checks).await };
         // Last and alone, so that its load does not delay the checks with short leases.
@@ -137,7 +151,7 @@ impl Locker {
         } else {
             CheckOutcome::NotRun("another check did not pass".to_owned())
         };
-        report.checks.push(Check { name: contention::NAME, description: contention::DESCRIPTION, outcome });
+        report.checks.push(finish(contention::NAME, contention::DESCRIPTION, outcome));
         Ok(report)
     }
 }
