@@ -16,6 +16,7 @@ mod engine;
 mod gc;
 mod guard;
 mod on_busy;
+mod ready;
 mod scope;
 mod self_test;
 mod shutdown;

@@ -1,11 +1,11 @@
-//! The checks of a store: the audit that each locker runs once, and readiness.
+//! The audit that each locker runs once.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{CONNECT_LOG_TARGET as LOG_TARGET, Locker};
-use crate::error::{LockError, Locked, Step, StoreError};
+use crate::error::{LockError, Step, StoreError};
 use crate::lock::engine::one_shot::Retry;
 use crate::rt::fork::ProcessLocal;
 use crate::rt::sync::Mutex;
@@ -13,9 +13,8 @@ use crate::store::contract::erased::ErasedStore;
 use crate::store::contract::{Audit, Finding, Level};
 
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(15);
-const READINESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// It is only ever read.
-const PROBE_KEY: &str = "lockattr-connect";
+pub(in crate::lock) const PROBE_KEY: &str = "lockattr-connect";
 /// Bounds the memory of a process that keeps opening new stores.
 const MAX_AUDITED_LOCATIONS: usize = 1024;
 
@@ -36,27 +35,6 @@ fn remember_audit(store: &dyn ErasedStore) {
 }
 
 impl Locker {
-    /// Checks that the store responds, for a readiness probe. It reads one key, and writes nothing.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`LockError::Store`] if the read fails or takes more than five seconds, and
-    /// [`LockError::ShuttingDown`] once a shutdown has begun.
-    #[doc(alias = "ping", alias = "health")]
-    pub async fn check_ready(&self) -> Result<(), LockError> {
-        let locked = Locked::from_key(PROBE_KEY);
-        if self.shared.env.is_forked() {
-            return Err(LockError::Forked { locked });
-        }
-        if self.shared.is_closing() {
-            return Err(LockError::ShuttingDown { locked });
-        }
-        let response = self.read_probe_key(READINESS_TIMEOUT).await;
-        response.map_err(|error| self.store_error(PROBE_KEY, Step::Inspect, error))?;
-        self.spawn_audit_if_due();
-        Ok(())
-    }
-
     /// Starts the audit of a locker that was created without a request. Call it once the store has responded.
     pub(in crate::lock) fn spawn_audit_if_due(&self) {
         let is_due = &self.shared.is_audit_due;
@@ -98,7 +76,7 @@ impl Locker {
         Ok(self)
     }
 
-    async fn read_probe_key(&self, limit: Duration) -> Result<(), StoreError> {
+    pub(in crate::lock) async fn read_probe_key(&self, limit: Duration) -> Result<(), StoreError> {
         let key = self.store_key(PROBE_KEY);
         self.shared.send_one_shot(Retry::Once, limit, || self.shared.store.inspect(&key)).await.map(drop)
     }

@@ -1,6 +1,6 @@
 //! The `Locker` type: one store and its settings.
 
-mod checks;
+pub(super) mod checks;
 mod lazy;
 mod takeover;
 

@@ -119,3 +119,13 @@ async fn a_handoff_leaves_no_other_calls_label() {
     tokio::time::sleep(SECOND).await;
     assert!(store.faults().calls(Verb::Release) < 8, "equal labels were not handed off");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_readiness_check_warns_once_of_invalid_defaults() {
+    let log = Log::default();
+    let _default = tracing::subscriber::set_default(log.clone());
+    for (expires, warnings) in [(SECOND, 0), (SECOND / 100, 1), (SECOND / 100, 1)] {
+        locker().0.default_expires(expires).check_ready().await.unwrap();
+        assert_eq!(log.text().matches("`expires` is 10ms").count(), warnings, "{}", log.text());
+    }
+}
