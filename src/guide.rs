@@ -36,6 +36,7 @@ pages! {
         scheduled_jobs: "docs/guides/scheduled-jobs.md" [needs "cron"]
         duplicate_work: "docs/guides/duplicate-work.md"
         leader_election: "docs/guides/leader-election.md"
+        shards: "docs/guides/shards.md"
         tickets: "docs/guides/tickets.md"
         lock_types: "docs/guides/lock-types.md"
         guards: "docs/guides/guards.md"

@@ -42,7 +42,7 @@ fn every_example_is_run_here() {
         found,
         [
             "axum", "cron", "editing", "fencing", "fencing_sql", "guard", "leader", "leader_flag", "payment",
-            "transfer"
+            "shards", "transfer"
         ]
     );
 }
@@ -55,6 +55,19 @@ fn the_guard_example_prints_the_expected_output() {
             "held: invoice:7", "free for others: false", "the token grew: true",
             "held: account:1 and account:2", "the body gave 42", "listed: report",
             "still held at the end: 0",
+        ]
+    );
+}
+
+/// Only the shards of the worker that joins or leaves move.
+#[test]
+fn the_shards_example_balances_its_workers() {
+    assert_eq!(
+        run_example("shards"),
+        [
+            r#"["a", "b", "c"] hold [27, 21, 16]; 0 moved"#,
+            r#"["a", "b", "c", "d"] hold [22, 14, 7, 21]; 21 moved"#,
+            r#"["a", "c", "d"] hold [25, 13, 26]; 14 moved"#
         ]
     );
 }

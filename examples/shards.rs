@@ -1,0 +1,99 @@
+//! Spreads shards over workers, and moves few of them when a worker joins or leaves.
+//!
+//! The workers are tasks here. In a service, each process calls `run_worker` once, with a name of its own.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use lockattr::store::MemoryStore;
+use lockattr::{LockError, Locker};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep;
+
+const SHARDS: u32 = 64;
+/// A few seconds suit a real store.
+const REBALANCE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// FNV-1a, followed by a mixing step. Unlike `DefaultHasher`, it is the same in every build.
+fn weight(worker: &str, shard: u32) -> u64 {
+    let bytes = worker.bytes().chain(shard.to_le_bytes());
+    let hash = bytes
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
+    (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// Rendezvous hashing: a shard belongs to the worker for which it has the largest weight.
+fn assignee<'a>(workers: &[&'a str], shard: u32) -> Option<&'a str> {
+    workers.iter().copied().max_by_key(|worker| weight(worker, shard))
+}
+
+async fn process(_shard: u32) {
+    std::future::pending::<()>().await;
+}
+
+async fn run_worker(locker: Locker, name: &str) -> Result<(), LockError> {
+    let member = format!("worker:{name}");
+    let _membership = locker.lock(&member).campaign()?;
+    // Dropping this future drops the set, which stops every shard.
+    let mut tasks = JoinSet::new();
+    let mut running = BTreeMap::<u32, AbortHandle>::new();
+    loop {
+        sleep(REBALANCE_INTERVAL).await;
+        while let Some(ended) = tasks.try_join_next() {
+            ended.unwrap_or(Ok(None))?;
+        }
+        running.retain(|_, task| !task.is_finished());
+        // During an outage, keep the current shards. Their leases still decide who may work.
+        let Ok(members) = locker.list("worker:", None, 1000).await else { continue };
+        let workers: Vec<_> = members.iter().map(|record| &*record.key).collect();
+        for shard in 0..SHARDS {
+            if assignee(&workers, shard) == Some(&member) {
+                let lock = locker.lock(format!("shard:{shard}")).label(name);
+                running.entry(shard).or_insert_with(|| tasks.spawn(lock.lead(move |_| process(shard))));
+            } else if let Some(task) = running.remove(&shard) {
+                task.abort();
+            }
+        }
+    }
+}
+
+/// Waits until each shard is held by its assignee among `names`, and returns the holders.
+async fn settled_holders(locker: &Locker, names: &[&str]) -> Result<Vec<String>, LockError> {
+    let members: Vec<_> = names.iter().map(|name| format!("worker:{name}")).collect();
+    let workers: Vec<_> = members.iter().map(String::as_str).collect();
+    let mut holders = Vec::new();
+    for shard in 0..SHARDS {
+        loop {
+            let holder = locker.leader(&format!("shard:{shard}")).await?.map(|holder| holder.label.clone());
+            if let Some(name) =
+                holder.filter(|name| assignee(&workers, shard) == Some(&format!("worker:{name}")))
+            {
+                holders.push(name);
+                break;
+            }
+            sleep(REBALANCE_INTERVAL).await;
+        }
+    }
+    Ok(holders)
+}
+
+#[tokio::main]
+async fn main() -> Result<(), LockError> {
+    let store = MemoryStore::new();
+    let locker = Locker::new(store.clone());
+    let mut workers = BTreeMap::new();
+    let mut before = Vec::new();
+    for names in [&["a", "b", "c"][..], &["a", "b", "c", "d"], &["a", "c", "d"]] {
+        for &name in names {
+            workers.entry(name).or_insert_with(|| tokio::spawn(run_worker(Locker::new(store.clone()), name)));
+        }
+        workers.iter().filter(|(name, _)| !names.contains(name)).for_each(|(_, worker)| worker.abort());
+        let holders = settled_holders(&locker, names).await?;
+        let counts: Vec<_> =
+            names.iter().map(|name| holders.iter().filter(|holder| holder == name).count()).collect();
+        let moved = holders.iter().zip(&before).filter(|(now, before)| now != before).count();
+        println!("{names:?} hold {counts:?}; {moved} moved");
+        before = holders;
+    }
+    Ok(())
+}
