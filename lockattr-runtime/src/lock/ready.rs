@@ -39,7 +39,7 @@ impl Locker {
                 tracing::warn!(
                     reason,
                     "the locker's default options are invalid, so calls that use them fail"
-                )
+                );
             };
             call_sites::warn_once(Location::caller(), warn);
         }

@@ -90,8 +90,8 @@ async fn memory() {
 #[tokio::test]
 async fn sqlite() {
     let directory = tempfile::tempdir().unwrap();
-    let url = format!("sqlite:{}", directory.path().join("locks.db").display());
-    check(async || lockattr::store::SqliteStore::connect(&url).await.unwrap(), false).await;
+    let path = directory.path().join("locks.db");
+    check(async || lockattr::store::SqliteStore::open(&path).await.unwrap(), false).await;
 }
 
 #[cfg(all(unix, feature = "redis"))]

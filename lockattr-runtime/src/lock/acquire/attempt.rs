@@ -135,7 +135,7 @@ impl AttemptHistory {
         {
             let site = request.call_site;
             call_sites::warn_once(site, || {
-                observe::warn_of_other_permits(&request.key_names[0], site, own.get(), other.get())
+                observe::warn_of_other_permits(&request.key_names[0], site, own.get(), other.get());
             });
         }
         let silent_since = self.unresponsive_since.take();

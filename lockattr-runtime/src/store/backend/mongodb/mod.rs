@@ -220,7 +220,7 @@ impl Store for MongoDbStore {
 
     async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {
         let lists: Vec<_> = keys.iter().map(|key| waitlist::waitlist_record_key(key)).collect();
-        let lists = self.read_snapshots(&Vec::from_iter(lists.iter().map(String::as_str))).await?;
+        let lists = self.read_snapshots(&lists.iter().map(String::as_str).collect::<Vec<_>>()).await?;
         Ok(Some(lists.iter().map(|list| waitlist::waiters(&list.record, list.at.wall)).collect()))
     }
 

@@ -272,7 +272,7 @@ impl<D: Dialect> Store for SqlStore<D> {
 
     async fn waiters(&self, keys: &[Arc<str>]) -> StoreResult<Option<Vec<Waiters>>> {
         let lists: Vec<_> = keys.iter().map(|key| waitlist::waitlist_record_key(key)).collect();
-        let lists = self.read_snapshots(&Vec::from_iter(lists.iter().map(String::as_str))).await?;
+        let lists = self.read_snapshots(&lists.iter().map(String::as_str).collect::<Vec<_>>()).await?;
         Ok(Some(lists.iter().map(|list| waitlist::waiters(&list.record, list.at.wall)).collect()))
     }
 
