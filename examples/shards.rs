@@ -1,7 +1,7 @@
 //! Spreads shards over workers, and moves few of them when a worker joins or leaves.
 //!
 //! The workers are tasks here. In a service, each process calls `run_worker` once, with a name of its own.
-#![allow(clippy::print_stdout)]
+#![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::collections::BTreeMap;
 use std::time::Duration;
