@@ -15,10 +15,14 @@ pub use lockattr_runtime::{
     disable_exit_hook, holds, install, installed, shutdown, shutdown_blocking, unit,
 };
 
+#[cfg(not(doc))]
+pub use lockattr_macros::distributed_lock;
+#[cfg(doc)]
+#[doc(inline)]
 #[doc = include_str!("guide/links.md")]
 #[doc = include_str!("distributed_lock.md")]
 #[doc(alias = "mutex", alias = "rwlock", alias = "semaphore", alias = "synchronized")]
-pub use lockattr_macros::distributed_lock;
+pub use lockattr_macros::undocumented as distributed_lock;
 // Documented in `store::custom`.
 #[doc(hidden)]
 pub use lockattr_runtime::Moment;

@@ -193,3 +193,14 @@ fn skip_to_next_argument(input: ParseStream<'_>) -> syn::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_documentation_for_editors_names_every_argument() {
+        let text = include_str!("lib.rs");
+        for (name, _) in super::ARGUMENTS {
+            assert!(text.contains(&format!("`{name} = ")) || text.contains(&format!("`{name}`")), "{name}");
+        }
+    }
+}

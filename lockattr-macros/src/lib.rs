@@ -21,9 +21,36 @@ use crate::diag::Errors;
 use crate::item::AnnotatedFn;
 use crate::plan::Plan;
 
-/// Use this attribute through the `lockattr` crate, which its expansion depends on.
+/// Runs a function under a distributed lock: one call per key at a time, across tasks, processes and machines.
+///
+/// ```ignore
+/// // Once, at startup: `lockattr::install(Locker::connect(url).await?)`.
+/// #[lockattr::distributed_lock(key = "account:{id}", expires = 60, wait = 5)]
+/// async fn withdraw(id: u64, cents: u64) -> Result<u64, lockattr::LockError> {
+///     Ok(cents)
+/// }
+/// ```
+///
+/// - **Key:** `key = "account:{id}"`, or `keys = ["a:{from}", "a:{to}"]`
+/// - **Times:** `wait = 5` (0 by default), `expires = "30s"` (60), `min_hold`, `max_hold`, `renew = false`
+/// - **Sharing:** `permits = 3`, `mode = read`, `reentrant`
+/// - **Jobs:** `once_per = "1d"` or a cron schedule, `time_zone`, `window_offset`, `rerun_failed`, `catch_up`
+/// - **If busy:** `on_busy = error | skip | skip_done | value(expr)`
+/// - **Errors:** `on_error = return | map(function) | handle(function) | panic`
+/// - **Ending:** `on_lost = cancel | continue`, `on_cancel = release | finish | expire`, `release = awaited | detached | unit`
+/// - **Other:** `held = name` (or `lease`), `label = "order {id}"`, `locker = self.locks`, `crate = path`
+///
+/// The [full documentation](https://docs.rs/lockattr/latest/lockattr/attr.distributed_lock.html) explains each option.
 #[proc_macro_attribute]
 pub fn distributed_lock(arguments: TokenStream, item: TokenStream) -> TokenStream {
+    expand_attribute(arguments.into(), item.into()).into()
+}
+
+// Editors show only a macro's own documentation, and rustdoc appends that to a re-export's. So `lockattr` puts its manual
+// on this copy, which has none.
+#[doc(hidden)]
+#[proc_macro_attribute]
+pub fn undocumented(arguments: TokenStream, item: TokenStream) -> TokenStream {
     expand_attribute(arguments.into(), item.into()).into()
 }
 
