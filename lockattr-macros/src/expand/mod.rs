@@ -93,6 +93,9 @@ fn acquire_run_release_statements(plan: &Plan, output: &TokenStream, body: &Toke
     let fail = if never {
         // `panicked` never returns, so a `return` in front of it would be reported as unreachable code.
         quote_spanned!(span=> #private::panicked(__lockattr_error))
+    } else if let OnError::Map(_) = plan.on_error {
+        // A closure that joined the two would trip Clippy's `result_large_err`.
+        quote_spanned!(span=> return __lockattr_failed(__lockattr_map(__lockattr_error)))
     } else {
         quote_spanned!(span=> return __lockattr_failed(__lockattr_error))
     };
@@ -153,10 +156,7 @@ fn error_handler_let_statement(plan: &Plan, output: &TokenStream) -> TokenStream
         }
         OnError::Map(function) => {
             let mapped = quote_spanned!(hygienic_span_at(function)=> #private::mapped);
-            quote_spanned! {span=>
-                let (__lockattr_map, __lockattr_hold) = #mapped::<#output, _>(#function);
-                let __lockattr_failed = move |__lockattr_error| __lockattr_hold(__lockattr_map(__lockattr_error));
-            }
+            quote_spanned!(span=> let (__lockattr_map, __lockattr_failed) = #mapped::<#output, _>(#function);)
         }
     }
 }

@@ -158,3 +158,18 @@ fn a_skipped_call_does_not_reach_the_handler() {
     });
     assert_eq!(*SEEN.lock().unwrap(), [Status::Teapot, Status::Unavailable]);
 }
+
+/// `ci/lint.sh` runs Clippy on this.
+#[test]
+#[forbid(clippy::result_large_err)]
+fn a_large_mapped_error_trips_no_lint() {
+    struct Response([u8; 256]);
+    fn busy(_: LockError) -> Response {
+        Response([1; 256])
+    }
+    #[distributed_lock(key = "errors-large", on_error = map(busy))]
+    async fn pay(nests: bool) -> Result<u8, Response> {
+        if nests { Box::pin(pay(false)).await } else { Ok(0) }
+    }
+    run(async { assert_eq!(pay(true).await.map_err(|Response(bytes)| bytes[0]), Err(1)) });
+}
