@@ -2,8 +2,9 @@
 
 use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 use quote::quote_spanned;
+use syn::Generics;
 
-use crate::item::braces_with_body_span;
+use crate::item::{braces_with_body_span, without_whitespace};
 
 /// A type with `_` in place of each `impl Trait`, which cannot be written in an expression.
 pub(crate) fn replace_impl_with_infer(ty: TokenStream) -> TokenStream {
@@ -46,6 +47,19 @@ fn skip_impl_trait_bounds(trees: &mut std::iter::Peekable<proc_macro2::token_str
         }
         trees.next();
     }
+}
+
+/// Whether `ty` seems to be a `Result` whose error is a type parameter, or an associated type. An `impl` block's
+/// parameters are not visible here, so any single letter counts as one. The answer only selects a compile error.
+pub(crate) fn has_generic_error(ty: &TokenStream, generics: &Generics) -> bool {
+    let text = without_whitespace(ty);
+    let error = text
+        .split_once("Result<")
+        .filter(|(path, _)| !path.contains(['<', '(']))
+        .map_or("", |(_, rest)| rest);
+    let error = error.trim_end_matches(['>', ',']).rsplit_once(',').map_or("", |(_, error)| error);
+    let root = error.split("::").next().unwrap_or_default();
+    root.len() == 1 || root == "Self" || generics.type_params().any(|parameter| parameter.ident == root)
 }
 
 /// Prepares the body for nesting inside another block.

@@ -149,6 +149,9 @@ fn error_handler_let_statement(plan: &Plan, output: &TokenStream) -> TokenStream
     let private = private_module_path(plan);
     match &plan.on_error {
         OnError::Panic => quote_spanned!(span=> let __lockattr_failed = #private::panicked::<_>;),
+        OnError::Return if output::has_generic_error(output, &plan.item.sig.generics) => {
+            quote_spanned!(span=> let __lockattr_failed = #private::handler::<#output>(#private::failed_generic);)
+        }
         OnError::Return => quote_spanned!(span=> let __lockattr_failed = #private::failed::<#output>;),
         OnError::Handle(function) => {
             let handler = quote_spanned!(hygienic_span_at(function)=> #private::handler);

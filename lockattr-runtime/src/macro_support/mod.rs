@@ -35,8 +35,8 @@ pub mod private {
         wait_forever, window_offset,
     };
     pub use super::outcome::{
-        ErrorOutput, JobOutput, LockFailure, LockOutput, Mapped, SkipOutput, failed, finished, handler,
-        mapped, panicked, skipped,
+        ErrorOutput, JobOutput, LockFailure, LockOutput, Mapped, SkipOutput, failed, failed_generic,
+        finished, handler, mapped, panicked, skipped,
     };
     pub use super::probe::{HasFuture, NoFuture, Probe, ReturnsFuture, Value, probe, reject_future};
     pub use super::schedule::{CronExpression, LockWindow, ScheduleCache, once_per, schedule, time_zone};

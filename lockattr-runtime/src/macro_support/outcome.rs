@@ -28,7 +28,8 @@ impl<T, E: LockFailure> LockOutput for Result<T, E> {
     label = "cannot represent a `LockError`",
     note = "implement `From<LockError>`; with `thiserror`, add a variant with `#[from] LockError`",
     note = "for a foreign type such as `String`, set `on_error = map(function)` in the attribute",
-    note = "or return `Result<_, Box<dyn std::error::Error + Send + Sync>>`"
+    note = "or return `Result<_, Box<dyn std::error::Error + Send + Sync>>`",
+    note = "`Infallible` can hold no error, so return a fallback with `on_error = handle(|error| Ok(..))`"
 )]
 pub trait LockFailure {
     /// Wraps the error.
@@ -113,6 +114,15 @@ impl<T, E> JobOutput for Result<T, E> {
 #[must_use]
 pub fn failed<T: LockOutput>(error: LockError) -> T {
     T::from_lock_error(error)
+}
+
+/// Like [`failed`], for a generic error. Without [`LockFailure`] in between, the compiler suggests the right bound.
+///
+/// # Errors
+///
+/// Always.
+pub fn failed_generic<T, E: From<LockError>>(error: LockError) -> Result<T, E> {
+    Err(error.into())
 }
 
 /// Two conversions: from a lock error to the function's error, and from that to its output.

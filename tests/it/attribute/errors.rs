@@ -173,3 +173,16 @@ fn a_large_mapped_error_trips_no_lint() {
     }
     run(async { assert_eq!(pay(true).await.map_err(|Response(bytes)| bytes[0]), Err(1)) });
 }
+
+#[test]
+fn the_advice_for_generic_and_infallible_errors_compiles() {
+    #[distributed_lock(key = "errors-advice")]
+    async fn generic<E: From<LockError>>() -> Result<Result<u8, E>, E> {
+        Ok(Ok(infallible().await.unwrap_or_default()))
+    }
+    #[distributed_lock(key = "errors-advice", on_error = handle(|_| Ok(7)))]
+    async fn infallible() -> Result<u8, std::convert::Infallible> {
+        Ok(0)
+    }
+    run(async { assert_eq!(generic::<LockError>().await.unwrap().unwrap(), 7) });
+}
