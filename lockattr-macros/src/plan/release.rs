@@ -49,11 +49,19 @@ pub(super) fn warning(args: &Args, item: &AnnotatedFn) -> Option<&'static str> {
     } else if item.sig.inputs.iter().any(is_transaction) || mentions_transaction(&output) {
         Some("warn_of_open_transaction")
     } else {
-        ["Stream<Item=", "TryStream<", "BoxStream<", "ReceiverStream<", "Future<Output=", "BoxFuture<"]
-            .iter()
-            .any(|name| output.contains(name))
+        let names =
+            ["Stream<Item=", "TryStream<", "BoxStream<", "ReceiverStream<", "Future<Output=", "BoxFuture<"];
+        (names.iter().any(|name| output.contains(name)) || mentions_associated_stream(&output))
             .then_some("warn_of_returned_stream")
     }
+}
+
+/// Whether `ty` has a type such as `Self::EventsStream`, as tonic's streaming methods do. A bare `Self::Stream` is often a
+/// connection.
+fn mentions_associated_stream(ty: &str) -> bool {
+    let names =
+        ty.split("Self::").skip(1).filter_map(|rest| rest.split(|c: char| !c.is_alphanumeric()).next());
+    names.filter_map(|name| name.strip_suffix("Stream")).any(|stem| !stem.is_empty())
 }
 
 fn mentions_transaction(ty: &str) -> bool {

@@ -99,6 +99,36 @@ async fn each_mistake_is_logged_once_unless_it_is_intended() {
 }
 
 #[tokio::test]
+async fn a_streaming_method_like_tonics_is_logged() {
+    #[async_trait::async_trait]
+    trait Service {
+        type EventsStream;
+        type Stream;
+        async fn events(&self) -> Result<Option<Self::EventsStream>, LockError>;
+        async fn accept(&self) -> Result<Self::Stream, LockError>;
+    }
+    #[async_trait::async_trait]
+    impl Service for () {
+        type EventsStream = ();
+        type Stream = ();
+        #[distributed_lock(key = "k")]
+        async fn events(&self) -> Result<Option<Self::EventsStream>, LockError> {
+            Ok(None)
+        }
+        #[distributed_lock(key = "k")]
+        async fn accept(&self) -> Result<Self::Stream, LockError> {
+            Ok(())
+        }
+    }
+    let (_locks, warnings) = (isolate(), WarningCounter::default());
+    let _subscriber = tracing::subscriber::set_default(warnings.clone());
+    ().accept().await.unwrap();
+    assert_eq!(warnings.count(), 0);
+    ().events().await.unwrap();
+    assert_eq!(warnings.count(), 1);
+}
+
+#[tokio::test]
 async fn the_handle_is_valid_until_the_unit_ends() {
     #[distributed_lock(key = "k", release = unit, held = held)]
     async fn lock() -> Result<lockattr::Held, LockError> {
