@@ -1,5 +1,5 @@
 #![doc = include_str!("guide/links.md")]
-#![doc = include_str!("../README.md")]
+#![doc = include_str!("front.md")]
 #![forbid(unsafe_code)]
 // Shows which feature an item needs. docs.rs has the compiler for it.
 #![cfg_attr(docsrs, feature(doc_cfg))]

@@ -18,8 +18,10 @@ fn read(file: &Path) -> String {
 
 /// The Markdown files of the manual.
 fn pages() -> Vec<PathBuf> {
-    let files =
-        ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "src/distributed_lock.md"];
+    let files = [
+        "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "src/distributed_lock.md",
+        "src/front.md",
+    ];
     let mut pages: Vec<_> = files.iter().map(|file| root().join(file)).collect();
     let mut directories = vec![root().join("docs")];
     while let Some(directory) = directories.pop() {
@@ -107,7 +109,7 @@ fn a_dead_link_is_found() {
 /// Maps each page that rustdoc renders to its path there.
 fn rustdoc_pages() -> BTreeMap<PathBuf, String> {
     let mut pages = vec![
-        ("README.md", "crate".to_owned()),
+        ("src/front.md", "crate".to_owned()),
         ("docs/README.md", "crate::guide".to_owned()),
         ("src/distributed_lock.md", "macro@crate::distributed_lock".to_owned()),
     ];
