@@ -79,8 +79,8 @@ impl PostgresOptions {
     }
 
     /// Lets readers and permit holders join and leave a key without conflicts, which is several times faster on a busy
-    /// key. Off by default. Enable it in all processes that use such a key, once they run 0.1.6 or later: the others
-    /// may get no turn. See the [guide].
+    /// key. Off by default. Enable it in all processes that use such a key, because the others
+    /// wait longer. See the [guide].
     ///
     /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/recipes/lock_types/index.html#fast-sharing
     pub fn fast_sharing(mut self, is_on: bool) -> Self {
