@@ -332,7 +332,7 @@ impl LockBuilder {
     ///
     /// Reentry is immediate and does not contact the store. The inner lock shares the outer lock's lease and
     /// token, so only `on_lost` and `on_cancel` apply among the inner options, and a loss affects both
-    /// bodies. The lock is released with its last guard. A [read lock](Self::read) cannot be upgraded to an
+    /// bodies. The lock is released when the last body or guard that shares it ends. A [read lock](Self::read) cannot be upgraded to an
     /// exclusive one.
     ///
     /// **Concurrent calls that reenter one lock do not exclude each other**, as in `join_all`, and they all share one

@@ -121,7 +121,7 @@ impl Locker {
     /// quotes or whitespace is used verbatim, with a warning.
     ///
     /// **Do not use an empty prefix to share Redis keys with an existing lock.** A record outlives its lock,
-    /// by seven days by default, and blocks `SET NX` on that key even after a rollback. Follow the migration
+    /// by hours or days, and blocks `SET NX` on that key even after a rollback. Follow the migration
     /// guide in `lockattr::guide::recipes::migration` instead.
     ///
     /// Existing clones keep their setting.
