@@ -177,7 +177,16 @@ impl Store for MongoDbStore {
         let (priority, lease) = (waitlist::dispatch_priority(lease, request), lease.clone());
         dispatched::run_as_operation(self, priority, |store| async move {
             let keys = [&*lease.key, &waitlist::waitlist_record_key(&lease.key)];
-            waitlist::apply_request_with_cas(&store, &lease, request, |_| store.read_snapshots(&keys)).await
+            let store = &store;
+            let read = |is_first: bool| async move {
+                let mut snapshots = store.read_snapshots(&keys).await?;
+                // A missing list cannot be written. `read` creates it.
+                if !is_first && snapshots[1].at.wall.is_zero() {
+                    snapshots[1] = cas::CasBackend::read(store, keys[1]).await?;
+                }
+                Ok(snapshots)
+            };
+            waitlist::apply_request_with_cas(store, &lease, request, read).await
         })
         .await
     }
