@@ -11,8 +11,10 @@ fn text(user: &User, args: &str) -> String {
 #[test]
 fn list_and_show_count_the_waiters() {
     let user = User::new();
-    let mut children =
-        vec![user.start_holder("-k calm", "sleep 300"), user.start_holder("-k hot", "sleep 300")];
+    let mut children = vec![
+        user.start_holder("-k calm", "started; exec sleep 300"),
+        user.start_holder("-k hot", "started; exec sleep 300"),
+    ];
     assert!(text(&user, "list --waiting").starts_with("No waiting process"));
     children.extend((0..2).map(|_| user.lockattr("run -k hot -w 300 -- true").spawn().unwrap()));
     eventually("two waiters", || user.show("hot")["waiting"] == 2);

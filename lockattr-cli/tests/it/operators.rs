@@ -49,14 +49,19 @@ fn a_lock_is_listed_and_shown() {
     let holder = user.start_holder("-k report:7 --label night", "started; exec sleep 1000");
     let shown = json_output(&user, "show report:7 --json");
     let host = shown["holders"][0]["host"].as_str().unwrap();
-    let by = json!([{ "host": host, "pid": holder.id(), "label": "night" }]);
+    let by = json!([{
+        "host": host, "pid": holder.id(), "label": "night", "held_ms": shown["held_ms"], "token": shown["token"],
+    }]);
     assert_eq!(shown["holders"], by);
     assert!(shown["expires_in_ms"].as_f64().unwrap() <= 60_000.0 && shown["held_ms"].is_number(), "{shown}");
     let mut members: Vec<_> = shown.as_object().unwrap().keys().collect();
     members.sort();
     assert_eq!(
         members,
-        ["expires_in_ms", "held_ms", "holders", "key", "last_run", "permits", "state", "token"]
+        [
+            "expires_in_ms", "held_ms", "holders", "key", "last_run", "permits", "state", "token", "waiters",
+            "waiting", "waiting_is_lower_bound"
+        ]
     );
     assert_eq!(json_output(&user, "list --json re")[0]["token"], shown["token"]);
     assert_eq!(json_output(&user, "list --json x"), json!([]));

@@ -7,7 +7,6 @@ use tokio::time::{Instant, sleep};
 use super::log::Log;
 use super::*;
 use crate::LockBuilder;
-use crate::error::format_chain;
 use crate::lease::{AcquiredMany, Waiting};
 use crate::store::Store;
 
@@ -84,7 +83,7 @@ async fn a_call_that_only_loses_races_fails_with_contention_when_its_wait_ends()
             let (front, behind) = tokio::join!(call(), call());
             for error in [front.unwrap_err(), behind.unwrap_err()] {
                 assert!(matches!(error, LockError::Store { retryable: true, .. }), "{error:?}");
-                assert!(format_chain(&error).contains("contention"), "{error:?}");
+                assert!(error.to_string().contains("contention"), "{error:?}");
             }
             assert!((end..=end + SECOND + TRY_TIME).contains(&started.elapsed()), "{:?}", started.elapsed());
         })
@@ -126,11 +125,11 @@ async fn a_release_that_times_out_while_it_loses_races_is_no_outage() {
         let guard = request.expires(60 * SECOND).acquire().await.unwrap();
         store.1.store(true, Ordering::Relaxed);
         let error = guard.release().await.unwrap_err();
-        assert!(format_chain(&error).contains("contention"), "{error:?}");
+        assert!(error.to_string().contains("contention"), "{error:?}");
         sleep(20 * SECOND).await;
         store.1.store(false, Ordering::Relaxed);
         sleep(5 * SECOND).await;
-        assert_eq!(store.inspect("lock:k").await.unwrap().unwrap().state, RecordState::Free);
+        assert_eq!(store.inspect("k").await.unwrap().unwrap().state, RecordState::Free);
     })
     .await;
 }

@@ -82,7 +82,7 @@ async fn slow_calls_and_a_few_timeouts_name_their_key_on_request() {
             tokio::time::sleep(3 * SECOND).await;
             guard.release().await
         };
-        tokio::join!(request().wait(4 * SECOND).acquire(), release).0.unwrap();
+        drop(tokio::join!(request().wait(4 * SECOND).acquire(), release).0.unwrap());
         let text = log.text();
         let count = |words| {
             text.lines().filter(|line| line.contains(words) && line.contains(r#"key="hot:8""#)).count()

@@ -173,7 +173,7 @@ async fn a_reader_beside_permits_fails_immediately() {
 
 #[tokio::test(start_paused = true)]
 async fn each_caller_applies_its_own_permit_count_and_warns_once() {
-    let log = super::log::Log::default();
+    let log = log::Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
     let (locker, _) = locker();
     let request = |permits| locker.lock("k").permits(permits).min_hold(10 * SECOND);
@@ -185,7 +185,7 @@ async fn each_caller_applies_its_own_permit_count_and_warns_once() {
     }
     assert!(request(4).acquire().await.unwrap_err().is_busy());
     let stored = async || match locker.inspect("k").await.unwrap().unwrap().state {
-        RecordState::Shared { mode: crate::lease::Mode::Permits(permits), .. } => permits.get(),
+        RecordState::Shared { mode: Mode::Permits(permits), .. } => permits.get(),
         state => panic!("{state:?}"),
     };
     assert_eq!(stored().await, 2);

@@ -25,7 +25,8 @@ pub(super) const UNUSED_RESERVATION_TIMEOUT: Duration = Duration::from_millis(50
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HandoffRequirements {
     pub(crate) ttl: Duration,
-    pub(crate) lock_delay: Duration,
+    /// Not a `Duration`, to keep each waiting future small.
+    pub(crate) lock_delay_nanos: u64,
     /// The hash of the call's own label, which would stay in the record. Zero if the label is the key's template.
     pub(crate) label: u32,
 }
@@ -38,7 +39,7 @@ impl HandoffRequirements {
             let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&holder.label);
             u32::try_from(hash >> 32).unwrap_or_default()
         };
-        Self { ttl, lock_delay, label }
+        Self { ttl, lock_delay_nanos: lock_delay.as_nanos().try_into().unwrap_or(u64::MAX), label }
     }
 }
 

@@ -8,7 +8,7 @@ use crate::time::Moment;
 
 const NOW: Moment = Moment::from_nanos(1);
 const REQUIREMENTS: HandoffRequirements =
-    HandoffRequirements { ttl: UNPOLLED_FRONT_TIMEOUT, lock_delay: Duration::ZERO, label: 0 };
+    HandoffRequirements { ttl: UNPOLLED_FRONT_TIMEOUT, lock_delay_nanos: 0, label: 0 };
 
 fn join(queues: &WaitQueues, keys: &[&str], mode: Mode) -> Waiter {
     join_while_holding(queues, &[], keys, mode)

@@ -5,6 +5,7 @@ mod remarks;
 mod requests;
 
 use super::*;
+use crate::lease::Owner;
 use crate::lease::{AcquiredMany, RecordState, Waiting};
 use crate::time::Moment;
 
