@@ -41,11 +41,19 @@ impl Owner {
     pub(crate) fn tagged(random: Uuid) -> Self {
         let mut bytes = random.into_bytes();
         bytes[9] = Self::TAG;
+        bytes[10] |= Self::PAUSE_TAG;
         Self(Uuid::from_bytes(bytes))
     }
 
-    /// Marks the owners of releases that know on-demand waitlists. It leaves 114 random bits.
+    /// Marks the owners of releases that know on-demand waitlists.
     const TAG: u8 = 0x57;
+    /// Marks the owners of releases that pause after lost races. Both tags leave 110 random bits.
+    const PAUSE_TAG: u8 = 0xf0;
+
+    /// Misses one in 16 owners of releases 0.1.5 and 0.1.6.
+    pub(crate) fn never_pauses(self) -> bool {
+        self.is_from_earlier_release() || self.0.as_bytes()[10] < Self::PAUSE_TAG
+    }
 
     /// Misses one in 256 owners of releases up to 0.1.4.
     pub(crate) fn is_from_earlier_release(self) -> bool {

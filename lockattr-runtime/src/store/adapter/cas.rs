@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::key_mutexes::KeyMutexes;
 use crate::error::StoreError;
-use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Released, Renewed};
+use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Owner, Released, Renewed};
 use crate::rt::keeper::Keeper;
 use crate::store::contract::{Store, store};
 use crate::store::dispatch::{self, Priority};
@@ -40,6 +40,13 @@ pub(crate) struct Snapshot<V> {
     pub(crate) version: V,
     /// The store's time after the read.
     pub(crate) at: ClockReading,
+}
+
+impl<V> Snapshot<V> {
+    /// Beside processes of earlier releases, which retry at once, one that paused would rarely get a turn.
+    fn do_all_members_pause(&self) -> bool {
+        !group::owners(&self.record, self.at.now).into_iter().any(Owner::never_pauses)
+    }
 }
 
 /// The result of a single-request acquisition: the grant, or else the record that prevented it, if known.
@@ -118,8 +125,8 @@ pub(crate) trait CasBackend: Sync {
     }
 
     /// Whether to pause after repeated conflicts. Renewals and writers' reservations must not, so that they go first.
-    fn backs_off_after_conflict(&self, _rejected: &Snapshot<Self::Version>) -> bool {
-        matches!(Priority::current(), Priority::Release(_))
+    fn backs_off_after_conflict(&self, rejected: &Snapshot<Self::Version>) -> bool {
+        matches!(Priority::current(), Priority::Release(_)) && rejected.do_all_members_pause()
     }
 
     /// Replaces the record with `after` if it is unchanged since `snapshot`, and publishes `event`.
@@ -221,7 +228,12 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
         match result {
             CasResult::Written => return Ok(response),
             CasResult::Conflict => {
-                request.lease().inspect(|lease| lease.record_conflict());
+                if let Some(lease) = request.lease() {
+                    lease.record_conflict();
+                    if after.token != snapshot.record.token && should_yield::<S>(lease, tries, &snapshot) {
+                        break;
+                    }
+                }
                 if backend.backs_off_after_conflict(&snapshot) {
                     Box::pin(back_off_after_conflicts(tries, Moment::now().since(started))).await;
                 }
@@ -267,7 +279,7 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
         } else {
             Some(dispatch::wait_unless_cancelled_or_timed_out(lock).await?)
         };
-        return apply_with_retries(backend, max_tries::<S>(lease), &lease.key, Acquire(lease), None).await;
+        return apply_rule(backend, &lease.key, Acquire(lease)).await;
     }
     let mut snapshot = None;
     if lease.once_per.is_none() && lease.token_floor.is_none() {
@@ -286,9 +298,13 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
     .await
 }
 
-/// How many times to try the acquisition of `lease`.
-pub(crate) fn max_tries<S: CasBackend>(lease: &Lease) -> usize {
-    if lease.retries_join { S::JOIN_TRIES } else { MAX_CAS_ATTEMPTS }
+/// Whether an acquisition that has lost `tries` races, the last after reading `snapshot`, leaves the retry to its caller.
+pub(crate) fn should_yield<S: CasBackend>(
+    lease: &Lease,
+    tries: usize,
+    snapshot: &Snapshot<S::Version>,
+) -> bool {
+    lease.retries_join && tries >= S::JOIN_TRIES && snapshot.do_all_members_pause()
 }
 
 /// `lease`, with its window truncated to the store's resolution.

@@ -17,11 +17,12 @@ use crate::time::Moment;
 const TTL: Duration = Duration::from_secs(60);
 const AT: ClockReading = ClockReading { now: Moment::from_nanos(1), wall: Duration::from_secs(1_000) };
 
-/// Every record is free, and every write conflicts.
+/// Every write conflicts.
 #[derive(Default)]
 struct Crowded {
     mutexes: KeyMutexes,
     writes: AtomicU32,
+    record: RecordData,
 }
 
 fn snapshot(record: RecordData) -> Snapshot<()> {
@@ -36,7 +37,7 @@ impl CasBackend for Crowded {
     }
 
     async fn read(&self, _: &str) -> Result<Snapshot<()>, StoreError> {
-        Ok(snapshot(RecordData::default()))
+        Ok(snapshot(self.record.clone()))
     }
 
     async fn compare_and_swap(
@@ -52,10 +53,14 @@ impl CasBackend for Crowded {
 }
 
 #[tokio::test]
-async fn only_a_join_that_its_caller_retries_gives_up_early() {
-    for (retries_join, writes) in [(true, 2), (false, 64)] {
-        let backend = Crowded::default();
+async fn only_a_join_that_its_caller_retries_gives_up_early_and_not_beside_earlier_releases() {
+    let of_0_1_6 = Owner::from_uuid(uuid::Uuid::from_bytes([0x57; 16]));
+    for (retries_join, member, writes) in
+        [(true, Owner::random(), 2), (false, Owner::random(), 64), (true, of_0_1_6, 64)]
+    {
+        let mut backend = Crowded::default();
         let lease = Lease { mode: Mode::Shared, retries_join, ..Lease::new("k", Owner::random(), TTL) };
+        ops::step(&mut backend.record, Acquire(&Lease { owner: member, ..lease.clone() }), AT).unwrap();
         let error = cas::acquire(&backend, &lease).await.unwrap_err();
         assert!(error.is_contention() && !error.is_unknown());
         assert_eq!(backend.writes.load(Relaxed), writes);

@@ -9,7 +9,7 @@ use super::edit::edit_group_sql;
 use super::{begin_sql_for_current_priority, decode_token, replace_if_unchanged_sql};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, Lease};
-use crate::store::adapter::cas::{self, CasBackend as _, CasResult, Snapshot};
+use crate::store::adapter::cas::{self, CasBackend as _, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::{self, Acquire, Rule as _, WatchEvent};
 use crate::store::rules::record_data::RecordData;
@@ -20,13 +20,12 @@ impl SqlStore<Postgres> {
     pub(super) async fn apply_rule_atomically<T: Send>(
         &self,
         leases: &[Lease],
-        max_tries: usize,
         rule: impl Fn(&mut [RecordData], ClockReading) -> Result<(T, Vec<WatchEvent>), StoreError> + Sync,
         is_grant: impl Fn(&T) -> bool + Sync,
         while_pinned: impl Fn(&[Snapshot<Version>]) -> Option<T> + Sync,
     ) -> Result<T, StoreError> {
         let keys: Vec<_> = leases.iter().map(|lease| &*lease.key).collect();
-        for tries in 1..=max_tries {
+        for tries in 1..=MAX_CAS_ATTEMPTS {
             let snapshots = self.read_snapshots(&keys).await?;
             let at = snapshots.last().map(|snapshot| snapshot.at).unwrap_or_default();
             let mut before: Vec<_> = snapshots.iter().map(|snapshot| snapshot.record.clone()).collect();
@@ -76,6 +75,11 @@ impl SqlStore<Postgres> {
             }
             match self.to_cas_result(written.map(|rows| !rows.is_empty())).await? {
                 CasResult::Written => return Ok(response),
+                CasResult::Conflict
+                    if writes_all && cas::should_yield::<Self>(&leases[0], tries, &snapshots[0]) =>
+                {
+                    break;
+                }
                 CasResult::Conflict => leases[0].record_conflict(),
                 CasResult::Pinned(error) => return while_pinned(&snapshots).ok_or(error),
             }
@@ -98,7 +102,6 @@ impl SqlStore<Postgres> {
         };
         let rule = |records: &mut [RecordData], at| ops::acquire_many(records, leases, at);
         let is_grant = |response: &AcquiredMany| matches!(response, AcquiredMany::Granted { .. });
-        let tries = leases.first().map_or(1, cas::max_tries::<Self>);
-        self.apply_rule_atomically(leases, tries, rule, is_grant, pinned).await
+        self.apply_rule_atomically(leases, rule, is_grant, pinned).await
     }
 }

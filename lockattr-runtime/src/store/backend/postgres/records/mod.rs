@@ -22,7 +22,7 @@ use super::queries::{
 use super::{error, watch};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Owner, Released};
-use crate::store::adapter::cas::{EditResult, Edits, FastPathAcquireResult, MAX_CAS_ATTEMPTS, Snapshot};
+use crate::store::adapter::cas::{EditResult, Edits, FastPathAcquireResult, Snapshot};
 use crate::store::adapter::collector::Candidates;
 use crate::store::adapter::dispatched::{self, common_owner};
 use crate::store::adapter::waitlist::WAITLIST_KEY_PREFIX;
@@ -284,7 +284,7 @@ impl Dialect for Postgres {
         let (priority, leases) = (Priority::Release(common_owner(leases)), leases.to_vec());
         let release = |store: SqlStore<Self>| async move {
             let rule = |records: &mut [RecordData], at| ops::release_many(records, &leases, keep, at);
-            store.apply_rule_atomically(&leases, MAX_CAS_ATTEMPTS, rule, |_| false, |_| None).await
+            store.apply_rule_atomically(&leases, rule, |_| false, |_| None).await
         };
         dispatched::run_as_operation(store, priority, release).await
     }
