@@ -278,7 +278,12 @@ impl<'a> Acquisition<'a> {
             (AttemptOutcome::Failed { .. }, Some(failure)) if failure.is_lasting() => {
                 Ok(RetryDecision::GiveUp(GiveUpReason::Store))
             }
-            (AttemptOutcome::Failed { rolled_back }, Some(failure)) if failure.is_contention() => {
+            // A wrapper may have replaced the error with its own.
+            (AttemptOutcome::Failed { rolled_back }, Some(failure))
+                if failure.is_contention()
+                    || failure.retry_after().is_none()
+                        && self.claim.as_ref().is_some_and(|claim| claim.leases()[0].is_contended()) =>
+            {
                 Ok(self.retry.on_contention(sent, now, rolled_back, self.locker.shared.env.random()))
             }
             // A leader election has no deadline, so it would retry a permanent error forever and never report it.

@@ -19,7 +19,11 @@ struct Crowded(MemoryStore, Arc<AtomicBool>);
 impl Crowded {
     async fn race(&self) -> Result<(), StoreError> {
         sleep(TRY_TIME).await;
-        if self.1.load(Ordering::Relaxed) { Err(StoreError::contention(false)) } else { Ok(()) }
+        if self.1.load(Ordering::Relaxed) {
+            Err(StoreError::contention(false).for_whole_acquire_many())
+        } else {
+            Ok(())
+        }
     }
 
     fn set_after(&self, delay: Duration, is_crowded: bool) {
@@ -103,16 +107,16 @@ async fn lost_races_do_not_count_against_the_lease_nor_end_the_last_attempt() {
     }
 }
 
+/// The key is held once the crowd has gone, which may be during the last attempt.
 #[tokio::test(start_paused = true)]
-async fn lost_races_mask_only_a_rejection_that_is_long_past() {
-    for (crowded_after, is_busy) in [(SECOND * 99 / 10, true), (2 * SECOND, false)] {
+async fn lost_races_do_not_mask_a_held_key() {
+    for crowded_for in [SECOND, SECOND * 7 / 2] {
         for_each_join(async |store, request| {
             let writer = Locker::simulated(store.0.clone(), &SimMachine::new(2));
             let _guard = writer.lock("k").acquire().await.unwrap();
-            store.1.store(false, Ordering::Relaxed);
-            store.set_after(crowded_after, true);
-            let error = request.wait(10 * SECOND).acquire().await.unwrap_err();
-            assert_eq!(error.is_busy(), is_busy, "{error:?}");
+            store.set_after(crowded_for, false);
+            let error = request.wait(3 * SECOND).acquire().await.unwrap_err();
+            assert!(error.is_busy(), "{error:?}");
         })
         .await;
     }

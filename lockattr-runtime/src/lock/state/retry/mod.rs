@@ -116,10 +116,8 @@ pub(crate) struct AcquireRetryState {
     /// Whether the last attempt failed with an error or a timeout.
     has_just_failed: bool,
     spent_responses: u8,
-    /// How many attempts before the deadline have lost their races since the key was last held.
+    /// How many attempts have lost their races since the last that did not, up to [`MAX_CONTENTION_STEP`].
     lost_races: u8,
-    /// The reason to give up, if the last attempt that did not lose its races found the key held.
-    held_reason: Option<GiveUpReason>,
     /// Whether the store has returned `Spent` since it last reported the key as held.
     was_spent: bool,
     /// Until this time, the key may be held by an earlier owner that this same call has abandoned. A key that blocks
@@ -144,7 +142,6 @@ impl AcquireRetryState {
             has_just_failed: false,
             spent_responses: 0,
             lost_races: 0,
-            held_reason: None,
             was_spent: false,
             self_blocked_until: now,
             self_blocked_reason: GiveUpReason::Busy,
@@ -161,8 +158,13 @@ impl AcquireRetryState {
         self.failures
     }
 
+    /// Attempts that have lost their races do not count.
     pub(crate) fn has_attempted(&self) -> bool {
         self.attempts > 0
+    }
+
+    pub(crate) fn has_just_lost_races(&self) -> bool {
+        self.lost_races > 0
     }
 
     /// How long the store should keep this waiter in its queue after an attempt sent at `now`. Zero for the last
@@ -207,7 +209,7 @@ impl AcquireRetryState {
     ) -> RetryDecision {
         let had_failed =
             std::mem::replace(&mut self.has_just_failed, matches!(outcome, AttemptOutcome::Failed { .. }));
-        self.held_reason = None;
+        self.lost_races = 0;
         let step = match outcome {
             AttemptOutcome::Granted { remaining } => {
                 let validity = Validity::from_grant(self.policy, sent, now, remaining, random);
@@ -228,8 +230,6 @@ impl AcquireRetryState {
                 } else {
                     GiveUpReason::Busy
                 };
-                self.held_reason = Some(reason);
-                self.lost_races = 0;
                 if wakeup == WakeupKind::Window && self.deadline < now + remaining {
                     return RetryDecision::GiveUp(reason);
                 }
@@ -314,7 +314,7 @@ impl AcquireRetryState {
         rolled_back: bool,
         random: u64,
     ) -> RetryDecision {
-        self.attempts = self.attempts.max(1);
+        self.lost_races = MAX_CONTENTION_STEP.min(self.lost_races + 1);
         self.has_just_failed = false;
         if rolled_back {
             self.on_rollback(now);
@@ -325,14 +325,12 @@ impl AcquireRetryState {
             self.deadline
         };
         let at = if now < deadline {
-            self.lost_races = MAX_CONTENTION_STEP.min(self.lost_races + 1);
             deadline.min(now + jittered_backoff(self.lost_races.into(), random))
         } else if sent < deadline || now + now.since(sent) < deadline + LAST_ATTEMPT_TIME {
             now + MIN_BACKOFF
         } else {
-            // Each lost race shows a key that could be granted, so many of them outdate an earlier rejection.
-            let reason = self.held_reason.filter(|_| self.lost_races < MAX_CONTENTION_STEP);
-            return RetryDecision::GiveUp(reason.unwrap_or(GiveUpReason::Store));
+            // A held key is reported without a race, so this one is not busy, whatever an earlier attempt found.
+            return RetryDecision::GiveUp(GiveUpReason::Store);
         };
         RetryDecision::Retry { at, new_owner: rolled_back }
     }

@@ -84,7 +84,8 @@ impl SqlStore<Postgres> {
                 CasResult::Pinned(error) => return while_pinned(&snapshots).ok_or(error),
             }
         }
-        Err(StoreError::contention(false))
+        // Nothing was written, so the locker need not undo a grant.
+        Err(StoreError::contention(false).for_whole_acquire_many())
     }
 
     pub(super) async fn acquire_many_atomically(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
