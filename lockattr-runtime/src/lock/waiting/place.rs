@@ -327,7 +327,9 @@ impl WaitlistHandle {
             let limit = (expires_in + MS).min(if idle.is_zero() { MS * 100 } else { MAX_POLL_INTERVAL });
             pause = pause.min((limit, PauseRule::IdleKey));
         }
-        let ignored_releases = if status.waiters_ahead <= 1 { 0 } else { u32::MAX };
+        // Behind a settled hold, the position may be out of date.
+        let ignored_releases =
+            if status.waiters_ahead <= 1 || status.stability == Stability::Settled { 0 } else { u32::MAX };
         NextPoll { ignored_releases, ..NextPoll::new(pause.0, pause.1) }
     }
 }

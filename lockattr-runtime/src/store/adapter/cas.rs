@@ -198,12 +198,12 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
     request: R,
     mut first: Option<Snapshot<S::Version>>,
 ) -> Result<R::Response, StoreError> {
-    let mut rejected = None;
+    let mut rejected: Option<Snapshot<S::Version>> = None;
     for tries in 1..=max_tries {
         let started = Moment::now();
         let snapshot = match (first.take(), &rejected) {
             (Some(snapshot), _) => snapshot,
-            (None, Some(rejected)) => backend.read_after_conflict(key, rejected).await?,
+            (None, Some(rejected)) => backend.read_after_conflict(key, &rejected.version).await?,
             (None, None) => backend.read(key).await?,
         };
         let mut after = snapshot.record.clone();
@@ -230,14 +230,18 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
             CasResult::Conflict => {
                 if let Some(lease) = request.lease() {
                     lease.record_conflict();
-                    if after.token != snapshot.record.token && should_yield::<S>(lease, tries, &snapshot) {
+                    let is_grant = after.token != snapshot.record.token;
+                    // If the record stays the same, a proxy is at fault, which only further tries reveal.
+                    let is_race = rejected.is_some_and(|before| before.record != snapshot.record);
+                    if is_grant && is_race && should_yield::<S>(lease, tries, &snapshot) {
                         break;
                     }
                 }
                 if backend.backs_off_after_conflict(&snapshot) {
+                    dispatch::requeue();
                     Box::pin(back_off_after_conflicts(tries, Moment::now().since(started))).await;
                 }
-                rejected = Some(snapshot.version);
+                rejected = Some(snapshot);
             }
             CasResult::Pinned(error) => return request.response_while_pinned(&snapshot.record).ok_or(error),
         }
@@ -253,7 +257,6 @@ pub(crate) async fn back_off_after_conflicts(conflicts: usize, try_time: Duratio
         2 => 8,
         _ => 20,
     };
-    dispatch::requeue();
     let longest = (try_time * tries).min(MAX_CONFLICT_BACKOFF);
     if let Ok(keeper) = Keeper::get_or_start() {
         keeper.sleep_until(Moment::now() + longest * uuid::Uuid::new_v4().as_bytes()[0].into() / 255).await;

@@ -23,6 +23,8 @@ struct Crowded {
     mutexes: KeyMutexes,
     writes: AtomicU32,
     record: RecordData,
+    /// Zero if the record never changes, as behind a broken proxy.
+    tokens_per_race: u32,
 }
 
 fn snapshot(record: RecordData) -> Snapshot<()> {
@@ -37,7 +39,8 @@ impl CasBackend for Crowded {
     }
 
     async fn read(&self, _: &str) -> Result<Snapshot<()>, StoreError> {
-        Ok(snapshot(self.record.clone()))
+        let token = self.record.token + u64::from(self.writes.load(Relaxed) * self.tokens_per_race);
+        Ok(snapshot(RecordData { token, ..self.record.clone() }))
     }
 
     async fn compare_and_swap(
@@ -53,12 +56,15 @@ impl CasBackend for Crowded {
 }
 
 #[tokio::test]
-async fn only_a_join_that_its_caller_retries_gives_up_early_and_not_beside_earlier_releases() {
+async fn a_join_gives_up_early_only_if_it_is_retried_and_races_with_others_that_pause() {
     let of_0_1_6 = Owner::from_uuid(uuid::Uuid::from_bytes([0x57; 16]));
-    for (retries_join, member, writes) in
-        [(true, Owner::random(), 2), (false, Owner::random(), 64), (true, of_0_1_6, 64)]
-    {
-        let mut backend = Crowded::default();
+    for (retries_join, member, tokens_per_race, writes) in [
+        (true, Owner::random(), 1, 2),
+        (false, Owner::random(), 1, 64),
+        (true, of_0_1_6, 1, 64),
+        (true, Owner::random(), 0, 64),
+    ] {
+        let mut backend = Crowded { tokens_per_race, ..Crowded::default() };
         let lease = Lease { mode: Mode::Shared, retries_join, ..Lease::new("k", Owner::random(), TTL) };
         ops::step(&mut backend.record, Acquire(&Lease { owner: member, ..lease.clone() }), AT).unwrap();
         let error = cas::acquire(&backend, &lease).await.unwrap_err();

@@ -20,7 +20,7 @@ use crate::store::contract::waitlist::{
     EVICTION_GRACE_PERIOD, Enlist, KeyState, OLD_HOLD_AGE, Stability, WaiterId, WaitlistRequest,
     WaitlistStatus,
 };
-use crate::store::dispatch::Priority;
+use crate::store::dispatch::{self, Priority};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::ops::{self, Acquire};
@@ -36,6 +36,9 @@ pub(crate) const WAITLIST_ENTRY_TTL: Duration = Duration::from_secs(60);
 const KEY_IDLE_TIME_BEFORE_SUSPECTING_WAITER: Duration = Duration::from_millis(40);
 /// A waiter that is suspected to have crashed gets at least this long to refresh its entry before it is evicted.
 const MIN_EVICTION_GRACE_PERIOD: Duration = Duration::from_millis(100);
+
+/// A crowd joins too slowly for one request's timeout. The caller keeps its arrival time, and its next poll tries again.
+const MAX_POLL_TIME: Duration = Duration::from_millis(600);
 
 pub(crate) const WAITLIST_KEY_PREFIX: &str = "\u{1}waitlist:";
 
@@ -259,6 +262,7 @@ pub(crate) async fn apply_request_with_cas<S: CasBackend, F>(
 where
     F: Future<Output = Result<Vec<Snapshot<S::Version>>, StoreError>>,
 {
+    let deadline = Moment::now() + MAX_POLL_TIME;
     for tries in 1..=MAX_CAS_ATTEMPTS {
         let started = Moment::now();
         // After a pause, the key's record and its time are stale too, which could evict live waiters.
@@ -277,8 +281,9 @@ where
         let key = waitlist_record_key(&lease.key);
         match backend.compare_and_swap(&key, &list, &after, None).await? {
             CasResult::Written => return Ok(status),
+            CasResult::Conflict if Moment::now() >= deadline && !request.is_cleanup => return Ok(status),
             CasResult::Conflict => {
-                lease.record_conflict();
+                dispatch::requeue();
                 cas::back_off_after_conflicts(tries, Moment::now().since(started)).await;
             }
             CasResult::Pinned(error) => return Err(error),

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{apply_request, decode};
+use super::{MAX_POLL_TIME, apply_request, decode};
 use crate::error::StoreError;
 use crate::lease::{Lease, Waiters};
 use crate::rt::future::join;
@@ -24,9 +24,6 @@ use crate::time::Moment;
 
 /// For how many tokens the list stays bypassed. Tokens count microseconds.
 const BYPASSED_TOKENS: u64 = 10_000_000;
-
-/// A crowd joins too slowly for one request's timeout. The caller keeps its arrival time, and its next poll tries again.
-const MAX_POLL_TIME: Duration = Duration::from_millis(600);
 
 /// Applies `request` to the list at `list_key`. Awaits `announce` if the request calls for it.
 pub(crate) async fn update(
