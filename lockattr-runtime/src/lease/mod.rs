@@ -209,6 +209,8 @@ pub struct Lease {
     /// Whether the caller retries a join that has lost its races. Only for a call's first key, because an error at a
     /// later one undoes the earlier grants.
     pub(crate) retries_join: bool,
+    /// Whether the caller has set the label, rather than left it to be the key template.
+    pub(crate) has_own_label: bool,
     pub(crate) remarks: RemarkSlot,
 }
 
@@ -239,6 +241,7 @@ impl Lease {
             record_use: RecordUse::History,
             is_from_locker: false,
             retries_join: false,
+            has_own_label: false,
             remarks: RemarkSlot::default(),
         }
     }

@@ -23,8 +23,11 @@ pub(crate) fn hand_off_or_begin_release(
     let (now, lease) = (shared.env.now(), &hold.leases[0]);
     if let Some(grant) = close_hold_for_handoff(shared, hold, now) {
         shared.leases.offer_to_next_task(hold, grant, now);
-        let requirements =
-            HandoffRequirements::new(lease.ttl, lease.lock_delay, &lease.holder, hold.first_key_name());
+        let requirements = HandoffRequirements::new(
+            lease.ttl,
+            lease.lock_delay,
+            lease.has_own_label.then_some(&lease.holder.label),
+        );
         if shared.wait_queues.try_hand_off(&lease.key, requirements, lease.owner) {
             observe::report_handed_off(hold.first_key_name(), shared.store.name(), hold.held_for());
             return None;

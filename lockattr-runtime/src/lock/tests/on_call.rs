@@ -129,3 +129,19 @@ async fn a_readiness_check_warns_once_of_invalid_defaults() {
         assert_eq!(log.text().matches("`expires` is 10ms").count(), warnings, "{}", log.text());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn calls_without_a_label_hand_off_whatever_their_templates() {
+    let store = FaultStore::new(store());
+    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let first = locker.lock("k").acquire().await.unwrap();
+    let call = |template| {
+        crate::LockBuilder::new(locker.clone(), vec![Locked::new(template, "k")]).wait(Wait::Forever)
+    };
+    let calls: tokio::task::JoinSet<_> =
+        ["{a}", "{b}"].repeat(4).into_iter().map(|template| call(template).run(async |_| ())).collect();
+    tokio::time::sleep(SECOND / 10).await;
+    first.release().await.unwrap();
+    assert!(calls.join_all().await.iter().all(Result::is_ok));
+    assert!(store.faults().calls(Verb::Release) <= 3, "{}", store.faults().calls(Verb::Release));
+}

@@ -11,7 +11,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::KeySet;
-use crate::error::Locked;
 use crate::error::StoreError;
 use crate::lease::{Holder, Mode, Owner};
 use crate::time::Moment;
@@ -27,18 +26,14 @@ pub(crate) struct HandoffRequirements {
     pub(crate) ttl: Duration,
     /// Not a `Duration`, to keep each waiting future small.
     pub(crate) lock_delay_nanos: u64,
-    /// The hash of the call's own label, which would stay in the record. Zero if the label is the key's template.
+    /// The hash of the call's own label, which would stay in the record. Zero if it has none.
     pub(crate) label: u32,
 }
 
 impl HandoffRequirements {
-    pub(crate) fn new(ttl: Duration, lock_delay: Duration, holder: &Holder, name: &Locked) -> Self {
-        let label = if holder.label == name.template() {
-            0
-        } else {
-            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&holder.label);
-            u32::try_from(hash >> 32).unwrap_or_default()
-        };
+    pub(crate) fn new(ttl: Duration, lock_delay: Duration, label: Option<&str>) -> Self {
+        let hash = label.map_or(0, |label| BuildHasherDefault::<DefaultHasher>::default().hash_one(label));
+        let label = u32::try_from(hash >> 32).unwrap_or_default();
         Self { ttl, lock_delay_nanos: lock_delay.as_nanos().try_into().unwrap_or(u64::MAX), label }
     }
 }
