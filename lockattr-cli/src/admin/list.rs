@@ -44,7 +44,10 @@ pub(crate) async fn list_waiting(
         warn_if_default_store(store, &locker, json);
     }
     Ok(if records.is_empty() && !json {
-        format!("No waiting process is recorded in {}.", describe_store(&locker))
+        format!(
+            "No waiting process is recorded in {}.\nSome stores record them only under heavy contention.",
+            describe_store(&locker)
+        )
     } else {
         format_lock_list(&locker, prefix, None, &records, json)
     }

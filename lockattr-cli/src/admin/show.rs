@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::warn_if_default_store;
 use crate::args::StoreArguments;
-use crate::exit::{BUSY, CommandOutput, Failure};
+use crate::exit::{BUSY, CommandOutput, Failure, print_stderr};
 use crate::format::{
     BOLD, DIM, describe_holder, describe_run_outcome, escape_control_chars, format_exact_duration,
     format_rounded_duration, format_timestamp, holders, record_json, remaining_ttl_or_min_hold, shell_quote,
@@ -27,7 +27,10 @@ pub(crate) async fn show(
     let mut found = locker.inspect(key).await?;
     if let Some(record) = &mut found {
         // The holder matters more, so a failure only leaves the waiters unknown.
-        record.waiters = locker.waiters(record).await.ok().flatten();
+        record.waiters = locker.waiters(record).await.unwrap_or_else(|error| {
+            print_stderr(&format!("warning: {error}"));
+            None
+        });
     }
     if found.as_ref().is_none_or(|found| found.state == RecordState::Free && found.window_remaining.is_none())
     {
@@ -168,7 +171,7 @@ fn held_or_reserved_lines(found: &Record) -> Vec<String> {
 
 fn waiter_lines(found: &Record) -> Vec<String> {
     let Some(waiters) = &found.waiters else {
-        return vec![field_line("waiting", "unknown: the store does not report it")];
+        return vec![field_line("waiting", "unknown: the store did not report it")];
     };
     let count = match (waiters.count, waiters.is_lower_bound) {
         (0, false) => "nobody".to_owned(),

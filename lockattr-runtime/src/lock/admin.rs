@@ -17,7 +17,7 @@ use crate::rt::future::BoxFuture;
 use crate::store::contract::Usage;
 
 /// A hot key is often between two holders, so a search for waiters includes the keys that were granted this recently.
-const RECENT_GRANT: Duration = Duration::from_secs(10);
+const RECENT_GRANT: Duration = Duration::from_secs(60);
 /// How many keys a search for waiters lists per request.
 const KEYS_PER_PAGE: usize = 1000;
 

@@ -45,3 +45,21 @@ pub(crate) async fn join<A, B>(one: impl Future<Output = A>, other: impl Future<
         Err(other) => (one.await, other),
     }
 }
+
+/// Runs a few futures concurrently, and returns their outputs in order.
+pub(crate) fn join_all<F: Future>(
+    futures: impl IntoIterator<Item = F>,
+) -> impl Future<Output = Vec<F::Output>> {
+    let mut slots: Vec<_> = futures.into_iter().map(|future| (Box::pin(future), None)).collect();
+    poll_fn(move |cx| {
+        for (future, output) in slots.iter_mut().filter(|(_, output)| output.is_none()) {
+            if let Poll::Ready(ready) = future.as_mut().poll(cx) {
+                *output = Some(ready);
+            }
+        }
+        if slots.iter().any(|(_, output)| output.is_none()) {
+            return Poll::Pending;
+        }
+        Poll::Ready(slots.drain(..).filter_map(|(_, output)| output).collect())
+    })
+}

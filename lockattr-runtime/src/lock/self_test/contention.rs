@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use super::CheckOutcome;
-use super::probe::join_all;
 use crate::error::LockError;
 use crate::held::Held;
 use crate::lock::guard::Guard;
 use crate::lock::locker::Locker;
+use crate::rt::future::join_all;
 use crate::rt::sync::Mutex;
 
 pub(super) const NAME: &str = "contention";

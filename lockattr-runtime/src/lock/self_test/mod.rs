@@ -9,9 +9,10 @@ mod probe;
 
 use std::fmt;
 
-use self::probe::{CheckError, KeyProbe, join_all};
+use self::probe::{CheckError, KeyProbe};
 use super::locker::Locker;
 use crate::error::LockError;
+use crate::rt::future::join_all;
 
 /// The result of [`Locker::self_test`]. Its `Display` form has one line per check.
 #[derive(Clone, Debug, PartialEq, Eq)]

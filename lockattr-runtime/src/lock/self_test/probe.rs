@@ -1,14 +1,13 @@
 //! Requests for one throwaway key, sent straight to the store: the locker's wait queue and retries would hide faults.
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use crate::error::{StoreError, format_causes};
 use crate::lease::{Acquired, FencingToken, Lease, Owner, Released, Renewed};
 use crate::lock::locker::Locker;
 use crate::rt::future::BoxFuture;
+use crate::rt::future::join_all;
 use crate::rt::sync::Mutex;
 use crate::store::contract::Feature;
 use crate::time::Moment;
@@ -140,22 +139,4 @@ impl<'a> KeyProbe<'a> {
     fn remove_from_outstanding(&self, owner: Owner) {
         self.outstanding.lock().retain(|(_, lease)| lease.owner != owner);
     }
-}
-
-/// Runs a few futures concurrently, and returns their outputs in order.
-pub(super) fn join_all<F: Future>(
-    futures: impl IntoIterator<Item = F>,
-) -> impl Future<Output = Vec<F::Output>> {
-    let mut slots: Vec<_> = futures.into_iter().map(|future| (Box::pin(future), None)).collect();
-    poll_fn(move |cx| {
-        for (future, output) in slots.iter_mut().filter(|(_, output)| output.is_none()) {
-            if let Poll::Ready(ready) = future.as_mut().poll(cx) {
-                *output = Some(ready);
-            }
-        }
-        if slots.iter().any(|(_, output)| output.is_none()) {
-            return Poll::Pending;
-        }
-        Poll::Ready(slots.drain(..).filter_map(|(_, output)| output).collect())
-    })
 }

@@ -16,7 +16,7 @@ use crate::lease::{
     Waiters,
 };
 use crate::rt::env::{Env, SystemEnv};
-use crate::rt::future::BoxFuture;
+use crate::rt::future::{BoxFuture, join_all};
 use crate::rt::queue_timeout;
 use crate::store::adapter::cas::CasBackend;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
@@ -304,7 +304,11 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {
-        if self.has_waitlist { self.inner.waiters(keys).await.map(Some) } else { Ok(None) }
+        if !self.has_waitlist {
+            return Ok(None);
+        }
+        let reads = keys.iter().map(|key| self.inner.waiters(key));
+        join_all(reads).await.into_iter().map(|waiters| waiters.map(Some)).collect()
     }
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {

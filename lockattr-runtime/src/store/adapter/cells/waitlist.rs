@@ -1,6 +1,5 @@
 //! The on-demand waitlist of a key, in a second cell.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::records::CellStoreInner;
@@ -24,12 +23,8 @@ impl<C: Cells> CellStoreInner<C> {
         on_demand::update(self, &key, lease, request, self.announce(&key, lease.ttl)).await
     }
 
-    pub(super) async fn waiters(&self, keys: &[Arc<str>]) -> Result<Vec<Waiters>, StoreError> {
-        let mut found = Vec::new();
-        for key in keys {
-            found.push(on_demand::waiters(&self.read_without_writing(&list_key(key)).await?));
-        }
-        Ok(found)
+    pub(super) async fn waiters(&self, key: &str) -> Result<Waiters, StoreError> {
+        Ok(on_demand::waiters(&self.read_without_writing(&list_key(key)).await?))
     }
 
     /// Sets the list's marker and deletes it, because a watch reports only such deletions.

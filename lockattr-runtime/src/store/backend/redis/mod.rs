@@ -42,6 +42,7 @@ use crate::lease::{
     Waiting,
 };
 use crate::rt::abandoned;
+use crate::rt::future::join_all;
 use crate::store::adapter::cas;
 use crate::store::contract::{
     Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
@@ -220,7 +221,8 @@ impl Store for RedisStore {
     }
 
     async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {
-        records::waiters::read(&self.0, keys).await.map(Some)
+        let reads = keys.iter().map(|key| records::waiters::read(&self.0, key));
+        join_all(reads).await.into_iter().map(|waiters| waiters.map(Some)).collect()
     }
 
     fn force_release(

@@ -20,25 +20,18 @@ pub(super) fn list_key(key: &str) -> String {
     format!("{key}{ON_DEMAND_KEY_SEPARATOR}{{{key}}}")
 }
 
-/// The waiters in each key's queue, or those in its on-demand waitlist if they are more.
-pub(crate) async fn read(
-    connection: &Arc<StoreConnection>,
-    keys: &[Arc<str>],
-) -> Result<Vec<Waiters>, StoreError> {
-    let mut found = Vec::new();
-    for key in keys {
-        let fill = |command: &mut Cmd, _: &Node| append_key_count_and_keys(command, [&**key]);
-        let response = connection.run_script(key, &READ_WAITERS, fill).await?.value;
-        let answer = as_array(&response)?;
-        let processes = answer.iter().skip(1).map(|holder| as_str(holder).map(parse_holder));
-        let mut waiters =
-            Waiters::queued(processes.collect::<Result<_, _>>()?, answer.first() == Some(&Value::Int(1)));
-        if waiters.is_lower_bound || !super::locks::supports_granting_queue(connection) {
-            let listed = on_demand::waiters(&Records::of(connection).read(&list_key(key)).await?);
-            waiters.count = waiters.count.max(listed.count);
-            waiters.is_lower_bound = true;
-        }
-        found.push(waiters);
+/// The waiters in the key's queue, or those in its on-demand waitlist if they are more.
+pub(crate) async fn read(connection: &Arc<StoreConnection>, key: &str) -> Result<Waiters, StoreError> {
+    let fill = |command: &mut Cmd, _: &Node| append_key_count_and_keys(command, [key]);
+    let response = connection.run_script(key, &READ_WAITERS, fill).await?.value;
+    let answer = as_array(&response)?;
+    let processes = answer.iter().skip(1).map(|holder| as_str(holder).map(parse_holder));
+    let mut waiters =
+        Waiters::queued(processes.collect::<Result<_, _>>()?, answer.first() == Some(&Value::Int(1)));
+    if waiters.is_lower_bound || !super::locks::supports_granting_queue(connection) {
+        let listed = on_demand::waiters(&Records::of(connection).read(&list_key(key)).await?);
+        waiters.count = waiters.count.max(listed.count);
+        waiters.is_lower_bound = true;
     }
-    Ok(found)
+    Ok(waiters)
 }
