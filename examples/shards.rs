@@ -41,6 +41,7 @@ async fn run_worker(locker: Locker, name: &str) -> Result<(), LockError> {
     loop {
         sleep(REBALANCE_INTERVAL).await;
         while let Some(ended) = tasks.try_join_next() {
+            // A shard that has panicked starts again below. A store that has failed for good ends the worker.
             ended.unwrap_or(Ok(None))?;
         }
         running.retain(|_, task| !task.is_finished());

@@ -159,7 +159,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         recent: Option<Duration>,
         /// Only include keys that processes wait for, those with the most first. "3+" means that more may wait. A
-        /// crashed waiter may be counted for up to a minute
+        /// crashed waiter may still be counted
         #[arg(long, conflicts_with = "recent")]
         waiting: bool,
     },
@@ -304,7 +304,7 @@ pub(crate) struct RunArguments {
     #[command(flatten)]
     pub(crate) mode: flock::ModeArguments,
 
-    /// Use the key as a semaphore with N permits. All callers must use the same count
+    /// Use the key as a semaphore with N permits
     #[arg(long, value_name = "N")]
     pub(crate) permits: Option<u32>,
 

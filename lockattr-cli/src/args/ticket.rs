@@ -43,7 +43,7 @@ pub(crate) struct AcquireArguments {
     #[command(flatten)]
     mode: super::flock::ModeArguments,
 
-    /// Use the key as a semaphore with N permits. All callers must use the same count
+    /// Use the key as a semaphore with N permits
     #[arg(long, value_name = "N")]
     permits: Option<u32>,
 

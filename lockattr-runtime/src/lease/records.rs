@@ -52,7 +52,7 @@ impl Share {
 
 /// The processes that wait for a key. A process counts once for each of its lockers, however many of its tasks wait.
 ///
-/// A process that has crashed may be counted for up to a minute.
+/// A process that has crashed may be counted for a minute, or on etcd and ZooKeeper until others queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Waiters {

@@ -13,7 +13,7 @@ const READINESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Locker {
     /// Checks that the store responds, for a readiness probe. It reads one key, and writes nothing.
-    /// If the locker's default options would fail every call that uses them, it logs a warning once.
+    /// If the locker's default options would fail every call that uses them, it logs a warning, once per process.
     ///
     /// # Errors
     ///

@@ -302,8 +302,7 @@ impl LockBuilder {
     ///
     /// Each holder has its own lease, so a crashed holder's permit becomes available when that lease expires.
     ///
-    /// All callers must use the same permit count. While the key is held, a request with a different count
-    /// fails immediately with [`LockError::InvalidOptions`](crate::LockError::InvalidOptions), and an
+    /// A call is admitted while the key has fewer holders than its own count. Differing counts log a warning. An
     /// exclusive request waits until all permits are released.
     ///
     /// ```
