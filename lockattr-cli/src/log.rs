@@ -1,6 +1,6 @@
-//! Prints the library's warnings about a skipped or repeated job or an unusable takeover directory, and with
-//! `--verbose` its takeovers and early calls. Its other tracing events are dropped, because they would repeat the CLI's
-//! own messages.
+//! Prints the library's warnings about a skipped or repeated job, differing permit counts or an unusable takeover
+//! directory, and with `--verbose` its takeovers and early calls. Its other tracing events are dropped, because they
+//! would repeat the CLI's own messages.
 
 use std::fmt;
 
@@ -14,6 +14,7 @@ const OPERATOR_WARNING_TARGET: &str = "lockattr_runtime::store::operator";
 /// The start of the targets that warn about a schedule, or about a call that disagrees with its schedule.
 const SCHEDULE_TARGET_PREFIXES: [&str; 2] = ["lockattr_runtime::schedule", "lockattr_runtime::observe::jobs"];
 const EARLY_CALL_TARGET: &str = "lockattr_runtime::observe::jobs::early";
+const PERMITS_TARGET: &str = "lockattr_runtime::observe::permits";
 const TAKEOVER_TARGET: &str = "lockattr_runtime::observe::takeover";
 const TAKEOVER_DIRECTORY_TARGET: &str = "lockattr_runtime::observe::takeover::directory";
 
@@ -34,7 +35,8 @@ impl Subscriber for WarningSubscriber {
         }
         let is_schedule_warning = *metadata.level() == Level::WARN
             && SCHEDULE_TARGET_PREFIXES.iter().any(|prefix| target.starts_with(prefix));
-        is_schedule_warning || matches!(target, OPERATOR_WARNING_TARGET | TAKEOVER_DIRECTORY_TARGET)
+        is_schedule_warning
+            || matches!(target, OPERATOR_WARNING_TARGET | PERMITS_TARGET | TAKEOVER_DIRECTORY_TARGET)
     }
 
     fn event(&self, event: &Event<'_>) {

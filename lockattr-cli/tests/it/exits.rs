@@ -307,6 +307,16 @@ fn min_hold_once_per_and_permits_take_effect() {
     let holder = user.start_holder("-k two --permits 2", "started; exec sleep 1000");
     assert_code(user.lockattr("run -k two --permits 2 -n -- true"), 0, "");
     assert_code(user.lockattr("run -k two -n -- true"), 1, "(1 of 2 permits)");
+    assert_code(
+        user.lockattr("run -k two --permits 5 -n -- true"),
+        0,
+        "applies 5, and the first holder had 2",
+    );
+    assert_code(
+        user.lockattr("run -k two --permits 1 -n -E 0 -- true"),
+        0,
+        "permit counts of this key differ",
+    );
     let second = user.start_holder("-k two --permits 2", "started; exec sleep 1000");
     assert_code(user.lockattr("run -k two --permits 2 -n -- true"), 1, "and 1 more (2 of 2 permits)");
     terminate(second);

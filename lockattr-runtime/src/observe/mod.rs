@@ -132,12 +132,11 @@ pub(crate) fn log_call_skipped_for_self_deadlock(error: &LockError) {
 /// A call with `permits` has found a semaphore whose holders began with the count `stored`.
 pub(crate) fn warn_of_other_permits(locked: &Locked, call_site: &Location<'_>, permits: u32, stored: u32) {
     warn!(
+        target: "lockattr_runtime::observe::permits",
         template = locked.template(),
         %call_site,
-        permits,
-        stored,
-        "the permit counts of this key differ, and each caller applies its own; unless the semaphore is being resized, \
-         use the same count everywhere"
+        "the permit counts of this key differ: this call applies {permits}, and the first holder had {stored}; unless \
+         the semaphore is being resized, use the same count everywhere"
     );
 }
 
