@@ -45,7 +45,8 @@ pub(crate) async fn list_waiting(
     }
     Ok(if records.is_empty() && !json {
         format!(
-            "No waiting process is recorded in {}.\nSome stores record them only under heavy contention.",
+            "No waiting process is recorded{} in {}.\nSome stores record them only under heavy contention.",
+            if prefix.is_empty() { "" } else { " for this prefix" },
             describe_store(&locker)
         )
     } else {

@@ -47,7 +47,9 @@ pub(crate) async fn force_release(
 ) -> Result<CommandOutput, Failure> {
     let locker = open_existing(store).await?;
     // Read the record before releasing it, so that the output can name who held the lease with this token.
-    let before = locker.inspect(key).await?.filter(|record| record.token == token);
+    let before = locker.inspect(key).await?;
+    let is_holder_token = before.iter().flat_map(|record| &record.shares).any(|share| share.token == token);
+    let before = before.filter(|record| record.token == token);
     let is_released = locker.force_release(key, token).await? == Forced::Released;
     if !is_released {
         warn_if_default_store(store, &locker, json);
@@ -70,6 +72,8 @@ pub(crate) async fn force_release(
         let holder_list: Vec<_> = holder_list.into_iter().map(holder_json).collect();
         json!({ "ended": is_released, "holders": holder_list, "may_run_ms": duration_to_json_millis(may_run) })
             .to_string()
+    } else if !is_released && is_holder_token {
+        format!("Nothing was released: {token} is the token of one holder. To end it, use --holder {token}.")
     } else if !is_released {
         format!(
             "Nothing was released: {} is not held in {} with token {token}.\nRun `lockattr show {}` for the current \

@@ -44,6 +44,8 @@ fn break_ends_one_holder_of_a_semaphore() {
     for expected in [&*format!("token {}", hung["token"]), "--holder TOKEN", "end all"] {
         assert!(shown.contains(expected), "{shown}");
     }
+    let advice = text(&user, &format!("break k --token {}", hung["token"]));
+    assert!(advice.contains(&format!("use --holder {}", hung["token"])), "{advice}");
     let command = format!("break k --holder {}", hung["token"]);
     assert!(text(&user, &command).contains("(hung)"));
     assert_eq!(exit_code(user.lockattr(&command).output().unwrap().status), 1);
