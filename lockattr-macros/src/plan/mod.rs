@@ -152,7 +152,7 @@ impl Plan {
             );
         }
         if matches!(**ty, syn::Type::ImplTrait(_)) && self.must_return_result() {
-            errors.push_spanned(ty, "a locked function must return a `Result`; return `Result<impl .., E>` with `on_error = map(<function>)`, as in `Result<impl IntoResponse, StatusCode>`, or where `E: From<LockError>`");
+            errors.push_spanned(ty, "a locked function must return a `Result`; return `Result<impl .., E>` with `on_error = map(<function>)`, as in `Result<impl IntoResponse, StatusCode>`. An `E` that implements `From<LockError>` needs no `map`");
         }
     }
 

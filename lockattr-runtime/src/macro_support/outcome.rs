@@ -26,10 +26,10 @@ impl<T, E: LockFailure> LockOutput for Result<T, E> {
 #[diagnostic::on_unimplemented(
     message = "the error type of a locked function must implement `From<LockError>`, but `{Self}` does not",
     label = "cannot represent a `LockError`",
-    note = "implement `From<LockError>`; with `thiserror`, add a variant with `#[from] LockError`",
+    note = "for your own type, implement `From<LockError>`; with `thiserror`, add a variant with `#[from] LockError`",
     note = "for a foreign type such as `String`, set `on_error = map(function)` in the attribute",
     note = "or return `Result<_, Box<dyn std::error::Error + Send + Sync>>`",
-    note = "`Infallible` can hold no error, so return a fallback with `on_error = handle(|error| Ok(..))`"
+    note = "`Infallible` can hold no error, so return a fallback with `on_error = handle(|_| Ok(..))`"
 )]
 pub trait LockFailure {
     /// Wraps the error.
