@@ -90,7 +90,7 @@ pub(crate) async fn update_waitlist(
     request: WaitlistRequest,
 ) -> Result<WaitlistStatus, StoreError> {
     let (node, key) = (&connection.node, &lease.key);
-    let list_key = super::waiters::list_key(key);
+    let list_key = super::list_key(key);
     let announce = async {
         request::send_command(node, redis::cmd("PUBLISH").arg(&*node.release_channel).arg(&list_key))
             .await

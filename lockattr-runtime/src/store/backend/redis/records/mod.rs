@@ -19,6 +19,7 @@ use crate::error::StoreError;
 use crate::lease::{Owner, Record};
 use crate::store::adapter::cas::{self, CasBackend, CasResult, EditResult, Edits, Snapshot};
 use crate::store::adapter::key_mutexes::KeyMutexes;
+use crate::store::contract::waitlist::ON_DEMAND_KEY_SEPARATOR;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::group::edit::{Edit, MAX_FORMER_BYTES};
@@ -26,6 +27,11 @@ use crate::store::rules::ops::{ResponseDependsOn, WatchEvent};
 use crate::store::rules::queue::GrantQueue;
 use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
+
+/// The key of an on-demand waitlist. The hash tag keeps it in the slot of `key`, unless that has stray braces.
+fn list_key(key: &str) -> String {
+    format!("{key}{ON_DEMAND_KEY_SEPARATOR}{{{key}}}")
+}
 
 /// Reads the records of `keys`, omitting the keys that have none.
 pub(super) async fn read_records(

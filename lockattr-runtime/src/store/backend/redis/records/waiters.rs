@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use redis::{Cmd, Value};
 
-use super::{Records, as_str};
+use super::{Records, as_str, list_key};
 use crate::error::StoreError;
 use crate::lease::Waiters;
 use crate::store::adapter::cas::CasBackend as _;
@@ -13,12 +13,6 @@ use crate::store::backend::redis::codec::{append_key_count_and_keys, as_array, p
 use crate::store::backend::redis::connection::StoreConnection;
 use crate::store::backend::redis::connection::transport::node::Node;
 use crate::store::backend::redis::queries::READ_WAITERS;
-use crate::store::contract::waitlist::ON_DEMAND_KEY_SEPARATOR;
-
-/// The key of an on-demand waitlist. The hash tag keeps it in the slot of `key`, unless that has stray braces.
-pub(super) fn list_key(key: &str) -> String {
-    format!("{key}{ON_DEMAND_KEY_SEPARATOR}{{{key}}}")
-}
 
 /// The waiters in the key's queue, or those in its on-demand waitlist if they are more.
 pub(crate) async fn read(connection: &Arc<StoreConnection>, key: &str) -> Result<Waiters, StoreError> {
