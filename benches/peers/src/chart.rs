@@ -16,11 +16,12 @@ use crate::measure::Measure;
 use crate::results::Row;
 
 const COLUMNS: usize = 2;
-const WIDTH: u32 = 460;
+/// Leaves room for "at least 10,000 ms" after the longest bar.
+const WIDTH: u32 = 520;
 const LINE: i32 = 19;
 /// The position where bars begin, and the length of the longest.
-const BARS: i32 = 200;
-const LONGEST: f64 = 180.0;
+const BARS: i32 = 210;
+const LONGEST: f64 = 170.0;
 
 // Both greys are as far from white as from the background of dark pages.
 const TEXT: RGBColor = RGBColor(118, 124, 134);
@@ -31,6 +32,8 @@ type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
 pub(crate) struct Panel {
     pub(crate) title: String,
+    /// Where it was measured, such as "Redis".
+    pub(crate) place: String,
     pub(crate) measure: Measure,
     pub(crate) bars: Vec<Bar>,
 }
@@ -48,18 +51,23 @@ impl Bar {
 }
 
 pub(crate) fn write(panels: &[Panel], directory: &Path) -> Result<(), Failure> {
-    let Some(lines) = panels.iter().map(|panel| panel.bars.len() + 4).max() else { return Ok(()) };
-    // The two panels of a workload share a row.
-    let mut panels: Vec<_> = panels.chunk_by(|one, next| one.title == next.title).collect();
-    panels.sort_by_key(|workload| workload.len() < COLUMNS);
-    let panels: Vec<_> = panels.into_iter().flatten().collect();
-    let height = u32::try_from(lines)? * LINE.unsigned_abs();
-    let rows = panels.len().div_ceil(COLUMNS);
-    let size = (WIDTH * u32::try_from(COLUMNS)?, height * u32::try_from(rows)?);
+    let height = |row: &[Panel]| {
+        row.iter()
+            .map(|panel| (panel.bars.len() + 4) * LINE.unsigned_abs() as usize)
+            .max()
+            .unwrap_or_default()
+    };
+    let total: usize = panels.chunks(COLUMNS).map(height).sum();
     let path = directory.join("overview.svg");
-    let picture = SVGBackend::new(&path, size).into_drawing_area();
-    for (area, panel) in picture.split_evenly((rows, COLUMNS)).iter().zip(panels) {
-        draw(area, panel)?;
+    let picture =
+        SVGBackend::new(&path, (WIDTH * u32::try_from(COLUMNS)?, u32::try_from(total)?)).into_drawing_area();
+    let mut rest = picture.clone();
+    for row in panels.chunks(COLUMNS) {
+        let (top, below) = rest.split_vertically(u32::try_from(height(row))?);
+        for (area, panel) in top.split_evenly((1, COLUMNS)).iter().zip(row) {
+            draw(area, panel)?;
+        }
+        rest = below;
     }
     picture.present()?;
     // rustdoc copies no images, so `src/guide.rs` overrides the page's link with this one.
@@ -76,7 +84,12 @@ fn draw(area: &Area<'_>, panel: &Panel) -> Result<(), Failure> {
     let measure = panel.measure;
     let better = if measure.more_is_better() { "longer" } else { "shorter" };
     text((10, LINE), 18, HPos::Left, panel.title.clone())?;
-    text((10, LINE * 2), 15, HPos::Left, format!("{}; {better} is better", measure.title()))?;
+    text(
+        (10, LINE * 2),
+        15,
+        HPos::Left,
+        format!("{}: {}; {better} is better", panel.place, measure.title()),
+    )?;
     let longest = panel.bars.iter().map(|bar| bar.figure.median).fold(0.0, f64::max);
     for (line, bar) in (3..).zip(&panel.bars) {
         let y = line * LINE;

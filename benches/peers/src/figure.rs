@@ -4,8 +4,10 @@ use crate::measure::{Measure, Unit};
 
 /// Explains the cells of all tables.
 pub(crate) const LEGEND: &str = "Figures are medians of interleaved rounds. The spread (±) is half the distance between the \
-    quartiles, or the extremes\nof three rounds. Figures whose spreads overlap are a tie. Bold marks the best, and whatever ties \
-    with it. \"At least\" marks a wait\nthat was cut off by the end of its round.";
+    quartiles, or the extremes\nof three rounds. Figures whose spreads overlap are a tie, unless a spread exceeds 25%. Bold marks \
+    the best, and whatever\nties with it. \"At least\" marks a wait that was cut off by the end of its round.";
+/// A larger relative spread hides a difference, rather than show that there is none.
+const MAX_SPREAD_OF_TIE: f64 = 0.25;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Figure {
@@ -25,10 +27,17 @@ impl Figure {
         Some((values[values.len() / 2], (last > 0).then_some(spread)))
     }
 
+    fn overlaps(self, other: Self) -> bool {
+        (self.median - other.median).abs()
+            <= self.spread.unwrap_or_default() + other.spread.unwrap_or_default()
+    }
+
     fn ties_with(self, other: Self) -> bool {
-        let noise = self.spread.unwrap_or_default() + other.spread.unwrap_or_default();
+        let is_steady =
+            |figure: Self| figure.relative_spread().is_none_or(|spread| spread <= MAX_SPREAD_OF_TIE);
         self.is_lower_bound == other.is_lower_bound
-            && ((self.median - other.median).abs() <= noise || self.rounded() == other.rounded())
+            && (self.overlaps(other) && is_steady(self) && is_steady(other)
+                || self.rounded() == other.rounded())
     }
 
     fn beats(self, other: Self) -> bool {
@@ -54,7 +63,12 @@ impl Figure {
             " (tie)".to_owned()
         } else if ratio.is_finite() {
             let digits = if (0.995..1.095).contains(&ratio) { 3 } else { 2 };
-            format!(" ({}{}×)", if self.is_lower_bound { "≥" } else { "" }, with_digits(ratio, digits))
+            let caveat = if self.overlaps(other) { ", noisy" } else { "" };
+            format!(
+                " ({}{}×{caveat})",
+                if self.is_lower_bound { "≥" } else { "" },
+                with_digits(ratio, digits)
+            )
         } else {
             String::new()
         }
@@ -113,6 +127,13 @@ mod tests {
         assert_eq!(noisy.cell(&[close]) + &noisy.ratio_to(close), "**34,000** ±9% (tie)");
         assert_eq!(close.cell(&[noisy, fast]) + &close.ratio_to(fast), "36,100 ±1% (0.58×)");
         assert_eq!(fast.cell(&[]), "62,000");
+    }
+
+    #[test]
+    fn a_wide_spread_is_no_tie() {
+        let wide = figure(Measure::LongestWait, &[0.001, 0.077, 0.153]);
+        let short = figure(Measure::LongestWait, &[0.0013]);
+        assert_eq!(wide.cell(&[short]) + &wide.ratio_to(short), "77 ms ±99% (59×, noisy)");
     }
 
     #[test]

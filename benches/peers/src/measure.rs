@@ -130,6 +130,10 @@ impl Round {
         self.calls().filter(|call| call.told > 0).count()
     }
 
+    pub(crate) fn failed_acquisitions(&self) -> usize {
+        self.unserved.iter().filter(|call| call.told > 0).count()
+    }
+
     /// Whether the longest wait had not ended when the round did.
     pub(crate) fn is_longest_wait_cut_off(&self) -> bool {
         let longest = self.calls().max_by_key(|call| self.wait_end(call) - call.asked);

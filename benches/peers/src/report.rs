@@ -26,35 +26,50 @@ Ratios divide a figure by lockattr's. The `redis-rs` rows use no lock library, a
 
 ";
 
-const CHARTED: [&str; 8] =
-    ["processes-2ms", "both-2ms", "cycle", "keys", "processes", "both", "hand-over", "idle"];
+/// A high rate on a contended key can hide that some callers starve, so it is shown beside the longest wait.
+const CHARTED: [(&str, Measure); 6] = [
+    ("processes-2ms", Measure::Rate),
+    ("processes-2ms", Measure::LongestWait),
+    ("both-2ms", Measure::Rate),
+    ("both-2ms", Measure::LongestWait),
+    ("cycle", Measure::Cycle),
+    ("keys", Measure::Rate),
+];
+/// These only help to find where time goes, so the page leaves them out.
+const UNPUBLISHED: [&str; 6] =
+    ["few-keys", "new-keys", "cycle-0.2ms", "few-keys-0.2ms", "keys-0.2ms", "redis-rs on a thread"];
 
 pub(crate) fn write(results: &Results, directory: &Path) -> Result<(), Failure> {
-    fs::create_dir_all(directory)?;
-    fs::write(directory.join("README.md"), text(results))?;
-    let charted = workload::ALL.iter().filter(|workload| CHARTED.contains(&workload.name));
-    let mut panels = Vec::new();
-    for workload in charted {
-        let Some(measured) = results.workloads.get(workload.name) else { continue };
-        panels.extend(
-            workload.charted_measures().into_iter().map(|measure| panel(workload, measured, measure)),
-        );
+    let mut results = results.clone();
+    results.workloads.retain(|name, _| !UNPUBLISHED.contains(&&**name));
+    for measured in results.workloads.values_mut() {
+        measured.rows.retain(|row| !UNPUBLISHED.contains(&&*row.library));
     }
-    chart::write(&panels, directory)
+    fs::create_dir_all(directory)?;
+    fs::write(directory.join("README.md"), text(&results))?;
+    let panels = CHARTED.iter().filter_map(|&(name, measure)| {
+        Some(panel(
+            workload::ALL.iter().find(|workload| workload.name == name)?,
+            results.workloads.get(name)?,
+            measure,
+        ))
+    });
+    chart::write(&panels.collect::<Vec<_>>(), directory)
 }
 
 /// The best library comes first.
 fn panel(workload: &Workload, measured: &Measured, measure: Measure) -> Panel {
-    let mut bars: Vec<_> = measured
-        .rows
-        .iter()
-        .filter_map(|row| Bar::of(format!("{} ({})", row.library, language(row)), row, measure))
-        .collect();
+    let label = |row: &Row| match &*row.library {
+        "redisson" => "redisson (Rust, not Java's)".to_owned(),
+        name => format!("{name} ({})", language(row)),
+    };
+    let mut bars: Vec<_> = measured.rows.iter().filter_map(|row| Bar::of(label(row), row, measure)).collect();
     bars.sort_by(|one, other| one.figure.median.total_cmp(&other.figure.median));
     if measure.more_is_better() {
         bars.reverse();
     }
-    Panel { title: workload.title.to_owned(), measure, bars }
+    let place = if workload.delay.is_zero() { "Redis on loopback, no work" } else { "Redis" };
+    Panel { title: workload.title.to_owned(), place: place.to_owned(), measure, bars }
 }
 
 /// How to read the tables, when and where the results were measured, and the chart.

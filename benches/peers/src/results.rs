@@ -12,13 +12,13 @@ use crate::measure::{Measure, Round};
 
 const FILE: &str = "results.json";
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Results {
     /// The workloads by name.
     pub(crate) workloads: BTreeMap<String, Measured>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Measured {
     pub(crate) setting: Setting,
     pub(crate) rows: Vec<Row>,
@@ -51,6 +51,9 @@ pub(crate) struct Row {
     pub(crate) overlaps: usize,
     #[serde(default)]
     pub(crate) failures: usize,
+    /// How many of the failures came before the lock was acquired.
+    #[serde(default)]
+    pub(crate) failed_acquisitions: usize,
     /// The reason why there are no figures.
     #[serde(rename = "left_out")]
     pub(crate) skip_reason: Option<String>,
@@ -95,6 +98,7 @@ impl Row {
             sections: rounds.iter().map(Round::sections).sum(),
             overlaps: rounds.iter().map(Round::overlaps).sum(),
             failures: rounds.iter().map(Round::failures).sum(),
+            failed_acquisitions: rounds.iter().map(Round::failed_acquisitions).sum(),
             skip_reason: None,
         }
     }

@@ -75,13 +75,6 @@ impl Workload {
             || self.signals.iter().any(|(_, _, signal)| *signal == Signal::CONT)
     }
 
-    /// The measures to chart. A high rate on a contended key can hide that some callers starve.
-    pub(crate) fn charted_measures(&self) -> Vec<Measure> {
-        let pair = [Measure::Rate, Measure::LongestWait];
-        let is_pair = pair.iter().all(|measure| self.measures.contains(measure));
-        if is_pair { pair.to_vec() } else { vec![self.measures[0]] }
-    }
-
     pub(crate) fn contenders(&self) -> u64 {
         self.crews.iter().map(|crew| crew.processes * crew.tasks).sum()
     }
@@ -174,9 +167,8 @@ pub(crate) const ALL: [Workload; 19] = [
     Workload {
         name: "cycle",
         title: "Lock and unlock without contention",
-        text: "One task. The lines of `redis-rs` use no lock library, but `SET NX PX` and a script that deletes the key \
-            if the caller still owns it. In the second line the connection has lockattr's settings and, as in \
-            lockattr, a dedicated thread.",
+        text: "One task. `redis-rs` uses no lock library, but `SET NX PX` and a script that deletes the key if the caller \
+            still owns it.",
         measures: &[Measure::Cycle],
         crews: &[Crew { own_keys: true, ..CREW }],
         ..ALONE

@@ -19,6 +19,15 @@ use crate::workload::Workload;
 
 type Line<'a> = (Store, Link, &'a [Row]);
 
+const CHARTED: [(&str, Measure); 6] = [
+    ("order", Measure::Rate),
+    ("order", Measure::LongestWait),
+    ("readers", Measure::Rate),
+    ("permits", Measure::Rate),
+    ("tasks-1", Measure::Rate),
+    ("tasks-64", Measure::Rate),
+];
+
 pub(super) fn write(results: &Results, directory: &Path) -> Result<(), Failure> {
     let mut text = format!(
         "# lockattr on databases\n\n\
@@ -39,9 +48,8 @@ pub(super) fn write(results: &Results, directory: &Path) -> Result<(), Failure> 
         if !lines.is_empty() {
             text += &table(&case.workload, &lines);
         }
-        panels.extend(
-            case.workload.charted_measures().into_iter().filter_map(|measure| panel(case, &lines, measure)),
-        );
+        let charted = CHARTED.iter().filter(|(name, _)| *name == case.workload.name);
+        panels.extend(charted.filter_map(|&(_, measure)| panel(case, &lines, measure)));
     }
     fs::write(directory.join("README.md"), text)?;
     chart::write(&panels, directory)
@@ -78,20 +86,27 @@ fn problem(row: &Row) -> Option<String> {
     if row.overlaps > 0 {
         Some(format!("{} critical sections overlapped", row.overlaps))
     } else if row.failures > 0 {
-        Some(format!("{} of its calls failed or lost the lock", row.failures))
+        let held = row.failures - row.failed_acquisitions;
+        Some(format!(
+            "acquisitions with a store error: {}; lost locks or failed releases: {held}",
+            row.failed_acquisitions
+        ))
     } else {
         row.skip_reason.clone()
     }
 }
 
+/// The figures at a round trip of 2 ms.
 fn panel(case: &Case, lines: &[Line<'_>], measure: Measure) -> Option<Panel> {
-    let charted = case.links[0];
     let mut bars = Vec::new();
-    for (store, _, rows) in lines.iter().filter(|(_, link, _)| *link == charted) {
-        let bar = |row: &Row| Bar::of(format!("{}, {}", store.title(), row.library), row, measure);
-        bars.extend(rows.iter().filter_map(bar));
+    for (store, _, rows) in lines.iter().filter(|(_, link, _)| *link == Link::Delayed) {
+        // Fast sharing is lockattr's option, so the native lock has only the plain store's bar.
+        let label = |row: &Row| match store.title().strip_suffix(", fast") {
+            Some(server) => (row.library == OURS).then(|| format!("{server}, fast sharing")),
+            None => Some(format!("{}, {}", store.title(), row.library)),
+        };
+        bars.extend(rows.iter().filter_map(|row| Bar::of(label(row)?, row, measure)));
     }
-    let suffix = if charted == Link::Local { "" } else { " away" };
-    let title = format!("{}, {}{suffix}", case.workload.title, charted.title());
-    (!bars.is_empty() && !case.holds_many()).then_some(Panel { title, measure, bars })
+    let place = format!("{} away", Link::Delayed.title());
+    (!bars.is_empty()).then(|| Panel { title: case.workload.title.to_owned(), place, measure, bars })
 }
