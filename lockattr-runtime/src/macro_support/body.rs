@@ -88,6 +88,13 @@ pub fn enter_unit(
     SyncWrapper::new(acquisition).instrument(tracing::debug_span!("lock", function = site.function))
 }
 
+/// A builder whose keys have a template, as the attribute's do. The simulation tells calls apart by it, because labels
+/// would prevent handoffs.
+#[track_caller]
+pub fn templated(locker: &Locker, template: &str, keys: &[String]) -> LockBuilder {
+    LockBuilder::new(locker.clone(), keys.iter().map(|key| Locked::new(template.to_owned(), key)).collect())
+}
+
 #[track_caller]
 fn build_request(locker: Option<Locker>, keys: Keys, options: Options) -> Result<LockBuilder, LockError> {
     let keys = keys.into_result()?;

@@ -22,7 +22,7 @@ pub mod private {
     pub use super::assert::assert_locked;
     pub use super::body::{
         Body, Site, body, detach, enter, enter_blocking, enter_unit, finish, held, is_done, is_skipped,
-        is_taken, release, report, run_blocking, run_blocking_job,
+        is_taken, release, report, run_blocking, run_blocking_job, templated,
     };
     pub use super::early_release::{warn_of_open_transaction, warn_of_returned_stream};
     pub use super::keys::{

@@ -142,13 +142,8 @@ impl CallSpec {
         self
     }
 
-    /// A request for `keys` in the same sharing mode as this call.
-    pub(super) fn lock<K: AsRef<str>>(
-        &self,
-        locker: &Locker,
-        keys: impl IntoIterator<Item = K>,
-    ) -> LockBuilder {
-        let builder = locker.lock_many(keys);
+    /// Gives a request the same sharing mode as this call.
+    pub(super) fn share(&self, builder: LockBuilder) -> LockBuilder {
         match self.sharing {
             Sharing::Exclusive => builder,
             Sharing::Readers => builder.read(true),
@@ -158,8 +153,7 @@ impl CallSpec {
 
     pub(super) fn builder(&self, locker: &Locker, op: u64) -> LockBuilder {
         let mut builder = self
-            .lock(locker, &self.keys)
-            .label(op.to_string())
+            .share(lockattr::__private::templated(locker, &op.to_string(), &self.keys))
             .expires(self.expires)
             .wait(self.wait)
             .renew(self.renew)

@@ -322,7 +322,7 @@ impl Oracle {
     }
 }
 
-/// The ID of the call that requested a lease. The actors write it into the label.
+/// The ID of the call that requested a lease. The actors make it the key's template, which is the default label.
 fn op_of(lease: &Lease) -> u64 {
     lease.holder.label.parse().unwrap_or_default()
 }
