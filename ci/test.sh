@@ -8,7 +8,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 source ci/tools.sh
 
 say_what_is_missing
-echo "Then runs the tests: 15 to 30 minutes on two cores, a third of it to compile them."
+echo "Then runs the tests: 15 to 35 minutes on two cores, a third of it to compile them."
 
 install_servers() {
     step "Debian's servers" 600 tools
