@@ -6,8 +6,18 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
 
+# Saved, so that Cargo runs once and not for each list.
+saved=$(mktemp -d)
+trap 'rm -r "$saved"' EXIT
+cargo metadata --locked --all-features --format-version 1 >"$saved/cargo.json"
+cargo nextest list --locked --workspace --all-features --cargo-quiet --list-type binaries-only --message-format json \
+    >"$saved/binaries.json"
+
 # Prints `BINARY TEST` for each test that these arguments select.
-list() { cargo nextest list --locked --workspace --all-features --cargo-quiet --message-format oneline "$@"; }
+list() {
+    cargo nextest list --cargo-metadata "$saved/cargo.json" --binaries-metadata "$saved/binaries.json" \
+        --message-format oneline "$@"
+}
 
 # Prints the steps of the gate, and those of `ci/full.sh` whose name begins with a prefix in the workflow.
 steps() {
@@ -28,6 +38,10 @@ for command in --doc '--test '{torture,rustc} ci/versions.sh$ ci/consumers.sh ex
 done
 
 everything=$(list --ignore-default-filter --run-ignored all)
+if ! grep -q ' simulation::' <<<"$everything" || ! grep -q ' lock::model::' <<<"$everything"; then
+    echo "The simulations or the model checks are not compiled; see the feature \`_searches\`."
+    exit 1
+fi
 ignored=$(list --ignore-default-filter --run-ignored only)
 # The memory store's suite has every case, whether it runs or not.
 cases=$(sed -n 's/^lockattr::it stores::memory\(::.*\)/\1/p' <<<"$everything")

@@ -28,11 +28,15 @@ mod migration;
 mod pin;
 #[cfg(unix)]
 mod processes;
+#[cfg(any(feature = "_searches", feature = "postgres", feature = "redis"))]
+#[cfg_attr(not(feature = "_searches"), allow(dead_code, reason = "only the simulation uses all of it"))]
+mod rng;
 #[cfg(unix)]
 #[path = "../servers/mod.rs"]
 mod servers;
 #[cfg(feature = "testing")]
 mod service;
+#[cfg(feature = "_searches")]
 mod simulation;
 #[cfg(feature = "testing")]
 mod stores;

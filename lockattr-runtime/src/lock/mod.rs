@@ -25,7 +25,7 @@ mod ticket;
 mod unit;
 mod waiting;
 
-#[cfg(test)]
+#[cfg(all(test, feature = "_searches"))]
 mod model;
 #[cfg(all(test, feature = "testing"))]
 mod tests;

@@ -11,9 +11,9 @@ use tokio::time::{sleep, timeout};
 use super::call_spec::{CallSpec, CallStyle, Cancel};
 use super::history::Violation;
 use super::nemesis::partition;
-use super::rng::Rng;
 use super::scenario::Sharing;
 use super::world::World;
+use crate::rng::Rng;
 
 /// How a call ended. `None` means that its future was dropped.
 pub(super) type CallOutcome = Option<Result<(), LockError>>;

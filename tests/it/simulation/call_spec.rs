@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use lockattr::{LockBuilder, Locker, OnCancel, OnLost, Wait};
 
-use super::rng::Rng;
 use super::scenario::{Job, Scenario, Sharing};
+use crate::rng::Rng;
 
 #[derive(Clone, Debug)]
 pub(super) struct CallSpec {

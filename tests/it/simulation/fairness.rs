@@ -10,9 +10,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::network::Network;
-use super::rng::Rng;
 use super::scenario::Scenario;
 use super::world::World;
+use crate::rng::Rng;
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

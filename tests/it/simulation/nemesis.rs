@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::rng::Rng;
 use super::scenario::InjectedBug;
 use super::world::{World, random_drift_ppm};
+use crate::rng::Rng;
 
 #[derive(Clone, Copy)]
 enum Fault {

@@ -17,8 +17,8 @@ use tokio::time::sleep;
 
 use super::history::History;
 use super::oracle::Oracle;
-use super::rng::Rng;
 use super::scenario::{InjectedBug, Scenario};
+use crate::rng::Rng;
 
 /// A machine's connection to the store.
 #[derive(Clone)]

@@ -11,9 +11,9 @@ use super::actor::run_actor;
 use super::history::{Report, Violation};
 use super::jobs::check_job;
 use super::nemesis::{heal_all, run_nemesis};
-use super::rng::Rng;
 use super::scenario::{InjectedBug, Scenario};
 use super::world::World;
+use crate::rng::Rng;
 
 /// After a request with an unknown outcome, the locker checks this many times whether it was granted late.
 const LATE_GRANT_CHECKS: u32 = 10;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::rng::Rng;
+use crate::rng::Rng;
 
 /// Acquiring keys one by one takes a round trip each, and an attempt times out after a second.
 pub(super) const MAX_ONE_BY_ONE_DELAY: Duration = Duration::from_millis(100);

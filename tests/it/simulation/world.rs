@@ -14,8 +14,8 @@ use super::history::{History, Situation, Violation};
 use super::network::Network;
 use super::one_by_one::OneByOneStore;
 use super::oracle::Oracle;
-use super::rng::Rng;
 use super::scenario::{InjectedBug, Scenario, Sharing};
+use crate::rng::Rng;
 
 pub(super) struct World {
     pub(super) scenario: Scenario,

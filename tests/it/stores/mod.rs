@@ -39,6 +39,7 @@ mod last_run;
 mod latency;
 #[cfg(all(unix, any(feature = "etcd", feature = "zookeeper")))]
 mod marker_stores;
+#[cfg(feature = "_searches")]
 mod model;
 #[cfg(all(unix, feature = "mongodb"))]
 pub(crate) mod mongodb;

@@ -11,6 +11,7 @@ use crate::{LockError, Locker, LossCause, Moment, SimMachine, Wait};
 
 mod again;
 mod blocking;
+#[cfg(feature = "_searches")]
 mod burst;
 mod campaign;
 mod cancel;

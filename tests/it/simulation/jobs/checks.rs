@@ -10,11 +10,11 @@ use std::time::Duration;
 use lockattr::{LockError, Wait};
 use tokio::time::sleep;
 
+use crate::rng::Rng;
 use crate::simulation::actor::run_checked_call;
 use crate::simulation::call_spec::{CallSpec, CallStyle};
 use crate::simulation::history::{Situation, Violation};
 use crate::simulation::oracle::{ExclusiveLease, LeaseEnd};
-use crate::simulation::rng::Rng;
 use crate::simulation::scenario::{Job, Scenario};
 use crate::simulation::world::World;
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 pub(super) use self::checks::check_job;
 use super::history::{Situation, Violation};
-use super::rng::Rng;
 use super::run::run;
 use super::scenario::{InjectedBug, Job, Scenario};
 use super::{SEEDS, check_seeds, seeds};
+use crate::rng::Rng;
 
 /// A window or minimum hold that outlasts a run. The store's clock starts at the beginning of such a window.
 const LONG_PERIOD: Duration = Duration::from_secs(1_800);

@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::{MS, StoreKind};
+use crate::rng::Rng;
 use crate::simulation::fairness::SimDatabase;
-use crate::simulation::rng::Rng;
 use crate::simulation::scenario::InjectedBug;
 use crate::simulation::seeds;
 

@@ -14,9 +14,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fairness::SimDatabase;
-use super::rng::Rng;
 use super::scenario::Scenario;
 use super::seeds;
+use crate::rng::Rng;
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
 
 use self::conditions::Clients;
+use crate::rng::Rng;
 use crate::servers::proxy;
-use crate::simulation::rng::Rng;
 
 const OPTION: &str = "lockattr_fast_sharing=true";
 const HOUR: Duration = Duration::from_secs(3_600);

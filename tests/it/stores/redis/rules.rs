@@ -25,9 +25,9 @@ use lockattr::lease::{
 };
 use lockattr::store::{MemoryStore, RedisStore, Store, Wake, Watch, run_in_background};
 
+use crate::rng::Rng;
 use crate::servers::clock::{Clock, Clocked};
 use crate::servers::{Server, redis::Redis};
-use crate::simulation::rng::Rng;
 use crate::stores::common::TTL;
 
 const SEQUENCES: u64 = 100;

@@ -12,7 +12,7 @@
 
 mod fanout;
 mod grant;
-#[cfg(test)]
+#[cfg(all(test, feature = "_searches"))]
 mod model;
 mod options;
 mod records;

@@ -3,6 +3,7 @@
 mod admission;
 mod bytes;
 mod cancellation;
+#[cfg(feature = "_searches")]
 mod fresh_clients;
 mod mock_cells;
 mod recovery;

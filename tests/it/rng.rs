@@ -1,6 +1,6 @@
 //! All random numbers of a run come from one seed. Each part has its own sequence, so that no part changes another's.
 
-#[path = "../../../lockattr-runtime/src/rt/random.rs"]
+#[path = "../../lockattr-runtime/src/rt/random.rs"]
 mod splitmix;
 
 use std::time::Duration;
@@ -14,11 +14,11 @@ impl Rng {
     }
 
     /// Derives an independent generator for one part of the run.
-    pub(super) fn split(&mut self) -> Self {
+    pub(crate) fn split(&mut self) -> Self {
         Self(self.next_u64())
     }
 
-    pub(super) fn next_u64(&mut self) -> u64 {
+    pub(crate) fn next_u64(&mut self) -> u64 {
         splitmix::next(&mut self.0)
     }
 
@@ -33,7 +33,7 @@ impl Rng {
     }
 
     /// A duration up to `max`, in whole microseconds.
-    pub(super) fn duration_up_to(&mut self, max: Duration) -> Duration {
+    pub(crate) fn duration_up_to(&mut self, max: Duration) -> Duration {
         let micros = u64::try_from(max.as_micros()).unwrap_or(u64::MAX);
         Duration::from_micros(self.next_u64() % micros.saturating_add(1).max(1))
     }
