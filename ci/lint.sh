@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Checks the format, runs clippy and rustdoc on all code, tests included, and compares rustc's errors with their snapshots.
 # Each Rust release changes these, so the compiler is pinned. Installs what the build needs.
+#
+#   ci/lint.sh format clippy   only the steps whose names have these prefixes
 
 # shellcheck source=ci/steps.sh
 source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
@@ -10,13 +12,13 @@ source ci/tools.sh
 # This script starts no server, and must not end the processes of tests that run beside it.
 running() { :; }
 
-no_incremental_if_cold
 step "build tools" 600 build_tools
 pinned=1.95
 # With the standard library's sources installed, errors quote them.
 if [[ $(rustc --version) != "rustc $pinned."* ]] || [ -d "$(rustc --print sysroot)/lib/rustlib/src" ]; then
     use_rust "$pinned"
 fi
+only=("$@")
 step "format" 60 cargo fmt --all --check
 # Select tests by pattern, since `--tests` skips those that are run by a separate command.
 step "clippy" 1200 cargo clippy "${all[@]}" --lib --bins --examples --benches --test '*' -- --deny warnings
@@ -24,3 +26,7 @@ step "clippy" 1200 cargo clippy "${all[@]}" --lib --bins --examples --benches --
 RUSTDOCFLAGS="--deny warnings" step "documentation" 900 cargo doc "${all[@]}" --no-deps --lib --example guard \
     --document-private-items
 step "compiler errors" 900 cargo test "${all[@]}" --test rustc
+if [ ${#summary[@]} = 1 ]; then
+    echo "no step begins with \`$*\`"
+    exit 2
+fi

@@ -12,7 +12,6 @@ source ci/tools.sh
 compared=(sqlite redis postgres etcd s3)
 step "history" 60 ci/versions.sh --latest --check
 
-no_incremental_if_cold
 step "tools" 600 tools
 step "servers" 900 conda_servers
 step "build the tests" 1800 cargo test "${all[@]}" --lib --test '*' --no-run

@@ -13,13 +13,8 @@ target=${target:-${CARGO_TARGET_DIR:-$PWD/target}}
 # The same packages and features in each command, so that dependencies are compiled once.
 all=(--locked --workspace --all-features)
 
-# Huge pages in rustc's allocator save most of its page faults, which are slow in a virtual machine.
-export MALLOC_CONF=${MALLOC_CONF-thp:always,metadata_thp:always}
-
-# Incremental compilation speeds up later builds, but slows down a cold one.
-no_incremental_if_cold() {
-    if [ -z "$(ls -A "$target/debug/incremental" 2>/dev/null)" ]; then export CARGO_INCREMENTAL=0; fi
-}
+# Incremental compilation takes gigabytes, and only speeds up the next build.
+if [ -n "${CI:-}" ]; then export CARGO_INCREMENTAL=0; fi
 
 # Creates the temporary directory, in /dev/shm if that has room and allows execution, because servers sync each write to
 # disk. A killed server loses no data there.

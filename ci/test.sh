@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Runs the tests, with every store on its real server. Needs a Rust toolchain, and installs the rest. The servers run on
-# dedicated ports, and exit with the script. Stops at the first step that fails.
+# dedicated ports, and exit with the script. Stops at the first step that fails, and outside CI at the first test.
+#
+#   ci/test.sh FILTER…   only the tests whose names contain a filter, with the same build. Fails if there is none
 
 # shellcheck source=ci/steps.sh
 source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
@@ -8,25 +10,31 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 source ci/tools.sh
 
 say_what_is_missing
-echo "Then runs the tests: 15 to 35 minutes on two cores, a third of it to compile them."
+if [ $# = 0 ]; then echo "Then runs the tests: 15 to 35 minutes on two cores, a third of it to compile them."; fi
 
 install_servers() {
     step "Debian's servers" 600 tools
     step "servers" 900 conda_servers
 }
 
-no_incremental_if_cold
 step "build tools" 600 build_tools
 meanwhile install_servers
 step "dependencies" 300 cargo fetch --locked
 step "build the tests" 1800 cargo test "${all[@]}" --lib --bins --test '*' --no-run
 step "build the examples" 900 cargo build "${all[@]}" --examples
 joined
+if [ $# != 0 ]; then
+    step "matching tests" 3600 nextest --ignore-default-filter -- "$@"
+    step "nothing runs on" 60 nothing_runs_on
+    exit
+fi
+fail_fast=(--fail-fast)
+if [ -n "${CI:-}" ]; then fail_fast=(); fi
 meanwhile step "simulations and model checks" 3600 ci/idle.sh cargo nextest run "${all[@]}" --no-tests=fail --profile searches
 step "every test runs somewhere" 300 ci/coverage.sh
-step "CPU-bound tests" 1200 nextest --profile cpu-bound
+step "CPU-bound tests" 1200 nextest --profile cpu-bound "${fail_fast[@]}"
 step "doc tests" 600 cargo test "${all[@]}" --doc
-step "real-clock tests" 1800 nextest --profile real-clock
+step "real-clock tests" 1800 nextest --profile real-clock "${fail_fast[@]}"
 joined
 step "nothing runs on" 60 nothing_runs_on
 echo "Per-test times are in $target/nextest/*/junit.xml."
