@@ -5,15 +5,16 @@ use serde_json::Value;
 use crate::servers::{self, Server};
 use crate::support::{User, exit_code, output_text};
 
-fn assert_passes(user: &User) {
+fn assert_passes(user: &User, has_server: bool) {
     let output = user.lockattr("doctor --json").output().unwrap();
     let report: Value =
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", output_text(&output)));
     let checks = report["checks"].as_array().unwrap();
     assert_eq!(checks.len(), 7, "{report}");
     for check in checks {
-        // Only this check may be inconclusive, when its calls overload a slow machine.
-        let has_timed_out = check["name"] == "contention"
+        // Only this check may be inconclusive, when its calls overload the server of a slow machine.
+        let has_timed_out = has_server
+            && check["name"] == "contention"
             && check["outcome"] == "not_run"
             && check["reason"].as_str().unwrap().contains("no response within");
         assert!(check["outcome"] == "passed" || has_timed_out, "{report}");
@@ -25,7 +26,7 @@ fn assert_passes(user: &User) {
 
 #[test]
 fn passes_on_sqlite() {
-    assert_passes(&User::new());
+    assert_passes(&User::new(), false);
 }
 
 #[test]
@@ -46,7 +47,7 @@ macro_rules! passes_on {
         #[test]
         fn $name() {
             let server = Server::start($program).unwrap();
-            assert_passes(&User::with_url(&server.url()));
+            assert_passes(&User::with_url(&server.url()), true);
         }
     )*};
 }

@@ -26,14 +26,32 @@ async fn wait_for_entries(store: &impl Store, held: &Lease, count: u32) {
     .await;
 }
 
+/// A slow machine excuses disorder in one round, but not in three. A store that orders nobody tends to be slow too.
 pub(super) async fn lockers_are_served_in_arrival_order<S: Store>(bench: &Bench<S>) {
-    let (store, held) = (&*bench.store, bench.lease("k"));
+    for key in ["first", "second", "third"] {
+        match serve_waiters(bench, key).await {
+            Round::Ordered => return,
+            Round::Disordered => break,
+            Round::SlowAndDisordered => {}
+        }
+    }
+    panic!("a later waiter was served first");
+}
+
+enum Round {
+    Ordered,
+    Disordered,
+    SlowAndDisordered,
+}
+
+async fn serve_waiters<S: Store>(bench: &Bench<S>, key: &'static str) -> Round {
+    let (store, held) = (&*bench.store, bench.lease(key));
     let first = must_acquire(store, &held).await;
     let mut waiters = Vec::new();
     for count in 1..=5 {
         let locker = Locker::new(bench.new_handle().await).prefix(&bench.prefix).unwrap();
         waiters.push(tokio::spawn(async move {
-            let guard = locker.lock("k").wait(WAIT_TIMEOUT * 2).acquire().await.unwrap();
+            let guard = locker.lock(key).wait(WAIT_TIMEOUT * 2).acquire().await.unwrap();
             (guard.token(), Moment::now())
         }));
         wait_for_entries(store, &held, count).await;
@@ -49,9 +67,14 @@ pub(super) async fn lockers_are_served_in_arrival_order<S: Store>(bench: &Bench<
         times.push(granted);
     }
     times.sort();
-    let was_slow = times.windows(2).any(|pair| pair[1].since(pair[0]) >= MIN_TURN);
-    assert!(tokens.is_sorted() || was_slow, "a later waiter was served first");
     wait_for_entries(store, &held, 0).await;
+    if tokens.is_sorted() {
+        Round::Ordered
+    } else if times.windows(2).any(|pair| pair[1].since(pair[0]) >= MIN_TURN) {
+        Round::SlowAndDisordered
+    } else {
+        Round::Disordered
+    }
 }
 
 pub(super) async fn a_dead_waiter_is_evicted<S: Store>(bench: &Bench<S>) {

@@ -115,6 +115,44 @@ async fn assert_locks_work<S: Store + Clone>(store: S) {
     store.estimate_usage("").await.unwrap();
 }
 
+/// Calls before and after a pause in which the server, whose idle timeout is a second, ends the store's sessions.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+async fn assert_outlives_idle_sessions(store: impl Store, count_sessions: impl AsyncFn() -> usize) {
+    let locker = Locker::new(store);
+    let guard = locker.lock("k").expires(Duration::from_secs(600)).wait(TTL).acquire().await.unwrap();
+    // The pool itself closes a session much later.
+    let deadline = std::time::Instant::now() + Duration::from_secs(20);
+    while count_sessions().await > 0 {
+        assert!(std::time::Instant::now() < deadline, "the idle timeout does not act");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    // The first release meets a dead connection, and has to be repeated long before the lease expires.
+    drop(guard);
+    locker.lock("k").wait(Duration::from_secs(20)).run(async |_| ()).await.unwrap();
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn postgres_ends_idle_sessions() {
+    let server = super::postgres::server::Server::start(&["fsync=off"]);
+    server.store().await;
+    server.execute("create user ann superuser; alter user ann set idle_session_timeout = '1s'").await;
+    let store = lockattr::store::PostgresStore::connect(&server.url_as("ann", "")).await.unwrap();
+    let sessions = "select pid from pg_stat_activity where usename = 'ann'";
+    assert_outlives_idle_sessions(store, async || server.execute(sessions).await.len()).await;
+}
+
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn mariadb_ends_idle_sessions() {
+    let server = super::mysql::server::Server::start(&["init-connect=set wait_timeout = 1"]);
+    server.store().await;
+    server.execute("create user ann; grant select, insert, update, delete on app.* to ann").await;
+    let store = lockattr::store::MySqlStore::connect(&server.url().replace("root@", "ann@")).await.unwrap();
+    let sessions = "select id from information_schema.processlist where user = 'ann'";
+    assert_outlives_idle_sessions(store, async || server.execute(sessions).await.len()).await;
+}
+
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn postgres() {

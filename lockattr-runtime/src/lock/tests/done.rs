@@ -124,10 +124,13 @@ async fn early_calls_stop_at_the_last_moment_of_a_later_hold() {
 
 #[tokio::test(start_paused = true)]
 async fn a_rerun_at_the_same_instant_does_not_look_force_released() {
-    let (locker, _) = locker();
-    let job = locker.lock("k").once_per(3_600 * SECOND);
-    job.clone().run(async |_| ()).await.expect("it is free");
-    locker.reopen("k").await.expect("the store answers");
-    job.clone().run(async |_| ()).await.expect("it is reopened");
-    assert!(job.acquire().await.expect_err("its window is used").is_done());
+    for rerun_failed in [false, true] {
+        let (locker, _) = locker();
+        let job = locker.lock("k").once_per(3_600 * SECOND).rerun_failed(rerun_failed);
+        let run = async || job.clone().run_fallible(async |_| Ok::<_, ()>(())).await.map(Result::unwrap);
+        run().await.expect("it is free");
+        locker.reopen("k").await.expect("the store answers");
+        run().await.expect("it is reopened");
+        assert!(run().await.expect_err("its window is used").is_done(), "{rerun_failed}");
+    }
 }

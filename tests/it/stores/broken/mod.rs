@@ -1,6 +1,7 @@
 //! Deliberately broken stores: the conformance suite must detect each one and explain the violation.
 
 mod cells;
+mod reversed;
 
 use std::future::{Ready, ready};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -318,6 +319,10 @@ finds!(
     cells::storage(), sharing::a_reader_stays_in_when_the_process_of_another_ends, [
         "k to be held, got Ok(Granted",
     ]
+);
+finds!(
+    a_slow_store_that_reverses_its_waiters_is_found:
+    reversed::storage(), waitlist::lockers_are_served_in_arrival_order, ["a later waiter was served first",]
 );
 
 #[test]
