@@ -50,7 +50,8 @@ waiting() {
 # The simulation and the models use no driver, which would take longer to optimize than a short search takes to run.
 search() {
     CARGO_PROFILE_RELEASE_OPT_LEVEL=${CARGO_PROFILE_RELEASE_OPT_LEVEL:-1} \
-        cargo nextest run --locked --no-tests=fail --profile long --release --package lockattr --package lockattr-runtime "$@"
+        cargo nextest run --locked --no-tests=fail --profile long --release --package lockattr --package lockattr-runtime \
+        --features _searches "$@"
 }
 
 # Repeatedly runs four processes on one account; the example fails when a withdrawal is lost.
@@ -148,15 +149,29 @@ workspace() {
     RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=--deny=warnings cargo test --locked "${of[@]}" "${@:2}"
 }
 
-# Tests the MySQL store on MySQL itself; the other tests use MariaDB.
+# Tests the MySQL store on MySQL itself; the other tests use MariaDB. Debian follows the long-term releases.
 newer_mysql() {
-    ci/server.sh mysql-server
+    ci/unpack.sh mysql-server-core mysqld
+    export LOCKATTR_MYSQL_SERVER=$servers/mysql-server-core/bin/mysqld
+    "$LOCKATTR_MYSQL_SERVER" --version
     # These need MariaDB-only features: two settings, an authentication method, and a configurable version string.
     local of_mariadb=(forbids_setting_the_session_timestamp a_user_whom_the_driver_cannot_log_in
         an_old_mariadb_snapshot tidb_is_named)
     local name skipped=()
     for name in "${of_mariadb[@]}"; do skipped+=(--skip "$name"); done
-    LOCKATTR_MYSQL_SERVER=$servers/mysql-server/bin/mysqld waiting mysql "${skipped[@]}"
+    waiting mysql "${skipped[@]}"
+}
+
+newer_mariadb() {
+    # Not in the cache folder: under root the server runs as `nobody`, who may not read that.
+    XDG_CACHE_HOME=$temporary ci/unpack.sh mariadb-server mariadbd my_print_defaults
+    export LOCKATTR_MARIADB_HOME=$temporary/lockattr/mariadb-server
+    # The installer expects a whole installation around these wrappers.
+    ln -s ../usr/bin/mariadb-install-db "$LOCKATTR_MARIADB_HOME/bin"
+    ln -s usr/{lib,share} "$LOCKATTR_MARIADB_HOME"
+    ln -s bin "$LOCKATTR_MARIADB_HOME/sbin"
+    "$LOCKATTR_MARIADB_HOME/bin/mariadbd" --version
+    waiting mysql mariadb
 }
 
 newer_etcd() {
@@ -204,6 +219,7 @@ foreground_steps() {
     check "server settings" 1800 server_settings
     check "Redis 8 and Valkey 9" 1800 newer_redis
     check "MySQL 9" 1800 newer_mysql
+    check "newest MariaDB" 1800 newer_mariadb
     check "newest etcd" 1800 newer_etcd
     check "newest PostgreSQL" 1800 newer_postgres
     check "SeaweedFS" 1800 seaweedfs
@@ -216,8 +232,8 @@ foreground_steps() {
     check "tokio-cron-scheduler" 1800 workspace examples/tokio-cron-scheduler --target-dir "$target"
     check "packages" 1800 packages
     check "CLI, ZooKeeper over TLS" 1800 cli_with_zookeeper_tls --profile zookeeper-tls --run-ignored only
-    # Other steps run the searches with these features, and the compile errors depend on none.
-    check "default features" 1800 cargo test --locked --no-fail-fast -- --skip simulation:: --skip ::model:: --skip wrong_uses
+    # The compile errors depend on no feature.
+    check "default features" 1800 cargo test --locked --no-fail-fast -- --skip wrong_uses
     check "fuzzing, $FUZZ_SECONDS seconds a parser" 36000 ci/fuzz.sh
     check "API compatibility" 7200 ci/semver.sh
     check "Windows" 3600 ci/platforms.sh windows
@@ -257,7 +273,6 @@ background() {
 
 # Also for the tools and workspaces that the steps build.
 export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-false}
-no_incremental_if_cold
 
 case ${1:-} in
     --status)

@@ -2,13 +2,13 @@
 # Unpacks a program from Debian unstable, with all its libraries, into the user's cache folder, where the checks find
 # it. The machine's own packages are not changed.
 #
-#   ci/unpack.sh etcd-server etcd     the package, and its program
+#   ci/unpack.sh etcd-server etcd     the package, and the programs to run
 set -euo pipefail
 # shellcheck source=ci/tools.sh
 source "$(dirname "${BASH_SOURCE[0]}")/tools.sh"
 
 package=$1
-program=$2
+programs=("${@:2}")
 keys=/usr/share/keyrings/debian-archive-keyring.gpg
 if [ ! -f "$keys" ]; then install debian-archive-keyring; fi
 
@@ -32,7 +32,7 @@ mkdir -p "$new/bin"
 for archive in "$temporary"/cache/archives/*.deb; do dpkg-deb --extract "$archive" "$new"; done
 
 # A wrapper that runs the program with the libraries and the loader that it was built for.
-cat >"$new/bin/$program" <<'RUN'
+cat >"$new/run" <<'RUN'
 #!/usr/bin/env bash
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 program=$(echo "$root"/usr/*bin/"$(basename "$0")")
@@ -40,5 +40,6 @@ loader=$(echo "$root"/usr/lib*/ld-linux-*.so.*)
 libraries=$(dirname "$(echo "$root"/usr/lib/*/libc.so.6)")
 exec "$loader" --argv0 "$program" --library-path "$libraries" "$program" "$@"
 RUN
-chmod +x "$new/bin/$program"
+chmod +x "$new/run"
+for program in "${programs[@]}"; do cp "$new/run" "$new/bin/$program"; done
 mv "$new" "$servers/$package"

@@ -1,4 +1,5 @@
 //! MariaDB, with a dedicated data directory; or MySQL, if `LOCKATTR_MYSQL_SERVER` names its `mysqld`.
+//! `LOCKATTR_MARIADB_HOME` selects a MariaDB that `ci/unpack.sh` has unpacked, instead of the system's.
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
@@ -53,6 +54,10 @@ impl Program for MariaDb {
         } else {
             let mut command = Self::mariadb_command(&mariadb_binary()?, endpoint);
             command.arg("--no-defaults");
+            if let Some(home) = mariadb_home() {
+                command.arg("--basedir").arg(home.join("usr"));
+                command.arg("--plugin-dir").arg(home.join("usr/lib/mysql/plugin"));
+            }
             command
         };
         command.arg(format!("--datadir={}", Self::data_directory(endpoint).display()));
@@ -73,8 +78,10 @@ impl Program for MariaDb {
             install
         } else {
             chown_to_nobody(&endpoint.directory)?;
-            let mut install = Self::mariadb_command(Path::new("mariadb-install-db"), endpoint);
-            install.args(["--no-defaults", "--basedir=/usr", "--skip-test-db", "--skip-name-resolve"]);
+            let base = mariadb_home().unwrap_or_else(|| "/usr".into());
+            let mut install = Self::mariadb_command(&base.join("bin/mariadb-install-db"), endpoint);
+            install.arg("--no-defaults").arg(format!("--basedir={}", base.display()));
+            install.args(["--skip-test-db", "--skip-name-resolve"]);
             install.arg("--auth-root-authentication-method=normal");
             install
         };
@@ -134,6 +141,13 @@ fn log_size_argument() -> &'static str {
     if is_mysql() { "--innodb-redo-log-capacity=16M" } else { "--innodb-log-file-size=8M" }
 }
 
+fn mariadb_home() -> Option<PathBuf> {
+    std::env::var_os("LOCKATTR_MARIADB_HOME").map(PathBuf::from)
+}
+
 fn mariadb_binary() -> Result<PathBuf, Failure> {
+    if let Some(home) = mariadb_home() {
+        return Ok(home.join("bin/mariadbd"));
+    }
     find_binary(&["mariadbd".into(), "/usr/sbin/mariadbd".into()], "`apt-get install mariadb-server`")
 }

@@ -286,8 +286,8 @@ async fn the_audit_reports_a_fallback_to_asynchronous_replication() {
 #[cfg(feature = "mysql-tls")]
 #[tokio::test]
 async fn a_server_without_tls_is_reported() {
-    // MySQL generates its own certificate.
-    let plain = Server::start(if is_mysql() { &["tls-version="] } else { &[] });
+    // MySQL generates its own certificate, and so does MariaDB since 11.4.
+    let plain = Server::start(&[if is_mysql() { "tls-version=" } else { "skip-ssl" }]);
     let text = permanent_error(&plain.url().replace("disabled", "required")).await;
     assert!(text.contains("TLS"), "{text}");
 }
