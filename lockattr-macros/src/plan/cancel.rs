@@ -33,7 +33,8 @@ pub(super) fn parse(
                 errors.push_spanned(
                     input,
                     "`on_cancel = finish` lets the body outlive its caller, so it cannot borrow; use owned \
-                     arguments such as `String` or `self: Arc<Self>`, or `on_cancel = expire`",
+                     arguments such as `String` or `self: Arc<Self>`, or `on_cancel = expire`, which keeps the key \
+                     busy for up to `expires` after a dropped call",
                 );
             }
             return true;

@@ -27,8 +27,6 @@ struct BodyState {
     /// `None` if the guard has not polled a body.
     polled_at: Option<Moment>,
     waker: Option<Waker>,
-    /// Whether the body is meant to run to its end during a shutdown.
-    drains: bool,
     /// Set while a reentrant body runs that expects to exclude others.
     reentry: Option<Reentry>,
 }
@@ -88,19 +86,6 @@ impl Guards {
             body.reentry = reentry;
         }
         has_sibling
-    }
-
-    /// Records that the body of `guard` is meant to run to its end during a shutdown.
-    pub(crate) fn mark_draining(&self, guard: u32) {
-        self.lock().bodies.iter_mut().for_each(|body| body.drains |= body.guard_id == guard);
-    }
-
-    pub(crate) fn is_draining(&self, guard: u32) -> bool {
-        self.lock().bodies.iter().any(|body| body.drains && body.guard_id == guard)
-    }
-
-    pub(crate) fn is_any_draining(&self) -> bool {
-        self.lock().bodies.iter().any(|body| body.drains)
     }
 
     /// Records that the body of `guard` is about to be polled.

@@ -5,17 +5,20 @@
 pub(crate) mod cleanup;
 mod guards;
 mod last_loss;
+mod shutdown;
 mod state;
 pub(crate) mod validity;
 
 use std::fmt;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 pub(crate) use self::guards::Reentry;
 pub(crate) use self::last_loss::was_any_lease_lost_within;
+pub(crate) use self::shutdown::Nesting;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 pub(crate) use self::state::PinCheck;
 pub(crate) use self::state::{Grant, HandoffBudget, HeldState, HoldParams};
@@ -67,6 +70,13 @@ impl Held {
     /// The holds that this handle covers, nearly always one.
     pub(crate) fn holds(&self) -> impl Iterator<Item = &Arc<HeldState>> {
         std::iter::once(&self.hold).chain(self.enclosing_holds.iter().flat_map(|outer| outer.iter()))
+    }
+
+    /// Leaves a unit's locks to expire once their guards end, except those whose release records a run.
+    pub(crate) fn expire_with_body(&self) {
+        for hold in self.holds().filter(|hold| !hold.depends_on_release()) {
+            hold.must_expire.store(true, Ordering::Release);
+        }
     }
 
     /// Returns the fencing token.
@@ -155,7 +165,7 @@ impl Held {
     #[doc(hidden)]
     #[must_use]
     pub fn is_success_unrecorded(&self) -> bool {
-        self.holds().any(|hold| hold.is_success_unrecorded.load(std::sync::atomic::Ordering::Acquire))
+        self.holds().any(|hold| hold.is_success_unrecorded.load(Ordering::Acquire))
     }
 
     /// Returns the error that is keeping the lease from being renewed, or `None` if renewal is not failing.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::guards::Guards;
+use super::shutdown::ShutdownState;
 use super::validity::{Outstanding, RenewalDue, Status, Validity};
 use crate::error::{LockError, Locked, LossCause, StoreError};
 use crate::lease::{FencingToken, Lease, Owner};
@@ -49,6 +50,7 @@ pub(crate) struct HeldState {
     /// the first.
     release_senders: AtomicU8,
     pub(crate) guards: Guards,
+    pub(crate) shutdown: ShutdownState,
     pub(super) ended: Notify,
     /// Set if a transaction may have pinned the lease, which must then not be handed off.
     pub(crate) pinned: AtomicBool,
@@ -138,6 +140,7 @@ impl HeldState {
             renewing: tokio::sync::Mutex::default(),
             release_senders: AtomicU8::new(1),
             guards: Guards::default(),
+            shutdown: ShutdownState::default(),
             ended: Notify::new(),
             pinned: AtomicBool::new(false),
             must_expire: AtomicBool::new(false),
@@ -158,7 +161,7 @@ impl HeldState {
 
     /// Whether the release does more than free the key: it starts a minimum hold, or records the run's outcome.
     pub(crate) fn depends_on_release(&self) -> bool {
-        self.min_hold.is_some() || self.has_succeeded.is_some()
+        self.min_hold.is_some() || self.reruns_failed()
     }
 
     /// Whether leaving the lease to expire now would lose a success, or cut the minimum hold short.
@@ -167,11 +170,8 @@ impl HeldState {
         self.has_reported_success() || self.min_hold().is_some_and(outlasts_lease)
     }
 
-    /// Whether a body under this lock may acquire others during a shutdown's grace period. An interrupted job would not
-    /// be repeated, and the other bodies have asked to finish.
-    pub(crate) fn may_nest_during_shutdown(&self) -> bool {
-        let is_job = self.leases[0].once_per.is_some() || self.min_hold.is_some();
-        self.status_seen_by_body() == Status::Held && (is_job || self.guards.is_any_draining())
+    pub(super) fn reruns_failed(&self) -> bool {
+        self.has_succeeded.is_some()
     }
 
     pub(crate) fn mark_success(&self) {
@@ -233,11 +233,15 @@ impl HeldState {
         self.update_validity(|validity| validity.mark_lost(cause, now));
     }
 
+    /// The keys, if the locker may log them.
+    pub(super) fn keys_for_log(&self) -> Option<String> {
+        self.logs_lost_keys
+            .then(|| self.leases.iter().map(|lease| &*lease.key).collect::<Vec<_>>().join(", "))
+    }
+
     /// Logs and counts the loss. If the store no longer has the lease, also diagnoses why.
     pub(crate) fn report_lost(&self, cause: LossCause) {
-        let keys = self
-            .logs_lost_keys
-            .then(|| self.leases.iter().map(|lease| &*lease.key).collect::<Vec<_>>().join(", "));
+        let keys = self.keys_for_log();
         observe::report_lock_lost(
             self.first_key_name(),
             self.tokens.first().map(|token| token.get()),

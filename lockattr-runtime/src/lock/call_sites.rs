@@ -6,12 +6,23 @@ use std::panic::Location;
 use crate::rt::fork::ProcessLocal;
 use crate::rt::sync::Mutex;
 
-static WARNED: ProcessLocal<Mutex<BTreeSet<(&'static Location<'static>, &'static str)>>> =
-    ProcessLocal::new();
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Warning {
+    ConcurrentReentry,
+    EarlyCall,
+    HungAfterCancel,
+    InvalidDefaults,
+    LeavesUnit,
+    OtherPermits,
+    RejectedJob,
+    SelfDeadlock,
+}
 
-/// Calls `warn`, unless this call site has been warned about. The type of the closure tells warnings apart.
-pub(super) fn warn_once(call_site: &'static Location<'static>, warn: impl FnOnce()) {
-    let is_first = WARNED.get().lock().insert((call_site, std::any::type_name_of_val(&warn)));
+static WARNED: ProcessLocal<Mutex<BTreeSet<(&'static Location<'static>, Warning)>>> = ProcessLocal::new();
+
+/// Calls `warn`, unless this call site has had this warning.
+pub(super) fn warn_once(call_site: &'static Location<'static>, warning: Warning, warn: impl FnOnce()) {
+    let is_first = WARNED.get().lock().insert((call_site, warning));
     if is_first {
         warn();
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::call_sites;
+use super::call_sites::{Warning, warn_once};
 use crate::error::{LockError, Locked};
 use crate::observe;
 use crate::rt::fork::ProcessLocal;
@@ -43,7 +43,7 @@ impl SkipWarnings {
 /// the lock, this also logs a warning, once per call site.
 pub(crate) fn is_busy_and_warn_on_self_deadlock(error: &LockError) -> bool {
     if let LockError::WouldDeadlock { place, .. } = error {
-        call_sites::warn_once(place, || observe::log_call_skipped_for_self_deadlock(error));
+        warn_once(place, Warning::SelfDeadlock, || observe::log_call_skipped_for_self_deadlock(error));
     }
     error.is_busy()
 }

@@ -4,7 +4,7 @@ use std::panic::Location;
 use std::time::Duration;
 
 use super::acquire::request::validate_durations_and_resolve_ttl;
-use super::call_sites;
+use super::call_sites::{Warning, warn_once};
 use super::locker::Locker;
 use super::locker::checks::PROBE_KEY;
 use crate::error::{LockError, Locked, Step};
@@ -41,7 +41,7 @@ impl Locker {
                     "the locker's default options are invalid, so calls that use them fail"
                 );
             };
-            call_sites::warn_once(Location::caller(), warn);
+            warn_once(Location::caller(), Warning::InvalidDefaults, warn);
         }
         Ok(())
     }

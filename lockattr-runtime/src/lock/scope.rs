@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::Locked;
 use crate::held::validity::Status;
@@ -28,6 +29,8 @@ pub(crate) struct Frame {
     kind: FrameKind,
     /// How many nested bodies this frame stands for. Only a [`Scope`] can stand for several.
     bodies: usize,
+    /// Set while the body is suspended, if dropping it there must leave its lease to expire.
+    expires_on_drop: AtomicBool,
     outer: Option<Arc<Self>>,
 }
 
@@ -49,7 +52,7 @@ impl Frame {
     }
 
     fn nested(kind: FrameKind, bodies: usize) -> Arc<Self> {
-        Arc::new(Self { kind, bodies, outer: current_frame() })
+        Arc::new(Self { kind, bodies, expires_on_drop: AtomicBool::new(false), outer: current_frame() })
     }
 
     fn locks(&self) -> Vec<Held> {
@@ -57,6 +60,24 @@ impl Frame {
             FrameKind::Body(held) => vec![held.clone()],
             FrameKind::Unit(unit) => unit.held(),
         }
+    }
+
+    pub(crate) fn expires_on_drop(&self) -> bool {
+        self.expires_on_drop.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_expires_on_drop(&self, expires: bool) {
+        self.expires_on_drop.store(expires, Ordering::Relaxed);
+    }
+
+    /// This frame and the enclosing ones, innermost first.
+    pub(crate) fn ancestors(&self) -> impl Iterator<Item = &Self> {
+        std::iter::successors(Some(self), |frame| frame.outer.as_deref())
+    }
+
+    /// The locks of the units that enclose this frame.
+    pub(crate) fn unit_locks(&self) -> impl Iterator<Item = Held> {
+        self.ancestors().filter(|frame| matches!(frame.kind, FrameKind::Unit(_))).flat_map(Self::locks)
     }
 
     /// Runs `poll` with this frame as the current one.

@@ -47,7 +47,9 @@ impl Locker {
     /// running bodies continue. Releases in flight get an additional 5 seconds.
     ///
     /// Until `grace` ends, calls are still admitted inside a body with `once_per`, `min_hold` or `on_cancel = finish`,
-    /// and inside a leader that has called [`shutdown_signal`](crate::Leader::shutdown_signal).
+    /// and inside a leader that has called [`shutdown_signal`](crate::Leader::shutdown_signal). But if all
+    /// such enclosing bodies are leaders or have `rerun_failed`, and none has `finish`, a call with `once_per` or
+    /// `min_hold` needs `rerun_failed` too. Otherwise it would count as done even if it were cut short.
     ///
     /// Returns the locks that are still held after `grace`. They are not released, but their renewal stops,
     /// so their bodies are cancelled before the leases expire, as for any lost lock.
@@ -99,9 +101,11 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
     let mut still_held: Vec<_> =
         lockers.iter().flat_map(|shared| shared.leases.active_holds()).map(Held::new).collect();
     let not_released = still_held.len();
-    for held in &still_held {
-        held.holds()
-            .for_each(|hold| hold.update_validity(|validity| validity.stop_renewing(LossCause::ShutDown)));
+    for hold in still_held.iter().flat_map(Held::holds) {
+        hold.update_validity(|validity| validity.stop_renewing(LossCause::ShutDown));
+        if !hold.guards.is_empty() {
+            hold.report_cut_by_shutdown();
+        }
     }
     // Once a release has been awaited for as long as the exit hook would wait, the hook need not wait for it again.
     // Record that before the longer waits, because the caller may cancel those.

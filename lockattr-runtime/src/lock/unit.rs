@@ -97,11 +97,18 @@ fn with_current_unit<T>(unit: &Arc<Unit>, poll: impl FnOnce() -> T) -> T {
 }
 
 /// Ends the unit, even if its future is dropped or its work panics.
-struct EndOnDrop(Arc<Unit>);
+struct EndOnDrop {
+    unit: Arc<Unit>,
+    frame: Arc<Frame>,
+}
 
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
-        drop(self.0.end_and_take_guards());
+        let guards = self.unit.end_and_take_guards();
+        // An enclosing body is being dropped, and its statement in flight may be this unit's commit.
+        if self.frame.ancestors().any(Frame::expires_on_drop) {
+            guards.iter().for_each(|guard| guard.held().expire_with_body());
+        }
     }
 }
 
@@ -148,17 +155,16 @@ impl Drop for EndOnDrop {
 ///
 /// # Cancel safety
 ///
-/// Dropping the future drops `work`, then releases the locks in the background. Partial work is not undone.
+/// Dropping the future drops `work`, then releases the locks in the background. Partial work is not undone. If a
+/// body around or inside the unit [leaves its lease to expire](crate::OnCancel::Expire), so does the unit.
 pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
     let outer = CURRENT.with_borrow(|outer| outer.as_ref().map(|outer| Arc::clone(&outer.lock_added)));
-    let end_on_drop = EndOnDrop(Arc::new(Unit { lock_added: outer.unwrap_or_default(), ..Unit::default() }));
-    let unit = &end_on_drop.0;
+    let unit = Arc::new(Unit { lock_added: outer.unwrap_or_default(), ..Unit::default() });
+    let end_on_drop = EndOnDrop { frame: Frame::for_unit(Arc::clone(&unit) as _), unit };
+    let EndOnDrop { unit, frame } = &end_on_drop;
     let result = {
         let mut work = pin!(work);
-        let mut frame = None;
         std::future::poll_fn(|cx| {
-            // Create the frame at the first poll, so that it is nested in the body or unit that polls this future.
-            let frame = frame.get_or_insert_with(|| Frame::for_unit(Arc::clone(unit) as _));
             let check = |cx: &_| {
                 unit.state
                     .lock()

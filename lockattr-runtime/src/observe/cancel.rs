@@ -1,6 +1,7 @@
 //! What is reported when a call is dropped while its body runs.
 
 use std::io;
+use std::panic::Location;
 use std::time::Duration;
 
 use tracing::{debug, info, warn};
@@ -25,4 +26,30 @@ pub(crate) fn report_left_to_expire(
 
 pub(crate) fn log_finishing(locked: &Locked) {
     debug!(template = locked.template(), "call cancelled; its body continues in a new task");
+}
+
+pub(crate) fn warn_of_unfinished_body(locked: &Locked) {
+    warn!(
+        template = locked.template(),
+        "a body with `on_cancel = finish` was dropped unfinished, because its runtime has ended or it has none; \
+         call `lockattr::shutdown` while that runtime still runs"
+    );
+}
+
+pub(crate) fn warn_of_hung_body(locked: &Locked, call_site: &Location<'_>) {
+    warn!(
+        template = locked.template(),
+        %call_site,
+        "a body with `on_cancel = finish` still runs `expires` after its caller left, and keeps its key until it \
+         ends; set `max_hold`"
+    );
+}
+
+pub(crate) fn warn_of_leaving_unit(locked: &Locked, call_site: &Location<'_>) {
+    warn!(
+        template = locked.template(),
+        %call_site,
+        "a body with `on_cancel = finish` outlives its unit, and continues without the unit's keys; open the unit \
+         inside that body"
+    );
 }

@@ -1,5 +1,6 @@
 //! Warnings about calls that may have missed their work. Each names the likely cause.
 
+use std::panic::Location;
 #[cfg(feature = "cron")]
 use std::time::Duration;
 
@@ -54,5 +55,23 @@ pub(crate) fn warn_of_clock_skew(locked: &Locked, skew: Duration, allowance: Dur
          etcd and ZooKeeper, those of all hosts), or runs may be skipped or repeated",
         format_duration(skew),
         format_duration(allowance)
+    );
+}
+
+pub(crate) fn warn_of_rejected_job(call_site: &Location<'_>) {
+    warn!(
+        %call_site,
+        "the shutdown rejected a nested job, which would count as done even if it were cut short; return \
+         `ShuttingDown` from the enclosing body, so that its successor runs the job"
+    );
+}
+
+pub(crate) fn warn_of_cut_run(locked: &Locked, token: u64, keys: Option<&str>) {
+    warn!(
+        template = locked.template(),
+        token,
+        keys,
+        "the shutdown is cutting a run short, and its window stays used; allow another with `lockattr reopen`, \
+         and add `rerun_failed`"
     );
 }

@@ -12,7 +12,7 @@ use super::rejection::Rejection;
 use super::request::LockRequest;
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark};
-use crate::lock::call_sites;
+use crate::lock::call_sites::{Warning, warn_once};
 use crate::lock::engine::inner::LockerInner;
 use crate::lock::state::queue::{BusyReason, LastResponse};
 use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout, slow_poll_interval};
@@ -134,7 +134,7 @@ impl AttemptHistory {
             && let Some(other) = leases.iter().find_map(Lease::take_other_permits)
         {
             let site = request.call_site;
-            call_sites::warn_once(site, || {
+            warn_once(site, Warning::OtherPermits, || {
                 observe::warn_of_other_permits(&request.key_names[0], site, own.get(), other.get());
             });
         }

@@ -8,7 +8,7 @@ use super::acquisition::Acquisition;
 #[cfg(feature = "cron")]
 use super::scheduled::ScheduledCall;
 use crate::lease::RecordState;
-use crate::lock::call_sites;
+use crate::lock::call_sites::{Warning, warn_once};
 use crate::lock::engine::one_shot::Retry;
 use crate::lock::state::retry::AttemptOutcome;
 use crate::observe::jobs::warn_of_early_call;
@@ -63,7 +63,9 @@ impl Acquisition<'_> {
             && !options.wait.limit().is_zero()
             && ends_at <= since + margin;
         if is_early {
-            call_sites::warn_once(self.request.call_site, || warn_of_early_call(&self.request.key_names[0]));
+            warn_once(self.request.call_site, Warning::EarlyCall, || {
+                warn_of_early_call(&self.request.key_names[0])
+            });
         }
         self.verdict = if is_early { HoldVerdict::Early } else { HoldVerdict::Done };
     }

@@ -47,7 +47,7 @@ impl Acquisition<'_> {
             claim.into_hold(grant, std::mem::take(&mut request.key_names), request.call_site, options, now);
         // The lock is in the lease table by this point. So a concurrent shutdown either finds the lock there, or is
         // noticed by this check.
-        if self.locker.is_closed_to(options) {
+        if self.locker.is_closed_to(options, request.call_site) {
             hold.close_and_return_previous_status();
             shared.leases.try_mark_releasing(hold.owner());
             release_in_background(shared, PendingRelease::for_untaken_lease(&hold));
@@ -115,7 +115,7 @@ impl Acquisition<'_> {
 
     /// Fails once a shutdown rejects this call.
     pub(super) fn check_not_shutting_down(&self) -> Result<(), LockError> {
-        if self.locker.is_closed_to(self.request.options) {
+        if self.locker.is_closed_to(self.request.options, self.request.call_site) {
             return Err(LockError::ShuttingDown { locked: self.request.key_names[0].clone() });
         }
         Ok(())

@@ -23,6 +23,7 @@ use tracing::Instrument as _;
 
 use self::acquisition::Acquisition;
 use self::request::LockRequest;
+use super::call_sites::{Warning, warn_once};
 use super::engine::exit::pause_if_exiting;
 use super::engine::inner::LockerInner;
 use super::guard::Guard;
@@ -30,6 +31,7 @@ use super::locker::Locker;
 use super::scope;
 use super::state::retry::{GiveUpReason, RetryDecision};
 use crate::error::{LockError, Locked};
+use crate::held::Nesting;
 use crate::observe;
 use crate::options::{LockOptions, Wait};
 use crate::time::Moment;
@@ -59,8 +61,8 @@ impl Locker {
             let result = if self.shared.store.open_if_lazy().is_some() {
                 // Nothing is held before the store is open, so there is nothing to reenter.
                 Box::pin(async {
-                    self.open_store_for_call(&name, options.wait, started, || self.is_closed_to(&options))
-                        .await?;
+                    let is_closed = || self.is_closed_to(&options, call_site);
+                    self.open_store_for_call(&name, options.wait, started, is_closed).await?;
                     self.acquire_without_reentry(keys, &options, call_site, started).await
                 })
                 .instrument(span)
@@ -89,10 +91,25 @@ impl Locker {
 
     /// Whether a shutdown rejects the call that is being polled. During the grace period, some bodies may still nest
     /// locks.
-    fn is_closed_to(&self, options: &LockOptions) -> bool {
-        let may_nest =
-            || scope::held_locks().any(|held| held.holds().any(|hold| hold.may_nest_during_shutdown()));
-        self.shared.is_closing() && (options.is_campaign || *self.shared.grace_ended.borrow() || !may_nest())
+    fn is_closed_to(&self, options: &LockOptions, call_site: &'static Location<'static>) -> bool {
+        if !self.shared.is_closing() {
+            return false;
+        }
+        if options.is_campaign || *self.shared.grace_ended.borrow() {
+            return true;
+        }
+        let nesting = scope::held_locks()
+            .filter_map(|held| held.holds().map(|hold| hold.nesting_during_shutdown()).max())
+            .max();
+        let counts_as_done = options.once_per.or(options.min_hold).is_some() && !options.rerun_failed;
+        match nesting.unwrap_or(Nesting::None) {
+            Nesting::None => true,
+            Nesting::Repeatable if counts_as_done => {
+                warn_once(call_site, Warning::RejectedJob, || observe::jobs::warn_of_rejected_job(call_site));
+                true
+            }
+            Nesting::Repeatable | Nesting::Any => false,
+        }
     }
 
     /// Acquires all of `keys` without reentry, through the store or a handoff. The call began at `started`.

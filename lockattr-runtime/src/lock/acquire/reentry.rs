@@ -12,9 +12,10 @@ use super::request::LockRequest;
 use crate::error::{LockError, Locked};
 use crate::held::validity::Status;
 use crate::lease::Mode;
+use crate::lock::call_sites::{Warning, warn_once};
 use crate::lock::guard::Guard;
 use crate::lock::locker::Locker;
-use crate::lock::{call_sites, scope};
+use crate::lock::scope;
 use crate::observe;
 use crate::options::{BodyKind, LockOptions, OnCancel, Wait};
 use crate::time::Moment;
@@ -82,7 +83,7 @@ impl Locker {
             && request.mode != Mode::Shared
             && guard.start_reentrant_body(&request.store_keys)
         {
-            call_sites::warn_once(call_site, || {
+            warn_once(call_site, Warning::ConcurrentReentry, || {
                 observe::warn_of_concurrent_reentry(guard.locked(), call_site);
             });
         }

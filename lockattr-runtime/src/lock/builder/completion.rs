@@ -34,9 +34,9 @@ impl LockBuilder {
     /// If the future is dropped while it waits for the lock, nothing runs. After that, the body moves to a new task of
     /// the caller's Tokio runtime, and its result is discarded. It keeps its lock and its span, but not its
     /// task-locals, and it **outlives enclosing locks and units**. A loss still stops it, and a
-    /// [shutdown](crate::shutdown) waits for it.
+    /// [shutdown](crate::shutdown) waits for it. Set [`max_hold`](Self::max_hold), or a hung body keeps its key forever.
     ///
-    /// Without a runtime, or when the runtime shuts down, the body is dropped as with
+    /// At `max_hold`, without a runtime, or when the runtime shuts down, the body is dropped as with
     /// [`OnCancel::Expire`](crate::OnCancel::Expire).
     #[doc(alias = "finish", alias = "shield")]
     pub async fn run_to_completion<F>(self, body: impl FnOnce(Held) -> F) -> Result<F::Output, LockError>

@@ -6,6 +6,7 @@ use std::future::poll_fn;
 use std::ops::Deref;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::LockBuilder;
@@ -41,13 +42,14 @@ impl Leader {
     /// Returns a future that completes when the locker starts to shut down. The body should then return.
     ///
     /// Calling this method is like installing a signal handler: for the rest of the term, a shutdown gives the
-    /// body its grace period instead of cancelling it immediately. The body may acquire further locks in that time.
+    /// body its grace period instead of cancelling it immediately. The body may acquire further locks in that time,
+    /// with [one exception](Locker::shutdown).
     ///
     /// # Cancel safety
     ///
     /// The future is cancel safe.
     pub fn shutdown_signal(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.held.holds().for_each(|hold| hold.guards.mark_draining(0));
+        self.held.holds().for_each(|hold| hold.shutdown.is_draining_leader.store(true, Ordering::Release));
         let shared = Arc::clone(&self.shared);
         async move { wait_until_shutdown_begins(&shared).await }
     }
@@ -208,7 +210,7 @@ async fn run_leader_term<T>(
     let outcome = {
         let cancelled = pin!(async {
             wait_until_shutdown_begins(shared).await;
-            if leader.holds().any(|hold| hold.guards.is_draining(0)) {
+            if leader.holds().any(|hold| hold.shutdown.is_draining_leader.load(Ordering::Acquire)) {
                 drop(grace_ended.wait_for(|has_ended| *has_ended).await);
             }
         });

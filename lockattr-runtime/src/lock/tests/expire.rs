@@ -104,6 +104,52 @@ async fn a_cancelled_reentry_is_renewed_until_the_last_guard_ends() {
     }
 }
 
+async fn hang_in_unit(locker: Locker) -> Result<(), LockError> {
+    let work = async {
+        locker.lock("row").expires(6 * SECOND).in_unit().await?;
+        pending().await
+    };
+    crate::unit(work).await?
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_unit_inside_the_body_expires_with_it() {
+    let (locker, _) = locker();
+    let request = locker.lock("k").expires(6 * SECOND).wait(10 * SECOND);
+    let body = |_| hang_in_unit(locker.clone());
+    cancel_after(20 * SECOND, expiring(request.clone()).run(body)).await;
+    assert_runs_out(&locker, "row").await;
+    let limited = request.clone().max_hold(20 * SECOND);
+    assert!(expiring(limited.clone()).run(body).await.is_err());
+    assert_runs_out(&locker, "row").await;
+    assert!(limited.run_to_completion(body).await.is_err());
+    assert_runs_out(&locker, "row").await;
+    cancel_after(20 * SECOND, request.run(body)).await;
+    wait_until_free(&locker, "row").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_unit_around_the_body_expires_with_it() {
+    for caller_waits in [10 * SECOND, 21 * SECOND] {
+        let (locker, _) = locker();
+        let work = crate::unit(async {
+            locker.lock("row").expires(6 * SECOND).in_unit().await?;
+            hang(locker.lock("k").max_hold(20 * SECOND)).await
+        });
+        drop(tokio::time::timeout(caller_waits, Box::pin(work)).await);
+        assert_runs_out(&locker, "row").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_unit_that_the_running_body_drops_is_released() {
+    let (locker, _) = locker();
+    let call =
+        expiring(locker.lock("k")).run(async |_| cancel_after(SECOND, hang_in_unit(locker.clone())).await);
+    call.await.expect("it is free");
+    wait_until_free(&locker, "row").await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_job_runs_again_once_its_lease_has_expired() {
     let (locker, _) = locker();

@@ -2,16 +2,20 @@
 
 use tokio::time::{Instant, sleep};
 
+use super::log::Log;
 use super::*;
 use crate::LockBuilder;
 
 /// Holds each kind of lock for a second.
 async fn nest(locker: Locker) -> Result<(), LockError> {
     sleep(SECOND).await;
-    // The window comes first, since any grant uses it.
-    let mut requests = kinds(&locker);
-    requests.swap(0, 3);
-    for request in requests {
+    locker.lock("window").once_per(3_600 * SECOND).run(async |_| ()).await?;
+    nest_without_window(locker).await
+}
+
+async fn nest_without_window(locker: Locker) -> Result<(), LockError> {
+    let [many, read, permit, _, plain] = kinds(&locker);
+    for request in [many, read, permit, plain] {
         request.wait(SECOND).run(async |_| sleep(SECOND).await).await?;
     }
     Ok(())
@@ -66,7 +70,7 @@ async fn a_leader_that_handles_the_shutdown_may_nest_locks_but_not_elections() {
     let leader = locker.lock("leader").lead(async |leader| {
         leader.shutdown_signal().await;
         assert_eq!(locker.lock("other").lead(async |_| ()).await?, None);
-        tokio::spawn(leader.scope().run(nest(locker.clone()))).await.expect("no panic")
+        tokio::spawn(leader.scope().run(nest_without_window(locker.clone()))).await.expect("no panic")
     });
     assert!(matches!(during_shutdown(&locker, leader).await, Some(Ok(()))));
 }
@@ -84,4 +88,76 @@ async fn the_end_of_the_grace_period_rejects_nested_calls_and_waiters() {
         [front, behind, locker.lock("free").acquire().await]
     });
     assert!(during_shutdown(&locker, job).await.iter().all(is_rejected));
+}
+
+/// Whether a window, a minimum hold, and each of them with `rerun_failed` are admitted.
+async fn admitted_jobs(locker: Locker) -> Result<[bool; 4], ()> {
+    sleep(SECOND).await;
+    let mut admitted = [false; 4];
+    for (index, is_admitted) in admitted.iter_mut().enumerate() {
+        let job = locker.lock(index.to_string()).rerun_failed(index >= 2);
+        let job = if index % 2 == 0 { job.once_per(3_600 * SECOND) } else { job.min_hold(SECOND) };
+        *is_admitted = !is_rejected(&job.acquire().await);
+    }
+    Ok(admitted)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_that_is_repeated_may_only_nest_jobs_that_are_too() {
+    let log = Log::default();
+    let _subscriber = tracing::subscriber::set_default(log.clone());
+    let expected = Ok([false, false, true, true]);
+    let (first, _) = locker();
+    let leader = first.lock("leader").lead(async |leader| {
+        leader.shutdown_signal().await;
+        admitted_jobs(first.clone()).await
+    });
+    assert_eq!(during_shutdown(&first, leader).await, Some(expected));
+    let (second, _) = locker();
+    let job = second.lock("job").once_per(3_600 * SECOND).rerun_failed(true);
+    assert_eq!(during_shutdown(&second, job.run_fallible(|_| admitted_jobs(second.clone()))).await, expected);
+    assert_eq!(log.text().matches("rejected a nested job").count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_enclosing_body_that_nobody_repeats_admits_all_jobs() {
+    let repeated = |locker: &Locker| locker.lock("job").min_hold(SECOND).rerun_failed(true);
+    let (first, _) = locker();
+    let finishing = repeated(&first).run_fallible_to_completion(|_| admitted_jobs(first.clone()));
+    assert_eq!(during_shutdown(&first, finishing).await, Ok([true; 4]));
+    let (second, _) = locker();
+    let inner = repeated(&second).run_fallible(|_| admitted_jobs(second.clone()));
+    let outer = second.lock("outer").min_hold(SECOND).run(async |_| inner.await.expect("it is free"));
+    assert_eq!(during_shutdown(&second, outer).await, Ok([true; 4]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_that_is_cut_is_reported_once_if_its_window_stays_used() {
+    for (is_under_leader, rerun_failed, work, warnings) in
+        [(true, false, 600, 1), (false, false, 600, 1), (true, true, 600, 0), (false, false, 5, 0)]
+    {
+        let log = Log::default();
+        let _subscriber = tracing::subscriber::set_default(log.clone());
+        let (locker, _) = locker();
+        let job = async || {
+            let job = locker.lock("job").once_per(3_600 * SECOND).rerun_failed(rerun_failed);
+            drop(
+                job.run_fallible(async |_| {
+                    sleep(work * SECOND).await;
+                    Ok::<_, ()>(())
+                })
+                .await,
+            );
+        };
+        let call = async {
+            if is_under_leader {
+                locker.lock("leader").lead(async |_| job().await).await?;
+            } else {
+                job().await;
+            }
+            Ok(())
+        };
+        during_shutdown(&locker, call).await;
+        assert_eq!(log.text().matches("lockattr reopen").count(), warnings, "{}", log.text());
+    }
 }

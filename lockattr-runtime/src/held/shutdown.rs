@@ -1,0 +1,53 @@
+//! What a held lock permits during a shutdown's grace period, and what the shutdown reports of it.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use super::HeldState;
+use super::validity::Status;
+use crate::observe;
+
+#[derive(Default)]
+pub(crate) struct ShutdownState {
+    /// The number of running bodies with `on_cancel = finish`.
+    pub(crate) finishing_bodies: AtomicU32,
+    /// Whether this is a leader that has asked for the grace period.
+    pub(crate) is_draining_leader: AtomicBool,
+    is_cut_reported: AtomicBool,
+}
+
+/// Which calls a body may make during the grace period. Among nested bodies, the most permissive decides.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Nesting {
+    None,
+    /// A successor repeats the body, and would skip a nested job that was cut after it had used its window.
+    Repeatable,
+    /// Nobody repeats the body, so a rejected call would be lost for certain.
+    Any,
+}
+
+impl HeldState {
+    pub(crate) fn nesting_during_shutdown(&self) -> Nesting {
+        if self.status_seen_by_body() != Status::Held {
+            Nesting::None
+        } else if self.shutdown.finishing_bodies.load(Ordering::Acquire) > 0 {
+            Nesting::Any
+        } else if self.reruns_failed() || self.shutdown.is_draining_leader.load(Ordering::Acquire) {
+            Nesting::Repeatable
+        } else if self.leases[0].once_per.is_some() || self.min_hold().is_some() {
+            Nesting::Any
+        } else {
+            Nesting::None
+        }
+    }
+
+    /// Warns, once, if the run that a shutdown cuts short leaves its window used.
+    pub(crate) fn report_cut_by_shutdown(&self) {
+        if self.leases[0].once_per.is_some()
+            && !self.reruns_failed()
+            && !self.shutdown.is_cut_reported.swap(true, Ordering::AcqRel)
+        {
+            let keys = self.keys_for_log();
+            observe::jobs::warn_of_cut_run(self.first_key_name(), self.tokens[0].get(), keys.as_deref());
+        }
+    }
+}
