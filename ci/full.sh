@@ -229,6 +229,7 @@ foreground_steps() {
     check "stores and processes, ROUNDS=$rounds" 72000 again
     check "earlier releases" 3600 ci/versions.sh
     check "SeaORM" 1800 workspace examples/sea-orm --target-dir "$target"
+    check "actix-web" 1800 workspace examples/actix-web --target-dir "$target"
     check "tokio-cron-scheduler" 1800 workspace examples/tokio-cron-scheduler --target-dir "$target"
     check "packages" 1800 packages
     check "CLI, ZooKeeper over TLS" 1800 cli_with_zookeeper_tls --profile zookeeper-tls --run-ignored only

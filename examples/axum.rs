@@ -40,8 +40,9 @@ impl IntoResponse for Failure {
     }
 }
 
-/// The attribute goes on the handler itself.
-#[distributed_lock(key = "account:{id}", expires = 3)]
+/// The attribute goes on the handler itself. With `finish`, a withdrawal outlives a client that disconnects, and
+/// `max_hold` ends one that hangs.
+#[distributed_lock(key = "account:{id}", expires = 3, on_cancel = finish, max_hold = 30)]
 async fn withdraw(Path(id): Path<u32>) -> Result<String, Failure> {
     tokio::time::sleep(Duration::from_secs(3)).await;
     Ok(format!("withdrawn from {id}"))
