@@ -72,9 +72,10 @@ impl Held {
         std::iter::once(&self.hold).chain(self.enclosing_holds.iter().flat_map(|outer| outer.iter()))
     }
 
-    /// Leaves a unit's locks to expire once their guards end, except those whose release records a run.
+    /// Leaves a unit's locks to expire once their guards end, except those for which `expire` would be rejected.
     pub(crate) fn expire_with_body(&self) {
-        for hold in self.holds().filter(|hold| !hold.depends_on_release()) {
+        let renews = |hold: &HeldState| hold.update_validity(|validity| validity.renews());
+        for hold in self.holds().filter(|hold| renews(hold) && !hold.depends_on_release()) {
             hold.must_expire.store(true, Ordering::Release);
         }
     }

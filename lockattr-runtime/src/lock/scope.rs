@@ -29,9 +29,27 @@ pub(crate) struct Frame {
     kind: FrameKind,
     /// How many nested bodies this frame stands for. Only a [`Scope`] can stand for several.
     bodies: usize,
+    /// Whether the body has started, and its last poll did not end it.
+    pub(crate) is_suspended: Flag,
     /// Set while the body is suspended, if dropping it there must leave its lease to expire.
-    expires_on_drop: AtomicBool,
+    pub(crate) expires_on_drop: Flag,
+    /// Whether the body has moved to a task of its own, and so no longer ends with the enclosing ones.
+    pub(crate) has_moved: Flag,
     outer: Option<Arc<Self>>,
+}
+
+/// Only the task that polls a body changes its flags.
+#[derive(Debug, Default)]
+pub(crate) struct Flag(AtomicBool);
+
+impl Flag {
+    pub(crate) fn get(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set(&self, value: bool) {
+        self.0.store(value, Ordering::Relaxed);
+    }
 }
 
 #[derive(Debug)]
@@ -52,7 +70,14 @@ impl Frame {
     }
 
     fn nested(kind: FrameKind, bodies: usize) -> Arc<Self> {
-        Arc::new(Self { kind, bodies, expires_on_drop: AtomicBool::new(false), outer: current_frame() })
+        Arc::new(Self {
+            kind,
+            bodies,
+            is_suspended: Flag::default(),
+            expires_on_drop: Flag::default(),
+            has_moved: Flag::default(),
+            outer: current_frame(),
+        })
     }
 
     fn locks(&self) -> Vec<Held> {
@@ -62,17 +87,9 @@ impl Frame {
         }
     }
 
-    pub(crate) fn expires_on_drop(&self) -> bool {
-        self.expires_on_drop.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_expires_on_drop(&self, expires: bool) {
-        self.expires_on_drop.store(expires, Ordering::Relaxed);
-    }
-
-    /// This frame and the enclosing ones, innermost first.
+    /// This frame and the enclosing ones with which it would be dropped, innermost first.
     pub(crate) fn ancestors(&self) -> impl Iterator<Item = &Self> {
-        std::iter::successors(Some(self), |frame| frame.outer.as_deref())
+        std::iter::successors(Some(self), |frame| frame.outer.as_deref().filter(|_| !frame.has_moved.get()))
     }
 
     /// The locks of the units that enclose this frame.

@@ -106,7 +106,7 @@ impl Drop for EndOnDrop {
     fn drop(&mut self) {
         let guards = self.unit.end_and_take_guards();
         // An enclosing body is being dropped, and its statement in flight may be this unit's commit.
-        if self.frame.ancestors().any(Frame::expires_on_drop) {
+        if self.frame.ancestors().any(|frame| frame.expires_on_drop.get()) {
             guards.iter().for_each(|guard| guard.held().expire_with_body());
         }
     }

@@ -98,6 +98,10 @@ impl Validity {
         self.valid_until - (self.granted_ttl / 10).max(MIN_EXPIRY_SAFETY_MARGIN)
     }
 
+    pub(crate) fn renews(&self) -> bool {
+        self.policy.renews
+    }
+
     pub(crate) fn has_max_hold(&self) -> bool {
         self.policy.max_hold.is_some()
     }

@@ -151,6 +151,27 @@ async fn a_unit_that_the_running_body_drops_is_released() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_unit_releases_a_key_that_is_not_renewed() {
+    let (locker, _) = locker();
+    let work = crate::unit(async {
+        locker.lock("row").renew(false).in_unit().await?;
+        hang(locker.lock("k")).await
+    });
+    cancel_after(SECOND, work).await;
+    wait_until_free(&locker, "row").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_unit_in_a_moved_body_ignores_the_body_that_it_has_left() {
+    let (locker, _) = locker();
+    let inner =
+        locker.lock("inner").run_to_completion(|_| cancel_after(2 * SECOND, hang_in_unit(locker.clone())));
+    cancel_after(SECOND, expiring(locker.lock("k")).run(async |_| inner.await)).await;
+    sleep(SECOND).await;
+    wait_until_free(&locker, "row").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_job_runs_again_once_its_lease_has_expired() {
     let (locker, _) = locker();
     let job = expiring(locker.lock("k")).once_per(24 * 3_600 * SECOND).rerun_failed(true);

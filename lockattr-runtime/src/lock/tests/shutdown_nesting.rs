@@ -161,3 +161,21 @@ async fn a_run_that_is_cut_is_reported_once_if_its_window_stays_used() {
         assert_eq!(log.text().matches("lockattr reopen").count(), warnings, "{}", log.text());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cut_run_is_also_reported_if_a_guard_or_a_unit_has_its_window() {
+    let log = Log::default();
+    let _subscriber = tracing::subscriber::set_default(log.clone());
+    let (locker, _) = locker();
+    let job = |key| locker.lock(key).once_per(3_600 * SECOND);
+    let leader = locker.lock("leader").lead(async |_| {
+        let _guard = job("guard").acquire().await?;
+        let work = async {
+            job("unit").in_unit().await?;
+            std::future::pending::<Result<(), LockError>>().await
+        };
+        crate::unit(work).await
+    });
+    assert!(during_shutdown(&locker, leader).await.is_none());
+    assert_eq!(log.text().matches("lockattr reopen").count(), 2);
+}
