@@ -79,8 +79,8 @@ async fn for_each_join(check: impl AsyncFn(&Crowded, LockBuilder)) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_only_loses_races_fails_with_contention_when_its_wait_ends() {
-    for (wait, end) in [(SECOND / 5, SECOND / 5), (8 * SECOND, 8 * SECOND), (Duration::ZERO, 5 * SECOND)] {
+async fn a_call_that_only_loses_races_fails_with_contention_after_its_wait_or_five_seconds() {
+    for (wait, end) in [(SECOND / 5, 5 * SECOND), (8 * SECOND, 8 * SECOND), (Duration::ZERO, 5 * SECOND)] {
         for_each_join(async |_, request| {
             let started = Instant::now();
             let call = || request.clone().wait(wait).acquire();
@@ -97,7 +97,7 @@ async fn a_call_that_only_loses_races_fails_with_contention_when_its_wait_ends()
 
 #[tokio::test(start_paused = true)]
 async fn lost_races_do_not_count_against_the_lease_nor_end_the_last_attempt() {
-    for wait in [Duration::ZERO, 7 * SECOND / 2, 30 * SECOND] {
+    for wait in [Duration::ZERO, SECOND / 10, 7 * SECOND / 2, 30 * SECOND] {
         for_each_join(async |store, request| {
             store.set_after(4 * SECOND, false);
             let guard = request.wait(wait).renew(false).acquire().await.unwrap();
@@ -143,7 +143,7 @@ async fn each_pause_is_logged_with_its_rule() {
     let log = Log::default();
     let _subscriber = tracing::subscriber::set_default(log.clone());
     let locker = Locker::simulated(Crowded(store(), Arc::new(true.into())), &SimMachine::new(1));
-    locker.lock("k").read(true).wait(SECOND).acquire().await.unwrap_err();
+    locker.lock("k").read(true).wait(8 * SECOND).acquire().await.unwrap_err();
     let text = log.text();
     assert!(
         text.contains("rule=Contention") && text.contains("rule=Deadline") && text.contains("pause="),

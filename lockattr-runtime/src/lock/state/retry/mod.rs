@@ -305,8 +305,8 @@ impl AcquireRetryState {
         }
     }
 
-    /// Like [`on_outcome`](Self::on_outcome), for an attempt that has lost its races for the record. A call without a
-    /// `wait` retries as if it were throttled.
+    /// Like [`on_outcome`](Self::on_outcome), for an attempt that has lost its races for the record. The call retries
+    /// as if it were throttled, so it may outlast a short `wait`.
     pub(crate) fn on_contention(
         &mut self,
         sent: Moment,
@@ -319,11 +319,7 @@ impl AcquireRetryState {
         if rolled_back {
             self.on_rollback(now);
         }
-        let deadline = if self.deadline == self.started {
-            Backoff::new(self.started, self.deadline).deadline_when_throttled()
-        } else {
-            self.deadline
-        };
+        let deadline = Backoff::new(self.started, self.deadline).deadline_when_throttled();
         let at = if now < deadline {
             deadline.min(now + jittered_backoff(self.lost_races.into(), random))
         } else if sent < deadline || now + now.since(sent) < deadline + LAST_ATTEMPT_TIME {
