@@ -64,7 +64,9 @@ const HELD: Workload = Workload {
 const HOLDERS: Crew =
     Crew { tasks: 256, own_keys: true, times: 1, locks: 10_000, section: ms(65_000), ..CREW };
 const PAIRED: Crew = Crew { tasks: 31, own_keys: true, times: 1, stagger: ms(19), ..CREW };
+const SERVICE: Crew = Crew { processes: 4, tasks: 16, section: ms(50), ..CREW };
 
+const SHARING: &[Store] = &[FastRedis, Redis, FastPostgres, Postgres, Mariadb, Mongodb, Etcd, Zookeeper];
 const WAITING: &[Store] = &[Postgres, Mariadb, Mongodb, Sqlite];
 const THROUGHPUT: &[Store] = &[Postgres, Mariadb, Mongodb];
 
@@ -98,7 +100,7 @@ const SHARED: Case = Case {
     links: &[Link::Delayed],
 };
 
-pub(super) const ALL: [Case; 15] = [
+pub(super) const ALL: [Case; 17] = [
     Case {
         workload: Workload {
             name: "crowd",
@@ -162,6 +164,29 @@ pub(super) const ALL: [Case; 15] = [
             holders: 8,
             ..SHARED.workload
         },
+        ..SHARED
+    },
+    Case {
+        workload: Workload {
+            name: "readers-4x16",
+            title: "One key, 4 × 16 readers, 50 ms of work",
+            text: "Four processes of sixteen tasks.",
+            crews: &[SERVICE],
+            ..SHARED.workload
+        },
+        stores: SHARING,
+        ..SHARED
+    },
+    Case {
+        workload: Workload {
+            name: "permits-4x16",
+            title: "20 permits, 4 × 16 callers, 50 ms of work",
+            text: "Four processes of sixteen tasks.",
+            crews: &[SERVICE],
+            holders: 20,
+            ..SHARED.workload
+        },
+        stores: SHARING,
         ..SHARED
     },
     Case {

@@ -32,7 +32,7 @@ impl Contender for Lockattr {
         }
     }
 
-    async fn share(&self, job: &Job, limit: Duration) -> Result<Option<Guard>, Failure> {
+    async fn share(&self, job: &Job, _task: u64, limit: Duration) -> Result<Option<Guard>, Failure> {
         let lock = self.locker.lock(&*job.key).expires(self.expiry).wait(limit);
         let lock = if job.holders == READERS { lock.read(true) } else { lock.permits(job.holders) };
         match lock.acquire().await {

@@ -148,7 +148,7 @@ async fn take_part<C: Contender>(contender: C, job: Arc<Job>, number: u64) -> Re
                 key = format!("{}-{number}-{}", job.key, done.len());
             }
             let outcome = match job.wait {
-                Some(limit) if job.holders > 1 => contender.share(&job, limit).await,
+                Some(limit) if job.holders > 1 => contender.share(&job, number, limit).await,
                 Some(limit) => contender.lock_within(&key, limit).await,
                 None => Ok(Some(contender.lock(&key).await?)),
             };

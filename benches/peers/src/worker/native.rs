@@ -62,12 +62,12 @@ impl Contender for Native {
         self.acquire(key, EXCLUSIVE).await
     }
 
-    /// A semaphore is one lock per permit, and each process has a fixed one.
-    async fn share(&self, job: &Job, _limit: Duration) -> Result<Option<Self::Held>, Failure> {
+    /// A semaphore is one lock per permit, and each caller has a fixed one.
+    async fn share(&self, job: &Job, task: u64, _limit: Duration) -> Result<Option<Self::Held>, Failure> {
         if job.holders == READERS {
             return self.acquire(&job.key, SHARED).await.map(Some);
         }
-        self.lock(&format!("{}-{}", job.key, job.process % job.holders as usize)).await.map(Some)
+        self.lock(&format!("{}-{}", job.key, (job.process as u64 * job.tasks + task) % u64::from(job.holders))).await.map(Some)
     }
 
     async fn unlock(&self, (mut session, key, unlock, _permit): Self::Held) -> Result<(), Failure> {

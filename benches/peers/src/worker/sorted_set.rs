@@ -43,7 +43,7 @@ impl Contender for SortedSet {
         self.join(key, 1).await
     }
 
-    async fn share(&self, job: &Job, _limit: Duration) -> Result<Option<Self::Held>, Failure> {
+    async fn share(&self, job: &Job, _task: u64, _limit: Duration) -> Result<Option<Self::Held>, Failure> {
         self.join(&job.key, job.holders).await.map(Some)
     }
 
