@@ -1,7 +1,7 @@
 //! Stores that break their contract. The checker has to find each of these faults.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, FencingToken, Lease, Mode, Record, RecordState, Released, Renewed};
@@ -38,10 +38,12 @@ pub(crate) enum Fault {
     NeverReopens,
     /// A release starts no minimum hold.
     IgnoresMinHold,
+    /// A join right after another gets the next token, as from a combined write, but is missing from the record.
+    DropsFollowers,
 }
 
 impl Fault {
-    pub(crate) const ALL: [(Self, &str); 14] = [
+    pub(crate) const ALL: [(Self, &str); 15] = [
         (Self::GrantsTwice, "grants-twice"),
         (Self::TokensGoBack, "tokens-go-back"),
         (Self::ForgetsReleases, "forgets-releases"),
@@ -56,6 +58,7 @@ impl Fault {
         (Self::IgnoresWindows, "ignores-windows"),
         (Self::NeverReopens, "never-reopens"),
         (Self::IgnoresMinHold, "ignores-min-hold"),
+        (Self::DropsFollowers, "drops-followers"),
     ];
 
     pub(crate) fn from_name(name: &str) -> Self {
@@ -68,11 +71,13 @@ pub(crate) struct BrokenStore<S> {
     inner: Arc<S>,
     fault: Fault,
     requests: Arc<AtomicU64>,
+    /// The key and the token of the last join, unless another has followed it.
+    last_join: Arc<Mutex<Option<(Arc<str>, FencingToken)>>>,
 }
 
 impl<S: Store> BrokenStore<S> {
     pub(crate) fn new(inner: S, fault: Fault) -> Self {
-        Self { inner: Arc::new(inner), fault, requests: Arc::default() }
+        Self { inner: Arc::new(inner), fault, requests: Arc::default(), last_join: Arc::default() }
     }
 
     /// Whether `fault` is injected into this request, which is true for one in `period`.
@@ -104,6 +109,10 @@ impl<S: Store> BrokenStore<S> {
         Ok(record.is_some_and(|record| matches!(record.state, RecordState::Shared { .. })))
     }
 
+    fn swap_last_join(&self, new: Option<(Arc<str>, FencingToken)>) -> Option<(Arc<str>, FencingToken)> {
+        std::mem::replace(&mut *self.last_join.lock().unwrap_or_else(PoisonError::into_inner), new)
+    }
+
     fn reported_remaining(&self, remaining: Duration) -> Duration {
         if self.fault == Fault::EndsEarly { remaining * 2 } else { remaining }
     }
@@ -127,6 +136,12 @@ impl<S: Store> Store for BrokenStore<S> {
             return Err(StoreError::refused("the store is broken"));
         }
         assert!(!self.should_inject(Fault::Panics, 50), "the store is broken");
+        let drops_followers = self.fault == Fault::DropsFollowers && lease.mode != Mode::Exclusive;
+        if drops_followers
+            && let Some((_, token)) = self.swap_last_join(None).filter(|(key, _)| *key == lease.key)
+        {
+            return Ok(Acquired::granted(FencingToken::new(token.get() + 1), lease.ttl));
+        }
         Ok(match self.inner.acquire(&self.altered_lease(lease)).await? {
             Acquired::Taken { .. } if self.grants_despite_holder(lease).await? => {
                 let token =
@@ -137,6 +152,7 @@ impl<S: Store> Store for BrokenStore<S> {
                 Acquired::Granted { token: FencingToken::new(token.get() - 60_000_000), remaining }
             }
             Acquired::Granted { token, remaining } => {
+                self.swap_last_join(drops_followers.then(|| (Arc::clone(&lease.key), token)));
                 Acquired::Granted { token, remaining: self.reported_remaining(remaining) }
             }
             response => response,

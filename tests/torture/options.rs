@@ -180,7 +180,9 @@ impl Options {
         } else {
             "FAILED"
         };
-        eprintln!("{row}, seed {first}: {outcome}, {} grants", report.grants);
+        let combined =
+            if row.is_shared { format!(", {} combined", report.combined_grants) } else { String::new() };
+        eprintln!("{row}, seed {first}: {outcome}, {} grants{combined}", report.grants);
         (report, total_seconds)
     }
 }

@@ -78,7 +78,7 @@ pub(crate) struct Row {
     pub(crate) is_shared: bool,
     /// Whether they use `lockattr_fast_sharing`.
     pub(crate) is_fast: bool,
-    /// Whether each client has so many tasks that its requests are batched.
+    /// Whether each client has so many tasks that its requests are batched, or its steps on shared keys combined.
     pub(crate) is_batched: bool,
     /// Whether clients run jobs, with `once_per` or `min_hold`, instead of contending for a few locks.
     pub(crate) runs_jobs: bool,
@@ -214,7 +214,10 @@ impl Row {
                 }
                 Fault::TokensGoBack => &[Rule::TokenOrder],
                 Fault::ForgetsReleases => &[Rule::Orphan],
-                Fault::ForgetsRenewals | Fault::LetsAnybodyIn | Fault::CountsWrong => &[Rule::Overlap],
+                Fault::ForgetsRenewals
+                | Fault::LetsAnybodyIn
+                | Fault::CountsWrong
+                | Fault::DropsFollowers => &[Rule::Overlap],
                 Fault::EndsEarly => &[Rule::EarlyTakeover],
                 Fault::EndsLate => &[Rule::LateTakeover],
                 Fault::SaysLost => &[Rule::FalseLoss],
@@ -304,6 +307,14 @@ const FAST_SHARING_FAULTS: [Nemesis; 7] = [
 const BATCH_FAULTS: [Nemesis; 4] =
     [Nemesis::Cancel, Nemesis::ReplyLost, Nemesis::Late, Nemesis::ServerRestart];
 
+/// Runs in which each client combines its steps on shared keys.
+fn combining_rows() -> impl Iterator<Item = (StoreKind, Nemesis, u64)> {
+    use StoreKind::{Etcd, Kubernetes, Mongodb, Mysql, Postgres, Redis, Sentinel, ZooKeeper};
+    let faults = |kind| BATCH_FAULTS.map(|nemesis| (kind, nemesis, 4));
+    let rows = [Redis, Postgres, Mysql, Mongodb, Etcd, ZooKeeper, Kubernetes].into_iter().flat_map(faults);
+    rows.chain([(Sentinel, Nemesis::ServerRestart, 10), (Etcd, Nemesis::Kill, 10)])
+}
+
 /// Runs in which clients run jobs. Each implementation of the release gets an outage that outlasts the lease.
 const JOB_ROWS: [(StoreKind, Nemesis, u64); 14] = [
     (StoreKind::Sqlite, Nemesis::Cancel, 2),
@@ -323,14 +334,15 @@ const JOB_ROWS: [(StoreKind, Nemesis, u64); 14] = [
 ];
 
 /// The rows of the default run, by their names.
-const SAMPLE: [&str; 29] = [
+const SAMPLE: [&str; 31] = [
     "memory panic", "memory no-runtime", "memory busy", "sqlite fork", "sqlite file-delete",
     "sqlite kill, shared", "redis cancel", "redis pause", "redis server-forgets", "redis server-evicts",
     "redis calm", "postgres reply-lost, batched", "postgres clock-forward", "postgres force", "mysql late",
     "mysql clock-back", "mongodb half-open", "mongodb clock-forward-delay", "etcd kill", "etcd delay",
     "zookeeper reset", "sentinel server-pause", "cluster server-restart", "quorum black-hole",
     "sqlite cancel, jobs", "redis outage, jobs", "sqlite kill-takeover", "postgres async-commit-crash",
-    "redis reply-lost, shared, fast",
+    "redis reply-lost, shared, fast", "postgres reply-lost, shared, batched",
+    "redis cancel, shared, batched",
 ];
 
 /// How long `etcd kill` lasts in the default run, which every change has to wait for. That is enough for several kills.
@@ -435,6 +447,11 @@ pub(crate) fn all() -> Vec<Row> {
     for kind in [StoreKind::Redis, StoreKind::Postgres, StoreKind::Mysql, StoreKind::Mongodb] {
         rows.extend(BATCH_FAULTS.map(|nemesis| Row { is_batched: true, ..row(kind, nemesis, 4) }));
     }
+    rows.extend(combining_rows().map(|(kind, nemesis, seconds)| Row {
+        is_shared: true,
+        is_batched: true,
+        ..row(kind, nemesis, seconds)
+    }));
     rows.extend(
         JOB_ROWS.map(|(kind, nemesis, seconds)| Row { runs_jobs: true, ..row(kind, nemesis, seconds) }),
     );
@@ -447,8 +464,14 @@ pub(crate) fn all() -> Vec<Row> {
             _ if runs_jobs => (Nemesis::Calm, 2),
             _ => (Nemesis::Calm, 3),
         };
-        let shares = matches!(fault, Fault::LetsAnybodyIn | Fault::CountsWrong);
-        rows.push(Row { is_shared: shares, runs_jobs, ..row(StoreKind::Broken(fault), nemesis, seconds) });
+        let is_batched = fault == Fault::DropsFollowers;
+        let is_shared = is_batched || matches!(fault, Fault::LetsAnybodyIn | Fault::CountsWrong);
+        rows.push(Row {
+            is_shared,
+            is_batched,
+            runs_jobs,
+            ..row(StoreKind::Broken(fault), nemesis, seconds)
+        });
     }
     rows
 }

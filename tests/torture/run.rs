@@ -24,6 +24,8 @@ const TASKS: usize = 2;
 const KEYS: usize = 3;
 /// Clients, tasks and keys of a row with batches. Only one task per key and client talks to the store.
 const BATCHED_LOAD: (usize, usize, usize) = (2, 32, 96);
+/// The same for a row whose steps on shared keys are combined.
+const COMBINED_LOAD: (usize, usize, usize) = (3, 12, 2);
 
 /// Waits until the server responds promptly. One that has just reported readiness may still be busy starting.
 async fn warm_up(locker: &Locker, ttl: Duration) -> Result<(), Failure> {
@@ -62,6 +64,7 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         Some(monitor::start(directory.path(), row.ttl(), move || async move { Ok(locker[0].clone()) })?)
     };
     let (clients, tasks, keys) = match row.nemesis {
+        _ if row.is_batched && row.is_shared => COMBINED_LOAD,
         _ if row.is_batched => BATCHED_LOAD,
         // Its bodies block their thread for most of a lease, during which another task's grant would expire unseen.
         Nemesis::ClockForwardDelay => (CLIENTS, 1, KEYS),

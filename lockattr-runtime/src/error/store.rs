@@ -88,6 +88,17 @@ impl StoreError {
         self.source.to_string()
     }
 
+    /// A copy for another request that has failed with this one. Its causes become one message.
+    pub(crate) fn duplicate(&self) -> Self {
+        let causes = std::iter::successors(self.source(), |cause| (*cause).source()).map(ToString::to_string);
+        Self { source: causes.collect::<Vec<_>>().join(": ").into(), ..*self }
+    }
+
+    /// Makes the outcome unknown if `is_in_doubt`, because an earlier try may have been applied.
+    pub(crate) fn unknown_if(self, is_in_doubt: bool) -> Self {
+        Self { unknown: self.unknown || is_in_doubt, ..self }
+    }
+
     /// Copies the retry classification of the error that this one replaces.
     pub(crate) fn with_retry_policy_of(self, original: &Self) -> Self {
         Self {

@@ -159,6 +159,16 @@ pub(crate) enum RecordUse {
     Job { prefix_len: u8 },
 }
 
+/// Where a key stands in its call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyPosition {
+    Only,
+    /// The first of several. The locker still retries it after lost races, since that undoes no earlier grant.
+    First,
+    /// A later key, or one that no locker has requested.
+    Other,
+}
+
 /// A request to a store to lease one key to one owner for a limited time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -206,9 +216,7 @@ pub struct Lease {
     pub(crate) record_use: RecordUse,
     /// Whether a locker sends this lease. It retries throttled requests itself, and gives each a short timeout.
     pub(crate) is_from_locker: bool,
-    /// Whether the caller retries a join that has lost its races. Only for a call's first key, because an error at a
-    /// later one undoes the earlier grants.
-    pub(crate) retries_join: bool,
+    pub(crate) position: KeyPosition,
     /// Whether the caller has set the label, rather than left it to be the key template.
     pub(crate) has_own_label: bool,
     pub(crate) remarks: RemarkSlot,
@@ -240,7 +248,7 @@ impl Lease {
             is_holder_dead: false,
             record_use: RecordUse::History,
             is_from_locker: false,
-            retries_join: false,
+            position: KeyPosition::Other,
             has_own_label: false,
             remarks: RemarkSlot::default(),
         }

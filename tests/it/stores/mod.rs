@@ -18,6 +18,8 @@ mod cancellation;
 mod cells;
 #[cfg(unix)]
 mod certificate;
+#[cfg(all(unix, feature = "redis"))]
+mod combining;
 #[cfg(unix)]
 #[allow(dead_code, reason = "which parts are used depends on the enabled stores")]
 mod common;

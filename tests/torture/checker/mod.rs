@@ -30,6 +30,8 @@ pub(crate) struct Report {
     pub(crate) grants: usize,
     /// How many grants shared their key with others at the time.
     pub(crate) shared_grants: usize,
+    /// How many grants were written together with an earlier one.
+    pub(crate) combined_grants: usize,
     pub(crate) write_stats: WriteStats,
     /// Calls that ended as lost.
     pub(crate) losses: usize,
@@ -56,6 +58,7 @@ impl Report {
             row,
             grants: 0,
             shared_grants: 0,
+            combined_grants: 0,
             write_stats: WriteStats::default(),
             losses: 0,
             longest_orphan: Duration::ZERO,
@@ -86,6 +89,7 @@ impl Report {
         (self.error, self.stall) = (other.error, other.stall);
         self.grants += other.grants;
         self.shared_grants += other.shared_grants;
+        self.combined_grants += other.combined_grants;
         self.write_stats.add(other.write_stats);
         self.losses += other.losses;
         self.longest_orphan = self.longest_orphan.max(other.longest_orphan);
@@ -146,6 +150,9 @@ impl Report {
         if self.row.is_shared && self.shared_grants == 0 {
             failed.push("no client shared a key".to_owned());
         }
+        if self.row.is_shared && self.row.is_batched && self.combined_grants == 0 {
+            failed.push("no client combined two joins".to_owned());
+        }
         failed
     }
 }
@@ -161,6 +168,7 @@ pub(crate) fn check_run(
     check_registers(&mut report);
     timeline.check_overlaps(&mut report);
     timeline.check_tokens(&mut report);
+    report.combined_grants = timeline.count_combined_grants();
     timeline.check_outcomes(&mut report, ttl);
     if row.runs_jobs {
         jobs::check(&timeline, &mut report, ttl);
@@ -211,6 +219,13 @@ impl Timeline {
                 )
             });
         }
+    }
+
+    /// A token is the store's time in microseconds, so a process's shared grants have consecutive ones only within a write.
+    fn count_combined_grants(&self) -> usize {
+        let shared = self.grants.iter().filter(|grant| self.mode_of(grant) != LockMode::Alone);
+        let tokens: BTreeSet<_> = shared.map(|grant| (grant.pid, &grant.key, grant.token)).collect();
+        tokens.iter().filter(|(pid, key, token)| tokens.contains(&(*pid, *key, token + 1))).count()
     }
 
     /// Of two grants of a key the later one has the larger token.

@@ -35,6 +35,7 @@ impl Acquisition<'_> {
                 &shared.wait_queues,
                 &claim.leases()[0].holder,
                 self.history.blocked_by.is_some(),
+                shared.wait_client.combines_permits(claim.leases()),
                 now,
             );
         }

@@ -161,7 +161,12 @@ impl WaitClient {
         in_flight: &mut InFlightAttempt,
     ) -> Result<AttemptResponse, StoreError> {
         let is_last = params.waiting.stays.is_zero();
-        if is_last || !self.store.has_waitlist() || self.is_on_demand() && self.races(entries, leases, params)
+        // The waitlist admits one call at a time, which would leave nothing to combine.
+        let follows_front = !params.is_front && self.combines_permits(leases);
+        if is_last
+            || follows_front
+            || !self.store.has_waitlist()
+            || self.is_on_demand() && self.races(entries, leases, params)
         {
             let is_starving = params.waiting.asked.since(params.started) >= on_demand::patience(params) / 4;
             let waiting =
@@ -217,6 +222,10 @@ impl WaitClient {
                 || leases.iter().any(|lease| pacing.was_recently_contended(&lease.key, params.waiting.asked))
         };
         params.is_campaign || (is_job || is_short) && !knows_backlog()
+    }
+
+    pub(crate) fn combines_permits(&self, leases: &[Lease]) -> bool {
+        matches!(leases, [Lease { mode: Mode::Permits(_), .. }]) && self.store.supports(Feature::CombinedPermits)
     }
 
     fn is_on_demand(&self) -> bool {

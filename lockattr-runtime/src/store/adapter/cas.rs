@@ -4,11 +4,13 @@
 //! Invariant: a step that loses a race has no effect. A lease is timed from the read, so a late write leaves less time
 //! than the response reported, never more.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
+use super::combine::Lanes;
 use super::key_mutexes::KeyMutexes;
 use crate::error::StoreError;
-use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Owner, Released, Renewed};
+use crate::lease::{Acquired, AcquiredMany, KeyPosition, Lease, Mode, Owner, Released, Renewed};
 use crate::rt::keeper::Keeper;
 use crate::store::contract::{Store, store};
 use crate::store::dispatch::{self, Priority};
@@ -44,7 +46,7 @@ pub(crate) struct Snapshot<V> {
 
 impl<V> Snapshot<V> {
     /// Beside processes of earlier releases, which retry at once, one that paused would rarely get a turn.
-    fn do_all_members_pause(&self) -> bool {
+    pub(super) fn do_all_members_pause(&self) -> bool {
         !group::owners(&self.record, self.at.now).into_iter().any(Owner::never_pauses)
     }
 }
@@ -97,6 +99,14 @@ impl Edits {
     }
 }
 
+/// Keeps the tasks of one process from racing each other for a shared key.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    pub(super) lanes: Lanes,
+    /// For the joins that are not combined.
+    join_mutexes: KeyMutexes,
+}
+
 /// The storage operations that this adapter needs.
 ///
 /// The last three methods are optional fast paths that handle the common case in one request instead of two. Their
@@ -111,7 +121,7 @@ pub(crate) trait CasBackend: Sync {
     /// How many races a locker's join may lose. The locker then pauses, and times the lease from its next attempt.
     const JOIN_TRIES: usize = 2;
 
-    fn group_join_mutexes(&self) -> &KeyMutexes;
+    fn turns(&self) -> &Turns;
 
     fn read(&self, key: &str) -> impl Future<Output = Result<Snapshot<Self::Version>, StoreError>> + Send;
 
@@ -198,68 +208,102 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
     request: R,
     mut first: Option<Snapshot<S::Version>>,
 ) -> Result<R::Response, StoreError> {
-    let mut rejected: Option<Snapshot<S::Version>> = None;
+    let mut rejected = None;
     for tries in 1..=max_tries {
         let started = Moment::now();
-        let snapshot = match (first.take(), &rejected) {
-            (Some(snapshot), _) => snapshot,
-            (None, Some(rejected)) => backend.read_after_conflict(key, &rejected.version).await?,
-            (None, None) => backend.read(key).await?,
+        let snapshot = match first.take() {
+            Some(snapshot) => snapshot,
+            None => read_again(backend, key, rejected.as_ref()).await?,
         };
-        let mut after = snapshot.record.clone();
-        let (response, event) = ops::step(&mut after, request, snapshot.at)?;
-        if after == snapshot.record
-            && !backend.must_write_unchanged_record(key, &snapshot, R::response_depends_on(&response))
-        {
-            return Ok(response);
-        }
-        let result = match backend.edits().plan(&snapshot, &after, request.member(), tries) {
-            None => backend.compare_and_swap(key, &snapshot, &after, event.as_ref()).await?,
-            Some(edit) => match Box::pin(backend.edit_group(key, &edit, event.as_ref())).await? {
-                Ok(last) => {
-                    let Some(joiner) = edit.joiner else { return Ok(response) };
-                    // The same step again, for a response with the tokens that the store has issued.
-                    let mut record = RecordData { token: last - joiner.tokens, ..snapshot.record.clone() };
-                    return Ok(ops::step(&mut record, request, snapshot.at)?.0);
-                }
-                Err(result) => result,
-            },
-        };
-        match result {
-            CasResult::Written => return Ok(response),
-            CasResult::Conflict => {
-                if let Some(lease) = request.lease() {
-                    lease.record_conflict();
-                    let is_grant = after.token != snapshot.record.token;
-                    // If the record stays the same, a proxy is at fault, which only further tries reveal.
-                    let is_race = rejected.is_some_and(|before| before.record != snapshot.record);
-                    if is_grant && is_race && should_yield::<S>(lease, tries, &snapshot) {
-                        break;
-                    }
-                }
-                if backend.backs_off_after_conflict(&snapshot) {
-                    dispatch::requeue();
-                    Box::pin(back_off_after_conflicts(tries, Moment::now().since(started))).await;
-                }
-                rejected = Some(snapshot);
+        match apply_and_write(backend, key, request, &snapshot, rejected.as_ref(), tries).await? {
+            ControlFlow::Break(response) => return Ok(response),
+            ControlFlow::Continue(()) if backend.backs_off_after_conflict(&snapshot) => {
+                dispatch::requeue();
+                Box::pin(back_off_after_conflicts(tries, Moment::now().since(started))).await;
             }
-            CasResult::Pinned(error) => return request.response_while_pinned(&snapshot.record).ok_or(error),
+            ControlFlow::Continue(()) => {}
         }
+        rejected = Some(snapshot);
     }
     Err(StoreError::contention(false))
 }
 
-/// Pauses a write that has lost `conflicts` races in a row, each of which takes `try_time`. A record accepts one write per
-/// round trip, so immediate retries by N processes would cost N requests for each.
-pub(crate) async fn back_off_after_conflicts(conflicts: usize, try_time: Duration) {
+/// Reads the record for a try. `rejected` is the snapshot of the last try, which has lost its race.
+pub(super) async fn read_again<S: CasBackend>(
+    backend: &S,
+    key: &str,
+    rejected: Option<&Snapshot<S::Version>>,
+) -> Result<Snapshot<S::Version>, StoreError> {
+    match rejected {
+        Some(rejected) => backend.read_after_conflict(key, &rejected.version).await,
+        None => backend.read(key).await,
+    }
+}
+
+/// Applies `request` to `snapshot`, and writes the result. Continues if it has lost a race and should try again.
+pub(super) async fn apply_and_write<S: CasBackend, R: Rule>(
+    backend: &S,
+    key: &str,
+    request: R,
+    snapshot: &Snapshot<S::Version>,
+    rejected: Option<&Snapshot<S::Version>>,
+    tries: usize,
+) -> Result<ControlFlow<R::Response>, StoreError> {
+    let mut after = snapshot.record.clone();
+    let (response, event) = ops::step(&mut after, request, snapshot.at)?;
+    if after == snapshot.record
+        && !backend.must_write_unchanged_record(key, snapshot, R::response_depends_on(&response))
+    {
+        return Ok(ControlFlow::Break(response));
+    }
+    let result = match backend.edits().plan(snapshot, &after, request.member(), tries) {
+        None => backend.compare_and_swap(key, snapshot, &after, event.as_ref()).await?,
+        Some(edit) => match (Box::pin(backend.edit_group(key, &edit, event.as_ref())).await?, edit.joiner) {
+            (Ok(last), Some(joiner)) => {
+                // The same step again, for a response with the tokens that the store has issued.
+                let mut record = RecordData { token: last - joiner.tokens, ..snapshot.record.clone() };
+                return Ok(ControlFlow::Break(ops::step(&mut record, request, snapshot.at)?.0));
+            }
+            (result, _) => result.err().unwrap_or(CasResult::Written),
+        },
+    };
+    match result {
+        CasResult::Written => Ok(ControlFlow::Break(response)),
+        CasResult::Conflict => {
+            if let Some(lease) = request.lease() {
+                lease.record_conflict();
+                let is_grant = after.token != snapshot.record.token;
+                // If the record stays the same, a proxy is at fault, which only further tries reveal.
+                let is_race = rejected.is_some_and(|before| before.record != snapshot.record);
+                if is_grant && is_race && should_yield::<S>(lease, tries, snapshot) {
+                    return Err(StoreError::contention(false));
+                }
+            }
+            Ok(ControlFlow::Continue(()))
+        }
+        CasResult::Pinned(error) => {
+            request.response_while_pinned(&snapshot.record).map(ControlFlow::Break).ok_or(error)
+        }
+    }
+}
+
+/// The pause of a write that has lost `conflicts` races in a row, each of which takes `try_time`. A record accepts one
+/// write per round trip, so immediate retries by N processes would cost N requests for each.
+pub(super) fn pause_after_conflicts(conflicts: usize, try_time: Duration) -> Duration {
     let tries = match conflicts {
-        ..=1 => return,
+        ..=1 => return Duration::ZERO,
         2 => 8,
         _ => 20,
     };
-    let longest = (try_time * tries).min(MAX_CONFLICT_BACKOFF);
-    if let Ok(keeper) = Keeper::get_or_start() {
-        keeper.sleep_until(Moment::now() + longest * uuid::Uuid::new_v4().as_bytes()[0].into() / 255).await;
+    (try_time * tries).min(MAX_CONFLICT_BACKOFF) * uuid::Uuid::new_v4().as_bytes()[0].into() / 255
+}
+
+pub(crate) async fn back_off_after_conflicts(conflicts: usize, try_time: Duration) {
+    let pause = pause_after_conflicts(conflicts, try_time);
+    if !pause.is_zero()
+        && let Ok(keeper) = Keeper::get_or_start()
+    {
+        keeper.sleep_until(Moment::now() + pause).await;
     }
 }
 
@@ -276,7 +320,7 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
     if lease.mode != Mode::Exclusive {
         // Skip the per-key mutex if this operation already has a dispatcher slot. The mutex's holder may be waiting for
         // that slot, so waiting for the mutex could deadlock.
-        let lock = backend.group_join_mutexes().lock(&lease.key);
+        let lock = backend.turns().join_mutexes.lock(&lease.key);
         let _guard = if backend.edits() == Edits::Always || dispatch::has_ever_acquired_slot() {
             None
         } else {
@@ -307,7 +351,10 @@ pub(crate) fn should_yield<S: CasBackend>(
     tries: usize,
     snapshot: &Snapshot<S::Version>,
 ) -> bool {
-    lease.retries_join && tries >= S::JOIN_TRIES && snapshot.do_all_members_pause()
+    lease.mode != Mode::Exclusive
+        && lease.position != KeyPosition::Other
+        && tries >= S::JOIN_TRIES
+        && snapshot.do_all_members_pause()
 }
 
 /// `lease`, with its window truncated to the store's resolution.

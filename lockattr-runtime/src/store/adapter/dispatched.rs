@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cas::{self, CasBackend};
+use super::combine;
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Released, Renewed, Reopened};
 use crate::store::contract::Store;
@@ -20,6 +21,11 @@ pub(crate) trait DispatchedStore: Store + Clone {
     fn acquisition_priority(owner: Owner) -> Priority {
         Priority::Acquisition(owner)
     }
+}
+
+/// Custom cells and S3 have no dispatcher, and a leader on its caller's task could stall its followers.
+fn combines(store: &impl DispatchedStore, lease: &Lease) -> bool {
+    combine::applies(store.cas_backend(), lease) && store.dispatcher().is_some()
 }
 
 /// The owner of all `leases`.
@@ -43,8 +49,13 @@ where
 
 pub(crate) async fn acquire<S: DispatchedStore>(store: &S, lease: &Lease) -> Result<Acquired, StoreError> {
     let (priority, lease) = (S::acquisition_priority(lease.owner), lease.clone());
-    run_as_operation(store, priority, |store| async move { cas::acquire(store.cas_backend(), &lease).await })
-        .await
+    run_as_operation(store, priority, |store| async move {
+        if combines(&store, &lease) {
+            return combine::join(store.cas_backend(), &lease).await;
+        }
+        cas::acquire(store.cas_backend(), &lease).await
+    })
+    .await
 }
 
 /// Acquires the keys one by one.
@@ -65,6 +76,9 @@ pub(crate) async fn acquire_many<S: DispatchedStore>(
 pub(crate) async fn renew(store: &impl DispatchedStore, lease: &Lease) -> Result<Renewed, StoreError> {
     let lease = lease.clone();
     run_as_operation(store, Priority::Renewal, |store| async move {
+        if combines(&store, &lease) {
+            return combine::renew(store.cas_backend(), &lease).await;
+        }
         cas::renew(store.cas_backend(), &lease).await
     })
     .await
@@ -76,11 +90,12 @@ pub(crate) async fn release(
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
     let (priority, lease) = (Priority::Release(lease.owner), lease.clone());
-    run_as_operation(
-        store,
-        priority,
-        |store| async move { cas::release(store.cas_backend(), &lease, keep).await },
-    )
+    run_as_operation(store, priority, |store| async move {
+        if combines(&store, &lease) {
+            return combine::leave(store.cas_backend(), &lease, keep).await;
+        }
+        cas::release(store.cas_backend(), &lease, keep).await
+    })
     .await
 }
 

@@ -3,8 +3,9 @@
 pub(crate) mod cas;
 pub(crate) mod cells;
 pub(crate) mod collector;
+pub(crate) mod combine;
 pub(crate) mod dispatched;
-pub(crate) mod key_mutexes;
+mod key_mutexes;
 #[cfg(test)]
 mod tests;
 pub(crate) mod waitlist;

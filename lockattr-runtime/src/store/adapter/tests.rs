@@ -3,11 +3,10 @@
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use super::cas::{self, CasBackend, CasResult, Snapshot};
-use super::key_mutexes::KeyMutexes;
+use super::cas::{self, CasBackend, CasResult, Snapshot, Turns};
 use super::waitlist;
 use crate::error::StoreError;
-use crate::lease::{Lease, Mode, Owner};
+use crate::lease::{KeyPosition, Lease, Mode, Owner};
 use crate::store::contract::waitlist::{WaiterId, WaitlistRequest};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::{self, Acquire, WatchEvent};
@@ -20,7 +19,7 @@ const AT: ClockReading = ClockReading { now: Moment::from_nanos(1), wall: Durati
 /// Every write conflicts.
 #[derive(Default)]
 struct Crowded {
-    mutexes: KeyMutexes,
+    turns: Turns,
     writes: AtomicU32,
     record: RecordData,
     /// Zero if the record never changes, as behind a broken proxy.
@@ -34,8 +33,8 @@ fn snapshot(record: RecordData) -> Snapshot<()> {
 impl CasBackend for Crowded {
     type Version = ();
 
-    fn group_join_mutexes(&self) -> &KeyMutexes {
-        &self.mutexes
+    fn turns(&self) -> &Turns {
+        &self.turns
     }
 
     async fn read(&self, _: &str) -> Result<Snapshot<()>, StoreError> {
@@ -58,14 +57,14 @@ impl CasBackend for Crowded {
 #[tokio::test]
 async fn a_join_gives_up_early_only_if_it_is_retried_and_races_with_others_that_pause() {
     let of_0_1_6 = Owner::from_uuid(uuid::Uuid::from_bytes([0x57; 16]));
-    for (retries_join, member, tokens_per_race, writes) in [
-        (true, Owner::random(), 1, 2),
-        (false, Owner::random(), 1, 64),
-        (true, of_0_1_6, 1, 64),
-        (true, Owner::random(), 0, 64),
+    for (position, member, tokens_per_race, writes) in [
+        (KeyPosition::First, Owner::random(), 1, 2),
+        (KeyPosition::Other, Owner::random(), 1, 64),
+        (KeyPosition::First, of_0_1_6, 1, 64),
+        (KeyPosition::First, Owner::random(), 0, 64),
     ] {
         let mut backend = Crowded { tokens_per_race, ..Crowded::default() };
-        let lease = Lease { mode: Mode::Shared, retries_join, ..Lease::new("k", Owner::random(), TTL) };
+        let lease = Lease { mode: Mode::Shared, position, ..Lease::new("k", Owner::random(), TTL) };
         ops::step(&mut backend.record, Acquire(&Lease { owner: member, ..lease.clone() }), AT).unwrap();
         let error = cas::acquire(&backend, &lease).await.unwrap_err();
         assert!(error.is_contention() && !error.is_unknown());

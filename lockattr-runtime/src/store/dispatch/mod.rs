@@ -1,4 +1,5 @@
-//! The request path of every built-in store with a driver, except Redis and S3.
+//! The request path of every built-in store with a driver, except S3. Redis uses it only for combined steps, and
+//! needs no slots.
 //!
 //! An *operation* is one call of a `Store` method, including all of its requests. It runs on the keeper, and queues for
 //! a slot before its first request. It keeps that slot until it ends or pauses, so under overload some operations finish and the
@@ -25,7 +26,7 @@ use tokio::sync::{Semaphore, watch};
 use self::operation::Operation;
 pub(crate) use self::operation::{
     CallerCancellation, current_sequence_number, fail_if_caller_cancelled, has_ever_acquired_slot,
-    ignore_caller_cancellation, mark_may_have_had_effect, release_slot_early, requeue,
+    ignore_caller_cancellation, is_in_doubt, mark_may_have_had_effect, release_slot_early, requeue,
     wait_unless_cancelled_or_timed_out,
 };
 use self::priority::InFlightAcquisitions;

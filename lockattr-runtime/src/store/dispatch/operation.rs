@@ -32,6 +32,7 @@ pub(super) struct Operation {
     slot: Cell<Option<Slot>>,
     is_admitted: Cell<bool>,
     has_started: Cell<bool>,
+    is_in_doubt: Cell<bool>,
     /// A channel that closes when the caller is cancelled. `None` for a release, which runs regardless.
     caller: RefCell<Option<watch::Receiver<()>>>,
     /// When to reject the operation if it has not started.
@@ -51,6 +52,7 @@ impl Operation {
             slot: Cell::new(None),
             is_admitted: Cell::new(false),
             has_started: Cell::new(false),
+            is_in_doubt: Cell::new(false),
             caller: RefCell::new(caller),
             deadline,
         }
@@ -177,7 +179,15 @@ pub(crate) fn fail_if_caller_cancelled() -> Result<(), StoreError> {
 /// Makes the current operation finish even if its caller is cancelled. Call it before retrying a request whose outcome is
 /// unknown: a later cancellation would report that the operation has had no effect.
 pub(crate) fn ignore_caller_cancellation() {
-    with_current_or_default(|operation| drop(operation.caller.take()));
+    with_current_or_default(|operation| {
+        operation.caller.take();
+        operation.is_in_doubt.set(true);
+    });
+}
+
+/// Whether the operation has resent a request whose outcome was unknown. A conflict may then be with its first copy.
+pub(crate) fn is_in_doubt() -> bool {
+    with_current_or_default(|operation| operation.is_in_doubt.get())
 }
 
 /// A handle that detects whether an operation's caller was cancelled, for another task that sends a request on the

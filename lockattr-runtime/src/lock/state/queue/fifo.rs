@@ -226,10 +226,10 @@ impl KeyQueue {
     }
 
     /// Lets more readers or permit holders contact the store, now that one of them has acquired the key. All readers
-    /// may follow, but permit holders are let through gradually, as in TCP slow start: if all waiters tried after each
-    /// grant, a full semaphore would get a request from each of them.
-    pub(super) fn add_sharer_admission_credits(&mut self, mode: Mode, had_to_wait: bool) {
-        let extra = if mode == Mode::Shared { u32::MAX } else { 2 - u32::from(had_to_wait) };
+    /// may follow, and so may calls that the store combines. Other permit holders are let through gradually, as in TCP
+    /// slow start: if all waiters tried after each grant, a full semaphore would get a request from each of them.
+    pub(super) fn add_sharer_admission_credits(&mut self, mode: Mode, had_to_wait: bool, is_combined: bool) {
+        let extra = if mode == Mode::Shared || is_combined { u32::MAX } else { 2 - u32::from(had_to_wait) };
         self.admission_credits = self.admission_credits.saturating_add(extra).min(max_holders(mode) - 1);
     }
 

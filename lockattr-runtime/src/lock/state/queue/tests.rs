@@ -49,7 +49,7 @@ fn reject(queues: &WaitQueues, waiter: &mut Waiter, index: usize, now: Moment) {
 }
 
 fn grant(queues: &WaitQueues, waiter: &mut Waiter) {
-    waiter.on_granted(queues, &Arc::default(), true, NOW);
+    waiter.on_granted(queues, &Arc::default(), true, false, NOW);
     assert_eq!(waiter.leave_queues_and_take_orphaned_handoff(queues, NOW), None);
 }
 

@@ -9,12 +9,17 @@
 pub(crate) mod aging;
 pub(crate) mod edit;
 pub(crate) mod encoding;
+mod writers;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use uuid::Uuid;
 
+pub(crate) use self::writers::{
+    lower_ranked_key_indexes, reserve_if_group_blocks_writer, reserve_keys_for_writer,
+    reserve_lower_ranked_key,
+};
 use super::clock::ClockReading;
 use super::record_data::RecordData;
 use crate::lease::{
@@ -168,15 +173,34 @@ impl Group {
         });
     }
 
-    /// Temporarily blocks new members on behalf of a writer that will wait for `waits`.
-    fn block_new_members(mut self, record: &mut RecordData, waits: Duration, at: ClockReading) {
-        let reservation = waits.min(MAX_WRITER_RESERVATION_TIME);
-        // Rewrite the reservation only if less than half of it is left, or it is implausibly long. A write on every
-        // attempt would delay the members' renewals.
-        if !(reservation / 2..=MAX_WRITER_RESERVATION_TIME).contains(&at.now.until(self.reserved_until)) {
-            self.reserved_until = at.now + reservation;
-            self.write_to_record(record, at);
+    /// Also returns whether the lease now lasts longer.
+    pub(super) fn renew(&mut self, lease: &Lease, now: Moment) -> (Renewed, bool) {
+        let member = self.member_index(lease.owner).map(|index| &mut self.members[index]);
+        let Some(member) = member.filter(|member| member.expires > now) else {
+            return (Renewed::Lost, false);
+        };
+        let is_extended = now + lease.ttl > member.expires;
+        if is_extended {
+            member.expires = now + lease.ttl;
+            member.ttl = lease.ttl;
         }
+        (Renewed::Renewed { remaining: now.until(member.expires) }, is_extended)
+    }
+
+    pub(super) fn release(&mut self, lease: &Lease, keep: Option<Duration>, now: Moment) -> Released {
+        let Some(index) = self.member_index(lease.owner) else {
+            let has_left = self.former_members.contains(&lease.owner);
+            return if has_left { Released::AlreadyReleased } else { Released::NotHeld };
+        };
+        let member = self.members.remove(index);
+        self.add_former_member(lease.owner);
+        if let Some(keep) = keep.filter(|_| lease.is_success || member.expires > now) {
+            let ttl = now.until(member.granted + keep).min(keep);
+            if !ttl.is_zero() {
+                self.members.push(Member { owner: None, expires: now + ttl, ttl, ..member });
+            }
+        }
+        Released::Released
     }
 
     /// Writes the group into the record, where an exclusive request sees it as a single holder. Frees the record if no
@@ -201,18 +225,11 @@ impl Group {
 /// Renews a member's lease. Call `clamp_expiry_to_one_ttl` on `record` first.
 pub(crate) fn renew(record: &mut RecordData, lease: &Lease, at: ClockReading) -> Renewed {
     let Some(mut group) = Group::from_record(record, at.now) else { return Renewed::Lost };
-    let Some(index) = group.member_index(lease.owner) else { return Renewed::Lost };
-    let member = &mut group.members[index];
-    if member.expires <= at.now {
-        return Renewed::Lost;
+    let (response, _) = group.renew(lease, at.now);
+    if response != Renewed::Lost {
+        group.write_to_record(record, at);
     }
-    let new_expiry = at.now + lease.ttl;
-    if new_expiry > member.expires {
-        (member.expires, member.ttl) = (new_expiry, lease.ttl);
-    }
-    let remaining = at.now.until(member.expires);
-    group.write_to_record(record, at);
-    Renewed::Renewed { remaining }
+    response
 }
 
 /// Releases a member's lease. Call `clamp_expiry_to_one_ttl` on `record` first.
@@ -223,21 +240,11 @@ pub(crate) fn release(
     at: ClockReading,
 ) -> Released {
     let Some(mut group) = Group::from_record(record, at.now) else { return Released::NotHeld };
-    let Some(index) = group.member_index(lease.owner) else {
-        let has_left = group.former_members.contains(&lease.owner);
-        return if has_left { Released::AlreadyReleased } else { Released::NotHeld };
-    };
-    let mut member = group.members.remove(index);
-    group.add_former_member(lease.owner);
-    if let Some(keep) = keep.filter(|_| lease.is_success || member.expires > at.now) {
-        let min_hold_left = at.now.until(member.granted + keep).min(keep);
-        if !min_hold_left.is_zero() {
-            (member.owner, member.expires, member.ttl) = (None, at.now + min_hold_left, min_hold_left);
-            group.members.push(member);
-        }
+    let response = group.release(lease, keep, at.now);
+    if response == Released::Released {
+        group.write_to_record(record, at);
     }
-    group.write_to_record(record, at);
-    Released::Released
+    response
 }
 
 pub(crate) fn is_group(holder: &Holder) -> bool {
@@ -301,6 +308,13 @@ pub(crate) fn member_has_left(before: &Holder, after: &Holder) -> bool {
     group_if_member_left(before, after).is_some()
 }
 
+/// Whether `after` has a lease or a minimum hold that `before` lacks, or one that lasts longer.
+#[cfg(any(test, feature = "redis"))]
+pub(crate) fn has_new_member_line(before: &Holder, after: &Holder) -> bool {
+    let known: std::collections::HashSet<_> = before.label.split('\n').collect();
+    is_group(after) && after.label.split('\n').skip(1).any(|line| !known.contains(line))
+}
+
 /// The group in `after`, if it has fewer members than the one in `before`.
 fn group_if_member_left(before: &Holder, after: &Holder) -> Option<Group> {
     let (before, after) = encoding::decode(&before.label).zip(encoding::decode(&after.label))?;
@@ -316,58 +330,6 @@ pub(crate) fn has_free_permit(record: &RecordData, permits: u32, now: Moment) ->
             && now >= group.reserved_until
             && in_use < usize::try_from(permits).unwrap_or(usize::MAX)
     })
-}
-
-/// If `lease` is a writer that will keep waiting and a member of the group blocks it, temporarily keeps new members out
-/// and returns `true`.
-pub(crate) fn reserve_if_group_blocks_writer(
-    record: &mut RecordData,
-    lease: &Lease,
-    at: ClockReading,
-) -> bool {
-    if lease.waits.is_zero() || lease.mode != Mode::Exclusive {
-        return false;
-    }
-    let Some(group) = Group::from_record(record, at.now) else { return false };
-    // The writer may have been rejected only because its `once_per` window is used. No reservation is made then.
-    let is_blocked =
-        group.members.iter().any(|member| !member.remaining_blocking_time(lease, at.now).is_zero());
-    if is_blocked {
-        group.block_new_members(record, lease.waits, at);
-    }
-    is_blocked
-}
-
-/// Keeps new members out of a lower-ranked key of a multi-key writer, while a group blocks one of the writer's later
-/// keys. If readers kept coming and going on each key, the keys would rarely all be free at once.
-pub(crate) fn reserve_lower_ranked_key(record: &mut RecordData, waits: Duration, at: ClockReading) {
-    if let Some(group) = Group::from_record(record, at.now) {
-        group.block_new_members(record, waits, at);
-    }
-}
-
-/// Called when a multi-key request was rejected at the index `blocked`. If it is a writer that a group blocks, keeps
-/// new members out of that key and out of the keys of lower rank. `records[i]` is the record of `leases[i]`.
-pub(crate) fn reserve_keys_for_writer(
-    records: &mut [RecordData],
-    leases: &[Lease],
-    blocked: usize,
-    at: ClockReading,
-) {
-    let waits = leases[blocked].waits;
-    if reserve_if_group_blocks_writer(&mut records[blocked], &leases[blocked], at) {
-        for index in lower_ranked_key_indexes(leases, blocked) {
-            reserve_lower_ranked_key(&mut records[index], waits, at);
-        }
-    }
-}
-
-/// The indexes of the keys that rank before the one at `blocked`, which are the keys that a blocked writer may reserve.
-///
-/// Reserving a later key could deadlock: a member of the blocking group may be waiting for that key, so the member
-/// would wait for the writer, and the writer for the member.
-pub(crate) fn lower_ranked_key_indexes(leases: &[Lease], blocked: usize) -> impl Iterator<Item = usize> {
-    (0..leases.len()).filter(move |&index| (leases[index].rank, index) < (leases[blocked].rank, blocked))
 }
 
 /// The state of a group's record as `inspect` and `list` report it, and its holders' leases. `None` if no group holds

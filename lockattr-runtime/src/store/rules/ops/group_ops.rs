@@ -20,27 +20,41 @@ pub(crate) fn acquire(
     lease: &Lease,
     at: ClockReading,
 ) -> Result<Acquired, StoreError> {
+    let mut group = Group::from_record(record, at.now);
+    let (response, is_new) = join(record, &mut group, lease, at)?;
+    if let Some(group) = group.filter(|_| is_new) {
+        group.write_to_record(record, at);
+    }
+    Ok(response)
+}
+
+/// Like [`acquire`], but leaves it to the caller to write `group` into the record. Also returns whether the grant is new.
+pub(super) fn join(
+    record: &mut RecordData,
+    group: &mut Option<Group>,
+    lease: &Lease,
+    at: ClockReading,
+) -> Result<(Acquired, bool), StoreError> {
     if lease.once_per.is_some() {
         return Err(StoreError::refused("`once_per` requires an exclusive lock").not_retryable());
     }
-    let group = Group::from_record(record, at.now);
-    let response = match &group {
+    let response = match group {
         Some(group) => group.rejection_or_existing_grant(lease, at.now).inspect(|response| {
-            if matches!(response, Acquired::Taken { .. }) && are_all_permits_in_min_hold(record, lease, at) {
+            if matches!(response, Acquired::Taken { holder: None, .. })
+                && are_all_permits_in_min_hold(record, lease, at)
+            {
                 super::remark_on_min_hold_or_used_window(record, lease, at);
             }
         }),
         None => super::rejection_or_existing_grant(record, lease, at),
     };
     if let Some(response) = response {
-        return Ok(response);
+        return Ok((response, false));
     }
     let (first, last) = super::first_and_last_token_of_next_block(record, lease, at)?;
-    let mut group = group.unwrap_or_else(|| Group::new(lease));
-    group.add_member_and_prune_expired(lease, first, at.now);
+    group.get_or_insert_with(|| Group::new(lease)).add_member_and_prune_expired(lease, first, at.now);
     (record.token, record.granted, record.granted_wall) = (last, at.now, at.wall);
-    group.write_to_record(record, at);
-    Ok(Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl })
+    Ok((Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl }, true))
 }
 
 fn are_all_permits_in_min_hold(record: &RecordData, lease: &Lease, at: ClockReading) -> bool {

@@ -6,6 +6,7 @@
 
 mod group_ops;
 mod many;
+mod members;
 mod queue_ops;
 mod reopen;
 #[cfg(test)]
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 pub(crate) use self::group_ops::{ForceReleaseMember, ReserveForWriter, ReserveLowerRankedKey};
 pub(crate) use self::many::{acquire_many, release_many};
+pub(crate) use self::members::{Applied, MemberResponse, MemberRule, MemberStep, apply_member_steps};
 use self::queue_ops::grant_to_first_queued;
 pub(crate) use self::queue_ops::{AcquireOrEnqueue, SuspendQueueGrants};
 pub(crate) use self::reopen::Reopen;

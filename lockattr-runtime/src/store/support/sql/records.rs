@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use super::{Dialect, SqlStore, StoreResult, Version};
 use crate::lease::{Lease, Released};
-use crate::store::adapter::cas::{CasBackend, CasResult, EditResult, Edits, FastPathAcquireResult, Snapshot};
-use crate::store::adapter::key_mutexes::KeyMutexes;
+use crate::store::adapter::cas::{
+    CasBackend, CasResult, EditResult, Edits, FastPathAcquireResult, Snapshot, Turns,
+};
 use crate::store::rules::group::edit::Edit;
 use crate::store::rules::ops::{ResponseDependsOn, WatchEvent};
 use crate::store::rules::record_data::RecordData;
@@ -19,8 +20,8 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
 
     const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
 
-    fn group_join_mutexes(&self) -> &KeyMutexes {
-        &self.key_locks
+    fn turns(&self) -> &Turns {
+        &self.turns
     }
 
     /// A retried acquisition that finds its own grant writes the record again, although nothing changes. The first

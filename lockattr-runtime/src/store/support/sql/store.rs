@@ -15,10 +15,9 @@ use crate::error::{LockError, Step};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
 };
-use crate::store::adapter::cas::{CasBackend, CasResult, Snapshot};
+use crate::store::adapter::cas::{CasBackend, CasResult, Edits, Snapshot, Turns};
 use crate::store::adapter::collector::Collector;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
-use crate::store::adapter::key_mutexes::KeyMutexes;
 use crate::store::adapter::waitlist;
 use crate::store::contract::{
     Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
@@ -34,7 +33,7 @@ pub(crate) struct SqlStoreInner<D: SqlDriver> {
     pub(crate) state: D::BackendState,
     pub(crate) has_created_table: AtomicBool,
     pub(crate) batcher: Batcher,
-    pub(super) key_locks: KeyMutexes,
+    pub(super) turns: Turns,
     collector: Collector<String>,
 }
 
@@ -48,7 +47,7 @@ impl<D: Dialect> SqlStore<D> {
             state,
             has_created_table: AtomicBool::new(false),
             batcher: Batcher::new(MAX_CONNECTIONS),
-            key_locks: KeyMutexes::default(),
+            turns: Turns::default(),
             collector: Collector::default(),
         }))
     }
@@ -196,7 +195,10 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     fn supports(&self, feature: Feature) -> bool {
-        D::supports(self, feature)
+        match feature {
+            Feature::CombinedPermits => D::edits(self) != Edits::Always,
+            _ => D::supports(self, feature),
+        }
     }
 
     fn offsets_windows(&self) -> bool {

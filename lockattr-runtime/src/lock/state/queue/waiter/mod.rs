@@ -273,6 +273,7 @@ impl Waiter {
         queues: &WaitQueues,
         holder: &Arc<Holder>,
         had_to_wait: bool,
+        is_combined: bool,
         now: Moment,
     ) {
         let mut state = queues.0.lock();
@@ -284,7 +285,7 @@ impl Waiter {
             (fifo.response, fifo.reserved_since, fifo.is_contended) = (LastResponse::None, None, true);
             fifo.response_at = now;
             if self.mode != Mode::Exclusive {
-                fifo.add_sharer_admission_credits(self.mode, had_to_wait);
+                fifo.add_sharer_admission_credits(self.mode, had_to_wait, is_combined);
             } else if stop >= self.route.window_queue_count() {
                 fifo.response = LastResponse::Busy(BusyReason {
                     holder: Some(Arc::clone(holder)),

@@ -17,8 +17,7 @@ use super::queries::{
 use super::{COMMAND_TIMEOUT, MongoDbStore, error};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner, Released};
-use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot};
-use crate::store::adapter::key_mutexes::KeyMutexes;
+use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, Turns};
 use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::WatchEvent;
@@ -34,8 +33,8 @@ impl CasBackend for MongoDbStore {
 
     const WINDOW_RESOLUTION: Duration = Duration::from_millis(1);
 
-    fn group_join_mutexes(&self) -> &KeyMutexes {
-        &self.connection.key_locks
+    fn turns(&self) -> &Turns {
+        &self.connection.turns
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<()>, StoreError> {

@@ -21,9 +21,9 @@ use super::queries::Script;
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::rt::sync::Mutex;
-use crate::store::adapter::cas::Edits;
+use crate::store::adapter::cas::{Edits, Turns};
 use crate::store::adapter::collector::Collector;
-use crate::store::adapter::key_mutexes::KeyMutexes;
+use crate::store::dispatch::{Dispatcher, SlotLimits};
 use crate::store::support::tls;
 
 /// The connections to all servers of one `RedisStore`, shared by its clones.
@@ -32,7 +32,9 @@ pub(crate) struct StoreConnection {
     /// The primary or, in a cluster, any one node. Pub/sub notifications arrive through this node.
     pub(super) node: Arc<Node>,
     cluster: Option<Arc<Cluster>>,
-    pub(super) cas_locks: KeyMutexes,
+    pub(super) turns: Turns,
+    /// Moves combined steps to the keeper.
+    pub(super) dispatcher: Dispatcher,
     pub(super) edits: Edits,
     pub(super) collector: Collector<Arc<str>>,
     /// The prefixes of the lockers that have used minimum holds or windows.
@@ -57,7 +59,8 @@ impl StoreConnection {
             endpoint,
             node,
             cluster,
-            cas_locks: KeyMutexes::default(),
+            turns: Turns::default(),
+            dispatcher: Dispatcher::new(SlotLimits::MULTIPLEXED),
             edits,
             collector: Collector::default(),
             job_prefixes: Mutex::default(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use redis::{Cmd, Value};
 
-use super::Records;
+use super::{Records, members};
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Released, Renewed, Waiting};
 use crate::rt::future::join;
@@ -38,8 +38,7 @@ pub(crate) async fn acquire(
 ) -> Result<Acquired, StoreError> {
     prepare_retention(connection, std::slice::from_ref(lease))?;
     if lease.mode != Mode::Exclusive {
-        let records = Records { is_reader: lease.mode == Mode::Shared, ..Records::of(connection) };
-        return Box::pin(cas::acquire(&records, lease)).await;
+        return Box::pin(members::join(connection, lease)).await;
     }
     if lease.once_per.is_some() && connection.node.required_replica_acks() > 0 {
         // Checks the replicas with a read first. A grant that they fail to acknowledge would use up the `once_per`
@@ -108,7 +107,7 @@ pub(crate) async fn update_waitlist(
 
 pub(crate) async fn renew(connection: &Arc<StoreConnection>, lease: &Lease) -> Result<Renewed, StoreError> {
     if lease.mode != Mode::Exclusive {
-        return Box::pin(cas::renew(&Records::of(connection), lease)).await;
+        return Box::pin(members::renew(connection, lease)).await;
     }
     let fill = |command: &mut Cmd, node: &Node| {
         append_key_count_and_keys(command, [&*lease.key]);
@@ -133,12 +132,7 @@ pub(crate) async fn release(
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
     if !lease.has_ordinary_release() {
-        let records = Records {
-            connection,
-            is_transient: connection.node.is_transient(lease),
-            is_reader: lease.mode == Mode::Shared,
-        };
-        return Box::pin(cas::release(&records, lease, keep)).await;
+        return Box::pin(members::leave(connection, lease, keep)).await;
     }
     codec::decode_released(&run_release_script(connection, std::slice::from_ref(lease), keep).await?)
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod collect;
 pub(super) mod locks;
+mod members;
 pub(super) mod scan;
 pub(super) mod waiters;
 
@@ -16,9 +17,8 @@ use super::connection::StoreConnection;
 use super::connection::transport::node::Node;
 use super::queries::{EDIT, EDIT_TO_GRANT, READ_RECORDS, REPLACE, REPLACE_TO_GRANT};
 use crate::error::StoreError;
-use crate::lease::{Owner, Record};
-use crate::store::adapter::cas::{self, CasBackend, CasResult, EditResult, Edits, Snapshot};
-use crate::store::adapter::key_mutexes::KeyMutexes;
+use crate::lease::{Lease, Mode, Owner, Record};
+use crate::store::adapter::cas::{self, CasBackend, CasResult, EditResult, Edits, Snapshot, Turns};
 use crate::store::contract::waitlist::ON_DEMAND_KEY_SEPARATOR;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
@@ -164,6 +164,15 @@ impl<'a> Records<'a> {
     pub(super) fn of(connection: &'a StoreConnection) -> Self {
         Self { connection, is_transient: false, is_reader: false }
     }
+
+    /// For a request that acquires or releases `lease`.
+    fn for_lease(connection: &'a StoreConnection, lease: &Lease) -> Self {
+        Self {
+            connection,
+            is_transient: connection.node.is_transient(lease),
+            is_reader: lease.mode == Mode::Shared,
+        }
+    }
 }
 
 impl CasBackend for Records<'_> {
@@ -176,8 +185,8 @@ impl CasBackend for Records<'_> {
     /// Redis pauses between the tries instead.
     const JOIN_TRIES: usize = cas::MAX_CAS_ATTEMPTS;
 
-    fn group_join_mutexes(&self) -> &KeyMutexes {
-        &self.connection.cas_locks
+    fn turns(&self) -> &Turns {
+        &self.connection.turns
     }
 
     /// Whether to write the record even though the request did not change it. With `replicas`, a retried request may
@@ -299,8 +308,13 @@ impl CasBackend for Records<'_> {
                 let before = &seen.record;
                 let is_release = matches!(event, Some(WatchEvent::Freed(_)))
                     || after.token == before.token && group::member_has_left(&before.holder, &after.holder);
-                // Nor does a waitlist, which has no token.
-                if !is_release && after.token > 0 {
+                // A combined write may also grant a lease or start a minimum hold.
+                let adds_more = || {
+                    self.connection.node.required_replica_acks() > 0
+                        && group::has_new_member_line(&before.holder, &after.holder)
+                };
+                // A waitlist has no token, and need not reach them either.
+                if (!is_release || adds_more()) && after.token > 0 {
                     response.wait_for_replicas(after.ttl).await?;
                 }
                 Ok(CasResult::Written)

@@ -1,0 +1,143 @@
+//! Decides which of a process's steps on one key reads the record, and which wait to be written with it.
+//!
+//! Invariant: a follower gets a reply, withdraws, or has been taken by a leader. Only in the last case can it have an effect.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, mem};
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::error::StoreError;
+use crate::lease::Lease;
+use crate::rt::sync::Mutex;
+use crate::store::rules::ops::{MemberResponse, MemberStep};
+use crate::time::Moment;
+
+/// Bounds the time between a read and its write, in which other processes can win the race.
+const MAX_FOLLOWERS_PER_WRITE: usize = 255;
+
+/// A key, and whether the lane is for its renewals. Those have their own, so that they never wait for a join.
+type LaneKey = (Arc<str>, bool);
+
+pub(super) struct Step {
+    pub(super) kind: MemberStep,
+    pub(super) lease: Lease,
+    pub(super) arrived: Moment,
+}
+
+impl Step {
+    fn lane(&self) -> LaneKey {
+        (Arc::clone(&self.lease.key), self.kind == MemberStep::Renew)
+    }
+}
+
+/// A step that waits for its next try.
+pub(super) struct Entry {
+    pub(super) step: Arc<Step>,
+    pub(super) lost_races: usize,
+    pub(super) reply: oneshot::Sender<Reply>,
+}
+
+pub(super) enum Reply {
+    Done(Result<MemberResponse, StoreError>),
+    /// The write has lost its race, and the step pauses for this long.
+    Lost(Duration),
+    /// The step was not part of a write, and enters its lane again.
+    Again,
+    /// The step has had no effect, and continues outside its lane.
+    Alone,
+}
+
+#[derive(Default)]
+struct Lane {
+    /// The leader, and when its try began.
+    leader: Option<(Arc<Step>, Instant)>,
+    followers: Vec<Entry>,
+}
+
+#[derive(Default)]
+pub(crate) struct Lanes(Mutex<HashMap<LaneKey, Lane>>);
+
+impl fmt::Debug for Lanes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Keys may be personal data.
+        f.debug_struct("Lanes").finish_non_exhaustive()
+    }
+}
+
+impl Lanes {
+    /// Makes `entry` its lane's leader, or else a follower until the returned time. It leads once its pause has ended at
+    /// `resume_at`, if the lane has no leader or that one's try has taken `max_wait`.
+    pub(super) fn enter(
+        &self,
+        entry: Entry,
+        resume_at: Instant,
+        max_wait: Duration,
+    ) -> Result<(Lead<'_>, Entry), Instant> {
+        let mut lanes = self.0.lock();
+        let lane = lanes.entry(entry.step.lane()).or_default();
+        let leads_at = lane.leader.as_ref().map_or(resume_at, |(_, since)| resume_at.max(*since + max_wait));
+        let now = Instant::now();
+        if now < leads_at {
+            lane.followers.push(entry);
+            return Err(leads_at);
+        }
+        lane.leader = Some((Arc::clone(&entry.step), now));
+        Ok((Lead { lanes: self, step: Arc::clone(&entry.step) }, entry))
+    }
+
+    /// Removes a follower. Returns `false` if it has a reply, or is being written.
+    pub(super) fn withdraw(&self, step: &Arc<Step>) -> bool {
+        self.update(step, |lane| {
+            lane.followers.extract_if(.., |entry| Arc::ptr_eq(&entry.step, step)).next().is_some()
+        })
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    /// Applies `change` to the lane of `step`, and removes the lane if it is then unused.
+    fn update<T: Default>(&self, step: &Step, change: impl FnOnce(&mut Lane) -> T) -> T {
+        let mut lanes = self.0.lock();
+        let key = step.lane();
+        let Some(lane) = lanes.get_mut(&key) else { return T::default() };
+        let output = change(lane);
+        if lane.leader.is_none() && lane.followers.is_empty() {
+            lanes.remove(&key);
+        }
+        output
+    }
+}
+
+/// The leadership of a lane for one try. Dropping it lets the followers compete for the next.
+pub(super) struct Lead<'a> {
+    lanes: &'a Lanes,
+    step: Arc<Step>,
+}
+
+impl Lead<'_> {
+    pub(super) fn take_followers(&self) -> Vec<Entry> {
+        self.lanes.update(&self.step, |lane| {
+            lane.followers.drain(..lane.followers.len().min(MAX_FOLLOWERS_PER_WRITE)).collect()
+        })
+    }
+}
+
+impl Drop for Lead<'_> {
+    fn drop(&mut self) {
+        let mut followers = self.lanes.update(&self.step, |lane| {
+            lane.leader.take_if(|(step, _)| Arc::ptr_eq(step, &self.step));
+            mem::take(&mut lane.followers)
+        });
+        // The first to wake leads, and a leave has the better slots.
+        followers.sort_by_key(|entry| entry.step.kind == MemberStep::Join);
+        for entry in followers {
+            entry.reply.send(Reply::Again).ok();
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Combines a process's steps on one shared key, so that it races for the record once, however many tasks it has.
+//!
+//! Each step is an operation on the keeper. For one try, one of them is the *leader*: it takes a slot, reads the record,
+//! and writes it for itself and all *followers* that have arrived by then. A leader without followers does what `cas`
+//! would. Each step keeps its own member line, token and result.
+//!
+//! Invariant: the compare-and-swap alone keeps this safe, so it does no harm if a key has two leaders.
+
+mod lanes;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+pub(super) use self::lanes::Lanes;
+use self::lanes::{Entry, Lead, Reply, Step};
+use self::write::Read;
+use super::cas::{self, CasBackend, Edits, MAX_CAS_ATTEMPTS, Snapshot};
+use crate::error::StoreError;
+use crate::lease::{Acquired, KeyPosition, Lease, Mode, Released, Renewed};
+use crate::store::dispatch;
+use crate::store::rules::group;
+use crate::store::rules::ops::{MemberResponse, MemberRule, MemberStep};
+use crate::time::Moment;
+
+/// A try that takes this long may be on a dead connection, so a follower starts another.
+const MAX_WAIT_FOR_LEADER: Duration = Duration::from_millis(500);
+
+/// Whether the steps of `lease` are combined. Calls with several keys keep one slot for all of them, so they could block
+/// each other. With fast sharing, steps do not conflict.
+pub(crate) fn applies(backend: &impl CasBackend, lease: &Lease) -> bool {
+    lease.mode != Mode::Exclusive
+        && lease.position == KeyPosition::Only
+        && backend.edits() != Edits::Always
+}
+
+pub(crate) async fn join(backend: &impl CasBackend, lease: &Lease) -> Result<Acquired, StoreError> {
+    match Box::pin(run(backend, MemberStep::Join, lease)).await? {
+        Some(MemberResponse::Join(response)) => Ok(response),
+        _ => cas::acquire(backend, lease).await.map_err(|error| error.unknown_if(dispatch::is_in_doubt())),
+    }
+}
+
+pub(crate) async fn renew(backend: &impl CasBackend, lease: &Lease) -> Result<Renewed, StoreError> {
+    match Box::pin(run(backend, MemberStep::Renew, lease)).await? {
+        Some(MemberResponse::Renew(response)) => Ok(response),
+        _ => cas::renew(backend, lease).await,
+    }
+}
+
+pub(crate) async fn leave(
+    backend: &impl CasBackend,
+    lease: &Lease,
+    keep: Option<Duration>,
+) -> Result<Released, StoreError> {
+    match Box::pin(run(backend, MemberStep::Leave(keep), lease)).await? {
+        Some(MemberResponse::Leave(response)) => Ok(response),
+        _ => cas::release(backend, lease, keep).await,
+    }
+}
+
+/// Leads or follows until the step has a response. Returns `None` if it has to continue alone.
+async fn run<S: CasBackend>(
+    backend: &S,
+    kind: MemberStep,
+    lease: &Lease,
+) -> Result<Option<MemberResponse>, StoreError> {
+    let lanes = &backend.turns().lanes;
+    let step = Arc::new(Step { kind, lease: lease.clone(), arrived: Moment::now() });
+    // The locker gives a renewal a sixth of the TTL.
+    let max_wait = MAX_WAIT_FOR_LEADER.min(lease.ttl / 24);
+    let mut resume_at = Instant::now();
+    let mut rejected = None;
+    let mut lost_races = 0;
+    let error = loop {
+        let (reply, receiver) = oneshot::channel();
+        let reply =
+            match lanes.enter(Entry { step: Arc::clone(&step), lost_races, reply }, resume_at, max_wait) {
+                Ok((lead, entry)) => try_as_leader(backend, lead, entry, receiver, &mut rejected).await,
+                Err(until) => follow(lanes, &step, receiver, until).await,
+            };
+        match reply.unwrap_or_else(|error| Reply::Done(Err(error))) {
+            Reply::Done(Ok(response)) => return Ok(Some(response)),
+            Reply::Done(Err(error)) => break error,
+            Reply::Alone => {
+                dispatch::requeue();
+                return Ok(None);
+            }
+            Reply::Again => {}
+            Reply::Lost(_) if lost_races + 1 == MAX_CAS_ATTEMPTS => break StoreError::contention(false),
+            Reply::Lost(pause) => {
+                // The step no longer counts as queued.
+                dispatch::mark_may_have_had_effect();
+                lost_races += 1;
+                resume_at = Instant::now() + pause;
+            }
+        }
+    };
+    Err(error.unknown_if(dispatch::is_in_doubt()))
+}
+
+/// Reads the record and writes it once. An error concerns only the leader.
+async fn try_as_leader<S: CasBackend>(
+    backend: &S,
+    lead: Lead<'_>,
+    entry: Entry,
+    receiver: oneshot::Receiver<Reply>,
+    rejected: &mut Option<Snapshot<S::Version>>,
+) -> Result<Reply, StoreError> {
+    let step = Arc::clone(&entry.step);
+    let key = &step.lease.key;
+    let sent = Moment::now();
+    let started = Instant::now();
+    dispatch::fail_if_caller_cancelled()?;
+    let snapshot = cas::read_again(backend, key, rejected.as_ref()).await?;
+    dispatch::fail_if_caller_cancelled()?;
+    // Only a join's requests can create a record, or give way to a pinned one.
+    let may_combine = step.kind == MemberStep::Join || group::is_group(&snapshot.record.holder);
+    let mut entries = if may_combine { lead.take_followers() } else { Vec::new() };
+    let reply = if entries.is_empty() {
+        let rule = MemberRule(step.kind, &step.lease);
+        let tries = entry.lost_races + 1;
+        match cas::apply_and_write(backend, key, rule, &snapshot, rejected.as_ref(), tries).await? {
+            ControlFlow::Break(response) => Reply::Done(Ok(response)),
+            ControlFlow::Continue(()) if backend.backs_off_after_conflict(&snapshot) => {
+                dispatch::requeue();
+                Reply::Lost(cas::pause_after_conflicts(tries, started.elapsed()))
+            }
+            ControlFlow::Continue(()) => Reply::Lost(Duration::ZERO),
+        }
+    } else {
+        entries.insert(0, entry);
+        write::write_together(backend, Read { key, snapshot: &snapshot, sent, started }, entries).await;
+        receiver.await.map_err(StoreError::unknown)?
+    };
+    *rejected = matches!(reply, Reply::Lost(_)).then_some(snapshot);
+    Ok(reply)
+}
+
+/// Waits for a leader's reply, or until the step may lead.
+async fn follow(
+    lanes: &Lanes,
+    step: &Arc<Step>,
+    mut receiver: oneshot::Receiver<Reply>,
+    until: Instant,
+) -> Result<Reply, StoreError> {
+    // The leader may need this slot.
+    dispatch::requeue();
+    let reply = match dispatch::wait_unless_cancelled_or_timed_out(timeout_at(until, &mut receiver)).await {
+        Ok(Ok(reply)) => reply,
+        interrupted if lanes.withdraw(step) => return interrupted.map(|_| Reply::Again),
+        // A write may carry the step, so only its result shows whether the step has had an effect.
+        _ => receiver.await,
+    };
+    reply.map_err(StoreError::unknown)
+}

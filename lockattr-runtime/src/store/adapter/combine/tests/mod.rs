@@ -1,0 +1,425 @@
+//! Steps on a scripted record, through a dispatcher on paused time.
+
+#[cfg(all(feature = "_searches", feature = "testing"))]
+mod simulation;
+
+use std::collections::{BTreeSet, VecDeque};
+
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::*;
+use crate::lease::{Owner, RecordUse};
+use crate::rt::sync::Mutex;
+use crate::rt::{abandoned, queue_timeout, random};
+use crate::store::adapter::cas::{CasResult, EditResult, Turns};
+use crate::store::dispatch::{Dispatcher, Priority, SlotLimits};
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::group::edit::Edit;
+use crate::store::rules::ops::{self, ResponseDependsOn, WatchEvent};
+use crate::store::rules::record_data::RecordData;
+
+const MS: Duration = Duration::from_millis(1);
+const ROUND_TRIP: Duration = Duration::from_millis(10);
+const TTL: Duration = Duration::from_secs(60);
+const LEAVE: MemberStep = MemberStep::Leave(None);
+
+/// What happens to a write.
+#[derive(Clone, Copy)]
+enum Fault {
+    Conflict,
+    /// It is applied, and resent after its response was lost, as on MongoDB.
+    Resent,
+    LostResponse,
+    RefusesGrants,
+    Hangs,
+    Panics,
+}
+
+struct Server {
+    dispatcher: Dispatcher,
+    turns: Turns,
+    edits: Edits,
+    started: Instant,
+    record: Mutex<RecordData>,
+    faults: Mutex<VecDeque<Fault>>,
+    /// Each request, with the change in the number of members that a write asks for.
+    requests: Mutex<Vec<String>>,
+}
+
+fn server(edits: Edits) -> Arc<Server> {
+    Arc::new(Server {
+        dispatcher: Dispatcher::simulated(SlotLimits { renewals: 2, releases: 2, others: 2 }),
+        turns: Turns::default(),
+        edits,
+        started: Instant::now(),
+        record: Mutex::default(),
+        faults: Mutex::default(),
+        requests: Mutex::default(),
+    })
+}
+
+fn reader() -> Lease {
+    Lease { mode: Mode::Shared, position: KeyPosition::Only, ..Lease::new("k", Owner::random(), TTL) }
+}
+
+fn permit(permits: u32) -> Lease {
+    Lease { mode: Mode::Permits(permits.try_into().unwrap()), ..reader() }
+}
+
+fn members(record: &RecordData) -> i64 {
+    record.holder.label.matches('\n').count().try_into().unwrap()
+}
+
+type Task = JoinHandle<Result<MemberResponse, StoreError>>;
+
+impl Server {
+    fn call(
+        self: &Arc<Self>,
+        step: MemberStep,
+        lease: &Lease,
+    ) -> impl Future<Output = Result<MemberResponse, StoreError>> + use<> {
+        let (server, lease) = (Arc::clone(self), lease.clone());
+        let priority = match step {
+            MemberStep::Join => Priority::Acquisition(lease.owner),
+            MemberStep::Renew => Priority::Renewal,
+            MemberStep::Leave(_) => Priority::Release(lease.owner),
+        };
+        let dispatcher = self.dispatcher.clone();
+        let work = async move {
+            Ok(match step {
+                MemberStep::Join => MemberResponse::Join(join(&*server, &lease).await?),
+                MemberStep::Renew => MemberResponse::Renew(renew(&*server, &lease).await?),
+                MemberStep::Leave(keep) => MemberResponse::Leave(leave(&*server, &lease, keep).await?),
+            })
+        };
+        async move { dispatcher.run_operation(priority, work).await }
+    }
+
+    fn spawn(self: &Arc<Self>, step: MemberStep, lease: &Lease) -> Task {
+        tokio::spawn(self.call(step, lease))
+    }
+
+    /// Admits the leases, and forgets the requests for that.
+    async fn admit<const N: usize>(self: &Arc<Self>, leases: [Lease; N]) -> [Lease; N] {
+        for lease in &leases {
+            granted(self.spawn(MemberStep::Join, lease)).await;
+        }
+        self.take_requests();
+        leases
+    }
+
+    fn inject(&self, faults: impl IntoIterator<Item = Fault>) {
+        self.faults.lock().extend(faults);
+    }
+
+    fn take_requests(&self) -> String {
+        std::mem::take(&mut *self.requests.lock()).join(", ")
+    }
+
+    async fn round_trip(&self, request: String) -> Result<(), StoreError> {
+        let travel = async {
+            sleep(ROUND_TRIP).await;
+            Ok::<_, StoreError>(())
+        };
+        self.dispatcher.send_request_in_slot(travel).await?;
+        self.requests.lock().push(request);
+        Ok(())
+    }
+}
+
+impl CasBackend for Server {
+    type Version = ();
+
+    fn turns(&self) -> &Turns {
+        &self.turns
+    }
+
+    fn edits(&self) -> Edits {
+        self.edits
+    }
+
+    fn must_write_unchanged_record(&self, _: &str, _: &Snapshot<()>, depends_on: ResponseDependsOn) -> bool {
+        depends_on == ResponseDependsOn::Clock
+    }
+
+    async fn read(&self, _: &str) -> Result<Snapshot<()>, StoreError> {
+        self.round_trip("read".to_owned()).await?;
+        let elapsed = self.started.elapsed();
+        let at = ClockReading { now: Moment::default() + elapsed, wall: TTL + elapsed };
+        Ok(Snapshot { record: self.record.lock().clone(), version: (), at })
+    }
+
+    async fn compare_and_swap(
+        &self,
+        _: &str,
+        seen: &Snapshot<()>,
+        after: &RecordData,
+        _: Option<&WatchEvent>,
+    ) -> Result<CasResult, StoreError> {
+        let fault = self.faults.lock().pop_front();
+        self.round_trip(format!("swap {:+}", members(after) - members(&seen.record))).await?;
+        match fault {
+            Some(Fault::Conflict) => return Ok(CasResult::Conflict),
+            Some(Fault::RefusesGrants) if after.token != seen.record.token => {
+                return Err(StoreError::refused("full"));
+            }
+            Some(Fault::Hangs) => std::future::pending().await,
+            Some(Fault::Panics) => panic!("in the driver"),
+            _ if *self.record.lock() != seen.record => return Ok(CasResult::Conflict),
+            _ => *self.record.lock() = after.clone(),
+        }
+        match fault {
+            Some(Fault::LostResponse) => Err(StoreError::unknown("the connection broke")),
+            Some(Fault::Resent) => {
+                dispatch::ignore_caller_cancellation();
+                Ok(CasResult::Conflict)
+            }
+            _ => Ok(CasResult::Written),
+        }
+    }
+
+    /// Right only while no other write intervenes.
+    async fn edit_group(
+        &self,
+        _: &str,
+        edit: &Edit<'_>,
+        _: Option<&WatchEvent>,
+    ) -> Result<EditResult, StoreError> {
+        self.round_trip(format!("edit -{} +{}", edit.removed.len(), edit.added.len())).await?;
+        *self.record.lock() = edit.after.clone();
+        Ok(Ok(edit.after.token))
+    }
+}
+
+async fn response(task: Task) -> MemberResponse {
+    task.await.unwrap().unwrap()
+}
+
+/// The token and the remaining time.
+async fn granted(task: Task) -> (u64, Duration) {
+    match response(task).await {
+        MemberResponse::Join(Acquired::Granted { token, remaining }) => (token.get(), remaining),
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn assert_released(task: Task) {
+    assert_eq!(response(task).await, MemberResponse::Leave(Released::Released));
+}
+
+async fn assert_renewed(task: Task) {
+    assert!(matches!(response(task).await, MemberResponse::Renew(Renewed::Renewed { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_takes_one_read_and_one_write_for_each_256_steps() {
+    let server = server(Edits::Never);
+    let leases: Vec<_> = (0..300).map(|_| reader()).collect();
+    let spawn_all = |step| leases.iter().map(|lease| server.spawn(step, lease)).collect::<Vec<_>>();
+    let mut tokens = BTreeSet::new();
+    for task in spawn_all(MemberStep::Join) {
+        assert!(tokens.insert(granted(task).await.0));
+    }
+    for task in spawn_all(MemberStep::Renew) {
+        assert_renewed(task).await;
+    }
+    for task in spawn_all(LEAVE) {
+        assert_released(task).await;
+    }
+    let expected =
+        "read, swap +256, read, swap +44, read, swap +0, read, swap +0, read, swap -256, read, swap -44";
+    assert_eq!(server.take_requests(), expected);
+    assert!(server.turns.lanes.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_is_alone_edits_as_if_nothing_were_combined() {
+    for (edits, step, expected) in [
+        (Edits::AfterConflict, MemberStep::Renew, "read, swap +0, read, edit -1 +1"),
+        (Edits::AfterConflict, LEAVE, "read, swap -1, read, swap -1"),
+        (Edits::AfterConflictUnlessJoining, LEAVE, "read, swap -1, read, edit -1 +0"),
+    ] {
+        let server = server(edits);
+        let [lease, _] = server.admit([reader(), reader()]).await;
+        server.inject([Fault::Conflict]);
+        response(server.spawn(step, &lease)).await;
+        assert_eq!(server.take_requests(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_lost_race_leaves_and_renewals_are_edited_without_the_joins() {
+    let server = server(Edits::AfterConflictUnlessJoining);
+    let [first, second, _] = server.admit([reader(), reader(), reader()]).await;
+    server.inject([Fault::Conflict]);
+    let renewals = [&first, &second].map(|lease| server.spawn(MemberStep::Renew, lease));
+    for task in renewals {
+        assert_renewed(task).await;
+    }
+    assert_eq!(server.take_requests(), "read, swap +0, read, edit -2 +2");
+    server.inject([Fault::Conflict]);
+    let joiner = server.spawn(MemberStep::Join, &reader());
+    for task in [&first, &second].map(|lease| server.spawn(LEAVE, lease)) {
+        assert_released(task).await;
+    }
+    granted(joiner).await;
+    assert_eq!(server.take_requests(), "read, swap -1, read, edit -2 +0, read, swap +1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_freed_permit_is_written_before_this_process_can_take_it() {
+    let server = server(Edits::Never);
+    let [holder] = server.admit([permit(1)]).await;
+    let leave = server.spawn(LEAVE, &holder);
+    let joiner = server.spawn(MemberStep::Join, &permit(1));
+    assert_released(leave).await;
+    assert!(matches!(response(joiner).await, MemberResponse::Join(Acquired::Taken { .. })));
+    assert_eq!(server.take_requests(), "read, swap -1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_arrives_during_the_read_does_not_rely_on_its_time() {
+    let server = server(Edits::Never);
+    let leader = server.spawn(MemberStep::Join, &permit(3));
+    sleep(MS).await;
+    let late = server.spawn(MemberStep::Join, &permit(3));
+    let job =
+        server.spawn(MemberStep::Join, &Lease { record_use: RecordUse::Job { prefix_len: 0 }, ..permit(3) });
+    assert_eq!(granted(leader).await.1, TTL);
+    assert!(granted(late).await.1 < TTL);
+    assert_eq!(granted(job).await.1, TTL);
+    assert_eq!(server.take_requests(), "read, swap +2, read, swap +1");
+
+    // Without a write, nothing shows that the record was still full when the second arrived.
+    let leader = server.spawn(MemberStep::Join, &permit(3));
+    sleep(MS).await;
+    for task in [server.spawn(MemberStep::Join, &permit(3)), leader] {
+        assert!(matches!(response(task).await, MemberResponse::Join(Acquired::Taken { .. })));
+    }
+    assert_eq!(server.take_requests(), "read, read");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_grant_is_confirmed_by_a_write_of_its_own() {
+    let server = server(Edits::Never);
+    let [holder] = server.admit([reader()]).await;
+    for task in [reader(), holder].map(|lease| server.spawn(MemberStep::Join, &lease)) {
+        granted(task).await;
+    }
+    assert_eq!(server.take_requests(), "read, swap +1, read, swap +0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_grant_does_not_fail_a_leave() {
+    let server = server(Edits::Never);
+    let [holder] = server.admit([reader()]).await;
+    server.inject([Fault::RefusesGrants; 9]);
+    let joiner = server.spawn(MemberStep::Join, &reader());
+    assert_released(server.spawn(LEAVE, &holder)).await;
+    assert!(!joiner.await.unwrap().unwrap_err().is_unknown());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_may_have_been_written_has_an_unknown_outcome() {
+    for fault in [Fault::LostResponse, Fault::Resent, Fault::Panics] {
+        let server = server(Edits::Never);
+        let [holder] = server.admit([reader()]).await;
+        server.inject([fault]);
+        let steps = [(MemberStep::Join, reader()), (MemberStep::Join, reader()), (LEAVE, holder)];
+        for task in steps.map(|(step, lease)| server.spawn(step, &lease)) {
+            assert!(task.await.unwrap().unwrap_err().is_unknown());
+        }
+        granted(server.spawn(MemberStep::Join, &reader())).await;
+        assert!(server.turns.lanes.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_join_is_not_written_and_strands_nobody() {
+    for cancelled in 0..3 {
+        let server = server(Edits::Never);
+        let mut tasks: Vec<_> = (0..3).map(|_| server.spawn(MemberStep::Join, &reader())).collect();
+        sleep(MS).await;
+        tasks.remove(cancelled).abort();
+        for task in tasks {
+            granted(task).await;
+        }
+        assert!(server.started.elapsed() <= ROUND_TRIP * 3);
+        assert_eq!(members(&server.record.lock()), 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_follower_reports_what_became_of_it() {
+    for (after, is_written) in [(ROUND_TRIP / 2, false), (ROUND_TRIP * 3 / 2, true)] {
+        let server = server(Edits::Never);
+        let leader = server.spawn(MemberStep::Join, &reader());
+        sleep(MS).await;
+        let mut follower = Box::pin(server.call(MemberStep::Join, &reader()));
+        assert!(tokio::time::timeout(after, &mut follower).await.is_err());
+        let result = abandoned::scope(follower).await;
+        assert_eq!(
+            result.map(drop).map_err(|error| error.is_unknown()),
+            if is_written { Ok(()) } else { Err(false) }
+        );
+        granted(leader).await;
+        assert_eq!(members(&server.record.lock()), 1 + i64::from(is_written));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_is_rejected_at_its_queue_timeout() {
+    let server = server(Edits::Never);
+    server.inject([Fault::Hangs]);
+    let _leader = server.spawn(MemberStep::Join, &reader());
+    sleep(ROUND_TRIP * 3 / 2).await;
+    let follower = Box::pin(server.call(MemberStep::Join, &reader()));
+    let error = queue_timeout::scope(50 * MS, follower).await.unwrap_err();
+    assert!(!error.is_unknown() && error.retry_after().is_some(), "{error:?}");
+    assert_eq!(server.started.elapsed(), 65 * MS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_write_delays_a_renewal_by_a_fraction_of_its_ttl_at_most() {
+    for (hung, delay) in [(MemberStep::Join, Duration::ZERO), (MemberStep::Renew, 50 * MS)] {
+        let server = server(Edits::Never);
+        let short = || Lease { ttl: 1_200 * MS, ..reader() };
+        let [first, second] = server.admit([short(), short()]).await;
+        server.inject([Fault::Hangs]);
+        let started = Instant::now();
+        let _hung = server.spawn(hung, &if hung == MemberStep::Join { short() } else { first });
+        sleep(ROUND_TRIP * 2).await;
+        assert_renewed(server.spawn(MemberStep::Renew, &second)).await;
+        assert_eq!(started.elapsed(), delay.max(ROUND_TRIP * 2) + ROUND_TRIP * 2);
+    }
+}
+
+#[test]
+fn steps_applied_together_do_what_they_would_one_by_one() {
+    for mut seed in 0..200 {
+        let mut below = |end: usize| usize::try_from(random::next(&mut seed) >> 40).unwrap() % end;
+        let leases: Vec<_> =
+            (0..12).map(|_| [reader(), permit(2), permit(3), permit(3)][below(4)].clone()).collect();
+        let mut together = RecordData::default();
+        let mut at = ClockReading { now: Moment::default(), wall: TTL };
+        for _ in 0..12 {
+            let elapsed = TTL * u32::try_from(below(5)).unwrap() / 8;
+            at = ClockReading { now: at.now + elapsed, wall: at.wall + elapsed };
+            let kinds =
+                [MemberStep::Join, MemberStep::Join, MemberStep::Renew, LEAVE, MemberStep::Leave(Some(TTL))];
+            let mut steps: Vec<_> =
+                (0..=below(6)).map(|_| MemberRule(kinds[below(5)], &leases[below(12)])).collect();
+            steps.sort_by_key(|step| step.0 != MemberStep::Join);
+            let mut apart = together.clone();
+            let expected: Vec<_> =
+                steps.iter().map(|step| ops::step(&mut apart, *step, at).unwrap().0).collect();
+            let (applied, _) = ops::apply_member_steps(&mut together, steps.into_iter(), at);
+            let responses: Vec<_> = applied.into_iter().map(|applied| applied.unwrap().0).collect();
+            assert_eq!(responses, expected);
+            let state =
+                |record: &RecordData| (record.token, record.expires, record.owner, record.holder.clone());
+            assert_eq!(state(&together), state(&apart));
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Writes several steps at once, and decides what each learns from the result.
+//!
+//! Invariant: a step that changes the group gets its response only after the write has succeeded. One that needs a write
+//! only as confirmation is never combined: another step's change would hide it from the replicas and the key's timer.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::lanes::{Entry, Reply};
+use crate::error::StoreError;
+use crate::lease::{Acquired, RecordUse, Renewed};
+use crate::store::adapter::cas::{self, CasBackend, CasResult, Edits, Snapshot};
+use crate::store::dispatch;
+use crate::store::rules::ops::{self, Applied, MemberResponse, MemberRule, MemberStep, Rule as _};
+use crate::time::Moment;
+
+/// A leader's read.
+pub(super) struct Read<'a, V> {
+    pub(super) key: &'a str,
+    pub(super) snapshot: &'a Snapshot<V>,
+    pub(super) sent: Moment,
+    /// The same time, by the clock that times pauses.
+    pub(super) started: Instant,
+}
+
+/// What became of the steps' write.
+enum Outcome {
+    /// No step has changed the group.
+    Unneeded,
+    /// The compare-and-swap confirms the whole snapshot.
+    Swapped,
+    /// An edit confirms only the lines that it changes.
+    Edited,
+    Lost,
+    Refused,
+    Unknown(StoreError),
+}
+
+/// Applies the steps of `entries` to the record that was read, writes it once, and replies to each.
+pub(super) async fn write_together<S: CasBackend>(
+    backend: &S,
+    read: Read<'_, S::Version>,
+    entries: Vec<Entry>,
+) {
+    let Read { key, snapshot, .. } = read;
+    let edits_leaves = backend.edits() == Edits::AfterConflictUnlessJoining;
+    let entries = select(entries, read.sent, edits_leaves);
+    let has_joins = entries.iter().any(is_join);
+    let tries = entries.iter().map(|entry| entry.lost_races).max().unwrap_or(0) + 1;
+
+    let mut after = snapshot.record.clone();
+    let steps = entries.iter().map(|entry| MemberRule(entry.step.kind, &entry.step.lease));
+    let (applied, event) = ops::apply_member_steps(&mut after, steps, snapshot.at);
+    let outcome = if !applied.iter().flatten().any(|(_, has_changed)| *has_changed) {
+        Outcome::Unneeded
+    } else if !has_joins && let Some(edit) = backend.edits().plan(snapshot, &after, None, tries) {
+        let result = backend.edit_group(key, &edit, event.as_ref()).await;
+        interpret(result.map(|result| result.err().unwrap_or(CasResult::Written)), Outcome::Edited)
+    } else {
+        interpret(backend.compare_and_swap(key, snapshot, &after, event.as_ref()).await, Outcome::Swapped)
+    };
+
+    // The more steps wait, the shorter their pause, so that processes share the record by their number of calls.
+    let pause = if matches!(outcome, Outcome::Lost) && snapshot.do_all_members_pause() {
+        let steps = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+        cas::pause_after_conflicts(tries, read.started.elapsed() / steps)
+    } else {
+        Duration::ZERO
+    };
+    for (entry, applied) in entries.into_iter().zip(applied) {
+        let goes_first = match entry.step.kind {
+            MemberStep::Join => false,
+            MemberStep::Renew => true,
+            MemberStep::Leave(_) => edits_leaves && has_joins,
+        };
+        let pause = if goes_first { Duration::ZERO } else { pause };
+        let reply = reply(backend, &read, &entry, applied, &outcome, pause);
+        entry.reply.send(reply).ok();
+    }
+}
+
+fn is_join(entry: &Entry) -> bool {
+    entry.step.kind == MemberStep::Join
+}
+
+/// The entries to write, in order. The others wait for the next try.
+fn select(mut entries: Vec<Entry>, read_at: Moment, edits_leaves: bool) -> Vec<Entry> {
+    // An edit always wins its race, so joins that rode on it would starve other processes.
+    let is_edit = edits_leaves && entries.iter().any(|entry| !is_join(entry) && entry.lost_races > 0);
+    // A minimum hold counts from the read, which must not precede the call.
+    let is_early_job = |entry: &Entry| {
+        entry.step.arrived > read_at && matches!(entry.step.lease.record_use, RecordUse::Job { .. })
+    };
+    for entry in entries.extract_if(.., |entry| is_join(entry) && (is_edit || is_early_job(entry))) {
+        entry.reply.send(Reply::Again).ok();
+    }
+    // Joins come first, so that other processes see each freed permit before this one can take it again.
+    entries.sort_by_key(|entry| !is_join(entry));
+    entries
+}
+
+fn interpret(result: Result<CasResult, StoreError>, written: Outcome) -> Outcome {
+    match result {
+        Ok(CasResult::Written) => written,
+        Ok(CasResult::Conflict) if dispatch::is_in_doubt() => Outcome::Unknown(StoreError::contention(true)),
+        Ok(CasResult::Conflict) => Outcome::Lost,
+        Err(error) if error.is_unknown() => Outcome::Unknown(error),
+        // The cause may concern only some steps, as when a full Redis refuses grants.
+        Ok(CasResult::Pinned(_)) | Err(_) => Outcome::Refused,
+    }
+}
+
+fn reply<S: CasBackend>(
+    backend: &S,
+    read: &Read<'_, S::Version>,
+    entry: &Entry,
+    applied: Applied,
+    outcome: &Outcome,
+    pause: Duration,
+) -> Reply {
+    let (mut response, has_changed) = match applied {
+        Ok(applied) => applied,
+        Err(error) => return Reply::Done(Err(error)),
+    };
+    let depends_on = MemberRule::response_depends_on(&response);
+    if !has_changed && backend.must_write_unchanged_record(read.key, read.snapshot, depends_on) {
+        return Reply::Alone;
+    }
+    // A step that arrived during the read has seen an earlier time than its caller assumes, and maybe an earlier record.
+    let lateness = entry.step.arrived.since(read.sent);
+    let is_confirmed = match outcome {
+        Outcome::Unneeded => lateness.is_zero(),
+        Outcome::Swapped => true,
+        Outcome::Edited => has_changed,
+        Outcome::Lost => {
+            entry.step.lease.record_conflict();
+            return Reply::Lost(pause);
+        }
+        Outcome::Refused => return Reply::Alone,
+        Outcome::Unknown(error) if has_changed => return Reply::Done(Err(error.duplicate())),
+        Outcome::Unknown(_) => false,
+    };
+    if let MemberResponse::Join(Acquired::Granted { remaining, .. })
+    | MemberResponse::Renew(Renewed::Renewed { remaining }) = &mut response
+    {
+        *remaining = remaining.saturating_sub(lateness);
+    }
+    if is_confirmed { Reply::Done(Ok(response)) } else { Reply::Again }
+}
