@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::io::{IsTerminal as _, Write as _, stdout};
 use std::mem::discriminant;
+use std::thread;
 use std::time::Duration;
 
 use crossterm::cursor::{Hide, MoveTo, Show};
@@ -15,7 +16,7 @@ use lockattr::Locker;
 use lockattr::lease::Record;
 use nix::sys::signal::{SigSet, Signal, raise};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use tokio::task::spawn_blocking;
+use tokio::sync::oneshot;
 
 use super::list::{format_lock_list, list_records};
 use super::warn_if_default_store;
@@ -53,10 +54,13 @@ pub(crate) async fn watch(
             return print_locks_on_change(&locker, prefix, json).await;
         }
         loop {
+            let (sender, suspension) = oneshot::channel();
+            let listener = thread::Builder::new().spawn(move || sender.send(suspend.wait()));
+            listener.map_err(|error| Failure::internal(format!("cannot start a thread: {error}")))?;
             let screen = AlternateScreen::enter()?;
             tokio::select! {
                 result = screen.redraw_locks_forever(&locker, prefix) => return result,
-                _ = spawn_blocking(move || suspend.wait()) => {}
+                _ = suspension => {}
             }
             drop(screen);
             // Now stop the process, as Ctrl-Z asked. The kernel ignores SIGTSTP if no shell could resume it.

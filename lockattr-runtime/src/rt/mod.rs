@@ -1,6 +1,7 @@
 //! The boundary to the operating system: the keeper thread, the clock and fork detection.
 
 pub(crate) mod abandoned;
+pub(crate) mod blocking;
 pub(crate) mod env;
 pub(crate) mod executor;
 pub(crate) mod fork;

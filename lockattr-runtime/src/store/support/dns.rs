@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::rt::blocking;
 use crate::rt::fork::ProcessLocal;
 use crate::rt::sync::Mutex;
 use crate::store::adapter::cells::OPERATOR_LOG_TARGET;
@@ -97,7 +98,7 @@ async fn look_up(name: String, host: watch::Sender<Host>, was_slow: bool) {
     let result = loop {
         let (name, is_first) = (name.clone(), lookups.is_empty());
         if lookups.len() < MAX_LOOKUPS_PER_HOST {
-            lookups.spawn_blocking(move || (name, 0).to_socket_addrs());
+            lookups.spawn(blocking::spawn(move || (name, 0).to_socket_addrs()));
         }
         if let Ok(Some(result)) =
             timeout(SLOW_LOOKUP * if is_first { 2 } else { 4 }, lookups.join_next()).await
@@ -110,8 +111,9 @@ async fn look_up(name: String, host: watch::Sender<Host>, was_slow: bool) {
     };
     let delay = Some(Moment::now().since(started)).filter(|time| *time >= SLOW_LOOKUP).unwrap_or_default();
     let answer = match result.unwrap_or_else(|panic| Err(panic.into())) {
-        Ok(addresses) => Ok(Answer { addresses: addresses.collect(), delay }),
-        Err(error) => Err(format!("DNS error: {error}")),
+        Ok(Ok(addresses)) => Ok(Answer { addresses: addresses.collect(), delay }),
+        Ok(Err(error)) => Err(format!("DNS error: {error}")),
+        Err(error) => Err(format!("the host's name was not looked up: {error}")),
     };
     host.send_replace(Host { pending_since: None, last: Some(answer), answered_at: Moment::now() });
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::credentials::{Credentials, CredentialsProvider};
 use super::url::percent_decode;
+use crate::rt::blocking;
 use crate::rt::sync::Mutex;
 
 pub(crate) const PARAMETER: &str = "lockattr_password_file";
@@ -29,8 +30,7 @@ pub(crate) fn provider(value: &str) -> Result<CredentialsProvider, String> {
         let last = Arc::clone(&last);
         async move {
             // A mounted volume can hang, and this thread also renews the leases.
-            let read =
-                tokio::task::spawn_blocking(move || read(&path)).await.map_err(|error| error.to_string())?;
+            let read = blocking::spawn(move || read(&path)).await.unwrap_or_else(|error| Err(error.to_string()));
             match (read, &mut *last.lock()) {
                 (Ok(credentials), last) => Ok(Credentials::clone(last.insert(credentials))),
                 // The file may be in the middle of being rewritten.

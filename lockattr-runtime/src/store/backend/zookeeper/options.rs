@@ -163,5 +163,5 @@ async fn tcp_error_if_all_hosts_unreachable(hosts: Vec<String>) -> Option<StoreE
         });
         reasons.collect::<Option<Vec<_>>>()?.into_iter().next()
     };
-    tokio::task::spawn_blocking(first_reason).await.ok()?
+    crate::rt::blocking::spawn(first_reason).await.ok()?
 }

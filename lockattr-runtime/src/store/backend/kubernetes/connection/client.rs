@@ -10,11 +10,12 @@ use std::time::Duration;
 use http::{Method, Request, header};
 use kube_client::{Config, client::Body};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::credentials::Credentials;
 use crate::error::StoreError;
+use crate::rt::blocking;
 use crate::store::backend::kubernetes::error::{ClusterAndUserDescriptions, driver_error};
 use crate::store::dispatch::{self, Priority};
 use crate::store::support::stall::StallDetector;
@@ -144,7 +145,7 @@ impl ClientCache {
         reason: ReloadReason,
     ) -> Result<Client, StoreError> {
         let this = Arc::clone(&self);
-        let task = spawn_blocking(move || {
+        let task = blocking::spawn(move || {
             let old = this.current().clone().map(|client| client.credentials);
             let new = Credentials::load(&this.config.auth_info, &this.entry_names.user, old.as_deref())?;
             let keeps_pool = reason == ReloadReason::Expiry
@@ -155,7 +156,7 @@ impl ClientCache {
         let loaded = timeout(CREDENTIAL_PLUGIN_TIMEOUT, task).await;
         *next_refresh = Some(Instant::now() + MIN_CREDENTIAL_REFRESH_INTERVAL);
         let loaded = loaded.map_err(|_| StoreError::refused("the credential plugin timed out"))?;
-        let (credentials, pool) = loaded.map_err(|panic| StoreError::refused(panic).lasting())??;
+        let (credentials, pool) = loaded.map_err(StoreError::refused)??;
         let mut current = self.current();
         let pool =
             pool.or_else(|| Some(current.take()?.pool)).expect("only an existing client's pool is kept");
@@ -198,7 +199,7 @@ impl ClientCache {
         credentials: Arc<Credentials>,
     ) -> Option<Arc<Pool>> {
         let task =
-            spawn_blocking(move || self.new_pool(&credentials).map(|pool| Client { credentials, pool }));
+            blocking::spawn(move || self.new_pool(&credentials).map(|pool| Client { credentials, pool }));
         let (client, mut probes) = (task.await.ok()?.ok()?, JoinSet::new());
         for _ in 0..MAX_RECONNECT_PROBES {
             probes.spawn(client.clone().server_responds());
