@@ -1,5 +1,6 @@
 //! Chooses a schedule's time zone.
 
+use std::fs::File;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -7,10 +8,17 @@ use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 use super::InvalidSchedule;
+use crate::rt::fork::ProcessLocal;
+use crate::rt::sync::Mutex;
+use crate::time::Moment;
 
 /// The IANA names of UTC. Each may also start with `Etc/`.
 const UTC_NAMES: [&str; 9] =
     ["utc", "uct", "universal", "zulu", "gmt", "gmt0", "gmt+0", "gmt-0", "greenwich"];
+/// `ENFILE` and `EMFILE`, which `io::ErrorKind` lacks.
+const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
+/// A search walks through the database's directories.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
 const LEAP_YEAR: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// Where a schedule's time zone comes from.
@@ -56,6 +64,12 @@ fn system_zone() -> Result<TimeZone, InvalidSchedule> {
     if let Ok(zone) = TimeZone::try_system() {
         return Ok(zone);
     }
+    // A call site keeps its schedule, so it must not get UTC from a passing error.
+    if let Err(error) = File::open("/etc/localtime")
+        && error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code))
+    {
+        return Err(InvalidSchedule(format!("cannot read the system's time zone: {error}")));
+    }
     // Default to UTC, as libc does in a container without `/etc/localtime`.
     let Some(value) = std::env::var_os("TZ") else { return Ok(TimeZone::UTC) };
     value.to_str().and_then(zone_of_variable).ok_or_else(|| {
@@ -70,7 +84,18 @@ fn find_zone(name: &str) -> Option<TimeZone> {
     }
     // jiff uses its bundled database only if the system has none, but the system's may lack just this name. The bundled
     // one is empty unless the program enables it.
-    TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok()
+    TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok().or_else(|| find_zone_again(name))
+}
+
+/// jiff searches for its database only once, which may have been while no file could be opened.
+fn find_zone_again(name: &str) -> Option<TimeZone> {
+    static LAST_SEARCH: ProcessLocal<Mutex<(Moment, Option<TimeZoneDatabase>)>> = ProcessLocal::new();
+    let (repeat_at, database) = &mut *LAST_SEARCH.get().lock();
+    if *repeat_at <= Moment::now() && database.as_ref().is_none_or(|database| database.get(name).is_err()) {
+        *repeat_at = Moment::now() + SEARCH_INTERVAL;
+        *database = Some(TimeZoneDatabase::from_env());
+    }
+    database.as_ref()?.get(name).ok()
 }
 
 /// The zone for a value of `TZ` or `CRON_TZ`: a name, which may follow a colon, or a POSIX rule.

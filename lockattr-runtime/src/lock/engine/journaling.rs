@@ -6,6 +6,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Once, OnceLock};
+use std::time::Duration;
 
 use crate::journal::{DeadJournal, Journal};
 use crate::lease::{Lease, Owner};
@@ -15,14 +16,18 @@ use crate::observe;
 use crate::rt::env::Env;
 use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
+use crate::time::Moment;
+
+const CREATION_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct Journaling {
     /// Whether `setting` names a directory, so that a call need not lock it.
     is_enabled: AtomicBool,
     setting: Mutex<TakeoverSetting>,
-    /// Contains `None` if the journal could not be created.
-    journal: OnceLock<Option<OpenJournal>>,
+    journal: OnceLock<OpenJournal>,
+    /// When to try again if the journal could not be created. Locked during a try.
+    next_creation: Mutex<Moment>,
     has_warned: AtomicBool,
     /// Held from the search for dead journals until their leases are in `recovered`. A file is found only once, so a
     /// concurrent caller would otherwise see it in neither place.
@@ -74,15 +79,15 @@ impl Journaling {
 
     /// The journal, if it has been created.
     pub(crate) fn journal(&self) -> Option<&Journal> {
-        self.journal.get()?.as_ref().map(|open| &open.journal)
+        self.journal.get().map(|open| &open.journal)
     }
 
-    /// Creates the journal, unless that has been tried before. Returns whether this call has created it.
+    /// Creates the journal, unless it exists or that has just failed. Returns whether this call has created it.
     pub(super) fn create_once(&self, store: &dyn ErasedStore) -> bool {
         let store_id = || format!("{} {}", store.name(), store.stable_location().unwrap_or_default());
         let is_open = store.open_if_lazy().is_none();
         if let Some(created) = self.journal.get() {
-            if is_open && let Some(OpenJournal { journal, relocation: Some(once), .. }) = created {
+            if is_open && let OpenJournal { journal, relocation: Some(once), .. } = created {
                 let mut outcome = Ok(());
                 once.call_once(|| outcome = journal.set_store(&store_id()));
                 outcome.unwrap_or_else(|error| self.report_failure(store.name(), &error));
@@ -93,15 +98,17 @@ impl Journaling {
         let (TakeoverSetting::Requested(directory) | TakeoverSetting::ByDefault(directory)) = setting else {
             return false;
         };
-        let mut outcome = Ok(false);
-        self.journal.get_or_init(|| {
-            let journal =
-                Journal::create(&directory, &store_id()).map_err(|error| outcome = Err(error)).ok()?;
-            outcome = Ok(true);
+        let mut next_creation = self.next_creation.lock();
+        if self.journal.get().is_some() || Moment::now() < *next_creation {
+            return false;
+        }
+        *next_creation = Moment::now() + CREATION_RETRY_INTERVAL;
+        let created = Journal::create(&directory, &store_id()).map(|journal| {
             let relocation = (!is_open).then(Once::new);
-            Some(OpenJournal { journal, relocation, _exit_delay: ExitDelay::register() })
+            self.journal.get_or_init(|| OpenJournal { journal, relocation, _exit_delay: ExitDelay::register() });
         });
-        outcome.inspect_err(|error| self.report_failure(store.name(), error)).unwrap_or(false)
+        drop(next_creation);
+        created.inspect_err(|error| self.report_failure(store.name(), error)).is_ok()
     }
 
     pub(super) fn add_entry(&self, leases: &[Lease], store: &'static str) {
