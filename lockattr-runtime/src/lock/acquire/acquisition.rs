@@ -22,7 +22,7 @@ use crate::lock::state::queue::QueuePosition;
 use crate::lock::state::retry::{
     AcquireRetryState, AttemptOutcome, GiveUpReason, LONG_WAIT_THRESHOLD, RetryDecision,
 };
-use crate::lock::state::table::OfferExpired;
+use crate::lock::state::table::{OfferExpired, OfferLength};
 use crate::lock::waiting::WaitParams;
 use crate::observe;
 use crate::options::Wait;
@@ -42,9 +42,8 @@ pub(super) struct Acquisition<'a> {
     /// `None` if the call does not wait.
     pub(super) queue_handle: Option<WaitQueueEntries<'a>>,
     pub(super) next_attempt: NextAttempt,
-    /// Whether the store's queue may grant the key to this call. Cleared once a queue grant has expired before the task
-    /// accepted it, since the task may be polled too rarely to accept the next one in time.
-    accepts_queue_grants: bool,
+    /// How long a grant from the store's queue waits for this call. `None` if the call accepts no such grant.
+    pub(super) offer_length: Option<OfferLength>,
     pub(super) has_waited_for_own_release: bool,
     /// How many attempts the call has made, instead of failing as busy, because a dead holder was being released.
     pub(super) attempts_after_takeover: u8,
@@ -69,7 +68,7 @@ impl<'a> Acquisition<'a> {
             claim: None,
             queue_handle: waits.then(|| WaitQueueEntries::new(&locker.shared, &request)),
             next_attempt: NextAttempt { at: request.started, wakeable_from: request.started },
-            accepts_queue_grants: request.store_keys.len() == 1,
+            offer_length: (request.store_keys.len() == 1).then_some(OfferLength::Short),
             has_waited_for_own_release: false,
             attempts_after_takeover: 0,
             unpolled_attempts: 0,
@@ -122,10 +121,20 @@ impl<'a> Acquisition<'a> {
             Ok(Some(grant)) => Some((self.claim.take()?, grant)),
             Ok(None) => None,
             Err(OfferExpired) => {
-                (self.claim, self.accepts_queue_grants) = (None, false);
+                self.on_missed_offer(now);
                 None
             }
         }
+    }
+
+    /// The task's runtime may only be stalling, so the call queues once more, with a long offer. After that, it may not
+    /// be polled at all, so it competes for the key without the store's queue.
+    fn on_missed_offer(&mut self, now: Moment) {
+        self.claim = None;
+        let queues = &self.locker.shared.wait_queues;
+        let queues_again = self.offer_length == Some(OfferLength::Short)
+            && self.queue_handle.as_ref().is_some_and(|queued| queued.waiter.take_long_offer(queues, now));
+        self.offer_length = queues_again.then_some(OfferLength::Long);
     }
 
     /// Sends one attempt. Returns its outcome, the fencing tokens of a grant, and whether it has failed while the call
@@ -174,7 +183,7 @@ impl<'a> Acquisition<'a> {
                 &mut deadline,
                 self.retry.queue_timeout(sent)
             ));
-            let notify = notify.filter(|_| self.accepts_queue_grants);
+            let notify = notify.filter(|_| self.offer_length.is_some());
             let granted = pin!(async move {
                 let Some(notify) = notify else { return pending().await };
                 while !shared.leases.has_left_requested_stage(leases[0].owner) {
@@ -218,7 +227,7 @@ impl<'a> Acquisition<'a> {
     /// The ID of the watch on which the store announces a queue grant for this call. Returns 0 if the call has no watch
     /// or accepts no queue grants. The store then makes no queue grant, and leaves the key free between holders.
     fn queue_grant_watch_id(&self) -> u64 {
-        self.locker.shared.contention.watch_id().filter(|_| self.accepts_queue_grants).unwrap_or_default()
+        self.locker.shared.contention.watch_id().filter(|_| self.offer_length.is_some()).unwrap_or_default()
     }
 
     /// Returns the claim for the next attempt. The last attempt's claim is reused, unless it reserves fewer than
@@ -236,6 +245,7 @@ impl<'a> Acquisition<'a> {
                 self.request.build_leases(self.locker, shared.env.generate_owner(), tokens),
                 &self.request.key_names[0],
                 wake,
+                self.offer_length.unwrap_or_default(),
             );
             self.add_to_journal_if_eligible(claim.leases());
             claim
@@ -253,7 +263,7 @@ impl<'a> Acquisition<'a> {
         // A call that accepts no queue grants does not hand its lease off, because the store might not report that
         // other processes are waiting for the key.
         let hands_off = attempt.waiters_behind > 0
-            && self.accepts_queue_grants
+            && self.offer_length.is_some()
             && self.request.handoff_requirements().is_some();
         if !hands_off || !shared.store.supports(Feature::TokenBlocks) {
             return 1;
@@ -313,7 +323,7 @@ impl<'a> Acquisition<'a> {
         now: Moment,
     ) -> Option<(Claim, Grant)> {
         let Some(claim) = self.claim.take().filter(|claim| claim.accept_grant().is_ok()) else {
-            self.accepts_queue_grants = false;
+            self.on_missed_offer(now);
             return None;
         };
         self.jitter_first_renewal(&mut validity);

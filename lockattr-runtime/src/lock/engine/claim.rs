@@ -16,7 +16,7 @@ use crate::held::validity::Outstanding;
 use crate::held::{Grant, HandoffBudget, HeldState, HoldParams};
 use crate::lease::Lease;
 use crate::lock::state::retry::{AcquireRetryState, AttemptOutcome, WakeupKind};
-use crate::lock::state::table::{Offer, OfferExpired};
+use crate::lock::state::table::{Offer, OfferExpired, OfferLength};
 use crate::lock::waiting::InFlightAttempt;
 use crate::options::LockOptions;
 use crate::time::Moment;
@@ -39,8 +39,9 @@ impl Claim {
         leases: Arc<[Lease]>,
         locked: &Locked,
         wake: Option<Arc<Notify>>,
+        offer_length: OfferLength,
     ) -> Self {
-        shared.leases.add(Arc::clone(&leases), locked.clone(), wake);
+        shared.leases.add(Arc::clone(&leases), locked.clone(), wake, offer_length);
         Self::from_parts(shared, leases, locked.clone(), Outstanding::default())
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::inner::LockerInner;
 use super::release::{PendingRelease, release_until_clear};
+use crate::lock::state::table::OfferLength;
 use crate::error::Locked;
 use crate::journal::Journal;
 use crate::lease::Lease;
@@ -117,7 +118,7 @@ fn start_release(shared: &Arc<LockerInner>, RecoveredLease { leases, found_at }:
     let leases: Arc<[Lease]> =
         leases.iter().map(|lease| Lease { is_holder_dead: true, ..lease.clone() }).collect();
     let locked = Locked::new("a key of a dead process", &*leases[0].key);
-    shared.leases.add(Arc::clone(&leases), locked.clone(), None);
+    shared.leases.add(Arc::clone(&leases), locked.clone(), None, OfferLength::Short);
     shared.leases.try_mark_releasing(leases[0].owner);
     // This releases a `once_per` lease as unused. A journal keeps `once_per` only for a provisional owner.
     let pending = PendingRelease::for_stray_grant(leases, locked, found_at);

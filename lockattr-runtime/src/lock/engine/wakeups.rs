@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::inner::LockerInner;
 use super::release::{PendingRelease, release_in_background};
+use crate::lock::state::table::OfferLength;
 use crate::error::Locked;
 use crate::lease::Lease;
 use crate::rt::future::{run_until_cancelled, wait_for_either};
@@ -110,7 +111,7 @@ fn handle_wakeup(shared: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
             if let Err(turn) = shared.leases.deliver_queue_grant(turn, now) {
                 let locked = Locked::new("a key that nobody waits for", &*turn.key);
                 let leases: Arc<[Lease]> = [turn.into_lease_for_release()].into();
-                shared.leases.add(Arc::clone(&leases), locked.clone(), None);
+                shared.leases.add(Arc::clone(&leases), locked.clone(), None, OfferLength::Short);
                 shared.leases.try_mark_releasing(leases[0].owner);
                 release_in_background(shared, PendingRelease::for_stray_grant(leases, locked, now));
             }

@@ -244,3 +244,52 @@ async fn a_multi_key_attempt_without_a_wait_does_not_suspend_the_queue() {
     };
     tokio::time::timeout(SECOND, granted).await.expect("the queue grants the key");
 }
+
+/// Polls `call` only every `period`, as a stalling runtime does.
+async fn poll_every<F: Future>(period: Duration, call: F) -> F::Output {
+    let mut call = std::pin::pin!(call);
+    loop {
+        let poll = call.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
+        if let std::task::Poll::Ready(output) = poll {
+            return output;
+        }
+        tokio::time::sleep(period).await;
+    }
+}
+
+/// Holds the key in turns of 30 ms, and never leaves it free if another process does the same.
+async fn take_turns(locker: Locker, turns: usize) {
+    for _ in 0..turns {
+        let guard = waiting_request(&locker).acquire().await.expect("it waits");
+        tokio::time::sleep(SECOND * 3 / 100).await;
+        guard.release().await.expect("it was ours");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalling_process_gets_its_turns_from_the_queue() {
+    let [(one, _), (two, _), (slow, _)] = processes();
+    let _others = [one, two].map(|locker| tokio::spawn(take_turns(locker, usize::MAX)));
+    for _ in 0..20 {
+        tokio::time::sleep(SECOND / 100).await;
+        let guard = poll_every(SECOND / 5, slow.lock("k").wait(SECOND).acquire()).await.expect("its turn came");
+        guard.release().await.expect("it was ours");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rarely_polled_calls_of_one_process_miss_one_long_offer_between_them() {
+    let [(one, _), (two, _), (slow, _)] = processes();
+    let started = tokio::time::Instant::now();
+    let others = [one, two].map(|locker| tokio::spawn(take_turns(locker, 500)));
+    tokio::time::sleep(SECOND / 100).await;
+    for _ in 0..20 {
+        tokio::spawn(poll_every(SECOND, waiting_request(&slow).acquire()));
+    }
+    for other in others {
+        other.await.expect("no panic");
+    }
+    // The work, each call's short offer, and one long offer.
+    let limit = 30 * SECOND + 20 * SECOND / 50 + SECOND / 4;
+    assert!(started.elapsed() <= limit, "{:?}", started.elapsed());
+}

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::thread::ThreadId;
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
@@ -16,6 +17,8 @@ pub(super) struct LeaseEntry {
     pub(super) locked: Locked,
     /// Wakes the requesting task on a queue grant. `None` if the task does not wait.
     pub(super) wake: Option<Arc<Notify>>,
+    /// Applies to a queue grant.
+    pub(super) offer_length: OfferLength,
     /// The thread on which the lease was requested.
     pub(super) thread: ThreadId,
     pub(super) stage: LeaseStage,
@@ -48,6 +51,22 @@ pub(crate) enum Offer {
     QueueGrant(Turn),
     /// A handoff from the local task that held it.
     Handoff(Arc<HeldState>, Grant),
+}
+
+/// How long a task has to take an offer before its lease is released. The task may not be getting polled, and other
+/// processes should not have to wait for it.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum OfferLength {
+    #[default]
+    Short,
+    /// For a task that has missed a short offer.
+    Long,
+}
+
+impl OfferLength {
+    pub(super) fn end(self, start: Moment) -> Moment {
+        start + Duration::from_millis(if self == Self::Short { 20 } else { 250 })
+    }
 }
 
 /// Work that the renewal task must do for a lease.

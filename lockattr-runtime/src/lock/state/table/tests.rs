@@ -6,9 +6,9 @@ use super::*;
 fn releasing_lists_only_leases_being_released_without_scanning_the_rest() {
     let leases = LeaseTable::default();
     let add = |key: &str| {
-        let lease = Lease::new(key, Owner::random(), OFFER_TIMEOUT);
+        let lease = Lease::new(key, Owner::random(), std::time::Duration::from_secs(1));
         let owner = lease.owner;
-        leases.add([lease].into(), Locked::from_key(key), None);
+        leases.add([lease].into(), Locked::from_key(key), None, OfferLength::Short);
         owner
     };
     let owners: Vec<_> = (0..50_000).map(|_| add("k")).collect();
