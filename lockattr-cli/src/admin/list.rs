@@ -13,8 +13,6 @@ use crate::exit::{CommandOutput, Failure};
 use crate::format::{format_exact_duration, record_json};
 use crate::store::{describe_store, open_existing};
 
-/// The number of records to read per request.
-const PAGE_SIZE: usize = 1000;
 
 pub(crate) async fn list(
     store: &StoreArguments,
@@ -87,14 +85,15 @@ pub(super) async fn list_records(
     prefix: &str,
     recent: Option<Duration>,
 ) -> Result<Vec<Record>, Failure> {
+    let page_size = locker.list_page_size();
     let mut records: Vec<Record> = Vec::new();
     loop {
         let after = records.last().map(|last| last.key.to_string());
         let page = match recent {
-            Some(within) => locker.list_with_recent_runs(prefix, after.as_deref(), PAGE_SIZE, within).await?,
-            None => locker.list(prefix, after.as_deref(), PAGE_SIZE).await?,
+            Some(within) => locker.list_with_recent_runs(prefix, after.as_deref(), page_size, within).await?,
+            None => locker.list(prefix, after.as_deref(), page_size).await?,
         };
-        let is_last = page.len() < PAGE_SIZE;
+        let is_last = page.len() < page_size;
         records.extend(page);
         if is_last {
             return Ok(records);

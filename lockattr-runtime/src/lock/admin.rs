@@ -14,11 +14,11 @@ use crate::key;
 use crate::lease::{FencingToken, Forced, Record, RecordState, Reopened, Waiters};
 use crate::observe;
 use crate::rt::future::BoxFuture;
-use crate::store::contract::Usage;
+use crate::store::contract::{Feature, Usage};
 
 /// A hot key is often between two holders, so a search for waiters includes the keys that were granted this recently.
 const RECENT_GRANT: Duration = Duration::from_secs(60);
-/// How many keys a search for waiters lists per request.
+/// How many keys one request lists, or reads the waiters of.
 const KEYS_PER_PAGE: usize = 1000;
 
 impl Locker {
@@ -119,18 +119,27 @@ impl Locker {
         self.read_waiters(prefix, Step::List, &[]).await?.ok_or_else(unsupported)?;
         let mut found = Vec::new();
         let mut after = None;
+        let page_size = self.list_page_size();
         loop {
-            let page =
-                self.list_with_recent_runs(prefix, after.as_deref(), KEYS_PER_PAGE, RECENT_GRANT).await?;
-            after = page.get(KEYS_PER_PAGE - 1).map(|last| Arc::clone(&last.key));
-            let waiters = self.read_waiters(prefix, Step::List, &page).await?.unwrap_or_default();
-            let waited_for = page.into_iter().zip(waiters).filter(|(_, waiters)| waiters.count > 0);
-            found.extend(waited_for.map(|(record, waiters)| Record { waiters: Some(waiters), ..record }));
+            let page = self.list_with_recent_runs(prefix, after.as_deref(), page_size, RECENT_GRANT).await?;
+            after = page.get(page_size - 1).map(|last| Arc::clone(&last.key));
+            for records in page.chunks(KEYS_PER_PAGE) {
+                let waiters = self.read_waiters(prefix, Step::List, records).await?.unwrap_or_default();
+                let waited_for = records.iter().zip(waiters).filter(|(_, waiters)| waiters.count > 0);
+                found.extend(waited_for.map(|(record, waiters)| Record { waiters: Some(waiters), ..record.clone() }));
+            }
             if after.is_none() {
                 found.sort_by_key(|record| Reverse(record.waiters.as_ref().map(|waiters| waiters.count)));
                 return Ok(found);
             }
         }
+    }
+
+    /// The best `limit` for a listing of all keys. Not part of the public API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn list_page_size(&self) -> usize {
+        if self.shared.store.supports(Feature::UnorderedListing) { usize::MAX } else { KEYS_PER_PAGE }
     }
 
     async fn read_waiters(

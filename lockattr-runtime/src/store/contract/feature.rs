@@ -47,6 +47,9 @@ pub enum Feature {
     /// of the public API.
     #[doc(hidden)]
     CombinedPermits,
+    /// Each page of [`Store::list`] may read all keys. Not part of the public API.
+    #[doc(hidden)]
+    UnorderedListing,
 }
 
 impl Feature {

@@ -216,6 +216,7 @@ impl<C: Cells> Store for CellStore<C> {
     fn supports(&self, feature: Feature) -> bool {
         match feature {
             Feature::Watch => *self.has_watch.get_or_init(|| self.cells().has_watch()),
+            Feature::UnorderedListing => true,
             Feature::OnDemandWaitlist => self.has_waitlist,
             _ => feature.is_supported_by_rules(),
         }

@@ -132,6 +132,7 @@ impl Store for RedisStore {
             Feature::AtomicMany => !self.0.is_known_to_be_sharded(),
             Feature::Queue => locks::supports_granting_queue(&self.0),
             Feature::OnDemandWaitlist => self.has_waitlist(),
+            Feature::UnorderedListing => true,
             Feature::Watch => !self.0.node.is_subscription_rejected(),
             _ => feature.is_supported_by_rules(),
         }
