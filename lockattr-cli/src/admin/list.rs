@@ -43,9 +43,10 @@ pub(crate) async fn list_waiting(
     }
     Ok(if records.is_empty() && !json {
         format!(
-            "No waiting process is recorded{} in {}.\nSome stores record them only under heavy contention.",
+            "No waiting process is recorded{} in {}.\nSome stores record them only under heavy contention.\nNote that {}.",
             if prefix.is_empty() { "" } else { " for this prefix" },
-            describe_store(&locker)
+            describe_store(&locker),
+            super::LOCAL_WAITERS_HINT
         )
     } else {
         format_lock_list(&locker, prefix, None, &records, json)

@@ -28,6 +28,9 @@ use crate::format::{
 use crate::store::{describe_store, open_existing};
 use crate::store_url::redact_and_escape_key;
 
+const LOCAL_WAITERS_HINT: &str =
+    "tasks that wait behind their own process are only logged, with `log_contended_keys`";
+
 /// Warns that no URL is set, so the default SQLite file is in use. `LOCKATTR_URL` is easily lost under sudo or cron,
 /// and the default file then looks like a store without locks.
 ///

@@ -6,6 +6,7 @@ use lockattr::Locker;
 use lockattr::lease::{LastRun, Record, RecordState, RunOutcome};
 use serde_json::json;
 
+use super::LOCAL_WAITERS_HINT;
 use super::warn_if_default_store;
 use crate::args::StoreArguments;
 use crate::exit::{BUSY, CommandOutput, Failure, print_stderr};
@@ -174,7 +175,7 @@ fn waiter_lines(found: &Record) -> Vec<String> {
         return vec![field_line("waiting", "unknown: the store did not report it")];
     };
     let count = match (waiters.count, waiters.is_lower_bound) {
-        (0, false) => "nobody".to_owned(),
+        (0, false) => format!("no other process ({LOCAL_WAITERS_HINT})"),
         (0, true) => "unknown: the store records only waiters under heavy contention".to_owned(),
         (count, is_lower_bound) => format!(
             "{}{count} process{} (may include crashed ones)",

@@ -181,7 +181,8 @@ pub(crate) enum Command {
         /// holders of a key with readers or permits
         #[arg(long, value_name = "N")]
         token: Option<FencingToken>,
-        /// End only the holder that has this token in `show`
+        /// End only the holder that has this token in `show`. Do not take it from `list`, whose token may belong to
+        /// another holder than the one that it names
         #[arg(long, value_name = "N")]
         holder: Option<FencingToken>,
     },

@@ -24,7 +24,11 @@ fn list_and_show_count_the_waiters() {
         (1, &"hot".into(), &2.into())
     );
     assert!(text(&user, "list --waiting").contains("WAITING") && !text(&user, "list").contains("WAITING"));
-    assert!(text(&user, "show hot").contains("2 processes") && text(&user, "show calm").contains("nobody"));
+    assert!(text(&user, "show hot").contains("2 processes"));
+    assert!(text(&user, "show calm").contains("no other process"));
+    for command in ["show calm", "list --waiting calm"] {
+        assert!(text(&user, command).contains("`log_contended_keys`"), "{command}");
+    }
     children.into_iter().rev().for_each(terminate);
 }
 
