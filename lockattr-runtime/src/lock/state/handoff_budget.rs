@@ -20,7 +20,8 @@ pub(super) const MAX_HANDOFF_CHAIN_DURATION: Duration = Duration::from_millis(5)
 pub(crate) fn token_block_size(waiters: usize, last_span: Duration, contention: &RemoteContention) -> u16 {
     let waiters = u16::try_from(waiters).unwrap_or(u16::MAX).saturating_add(1).min(MAX_TASKS_PER_LEASE);
     if waiters == 1 || !contention.store_reports_remote_waiters() {
-        return waiters;
+        // A token that is one ahead of the clock marks a job that was ended by force.
+        return if waiters == 2 { 3 } else { waiters };
     }
     let last_span = u16::try_from(last_span.as_micros()).unwrap_or(u16::MAX);
     waiters.max(MAX_TASKS_PER_CONTENDED_LEASE).max(last_span)

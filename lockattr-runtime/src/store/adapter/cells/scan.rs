@@ -1,16 +1,28 @@
 //! Lists records, and collects the unused ones.
 
 use std::error::Error as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::records::CellStoreInner;
 use super::{Cell, Cells, Change, ScanPage, format};
 use crate::error::StoreError;
 use crate::lease::Record;
+use crate::store::adapter::cas::Snapshot;
 use crate::store::adapter::collector::{Candidates, Collectable};
 
 /// How many records one request reads.
 const SCAN_PAGE_SIZE: usize = 1000;
+
+/// The public view of a record. Its own clock misses the time between the writes of different processes, so a share's
+/// age comes from its token, which is the wall-clock time of its grant.
+pub(super) fn to_record<V>(key: Arc<str>, snapshot: &Snapshot<V>) -> Record {
+    let mut record = snapshot.record.to_record(key, snapshot.at);
+    for share in &mut record.shares {
+        share.age = share.age.max(snapshot.at.wall.saturating_sub(Duration::from_micros(share.token.get())));
+    }
+    record
+}
 
 impl<C: Cells> CellStoreInner<C> {
     /// Returns the next keys in byte order, and whether they are the last.
@@ -44,7 +56,7 @@ impl<C: Cells> CellStoreInner<C> {
             after = page.last().map(|(key, _)| key.clone());
             for (key, cell) in page {
                 match self.snapshot_from_scan(&key, cell) {
-                    Ok(snapshot) => found.push(snapshot.record.to_record(key.into(), snapshot.at)),
+                    Ok(snapshot) => found.push(to_record(key.into(), &snapshot)),
                     Err(error) => {
                         let why = error.source().map(tracing::field::display);
                         tracing::warn!(

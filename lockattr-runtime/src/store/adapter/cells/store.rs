@@ -287,7 +287,7 @@ impl<C: Cells> Store for CellStore<C> {
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let snapshot = self.inner.read_without_writing(key).await?;
         // A key that was requested but never granted has no token.
-        Ok((snapshot.record.token > 0).then(|| snapshot.record.to_record(key.into(), snapshot.at)))
+        Ok((snapshot.record.token > 0).then(|| super::scan::to_record(key.into(), &snapshot)))
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
