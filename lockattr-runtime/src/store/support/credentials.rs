@@ -74,7 +74,11 @@ impl fmt::Debug for Credentials {
 
 /// The application's callback that supplies credentials.
 #[derive(Clone)]
-pub(crate) struct CredentialsProvider(Arc<Provider>);
+pub(crate) struct CredentialsProvider {
+    inner: Arc<Provider>,
+    /// What to append to the error of a rejected login.
+    pub(super) login_note: Arc<Mutex<String>>,
+}
 
 struct Provider {
     call: Box<dyn Fn() -> BoxFuture<'static, Result<Credentials, String>> + Send + Sync>,
@@ -96,20 +100,26 @@ impl CredentialsProvider {
         W: Future<Output = Result<Credentials, E>> + Send + 'static,
         E: fmt::Display,
     {
-        Self(Arc::new(Provider {
+        let inner = Arc::new(Provider {
             call: Box::new(move || {
                 let future = provider();
                 Box::pin(async move { future.await.map_err(|error| error.to_string()) })
             }),
             users: Mutex::default(),
             next_user_check: tokio::sync::Mutex::default(),
-        }))
+        });
+        Self { inner, login_note: Arc::default() }
+    }
+
+    /// Adds what `provider` knows about its credentials to the `reason` for which a server has rejected them.
+    pub(crate) fn explain_rejection(provider: Option<&Self>, reason: String) -> String {
+        reason + &provider.map(|provider| provider.login_note.lock().clone()).unwrap_or_default()
     }
 
     /// Whether the provider now names a user other than `denied`. A secrets manager revokes the permissions of a user
     /// that it has replaced, but leaves its sessions open.
     pub(crate) async fn has_replaced(&self, denied: Option<&str>) -> bool {
-        let mut next_check = self.0.next_user_check.lock().await;
+        let mut next_check = self.inner.next_user_check.lock().await;
         if *next_check <= Moment::now() {
             *next_check = Moment::now() + USER_CHECK_INTERVAL;
             // After a failure, the last known user stands. Requests that have waited for it do not call again.
@@ -117,12 +127,12 @@ impl CredentialsProvider {
             self.keep_last_users(1);
             *next_check = Moment::now() + USER_CHECK_INTERVAL;
         }
-        let users = self.0.users.lock();
+        let users = self.inner.users.lock();
         users.back().is_some_and(Option::is_some) && users.iter().all(|user| user.as_deref() != denied)
     }
 
     fn keep_last_users(&self, count: usize) {
-        let mut users = self.0.users.lock();
+        let mut users = self.inner.users.lock();
         let surplus = users.len().saturating_sub(count);
         users.drain(..surplus);
     }
@@ -132,13 +142,13 @@ impl CredentialsProvider {
         let mut future = None;
         // An uncaught panic would kill the connecting task without reporting why.
         let result = poll_fn(|cx| {
-            let poll = || future.get_or_insert_with(|| (self.0.call)()).as_mut().poll(cx);
+            let poll = || future.get_or_insert_with(|| (self.inner.call)()).as_mut().poll(cx);
             catch_unwind(AssertUnwindSafe(poll))
                 .map_or_else(|panic| Poll::Ready(Err(panic)), |poll| poll.map(Ok))
         });
         match timeout(PROVIDER_TIMEOUT, result).await {
             Ok(Ok(Ok(credentials))) => {
-                self.0.users.lock().push_back(credentials.user.clone());
+                self.inner.users.lock().push_back(credentials.user.clone());
                 self.keep_last_users(MAX_RECENT_USERS);
                 Ok(credentials)
             }
@@ -151,7 +161,7 @@ impl CredentialsProvider {
 
 impl fmt::Debug for CredentialsProvider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Giver")
+        f.write_str("CredentialsProvider")
     }
 }
 
@@ -171,7 +181,7 @@ mod tests {
         assert!(provider.has_replaced(Some("revoked")).await);
         let first = provider.fetch().await.unwrap();
         provider.fetch().await.unwrap();
-        *provider.0.next_user_check.lock().await = Moment::NEVER;
+        *provider.inner.next_user_check.lock().await = Moment::NEVER;
         assert!(!provider.has_replaced(first.user.as_deref()).await);
     }
 

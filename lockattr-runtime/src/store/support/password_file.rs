@@ -25,14 +25,20 @@ pub(crate) fn provider(value: &str) -> Result<CredentialsProvider, String> {
         .ok_or_else(|| format!("`{PARAMETER}=` must be a percent-encoded path"))?
         .into();
     let last = Arc::new(Mutex::new(None));
-    Ok(CredentialsProvider::new(move || {
+    let login_note = Arc::<Mutex<String>>::default();
+    let note = Arc::clone(&login_note);
+    let mut provider = CredentialsProvider::new(move || {
+        let note = Arc::clone(&note);
         let path = Arc::clone(&path);
         let last = Arc::clone(&last);
         async move {
             // A mounted volume can hang, and this thread also renews the leases.
             let read = blocking::spawn(move || read(&path)).await.unwrap_or_else(|error| Err(error.to_string()));
             match (read, &mut *last.lock()) {
-                (Ok(credentials), last) => Ok(Credentials::clone(last.insert(credentials))),
+                (Ok(credentials), last) => {
+*note.lock() = describe(&credentials);
+Ok(Credentials::clone(last.insert(credentials)))
+}
                 // The file may be in the middle of being rewritten.
                 (Err(why), Some(last)) => {
                     tracing::warn!(
@@ -44,7 +50,19 @@ pub(crate) fn provider(value: &str) -> Result<CredentialsProvider, String> {
                 (Err(why), None) => Err(format!("cannot use the file that `{PARAMETER}` names: {why}")),
             }
         }
-    }))
+    });
+    provider.login_note = login_note;
+    Ok(provider)
+}
+
+/// Names the file, and the usual mistakes in it.
+fn describe(credentials: &Credentials) -> String {
+    let (user, password) = credentials.user_and_password();
+    format!(
+        "; the password is from the file that `{PARAMETER}` names{}{}",
+        if user.is_some() { ", whose two lines were read as a username and a password" } else { "" },
+        if password.ends_with(char::is_whitespace) { ", and it ends in a space" } else { "" }
+    )
 }
 
 fn read(path: &Path) -> Result<Credentials, String> {

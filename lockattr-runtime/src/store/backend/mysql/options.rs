@@ -6,6 +6,7 @@ use std::future::Future;
 use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlPool};
 
 use super::{MySqlStore, queries, url};
+use crate::store::support::url::warn_about_second_query;
 use crate::error::LockError;
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::sql::{ParsedUrl, SettingsSource, SqlOptions, SqlStore};
@@ -131,6 +132,7 @@ impl MySqlOptions {
             .0
             .migrate_if_requested_and_check(migrate, &store.0.pool.connector.comma_separated_addresses())
             .await?;
+        warn_about_second_query(url);
         Ok(store)
     }
 

@@ -6,6 +6,7 @@ use std::future::Future;
 use sqlx::postgres::{PgConnectOptions, PgPool, Postgres};
 
 use super::{PostgresState, PostgresStore, queries, url};
+use crate::store::support::url::warn_about_second_query;
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::sql::{
@@ -173,6 +174,7 @@ impl PostgresOptions {
             checked.map_err(|source| LockError::store_error(&location, Step::Connect, "postgres", source))?;
         }
         store.0.migrate_if_requested_and_check(migrate, &location).await?;
+        warn_about_second_query(url);
         Ok(store)
     }
 

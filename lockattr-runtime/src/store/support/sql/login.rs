@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use sqlx::error::DatabaseError;
 use sqlx::{ConnectOptions as _, Database, Pool};
 use tokio::time::timeout;
 
@@ -245,6 +246,10 @@ impl<DB: SqlDriver> Connector<DB> {
                         }
                         Some(Reread::Unchanged(note)) => reason = format!("{reason}; {note}"),
                         None => {}
+                    }
+                    // The class of SQLSTATE codes for an invalid authorization.
+                    if error.as_database_error().and_then(DatabaseError::code).is_some_and(|code| code.starts_with("28")) {
+                        reason = CredentialsProvider::explain_rejection(self.credentials_provider.as_ref(), reason);
                     }
                     is_rejected |= is_permanent;
                     has_tls_failed |= is_tls_failure(&error);

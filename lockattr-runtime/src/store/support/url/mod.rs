@@ -12,6 +12,7 @@ pub(crate) mod split;
 
 pub(crate) use self::client_parameters::strip_and_warn_about_parameters;
 pub(crate) use self::hosts::ClusterUrl;
+use crate::store::adapter::cells::OPERATOR_LOG_TARGET;
 
 /// Returns the URL without the parameters whose names begin with `lockattr`, and those parameters.
 ///
@@ -106,6 +107,24 @@ pub(crate) fn warn_about_ignored_parameters<'a>(query: &str, names: impl Iterato
     let parameters = names.filter(|name| !split::may_be_password(query, name)).collect::<Vec<_>>().join(", ");
     if !parameters.is_empty() {
         tracing::warn!(parameters, "ignoring URL parameters that have no effect on locks");
+    }
+}
+
+/// Warns if a script has appended `?name=value` to a URL that already had a query. It is no error, because that would
+/// stop programs that run today.
+pub(crate) fn warn_about_second_query(url: &str) {
+    let (_, query) = split::at_query(url);
+    let hides_parameter = |(name, value): &(&str, &str)| {
+        !lowercase_name_without_separators(name).ends_with("password")
+            && ["?lockattr_", "?sslmode=", "?ssl-mode="].iter().any(|hidden| value.contains(hidden))
+    };
+    if let Some((name, _)) = split::parameters_with_values(query).find(hides_parameter) {
+        tracing::warn!(
+            target: OPERATOR_LOG_TARGET,
+            "the value of {} contains a second `?`, so the setting after it is ignored; use `&` instead, and if that \
+             selects other locks, stop all processes first",
+            split::describe_parameter(query, name)
+        );
     }
 }
 

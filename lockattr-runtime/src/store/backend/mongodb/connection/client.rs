@@ -99,6 +99,11 @@ impl ClientCache {
         }
     }
 
+    pub(super) fn rejected_login_error(&self) -> StoreError {
+        let reason = AuthFailure::Rejected.to_string();
+        StoreError::refused(CredentialsProvider::explain_rejection(self.provider.as_ref(), reason)).not_retryable()
+    }
+
     pub(crate) fn hosts(&self) -> Vec<String> {
         self.settings.hosts.iter().map(ToString::to_string).collect()
     }

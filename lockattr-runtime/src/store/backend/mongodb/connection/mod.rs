@@ -174,6 +174,7 @@ impl Connection {
             Some(why) if self.clients.try_replace_client_after_auth_failure(&cached, why, sent).await? => {
                 with_timeout(work(self.collection().await?)).await
             }
+            Some(error::AuthFailure::Rejected) => Err(self.clients.rejected_login_error()),
             _ => response,
         }
     }

@@ -20,10 +20,10 @@ const SENTINEL_URL_EXAMPLE: &str = "`redis+sentinel://user:password@host1:26379,
 const CLUSTER_URL_EXAMPLE: &str = "`redis+cluster://user:password@host1:6379,host2:6379`";
 
 /// A query parameter is ignored if its name contains one of these. They cover other Redis clients' settings for
-/// timeouts, pools, retries and encodings.
-const IGNORED_PARAMETER_SUBSTRINGS: [&str; 10] = [
+/// timeouts, pools, retries, encodings and IP versions.
+const IGNORED_PARAMETER_SUBSTRINGS: [&str; 11] = [
     "timeout", "pool", "conn", "retry", "retries", "keepalive", "healthcheck", "encoding", "decoderesponses",
-    "clientname",
+    "clientname", "family",
 ];
 
 /// Whether URLs with this scheme, in lower case, belong to this store.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use redis::{AsyncConnectionConfig, Client, ConnectionInfo, PushInfo, RedisError};
+use redis::{AsyncConnectionConfig, Client, ConnectionInfo, ErrorKind, PushInfo, RedisError};
 use tokio::time::timeout;
 
 use super::connect_error::ConnectError;
@@ -95,7 +95,12 @@ impl Dialer {
             link.user = client.get_connection_info().redis_settings().username().map(str::to_owned);
             Ok::<_, RedisError>((link, server))
         };
-        let opened = opened.await.map_err(|error| ConnectError::from_driver_error(address, error));
+        let opened = opened.await.map_err(|error| {
+            let is_rejected = error.kind() == ErrorKind::AuthenticationFailed || error.code() == Some("WRONGPASS");
+            let provider = self.credentials_provider.as_ref().filter(|_| is_rejected);
+            let error = ConnectError::from_driver_error(address, error);
+            ConnectError { reason: CredentialsProvider::explain_rejection(provider, error.reason), ..error }
+        });
         self.discovery.validate_new_connection(address, opened).await
     }
 
