@@ -71,11 +71,21 @@ pub(super) fn check_table_sql(table: &TableName) -> String {
 }
 
 pub(super) fn text_literal(value: &str) -> String {
-    // If the value has only bytes that cannot end a string literal, write it as a plain literal. The server plans that
-    // much faster than the hex conversion below.
-    if value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"\x01:._-/{}".contains(&byte)) {
-        return format!("E'{}'::text", value.replace('\x01', "\\x01"));
-    }
+    if is_plain(value) { format!("E'{}'::text", value.replace('\x01', "\\x01")) } else { hex_literal(value) }
+}
+
+/// Literals that all have the same form. Each mix of forms would be another entry in `pg_stat_statements`.
+pub(super) fn text_literals<'a>(values: &'a [&str]) -> impl Iterator<Item = String> + 'a {
+    let literal = if values.iter().all(|value| is_plain(value)) { text_literal } else { hex_literal };
+    values.iter().map(move |value| literal(value))
+}
+
+/// Whether no byte of `value` can end a string literal. The server plans those much faster than a conversion from hex.
+fn is_plain(value: &str) -> bool {
+    value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"\x01:._-/{}".contains(&byte))
+}
+
+fn hex_literal(value: &str) -> String {
     format!("convert_from(decode('{}', 'hex'), 'UTF8')", hex_encode(value.as_bytes()))
 }
 

@@ -1,7 +1,7 @@
 //! Applies a group's [`Edit`] in one statement. If it has waited for the row, the server evaluates it again on the
 //! newest version.
 
-use crate::store::backend::postgres::queries::{notify_clause, text_literal, uuid_literal};
+use crate::store::backend::postgres::queries::{notify_clause, text_literal, text_literals, uuid_literal};
 use crate::store::rules::group::edit::{Edit, Joiner, MAX_FORMER_BYTES};
 use crate::store::rules::record_data::MAX_TOKEN;
 use crate::store::support::sql::{TableName, to_unix_micros};
@@ -58,5 +58,5 @@ pub(super) fn edit_group_sql(table: &TableName, key: &str, edit: &Edit<'_>, noti
 }
 
 fn text_array(lines: &[&str]) -> String {
-    format!("array[{}]::text[]", lines.iter().map(|line| text_literal(line)).collect::<Vec<_>>().join(", "))
+    format!("array[{}]::text[]", text_literals(lines).collect::<Vec<_>>().join(", "))
 }

@@ -314,7 +314,7 @@ fn begin_sql_for_current_priority() -> String {
 /// time.
 fn select_by_keys_sql(table: &TableName, keys: &[&str]) -> String {
     let rows: Vec<_> =
-        keys.iter().enumerate().map(|(n, key)| format!("({n}, {})", text_literal(key))).collect();
+        queries::text_literals(keys).enumerate().map(|(n, key)| format!("({n}, {key})")).collect();
     format!(
         "select {COLUMNS}, l.xmin::text as version from (values {}) a (n, asked) \
          left join {} l on l.lock_key = a.asked order by a.n",
