@@ -14,6 +14,7 @@ pub(super) const REQUIRED_PRIVILEGES: &str = "`find`, `insert`, `update` and `re
 
 const DUPLICATE_KEY: i32 = 11000;
 const WRITE_CONFLICT: i32 = 112;
+const INGRESS_RATE_LIMIT_EXCEEDED: i32 = 462;
 const UNAUTHORIZED: i32 = 13;
 const NAMESPACE_NOT_FOUND: i32 = 26;
 /// Atlas forbids some commands on its shared tiers with this code.
@@ -226,6 +227,9 @@ fn server_error(code: i32, code_name: &str) -> StoreError {
             ))
             .not_retryable()
         }
+        // The outcome is unknown, because the driver may have sent this request once before.
+        INGRESS_RATE_LIMIT_EXCEEDED => StoreError::unknown("the MongoDB server is limiting the rate of requests")
+            .with_retry_after(std::time::Duration::from_millis(100)),
         DUPLICATE_KEY | WRITE_CONFLICT => StoreError::refused(
             "every attempt hit a write conflict; if this persists, remove any collation or unique index \
              from the MongoDB collection",
@@ -386,5 +390,11 @@ mod tests {
             assert_eq!(auth_failure(&error_for(refusal)), Some(AuthFailure::Rejected), "{refusal}");
         }
         assert!(is_caused_by_election(&error_for("I/O error: connection refused")));
+    }
+
+    #[test]
+    fn the_rate_limiter_is_throttling() {
+        let error = server_error(462, "IngressRequestRateLimitExceeded");
+        assert!(error.is_retryable() && error.retry_after().is_some(), "{error:?}");
     }
 }
