@@ -48,6 +48,7 @@ trait Contender: Clone + Send + Sync + 'static {
     fn share(
         &self,
         _job: &Job,
+        _task: u64,
         _limit: Duration,
     ) -> impl Future<Output = Result<Option<Self::Held>, Failure>> + Send {
         async { Err("it has no shared locks".into()) }

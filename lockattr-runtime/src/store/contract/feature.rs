@@ -43,8 +43,8 @@ pub enum Feature {
     /// The waitlist is used only for keys that are heavily contended. Not part of the public API.
     #[doc(hidden)]
     OnDemandWaitlist,
-    /// A process's calls for permits on one key are combined into one write, so they should attempt together. Not part
-    /// of the public API.
+    /// A process's calls for permits on one key are combined into one write, and are much faster if they attempt
+    /// together. Not part of the public API.
     #[doc(hidden)]
     CombinedPermits,
     /// Each page of [`Store::list`] may read all keys. Not part of the public API.

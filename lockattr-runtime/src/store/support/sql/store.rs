@@ -15,7 +15,7 @@ use crate::error::{LockError, Step};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
 };
-use crate::store::adapter::cas::{CasBackend, CasResult, Edits, Snapshot, Turns};
+use crate::store::adapter::cas::{CasBackend, CasResult, Snapshot, Turns};
 use crate::store::adapter::collector::Collector;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
@@ -195,10 +195,7 @@ impl<D: Dialect> Store for SqlStore<D> {
     }
 
     fn supports(&self, feature: Feature) -> bool {
-        match feature {
-            Feature::CombinedPermits => D::edits(self) != Edits::Always,
-            _ => D::supports(self, feature),
-        }
+        D::supports(self, feature)
     }
 
     fn offsets_windows(&self) -> bool {
