@@ -73,7 +73,7 @@ pub(crate) fn run() -> ExitCode {
     let (sender, orders) = mpsc::channel();
     let read_orders = move || stdin().lock().lines().map_while(Result::ok).try_for_each(|order| sender.send(order));
     if let Err(error) = thread::Builder::new().spawn(read_orders) {
-        crate::exit::print_stderr(&format!("lockattr: the watchdog cannot start a thread: {error}"));
+        crate::exit::print_stderr(&format!("the watchdog cannot start a thread: {error}"));
         return ExitCode::FAILURE;
     }
     let Ok(marker_env_var) = orders.recv() else { return ExitCode::SUCCESS };

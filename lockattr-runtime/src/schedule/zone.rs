@@ -2,14 +2,13 @@
 
 use std::fs::File;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 use super::InvalidSchedule;
-use crate::rt::fork::ProcessLocal;
-use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
 /// The IANA names of UTC. Each may also start with `Etc/`.
@@ -89,13 +88,10 @@ fn find_zone(name: &str) -> Option<TimeZone> {
 
 /// jiff searches for its database only once, which may have been while no file could be opened.
 fn find_zone_again(name: &str) -> Option<TimeZone> {
-    static LAST_SEARCH: ProcessLocal<Mutex<(Moment, Option<TimeZoneDatabase>)>> = ProcessLocal::new();
-    let (repeat_at, database) = &mut *LAST_SEARCH.get().lock();
-    if *repeat_at <= Moment::now() && database.as_ref().is_none_or(|database| database.get(name).is_err()) {
-        *repeat_at = Moment::now() + SEARCH_INTERVAL;
-        *database = Some(TimeZoneDatabase::from_env());
-    }
-    database.as_ref()?.get(name).ok()
+    static LAST_SEARCH: Mutex<Option<(Moment, TimeZoneDatabase)>> = Mutex::new(None);
+    let mut last = LAST_SEARCH.lock().unwrap_or_else(PoisonError::into_inner);
+    last.take_if(|(at, database)| *at + SEARCH_INTERVAL <= Moment::now() && database.get(name).is_err());
+    last.get_or_insert_with(|| (Moment::now(), TimeZoneDatabase::from_env())).1.get(name).ok()
 }
 
 /// The zone for a value of `TZ` or `CRON_TZ`: a name, which may follow a colon, or a POSIX rule.
