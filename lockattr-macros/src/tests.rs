@@ -140,7 +140,7 @@ proptest! {
 
     #[test]
     fn parsing_a_template_never_panics(template in "[a-c{}:.0-9%é\\[\\]?$*#<>^ \n]{0,24}") {
-        crate::key::Template::parse_and_collect_errors(&template);
+        crate::key::Template::parse_and_collect_errors(&template, crate::key::Purpose::Key);
     }
 }
 

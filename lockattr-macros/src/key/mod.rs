@@ -13,6 +13,13 @@ pub(crate) struct Template {
     pub(crate) placeholders: Vec<Placeholder>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Key,
+    /// Only people read a label, so it may be ambiguous, and differ between builds.
+    Label,
+}
+
 /// A placeholder such as `{order.items.0:x}`: a root (`order`), a path of fields, and a format spec (`x`).
 pub(crate) struct Placeholder {
     pub(crate) root: PlaceholderRoot,
@@ -36,19 +43,23 @@ pub(crate) enum PlaceholderField {
 
 impl Template {
     /// Parses a template and returns all of its errors. The valid placeholders are returned even if there are errors.
-    pub(crate) fn parse_and_collect_errors(text: &str) -> (Self, Vec<String>) {
+    pub(crate) fn parse_and_collect_errors(text: &str, purpose: Purpose) -> (Self, Vec<String>) {
+        let noun = if purpose == Purpose::Key { "key" } else { "label" };
         let mut errors = Vec::new();
         if text.is_empty() {
-            errors.push("the key is empty; use a name such as `\"account:{id}\"`".to_owned());
+            errors.push(format!("the {noun} is empty; use a name such as `\"account:{{id}}\"`"));
         }
         if let Some(control) = text.chars().find(|c| c.is_control()) {
-            errors.push(format!("the key contains the control character {control:?}; remove it"));
+            errors.push(format!("the {noun} contains the control character {control:?}; remove it"));
         }
         let (texts, inside) = split_literals_and_placeholders(text, &mut errors);
         let placeholders: Vec<_> = inside
             .iter()
-            .filter_map(|inside| Placeholder::parse(inside).map_err(|message| errors.push(message)).ok())
+            .filter_map(|inside| Placeholder::parse(inside, purpose).map_err(|message| errors.push(message)).ok())
             .collect();
+        if purpose == Purpose::Label {
+            return (Self { texts, placeholders }, errors);
+        }
         for (i, between) in texts.iter().enumerate().skip(1).take(inside.len().saturating_sub(1)) {
             let (left, right) = (&inside[i - 1], &inside[i]);
             if between.is_empty() {
@@ -119,7 +130,7 @@ fn split_literals_and_placeholders(text: &str, errors: &mut Vec<String>) -> (Vec
 }
 
 impl Placeholder {
-    fn parse(inside: &str) -> Result<Self, String> {
+    fn parse(inside: &str, purpose: Purpose) -> Result<Self, String> {
         let (path, spec) = inside.split_once(':').unwrap_or((inside, ""));
         let bare = path.trim();
         if bare.is_empty() {
@@ -148,7 +159,7 @@ impl Placeholder {
                  format!(\"..\", ..)`"
             ));
         };
-        check_format_spec(inside, spec)?;
+        check_format_spec(inside, spec, purpose)?;
         Ok(Self { root, fields, spec: spec.to_owned() })
     }
 }
@@ -188,10 +199,10 @@ fn is_identifier(text: &str) -> bool {
 
 /// Checks a format spec by the rules of `std::fmt`, without those forms that would make the key depend on
 /// another argument or on the build.
-fn check_format_spec(inside: &str, spec: &str) -> Result<(), String> {
+fn check_format_spec(inside: &str, spec: &str, purpose: Purpose) -> Result<(), String> {
     if spec.contains('$') || spec.contains(".*") {
         return Err(format!(
-            "dynamic width or precision in `{{{inside}}}` is not supported in a key; use a literal number, or an \
+            "dynamic width or precision in `{{{inside}}}` is not supported; use a literal number, or an \
              expression"
         ));
     }
@@ -221,6 +232,7 @@ fn check_format_spec(inside: &str, spec: &str) -> Result<(), String> {
     }
     match rest {
         "" | "x" | "X" | "o" | "b" | "e" | "E" => Ok(()),
+        "?" | "x?" | "X?" | "p" if purpose == Purpose::Label => Ok(()),
         "?" | "x?" | "X?" => Err(format!(
             "`{{{inside}}}` uses `Debug`, whose output may change between builds and break mutual exclusion; use \
              `Display`, or an expression with stable output"

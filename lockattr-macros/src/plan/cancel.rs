@@ -29,12 +29,19 @@ pub(super) fn parse(
             "with `release = unit`, the lock ends with the unit; set `on_cancel` on the function that commits instead"
         }
         "finish" => {
+            // A trait decides the arguments of its methods.
+            let remedy = if matches!(item.kind, FnKind::BoxedFuture { .. }) {
+                "move the lock to a function with owned arguments, or use"
+            } else {
+                "use owned arguments such as `String` or `self: Arc<Self>`, or"
+            };
             for input in item.sig.inputs.iter().filter(|input| is_borrowed(input)) {
                 errors.push_spanned(
                     input,
-                    "`on_cancel = finish` lets the body outlive its caller, so it cannot borrow; use owned \
-                     arguments such as `String` or `self: Arc<Self>`, or `on_cancel = expire`, which keeps the key \
-                     busy for up to `expires` after a dropped call",
+                    format!(
+                        "`on_cancel = finish` lets the body outlive its caller, so it cannot borrow; {remedy} \
+                         `on_cancel = expire`, which keeps the key busy for up to `expires` after a dropped call"
+                    ),
                 );
             }
             return true;

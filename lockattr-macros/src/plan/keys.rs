@@ -6,7 +6,7 @@ use syn::{Expr, ExprMacro, Index, LitStr};
 
 use crate::attr::{Arg, Args, Value};
 use crate::diag::Errors;
-use crate::key::{PlaceholderField, PlaceholderRoot, Template};
+use crate::key::{PlaceholderField, PlaceholderRoot, Purpose, Template};
 use crate::names::ArgumentScope;
 use crate::value;
 
@@ -127,7 +127,7 @@ fn source_text(expr: &Expr) -> String {
 
 fn parse_template_key(literal: &LitStr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<KeySource> {
     let mut used = Vec::new();
-    let rendered = resolve_template(literal, errors, |root, errors| {
+    let rendered = resolve_template(literal, Purpose::Key, errors, |root, errors| {
         let (name, ident) = names.resolve_placeholder_root(root, literal, errors)?;
         used.push(name);
         Some(ident)
@@ -135,27 +135,15 @@ fn parse_template_key(literal: &LitStr, names: &ArgumentScope<'_>, errors: &mut 
     Some(KeySource::Template { literal: literal.clone(), rendered, names: used })
 }
 
-/// The value of `label`. A template becomes `format_args!`, because a label's values are not encoded.
-pub(super) fn parse_label(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Option<Expr> {
-    let Some(literal) = value::string_literal(expr) else { return Some(expr.clone()) };
-    let KeySource::Template { rendered, .. } = parse_template_key(literal, names, errors)? else {
-        return None;
-    };
-    let (specs, values): (Vec<_>, Vec<_>) = rendered.values.into_iter().unzip();
-    let placeholders = specs.iter().map(|spec| format!("{{:{spec}}}")).chain([String::new()]);
-    let escaped = rendered.texts.iter().map(|text| text.replace('{', "{{").replace('}', "}}"));
-    let format: String = escaped.zip(placeholders).flat_map(<[String; 2]>::from).collect();
-    Some(Expr::Verbatim(quote!(::core::format_args!(#format #(, #values)*))))
-}
-
 /// Parses a template into a `ResolvedTemplate`. `resolve` maps the root of each placeholder, such as `user` in
 /// `{user.id}`, to the variable that it refers to.
-fn resolve_template(
+pub(super) fn resolve_template(
     literal: &LitStr,
+    purpose: Purpose,
     errors: &mut Errors,
     mut resolve: impl FnMut(&PlaceholderRoot, &mut Errors) -> Option<Ident>,
 ) -> Option<ResolvedTemplate> {
-    let (template, messages) = Template::parse_and_collect_errors(&literal.value());
+    let (template, messages) = Template::parse_and_collect_errors(&literal.value(), purpose);
     for message in &messages {
         errors.push_spanned(literal, message);
     }
@@ -185,7 +173,7 @@ pub(crate) fn resolve_template_from_local_variables(
     literal: &LitStr,
     errors: &mut Errors,
 ) -> Option<ResolvedTemplate> {
-    resolve_template(literal, errors, |root, errors| match root {
+    resolve_template(literal, Purpose::Key, errors, |root, errors| match root {
         PlaceholderRoot::SelfValue => Some(Ident::new("self", literal.span())),
         PlaceholderRoot::Name(name) => Some(crate::names::ident_or_raw_ident(name, literal.span())),
         PlaceholderRoot::Position(position) => {

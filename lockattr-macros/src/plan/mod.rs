@@ -16,6 +16,7 @@ use crate::value::{self, OptionValue};
 
 mod cancel;
 mod keys;
+mod label;
 mod release;
 mod settings;
 pub(crate) use keys::{KeySource, ResolvedTemplate, resolve_template_from_local_variables};
@@ -85,7 +86,7 @@ impl Plan {
         let keys = keys::parse_keys(args, &names, errors);
         let mut settings = settings::parse_setter_calls(args, &keys, errors);
         if let Some(label) =
-            arg_expr(args.label.as_ref()).and_then(|expr| keys::parse_label(expr, &names, errors))
+            arg_expr(args.label.as_ref()).and_then(|expr| label::parse(expr, &names, errors))
         {
             settings.push(OptionSetterCall { name: "label", value: Some(OptionValue::Expr(label.into())) });
         }

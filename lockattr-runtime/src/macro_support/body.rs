@@ -190,11 +190,15 @@ impl<F: Future> Future for Body<'_, F> {
 }
 
 /// Like [`body`], for `on_cancel = finish`. Returns the guard with the body's result, of which it has told `report`.
-pub fn finish<F: Future + Send + 'static>(
+// The compiler quotes the line of a bound that is not met, and offers no other way to add advice.
+pub fn finish<F>(
     guard: Guard,
     body: F,
     report: fn(&Guard, &Result<F::Output, LockError>),
-) -> impl Future<Output = (Guard, Result<F::Output, LockError>)> {
+) -> impl Future<Output = (Guard, Result<F::Output, LockError>)>
+where
+    F: Future + Send + 'static, // `on_cancel = expire` needs neither `Send` nor `'static`.
+{
     guard.finish(body, report)
 }
 

@@ -3,6 +3,7 @@
 //! Invariant: an option that was not given has the locker's default, or else that of [`LockOptions`].
 
 use std::fmt::Display;
+use std::num::NonZero;
 use std::time::Duration;
 
 use crate::error::{LockError, Locked};
@@ -178,6 +179,18 @@ macro_rules! permits {
         impl LockPermits for &$given {
             fn lock_permits(&self) -> u32 {
                 (**self).lock_permits()
+            }
+        }
+
+        impl LockPermits for NonZero<$given> {
+            fn lock_permits(&self) -> u32 {
+                self.get().lock_permits()
+            }
+        }
+
+        impl LockPermits for &NonZero<$given> {
+            fn lock_permits(&self) -> u32 {
+                self.get().lock_permits()
             }
         }
     )*};
