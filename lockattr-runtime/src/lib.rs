@@ -23,6 +23,8 @@ mod schedule;
 pub mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
+#[cfg(feature = "cron")]
+mod ticks;
 mod time;
 
 pub use error::{LockError, Locked, LossCause, Step, UsedWindow};
@@ -43,6 +45,8 @@ pub use pin::PinTransaction;
 pub use registry::{install, installed};
 #[cfg(feature = "cron")]
 pub use schedule::{InvalidSchedule, Schedule};
+#[cfg(feature = "cron")]
+pub use ticks::Ticks;
 #[cfg(feature = "testing")]
 pub use testing::sim::SimMachine;
 pub use time::Moment;

@@ -267,10 +267,9 @@ fn the_guides_match_their_tested_code() {
     assert_page_contains_source("docs/guides/web-services.md", "tests/it/graceful_shutdown/guide.rs");
 }
 
-/// `ci/full.sh` compiles the example.
 #[test]
-fn the_scheduler_recipe_matches_the_example() {
-    assert_page_contains_source("docs/guides/scheduled-jobs.md", "examples/tokio-cron-scheduler/src/main.rs");
+fn the_jobs_guide_matches_its_example() {
+    assert_page_contains_source("docs/guides/scheduled-jobs.md", "examples/nightly.rs");
 }
 
 /// The README's figures are copied from `docs/measurements`.

@@ -41,7 +41,7 @@ fn every_example_is_run_here() {
     assert_eq!(
         found,
         [
-            "axum", "cron", "editing", "fencing", "fencing_sql", "guard", "leader", "leader_flag", "payment",
+            "axum", "cron", "editing", "fencing", "fencing_sql", "guard", "leader", "leader_flag", "nightly", "payment",
             "shards", "transfer"
         ]
     );

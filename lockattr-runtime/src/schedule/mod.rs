@@ -1,5 +1,6 @@
 //! Cron schedules, and the `once_per` window of each scheduled time.
 
+mod calendar;
 mod parse;
 #[cfg(test)]
 mod tests;
@@ -8,18 +9,20 @@ mod zone;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use croner::Cron;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+pub(crate) use self::calendar::{Calendar, Due};
 pub(crate) use self::window::Window;
 use self::zone::ZoneSource;
 
 const MAX_EXPRESSION_BYTES: usize = 1024;
 
-/// The cron schedule of a job, for [`LockBuilder::once_per_schedule`](crate::LockBuilder::once_per_schedule).
+/// The cron schedule of a job, for `once_per` and [`LockBuilder::once_per_schedule`](crate::LockBuilder::once_per_schedule).
+/// Its [`ticks`](Self::ticks) start the job.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
@@ -103,6 +106,12 @@ impl Schedule {
             return Ok(schedule);
         }
         Err(schedule.too_rare_error())
+    }
+
+    /// Returns the first scheduled time after `time`, or `None` if that is beyond the calendar's range.
+    #[must_use]
+    pub fn next_after(&self, time: SystemTime) -> Option<SystemTime> {
+        Some(self.next_run_after(time.try_into().ok()?)?.into())
     }
 
     /// Returns how long a call that starts now may wait before its scheduled time is over.

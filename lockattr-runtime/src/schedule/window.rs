@@ -102,7 +102,7 @@ impl Schedule {
         Some(one?.timestamp().min(other?.timestamp()))
     }
 
-    fn previous_run_before(&self, time: Timestamp) -> Option<Timestamp> {
+    pub(super) fn previous_run_before(&self, time: Timestamp) -> Option<Timestamp> {
         let time = self.to_schedule_time_zone(time)?;
         let [one, other] =
             self.0.crons.each_ref().map(|cron| cron.find_previous_occurrence(&time, false).ok());

@@ -15,6 +15,7 @@ const VALUE_MODULES: [&str; 7] = ["time", "key", "schedule", "options", "lease",
 const LAYERS: &[(&str, &[&str])] = &[
     ("rt", &[]),
     ("journal", &["rt"]),
+    ("ticks", &["rt"]),
     ("store::contract", &["rt"]),
     ("store::rules", &[]),
     ("store::dispatch", &["rt"]),

@@ -1,3 +1,4 @@
+mod calendar;
 mod skew;
 
 use super::window::{MAX_EARLY_START, duration_between};

@@ -1,0 +1,63 @@
+//! Decides from the wall clock alone when a schedule ticks.
+//!
+//! Invariant: a tick comes at or after its scheduled time, and only while a call would still use that time's window.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use super::Schedule;
+use super::window::duration_between;
+
+#[derive(Debug)]
+pub(crate) struct Calendar {
+    schedule: Schedule,
+    /// Only later scheduled times are due.
+    due_after: Timestamp,
+    last_tick: Option<Timestamp>,
+    /// The latest time that the clock has shown.
+    high_water: Timestamp,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Due {
+    /// This scheduled time has come.
+    Now(Timestamp),
+    After(Duration),
+}
+
+impl Calendar {
+    pub(crate) fn new(schedule: Schedule, now: Timestamp) -> Self {
+        Self { schedule, due_after: now, last_tick: None, high_water: now }
+    }
+
+    pub(crate) fn start_earlier(&mut self, allowance: Duration) {
+        self.due_after = self.high_water.checked_sub(allowance).unwrap_or(Timestamp::MIN);
+    }
+
+    pub(crate) fn poll(&mut self, now: Timestamp) -> Due {
+        let next = self.schedule.next_run_after(now);
+        let Some((next, latest)) = next.zip(next.and_then(|next| self.schedule.previous_run_before(next))) else {
+            return Due::After(Duration::MAX);
+        };
+        // After a step back of more than a period, the earlier clock was wrong.
+        if now < self.high_water && duration_between(now, self.high_water) > duration_between(latest, next) {
+            self.last_tick = None;
+            self.high_water = now;
+        }
+        self.high_water = self.high_water.max(now);
+        let is_new = latest > self.due_after && Some(latest) > self.last_tick;
+        self.due_after = now;
+        if is_new && self.is_in_window_of(latest, now) {
+            self.last_tick = Some(latest);
+            return Due::Now(latest);
+        }
+        Due::After(duration_between(now, next))
+    }
+
+    fn is_in_window_of(&self, time: Timestamp, now: Timestamp) -> bool {
+        self.schedule.window_at(now).is_some_and(|window| {
+            window.since_scheduled_time == duration_between(time, now) && !window.max_wait.is_zero()
+        })
+    }
+}
