@@ -46,7 +46,7 @@ impl KubernetesStore {
     /// API server is unreachable, is too old or rejects the credentials.
     pub async fn connect(url: &str) -> Result<Self, LockError> {
         let setup = |reason| LockError::Setup { reason };
-        let url = Url::parse(url).map_err(setup)?;
+        let url = Url::parse(url).and_then(Url::resolve_own_namespace).map_err(setup)?;
         let (config, entries) = url.load_config().map_err(setup)?;
         let connection = Arc::new(Connection::new(config, entries));
         let location = format!(
