@@ -2,13 +2,28 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock, Mutex};
+use std::time::Instant;
 
 use lockattr::store::custom::{Cell, CellStore, Cells, Change};
 use lockattr::store::{Audit, Finding, Level, StoreError};
 
 /// Keeps the bytes of each key in this process.
 #[derive(Clone, Debug, Default)]
-struct Shelf(Arc<Mutex<BTreeMap<String, Vec<u8>>>>);
+struct Shelf(Arc<Mutex<BTreeMap<String, Entry>>>);
+
+#[derive(Debug)]
+struct Entry {
+    bytes: Vec<u8>,
+    /// By the server's clock.
+    written: Instant,
+}
+
+impl Entry {
+    /// The age lets a new process see that a crashed holder's lease has expired.
+    fn to_cell(&self) -> Cell<Vec<u8>> {
+        Cell::new(self.bytes.clone(), self.bytes.clone()).aged(self.written.elapsed())
+    }
+}
 
 impl Cells for Shelf {
     /// No two changes have the same bytes, so the bytes are their own version.
@@ -19,8 +34,8 @@ impl Cells for Shelf {
     }
 
     async fn read(&self, key: &str) -> Result<Cell<Vec<u8>>, StoreError> {
-        let bytes = self.0.lock().unwrap().get(key).cloned().unwrap_or_default();
-        Ok(Cell::new(bytes.clone(), bytes))
+        // A missing key has a version too.
+        Ok(self.0.lock().unwrap().get(key).map_or(Cell::new([], Vec::new()), Entry::to_cell))
     }
 
     async fn replace(
@@ -30,14 +45,14 @@ impl Cells for Shelf {
         change: Change<'_>,
     ) -> Result<Option<Vec<u8>>, StoreError> {
         let mut records = self.0.lock().unwrap();
-        if records.get(key).map_or(&[][..], Vec::as_slice) != seen {
+        if records.get(key).map_or(&[][..], |entry| &entry.bytes) != seen {
             return Ok(None);
         }
         let bytes = change.bytes().to_vec();
         if bytes.is_empty() {
             records.remove(key);
         } else {
-            records.insert(key.to_owned(), bytes.clone());
+            records.insert(key.to_owned(), Entry { bytes: bytes.clone(), written: Instant::now() });
         }
         Ok(Some(bytes))
     }
@@ -52,10 +67,7 @@ impl Cells for Shelf {
         let found = records
             .iter()
             .filter(|(key, _)| key.starts_with(prefix) && after.is_none_or(|after| key.as_str() > after));
-        Ok(found
-            .take(limit)
-            .map(|(key, bytes)| (key.clone(), Cell::new(bytes.clone(), bytes.clone())))
-            .collect())
+        Ok(found.take(limit).map(|(key, entry)| (key.clone(), entry.to_cell())).collect())
     }
 
     async fn audit(&self) -> Result<Audit, StoreError> {
@@ -86,5 +98,6 @@ lockattr::conformance! {
         queue: "waiters poll",
         any_executor: yes,
         processes: "its records are in one process",
+        fresh_clients: yes,
     }
 }

@@ -8,6 +8,9 @@
 //! `1` is the format version. `STAMP` is unique to each write. `AT` is the record's own time at that write, and
 //! monotonic times are on the same clock. All times are in nanoseconds, and `-` means none.
 //!
+//! `OWNER` and `LAST_OWNER` are those of the last two grants, and `TOKEN` is the last one issued. `GRANTED` and `EXPIRES`
+//! bound the hold. `GRANTED_WALL`, `WINDOW_END` and `IDLE_SINCE` are Unix times. Every later release must read format 1.
+//!
 //! Invariant: encoding round-trips, and bytes in any other format are rejected.
 
 use std::sync::Arc;
