@@ -230,6 +230,7 @@ foreground_steps() {
     check "earlier releases" 3600 ci/versions.sh
     check "SeaORM" 1800 workspace examples/sea-orm --target-dir "$target"
     check "actix-web" 1800 workspace examples/actix-web --target-dir "$target"
+    check "Kubernetes operator" 1800 workspace examples/operator --target-dir "$target"
     check "tokio-cron-scheduler" 1800 workspace examples/tokio-cron-scheduler --target-dir "$target"
     check "packages" 1800 packages
     check "CLI, ZooKeeper over TLS" 1800 cli_with_zookeeper_tls --profile zookeeper-tls --run-ignored only

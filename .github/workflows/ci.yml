@@ -37,7 +37,7 @@ jobs:
           - { name: slow, run: 'ci/full.sh "slow cases" "distant stores"' }
           - { name: mounts, run: 'ci/full.sh "container and full disk"', options: --privileged }
           - { name: servers, run: 'ci/full.sh "Kvrocks and rclone" "CLI, ZooKeeper over TLS" "server settings"' }
-          - { name: examples, run: 'ci/full.sh "actix-web" "SeaORM" "tokio-cron-scheduler"' }
+          - { name: examples, run: 'ci/full.sh "actix-web" "Kubernetes operator" "SeaORM" "tokio-cron-scheduler"' }
           - { name: consumers, run: 'ci/full.sh "consumers" "other libraries"' }
           - { name: torture, run: 'ci/full.sh "torture"' }
     runs-on: ubuntu-latest
