@@ -132,7 +132,9 @@ fn parse_duration_with_units(name: &str, text: &str) -> Result<Duration, String>
             "w" | "wk" | "wks" | "week" | "weeks" => 7 * 24 * 60 * 60 * 1000,
             _ => {
                 let example = match name {
-                    "once_per" => "`once_per = \"1d\"`; months need a schedule, such as `\"@monthly\"`".to_owned(),
+                    "once_per" => {
+                        "`once_per = \"1d\"`; months need a schedule, such as `\"@monthly\"`".to_owned()
+                    }
                     "expires" | "wait" => format!("`{name} = \"500ms\"`"),
                     _ => format!("`{name} = \"30m\"`"),
                 };

@@ -45,10 +45,10 @@ pub use pin::PinTransaction;
 pub use registry::{install, installed};
 #[cfg(feature = "cron")]
 pub use schedule::{InvalidSchedule, Schedule};
-#[cfg(feature = "cron")]
-pub use ticks::Ticks;
 #[cfg(feature = "testing")]
 pub use testing::sim::SimMachine;
+#[cfg(feature = "cron")]
+pub use ticks::Ticks;
 pub use time::Moment;
 
 // Re-exports the drivers whose types appear in the API, so that users get matching versions.

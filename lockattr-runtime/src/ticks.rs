@@ -62,7 +62,7 @@ impl Ticks {
     pub async fn tick(&mut self) -> SystemTime {
         loop {
             match self.0.poll(Timestamp::now()) {
-                Due::Now(time) => return time.into(),
+                Due::Now(time) => return time.try_into().unwrap_or_else(|_| SystemTime::now()),
                 Due::After(delay) => sleep(delay.min(MAX_SLEEP)).await,
             }
         }
@@ -73,7 +73,9 @@ async fn sleep(delay: Duration) {
     match Keeper::get_or_start() {
         Ok(keeper) => keeper.sleep_until(Moment::now() + delay).await,
         // The process is at its limit of threads, which may pass.
-        Err(_) if tokio::runtime::Handle::try_current().is_ok() => tokio::time::sleep(THREAD_RETRY_INTERVAL).await,
+        Err(_) if tokio::runtime::Handle::try_current().is_ok() => {
+            tokio::time::sleep(THREAD_RETRY_INTERVAL).await
+        }
         Err(_) => std::thread::sleep(THREAD_RETRY_INTERVAL),
     }
 }

@@ -20,6 +20,8 @@ mod forked;
 mod graceful_shutdown;
 mod key_encoding;
 mod layers;
+#[cfg(all(target_os = "linux", feature = "cron", feature = "redis"))]
+mod limits;
 #[cfg(feature = "testing")]
 mod long_lived;
 #[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "redis", feature = "testing"))]

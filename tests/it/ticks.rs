@@ -6,7 +6,9 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::Stdio;
-use std::task::{Context, Waker};
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::Thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lockattr::{Locker, Schedule, distributed_lock};
@@ -106,6 +108,23 @@ async fn each_time_has_one_success_through_a_kill_and_a_rolling_restart() {
     assert_eq!(cut, first + 2 * PERIOD);
 }
 
+fn block_on<F: Future>(future: F) -> F::Output {
+    struct Unpark(Thread);
+    impl Wake for Unpark {
+        fn wake(self: Arc<Self>) {
+            self.0.unpark();
+        }
+    }
+    let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+    let mut future = pin!(future);
+    loop {
+        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(output) => return output,
+            Poll::Pending => std::thread::park(),
+        }
+    }
+}
+
 #[test]
 fn a_tick_needs_no_runtime_and_survives_a_dropped_future() {
     let schedule = Schedule::with_time_zone("*/2 * * * * *", "UTC").unwrap();
@@ -113,14 +132,14 @@ fn a_tick_needs_no_runtime_and_survives_a_dropped_future() {
     let mut last = None;
     let mut seen = 0;
     while seen < 2 {
-        if let std::task::Poll::Ready(time) = pin!(ticks.tick()).poll(&mut Context::from_waker(Waker::noop())) {
+        if let Poll::Ready(time) = pin!(ticks.tick()).poll(&mut Context::from_waker(Waker::noop())) {
             assert!(last.is_none_or(|last| schedule.next_after(last) == Some(time)));
             last = Some(time);
             seen += 1;
         }
         std::thread::sleep(Duration::from_millis(10));
     }
-    assert!(Some(futures::executor::block_on(ticks.tick())) > last);
+    assert!(Some(block_on(ticks.tick())) > last);
 }
 
 #[test]

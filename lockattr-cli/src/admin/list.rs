@@ -13,7 +13,6 @@ use crate::exit::{CommandOutput, Failure};
 use crate::format::{format_exact_duration, record_json};
 use crate::store::{describe_store, open_existing};
 
-
 pub(crate) async fn list(
     store: &StoreArguments,
     prefix: &str,

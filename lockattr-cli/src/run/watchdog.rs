@@ -71,7 +71,8 @@ pub(crate) fn run() -> ExitCode {
     // Rename the process, whose name defaults to the executable's. Only Linux has this file.
     let _ = fs::write("/proc/self/comm", WATCHDOG_NAME);
     let (sender, orders) = mpsc::channel();
-    let read_orders = move || stdin().lock().lines().map_while(Result::ok).try_for_each(|order| sender.send(order));
+    let read_orders =
+        move || stdin().lock().lines().map_while(Result::ok).try_for_each(|order| sender.send(order));
     if let Err(error) = thread::Builder::new().spawn(read_orders) {
         crate::exit::print_stderr(&format!("the watchdog cannot start a thread: {error}"));
         return ExitCode::FAILURE;

@@ -55,7 +55,9 @@ impl Template {
         let (texts, inside) = split_literals_and_placeholders(text, &mut errors);
         let placeholders: Vec<_> = inside
             .iter()
-            .filter_map(|inside| Placeholder::parse(inside, purpose).map_err(|message| errors.push(message)).ok())
+            .filter_map(|inside| {
+                Placeholder::parse(inside, purpose).map_err(|message| errors.push(message)).ok()
+            })
             .collect();
         if purpose == Purpose::Label {
             return (Self { texts, placeholders }, errors);

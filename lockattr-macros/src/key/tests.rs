@@ -1,7 +1,7 @@
 use super::*;
 
 fn parse_valid(template: &str) -> Template {
-    let (parsed, wrong) = Template::parse_and_collect_errors(template, crate::key::Purpose::Key);
+    let (parsed, wrong) = Template::parse_and_collect_errors(template, Purpose::Key);
     assert!(wrong.is_empty(), "{template}: {wrong:?}");
     parsed
 }
@@ -11,7 +11,7 @@ fn texts(template: &str) -> Vec<String> {
 }
 
 fn parse_errors(template: &str) -> String {
-    Template::parse_and_collect_errors(template, crate::key::Purpose::Key).1.join("\n")
+    Template::parse_and_collect_errors(template, Purpose::Key).1.join("\n")
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn each_invalid_template_gets_a_specific_error() {
 
 #[test]
 fn all_errors_of_one_template_are_collected() {
-    let (template, wrong) = Template::parse_and_collect_errors("{ a }:{b:?}{c}:{d", crate::key::Purpose::Key);
+    let (template, wrong) = Template::parse_and_collect_errors("{ a }:{b:?}{c}:{d", Purpose::Key);
     assert_eq!(wrong.len(), 4, "{wrong:?}");
     assert_eq!(template.placeholders.len(), 1);
 }

@@ -85,8 +85,7 @@ impl Plan {
         let names = ArgumentScope::new(&item);
         let keys = keys::parse_keys(args, &names, errors);
         let mut settings = settings::parse_setter_calls(args, &keys, errors);
-        if let Some(label) =
-            arg_expr(args.label.as_ref()).and_then(|expr| label::parse(expr, &names, errors))
+        if let Some(label) = arg_expr(args.label.as_ref()).and_then(|expr| label::parse(expr, &names, errors))
         {
             settings.push(OptionSetterCall { name: "label", value: Some(OptionValue::Expr(label.into())) });
         }

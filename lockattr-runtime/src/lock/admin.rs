@@ -126,7 +126,9 @@ impl Locker {
             for records in page.chunks(KEYS_PER_PAGE) {
                 let waiters = self.read_waiters(prefix, Step::List, records).await?.unwrap_or_default();
                 let waited_for = records.iter().zip(waiters).filter(|(_, waiters)| waiters.count > 0);
-                found.extend(waited_for.map(|(record, waiters)| Record { waiters: Some(waiters), ..record.clone() }));
+                found.extend(
+                    waited_for.map(|(record, waiters)| Record { waiters: Some(waiters), ..record.clone() }),
+                );
             }
             if after.is_none() {
                 found.sort_by_key(|record| Reverse(record.waiters.as_ref().map(|waiters| waiters.count)));

@@ -37,7 +37,8 @@ impl Calendar {
 
     pub(crate) fn poll(&mut self, now: Timestamp) -> Due {
         let next = self.schedule.next_run_after(now);
-        let Some((next, latest)) = next.zip(next.and_then(|next| self.schedule.previous_run_before(next))) else {
+        let Some((next, latest)) = next.zip(next.and_then(|next| self.schedule.previous_run_before(next)))
+        else {
             return Due::After(Duration::MAX);
         };
         // After a step back of more than a period, the earlier clock was wrong.

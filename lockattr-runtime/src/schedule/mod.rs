@@ -111,7 +111,7 @@ impl Schedule {
     /// Returns the first scheduled time after `time`, or `None` if that is beyond the calendar's range.
     #[must_use]
     pub fn next_after(&self, time: SystemTime) -> Option<SystemTime> {
-        Some(self.next_run_after(time.try_into().ok()?)?.into())
+        self.next_run_after(time.try_into().ok()?)?.try_into().ok()
     }
 
     /// Returns how long a call that starts now may wait before its scheduled time is over.

@@ -83,7 +83,10 @@ fn find_zone(name: &str) -> Option<TimeZone> {
     }
     // jiff uses its bundled database only if the system has none, but the system's may lack just this name. The bundled
     // one is empty unless the program enables it.
-    TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok().or_else(|| find_zone_again(name))
+    TimeZone::get(name)
+        .or_else(|_| TimeZoneDatabase::bundled().get(name))
+        .ok()
+        .or_else(|| find_zone_again(name))
 }
 
 /// jiff searches for its database only once, which may have been while no file could be opened.

@@ -260,3 +260,19 @@ fn a_label_is_a_template_or_an_expression() {
         assert_eq!(sent.await.unwrap().map(Result::unwrap), ["{order} 007 of a:b", "2", "import"]);
     });
 }
+
+#[test]
+fn a_label_may_use_debug_and_a_permit_count_may_be_nonzero() {
+    #[distributed_lock(key = "k", label = "{request:?}{limit}", permits = limit, locker = locks)]
+    async fn call(
+        locks: &Locker,
+        request: Option<u8>,
+        limit: std::num::NonZeroUsize,
+    ) -> Result<String, LockError> {
+        Ok(format!("{:?}", locks.inspect("k").await?.expect("the key is held").state))
+    }
+    run(async {
+        let state = call(&Locker::new(MemoryStore::new()), Some(7), 3.try_into().unwrap()).await.unwrap();
+        assert!(state.contains("Some(7)3") && state.contains("Permits(3)"), "{state}");
+    });
+}

@@ -162,3 +162,64 @@ async fn a_store_without_the_methods_says_so_and_ends_nobody() {
     assert_eq!(locker.waiters(&locker.inspect("k").await.unwrap().unwrap()).await.unwrap(), None);
     guard.release().await.unwrap();
 }
+
+#[cfg(all(unix, feature = "redis"))]
+#[tokio::test]
+async fn listing_the_waiters_scans_redis_once() {
+    use crate::servers::{Server, redis::Redis};
+
+    let server = Server::start(Redis::with(&[])).unwrap();
+    let locker = Locker::connect(&server.url()).await.unwrap();
+    for first in (0..3500).step_by(50) {
+        locker.lock_many((first..first + 50).map(|key| key.to_string())).run(async |_| ()).await.unwrap();
+    }
+    let scans = || {
+        let stats = Redis::send(server.endpoint.address(), &["INFO", "commandstats"]).unwrap();
+        let calls = stats.split_once("cmdstat_scan:calls=").and_then(|(_, rest)| rest.split_once(','));
+        calls.map_or(0, |(calls, _)| calls.parse::<u32>().unwrap())
+    };
+    let start = scans();
+    assert!(locker.list("", None, 10).await.unwrap().is_empty());
+    let one_pass = scans() - start;
+    assert!(locker.list_waiting("").await.unwrap().is_empty());
+    assert!(one_pass > 1 && scans() - start < 3 * one_pass, "{one_pass}, {}", scans() - start);
+}
+
+/// A record's own clock misses the time before another process's first read.
+#[cfg(all(unix, feature = "etcd"))]
+#[tokio::test]
+async fn a_permit_keeps_its_age_when_other_processes_write() {
+    use crate::servers::{Server, etcd::Etcd};
+
+    let server = Server::start(Etcd::standalone().unwrap()).unwrap();
+    let connect = async || Locker::connect(&server.url()).await.unwrap();
+    let _hung = connect().await.lock("k").permits(2).acquire().await.unwrap();
+    for _ in 0..3 {
+        sleep(Duration::from_millis(500)).await;
+        connect().await.lock("k").permits(2).run(async |_| ()).await.unwrap();
+    }
+    let admin = connect().await;
+    for record in [admin.inspect("k").await.unwrap(), admin.list("", None, 1).await.unwrap().pop()] {
+        let age = record.unwrap().shares[0].age;
+        assert!((Duration::from_millis(1500)..MINUTE).contains(&age), "{age:?}");
+    }
+}
+
+#[cfg(feature = "sqlite")]
+#[tokio::test]
+async fn a_finished_job_stays_done_after_two_tasks_have_waited_for_its_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let url = format!("sqlite:{}/locks.db", directory.path().display());
+    let web = Locker::connect(&url).await.unwrap();
+    let job =
+        Locker::connect(&url).await.unwrap().lock("k").once_per(MINUTE * 60 * 24 * 365).stop_if_done(true);
+    let running = job.clone().acquire().await.unwrap();
+    let request = || web.lock("k").wait(MINUTE).run(async |_| ());
+    let finish = async {
+        sleep(Duration::from_millis(300)).await;
+        running.release().await
+    };
+    tokio::try_join!(request(), request(), finish).unwrap();
+    let error = job.acquire().await.unwrap_err();
+    assert!(error.is_done(), "{error}");
+}

@@ -72,6 +72,10 @@ async fn assert_lock_survives(url: &str, create: impl AsyncFn(u32), remove: impl
     let url = format!("{url}{}", secret.parameter());
     assert!(retryable_error(Locker::connect(&url).await).contains("lockattr_password_file"));
     create(0).await;
+    fs::write(secret.0.path().join("login"), "u0\nhunter0 \n").unwrap();
+    let error = Locker::connect(&url).await.unwrap_err().to_string();
+    let hints = ["`lockattr_password_file`", "two lines", "ends in a space"];
+    assert!(hints.iter().all(|hint| error.contains(hint)) && !error.contains("hunter"), "{error}");
     secret.set(0);
     let locker = Locker::connect(&url).await.unwrap();
     let guard = locker.lock("held").expires(EXPIRES).acquire().await.unwrap();

@@ -105,7 +105,11 @@ impl Journaling {
         *next_creation = Moment::now() + CREATION_RETRY_INTERVAL;
         let created = Journal::create(&directory, &store_id()).map(|journal| {
             let relocation = (!is_open).then(Once::new);
-            self.journal.get_or_init(|| OpenJournal { journal, relocation, _exit_delay: ExitDelay::register() });
+            self.journal.get_or_init(|| OpenJournal {
+                journal,
+                relocation,
+                _exit_delay: ExitDelay::register(),
+            });
         });
         drop(next_creation);
         created.inspect_err(|error| self.report_failure(store.name(), error)).is_ok()

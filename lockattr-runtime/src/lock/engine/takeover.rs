@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use super::inner::LockerInner;
 use super::release::{PendingRelease, release_until_clear};
-use crate::lock::state::table::OfferLength;
 use crate::error::Locked;
 use crate::journal::Journal;
 use crate::lease::Lease;
 use crate::lock::state::recovered::RecoveredLease;
+use crate::lock::state::table::OfferLength;
 use crate::observe;
 use crate::time::Moment;
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use super::inner::LockerInner;
 use super::release::{PendingRelease, release_in_background};
-use crate::lock::state::table::OfferLength;
 use crate::error::Locked;
 use crate::lease::Lease;
+use crate::lock::state::table::OfferLength;
 use crate::rt::future::{run_until_cancelled, wait_for_either};
 use crate::store::contract::{Feature, Wake, Watch};
 

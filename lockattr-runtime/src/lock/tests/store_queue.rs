@@ -272,7 +272,8 @@ async fn a_stalling_process_gets_its_turns_from_the_queue() {
     let _others = [one, two].map(|locker| tokio::spawn(take_turns(locker, usize::MAX)));
     for _ in 0..20 {
         tokio::time::sleep(SECOND / 100).await;
-        let guard = poll_every(SECOND / 5, slow.lock("k").wait(SECOND).acquire()).await.expect("its turn came");
+        let guard =
+            poll_every(SECOND / 5, slow.lock("k").wait(SECOND).acquire()).await.expect("its turn came");
         guard.release().await.expect("it was ours");
     }
 }

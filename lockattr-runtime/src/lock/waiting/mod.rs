@@ -225,7 +225,8 @@ impl WaitClient {
     }
 
     pub(crate) fn combines_permits(&self, leases: &[Lease]) -> bool {
-        matches!(leases, [Lease { mode: Mode::Permits(_), .. }]) && self.store.supports(Feature::CombinedPermits)
+        matches!(leases, [Lease { mode: Mode::Permits(_), .. }])
+            && self.store.supports(Feature::CombinedPermits)
     }
 
     fn is_on_demand(&self) -> bool {

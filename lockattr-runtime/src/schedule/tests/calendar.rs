@@ -44,7 +44,7 @@ fn each_window_has_one_tick_when_the_clocks_change() {
             while process.now < time(start) + 96 * HOUR {
                 let before = process.now;
                 let tick = process.tick();
-                assert_eq!(schedule.next_after(before.into()), Some(tick.into()));
+                assert_eq!(schedule.next_after(before.try_into().unwrap()), tick.try_into().ok());
                 let (next_start, next_end) = window_bounds(&schedule, tick);
                 assert_eq!((tick, next_start), (process.now, end), "{expression}");
                 end = next_end;

@@ -33,12 +33,13 @@ pub(crate) fn provider(value: &str) -> Result<CredentialsProvider, String> {
         let last = Arc::clone(&last);
         async move {
             // A mounted volume can hang, and this thread also renews the leases.
-            let read = blocking::spawn(move || read(&path)).await.unwrap_or_else(|error| Err(error.to_string()));
+            let read =
+                blocking::spawn(move || read(&path)).await.unwrap_or_else(|error| Err(error.to_string()));
             match (read, &mut *last.lock()) {
                 (Ok(credentials), last) => {
-*note.lock() = describe(&credentials);
-Ok(Credentials::clone(last.insert(credentials)))
-}
+                    *note.lock() = describe(&credentials);
+                    Ok(Credentials::clone(last.insert(credentials)))
+                }
                 // The file may be in the middle of being rewritten.
                 (Err(why), Some(last)) => {
                     tracing::warn!(

@@ -35,9 +35,7 @@ const MAX_WAIT_FOR_LEADER: Duration = Duration::from_millis(500);
 /// Whether the steps of `lease` are combined. Calls with several keys keep one slot for all of them, so they could block
 /// each other. With fast sharing, steps do not conflict.
 pub(crate) fn applies(backend: &impl CasBackend, lease: &Lease) -> bool {
-    lease.mode != Mode::Exclusive
-        && lease.position == KeyPosition::Only
-        && backend.edits() != Edits::Always
+    lease.mode != Mode::Exclusive && lease.position == KeyPosition::Only && backend.edits() != Edits::Always
 }
 
 pub(crate) async fn join(backend: &impl CasBackend, lease: &Lease) -> Result<Acquired, StoreError> {

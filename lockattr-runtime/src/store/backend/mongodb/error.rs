@@ -228,8 +228,10 @@ fn server_error(code: i32, code_name: &str) -> StoreError {
             .not_retryable()
         }
         // The outcome is unknown, because the driver may have sent this request once before.
-        INGRESS_RATE_LIMIT_EXCEEDED => StoreError::unknown("the MongoDB server is limiting the rate of requests")
-            .with_retry_after(std::time::Duration::from_millis(100)),
+        INGRESS_RATE_LIMIT_EXCEEDED => {
+            StoreError::unknown("the MongoDB server is limiting the rate of requests")
+                .with_retry_after(std::time::Duration::from_millis(100))
+        }
         DUPLICATE_KEY | WRITE_CONFLICT => StoreError::refused(
             "every attempt hit a write conflict; if this persists, remove any collation or unique index \
              from the MongoDB collection",

@@ -6,10 +6,10 @@ use std::future::Future;
 use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlPool};
 
 use super::{MySqlStore, queries, url};
-use crate::store::support::url::warn_about_second_query;
 use crate::error::LockError;
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::sql::{ParsedUrl, SettingsSource, SqlOptions, SqlStore};
+use crate::store::support::url::warn_about_second_query;
 
 const IDENTIFIER_QUOTE: char = '`';
 

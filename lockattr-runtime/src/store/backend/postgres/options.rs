@@ -6,12 +6,12 @@ use std::future::Future;
 use sqlx::postgres::{PgConnectOptions, PgPool, Postgres};
 
 use super::{PostgresState, PostgresStore, queries, url};
-use crate::store::support::url::warn_about_second_query;
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::sql::{
     ParsedUrl, PostgresFlags, SettingsSource, SqlOptions, SqlStore, ignored_parameter_values,
 };
+use crate::store::support::url::warn_about_second_query;
 
 const IDENTIFIER_QUOTE: char = '"';
 

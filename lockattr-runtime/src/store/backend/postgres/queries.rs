@@ -354,6 +354,12 @@ pub(super) fn delete_unused_records_sql(table: &TableName, retention: Duration, 
 mod tests {
     use super::*;
 
+    #[test]
+    fn the_literals_of_a_list_have_one_form() {
+        assert!(text_literals(&["a", "b:1"]).eq(["E'a'::text", "E'b:1'::text"]));
+        assert!(text_literals(&["a", "b c", "d"]).all(|literal| literal.starts_with("convert_from(")));
+    }
+
     /// The keyword `materialized` needs PostgreSQL 12, but lockattr supports 11.
     #[test]
     fn pin_statements_avoid_keywords_that_postgres_11_lacks() {

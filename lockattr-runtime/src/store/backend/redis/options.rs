@@ -8,9 +8,9 @@ use super::connection::topology::endpoint::Endpoint;
 use super::connection::topology::sentinel::Sentinels;
 use super::connection::transport::config::{Config, HOUR, MAX_RECORD_RETENTION};
 use super::{RedisStore, url};
-use crate::store::support::url::warn_about_second_query;
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
+use crate::store::support::url::warn_about_second_query;
 
 /// Options for a [`RedisStore`].
 ///
@@ -173,9 +173,9 @@ impl RedisOptions {
         let store = self.open_redis_url(url)?;
         match store.0.connect_and_check_required_commands().await {
             Ok(()) => {
- warn_about_second_query(url);
- Ok(store)
- }
+                warn_about_second_query(url);
+                Ok(store)
+            }
             Err(source) => {
                 Err(LockError::store_error(&store.0.endpoint.to_string(), Step::Connect, "redis", source))
             }

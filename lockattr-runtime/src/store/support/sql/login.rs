@@ -248,8 +248,15 @@ impl<DB: SqlDriver> Connector<DB> {
                         None => {}
                     }
                     // The class of SQLSTATE codes for an invalid authorization.
-                    if error.as_database_error().and_then(DatabaseError::code).is_some_and(|code| code.starts_with("28")) {
-                        reason = CredentialsProvider::explain_rejection(self.credentials_provider.as_ref(), reason);
+                    if error
+                        .as_database_error()
+                        .and_then(DatabaseError::code)
+                        .is_some_and(|code| code.starts_with("28"))
+                    {
+                        reason = CredentialsProvider::explain_rejection(
+                            self.credentials_provider.as_ref(),
+                            reason,
+                        );
                     }
                     is_rejected |= is_permanent;
                     has_tls_failed |= is_tls_failure(&error);

@@ -101,7 +101,8 @@ impl ClientCache {
 
     pub(super) fn rejected_login_error(&self) -> StoreError {
         let reason = AuthFailure::Rejected.to_string();
-        StoreError::refused(CredentialsProvider::explain_rejection(self.provider.as_ref(), reason)).not_retryable()
+        StoreError::refused(CredentialsProvider::explain_rejection(self.provider.as_ref(), reason))
+            .not_retryable()
     }
 
     pub(crate) fn hosts(&self) -> Vec<String> {

@@ -96,7 +96,8 @@ impl Dialer {
             Ok::<_, RedisError>((link, server))
         };
         let opened = opened.await.map_err(|error| {
-            let is_rejected = error.kind() == ErrorKind::AuthenticationFailed || error.code() == Some("WRONGPASS");
+            let is_rejected =
+                error.kind() == ErrorKind::AuthenticationFailed || error.code() == Some("WRONGPASS");
             let provider = self.credentials_provider.as_ref().filter(|_| is_rejected);
             let error = ConnectError::from_driver_error(address, error);
             ConnectError { reason: CredentialsProvider::explain_rejection(provider, error.reason), ..error }
