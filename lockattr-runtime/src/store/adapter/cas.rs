@@ -7,8 +7,8 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use super::combine::Lanes;
 use super::key_mutexes::KeyMutexes;
+use super::lanes::Lanes;
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, KeyPosition, Lease, Mode, Owner, Released, Renewed};
 use crate::rt::keeper::Keeper;
@@ -213,7 +213,11 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
         let started = Moment::now();
         let snapshot = match first.take() {
             Some(snapshot) => snapshot,
-            None => read_again(backend, key, rejected.as_ref()).await?,
+            None => {
+                // Redis takes no slots, so nothing else would stop an operation that nobody awaits.
+                dispatch::fail_if_caller_cancelled()?;
+                read_again(backend, key, rejected.as_ref()).await?
+            }
         };
         match apply_and_write(backend, key, request, &snapshot, rejected.as_ref(), tries).await? {
             ControlFlow::Break(response) => return Ok(response),

@@ -6,6 +6,7 @@ pub(crate) mod collector;
 pub(crate) mod combine;
 pub(crate) mod dispatched;
 mod key_mutexes;
+mod lanes;
 #[cfg(test)]
 mod tests;
 pub(crate) mod waitlist;

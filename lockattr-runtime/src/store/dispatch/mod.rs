@@ -25,9 +25,9 @@ use tokio::sync::{Semaphore, watch};
 
 use self::operation::Operation;
 pub(crate) use self::operation::{
-    CallerCancellation, current_sequence_number, fail_if_caller_cancelled, has_ever_acquired_slot,
-    ignore_caller_cancellation, is_in_doubt, mark_may_have_had_effect, release_slot_early, requeue,
-    wait_unless_cancelled_or_timed_out,
+    CallerCancellation, count_resend, current_sequence_number, fail_if_caller_cancelled,
+    has_ever_acquired_slot, ignore_caller_cancellation, mark_may_have_had_effect, release_slot_early,
+    requeue, resends, wait_unless_cancelled_or_timed_out,
 };
 use self::priority::InFlightAcquisitions;
 pub(crate) use self::priority::Priority;

@@ -32,7 +32,7 @@ pub(super) struct Operation {
     slot: Cell<Option<Slot>>,
     is_admitted: Cell<bool>,
     has_started: Cell<bool>,
-    is_in_doubt: Cell<bool>,
+    resends: Cell<u32>,
     /// A channel that closes when the caller is cancelled. `None` for a release, which runs regardless.
     caller: RefCell<Option<watch::Receiver<()>>>,
     /// When to reject the operation if it has not started.
@@ -52,7 +52,7 @@ impl Operation {
             slot: Cell::new(None),
             is_admitted: Cell::new(false),
             has_started: Cell::new(false),
-            is_in_doubt: Cell::new(false),
+            resends: Cell::new(0),
             caller: RefCell::new(caller),
             deadline,
         }
@@ -179,15 +179,17 @@ pub(crate) fn fail_if_caller_cancelled() -> Result<(), StoreError> {
 /// Makes the current operation finish even if its caller is cancelled. Call it before retrying a request whose outcome is
 /// unknown: a later cancellation would report that the operation has had no effect.
 pub(crate) fn ignore_caller_cancellation() {
-    with_current_or_default(|operation| {
-        operation.caller.take();
-        operation.is_in_doubt.set(true);
-    });
+    with_current_or_default(|operation| drop(operation.caller.take()));
+    count_resend();
 }
 
-/// Whether the operation has resent a request whose outcome was unknown. A conflict may then be with its first copy.
-pub(crate) fn is_in_doubt() -> bool {
-    with_current_or_default(|operation| operation.is_in_doubt.get())
+/// Records that the operation resends a request whose outcome is unknown. A conflict may then be with its first copy.
+pub(crate) fn count_resend() {
+    with_current_or_default(|operation| operation.resends.set(operation.resends.get() + 1));
+}
+
+pub(crate) fn resends() -> u32 {
+    with_current_or_default(|operation| operation.resends.get())
 }
 
 /// A handle that detects whether an operation's caller was cancelled, for another task that sends a request on the

@@ -6,7 +6,6 @@
 //!
 //! Invariant: the compare-and-swap alone keeps this safe, so it does no harm if a key has two leaders.
 
-mod lanes;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -16,12 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
-pub(super) use self::lanes::Lanes;
-use self::lanes::{Entry, Lead, Reply, Step};
 use self::write::Read;
 use super::cas::{self, CasBackend, Edits, MAX_CAS_ATTEMPTS, Snapshot};
+use super::lanes::{Entry, Lanes, Lead, Reply, Step};
 use crate::error::StoreError;
 use crate::lease::{Acquired, KeyPosition, Lease, Mode, Released, Renewed};
 use crate::store::dispatch;
@@ -41,14 +39,14 @@ pub(crate) fn applies(backend: &impl CasBackend, lease: &Lease) -> bool {
 pub(crate) async fn join(backend: &impl CasBackend, lease: &Lease) -> Result<Acquired, StoreError> {
     match Box::pin(run(backend, MemberStep::Join, lease)).await? {
         Some(MemberResponse::Join(response)) => Ok(response),
-        _ => cas::acquire(backend, lease).await.map_err(|error| error.unknown_if(dispatch::is_in_doubt())),
+        _ => cas::acquire(backend, lease).await.map_err(|error| error.unknown_if(dispatch::resends() > 0)),
     }
 }
 
 pub(crate) async fn renew(backend: &impl CasBackend, lease: &Lease) -> Result<Renewed, StoreError> {
     match Box::pin(run(backend, MemberStep::Renew, lease)).await? {
         Some(MemberResponse::Renew(response)) => Ok(response),
-        _ => cas::renew(backend, lease).await,
+        _ => cas::renew(backend, lease).await.map_err(|error| error.unknown_if(dispatch::resends() > 0)),
     }
 }
 
@@ -100,7 +98,7 @@ async fn run<S: CasBackend>(
             }
         }
     };
-    Err(error.unknown_if(dispatch::is_in_doubt()))
+    Err(error.unknown_if(dispatch::resends() > 0))
 }
 
 /// Reads the record and writes it once. An error concerns only the leader.
@@ -153,6 +151,13 @@ async fn follow(
     let reply = match dispatch::wait_unless_cancelled_or_timed_out(timeout_at(until, &mut receiver)).await {
         Ok(Ok(reply)) => reply,
         interrupted if lanes.withdraw(step) => return interrupted.map(|_| Reply::Again),
+        // The write that carries it may hang, and a renewal can safely be repeated.
+        _ if step.kind == MemberStep::Renew => {
+            timeout(step.lease.ttl / 16, receiver).await.unwrap_or_else(|_| {
+                dispatch::count_resend();
+                Ok(Reply::Again)
+            })
+        }
         // A write may carry the step, so only its result shows whether the step has had an effect.
         _ => receiver.await,
     };

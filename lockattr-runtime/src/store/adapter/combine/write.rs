@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::lanes::{Entry, Reply};
 use crate::error::StoreError;
 use crate::lease::{Acquired, RecordUse, Renewed};
 use crate::store::adapter::cas::{self, CasBackend, CasResult, Edits, Snapshot};
+use crate::store::adapter::lanes::{Entry, Reply};
 use crate::store::dispatch;
 use crate::store::rules::ops::{self, Applied, MemberResponse, MemberRule, MemberStep, Rule as _};
 use crate::time::Moment;
@@ -52,13 +52,18 @@ pub(super) async fn write_together<S: CasBackend>(
     let mut after = snapshot.record.clone();
     let steps = entries.iter().map(|entry| MemberRule(entry.step.kind, &entry.step.lease));
     let (applied, event) = ops::apply_member_steps(&mut after, steps, snapshot.at);
+    let resends = dispatch::resends();
     let outcome = if !applied.iter().flatten().any(|(_, has_changed)| *has_changed) {
         Outcome::Unneeded
     } else if !has_joins && let Some(edit) = backend.edits().plan(snapshot, &after, None, tries) {
         let result = backend.edit_group(key, &edit, event.as_ref()).await;
-        interpret(result.map(|result| result.err().unwrap_or(CasResult::Written)), Outcome::Edited)
+        interpret(result.map(|result| result.err().unwrap_or(CasResult::Written)), Outcome::Edited, resends)
     } else {
-        interpret(backend.compare_and_swap(key, snapshot, &after, event.as_ref()).await, Outcome::Swapped)
+        interpret(
+            backend.compare_and_swap(key, snapshot, &after, event.as_ref()).await,
+            Outcome::Swapped,
+            resends,
+        )
     };
 
     // The more steps wait, the shorter their pause, so that processes share the record by their number of calls.
@@ -72,7 +77,7 @@ pub(super) async fn write_together<S: CasBackend>(
         let goes_first = match entry.step.kind {
             MemberStep::Join => false,
             MemberStep::Renew => true,
-            MemberStep::Leave(_) => edits_leaves && has_joins,
+            MemberStep::Leave(_) => edits_leaves && has_joins || !backend.backs_off_after_conflict(snapshot),
         };
         let pause = if goes_first { Duration::ZERO } else { pause };
         let reply = reply(backend, &read, &entry, applied, &outcome, pause);
@@ -92,7 +97,11 @@ fn select(mut entries: Vec<Entry>, read_at: Moment, edits_leaves: bool) -> Vec<E
     let is_early_job = |entry: &Entry| {
         entry.step.arrived > read_at && matches!(entry.step.lease.record_use, RecordUse::Job { .. })
     };
-    for entry in entries.extract_if(.., |entry| is_join(entry) && (is_edit || is_early_job(entry))) {
+    // A lease counts from the read too, so a slow one would use up much of it.
+    let is_stale = |entry: &Entry| entry.step.arrived.since(read_at) > entry.step.lease.ttl / 6;
+    for entry in
+        entries.extract_if(.., |entry| is_stale(entry) || is_join(entry) && (is_edit || is_early_job(entry)))
+    {
         entry.reply.send(Reply::Again).ok();
     }
     // Joins come first, so that other processes see each freed permit before this one can take it again.
@@ -100,10 +109,12 @@ fn select(mut entries: Vec<Entry>, read_at: Moment, edits_leaves: bool) -> Vec<E
     entries
 }
 
-fn interpret(result: Result<CasResult, StoreError>, written: Outcome) -> Outcome {
+fn interpret(result: Result<CasResult, StoreError>, written: Outcome, resends_before: u32) -> Outcome {
     match result {
         Ok(CasResult::Written) => written,
-        Ok(CasResult::Conflict) if dispatch::is_in_doubt() => Outcome::Unknown(StoreError::contention(true)),
+        Ok(CasResult::Conflict) if dispatch::resends() > resends_before => {
+            Outcome::Unknown(StoreError::contention(true))
+        }
         Ok(CasResult::Conflict) => Outcome::Lost,
         Err(error) if error.is_unknown() => Outcome::Unknown(error),
         // The cause may concern only some steps, as when a full Redis refuses grants.

@@ -395,6 +395,18 @@ async fn a_hung_write_delays_a_renewal_by_a_fraction_of_its_ttl_at_most() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_renewal_in_a_hung_write_is_sent_again_before_its_attempt_times_out() {
+    let server = server(Edits::Never);
+    let ttl = 1_200 * MS;
+    let [first, second] = server.admit([Lease { ttl, ..reader() }, Lease { ttl, ..reader() }]).await;
+    server.inject([Fault::Hangs]);
+    let started = Instant::now();
+    let _leader = server.spawn(MemberStep::Renew, &first);
+    assert_renewed(server.spawn(MemberStep::Renew, &second)).await;
+    assert!((ttl / 16..ttl / 6).contains(&started.elapsed()), "{:?}", started.elapsed());
+}
+
 #[test]
 fn steps_applied_together_do_what_they_would_one_by_one() {
     for mut seed in 0..200 {

@@ -161,7 +161,10 @@ impl Connection {
                     Some(response) => response,
                     // The client was replaced while the request was waiting. Resend a renewal on the new client:
                     // waiting on a dead connection would use up one of the few attempts that fit into a short lease.
-                    None if Priority::current() == Priority::Renewal => continue,
+                    None if Priority::current() == Priority::Renewal => {
+                        dispatch::count_resend();
+                        continue;
+                    }
                     None => request.await,
                 }
             };

@@ -79,7 +79,11 @@ impl Lanes {
     ) -> Result<(Lead<'_>, Entry), Instant> {
         let mut lanes = self.0.lock();
         let lane = lanes.entry(entry.step.lane()).or_default();
-        let leads_at = lane.leader.as_ref().map_or(resume_at, |(_, since)| resume_at.max(*since + max_wait));
+        let leads_at = lane.leader.as_ref().map_or(resume_at, |(leader, since)| {
+            // Joins that wait for a slot may replace each other as leader, which must not delay a leave each time.
+            let outranks = leader.kind == MemberStep::Join && entry.step.kind != MemberStep::Join;
+            resume_at.max(if outranks { resume_at.min(*since) } else { *since } + max_wait)
+        });
         let now = Instant::now();
         if now < leads_at {
             lane.followers.push(entry);
