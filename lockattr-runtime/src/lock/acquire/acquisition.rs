@@ -43,7 +43,7 @@ pub(super) struct Acquisition<'a> {
     pub(super) queue_handle: Option<WaitQueueEntries<'a>>,
     pub(super) next_attempt: NextAttempt,
     /// How long a grant from the store's queue waits for this call. `None` if the call accepts no such grant.
-    pub(super) offer_length: Option<OfferLength>,
+    offer_length: Option<OfferLength>,
     pub(super) has_waited_for_own_release: bool,
     /// How many attempts the call has made, instead of failing as busy, because a dead holder was being released.
     pub(super) attempts_after_takeover: u8,
@@ -131,9 +131,8 @@ impl<'a> Acquisition<'a> {
     /// be polled at all, so it competes for the key without the store's queue.
     fn on_missed_offer(&mut self, now: Moment) {
         self.claim = None;
-        let queues = &self.locker.shared.wait_queues;
         let queues_again = self.offer_length == Some(OfferLength::Short)
-            && self.queue_handle.as_ref().is_some_and(|queued| queued.waiter.take_long_offer(queues, now));
+            && self.locker.shared.leases.has_long_offer(&self.request.store_keys[0], now);
         self.offer_length = queues_again.then_some(OfferLength::Long);
     }
 

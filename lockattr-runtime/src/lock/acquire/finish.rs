@@ -18,7 +18,6 @@ use crate::lock::engine::claim::Claim;
 use crate::lock::engine::release::{PendingRelease, release_in_background};
 use crate::lock::guard::Guard;
 use crate::lock::state::retry::GiveUpReason;
-use crate::lock::state::table::OfferLength;
 use crate::observe;
 use crate::options::Wait;
 #[cfg(feature = "cron")]
@@ -32,9 +31,6 @@ impl Acquisition<'_> {
         let (shared, request) = (&self.locker.shared, &mut self.request);
         let now = shared.env.now();
         if let Some(queued) = &mut self.queue_handle {
-            if self.offer_length == Some(OfferLength::Long) {
-                queued.waiter.return_long_offer(&shared.wait_queues);
-            }
             queued.waiter.on_granted(
                 &shared.wait_queues,
                 &claim.leases()[0].holder,

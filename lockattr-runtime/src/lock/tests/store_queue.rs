@@ -211,7 +211,7 @@ async fn handoffs_keep_a_lease_in_its_process_until_another_process_waits() {
 
 /// Such a waiter polls without joining the queue, so it may not be notified of remote waiters.
 #[tokio::test(start_paused = true)]
-async fn a_waiter_that_missed_its_queue_grant_does_not_hand_off() {
+async fn a_waiter_that_missed_two_queue_grants_does_not_hand_off() {
     let [(holder, _), (locker, _)] = processes();
     let guard = holder.lock("k").acquire().await.expect("it is free");
     let mut slow = Box::pin(waiting_request(&locker).acquire());
@@ -219,6 +219,12 @@ async fn a_waiter_that_missed_its_queue_grant_does_not_hand_off() {
         assert!(!poll_once(slow.as_mut()).await);
     }
     let behind = spawn_queued_waiter(&locker).await;
+    guard.release().await.expect("it was ours");
+    tokio::time::sleep(SECOND).await;
+    let guard = holder.lock("k").acquire().await.expect("the offer has expired");
+    for _ in 0..3 {
+        assert!(!poll_once(slow.as_mut()).await);
+    }
     guard.release().await.expect("it was ours");
     tokio::time::sleep(SECOND).await;
     let guard = slow.await.expect("it is free");
@@ -284,13 +290,17 @@ async fn rarely_polled_calls_of_one_process_miss_one_long_offer_between_them() {
     let started = tokio::time::Instant::now();
     let others = [one, two].map(|locker| tokio::spawn(take_turns(locker, 500)));
     tokio::time::sleep(SECOND / 100).await;
-    for _ in 0..20 {
-        tokio::spawn(poll_every(SECOND, waiting_request(&slow).acquire()));
+    for _ in 0..10 {
+        tokio::spawn(poll_every(SECOND, slow.lock("k").wait(3 * SECOND).acquire()));
+    }
+    // Each of these finds the local queue empty.
+    for _ in 0..5 {
+        poll_every(SECOND, slow.lock("k").wait(3 * SECOND).acquire()).await.ok();
     }
     for other in others {
         other.await.expect("no panic");
     }
     // The work, each call's short offer, and one long offer.
-    let limit = 30 * SECOND + 20 * SECOND / 50 + SECOND / 4;
+    let limit = 30 * SECOND + 15 * SECOND / 50 + SECOND / 4;
     assert!(started.elapsed() <= limit, "{:?}", started.elapsed());
 }

@@ -111,8 +111,6 @@ pub(super) struct KeyQueue {
     pub(super) front_polled_at: Moment,
     /// The lease that the last holder has handed off to the front. If nobody accepts it, the keeper releases it.
     pub(super) handoff: Option<(Owner, HandoffRequirements)>,
-    /// From when one of these waiters may ask for a long offer.
-    pub(super) next_long_offer_at: Moment,
     /// For how long the key's previous lease was passed from task to task before it was released.
     pub(super) last_handoff_span: Duration,
 }

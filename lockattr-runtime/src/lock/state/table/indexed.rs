@@ -7,6 +7,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 
 use super::entry::{LeaseEntry, LeaseStage, Offer};
+use super::long_offers::LongOffers;
 use super::totals::LeaseTotals;
 use crate::lease::Owner;
 use crate::lock::state::exit_delay::ExitDelay;
@@ -21,6 +22,7 @@ pub(super) struct Table {
     /// How many releases have finished.
     pub(super) finished_releases: u64,
     pub(super) totals: LeaseTotals,
+    pub(super) long_offers: LongOffers,
     /// When the renewal task's timer next fires. Only work that is due earlier needs to wake the task.
     pub(super) next_timer_at: Moment,
     /// The entries whose `is_indexed` is false.
@@ -123,6 +125,7 @@ impl Default for Table {
             entries: HashMap::default(),
             finished_releases: 0,
             totals: LeaseTotals::default(),
+            long_offers: LongOffers::default(),
             next_timer_at: Moment::NEVER,
             unindexed: HashSet::default(),
             indexes: Indexes::default(),

@@ -7,7 +7,6 @@
 //! Invariant: a call is in no queue after the one where it waits.
 
 mod lone;
-mod long_offer;
 mod reservation;
 
 use std::sync::Arc;
