@@ -1,5 +1,5 @@
 //! A process that runs out of threads or descriptors for a moment recovers. Each case runs in a process of its own.
-#![allow(unsafe_code, reason = "only libc can change the user")]
+#![allow(unsafe_code, reason = "changing the user or the environment is unsafe")]
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
@@ -58,16 +58,20 @@ async fn lookups_and_password_files_survive_the_thread_limit() {
 async fn time_zones_and_the_journal_survive_the_descriptor_limit() {
     let Ok(directory) = std::env::var(CHILD_ENV) else {
         let directory = tempfile::tempdir().unwrap();
+        // No bundled database has this name.
+        fs::copy("/usr/share/zoneinfo/Europe/Berlin", directory.path().join("Office")).unwrap();
         return run_child(
             "time_zones_and_the_journal_survive_the_descriptor_limit",
             directory.path().to_str().unwrap(),
         );
     };
+    // SAFETY: no other thread of this process reads the environment yet.
+    unsafe { std::env::set_var("TZDIR", &directory) };
     let journals = format!("{directory}/journals");
     let locker = Locker::connect("memory:").await.unwrap();
     locker.lock("k").run(async |_| ()).await.unwrap();
     let locker = locker.takeover_dir(&journals);
-    let berlin = || Schedule::with_time_zone("30 2 * * *", "Europe/Berlin");
+    let berlin = || Schedule::with_time_zone("30 2 * * *", "Office");
     let has_journal = || {
         fs::read_dir(&journals)
             .into_iter()
@@ -77,7 +81,11 @@ async fn time_zones_and_the_journal_survive_the_descriptor_limit() {
     };
     without(Resource::Nofile, async {
         assert!(File::open("/dev/null").is_err() && berlin().is_err());
-        assert!(Schedule::new("30 2 * * *").is_err() || std::env::var_os("TZ").is_some());
+        assert!(
+            Schedule::new("30 2 * * *").is_err()
+                || std::env::var_os("TZ").is_some()
+                || !fs::exists("/etc/localtime").unwrap()
+        );
         locker.lock("k").run(async |_| ()).await.unwrap();
     })
     .await;

@@ -1,6 +1,8 @@
 //! Chooses a schedule's time zone.
 
-use std::fs::File;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -14,8 +16,6 @@ use crate::time::Moment;
 /// The IANA names of UTC. Each may also start with `Etc/`.
 const UTC_NAMES: [&str; 9] =
     ["utc", "uct", "universal", "zulu", "gmt", "gmt0", "gmt+0", "gmt-0", "greenwich"];
-/// `ENFILE` and `EMFILE`, which `io::ErrorKind` lacks.
-const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
 /// A search walks through the database's directories.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
 const LEAP_YEAR: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -63,17 +63,22 @@ fn system_zone() -> Result<TimeZone, InvalidSchedule> {
     if let Ok(zone) = TimeZone::try_system() {
         return Ok(zone);
     }
-    // A call site keeps its schedule, so it must not get UTC from a passing error.
-    if let Err(error) = File::open("/etc/localtime")
-        && error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code))
-    {
-        return Err(InvalidSchedule(format!("cannot read the system's time zone: {error}")));
-    }
-    // Default to UTC, as libc does in a container without `/etc/localtime`.
-    let Some(value) = std::env::var_os("TZ") else { return Ok(TimeZone::UTC) };
+    let Some(value) = std::env::var_os("TZ") else { return zone_of_file(Path::new("/etc/localtime")) };
     value.to_str().and_then(zone_of_variable).ok_or_else(|| {
         InvalidSchedule("`TZ` names an unknown time zone; correct it, or install tzdata".into())
     })
+}
+
+/// Defaults to UTC, as libc does in a container without the file. But a ticker keeps its zone, so it must not get UTC from
+/// a passing error.
+fn zone_of_file(file: &Path) -> Result<TimeZone, InvalidSchedule> {
+    match fs::read(file) {
+        Ok(data) => Ok(TimeZone::tzif("Local", &data).unwrap_or(TimeZone::UTC)),
+        Err(error) if file.is_file() && error.kind() != ErrorKind::PermissionDenied => {
+            Err(InvalidSchedule(format!("cannot read the system's time zone: {error}")))
+        }
+        Err(_) => Ok(TimeZone::UTC),
+    }
 }
 
 fn find_zone(name: &str) -> Option<TimeZone> {

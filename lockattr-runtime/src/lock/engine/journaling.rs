@@ -4,8 +4,8 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Once, OnceLock};
 use std::time::Duration;
 
 use crate::journal::{DeadJournal, Journal};
@@ -18,7 +18,7 @@ use crate::rt::sync::Mutex;
 use crate::store::contract::erased::ErasedStore;
 use crate::time::Moment;
 
-const CREATION_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct Journaling {
@@ -26,8 +26,8 @@ pub(crate) struct Journaling {
     is_enabled: AtomicBool,
     setting: Mutex<TakeoverSetting>,
     journal: OnceLock<OpenJournal>,
-    /// When to try again if the journal could not be created. Locked during a try.
-    next_creation: Mutex<Moment>,
+    /// When to try again if the journal could not be created or given its store. Locked during a try.
+    next_try: Mutex<Moment>,
     has_warned: AtomicBool,
     /// Held from the search for dead journals until their leases are in `recovered`. A file is found only once, so a
     /// concurrent caller would otherwise see it in neither place.
@@ -48,7 +48,7 @@ pub(crate) enum TakeoverSetting {
 struct OpenJournal {
     journal: Journal,
     /// Set if the journal was created before its lazy store was open, and so before the store's location was known.
-    relocation: Option<Once>,
+    needs_store: AtomicBool,
     /// Makes the exit hook run, which removes the file if it is empty.
     _exit_delay: ExitDelay,
 }
@@ -87,10 +87,14 @@ impl Journaling {
         let store_id = || format!("{} {}", store.name(), store.stable_location().unwrap_or_default());
         let is_open = store.open_if_lazy().is_none();
         if let Some(created) = self.journal.get() {
-            if is_open && let OpenJournal { journal, relocation: Some(once), .. } = created {
-                let mut outcome = Ok(());
-                once.call_once(|| outcome = journal.set_store(&store_id()));
-                outcome.unwrap_or_else(|error| self.report_failure(store.name(), &error));
+            if is_open && created.needs_store.load(Ordering::Acquire) {
+                self.try_unless_just_failed(store, || {
+                    if created.needs_store.load(Ordering::Acquire) {
+                        created.journal.set_store(&store_id())?;
+                        created.needs_store.store(false, Ordering::Release);
+                    }
+                    Ok(false)
+                });
             }
             return false;
         }
@@ -98,21 +102,39 @@ impl Journaling {
         let (TakeoverSetting::Requested(directory) | TakeoverSetting::ByDefault(directory)) = setting else {
             return false;
         };
-        let mut next_creation = self.next_creation.lock();
-        if self.journal.get().is_some() || Moment::now() < *next_creation {
+        self.try_unless_just_failed(store, || {
+            if self.journal.get().is_some() {
+                return Ok(false);
+            }
+            let journal = Journal::create(&directory, &store_id())?;
+            let needs_store = AtomicBool::new(!is_open);
+            Ok(self
+                .journal
+                .set(OpenJournal { journal, needs_store, _exit_delay: ExitDelay::register() })
+                .is_ok())
+        })
+    }
+
+    fn try_unless_just_failed(
+        &self,
+        store: &dyn ErasedStore,
+        work: impl FnOnce() -> io::Result<bool>,
+    ) -> bool {
+        let mut next_try = self.next_try.lock();
+        if Moment::now() < *next_try {
             return false;
         }
-        *next_creation = Moment::now() + CREATION_RETRY_INTERVAL;
-        let created = Journal::create(&directory, &store_id()).map(|journal| {
-            let relocation = (!is_open).then(Once::new);
-            self.journal.get_or_init(|| OpenJournal {
-                journal,
-                relocation,
-                _exit_delay: ExitDelay::register(),
-            });
-        });
-        drop(next_creation);
-        created.inspect_err(|error| self.report_failure(store.name(), error)).is_ok()
+        let outcome = work().inspect_err(|_| *next_try = Moment::now() + RETRY_INTERVAL);
+        drop(next_try);
+        outcome.inspect_err(|error| self.report_failure(store.name(), error)).unwrap_or(false)
+    }
+
+    /// Keeps a journal that could not be created from being created later.
+    pub(crate) fn stop_retrying(&self) {
+        let mut next_try = self.next_try.lock();
+        if self.journal.get().is_none() && *next_try > Moment::default() {
+            *next_try = Moment::NEVER;
+        }
     }
 
     pub(super) fn add_entry(&self, leases: &[Lease], store: &'static str) {

@@ -77,7 +77,12 @@ impl Locker {
     pub fn share_takeover_lock(&self) -> io::Result<Option<File>> {
         // A lazy store may not be open yet, although its URL turns takeover on.
         self.shared.journaling.apply_store_options(&*self.shared.store);
-        get_or_create_journal(&self.shared).map(Journal::share_lock).transpose()
+        let journal = get_or_create_journal(&self.shared);
+        if journal.is_none() && !self.shared.env.is_forked() {
+            // The child gets no file of a later journal, so its leases could be taken over while it runs.
+            self.shared.journaling.stop_retrying();
+        }
+        journal.map(Journal::share_lock).transpose()
     }
 
     pub(super) fn with_takeover_from_environment(self) -> Self {

@@ -74,8 +74,7 @@ impl LazyStore {
                 self.error(StoreError::refused("this process was forked; create a new locker").lasting())
             );
         }
-        let keeper =
-            Keeper::get_or_start().map_err(|error| self.error(StoreError::refused(error).lasting()))?;
+        let keeper = Keeper::get_or_start().map_err(|error| self.error(StoreError::refused(error)))?;
         let mut attempt = {
             let mut last = self.attempt.lock();
             last.take_if(|attempt| attempt.has_changed().is_err() && self.store.get().is_none());
