@@ -5,12 +5,10 @@ use std::time::{Duration, SystemTime};
 use jiff::Timestamp;
 
 use crate::rt::keeper::Keeper;
-use crate::schedule::{Calendar, Due, Schedule};
+use crate::schedule::{Calendar, Due, MAX_SLEEP, Schedule};
 use crate::time::Moment;
 
-/// Timers do not notice a step of the wall clock.
-const MAX_SLEEP: Duration = Duration::from_secs(30);
-const THREAD_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const THREAD_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Waits for each time of a [`Schedule`], like Tokio's `Interval`. It needs no store, and works on any executor.
 ///
@@ -72,10 +70,10 @@ impl Ticks {
 async fn sleep(delay: Duration) {
     match Keeper::get_or_start() {
         Ok(keeper) => keeper.sleep_until(Moment::now() + delay).await,
-        // The process is at its limit of threads, which may pass.
-        Err(_) if tokio::runtime::Handle::try_current().is_ok() => {
-            tokio::time::sleep(THREAD_RETRY_INTERVAL).await
+        // The process is at its limit of threads, which may pass. No timer is certain to exist meanwhile.
+        Err(_) => {
+            std::thread::sleep(THREAD_RETRY_INTERVAL);
+            tokio::task::yield_now().await;
         }
-        Err(_) => std::thread::sleep(THREAD_RETRY_INTERVAL),
     }
 }

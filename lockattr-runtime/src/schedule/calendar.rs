@@ -9,6 +9,9 @@ use jiff::Timestamp;
 use super::Schedule;
 use super::window::duration_between;
 
+/// The longest time between two polls. Timers do not notice a step of the wall clock.
+pub(crate) const MAX_SLEEP: Duration = Duration::from_secs(30);
+
 #[derive(Debug)]
 pub(crate) struct Calendar {
     schedule: Schedule,
@@ -47,6 +50,10 @@ impl Calendar {
             self.high_water = now;
         }
         self.high_water = self.high_water.max(now);
+        // The step back may have come a whole sleep ago, before a scheduled time.
+        if now < self.due_after {
+            self.due_after = now - 2 * MAX_SLEEP;
+        }
         let is_new = latest > self.due_after && Some(latest) > self.last_tick;
         self.due_after = now;
         if is_new && self.is_in_window_of(latest, now) {

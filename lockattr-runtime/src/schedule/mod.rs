@@ -15,7 +15,7 @@ use croner::Cron;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-pub(crate) use self::calendar::{Calendar, Due};
+pub(crate) use self::calendar::{Calendar, Due, MAX_SLEEP};
 pub(crate) use self::window::Window;
 use self::zone::ZoneSource;
 

@@ -96,6 +96,8 @@ fn a_step_back_repeats_ticks_only_if_it_exceeds_a_period() {
 
 #[test]
 fn a_clock_that_was_ahead_at_the_start_skips_no_time() {
-    let mut process = Process::start(NIGHTLY, "2026-01-10T03:00Z");
-    assert_eq!(process.tick_from("2026-01-10T00:00Z"), time("2026-01-10T00:30Z"));
+    for noticed_at in ["2026-01-10T00:00Z", "2026-01-10T00:30:15Z"] {
+        let mut process = Process::start(NIGHTLY, "2026-01-10T03:00Z");
+        assert_eq!(process.tick_from(noticed_at), time("2026-01-10T00:30Z"));
+    }
 }
