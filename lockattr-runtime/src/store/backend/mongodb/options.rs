@@ -14,7 +14,6 @@ use super::url::{check_tls_files, resolve_client_options};
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::tls;
-use crate::store::support::url::warn_about_second_query;
 
 /// How long a request waits for a writable server. Shorter than every timeout of the locker, which then retries.
 const SERVER_SELECTION_TIMEOUT: Duration = Duration::from_millis(900);
@@ -167,16 +166,12 @@ impl MongoDbOptions {
     /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(mut self, url: &str) -> Result<MongoDbStore, LockError> {
-        let parsed =
-            self.apply_url_and_parse_for_driver(url).map_err(|reason| LockError::Setup { reason })?;
-        let settings = resolve_client_options(parsed).await?;
+        let url = self.apply_url_and_parse_for_driver(url).map_err(|reason| LockError::Setup { reason })?;
+        let settings = resolve_client_options(url).await?;
         check_tls_files(&settings).map_err(|reason| LockError::Setup { reason })?;
         let store = self.open(settings);
         match store.check_permissions().await {
-            Ok(()) => {
-                warn_about_second_query(url);
-                Ok(store)
-            }
+            Ok(()) => Ok(store),
             Err(source) => {
                 Err(LockError::store_error(&store.connection.describe(), Step::Connect, "mongodb", source))
             }

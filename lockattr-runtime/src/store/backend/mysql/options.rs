@@ -9,7 +9,6 @@ use super::{MySqlStore, queries, url};
 use crate::error::LockError;
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::sql::{ParsedUrl, SettingsSource, SqlOptions, SqlStore};
-use crate::store::support::url::warn_about_second_query;
 
 const IDENTIFIER_QUOTE: char = '`';
 
@@ -132,7 +131,6 @@ impl MySqlOptions {
             .0
             .migrate_if_requested_and_check(migrate, &store.0.pool.connector.comma_separated_addresses())
             .await?;
-        warn_about_second_query(url);
         Ok(store)
     }
 

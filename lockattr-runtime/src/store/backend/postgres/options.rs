@@ -11,7 +11,6 @@ use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::sql::{
     ParsedUrl, PostgresFlags, SettingsSource, SqlOptions, SqlStore, ignored_parameter_values,
 };
-use crate::store::support::url::warn_about_second_query;
 
 const IDENTIFIER_QUOTE: char = '"';
 
@@ -174,7 +173,6 @@ impl PostgresOptions {
             checked.map_err(|source| LockError::store_error(&location, Step::Connect, "postgres", source))?;
         }
         store.0.migrate_if_requested_and_check(migrate, &location).await?;
-        warn_about_second_query(url);
         Ok(store)
     }
 

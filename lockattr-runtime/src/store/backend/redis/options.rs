@@ -10,7 +10,6 @@ use super::connection::transport::config::{Config, HOUR, MAX_RECORD_RETENTION};
 use super::{RedisStore, url};
 use crate::error::{LockError, Step};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
-use crate::store::support::url::warn_about_second_query;
 
 /// Options for a [`RedisStore`].
 ///
@@ -172,10 +171,7 @@ impl RedisOptions {
     pub async fn connect(self, url: &str) -> Result<RedisStore, LockError> {
         let store = self.open_redis_url(url)?;
         match store.0.connect_and_check_required_commands().await {
-            Ok(()) => {
-                warn_about_second_query(url);
-                Ok(store)
-            }
+            Ok(()) => Ok(store),
             Err(source) => {
                 Err(LockError::store_error(&store.0.endpoint.to_string(), Step::Connect, "redis", source))
             }

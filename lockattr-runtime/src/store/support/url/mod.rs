@@ -10,8 +10,13 @@ mod client_parameters;
 mod hosts;
 pub(crate) mod split;
 
+use std::collections::HashSet;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 pub(crate) use self::client_parameters::strip_and_warn_about_parameters;
 pub(crate) use self::hosts::ClusterUrl;
+use crate::rt::fork::ProcessLocal;
+use crate::rt::sync::Mutex;
 use crate::store::adapter::cells::OPERATOR_LOG_TARGET;
 
 /// Returns the URL without the parameters whose names begin with `lockattr`, and those parameters.
@@ -19,6 +24,7 @@ use crate::store::adapter::cells::OPERATOR_LOG_TARGET;
 /// The driver ignores unknown parameters, so a misspelt lockattr parameter must not reach it.
 pub(crate) fn extract_lockattr_parameters(url: &str) -> Result<(String, Vec<(String, String)>), String> {
     reject_unencoded_credentials(url)?;
+    warn_about_second_query(url);
     let (location, query) = split::at_query(url);
     let (mut ours, mut others) = (Vec::new(), Vec::new());
     for (name, value) in split::parameters(query) {
@@ -113,12 +119,16 @@ pub(crate) fn warn_about_ignored_parameters<'a>(query: &str, names: impl Iterato
 /// Warns if a script has appended `?name=value` to a URL that already had a query. It is no error, because that would
 /// stop programs that run today.
 pub(crate) fn warn_about_second_query(url: &str) {
+    /// A lazy store parses its URL for each try to connect.
+    static WARNED: ProcessLocal<Mutex<HashSet<u64>>> = ProcessLocal::new();
     let (_, query) = split::at_query(url);
     let hides_parameter = |(name, value): &(&str, &str)| {
         !lowercase_name_without_separators(name).ends_with("password")
             && ["?lockattr_", "?sslmode=", "?ssl-mode="].iter().any(|hidden| value.contains(hidden))
     };
-    if let Some((name, _)) = split::parameters_with_values(query).find(hides_parameter) {
+    let Some((name, _)) = split::parameters_with_values(query).find(hides_parameter) else { return };
+    let is_new = WARNED.get().lock().insert(BuildHasherDefault::<DefaultHasher>::new().hash_one(url));
+    if is_new {
         tracing::warn!(
             target: OPERATOR_LOG_TARGET,
             "the value of {} contains a second `?`, so the setting after it is ignored; use `&` instead, and if that \

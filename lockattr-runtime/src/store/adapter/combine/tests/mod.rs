@@ -357,7 +357,7 @@ async fn an_abandoned_follower_reports_what_became_of_it() {
         let leader = server.spawn(MemberStep::Join, &reader());
         sleep(MS).await;
         let mut follower = Box::pin(server.call(MemberStep::Join, &reader()));
-        assert!(tokio::time::timeout(after, &mut follower).await.is_err());
+        assert!(timeout(after, &mut follower).await.is_err());
         let result = abandoned::scope(follower).await;
         assert_eq!(
             result.map(drop).map_err(|error| error.is_unknown()),

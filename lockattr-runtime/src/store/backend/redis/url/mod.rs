@@ -12,7 +12,9 @@ use super::connection::topology::endpoint::Endpoint;
 use super::connection::transport::config::Config;
 use super::connection::transport::tls;
 use crate::store::support::tls::TlsUrlSettings;
-use crate::store::support::url::{reject_unencoded_credentials, split, strip_and_warn_about_parameters};
+use crate::store::support::url::{
+    reject_unencoded_credentials, split, strip_and_warn_about_parameters, warn_about_second_query,
+};
 
 const SINGLE_SERVER_URL_EXAMPLE: &str =
     "`redis://user:password@host:6379/0`, or `redis+unix:///run/redis.sock?db=0&user=name&pass=password`";
@@ -34,6 +36,7 @@ pub(crate) fn is_redis_scheme(scheme: &str) -> bool {
 
 pub(super) fn parse_endpoint_and_apply_options(url: &str, options: &mut Config) -> Result<Endpoint, String> {
     reject_unencoded_credentials(url)?;
+    warn_about_second_query(url);
     let url = &*strip_and_warn_about_parameters(url, |name| {
         IGNORED_PARAMETER_SUBSTRINGS.iter().any(|word| name.contains(word))
     });
