@@ -31,7 +31,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("held", &["rt", "store::contract", "observe"]),
     ("pin", &["store::contract", "store::backend", "held"]),
     ("lock::state", &["rt", "held"]),
-    ("lock::waiting", &["rt", "store::contract"]),
+    ("lock::waiting", &["rt", "store::contract", "lock::state"]),
     (
         "lock::engine",
         &["rt", "journal", "store::contract", "lock::waiting", "observe", "held", "lock::state"],

@@ -5,26 +5,23 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::attempt::{AttemptHistory, send_acquire_request};
+use super::attempt::{Attempt, AttemptHistory, send_acquire_request};
 use super::done::HoldVerdict;
 use super::request::LockRequest;
 use super::wait::{NextAttempt, WaitQueueEntries};
 use crate::error::LockError;
-use crate::held::validity::{Status, Validity};
-use crate::held::{Grant, HandoffBudget};
-use crate::lease::{FencingToken, Mode, Waiting};
+use crate::held::Grant;
+use crate::held::validity::Status;
+use crate::lease::{Mode, Waiting};
 use crate::lock::engine::claim::Claim;
 use crate::lock::engine::renewal;
 use crate::lock::locker::Locker;
 use crate::lock::scope;
 use crate::lock::state::handoff_budget;
 use crate::lock::state::queue::QueuePosition;
-use crate::lock::state::retry::{
-    AcquireRetryState, AttemptOutcome, GiveUpReason, LONG_WAIT_THRESHOLD, RetryDecision,
-};
+use crate::lock::state::retry::{AcquireRetryState, AttemptOutcome};
 use crate::lock::state::table::{OfferExpired, OfferLength};
 use crate::lock::waiting::WaitParams;
-use crate::observe;
 use crate::options::Wait;
 use crate::rt::future::run_until_cancelled;
 use crate::store::contract::Feature;
@@ -49,7 +46,7 @@ pub(super) struct Acquisition<'a> {
     pub(super) attempts_after_takeover: u8,
     /// How many attempts have not counted, because the call was not being polled.
     pub(super) unpolled_attempts: u8,
-    long_wait_logged: bool,
+    pub(super) long_wait_logged: bool,
     /// Whether the release of one of this call's earlier owners has failed, so that its unused grant may have used up
     /// the `once_per` window.
     pub(super) may_have_wasted_window: bool,
@@ -129,21 +126,18 @@ impl<'a> Acquisition<'a> {
 
     /// The task's runtime may only be stalling, so the call queues once more, with a long offer. After that, it may not
     /// be polled at all, so it competes for the key without the store's queue.
-    fn on_missed_offer(&mut self, now: Moment) {
+    pub(super) fn on_missed_offer(&mut self, now: Moment) {
         self.claim = None;
         let queues_again = self.offer_length == Some(OfferLength::Short)
             && self.locker.shared.leases.has_long_offer(&self.request.store_keys[0], now);
         self.offer_length = queues_again.then_some(OfferLength::Long);
     }
 
-    /// Sends one attempt. Returns its outcome, the fencing tokens of a grant, and whether it has failed while the call
-    /// was not being polled. Returns `None` if a queue grant arrives before the response.
-    pub(super) async fn attempt_until_response_or_queue_grant(
-        &mut self,
-        sent: Moment,
-    ) -> Option<(AttemptOutcome, Vec<FencingToken>, bool)> {
-        if let Some(rejected) = self.reject_if_overloaded(sent) {
-            return Some((rejected, Vec::new(), false));
+    /// Sends one attempt. Returns `None` if a queue grant arrives before the response.
+    pub(super) async fn attempt(&mut self, sent: Moment) -> Option<Attempt> {
+        let releases_before = self.locker.shared.leases.finished_release_count();
+        if let Some(outcome) = self.reject_if_overloaded(sent) {
+            return Some(Attempt { sent, releases_before, outcome, tokens: Vec::new(), was_unpolled: false });
         }
         let shared = &self.locker.shared;
         let attempt =
@@ -203,10 +197,9 @@ impl<'a> Acquisition<'a> {
         } else {
             claim.on_response(outcome, self.history.failed_without_effect(outcome), sent, now, entry_ttl);
         }
-        if now > deadline && self.has_failed_unpolled(outcome, sent, deadline, now) {
-            return Some((outcome, Vec::new(), true));
-        }
-        Some((outcome, tokens, false))
+        let was_unpolled = now > deadline && self.has_failed_unpolled(outcome, sent, deadline, now);
+        let tokens = if was_unpolled { Vec::new() } else { tokens };
+        Some(Attempt { sent, releases_before, outcome, tokens, was_unpolled })
     }
 
     pub(super) fn record_attempt_in_wait_queue(
@@ -270,89 +263,5 @@ impl<'a> Acquisition<'a> {
         handoff_budget::token_block_size(
             attempt.waiters_behind, attempt.last_handoff_span, &shared.contention,
         )
-    }
-
-    /// Decides what follows an attempt that was sent at `sent` and ended with `outcome` at `now`.
-    pub(super) fn next_step(
-        &mut self,
-        outcome: AttemptOutcome,
-        sent: Moment,
-        now: Moment,
-    ) -> Result<RetryDecision, LockError> {
-        if let Some(other) = self.history.mode_conflict.take() {
-            return Err(self.request.mode_conflict_error(other));
-        }
-        match (outcome, &self.history.last_error) {
-            // The error is lasting, so the next attempt would fail in the same way.
-            (AttemptOutcome::Failed { .. }, Some(failure)) if failure.is_lasting() => {
-                Ok(RetryDecision::GiveUp(GiveUpReason::Store))
-            }
-            // A wrapper may have replaced the error with its own.
-            (AttemptOutcome::Failed { rolled_back }, Some(failure))
-                if failure.is_contention()
-                    || failure.retry_after().is_none()
-                        && self.claim.as_ref().is_some_and(|claim| claim.leases()[0].is_contended()) =>
-            {
-                Ok(self.retry.on_contention(sent, now, rolled_back, self.locker.shared.env.random()))
-            }
-            // A leader election has no deadline, so it would retry a permanent error forever and never report it.
-            (AttemptOutcome::Failed { .. }, Some(failure))
-                if self.request.options.is_campaign && !failure.is_retryable() =>
-            {
-                Ok(RetryDecision::GiveUp(GiveUpReason::Store))
-            }
-            (AttemptOutcome::Failed { rolled_back }, Some(failure))
-                if failure.is_retryable() && failure.retry_after().is_some() =>
-            {
-                Ok(self.retry.on_throttled(now, failure, rolled_back, self.locker.shared.env.random()))
-            }
-            (AttemptOutcome::Held { remaining, .. }, _) if self.is_waiting_pointless(remaining, now) => {
-                Ok(RetryDecision::GiveUp(GiveUpReason::Busy))
-            }
-            _ => Ok(self.retry.on_outcome(sent, now, outcome, self.locker.shared.env.random())),
-        }
-    }
-
-    /// Accepts the lease that the store has granted with `tokens`. Returns `None` if the response repeats an earlier
-    /// queue grant that this task took too long to accept, and that is already being released.
-    pub(super) fn accept_grant(
-        &mut self,
-        mut validity: Validity,
-        tokens: Vec<FencingToken>,
-        now: Moment,
-    ) -> Option<(Claim, Grant)> {
-        let Some(claim) = self.claim.take().filter(|claim| claim.accept_grant().is_ok()) else {
-            self.on_missed_offer(now);
-            return None;
-        };
-        self.jitter_first_renewal(&mut validity);
-        let handoff_budget = HandoffBudget::for_grant(claim.leases(), &tokens, now);
-        Some((claim, Grant { tokens, validity, handoff_budget }))
-    }
-
-    /// Logs an attempt that will be retried: its store error, or that the wait has become long. The caller sees
-    /// neither, since the call does not return yet.
-    pub(super) fn log_failed_attempt_or_long_wait(&mut self, outcome: AttemptOutcome) {
-        match (outcome, &self.history.last_error) {
-            (AttemptOutcome::Failed { .. }, Some(error)) if !error.is_contention() => {
-                let store = &*self.locker.shared.store;
-                observe::log_failed_attempt(&self.request.key_names[0], store, error, self.retry.failures());
-            }
-            (AttemptOutcome::Held { .. }, _) => self.log_long_wait_once(),
-            _ => {}
-        }
-    }
-
-    fn log_long_wait_once(&mut self) {
-        let (shared, LockRequest { key_names: names, started, .. }) = (&self.locker.shared, &self.request);
-        let waited = shared.env.now().since(*started);
-        if let Some((index, blocker)) = &self.history.blocked_by
-            && waited >= LONG_WAIT_THRESHOLD
-            && !self.request.options.is_campaign
-            && blocker.window.is_none()
-            && !std::mem::replace(&mut self.long_wait_logged, true)
-        {
-            observe::log_long_wait(&names[*index], shared.store.name(), waited, blocker.holder.as_deref());
-        }
     }
 }

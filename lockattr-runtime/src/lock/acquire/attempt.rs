@@ -28,6 +28,18 @@ use crate::time::Moment;
 /// The store's response to one attempt; `None` if it timed out.
 type AttemptResult = Option<Result<AttemptResponse, StoreError>>;
 
+/// An attempt that has ended.
+pub(super) struct Attempt {
+    pub(super) sent: Moment,
+    /// How many of the locker's releases had finished when it was sent.
+    pub(super) releases_before: u64,
+    pub(super) outcome: AttemptOutcome,
+    /// The fencing tokens of a grant.
+    pub(super) tokens: Vec<FencingToken>,
+    /// Whether it has failed while the call was not being polled.
+    pub(super) was_unpolled: bool,
+}
+
 /// Sends one attempt that times out at `deadline`, which may be extended. It may spend `max_queued` in the dispatcher's
 /// queue.
 pub(super) fn send_acquire_request<'a>(

@@ -1,11 +1,13 @@
-//! The entry point of every call, and its loop: attempt to acquire the lock, then sleep until a wakeup or the next
-//! attempt.
+//! The entry point of every call, and its loop: `wait` until an attempt is due, `attempt`, `decide` what follows, and in
+//! the end hold the lock (`finish`).
 
 mod acquisition;
 mod admission;
 mod attempt;
+mod decide;
 mod done;
 mod finish;
+mod pause;
 mod reentry;
 mod rejection;
 pub(crate) mod request;
@@ -29,7 +31,6 @@ use super::engine::inner::LockerInner;
 use super::guard::Guard;
 use super::locker::Locker;
 use super::scope;
-use super::state::retry::{GiveUpReason, RetryDecision};
 use crate::error::{LockError, Locked};
 use crate::held::Nesting;
 use crate::observe;
@@ -126,65 +127,22 @@ impl Locker {
         acquisition.check_usable_and_start_renewal_task()?;
         acquisition.check_self_deadlock()?;
         let (claim, grant) = loop {
+            // Wait.
             acquisition.wait_until_attempt_is_due().await?;
-            // A lease that is granted now would stay until it expires.
-            if let Some(pause) = pause_if_exiting(&shared.env) {
-                pause.await;
-            }
-            let (sent, releases_before) = (shared.env.now(), shared.leases.finished_release_count());
+            let sent = shared.env.now();
             if let Some(offer) = acquisition.take_offered_lease(sent) {
                 break offer;
             }
+            // Attempt. If the store's queue grants the key meanwhile, the next round takes that offer.
             #[cfg(feature = "cron")]
             acquisition.fail_if_cron_call_overran_wait_deadline(sent)?;
-            let Some((mut outcome, tokens, was_unpolled)) =
-                acquisition.attempt_until_response_or_queue_grant(sent).await
-            else {
-                continue;
-            };
-            if was_unpolled && Box::pin(acquisition.start_over(outcome, sent)).await {
-                continue;
-            }
-            if tokens.len() > 1 && acquisition.is_near_renewal_capacity() {
-                // Boxed, so that the futures of requests for one key stay small.
-                outcome =
-                    Box::pin(acquisition.reject_grant_if_trial_renewal_fails()).await.unwrap_or(outcome);
-            }
-            if acquisition.history.mode_conflict.is_some()
-                && Box::pin(acquisition.clear_mode_conflict_if_holder_is_dead(outcome, sent)).await
-            {
-                continue;
-            }
-            if acquisition.needs_verdict(outcome, sent) {
-                Box::pin(acquisition.judge_min_hold(sent)).await;
-            }
-            let now = shared.env.now();
-            let next = acquisition.next_step(outcome, sent, now)?;
-            if let RetryDecision::Acquired(validity) = &next
-                && let Some(accepted) = acquisition.accept_grant(validity.clone(), tokens, now)
-            {
-                break accepted;
-            }
-            acquisition.record_attempt_in_wait_queue(outcome, sent, now);
-            let is_taking_over = acquisition.take_over_if_holder_is_dead(outcome, sent);
-            match next {
-                RetryDecision::Acquired(_) => {}
-                RetryDecision::Retry { at, new_owner } => {
-                    acquisition.log_failed_attempt_or_long_wait(outcome);
-                    if new_owner {
-                        acquisition.discard_claim().await;
-                    }
-                    acquisition.schedule_retry(outcome, at);
-                }
-                RetryDecision::GiveUp(GiveUpReason::Busy) if is_taking_over => {
-                    Box::pin(acquisition.wait_for_takeover_or_fail_busy(outcome)).await?;
-                }
-                RetryDecision::GiveUp(GiveUpReason::Busy) if !acquisition.has_waited_for_own_release => {
-                    Box::pin(acquisition.wait_for_own_release_or_fail_busy(outcome, releases_before)).await?;
-                }
-                RetryDecision::GiveUp(reason) => return Err(acquisition.give_up_error(reason)),
+            let Some(attempt) = acquisition.attempt(sent).await else { continue };
+            // Decide.
+            if let Some(granted) = acquisition.decide(attempt).await? {
+                break granted;
             }
         };
+        // Hold.
         let guard = acquisition.start_hold(claim, grant)?;
         if let Some(pause) = pause_if_exiting(&shared.env) {
             pause.await;

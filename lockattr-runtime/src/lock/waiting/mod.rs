@@ -23,6 +23,7 @@ use self::pacing::Pacing;
 use self::place::{RESERVATION_REFRESH_INTERVAL, WaitlistHandle};
 use crate::error::StoreError;
 use crate::lease::{AcquiredMany, Lease, Mode, Waiting};
+pub(crate) use crate::lock::state::retry::PauseRule;
 use crate::rt::env::Env;
 use crate::rt::sync::Mutex;
 use crate::store::contract::Feature;
@@ -75,27 +76,6 @@ impl NextPoll {
     pub(crate) fn new(after: Duration, rule: PauseRule) -> Self {
         Self { after, ignored_releases: 0, rule, position: None }
     }
-}
-
-/// What has decided the length of a waiter's pause. It is only logged. The order breaks ties.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum PauseRule {
-    SlowStore,
-    LongWait,
-    Position,
-    OldHold,
-    Reader,
-    ManyKeys,
-    LeaseExpiry,
-    IdleKey,
-    Reservation,
-    OnDemandList,
-    Backoff,
-    Contention,
-    Wakeup,
-    Window,
-    LocalHolder,
-    Deadline,
 }
 
 /// One caller's waitlist entries. Dropping it removes them.

@@ -4,6 +4,7 @@
 //! last delay ends at the deadline and is followed by one final attempt, except after two consecutive failures.
 
 mod backoff;
+mod pause;
 mod release;
 #[cfg(test)]
 mod tests;
@@ -11,6 +12,7 @@ mod tests;
 use std::time::Duration;
 
 pub(crate) use self::backoff::Backoff;
+pub(crate) use self::pause::{Pause, PauseRule};
 pub(crate) use self::release::{delay_after_failed_release, delay_before_late_grant_check};
 use super::handoff_budget::MAX_HANDOFF_CHAIN_DURATION;
 use crate::error::StoreError;
@@ -88,9 +90,9 @@ pub(crate) enum WakeupKind {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum RetryDecision {
     Acquired(Validity),
-    /// Retry at `at`, or earlier on a wakeup. `new_owner` is set if the current owner must not be reused.
+    /// Retry after `pause`, or earlier on a wakeup. `new_owner` is set if the current owner must not be reused.
     Retry {
-        at: Moment,
+        pause: Pause,
         new_owner: bool,
     },
     GiveUp(GiveUpReason),
@@ -236,30 +238,17 @@ impl AcquireRetryState {
                 if wakeup == WakeupKind::None && self.detect_holder_change(now, remaining) {
                     self.attempts = self.attempts.min(NEW_HOLDER_BACKOFF_STEP);
                 }
-                let mut delay = match wakeup {
-                    WakeupKind::QueueGrant => fallback_poll_interval(random),
-                    WakeupKind::Freed if self.attempts >= MAX_BACKOFF_STEP => fallback_poll_interval(random),
-                    WakeupKind::None
-                        if self.attempts >= MAX_BACKOFF_STEP
-                            && now.since(self.started) >= LONG_WAIT_THRESHOLD =>
-                    {
-                        fallback_poll_interval(random)
-                    }
-                    WakeupKind::Window => {
-                        remaining.min(WINDOW_POLL_INTERVAL) + random_duration_up_to(EXPIRY_JITTER, random)
-                    }
-                    WakeupKind::Freed | WakeupKind::None => jittered_backoff(self.attempts, random),
-                };
+                let (mut delay, rule) = self.delay_while_taken(wakeup, remaining, now, random);
                 if !remaining.is_zero() {
                     delay = delay.min(remaining + random_duration_up_to(EXPIRY_JITTER, random));
                 }
-                self.retry_after_delay_or_give_up(delay, sent, now, reason, rolled_back)
+                self.retry_or_give_up(rule.until(now + delay), sent, now, reason, rolled_back)
             }
             AttemptOutcome::Spent => {
                 self.spent_responses += 1;
                 (self.was_spent, self.self_blocked_reason) = (true, GiveUpReason::TooLate);
                 if self.spent_responses <= MAX_SPENT_RESPONSES {
-                    RetryDecision::Retry { at: now, new_owner: true }
+                    RetryDecision::Retry { pause: PauseRule::Backoff.until(now), new_owner: true }
                 } else {
                     RetryDecision::GiveUp(GiveUpReason::TooLate)
                 }
@@ -270,7 +259,7 @@ impl AcquireRetryState {
                     self.on_rollback(now);
                 }
                 if self.deadline == self.started && self.failures == 1 {
-                    RetryDecision::Retry { at: now, new_owner: rolled_back }
+                    RetryDecision::Retry { pause: PauseRule::Backoff.until(now), new_owner: rolled_back }
                 } else if now >= self.deadline && had_failed {
                     // The deadline has passed and two attempts in a row have failed. Skip the final attempt, which
                     // could take just as long to fail.
@@ -282,6 +271,28 @@ impl AcquireRetryState {
         };
         self.attempts += 1;
         step
+    }
+
+    fn delay_while_taken(
+        &self,
+        wakeup: WakeupKind,
+        remaining: Duration,
+        now: Moment,
+        random: u64,
+    ) -> (Duration, PauseRule) {
+        let has_backed_off = self.attempts >= MAX_BACKOFF_STEP;
+        let is_long_wait = has_backed_off && now.since(self.started) >= LONG_WAIT_THRESHOLD;
+        match wakeup {
+            WakeupKind::QueueGrant => (fallback_poll_interval(random), PauseRule::Wakeup),
+            WakeupKind::Freed if has_backed_off => (fallback_poll_interval(random), PauseRule::Wakeup),
+            WakeupKind::Freed => (jittered_backoff(self.attempts, random), PauseRule::Wakeup),
+            WakeupKind::None if is_long_wait => (fallback_poll_interval(random), PauseRule::Backoff),
+            WakeupKind::None => (jittered_backoff(self.attempts, random), PauseRule::Backoff),
+            WakeupKind::Window => (
+                remaining.min(WINDOW_POLL_INTERVAL) + random_duration_up_to(EXPIRY_JITTER, random),
+                PauseRule::Window,
+            ),
+        }
     }
 
     /// Records that a failed attempt's owner was abandoned at `now`, although it may still hold some of the keys.
@@ -300,7 +311,7 @@ impl AcquireRetryState {
     ) -> RetryDecision {
         self.on_outcome(now, now, AttemptOutcome::Failed { rolled_back }, random);
         match Backoff::new(self.started, self.deadline).next_retry_at(error, now, random) {
-            Some(at) => RetryDecision::Retry { at, new_owner: rolled_back },
+            Some(at) => RetryDecision::Retry { pause: PauseRule::Backoff.until(at), new_owner: rolled_back },
             None => RetryDecision::GiveUp(GiveUpReason::Store),
         }
     }
@@ -328,7 +339,7 @@ impl AcquireRetryState {
             // A held key is reported without a race, so this one is not busy, whatever an earlier attempt found.
             return RetryDecision::GiveUp(GiveUpReason::Store);
         };
-        RetryDecision::Retry { at, new_owner: rolled_back }
+        RetryDecision::Retry { pause: PauseRule::Contention.until(at), new_owner: rolled_back }
     }
 
     /// Records that the key is held for another `remaining`, and guesses from the change in its expiry whether it has a
@@ -352,18 +363,13 @@ impl AcquireRetryState {
         new_owner: bool,
         random: u64,
     ) -> RetryDecision {
-        self.retry_after_delay_or_give_up(
-            jittered_backoff(self.attempts, random),
-            sent,
-            now,
-            reason,
-            new_owner,
-        )
+        let pause = PauseRule::Backoff.until(now + jittered_backoff(self.attempts, random));
+        self.retry_or_give_up(pause, sent, now, reason, new_owner)
     }
 
-    fn retry_after_delay_or_give_up(
+    fn retry_or_give_up(
         &self,
-        delay: Duration,
+        pause: Pause,
         sent: Moment,
         now: Moment,
         reason: GiveUpReason,
@@ -372,7 +378,7 @@ impl AcquireRetryState {
         if sent >= self.deadline {
             return RetryDecision::GiveUp(reason);
         }
-        RetryDecision::Retry { at: (now + delay).min(self.deadline.max(now)), new_owner }
+        RetryDecision::Retry { pause: pause.rule.until(pause.until.min(self.deadline.max(now))), new_owner }
     }
 }
 

@@ -27,7 +27,7 @@ fn without_a_wait_a_failure_is_tried_once_more_with_the_same_owner() {
     let mut retry = retry(Duration::ZERO);
     assert_eq!(
         retry.on_outcome(at(0), at(9), FAILED, 0),
-        RetryDecision::Retry { at: at(9), new_owner: false }
+        RetryDecision::Retry { pause: PauseRule::Backoff.until(at(9)), new_owner: false }
     );
     assert_eq!(retry.on_outcome(at(9), at(20), FAILED, 0), RetryDecision::GiveUp(GiveUpReason::Store));
 }
@@ -57,7 +57,7 @@ fn the_last_sleep_ends_at_the_deadline_and_one_attempt_follows() {
         attempts += 1;
         assert!(attempts < 1_000, "it never gives up");
         match retry.on_outcome(now, now, HELD, u64::MAX / 3) {
-            RetryDecision::Retry { at: next, new_owner } => {
+            RetryDecision::Retry { pause: Pause { until: next, .. }, new_owner } => {
                 assert!(!new_owner && next >= now && next <= at(500));
                 now = next;
             }
@@ -116,7 +116,7 @@ fn a_spent_owner_is_replaced_a_limited_number_of_times() {
     let mut retry = retry(Duration::from_secs(100));
     for _ in 0..MAX_SPENT_RESPONSES {
         let step = retry.on_outcome(at(0), at(1), AttemptOutcome::Spent, 0);
-        assert_eq!(step, RetryDecision::Retry { at: at(1), new_owner: true });
+        assert_eq!(step, RetryDecision::Retry { pause: PauseRule::Backoff.until(at(1)), new_owner: true });
     }
     assert_eq!(
         retry.on_outcome(at(0), at(1), AttemptOutcome::Spent, 0),
@@ -133,7 +133,8 @@ fn a_known_expiry_shortens_the_backoff() {
         wakeup: WakeupKind::None,
     };
     for _ in 0..20 {
-        let RetryDecision::Retry { at: next, .. } = retry.on_outcome(at(0), at(0), taken, u64::MAX / 5)
+        let RetryDecision::Retry { pause: Pause { until: next, .. }, .. } =
+            retry.on_outcome(at(0), at(0), taken, u64::MAX / 5)
         else {
             panic!("it gave up")
         };
@@ -155,7 +156,7 @@ fn longest_delay(ttl: Duration, lasts: Duration, wakeup: WakeupKind) -> Duration
             AttemptOutcome::Held { remaining, rolled_back: false, wakeup },
             random,
         );
-        let RetryDecision::Retry { at: next, .. } = step else { panic!("{step:?}") };
+        let RetryDecision::Retry { pause: Pause { until: next, .. }, .. } = step else { panic!("{step:?}") };
         longest = longest.max(now.until(next));
         now = next;
     }
@@ -227,7 +228,7 @@ fn held(millis: u64, wakeup: WakeupKind) -> AttemptOutcome {
 }
 
 fn retry_at(millis: u64) -> RetryDecision {
-    RetryDecision::Retry { at: at(millis), new_owner: false }
+    RetryDecision::Retry { pause: PauseRule::Backoff.until(at(millis)), new_owner: false }
 }
 
 #[test]

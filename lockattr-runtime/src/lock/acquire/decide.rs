@@ -1,0 +1,173 @@
+//! What follows an attempt: the call holds the lock, pauses before the next attempt, or gives up.
+//!
+//! The rare cases are boxed, so that the future of each waiter stays small.
+
+use std::ops::ControlFlow;
+
+use super::acquisition::Acquisition;
+use super::attempt::Attempt;
+use super::request::LockRequest;
+use crate::error::LockError;
+use crate::held::validity::Validity;
+use crate::held::{Grant, HandoffBudget};
+use crate::lease::FencingToken;
+use crate::lock::engine::claim::Claim;
+use crate::lock::state::retry::{AttemptOutcome, GiveUpReason, LONG_WAIT_THRESHOLD, RetryDecision};
+use crate::observe;
+use crate::time::Moment;
+
+impl Acquisition<'_> {
+    /// Returns the lease to hold, or `None` if the call makes another attempt.
+    pub(super) async fn decide(&mut self, mut attempt: Attempt) -> Result<Option<(Claim, Grant)>, LockError> {
+        if self.review(&mut attempt).await.is_break() {
+            return Ok(None);
+        }
+        let Attempt { sent, releases_before, outcome, tokens, .. } = attempt;
+        let now = self.locker.shared.env.now();
+        let decision = self.next_step(outcome, sent, now)?;
+        if let RetryDecision::Acquired(validity) = &decision
+            && let Some(accepted) = self.accept_grant(validity.clone(), tokens, now)
+        {
+            return Ok(Some(accepted));
+        }
+        self.record_attempt_in_wait_queue(outcome, sent, now);
+        let is_taking_over = self.take_over_if_holder_is_dead(outcome, sent);
+        match decision {
+            // The grant was an offer that has expired.
+            RetryDecision::Acquired(_) => {}
+            RetryDecision::Retry { pause, new_owner } => {
+                self.log_failed_attempt_or_long_wait(outcome);
+                if new_owner {
+                    self.discard_claim().await;
+                }
+                self.schedule_retry(outcome, pause);
+            }
+            RetryDecision::GiveUp(reason) => {
+                Box::pin(self.give_up_unless_released(reason, outcome, is_taking_over, releases_before))
+                    .await?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Handles the rare cases that change what a response means. Breaks if the attempt does not count.
+    async fn review(&mut self, attempt: &mut Attempt) -> ControlFlow<()> {
+        if attempt.was_unpolled && Box::pin(self.start_over(attempt.outcome, attempt.sent)).await {
+            return ControlFlow::Break(());
+        }
+        if attempt.tokens.len() > 1 && self.is_near_renewal_capacity() {
+            attempt.outcome =
+                Box::pin(self.reject_grant_if_trial_renewal_fails()).await.unwrap_or(attempt.outcome);
+        }
+        if self.history.mode_conflict.is_some()
+            && Box::pin(self.clear_mode_conflict_if_holder_is_dead(attempt.outcome, attempt.sent)).await
+        {
+            return ControlFlow::Break(());
+        }
+        if self.needs_verdict(attempt.outcome, attempt.sent) {
+            Box::pin(self.judge_min_hold(attempt.sent)).await;
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Returns the call's error, unless this process was already releasing the lease that blocks it.
+    async fn give_up_unless_released(
+        &mut self,
+        reason: GiveUpReason,
+        outcome: AttemptOutcome,
+        is_taking_over: bool,
+        releases_before: u64,
+    ) -> Result<(), LockError> {
+        match reason {
+            GiveUpReason::Busy if is_taking_over => self.wait_for_takeover_or_fail_busy(outcome).await,
+            GiveUpReason::Busy if !self.has_waited_for_own_release => {
+                self.wait_for_own_release_or_fail_busy(outcome, releases_before).await
+            }
+            _ => Err(self.give_up_error(reason)),
+        }
+    }
+
+    /// Asks the retry policy about an attempt that was sent at `sent` and ended with `outcome` at `now`.
+    fn next_step(
+        &mut self,
+        outcome: AttemptOutcome,
+        sent: Moment,
+        now: Moment,
+    ) -> Result<RetryDecision, LockError> {
+        if let Some(other) = self.history.mode_conflict.take() {
+            return Err(self.request.mode_conflict_error(other));
+        }
+        match (outcome, &self.history.last_error) {
+            // The error is lasting, so the next attempt would fail in the same way.
+            (AttemptOutcome::Failed { .. }, Some(failure)) if failure.is_lasting() => {
+                Ok(RetryDecision::GiveUp(GiveUpReason::Store))
+            }
+            // A wrapper may have replaced the error with its own.
+            (AttemptOutcome::Failed { rolled_back }, Some(failure))
+                if failure.is_contention()
+                    || failure.retry_after().is_none()
+                        && self.claim.as_ref().is_some_and(|claim| claim.leases()[0].is_contended()) =>
+            {
+                Ok(self.retry.on_contention(sent, now, rolled_back, self.locker.shared.env.random()))
+            }
+            // A leader election has no deadline, so it would retry a permanent error forever and never report it.
+            (AttemptOutcome::Failed { .. }, Some(failure))
+                if self.request.options.is_campaign && !failure.is_retryable() =>
+            {
+                Ok(RetryDecision::GiveUp(GiveUpReason::Store))
+            }
+            (AttemptOutcome::Failed { rolled_back }, Some(failure))
+                if failure.is_retryable() && failure.retry_after().is_some() =>
+            {
+                Ok(self.retry.on_throttled(now, failure, rolled_back, self.locker.shared.env.random()))
+            }
+            (AttemptOutcome::Held { remaining, .. }, _) if self.is_waiting_pointless(remaining, now) => {
+                Ok(RetryDecision::GiveUp(GiveUpReason::Busy))
+            }
+            _ => Ok(self.retry.on_outcome(sent, now, outcome, self.locker.shared.env.random())),
+        }
+    }
+
+    /// Accepts the lease that the store has granted with `tokens`. Returns `None` if the response repeats an earlier
+    /// queue grant that this task took too long to accept, and that is already being released.
+    fn accept_grant(
+        &mut self,
+        mut validity: Validity,
+        tokens: Vec<FencingToken>,
+        now: Moment,
+    ) -> Option<(Claim, Grant)> {
+        let Some(claim) = self.claim.take().filter(|claim| claim.accept_grant().is_ok()) else {
+            self.on_missed_offer(now);
+            return None;
+        };
+        self.jitter_first_renewal(&mut validity);
+        let handoff_budget = HandoffBudget::for_grant(claim.leases(), &tokens, now);
+        Some((claim, Grant { tokens, validity, handoff_budget }))
+    }
+
+    /// Logs an attempt that will be retried: its store error, or that the wait has become long. The caller sees
+    /// neither, since the call does not return yet.
+    fn log_failed_attempt_or_long_wait(&mut self, outcome: AttemptOutcome) {
+        match (outcome, &self.history.last_error) {
+            (AttemptOutcome::Failed { .. }, Some(error)) if !error.is_contention() => {
+                let store = &*self.locker.shared.store;
+                observe::log_failed_attempt(&self.request.key_names[0], store, error, self.retry.failures());
+            }
+            (AttemptOutcome::Held { .. }, _) => self.log_long_wait_once(),
+            _ => {}
+        }
+    }
+
+    fn log_long_wait_once(&mut self) {
+        let (shared, LockRequest { key_names: names, started, .. }) = (&self.locker.shared, &self.request);
+        let waited = shared.env.now().since(*started);
+        if let Some((index, blocker)) = &self.history.blocked_by
+            && waited >= LONG_WAIT_THRESHOLD
+            && !self.request.options.is_campaign
+            && blocker.window.is_none()
+            && !std::mem::replace(&mut self.long_wait_logged, true)
+        {
+            observe::log_long_wait(&names[*index], shared.store.name(), waited, blocker.holder.as_deref());
+        }
+    }
+}
