@@ -60,6 +60,11 @@ fn close_hold_for_handoff(shared: &LockerInner, hold: &HeldState, now: Moment) -
         .handoff_budget
         .filter(|_| may_hand_off)?
         .after_handoff(&hold.leases[0].key, now, &shared.contention)?;
+    debug_assert!(
+        budget.token.get() <= budget.last_token
+            && budget.last_token - budget.token.get() + 1 < u64::from(hold.leases[0].tokens),
+        "a handoff's token is outside its block"
+    );
     let validity = hold.update_validity(|validity| validity.clone());
     // Do not hand off while a renewal is in flight: it must finish before any other request for the lease is sent.
     let is_idle = hold.close_and_return_previous_status() == Status::Held && hold.renewing.try_lock().is_ok();

@@ -45,6 +45,18 @@ pub(super) enum LeaseStage {
     Detached,
 }
 
+impl LeaseStage {
+    /// Whether `Table::set_stage` may replace this stage with `next`.
+    pub(super) fn may_become(&self, next: &Self) -> bool {
+        match (self, next) {
+            (Self::Requested, Self::Offered(offer, _)) => matches!(**offer, Offer::QueueGrant(_)),
+            (Self::Held(_), Self::Offered(offer, _)) => matches!(**offer, Offer::Handoff(..)),
+            (Self::Granted, Self::Requested | Self::Held(_)) | (Self::Held(_), Self::Detached) => true,
+            _ => false,
+        }
+    }
+}
+
 /// A lease that a task can take without sending a request.
 pub(crate) enum Offer {
     /// A grant from the store's queue, in response to an earlier request.

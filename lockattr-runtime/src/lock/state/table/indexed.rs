@@ -59,7 +59,10 @@ impl Table {
     }
 
     pub(super) fn set_stage(&mut self, owner: Owner, stage: LeaseStage) {
-        self.update(owner, |entry| entry.stage = stage);
+        self.update(owner, |entry| {
+            debug_assert!(entry.stage.may_become(&stage), "invalid transition of a lease");
+            entry.stage = stage;
+        });
     }
 
     /// Moves the lease of `owner` to the `Releasing` stage, unless it is already there. Returns whether it has moved.

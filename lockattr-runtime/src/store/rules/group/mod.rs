@@ -157,6 +157,10 @@ impl Group {
         let is_expired = |member: &Member| member.remaining_blocking_time(lease, now).is_zero();
         let (expired, staying) =
             std::mem::take(&mut self.members).into_iter().partition::<Vec<_>, _>(is_expired);
+        debug_assert!(
+            !matches!(lease.mode, Mode::Permits(count) if staying.len() as u64 >= count.get().into()),
+            "a join has found no free permit"
+        );
         self.members = staying;
         // Earlier releases refuse to join a group with another permit count, so it changes only when the group empties.
         if self.members.is_empty() {
