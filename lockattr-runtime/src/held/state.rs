@@ -36,6 +36,8 @@ pub(crate) struct HeldState {
     /// A leader holds its lock indefinitely, so it does not count toward the age of the oldest hold.
     is_leadership: bool,
     logs_lost_keys: bool,
+    /// Whether the caller has set the label, which otherwise is the key template.
+    pub(crate) has_custom_label: bool,
     pub(crate) names: Vec<Locked>,
     pub(crate) leases: Arc<[Lease]>,
     /// What the store may have for the owner besides this lease, because earlier requests may still reach it.
@@ -75,6 +77,7 @@ pub(crate) struct HoldParams {
     pub(crate) rerun_failed: bool,
     pub(crate) is_leadership: bool,
     pub(crate) logs_lost_keys: bool,
+    pub(crate) has_custom_label: bool,
 }
 
 /// The lease that starts a hold, granted by the store or handed off by the previous task.
@@ -115,6 +118,7 @@ impl HeldState {
             rerun_failed,
             is_leadership,
             logs_lost_keys,
+            has_custom_label,
         } = params;
         let Grant { tokens, validity, handoff_budget } = grant;
         observe::report_hold_started(
@@ -130,6 +134,7 @@ impl HeldState {
             is_success_unrecorded: AtomicBool::new(false),
             is_leadership,
             logs_lost_keys,
+            has_custom_label,
             names,
             leases,
             outstanding,

@@ -217,8 +217,6 @@ pub struct Lease {
     /// Whether a locker sends this lease. It retries throttled requests itself, and gives each a short timeout.
     pub(crate) is_from_locker: bool,
     pub(crate) position: KeyPosition,
-    /// Whether the caller has set the label, rather than left it to be the key template.
-    pub(crate) has_own_label: bool,
     pub(crate) remarks: RemarkSlot,
 }
 
@@ -249,7 +247,6 @@ impl Lease {
             record_use: RecordUse::History,
             is_from_locker: false,
             position: KeyPosition::Other,
-            has_own_label: false,
             remarks: RemarkSlot::default(),
         }
     }

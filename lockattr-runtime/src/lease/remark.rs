@@ -9,8 +9,9 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::{Holder, Lease};
-use crate::time::Moment;
 
 /// If the store has reported a write conflict this recently, a timeout is due to contention.
 const RECENT_CONFLICT: Duration = Duration::from_secs(1);
@@ -46,7 +47,7 @@ struct Details {
     blocking_run: Option<BlockingRun>,
     max_poll_interval: Option<Duration>,
     /// This field and the next outlast the others, which each try resets.
-    last_conflict: Option<Moment>,
+    last_conflict: Option<Instant>,
     other_permits: Option<NonZeroU32>,
 }
 
@@ -115,12 +116,12 @@ impl Lease {
     }
 
     pub(crate) fn record_conflict(&self) {
-        self.remarks.lock().last_conflict = Some(Moment::now());
+        self.remarks.lock().last_conflict = Some(Instant::now());
     }
 
     /// Whether a request that has just timed out was losing races, rather than waiting for a silent store.
     pub(crate) fn is_contended(&self) -> bool {
-        self.remarks.lock().last_conflict.is_some_and(|at| Moment::now().since(at) < RECENT_CONFLICT)
+        self.remarks.lock().last_conflict.is_some_and(|at| at.elapsed() < RECENT_CONFLICT)
     }
 
     /// Lets a caller that has waited for long poll as rarely as `interval`. Setting or taking the remark clears it.

@@ -306,6 +306,7 @@ mod tests {
             rerun_failed: false,
             is_leadership: false,
             logs_lost_keys: false,
+            has_custom_label: false,
         };
         let grant = Grant { tokens, validity, handoff_budget: None };
         Frame::new(Held::new(Arc::new(HeldState::new(params, leases, Outstanding::default(), grant))))

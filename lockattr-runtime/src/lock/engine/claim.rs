@@ -210,6 +210,7 @@ impl Claim {
             min_hold,
             rerun_failed,
             is_leadership: options.is_campaign,
+            has_custom_label: options.label.is_some(),
             logs_lost_keys: self.shared.logs_lost_keys.load(Ordering::Relaxed),
         };
         let hold = Arc::new(HeldState::new(params, Arc::clone(&self.leases), self.outstanding, grant));

@@ -26,7 +26,7 @@ pub(crate) fn hand_off_or_begin_release(
         let requirements = HandoffRequirements::new(
             lease.ttl,
             lease.lock_delay,
-            lease.has_own_label.then_some(&lease.holder.label),
+            hold.has_custom_label.then_some(&lease.holder.label),
         );
         if shared.wait_queues.try_hand_off(&lease.key, requirements, lease.owner) {
             observe::report_handed_off(hold.first_key_name(), shared.store.name(), hold.held_for());
