@@ -51,7 +51,7 @@ pub(super) async fn check_server_and_table(store: &SqlStore<MySql>) -> StoreResu
     if let Some(rows) = try_query(store, check_sql(store)).await? {
         return check_status(store, rows.first(), Ok(()));
     }
-    let table = store.query_or_store_error(queries::check_table_sql(&store.table)).await.map(drop);
+    let table = store.read_rows(queries::check_table_sql(&store.table)).await.map(drop);
     // That request has logged in again if the user was replaced.
     match try_query(store, queries::select_server_status_and_table_engine_sql(&store.table)).await? {
         Some(rows) => check_status(store, rows.first(), table),

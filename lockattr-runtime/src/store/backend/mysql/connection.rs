@@ -20,6 +20,7 @@ impl SqlDriver for MySql {
         "`lockattr_table=`, `lockattr_migrate=` and `lockattr_password_file=`";
     const IS_WRITABLE_QUERY: Option<&'static str> = None;
     const SESSION_SETUP: Option<&'static str> = Some(queries::SESSION_SETUP);
+    const ROUTE_TO_PRIMARY: Option<&'static str> = Some(queries::ROUTE_TO_PRIMARY);
     // When several sessions commit as a group, only the first shows that it waits for a replica. So the others count as
     // stuck only if such a session exists; otherwise their commits are just slow.
     const STUCK_COMMITS_QUERY: &'static str = "\
@@ -32,9 +33,6 @@ impl SqlDriver for MySql {
         connection: &mut Self::Connection,
         statements: String,
     ) -> BoxFuture<'_, Result<Vec<Self::Row>, sqlx::Error>> {
-        let is_read = statements.starts_with("select") || statements.starts_with("show");
-        let statements =
-            if is_read { format!("{}{statements}", queries::ROUTE_TO_PRIMARY) } else { statements };
         sqlx::Executor::fetch_all(connection, sqlx::raw_sql(sqlx::AssertSqlSafe(statements)))
     }
 

@@ -41,11 +41,7 @@ impl PinStore for MySqlStore {
         let table = &self.0.table;
         if last_row_i64(
             &Priority::Renewal
-                .scope(
-                    self.0.query_or_store_error(queries::select_are_all_owned_ignoring_expiry_sql(
-                        table, leases,
-                    )),
-                )
+                .scope(self.0.read_rows(queries::select_are_all_owned_ignoring_expiry_sql(table, leases)))
                 .await?,
             "is_owned",
         )? == 0
@@ -53,7 +49,10 @@ impl PinStore for MySqlStore {
             return Ok(false);
         }
         match Priority::Renewal
-            .scope(self.0.query(queries::lock_rows_nowait_sql(table, leases.iter().map(|lease| &*lease.key))))
+            .scope(
+                self.0
+                    .query_read(queries::lock_rows_nowait_sql(table, leases.iter().map(|lease| &*lease.key))),
+            )
             .await
         {
             Ok(_) => Ok(false),

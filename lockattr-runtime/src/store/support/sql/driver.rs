@@ -36,6 +36,8 @@ pub(crate) trait SqlDriver: Database + Sized {
     const IS_WRITABLE_QUERY: Option<&'static str>;
     /// The first statements on a new connection.
     const SESSION_SETUP: Option<&'static str>;
+    /// What precedes a read, so that a proxy sends it to the primary.
+    const ROUTE_TO_PRIMARY: Option<&'static str> = None;
     /// A query that returns a row for each session whose commit has been waiting for five seconds or more.
     const STUCK_COMMITS_QUERY: &'static str;
 

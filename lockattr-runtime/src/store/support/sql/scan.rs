@@ -25,7 +25,7 @@ impl<D: Dialect> SqlStore<D> {
             let (mut found, mut after) = (0, after.map(Arc::<str>::from));
             while found < limit {
                 let query = D::LIST_QUERY(&self.table, &range, prefix, after.as_deref(), page_size, recent);
-                let rows = self.query_or_store_error(query).await?;
+                let rows = self.read_rows(query).await?;
                 for row in &rows {
                     let record = D::decode_record_row(row).map(RecordRow::into_record)?;
                     after = Some(Arc::clone(&record.key));

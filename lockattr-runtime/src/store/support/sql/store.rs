@@ -75,7 +75,7 @@ impl<D: Dialect> SqlStore<D> {
         self.table.mark_migration_requested();
         // Check whether the table exists before creating it, so that a user without the `create` privilege can use an
         // existing table.
-        let Err(failed) = self.query(D::CHECK_TABLE_QUERY(&self.table)).await else { return Ok(()) };
+        let Err(failed) = self.query_read(D::CHECK_TABLE_QUERY(&self.table)).await else { return Ok(()) };
         if D::IS_ROW_LOCK_ERROR(&failed) {
             return Err(D::to_store_error(self, failed).await);
         }
@@ -84,7 +84,7 @@ impl<D: Dialect> SqlStore<D> {
             return Ok(());
         };
         // If two processes create the table at once, one of them fails although the table now exists.
-        self.query(D::CHECK_TABLE_QUERY(&self.table))
+        self.query_read(D::CHECK_TABLE_QUERY(&self.table))
             .await
             .map(drop)
             .map_err(|_| D::CREATE_TABLE_ERROR(failed, &self.table))
@@ -94,12 +94,25 @@ impl<D: Dialect> SqlStore<D> {
         self.pool.send_query(move || Some(statements.clone()), QueryKind::Plain).await
     }
 
+    pub(crate) async fn query_read(&self, statements: String) -> Result<Vec<D::Row>, QueryError> {
+        self.pool.send_query(move || Some(statements.clone()), QueryKind::Read).await
+    }
+
+    /// Like [`query_read`](Self::query_read), but converts any failure to a `StoreError`.
+    pub(crate) async fn read_rows(&self, statements: String) -> StoreResult<Vec<D::Row>> {
+        match self.query_read(statements).await {
+            Ok(rows) => Ok(rows),
+            Err(failed) => Err(D::to_store_error(self, failed).await),
+        }
+    }
+
     /// Like [`query`](Self::query), for diagnostics. A denial neither closes connections nor fetches credentials.
     pub(crate) async fn query_probe(&self, statements: String) -> Result<Vec<D::Row>, QueryError> {
         self.pool.send_query(move || Some(statements.clone()), QueryKind::Probe).await
     }
 
     /// Like [`query`](Self::query), but converts any failure to a `StoreError`.
+    #[cfg(feature = "postgres")]
     pub(crate) async fn query_or_store_error(&self, statements: String) -> StoreResult<Vec<D::Row>> {
         match self.query(statements).await {
             Ok(rows) => Ok(rows),
@@ -144,7 +157,7 @@ impl<D: Dialect> SqlStore<D> {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        self.query_or_store_error(D::select_records_sql(&self.table, keys))
+        self.read_rows(D::select_records_sql(&self.table, keys))
             .await?
             .iter()
             .map(Self::decode_snapshot)

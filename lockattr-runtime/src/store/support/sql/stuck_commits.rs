@@ -30,7 +30,12 @@ impl StuckCommitCheck {
         if self.is_known_healthy.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        let stuck = match DB::fetch(connection, DB::STUCK_COMMITS_QUERY.to_owned()).await {
+        let stuck = match DB::fetch(
+            connection,
+            [DB::ROUTE_TO_PRIMARY.unwrap_or_default(), DB::STUCK_COMMITS_QUERY].concat(),
+        )
+        .await
+        {
             Ok(sessions) => sessions.len(),
             // Locks do not depend on the permission to list sessions.
             Err(sqlx::Error::Database(_)) => 0,

@@ -76,7 +76,7 @@ impl Dialect for MySql {
             &store.table,
             "cast(table_rows as signed), cast(data_length as signed)",
         );
-        Ok(store.query_or_store_error(query).await?.last().and_then(|row| sqlx::FromRow::from_row(row).ok()))
+        Ok(store.read_rows(query).await?.last().and_then(|row| sqlx::FromRow::from_row(row).ok()))
     }
 
     async fn next_range(
@@ -86,7 +86,7 @@ impl Dialect for MySql {
         after: Option<&str>,
     ) -> StoreResult<(String, Option<String>)> {
         let query = queries::select_range_end_sql(&store.table, cursor, prefix, after, RECORDS_PER_RANGE);
-        let end = store.query_or_store_error(query).await?.first().map(|row| row.try_get(0)).transpose();
+        let end = store.read_rows(query).await?.first().map(|row| row.try_get(0)).transpose();
         let end: Option<String> = end.map_err(Self::undecodable_response_error)?;
         Ok((
             format!("lock_key > unhex('{cursor}') and lock_key <= x'{}'", end.as_deref().unwrap_or("FF")),
@@ -101,7 +101,7 @@ impl Dialect for MySql {
     ) -> StoreResult<Candidates<String>> {
         let query = queries::select_unused_keys_sql(&store.table, retention, cursor, RECORDS_PER_RANGE);
         let groups: Result<Vec<(String, i64, i64)>, _> =
-            store.query_or_store_error(query).await?.iter().map(sqlx::FromRow::from_row).collect();
+            store.read_rows(query).await?.iter().map(sqlx::FromRow::from_row).collect();
         let groups = groups.map_err(Self::undecodable_response_error)?;
         let is_full = groups.iter().map(|(_, _, rows)| rows).sum::<i64>().try_into() == Ok(RECORDS_PER_RANGE);
         let next = groups.iter().map(|(key, ..)| key).max().filter(|_| is_full).cloned();

@@ -43,10 +43,12 @@ const UNRESPONSIVE_THRESHOLD: Duration = Duration::from_secs(1);
 /// stopped waiting by then.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a failure of a query means for its connection.
+/// How a query is sent, and what its failure means for the connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum QueryKind {
     Plain,
+    /// It only reads, so a proxy must be kept from sending it to a replica.
+    Read,
     /// It opens a transaction, which a failure leaves open.
     Transaction,
     /// A diagnostic query that many users may not run, so a denial says nothing about the credentials.
@@ -164,6 +166,12 @@ impl<DB: SqlDriver> Pool<DB> {
                 return Ok(None);
             }
             let Some(sql) = build_sql() else { return Ok(Some(Vec::new())) };
+            let is_read = matches!(kind, QueryKind::Read | QueryKind::Probe);
+            let sql = if is_read && let Some(prefix) = DB::ROUTE_TO_PRIMARY {
+                [prefix, &sql].concat()
+            } else {
+                sql
+            };
             DB::fetch(&mut connection.connection, sql).await.map(Some)
         };
         match timeout(RESPONSE_TIMEOUT, rows).await {
