@@ -13,6 +13,9 @@ use crate::error::Locked;
 use crate::held::validity::Status;
 use crate::held::{Held, HeldState};
 
+/// Deeper than any real nesting, with room for the bodies inside a scope.
+const UNKNOWN_DEPTH: usize = u16::MAX as usize;
+
 thread_local! {
     static CURRENT_FRAME: RefCell<Option<Arc<Frame>>> = const { RefCell::new(None) };
 }
@@ -231,7 +234,7 @@ impl Held {
     pub fn scope(&self) -> Scope {
         // Outside the body, as in a spawned task, its depth is unknown. Assume that it encloses the scope's work.
         let known = self.holds().map(depth).max().filter(|depth| *depth > 0);
-        Scope { held: self.clone(), depth: known.unwrap_or(u16::MAX.into()) }
+        Scope { held: self.clone(), depth: known.unwrap_or(UNKNOWN_DEPTH) }
     }
 }
 
