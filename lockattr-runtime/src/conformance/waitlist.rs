@@ -21,7 +21,8 @@ async fn wait_for_entries(store: &impl Store, held: &Lease, count: u32) {
     eventually(&format!("{count} places"), async || {
         let status =
             store.waitlist(&rival(held), WaitlistRequest::new(WaiterId(0), Duration::ZERO)).await.unwrap();
-        (status.waiters_ahead == count).then_some(())
+        matches!(status.0, WaitlistResponse::Standing(standing) if standing.waiters_ahead == count)
+            .then_some(())
     })
     .await;
 }

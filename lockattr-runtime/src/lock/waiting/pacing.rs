@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
-use crate::store::contract::waitlist::{EVICTION_GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, WaitlistStatus};
+use crate::store::contract::waitlist::{EVICTION_GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, Standing};
 use crate::time::Moment;
 
 pub(super) const MS: Duration = Duration::from_millis(1);
@@ -30,7 +30,7 @@ pub(super) fn rejection_backoff(count: u32, waited: Duration) -> Duration {
 }
 
 /// The time until the next poll, given a `status` that is `elapsed` old.
-pub(super) fn poll_interval(status: &WaitlistStatus, elapsed: Duration) -> Duration {
+pub(super) fn poll_interval(status: &Standing, elapsed: Duration) -> Duration {
     let per_turn = status.grant_interval.clamp(MS * 3, MS * 60);
     match (status.waiters_ahead, &status.key_state) {
         (0, KeyState::Held { age, .. }) => ((*age + elapsed) / 16).clamp(MS / 2, MS * 20),

@@ -15,8 +15,8 @@ use super::{AttemptResponse, NextPoll, PauseRule, WaitClient, WaitParams};
 use crate::lease::{AcquiredMany, Lease, Mode};
 use crate::rt::future::run_until_cancelled;
 use crate::store::contract::waitlist::{
-    EVICTION_GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, OLD_HOLD_AGE, Stability, WaiterId, WaitlistRequest,
-    WaitlistStatus,
+    EVICTION_GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, OLD_HOLD_AGE, Standing, WaiterId, WaitlistRequest,
+    WaitlistResponse,
 };
 use crate::time::Moment;
 
@@ -45,7 +45,7 @@ pub(super) struct WaitlistHandle {
     /// Whether the last waitlist request failed or was cancelled.
     last_request_failed: bool,
     /// The last waitlist response, and when it arrived.
-    status: Option<(WaitlistStatus, Moment)>,
+    status: Option<(Standing, Moment)>,
     /// The first waiter in the list if it may have crashed, and since when it may have left the key unused.
     suspected_waiter: Option<(WaiterId, Moment)>,
     /// How many times in a row the waitlist told the caller to attempt, without the attempt succeeding.
@@ -135,7 +135,7 @@ impl WaitlistHandle {
         leases: &[Lease],
         params: WaitParams,
         arrival: &mut Option<u64>,
-    ) -> Option<WaitlistStatus> {
+    ) -> Option<Standing> {
         let (client, sent) = (Arc::clone(&self.client), self.client.env.now());
         // Omit `once_per`, so that the waitlist ignores the window. The caller learns of a used window by attempting.
         // On an on-demand list, standbys would then poll too rarely, and leave one at a time.
@@ -144,7 +144,7 @@ impl WaitlistHandle {
         let remaining = if params.is_front { sent.until(params.deadline) } else { Duration::ZERO };
         // A reservation's entry is brief, and a caller that is no longer the front must remove its own.
         let settled = self.status.as_ref().filter(|(status, at)| {
-            status.stability == Stability::Settled
+            status.is_settled
                 && remaining > EVICTION_GRACE_PERIOD
                 && leases.len() == 1
                 && status.arrival.is_some()
@@ -168,10 +168,13 @@ impl WaitlistHandle {
         let status = client.store.waitlist(&self.lease, request).await;
         let status =
             status.inspect_err(|error| tracing::debug!(%error, "the waitlist is unavailable")).ok()?;
-        (self.entry_may_exist, self.last_request_failed) = (existed || status.arrival.is_some(), false);
-        if status.stability == Stability::Unchanged {
-            return self.status.as_ref().map(|(status, _)| status.clone());
-        }
+        self.entry_may_exist = existed;
+        self.last_request_failed = false;
+        let status = match status.0 {
+            WaitlistResponse::Standing(status) => status,
+            WaitlistResponse::Unchanged => return self.status.as_ref().map(|(status, _)| status.clone()),
+        };
+        self.entry_may_exist |= status.arrival.is_some();
         *arrival = status.arrival.or(*arrival);
         let now = client.env.now();
         let is_contended = match &mut self.on_demand {
@@ -239,7 +242,7 @@ impl WaitlistHandle {
         }
         // One rejection calls for a backoff only after a long wait for a held key. If the list showed the key as
         // available, the attempt has probably just lost a race.
-        let is_long_wait_for_held_key = |status: &WaitlistStatus| {
+        let is_long_wait_for_held_key = |status: &Standing| {
             matches!(status.key_state, KeyState::Held { .. })
                 && !pacing::min_poll_interval_after_waiting(waited).is_zero()
         };
@@ -271,7 +274,7 @@ impl WaitlistHandle {
     /// Starts to suspect that the first waiter has crashed if it leaves the key available, or if the key was granted to
     /// someone else while it stayed first. Without the second check, callers that have no entry could keep the key busy
     /// and hide a dead waiter indefinitely.
-    fn update_suspected_dead_waiter(&mut self, status: &WaitlistStatus, now: Moment) {
+    fn update_suspected_dead_waiter(&mut self, status: &Standing, now: Moment) {
         let first = status.first_waiter.map(|(id, _)| id);
         let before =
             self.status.as_ref().filter(|(before, _)| before.first_waiter.map(|(id, _)| id) == first);
@@ -328,8 +331,7 @@ impl WaitlistHandle {
             pause = pause.min((limit, PauseRule::IdleKey));
         }
         // Behind a settled hold, the position may be out of date.
-        let ignored_releases =
-            if status.waiters_ahead <= 1 || status.stability == Stability::Settled { 0 } else { u32::MAX };
+        let ignored_releases = if status.waiters_ahead <= 1 || status.is_settled { 0 } else { u32::MAX };
         NextPoll { ignored_releases, ..NextPoll::new(pause.0, pause.1) }
     }
 }

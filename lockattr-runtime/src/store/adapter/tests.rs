@@ -7,7 +7,7 @@ use super::cas::{self, CasBackend, CasResult, Snapshot, Turns};
 use super::waitlist;
 use crate::error::StoreError;
 use crate::lease::{KeyPosition, Lease, Mode, Owner};
-use crate::store::contract::waitlist::{WaiterId, WaitlistRequest};
+use crate::store::contract::waitlist::{WaiterId, WaitlistRequest, WaitlistResponse};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::{self, Acquire, WatchEvent};
 use crate::store::rules::record_data::RecordData;
@@ -83,5 +83,9 @@ async fn a_waiter_that_has_lost_a_race_for_the_list_reads_the_key_again() {
     };
     let request = WaitlistRequest::new(WaiterId(1), TTL);
     let status = waitlist::apply_request_with_cas(&backend, &lease, request, read).await.unwrap();
-    assert!(status.should_attempt && backend.writes.load(Relaxed) == 3, "{status:?}");
+    assert!(
+        matches!(&status.0, WaitlistResponse::Standing(standing) if standing.should_attempt),
+        "{status:?}"
+    );
+    assert_eq!(backend.writes.load(Relaxed), 3);
 }

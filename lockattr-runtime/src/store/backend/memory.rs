@@ -85,7 +85,7 @@ impl MemoryStore {
         if request.announces && waitlist::on_demand::is_first(list, request) {
             self.notifier.notify_all_except(0, &Wake::Wanted(Arc::clone(&lease.key)));
         }
-        status
+        status.into()
     }
 
     fn lock_records(&self) -> MutexGuard<'_, RecordMap> {
@@ -258,7 +258,7 @@ impl Store for MemoryStore {
         let (mut records, at) = (self.lock_records(), self.clock.read());
         let lock = records.get(&lease.key).cloned().unwrap_or_default();
         let list = records.entry(waitlist::waitlist_record_key(&lease.key).into()).or_default();
-        Ok(waitlist::apply_request(&lock, list, lease, request, at))
+        Ok(waitlist::apply_request(&lock, list, lease, request, at).into())
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {

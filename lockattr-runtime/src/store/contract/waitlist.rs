@@ -77,7 +77,7 @@ pub struct WaitlistRequest {
     pub(crate) list_time: Option<Moment>,
     /// Whether to send [`Wake::Wanted`](super::Wake::Wanted) to all lockers, if the caller has the first entry.
     pub(crate) announces: bool,
-    /// If the key is still held with this token, the store may respond with [`WaitlistStatus::UNCHANGED`].
+    /// If the key is still held with this token, the store may respond with `Unchanged`.
     pub(crate) known_token: Option<u64>,
 }
 
@@ -102,7 +102,25 @@ impl WaitlistRequest {
 
 /// An opaque response of [`Store::waitlist`](super::Store::waitlist).
 #[derive(Clone, Debug)]
-pub struct WaitlistStatus {
+pub struct WaitlistStatus(pub(crate) WaitlistResponse);
+
+#[derive(Clone, Debug)]
+pub(crate) enum WaitlistResponse {
+    Standing(Standing),
+    /// The last response still applies.
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL sends it"))]
+    Unchanged,
+}
+
+impl From<Standing> for WaitlistStatus {
+    fn from(standing: Standing) -> Self {
+        Self(WaitlistResponse::Standing(standing))
+    }
+}
+
+/// A waiter's position in a waitlist, and the state of its key.
+#[derive(Clone, Debug)]
+pub(crate) struct Standing {
     /// The waiter's arrival time, or `None` if it did not need an entry.
     pub(crate) arrival: Option<u64>,
     /// The number of waiters ahead of this one.
@@ -120,33 +138,8 @@ pub struct WaitlistStatus {
     pub(crate) list_time: Option<Moment>,
     /// Whether waiters currently compete instead of using this on-demand waitlist.
     pub(crate) is_bypassed: bool,
-    pub(crate) stability: Stability,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stability {
-    Changing,
-    /// One owner has held the key for [`OLD_HOLD_AGE`]. Until that ends, the caller's position does not matter.
-    Settled,
-    /// The last response still applies, and the other fields mean nothing.
-    Unchanged,
-}
-
-impl WaitlistStatus {
-    #[cfg(feature = "postgres")]
-    pub(crate) const UNCHANGED: Self = Self {
-        arrival: None,
-        waiters_ahead: 0,
-        first_waiter: None,
-        other_waiters: 0,
-        grant_interval: Duration::ZERO,
-        should_attempt: false,
-        token: 0,
-        key_state: KeyState::Available { idle: Duration::ZERO },
-        list_time: None,
-        is_bypassed: false,
-        stability: Stability::Unchanged,
-    };
+    /// Whether one owner has held the key for [`OLD_HOLD_AGE`]. Until that ends, the caller's position does not matter.
+    pub(crate) is_settled: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -13,9 +13,7 @@ use std::time::Duration;
 
 use super::pacing::MS;
 use super::{NextPoll, PauseRule, WaitParams};
-use crate::store::contract::waitlist::{
-    Enlist, KeyState, MAX_POLL_INTERVAL, WaitlistRequest, WaitlistStatus,
-};
+use crate::store::contract::waitlist::{Enlist, KeyState, MAX_POLL_INTERVAL, Standing, WaitlistRequest};
 use crate::time::Moment;
 
 /// A call with a shorter `wait` uses the list only if its locker knows of a backlog, because it soon leaves again.
@@ -49,7 +47,7 @@ pub(super) struct OnDemand {
 }
 
 /// A response, and when it arrived.
-type Polled = (WaitlistStatus, Moment);
+type Polled = (Standing, Moment);
 
 impl OnDemand {
     pub(super) fn new(params: WaitParams, blocked_since: Moment) -> Self {
@@ -101,7 +99,7 @@ impl OnDemand {
         &mut self,
         request: WaitlistRequest,
         last: Option<&Polled>,
-        status: &WaitlistStatus,
+        status: &Standing,
         now: Moment,
     ) {
         if !status.is_bypassed {
@@ -161,9 +159,7 @@ impl OnDemand {
                 ignored_releases = turn - 2 - turn / 4;
                 (pace.max(MS * 3) * turn).min(MAX_POLL_INTERVAL)
             }
-            (Some((WaitlistStatus { key_state: KeyState::Available { .. }, .. }, _)), _) => {
-                MIN_FALLBACK_INTERVAL
-            }
+            (Some((Standing { key_state: KeyState::Available { .. }, .. }, _)), _) => MIN_FALLBACK_INTERVAL,
             (Some(_), _) => now.since(self.last_grant).clamp(MIN_FALLBACK_INTERVAL, MAX_FALLBACK_INTERVAL),
         };
         if !remaining.is_zero() {
@@ -190,6 +186,6 @@ fn enlisted(last: Option<&Polled>) -> Option<&Polled> {
     last.filter(|(status, _)| status.arrival.is_some())
 }
 
-fn releases_until_turn(status: &WaitlistStatus) -> u32 {
+fn releases_until_turn(status: &Standing) -> u32 {
     status.waiters_ahead + u32::from(matches!(status.key_state, KeyState::Held { .. }))
 }

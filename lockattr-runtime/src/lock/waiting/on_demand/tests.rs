@@ -32,8 +32,8 @@ fn held(age: u32) -> KeyState {
     KeyState::Held { age: MS * age, remaining: MS * 60_000, holder: None }
 }
 
-fn status(waiters_ahead: u32, key_state: KeyState, token: u64) -> WaitlistStatus {
-    WaitlistStatus {
+fn status(waiters_ahead: u32, key_state: KeyState, token: u64) -> Standing {
+    Standing {
         arrival: Some(1),
         waiters_ahead,
         first_waiter: None,
@@ -44,7 +44,7 @@ fn status(waiters_ahead: u32, key_state: KeyState, token: u64) -> WaitlistStatus
         key_state,
         list_time: Some(Moment::default()),
         is_bypassed: false,
-        stability: crate::store::contract::waitlist::Stability::Changing,
+        is_settled: false,
     }
 }
 
@@ -55,7 +55,7 @@ fn request(caller: &mut OnDemand, last: Option<&Polled>, now: u32) -> WaitlistRe
 }
 
 /// Polls the list at `now`. Returns whether that announced it.
-fn poll(caller: &mut OnDemand, last: &mut Option<Polled>, now: u32, status: WaitlistStatus) -> bool {
+fn poll(caller: &mut OnDemand, last: &mut Option<Polled>, now: u32, status: Standing) -> bool {
     let request = request(caller, last.as_ref(), now);
     caller.on_response(request, last.as_ref(), &status, at(now));
     *last = Some((status, at(now)));
@@ -95,7 +95,7 @@ fn a_waiter_advances_the_clock_of_the_list() {
 fn a_list_that_fails_or_is_bypassed_is_left_alone_for_two_seconds() {
     let [mut failed, mut bypassed, mut served] = [(); 3].map(|()| caller());
     request(&mut failed, None, 0);
-    poll(&mut bypassed, &mut None, 0, WaitlistStatus { is_bypassed: true, ..status(0, FREE, 1) });
+    poll(&mut bypassed, &mut None, 0, Standing { is_bypassed: true, ..status(0, FREE, 1) });
     poll(&mut served, &mut None, 0, status(0, FREE, 1));
     assert!(!served.is_suspended(at(0)));
     for mut caller in [failed, bypassed] {
@@ -213,7 +213,7 @@ fn lost_races_do_not_postpone_the_look_at_the_list() {
     assert_eq!(after(&mut caller, None, 0, 0), Some(100));
     assert_eq!(after(&mut caller, None, 0, 60), Some(40));
     assert_eq!(after(&mut caller, None, 25, 60), Some(25));
-    poll(&mut caller, &mut None, 100, WaitlistStatus { arrival: None, ..status(0, FREE, 1) });
+    poll(&mut caller, &mut None, 100, Standing { arrival: None, ..status(0, FREE, 1) });
     assert_eq!(after(&mut caller, None, 0, 150), Some(150));
     assert_eq!(after(&mut caller, Some(&(status(0, FREE, 1), at(200))), 0, 200), Some(7));
     assert_eq!(after(&mut caller, None, 0, 1_000), Some(7));

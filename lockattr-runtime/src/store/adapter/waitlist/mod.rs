@@ -17,7 +17,7 @@ use super::cas::{self, CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Holder, Lease, Mode, Waiters};
 use crate::store::contract::waitlist::{
-    EVICTION_GRACE_PERIOD, Enlist, KeyState, OLD_HOLD_AGE, Stability, WaiterId, WaitlistRequest,
+    EVICTION_GRACE_PERIOD, Enlist, KeyState, OLD_HOLD_AGE, Standing, WaiterId, WaitlistRequest,
     WaitlistStatus,
 };
 use crate::store::dispatch::{self, Priority};
@@ -88,7 +88,7 @@ pub(crate) fn apply_request(
     lease: &Lease,
     request: WaitlistRequest,
     at: ClockReading,
-) -> WaitlistStatus {
+) -> Standing {
     let clock = request.list_time.map_or(at.wall, |time| Duration::from_nanos(time.as_nanos()));
     let after = |span| saturating_micros(clock.saturating_add(span));
     let (now, wall) = (after(Duration::ZERO), saturating_micros(at.wall));
@@ -165,7 +165,7 @@ pub(crate) fn apply_request(
     let is_settled = matches!(key, KeyState::Held { age, holder: Some(_), .. } if age >= OLD_HOLD_AGE)
         && !must_attempt
         && !group::is_group(&lock.holder);
-    let status = WaitlistStatus {
+    let status = Standing {
         arrival: needs_entry.then_some(own.arrival),
         waiters_ahead: ahead,
         first_waiter: first.map(|first| (first.id, Duration::from_micros(first.expires - now))),
@@ -180,7 +180,7 @@ pub(crate) fn apply_request(
         key_state: key,
         list_time: request.list_time,
         is_bypassed: false,
-        stability: if is_settled { Stability::Settled } else { Stability::Changing },
+        is_settled,
     };
     if needs_entry {
         entries.push(own);
@@ -274,14 +274,16 @@ where
         let mut after = list.record.clone();
         let status = apply_request(&lock.record, &mut after, lease, request, at);
         if after == list.record {
-            return Ok(status);
+            return Ok(status.into());
         }
         // A write conflict must not cost the waiter its position.
         request.arrival = status.arrival.or(request.arrival);
         let key = waitlist_record_key(&lease.key);
         match backend.compare_and_swap(&key, &list, &after, None).await? {
-            CasResult::Written => return Ok(status),
-            CasResult::Conflict if Moment::now() >= deadline && !request.is_cleanup => return Ok(status),
+            CasResult::Written => return Ok(status.into()),
+            CasResult::Conflict if Moment::now() >= deadline && !request.is_cleanup => {
+                return Ok(status.into());
+            }
             CasResult::Conflict => {
                 dispatch::requeue();
                 cas::back_off_after_conflicts(tries, Moment::now().since(started)).await;

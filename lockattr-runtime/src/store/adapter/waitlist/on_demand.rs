@@ -16,7 +16,7 @@ use crate::error::StoreError;
 use crate::lease::{Lease, Waiters};
 use crate::rt::future::join;
 use crate::store::adapter::cas::{self, CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
-use crate::store::contract::waitlist::{Enlist, WaitlistRequest, WaitlistStatus};
+use crate::store::contract::waitlist::{Enlist, Standing, WaitlistRequest, WaitlistStatus};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::record_data::RecordData;
@@ -50,10 +50,10 @@ pub(crate) async fn update(
             if request.announces && is_first(&after, request) {
                 announce.await?;
             }
-            return Ok(status);
+            return Ok(status.into());
         }
         if Moment::now() >= deadline && !request.is_cleanup {
-            return Ok(status);
+            return Ok(status.into());
         }
         // A write conflict must not cost the waiter its position.
         request.arrival = status.arrival.or(request.arrival);
@@ -69,7 +69,7 @@ pub(crate) fn step(
     at: ClockReading,
     lease: &Lease,
     request: WaitlistRequest,
-) -> WaitlistStatus {
+) -> Standing {
     let request = WaitlistRequest { list_time: Some(at.now), ..request };
     if let Some(token) = request.gave_up_at_token.filter(|_| is_first(list, request)) {
         start_bypass(list, token, at);
@@ -86,7 +86,7 @@ fn apply_unless_bypassed(
     lease: &Lease,
     request: WaitlistRequest,
     at: ClockReading,
-) -> WaitlistStatus {
+) -> Standing {
     let noted = |tokens| list.holder.host.parse().ok().filter(|token| lock.token.abs_diff(*token) < tokens);
     let token = if group::was_last_granted_to_earlier_release(lock, at.now) {
         noted(BYPASSED_TOKENS / 4).or(Some(lock.token))
@@ -100,7 +100,7 @@ fn apply_unless_bypassed(
     if is_in_use && list.holder.host.parse() != Ok(token) {
         start_bypass(list, token, at);
     }
-    WaitlistStatus { is_bypassed: true, ..status }
+    Standing { is_bypassed: true, ..status }
 }
 
 /// Also removes all entries, which saves each waiter a write.

@@ -245,6 +245,7 @@ impl Store for SqliteStore {
             connection.apply_rule(&keys[1..], false, update).await
         })
         .await
+        .map(Into::into)
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {

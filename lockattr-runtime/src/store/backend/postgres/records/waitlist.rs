@@ -11,7 +11,7 @@ use super::{begin_sql_for_current_priority, select_by_keys_sql};
 use crate::lease::{Lease, Mode};
 use crate::store::adapter::waitlist::{self, MAX_WAITLIST_ENTRIES, WAITLIST_ENTRY_TTL};
 use crate::store::backend::postgres::queries::{CLOCK, NOW_US, text_literal};
-use crate::store::contract::waitlist::{WaitlistRequest, WaitlistStatus};
+use crate::store::contract::waitlist::{WaitlistRequest, WaitlistResponse, WaitlistStatus};
 use crate::store::support::sql::{SqlStore, StoreResult, TableName, capped_micros};
 
 /// The length of an entry in the waitlist's `label` column, with its separator.
@@ -38,7 +38,7 @@ pub(super) async fn update(
             text_literal(&lease.key),
         );
         if !store.query_or_store_error(is_held).await?.is_empty() {
-            return Ok(WaitlistStatus::UNCHANGED);
+            return Ok(WaitlistStatus(WaitlistResponse::Unchanged));
         }
     }
     let list = &waitlist::waitlist_record_key(&lease.key);
