@@ -417,6 +417,6 @@ impl Drop for NotifyHoldEndedOnDrop<'_> {
 
 impl fmt::Debug for HeldState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Hold").field("locked", self.first_key_name()).finish_non_exhaustive()
+        f.debug_struct("HeldState").field("locked", self.first_key_name()).finish_non_exhaustive()
     }
 }

@@ -17,6 +17,7 @@ mod gc;
 mod guard;
 mod on_busy;
 mod ready;
+mod repeated_warnings;
 mod scope;
 mod self_test;
 mod shutdown;

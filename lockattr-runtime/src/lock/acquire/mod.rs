@@ -83,7 +83,7 @@ impl Locker {
                 let waited = self.shared.env.now().since(started);
                 observe::report_not_acquired(error, self.shared.store.name(), waited, waits);
                 if !options.is_skipped_if_busy && self.shared.logs_contended_keys.load(Ordering::Relaxed) {
-                    super::on_busy::warn_if_timed_out(error);
+                    super::repeated_warnings::warn_if_timed_out(error);
                 }
             }
             result

@@ -182,7 +182,7 @@ impl LockerInner {
 
 impl std::fmt::Debug for LockerInner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("store", &self.store.name()).finish_non_exhaustive()
+        f.debug_struct("LockerInner").field("store", &self.store.name()).finish_non_exhaustive()
     }
 }
 

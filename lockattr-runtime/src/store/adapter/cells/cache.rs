@@ -249,6 +249,6 @@ impl LastSeenVersion {
 
 impl<V> fmt::Debug for RecordCache<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Memory")
+        f.write_str("RecordCache")
     }
 }

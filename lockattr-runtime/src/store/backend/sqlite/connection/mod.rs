@@ -49,7 +49,7 @@ pub(super) struct SharedStoreState {
 
 impl fmt::Debug for SharedStoreState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared").field("file", &self.file).finish_non_exhaustive()
+        f.debug_struct("SharedStoreState").field("file", &self.file).finish_non_exhaustive()
     }
 }
 
