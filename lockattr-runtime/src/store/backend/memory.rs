@@ -19,6 +19,7 @@ use crate::store::adapter::collector::{Candidates, Collectable, Collector, RECOR
 use crate::store::adapter::waitlist;
 use crate::store::contract::{
     Audit, Feature, Finding, Level, Store, WaitlistRequest, WaitlistStatus, Wake, Watch,
+    built_in_store_methods,
 };
 use crate::store::rules::clock::{Clock, ClockReading};
 use crate::store::rules::ops::{
@@ -142,25 +143,26 @@ impl MemoryStore {
         }
     }
 
-    fn list_records(
+    #[expect(clippy::unused_async, reason = "`built_in_store_methods` awaits it")]
+    async fn list_records(
         &self,
         prefix: &str,
         after: Option<&str>,
         limit: usize,
         recent: Option<Duration>,
-    ) -> Vec<Record> {
+    ) -> Result<Vec<Record>, StoreError> {
         let (records, at) = (self.lock_records(), self.clock.read());
         let start = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
         };
-        records
+        Ok(records
             .range::<str, _>((start, Bound::Unbounded))
             .take_while(|(key, _)| key.starts_with(prefix))
             .map(|(key, record)| record.to_record(Arc::clone(key), at))
             .filter(|record| record.is_listed(recent))
             .take(limit)
-            .collect()
+            .collect())
     }
 }
 
@@ -209,12 +211,10 @@ impl Collectable for MemoryStore {
 }
 
 impl Store for MemoryStore {
+    built_in_store_methods!();
+
     fn name(&self) -> &'static str {
         "memory"
-    }
-
-    fn finishes_cancelled_requests(&self) -> bool {
-        true
     }
 
     fn location(&self) -> Option<String> {
@@ -224,18 +224,6 @@ impl Store for MemoryStore {
     fn supports(&self, feature: Feature) -> bool {
         matches!(feature, Feature::AtomicMany | Feature::Watch | Feature::Queue)
             || feature.is_supported_by_rules()
-    }
-
-    fn offsets_windows(&self) -> bool {
-        true
-    }
-
-    fn supports_rerun_failed(&self) -> bool {
-        true
-    }
-
-    fn keeps_late_success(&self) -> bool {
-        true
     }
 
     /// One hour. The retention can be this short because no in-process request is delayed for that long, and a short
@@ -291,20 +279,6 @@ impl Store for MemoryStore {
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let (records, at) = (self.lock_records(), self.clock.read());
         Ok(records.get_key_value(key).map(|(key, record)| record.to_record(Arc::clone(key), at)))
-    }
-
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        Ok(self.list_records(prefix, after, limit, None))
-    }
-
-    async fn list_with_recent_runs(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-        within: Duration,
-    ) -> Result<Option<Vec<Record>>, StoreError> {
-        Ok(Some(self.list_records(prefix, after, limit, Some(within))))
     }
 
     async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {

@@ -1,6 +1,7 @@
 //! What a store must do, and how a locker calls it.
 
 mod audit;
+mod built_in;
 pub(crate) mod erased;
 mod feature;
 mod forward;
@@ -16,6 +17,7 @@ pub(crate) mod waitlist;
 pub(crate) mod watch;
 
 pub use self::audit::{Audit, Finding, Level};
+pub(crate) use self::built_in::built_in_store_methods;
 pub use self::feature::Feature;
 pub use self::store::Store;
 pub use self::takeover::TakeoverInfo;

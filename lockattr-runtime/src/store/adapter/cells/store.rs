@@ -23,7 +23,7 @@ use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
 use crate::store::contract::{
     Audit, Feature, Finding, Level, Store, TakeoverInfo, TtlRange, Usage, WaitlistRequest, WaitlistStatus,
-    Watch,
+    Watch, built_in_store_methods,
 };
 use crate::store::dispatch::{Dispatcher, Priority};
 use crate::store::rules::clock::Clock;
@@ -189,12 +189,10 @@ impl<C: Cells> DispatchedStore for CellStore<C> {
 }
 
 impl<C: Cells> Store for CellStore<C> {
+    built_in_store_methods!(inner);
+
     fn name(&self) -> &'static str {
         self.cells().name()
-    }
-
-    fn finishes_cancelled_requests(&self) -> bool {
-        true
     }
 
     fn location(&self) -> Option<String> {
@@ -220,18 +218,6 @@ impl<C: Cells> Store for CellStore<C> {
             Feature::OnDemandWaitlist => self.has_waitlist,
             _ => feature.is_supported_by_rules(),
         }
-    }
-
-    fn offsets_windows(&self) -> bool {
-        true
-    }
-
-    fn supports_rerun_failed(&self) -> bool {
-        true
-    }
-
-    fn keeps_late_success(&self) -> bool {
-        true
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
@@ -288,20 +274,6 @@ impl<C: Cells> Store for CellStore<C> {
         let snapshot = self.inner.read_without_writing(key).await?;
         // A key that was requested but never granted has no token.
         Ok((snapshot.record.token > 0).then(|| super::scan::to_record(key.into(), &snapshot)))
-    }
-
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.inner.list_records(prefix, after, limit, None).await
-    }
-
-    async fn list_with_recent_runs(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-        within: Duration,
-    ) -> Result<Option<Vec<Record>>, StoreError> {
-        self.inner.list_records(prefix, after, limit, Some(within)).await.map(Some)
     }
 
     async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {

@@ -30,6 +30,7 @@ use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::{cas, waitlist};
 use crate::store::contract::{
     Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
+    built_in_store_methods,
 };
 use crate::store::dispatch::Dispatcher;
 use crate::store::support::listener::Listener;
@@ -126,12 +127,10 @@ impl DispatchedStore for MongoDbStore {
 }
 
 impl Store for MongoDbStore {
+    built_in_store_methods!();
+
     fn name(&self) -> &'static str {
         "mongodb"
-    }
-
-    fn finishes_cancelled_requests(&self) -> bool {
-        true
     }
 
     fn location(&self) -> Option<String> {
@@ -147,18 +146,6 @@ impl Store for MongoDbStore {
             Feature::Watch => self.listener.is_some(),
             _ => feature.is_supported_by_rules(),
         }
-    }
-
-    fn offsets_windows(&self) -> bool {
-        true
-    }
-
-    fn supports_rerun_failed(&self) -> bool {
-        true
-    }
-
-    fn keeps_late_success(&self) -> bool {
-        true
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
@@ -211,20 +198,6 @@ impl Store for MongoDbStore {
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         let found = self.read_document(key, ReadConcern::local()).await?;
         Ok(found.map(|found| found.record.to_record(key.into(), found.server_time)))
-    }
-
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.list_records(prefix, after, limit, None).await
-    }
-
-    async fn list_with_recent_runs(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-        within: Duration,
-    ) -> Result<Option<Vec<Record>>, StoreError> {
-        self.list_records(prefix, after, limit, Some(within)).await.map(Some)
     }
 
     async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {

@@ -46,6 +46,7 @@ use crate::rt::future::join_all;
 use crate::store::adapter::cas;
 use crate::store::contract::{
     Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
+    built_in_store_methods,
 };
 use crate::store::rules::ops::{ForceReleaseMember, Reopen};
 
@@ -106,13 +107,25 @@ impl RedisStore {
     }
 }
 
+impl RedisStore {
+    async fn list_records(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+        recent: Option<Duration>,
+    ) -> Result<Vec<Record>, StoreError> {
+        self.0
+            .retry_if_sharding_detected(move || scan::list_records(&self.0, prefix, after, limit, recent))
+            .await
+    }
+}
+
 impl Store for RedisStore {
+    built_in_store_methods!();
+
     fn name(&self) -> &'static str {
         "redis"
-    }
-
-    fn finishes_cancelled_requests(&self) -> bool {
-        true
     }
 
     fn location(&self) -> Option<String> {
@@ -136,18 +149,6 @@ impl Store for RedisStore {
             Feature::Watch => !self.0.node.is_subscription_rejected(),
             _ => feature.is_supported_by_rules(),
         }
-    }
-
-    fn offsets_windows(&self) -> bool {
-        true
-    }
-
-    fn supports_rerun_failed(&self) -> bool {
-        true
-    }
-
-    fn keeps_late_success(&self) -> bool {
-        true
     }
 
     fn acquire(&self, lease: &Lease) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
@@ -202,23 +203,6 @@ impl Store for RedisStore {
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         Ok(records::read_records(&self.0, &[Arc::from(key)]).await?.pop())
-    }
-
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.0
-            .retry_if_sharding_detected(move || scan::list_records(&self.0, prefix, after, limit, None))
-            .await
-    }
-
-    async fn list_with_recent_runs(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-        within: Duration,
-    ) -> Result<Option<Vec<Record>>, StoreError> {
-        let list = move || scan::list_records(&self.0, prefix, after, limit, Some(within));
-        self.0.retry_if_sharding_detected(list).await.map(Some)
     }
 
     async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {

@@ -35,6 +35,7 @@ use crate::store::adapter::dispatched::common_owner;
 use crate::store::adapter::waitlist;
 use crate::store::contract::{
     Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
+    built_in_store_methods,
 };
 use crate::store::dispatch::{Priority, SlotLimits};
 use crate::store::rules::clock::ClockReading;
@@ -167,12 +168,10 @@ impl SqliteStore {
 }
 
 impl Store for SqliteStore {
+    built_in_store_methods!();
+
     fn name(&self) -> &'static str {
         "sqlite"
-    }
-
-    fn finishes_cancelled_requests(&self) -> bool {
-        true
     }
 
     fn location(&self) -> Option<String> {
@@ -189,18 +188,6 @@ impl Store for SqliteStore {
             Feature::Watch => cfg!(unix),
             _ => feature.is_supported_by_rules(),
         }
-    }
-
-    fn offsets_windows(&self) -> bool {
-        true
-    }
-
-    fn supports_rerun_failed(&self) -> bool {
-        true
-    }
-
-    fn keeps_late_success(&self) -> bool {
-        true
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
@@ -309,20 +296,6 @@ impl Store for SqliteStore {
             Ok(connection.read(&key).await?.map(|entry| entry.to_record(key, connection.clock.read())))
         })
         .await
-    }
-
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.list_records(prefix, after, limit, None).await
-    }
-
-    async fn list_with_recent_runs(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-        within: Duration,
-    ) -> Result<Option<Vec<Record>>, StoreError> {
-        self.list_records(prefix, after, limit, Some(within)).await.map(Some)
     }
 
     async fn waiters(&self, keys: &[Arc<str>]) -> Result<Option<Vec<Waiters>>, StoreError> {

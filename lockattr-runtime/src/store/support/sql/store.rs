@@ -11,7 +11,7 @@ use super::pool::{MAX_CONNECTIONS, QueryKind};
 use super::{
     Dialect, Pool, QueryError, SettingsSource, SqlDriver, SqlOptions, StoreResult, TableName, Version,
 };
-use crate::error::{LockError, Step};
+use crate::error::{LockError, Step, StoreError};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
 };
@@ -21,6 +21,7 @@ use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
 use crate::store::contract::{
     Audit, Feature, Store, TakeoverInfo, Usage, WaitlistRequest, WaitlistStatus, Watch,
+    built_in_store_methods,
 };
 use crate::store::dispatch::Dispatcher;
 use crate::store::support::batch::{Batch, BatchKind, Batcher};
@@ -190,12 +191,10 @@ impl<D: Dialect> DispatchedStore for SqlStore<D> {
 }
 
 impl<D: Dialect> Store for SqlStore<D> {
+    built_in_store_methods!();
+
     fn name(&self) -> &'static str {
         D::STORE_NAME
-    }
-
-    fn finishes_cancelled_requests(&self) -> bool {
-        true
     }
 
     fn location(&self) -> Option<String> {
@@ -209,18 +208,6 @@ impl<D: Dialect> Store for SqlStore<D> {
 
     fn supports(&self, feature: Feature) -> bool {
         D::supports(self, feature)
-    }
-
-    fn offsets_windows(&self) -> bool {
-        true
-    }
-
-    fn supports_rerun_failed(&self) -> bool {
-        true
-    }
-
-    fn keeps_late_success(&self) -> bool {
-        true
     }
 
     fn has_waitlist(&self) -> bool {
@@ -266,20 +253,6 @@ impl<D: Dialect> Store for SqlStore<D> {
     async fn inspect(&self, key: &str) -> StoreResult<Option<Record>> {
         let snapshot = self.read(key).await?;
         Ok(snapshot.version.is_some().then(|| snapshot.record.to_record(key.into(), snapshot.at)))
-    }
-
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> StoreResult<Vec<Record>> {
-        self.list_records(prefix, after, limit, None).await
-    }
-
-    async fn list_with_recent_runs(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-        within: Duration,
-    ) -> StoreResult<Option<Vec<Record>>> {
-        self.list_records(prefix, after, limit, Some(within)).await.map(Some)
     }
 
     async fn waiters(&self, keys: &[Arc<str>]) -> StoreResult<Option<Vec<Waiters>>> {
