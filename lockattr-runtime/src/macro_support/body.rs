@@ -90,6 +90,7 @@ pub fn enter_unit(
 
 /// A builder whose keys have a template, as the attribute's do. The simulation tells calls apart by it, because labels
 /// would prevent handoffs.
+#[cfg(feature = "testing")]
 #[track_caller]
 pub fn templated(locker: &Locker, template: &str, keys: &[String]) -> LockBuilder {
     LockBuilder::new(locker.clone(), keys.iter().map(|key| Locked::new(template.to_owned(), key)).collect())

@@ -20,9 +20,11 @@ pub mod private {
     pub use std::sync::atomic::AtomicBool;
 
     pub use super::assert::assert_locked;
+    #[cfg(feature = "testing")]
+    pub use super::body::templated;
     pub use super::body::{
         Body, Site, body, detach, enter, enter_blocking, enter_unit, finish, held, is_done, is_skipped,
-        is_taken, release, report, run_blocking, run_blocking_job, templated,
+        is_taken, release, report, run_blocking, run_blocking_job,
     };
     pub use super::early_release::{warn_of_open_transaction, warn_of_returned_stream};
     pub use super::keys::{

@@ -16,11 +16,11 @@ use crate::lease::{
 };
 use crate::rt::sync::Mutex;
 use crate::store::adapter::collector::{Candidates, Collectable, Collector, RECORDS_PER_RANGE};
+#[cfg(feature = "testing")]
 use crate::store::adapter::waitlist;
-use crate::store::contract::{
-    Audit, Feature, Finding, Level, Store, WaitlistRequest, WaitlistStatus, Wake, Watch,
-    built_in_store_methods,
-};
+use crate::store::contract::{Audit, Feature, Finding, Level, Store, Wake, Watch, built_in_store_methods};
+#[cfg(feature = "testing")]
+use crate::store::contract::{WaitlistRequest, WaitlistStatus};
 use crate::store::rules::clock::{Clock, ClockReading};
 use crate::store::rules::ops::{
     self, Acquire, AcquireOrEnqueue, ForceRelease, ForceReleaseMember, Release, Renew, Reopen, Rule,
@@ -242,6 +242,7 @@ impl Store for MemoryStore {
 
     /// Lockers normally wait in this store's granting queue and never call this method. It serves wrappers that
     /// simulate a database by returning `true` from `has_waitlist`.
+    #[cfg(feature = "testing")]
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
         let (mut records, at) = (self.lock_records(), self.clock.read());
         let lock = records.get(&lease.key).cloned().unwrap_or_default();
