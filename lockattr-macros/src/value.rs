@@ -9,6 +9,8 @@ pub(crate) enum OptionValue {
     Duration(Duration),
     Number(u32),
     Expr(Box<Expr>),
+    /// A literal cron expression, which its call site parses once.
+    Schedule(Box<Expr>),
 }
 
 /// Removes parentheses and the groups that `macro_rules` adds.
@@ -172,7 +174,7 @@ mod tests {
         let expr = syn::parse_str(source).unwrap();
         parse_duration("wait", &expr).map(|time| match time {
             OptionValue::Duration(duration) => Some(duration.as_millis()),
-            OptionValue::Number(_) | OptionValue::Expr(_) => None,
+            OptionValue::Number(_) | OptionValue::Expr(_) | OptionValue::Schedule(_) => None,
         })
     }
 

@@ -56,7 +56,9 @@ pub(super) fn async_run_and_release_statements(
     } else {
         quote_spanned!(span=> #private::release(__lockattr_guard).await;)
     };
-    let report = has_rerun_failed_option(plan)
+    let report = plan
+        .settings
+        .reruns_failed
         .then(|| quote_spanned!(hygienic_span_at(&plan.item.sig.output)=> #private::report));
     // A locked function may return a future, which clippy would report as a forgotten await.
     let allow =
@@ -105,8 +107,7 @@ pub(super) fn blocking_run_and_release_statements(plan: &Plan, body: &TokenStrea
     let span = Span::mixed_site();
     let (private, bind_held, detached) =
         (private_module_path(plan), held_let_statement(plan), plan.release == Release::Detached);
-    let function =
-        if has_rerun_failed_option(plan) { quote!(run_blocking_job) } else { quote!(run_blocking) };
+    let function = if plan.settings.reruns_failed { quote!(run_blocking_job) } else { quote!(run_blocking) };
     let run = quote_spanned!(span=> #private::#function(__lockattr_guard, #detached, #body));
     let check = match &plan.item.sig.output {
         ReturnType::Type(_, ty) if !plan.never_returns() => {
@@ -120,10 +121,6 @@ pub(super) fn blocking_run_and_release_statements(plan: &Plan, body: &TokenStrea
         #check
         return __lockattr_out;
     }
-}
-
-fn has_rerun_failed_option(plan: &Plan) -> bool {
-    plan.settings.iter().any(|setting| setting.name == "rerun_failed")
 }
 
 /// The statement that binds `held = name`.

@@ -87,7 +87,7 @@ fn acquire_run_release_statements(plan: &Plan, output: &TokenStream, body: &Toke
     let failed = (!never).then(|| error_handler_let_statement(plan, output));
     let keys = plan.keys.iter().map(|key| add_key_statement(plan, key));
     let locker = locker_expr(plan);
-    let settings = plan.settings.iter().map(|setting| set_option_statement(plan, setting));
+    let settings = plan.settings.calls.iter().map(|setting| set_option_statement(plan, setting));
     let name = plan.item.sig.ident.to_string();
     let busy = busy_match_arm(plan, output);
     let fail = if never {

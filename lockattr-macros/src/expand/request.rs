@@ -94,7 +94,7 @@ pub(super) fn set_option_statement(
         Some(OptionValue::Number(number)) => {
             quote_spanned!(span=> #private::#function(&mut __lockattr_options, &#number);)
         }
-        Some(OptionValue::Expr(expr)) if function == "schedule" => {
+        Some(OptionValue::Schedule(expr)) => {
             let borrowed = borrow_expr_tokens(expr);
             quote_spanned! {span=>
                 {

@@ -2,7 +2,7 @@
 
 use syn::{FnArg, GenericArgument, Lifetime, Pat, PathArguments, Type};
 
-use super::{OptionSetterCall, Release, arg_expr, parse_keyword};
+use super::{OptionSetterCall, Release, Settings, arg_expr, parse_keyword};
 use crate::attr::Args;
 use crate::diag::Errors;
 use crate::item::{AnnotatedFn, FnKind, without_whitespace};
@@ -12,7 +12,7 @@ pub(super) fn parse(
     args: &Args,
     item: &AnnotatedFn,
     release: Release,
-    settings: &mut Vec<OptionSetterCall>,
+    settings: &mut Settings,
     errors: &mut Errors,
 ) -> bool {
     let arg = args.on_cancel.as_ref();
@@ -49,12 +49,12 @@ pub(super) fn parse(
         _ if args.min_hold.is_some() => {
             "`on_cancel = expire` skips the release that starts `min_hold`; remove one of them"
         }
-        _ if settings.iter().any(|setting| setting.name == "no_renewal") => {
+        _ if !settings.renews => {
             "`on_cancel = expire` requires renewal, or the lease may expire right after the cancellation; remove \
              `renew = false`"
         }
         _ => {
-            settings.push(OptionSetterCall { name: "expire_on_cancel", value: None });
+            settings.calls.push(OptionSetterCall { name: "expire_on_cancel", value: None });
             return false;
         }
     };

@@ -28,8 +28,7 @@ pub(crate) struct Plan {
     /// The path of the `lockattr` crate.
     pub(crate) krate: TokenStream,
     pub(crate) keys: Vec<KeySource>,
-    /// The calls that set the options, in a fixed order that does not depend on the order of the arguments.
-    pub(crate) settings: Vec<OptionSetterCall>,
+    pub(crate) settings: Settings,
     pub(crate) on_busy: OnBusy,
     pub(crate) on_error: OnError,
     pub(crate) release: Release,
@@ -41,6 +40,14 @@ pub(crate) struct Plan {
     pub(crate) locker: Option<Expr>,
     /// The arguments of the function that the options read.
     pub(crate) used_arguments: BTreeSet<String>,
+}
+
+/// The lock's options. Those that later stages depend on have a field.
+pub(crate) struct Settings {
+    /// The calls that set the options, in a fixed order that does not depend on the order of the arguments.
+    pub(crate) calls: Vec<OptionSetterCall>,
+    pub(crate) renews: bool,
+    pub(crate) reruns_failed: bool,
 }
 
 /// A generated call that sets one lock option: `__private::<name>(&mut options, value)`.
@@ -84,15 +91,17 @@ impl Plan {
     pub(crate) fn new(args: &Args, item: AnnotatedFn, errors: &mut Errors) -> Self {
         let names = ArgumentScope::new(&item);
         let keys = keys::parse_keys(args, &names, errors);
-        let mut settings = settings::parse_setter_calls(args, &keys, errors);
+        let mut settings = settings::parse(args, &keys, errors);
         if let Some(label) = arg_expr(args.label.as_ref()).and_then(|expr| label::parse(expr, &names, errors))
         {
-            settings.push(OptionSetterCall { name: "label", value: Some(OptionValue::Expr(label.into())) });
+            settings
+                .calls
+                .push(OptionSetterCall { name: "label", value: Some(OptionValue::Expr(label.into())) });
         }
         let on_busy = parse_on_busy(args, errors);
         match on_busy {
-            OnBusy::Skip => settings.push(OptionSetterCall { name: "skip", value: None }),
-            OnBusy::SkipDone => settings.push(OptionSetterCall { name: "stop_if_done", value: None }),
+            OnBusy::Skip => settings.calls.push(OptionSetterCall { name: "skip", value: None }),
+            OnBusy::SkipDone => settings.calls.push(OptionSetterCall { name: "stop_if_done", value: None }),
             OnBusy::Error | OnBusy::Value(_) => {}
         }
         let on_error = parse_on_error(args.on_error.as_ref(), errors);
@@ -101,7 +110,7 @@ impl Plan {
         let held_name = parse_held_variable_name(args, &names, errors);
         let locker = arg_expr(args.locker.as_ref()).cloned();
         let krate = parse_crate_path(args.krate.as_ref(), errors);
-        let mut used = names::arguments_used_by_keys_and_options(&names, &keys, &settings);
+        let mut used = names::arguments_used_by_keys_and_options(&names, &keys, &settings.calls);
         let values = [on_busy.fallback_value_expr(), on_error.handler_expr(), locker.as_ref()];
         values.into_iter().flatten().for_each(|expr| names::collect_used_arguments(&names, expr, &mut used));
         let warning = release::warning(args, &item);

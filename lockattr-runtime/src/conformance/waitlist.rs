@@ -6,6 +6,7 @@ use super::bench::{Bench, WAIT_TIMEOUT, eventually, must_acquire, rival};
 use crate::Locker;
 use crate::lease::Lease;
 use crate::store::contract::waitlist::WaiterId;
+use crate::store::contract::waitlist::WaitlistResponse;
 use crate::store::{Store, WaitlistRequest};
 use crate::time::Moment;
 

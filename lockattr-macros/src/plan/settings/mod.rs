@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use syn::{Expr, ExprLit, Lit, LitBool};
 
-use super::{KeySource, OptionSetterCall, arg_expr, parse_keyword};
+use super::{KeySource, OptionSetterCall, Settings, arg_expr, parse_keyword};
 use crate::attr::{Arg, Args, Value, describe_expected_values};
 use crate::diag::Errors;
 use crate::value::{self, OptionValue};
@@ -16,11 +16,7 @@ const MIN_TTL: Duration = Duration::from_millis(100);
 const MAX_TTL_OR_MIN_HOLD: Duration = Duration::from_secs(24 * 3600);
 const MAX_ONCE_PER_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 
-pub(super) fn parse_setter_calls(
-    args: &Args,
-    keys: &[KeySource],
-    errors: &mut Errors,
-) -> Vec<OptionSetterCall> {
+pub(super) fn parse(args: &Args, keys: &[KeySource], errors: &mut Errors) -> Settings {
     let mut settings = schedule::parse_schedule_options(args, errors);
     let bounds = |name: &str, known: Duration| match name {
         "expires" if known.is_zero() => Some("`expires` must be greater than zero"),
@@ -72,13 +68,15 @@ pub(super) fn parse_setter_calls(
             "`once_per` does not support multiple keys; use `key`, or remove `once_per`",
         );
     }
-    if parse_flag(args.renew.as_ref(), errors) == Some(false) {
+    let renews = parse_flag(args.renew.as_ref(), errors) != Some(false);
+    if !renews {
         settings.push(OptionSetterCall { name: "no_renewal", value: None });
     }
     if parse_flag(args.reentrant.as_ref(), errors) == Some(true) {
         settings.push(OptionSetterCall { name: "reentrant", value: None });
     }
-    if let (Some(true), Some(arg)) = (parse_flag(args.rerun_failed.as_ref(), errors), &args.rerun_failed) {
+    let reruns_failed = parse_flag(args.rerun_failed.as_ref(), errors) == Some(true);
+    if reruns_failed && let Some(arg) = &args.rerun_failed {
         if args.once_per.is_none() && args.min_hold.is_none() {
             errors.push_spanned(&arg.name, "`rerun_failed` requires `once_per` or `min_hold`");
         }
@@ -98,7 +96,7 @@ pub(super) fn parse_setter_calls(
         settings.push(OptionSetterCall { name: "continue_on_loss", value: None });
     }
     settings.extend(sharing::parse_mode_and_permits(args, errors));
-    settings
+    Settings { calls: settings, renews, reruns_failed }
 }
 
 /// Reports a `min_hold` above `max_hold`, and a `window_offset` that does not fit `once_per`.

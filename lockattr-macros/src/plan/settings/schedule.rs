@@ -53,9 +53,8 @@ pub(super) fn parse_schedule_options(args: &Args, errors: &mut Errors) -> Vec<Op
     if let Some(arg) = &args.window_offset {
         errors.push_spanned(&arg.name, "a schedule sets its own windows; remove `window_offset`");
     }
-    let exprs = [("time_zone", arg_expr(args.time_zone.as_ref())), ("schedule", Some(schedule))];
-    let setting = |(name, expr): (_, Option<&Expr>)| {
-        Some(OptionSetterCall { name, value: Some(OptionValue::Expr(Box::new(expr?.clone()))) })
-    };
-    exprs.into_iter().filter_map(setting).collect()
+    let zone =
+        arg_expr(args.time_zone.as_ref()).map(|zone| ("time_zone", OptionValue::Expr(zone.clone().into())));
+    let calls = zone.into_iter().chain([("schedule", OptionValue::Schedule(schedule.clone().into()))]);
+    calls.map(|(name, value)| OptionSetterCall { name, value: Some(value) }).collect()
 }
