@@ -12,7 +12,7 @@ use crate::time::Moment;
 const LONG_TTL: Duration = Duration::from_secs(600);
 
 /// Joins the queue, retrying until the store is ready to deliver grants.
-async fn join_queue<S: Store>(store: &S, lease: &Lease, watch: &Watch) -> Waiting {
+async fn enqueue<S: Store>(store: &S, lease: &Lease, watch: &Watch) -> Waiting {
     let waiting = Waiting::new(watch.number(), Moment::now(), LONG_TTL);
     eventually("the owner to be queued", async || match store.join(lease, waiting).await.unwrap() {
         Acquired::Taken { queued, .. } => queued.then_some(()),
@@ -41,8 +41,8 @@ pub(super) async fn a_release_grants_the_key_to_the_first_waiter<S: Store>(bench
     let holder = bench.lease("in order");
     let first_token = must_acquire(store, &holder).await;
     let (one, two) = (rival(&holder), rival(&holder));
-    let asked = join_queue(&other, &one, &others).await.asked;
-    join_queue(store, &two, &watch).await;
+    let asked = enqueue(&other, &one, &others).await.asked;
+    enqueue(store, &two, &watch).await;
     assert_eq!(store.release(&holder, None).await.unwrap(), Released::Released);
     let first = next_queue_grant(&mut others).await;
     assert_eq!((first.owner, &first.key, first.asked), (one.owner, &one.key, asked));
@@ -61,9 +61,9 @@ pub(super) async fn an_owner_has_one_place_and_keeps_it<S: Store>(bench: &Bench<
     let holder = bench.lease("one place");
     must_acquire(store, &holder).await;
     let (one, two) = (rival(&holder), rival(&holder));
-    join_queue(store, &one, &watch).await;
-    join_queue(store, &two, &watch).await;
-    let asked = join_queue(store, &one, &watch).await.asked;
+    enqueue(store, &one, &watch).await;
+    enqueue(store, &two, &watch).await;
+    let asked = enqueue(store, &one, &watch).await.asked;
     store.release(&holder, None).await.unwrap();
     let first = next_queue_grant(&mut watch).await;
     assert_eq!((first.owner, first.asked), (one.owner, asked));
@@ -80,7 +80,7 @@ pub(super) async fn a_waiter_that_gave_up_is_passed_over<S: Store>(bench: &Bench
     must_acquire(store, &holder).await;
     let (one, two, three) = (rival(&holder), rival(&holder), rival(&holder));
     for lease in [&one, &two, &three] {
-        join_queue(store, lease, &watch).await;
+        enqueue(store, lease, &watch).await;
     }
     assert_eq!(store.release(&one, None).await.unwrap(), Released::Released);
     assert_eq!(store.release(&one, None).await.unwrap(), Released::NotHeld);
@@ -97,8 +97,8 @@ pub(super) async fn a_waiter_out_of_reach_is_passed_over<S: Store>(bench: &Bench
     let holder = bench.lease("gone");
     must_acquire(store, &holder).await;
     let (one, two) = (rival(&holder), rival(&holder));
-    join_queue(&other, &one, &others).await;
-    join_queue(store, &two, &watch).await;
+    enqueue(&other, &one, &others).await;
+    enqueue(store, &two, &watch).await;
     drop((others, other));
     // The store may need some time to notice that the waiter is gone.
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -112,7 +112,7 @@ pub(super) async fn a_place_runs_out<S: Store>(bench: &Bench<S>) {
     let holder = bench.lease("run out");
     must_acquire(store, &holder).await;
     let one = rival(&holder);
-    join_queue(store, &one, &watch).await;
+    enqueue(store, &one, &watch).await;
     store.join(&one, Waiting::new(watch.number(), Moment::now(), Duration::from_millis(50))).await.unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
     store.release(&holder, None).await.unwrap();
@@ -126,7 +126,7 @@ pub(super) async fn a_turn_is_a_lease_like_any_other<S: Store>(bench: &Bench<S>)
     must_acquire(store, &holder).await;
     let mut next = rival(&holder);
     next.tokens = 5;
-    join_queue(store, &next, &watch).await;
+    enqueue(store, &next, &watch).await;
     store.release(&holder, None).await.unwrap();
     let turn = next_queue_grant(&mut watch).await;
     let again = store.acquire(&next).await.unwrap();
@@ -140,7 +140,7 @@ pub(super) async fn a_turn_is_a_lease_like_any_other<S: Store>(bench: &Bench<S>)
 
     // A lease that is short enough to wait for could expire during the checks above.
     let brief = bench.short_lease("like any other");
-    join_queue(store, &brief, &watch).await;
+    enqueue(store, &brief, &watch).await;
     store.release(&next, None).await.unwrap();
     assert_eq!(next_queue_grant(&mut watch).await.owner, brief.owner);
     wait_until_free(store, &brief.key).await;
@@ -153,7 +153,7 @@ pub(super) async fn a_kept_key_goes_to_nobody<S: Store>(bench: &Bench<S>) {
     let holder = bench.lease("kept");
     must_acquire(store, &holder).await;
     let next = rival(&holder);
-    join_queue(store, &next, &watch).await;
+    enqueue(store, &next, &watch).await;
     store.release(&holder, Some(LONG_TTL)).await.unwrap();
     assert!(!is_held(store, &holder.key).await);
     assert_busy(store, &rival(&holder)).await;
@@ -164,7 +164,7 @@ pub(super) async fn a_waiter_for_several_keys_gets_its_chance<S: Store>(bench: &
     let watch = store.watch().unwrap();
     let holder = bench.lease("several");
     must_acquire(store, &holder).await;
-    join_queue(store, &rival(&holder), &watch).await;
+    enqueue(store, &rival(&holder), &watch).await;
     let several = [rival(&holder), rival(&bench.lease("several, and another"))]
         .map(|lease| Lease { waits: LONG_TTL, ..lease });
     store.acquire_many(&several).await.unwrap();
@@ -183,11 +183,11 @@ pub(super) async fn a_holder_hears_that_others_wait<S: Store>(bench: &Bench<S>) 
         let mut holder = bench.lease(name);
         must_acquire(store, &holder).await;
         let next = Lease { tokens: 9, ..rival(&holder) };
-        join_queue(store, &next, &watch).await;
+        enqueue(store, &next, &watch).await;
         store.release(&holder, None).await.unwrap();
         next_queue_grant(&mut watch).await;
         holder = rival(&holder);
-        join_queue(from, &holder, &others).await;
+        enqueue(from, &holder, &others).await;
         let wanted =
             async { while !matches!(watch.next().await, Some(Wake::Wanted(key)) if key == holder.key) {} };
         tokio::time::timeout(WAIT_TIMEOUT, wanted).await.expect("the watch should report the waiter");
@@ -213,7 +213,7 @@ pub(super) async fn a_turn_that_nobody_hears_of_goes_back<S: Store>(bench: &Benc
         let mut watch = Some(store.watch().unwrap());
         let holder = bench.lease(if notified_first { "told and gone" } else { "gone" });
         must_acquire(store, &holder).await;
-        join_queue(store, &rival(&holder), watch.as_ref().unwrap()).await;
+        enqueue(store, &rival(&holder), watch.as_ref().unwrap()).await;
         if !notified_first {
             watch = None;
         }

@@ -109,7 +109,7 @@ async fn acquire_after_wakeup(
     free: impl Future<Output = ()>,
 ) -> (Guard, bool) {
     // No notification announces that the previous round's waitlist entry has been removed.
-    locker.shared.wait_client.wait_until_entries_removed().await;
+    locker.inner.wait_client.wait_until_entries_removed().await;
     // A waiter that expects contention starts with the waitlist, whose requests count as `Inspect`.
     let requests = || faults.calls(Verb::Acquire) + faults.calls(Verb::Inspect);
     let before = requests();
@@ -128,7 +128,7 @@ async fn acquire_after_wakeup(
             while_held
         }
     );
-    let has_queue = locker.shared.store.supports(Feature::Queue);
+    let has_queue = locker.inner.store.supports(Feature::Queue);
     (guard, has_queue || requests() > while_held)
 }
 

@@ -32,7 +32,7 @@ pub struct StoreError {
     /// The delay that the store requested before a retry. It is in milliseconds to keep the error small.
     retry_after: Option<u16>,
     is_for_all_keys: bool,
-    is_contention: bool,
+    has_lost_races: bool,
     source: Box<dyn Error + Send + Sync>,
 }
 
@@ -56,7 +56,7 @@ impl StoreError {
             failed_capability: Capability::Respond,
             retry_after: None,
             is_for_all_keys: false,
-            is_contention: false,
+            has_lost_races: false,
             source: source.into(),
         }
     }
@@ -118,23 +118,23 @@ impl StoreError {
     }
 
     /// An error for a request that kept losing races for a record, on a healthy store. `is_unknown` if a try is pending.
-    pub(crate) fn contention(is_unknown: bool) -> Self {
+    pub(crate) fn lost_races(is_unknown: bool) -> Self {
         let cause = "contention on the key: too many concurrent updates to its record; spread its readers or permits over \
                      several keys, or set `lockattr_fast_sharing=true` on PostgreSQL and Redis";
-        Self { unknown: is_unknown, is_contention: true, ..Self::unknown(cause) }
+        Self { unknown: is_unknown, has_lost_races: true, ..Self::unknown(cause) }
     }
 
     /// The error for a request on `leases` that has timed out after `waited`.
     pub(crate) fn timeout(leases: &[Lease], waited: fmt::Arguments<'_>) -> Self {
-        if leases.iter().any(Lease::is_contended) {
-            Self::contention(true)
+        if leases.iter().any(Lease::is_losing_races) {
+            Self::lost_races(true)
         } else {
             Self::unknown(format!("no response within {waited}"))
         }
     }
 
-    pub(crate) const fn is_contention(&self) -> bool {
-        self.is_contention
+    pub(crate) const fn has_lost_races(&self) -> bool {
+        self.has_lost_races
     }
 
     /// Marks the error as applying to every key of an `acquire_many`, rather than to one key after others were granted.

@@ -28,7 +28,7 @@ pub(crate) struct HeldState {
     pub(crate) store: Arc<dyn ErasedStore>,
     /// Where the caller requested the lock.
     pub(crate) call_site: &'static Location<'static>,
-    /// How long the key stays reserved, even if the lock is released sooner.
+    /// How long the key stays unavailable, even if the lock is released sooner.
     min_hold: Option<Duration>,
     /// Whether the run has reported that it succeeded. `None` without `rerun_failed`, where the outcome does not matter.
     has_succeeded: Option<AtomicBool>,

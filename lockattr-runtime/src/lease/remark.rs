@@ -120,7 +120,7 @@ impl Lease {
     }
 
     /// Whether a request that has just timed out was losing races, rather than waiting for a silent store.
-    pub(crate) fn is_contended(&self) -> bool {
+    pub(crate) fn is_losing_races(&self) -> bool {
         self.remarks.lock().last_conflict.is_some_and(|at| at.elapsed() < RECENT_CONFLICT)
     }
 

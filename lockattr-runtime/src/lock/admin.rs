@@ -33,7 +33,7 @@ impl Locker {
     pub async fn inspect(&self, key: &str) -> Result<Option<Record>, LockError> {
         check_key(key)?;
         for stored in self.candidate_store_keys(key) {
-            let request = || self.shared.store.inspect(&stored);
+            let request = || self.inner.store.inspect(&stored);
             if let Some(record) = self.send_admin_request(key, Step::Inspect, request).await? {
                 return Ok(Some(self.strip_key_prefix(record)));
             }
@@ -58,7 +58,7 @@ impl Locker {
     ) -> Result<Vec<Record>, LockError> {
         let full = format!("{}{prefix}", self.prefix);
         let after = after.map(|after| format!("{}{after}", self.prefix));
-        let request = || self.shared.store.list(&full, after.as_deref(), limit);
+        let request = || self.inner.store.list(&full, after.as_deref(), limit);
         let records = self.send_admin_request(prefix, Step::List, request).await?;
         Ok(records.into_iter().map(|record| self.strip_key_prefix(record)).collect())
     }
@@ -79,7 +79,7 @@ impl Locker {
         limit: usize,
         within: Duration,
     ) -> Result<Vec<Record>, LockError> {
-        let store = &self.shared.store;
+        let store = &self.inner.store;
         let full = format!("{}{prefix}", self.prefix);
         let after = after.map(|after| format!("{}{after}", self.prefix));
         let request = || store.list_with_recent_runs(&full, after.as_deref(), limit, within);
@@ -141,7 +141,7 @@ impl Locker {
     #[doc(hidden)]
     #[must_use]
     pub fn list_page_size(&self) -> usize {
-        if self.shared.store.supports(Feature::UnorderedListing) { usize::MAX } else { KEYS_PER_PAGE }
+        if self.inner.store.supports(Feature::UnorderedListing) { usize::MAX } else { KEYS_PER_PAGE }
     }
 
     async fn read_waiters(
@@ -152,11 +152,11 @@ impl Locker {
     ) -> Result<Option<Vec<Waiters>>, LockError> {
         let keys: Vec<_> =
             records.iter().map(|record| [&*self.prefix, &*record.key].concat().into()).collect();
-        self.send_admin_request(what, step, || self.shared.store.waiters(&keys)).await
+        self.send_admin_request(what, step, || self.inner.store.waiters(&keys)).await
     }
 
     fn unsupported(&self, key: &str, feature: &'static str) -> LockError {
-        LockError::Unsupported { locked: Locked::from_key(key), feature, store: self.shared.store.name() }
+        LockError::Unsupported { locked: Locked::from_key(key), feature, store: self.inner.store.name() }
     }
 
     /// Estimates the number and size of the store's lock records, including the released ones that
@@ -168,7 +168,7 @@ impl Locker {
     ///
     /// Returns [`LockError::Store`] if the store fails.
     pub async fn estimate_usage(&self) -> Result<Option<Usage>, LockError> {
-        self.send_admin_request(&self.prefix, Step::List, || self.shared.store.estimate_usage(&self.prefix))
+        self.send_admin_request(&self.prefix, Step::List, || self.inner.store.estimate_usage(&self.prefix))
             .await
     }
 
@@ -200,7 +200,7 @@ impl Locker {
         });
         let mut forced = Forced::Changed;
         for stored in self.candidate_store_keys(key) {
-            let request = || self.shared.store.force_release(&stored, token);
+            let request = || self.inner.store.force_release(&stored, token);
             forced = self.send_admin_request(key, Step::ForceRelease, request).await?;
             if forced == Forced::Released {
                 break;
@@ -212,7 +212,7 @@ impl Locker {
                 reason: "includes the locker's prefix; omit the prefix",
             });
         }
-        observe::log_force_release(key, token, self.shared.store.name(), holder.as_deref(), forced);
+        observe::log_force_release(key, token, self.inner.store.name(), holder.as_deref(), forced);
         Ok(forced)
     }
 
@@ -236,10 +236,10 @@ impl Locker {
             _ => return Ok(Forced::Changed),
         };
         let stored = [&*self.prefix, &*record.key].concat();
-        let request = || self.shared.store.force_release_holder(&stored, token);
+        let request = || self.inner.store.force_release_holder(&stored, token);
         let forced = self.send_admin_request(key, Step::ForceRelease, request).await?;
         let forced = forced.ok_or_else(|| self.unsupported(key, END_HOLDER_FEATURE_NAME))?;
-        observe::log_force_release(key, token, self.shared.store.name(), holder, forced);
+        observe::log_force_release(key, token, self.inner.store.name(), holder, forced);
         Ok(forced)
     }
 
@@ -275,8 +275,8 @@ impl Locker {
             Some(record) => ([&*self.prefix, &*record.key].concat().into(), record.token),
             None => (self.store_key(key), FencingToken::new(0)),
         };
-        let store = self.shared.store.name();
-        match self.send_admin_request(key, Step::Reopen, || self.shared.store.reopen(&stored, token)).await? {
+        let store = self.inner.store.name();
+        match self.send_admin_request(key, Step::Reopen, || self.inner.store.reopen(&stored, token)).await? {
             Reopened::Unsupported => Err(self.unsupported(key, REOPEN_FEATURE_NAME)),
             Reopened::Reopened => {
                 tracing::warn!(key, store, "a `once_per` window was reopened manually");
@@ -324,7 +324,7 @@ impl Locker {
             Step::Inspect => (Retry::Once, ADMIN_TIMEOUT),
             _ => (Retry::Never, ADMIN_TIMEOUT),
         };
-        self.shared
+        self.inner
             .send_one_shot(retry, timeout, request)
             .await
             .map_err(|error| self.store_error(what, step, error))

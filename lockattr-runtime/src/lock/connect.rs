@@ -54,7 +54,7 @@ impl Locker {
     async fn connect_once(open: impl Future<Output = OpenResult>) -> Result<Self, LockError> {
         let started = Moment::now();
         let locker = Self::in_this_process(open.await?).run_startup_audit().await?;
-        locker.shared.finish_opening(&*locker.shared.store, Moment::now().since(started), false);
+        locker.inner.finish_opening(&*locker.inner.store, Moment::now().since(started), false);
         Ok(locker)
     }
 

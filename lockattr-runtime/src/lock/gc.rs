@@ -69,12 +69,12 @@ impl Locker {
     /// Starts deleting old records in the background, unless this locker has done so within `COLLECT_INTERVAL`. Called
     /// after each grant.
     pub(crate) fn spawn_gc_if_due(&self, now: Moment) {
-        let shared = &self.shared;
-        let last = shared.last_collected_at.load(Ordering::Relaxed);
+        let inner = &self.inner;
+        let last = inner.last_collected_at.load(Ordering::Relaxed);
         if last != 0 && now.since(Moment::from_nanos(last)) < COLLECT_INTERVAL {
             return;
         }
-        let claimed = shared.last_collected_at.compare_exchange(
+        let claimed = inner.last_collected_at.compare_exchange(
             last,
             now.as_nanos().max(1),
             Ordering::Relaxed,
@@ -84,15 +84,15 @@ impl Locker {
             return;
         }
         if last != 0 {
-            takeover::sweep_in_background(shared);
-        } else if !shared.env.random().is_multiple_of(GC_AT_STARTUP_ONE_IN_N_LOCKERS) {
+            takeover::sweep_in_background(inner);
+        } else if !inner.env.random().is_multiple_of(GC_AT_STARTUP_ONE_IN_N_LOCKERS) {
             return;
         }
         // `lock_delay` may have been set after `retention` was validated.
-        let retention = self.retention.unwrap_or_else(|| shared.store.retention()).max(self.lock_delay);
+        let retention = self.retention.unwrap_or_else(|| inner.store.retention()).max(self.lock_delay);
         let collection =
-            collect_until(Arc::downgrade(shared), Arc::clone(&shared.env), retention, now + COLLECT_INTERVAL);
-        shared.env.spawn(Box::pin(collection));
+            collect_until(Arc::downgrade(inner), Arc::clone(&inner.env), retention, now + COLLECT_INTERVAL);
+        inner.env.spawn(Box::pin(collection));
     }
 }
 
@@ -103,19 +103,18 @@ async fn collect_until(locker: Weak<LockerInner>, env: Env, retention: Duration,
         let started = env.now();
         // Do not keep an unused locker alive between batches.
         let pause = {
-            let Some(shared) = locker.upgrade() else { return };
-            let closed = pin!(shared.closed.notified());
-            if shared.is_closing() {
+            let Some(inner) = locker.upgrade() else { return };
+            let closed = pin!(inner.closed.notified());
+            if inner.is_closing() {
                 return;
             }
             if started >= end {
                 return tracing::warn!(
-                    store = shared.store.name(),
+                    store = inner.store.name(),
                     "collecting old records has not finished in an hour, so they may accumulate; check the store's load"
                 );
             }
-            let request =
-                shared.with_timeout(started.until(end), shared.store.collect(retention, BATCH_SIZE));
+            let request = inner.with_timeout(started.until(end), inner.store.collect(retention, BATCH_SIZE));
             match run_until_cancelled(closed, request).await.flatten() {
                 Some(Ok(BATCH_SIZE..)) => {
                     failures = 0;
@@ -127,7 +126,7 @@ async fn collect_until(locker: Weak<LockerInner>, env: Env, retention: Duration,
                 Some(Ok(_)) => return,
                 None => Duration::from_millis(1),
                 Some(Err(error)) => {
-                    let (store, why) = (shared.store.name(), error.source().map(tracing::field::display));
+                    let (store, why) = (inner.store.name(), error.source().map(tracing::field::display));
                     failures += 1;
                     if failures == MAX_FAILURES {
                         return tracing::warn!(

@@ -22,10 +22,10 @@ impl Locker {
     #[doc(alias = "ping", alias = "health")]
     pub async fn check_ready(&self) -> Result<(), LockError> {
         let locked = Locked::from_key(PROBE_KEY);
-        if self.shared.env.is_forked() {
+        if self.inner.env.is_forked() {
             return Err(LockError::Forked { locked });
         }
-        if self.shared.is_closing() {
+        if self.inner.is_closing() {
             return Err(LockError::ShuttingDown { locked });
         }
         let response = self.read_probe_key(READINESS_TIMEOUT).await;

@@ -34,8 +34,8 @@ use crate::time::Moment;
 /// ```
 pub async fn shutdown(grace: Duration) -> Vec<Held> {
     let lockers = LockerInner::all_in_process();
-    for shared in &lockers {
-        begin_shutdown(shared);
+    for inner in &lockers {
+        begin_shutdown(inner);
     }
     drain_and_list_still_held(&lockers, grace).await
 }
@@ -65,41 +65,40 @@ impl Locker {
     /// grace period, held locks continue to be renewed; call it again to finish the shutdown.
     #[doc(alias = "close")]
     pub async fn shutdown(&self, grace: Duration) -> Vec<Held> {
-        if self.shared.env.is_forked() {
+        if self.inner.env.is_forked() {
             // The locks belong to the parent process, and the child has no keeper to end the wait.
             return Vec::new();
         }
-        begin_shutdown(&self.shared);
-        drain_and_list_still_held(std::slice::from_ref(&self.shared), grace).await
+        begin_shutdown(&self.inner);
+        drain_and_list_still_held(std::slice::from_ref(&self.inner), grace).await
     }
 }
 
-fn begin_shutdown(shared: &LockerInner) {
-    shared.closing.store(true, Ordering::Release);
-    shared.closed.notify_waiters();
+fn begin_shutdown(inner: &LockerInner) {
+    inner.closing.store(true, Ordering::Release);
+    inner.closed.notify_waiters();
 }
 
 async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration) -> Vec<Held> {
-    let after =
-        |limit| -> Vec<_> { lockers.iter().map(|shared| (shared, shared.env.now() + limit)).collect() };
+    let after = |limit| -> Vec<_> { lockers.iter().map(|inner| (inner, inner.env.now() + limit)).collect() };
     let latest = after(grace.saturating_add(RELEASE_TIMEOUT));
     let is_drained = |leases: &LeaseTable| leases.count_held_and_in_transition().0 == 0;
     let ends = after(grace);
     // A job may acquire a lock from a locker that has already drained.
-    while ends.iter().any(|(shared, end)| !is_drained(&shared.leases) && shared.env.now() < *end) {
+    while ends.iter().any(|(inner, end)| !is_drained(&inner.leases) && inner.env.now() < *end) {
         wait_for_lease_tables_until(&ends, is_drained).await;
     }
-    let due_releases: Vec<_> = lockers.iter().map(|shared| shared.leases.releasing_owners()).collect();
+    let due_releases: Vec<_> = lockers.iter().map(|inner| inner.leases.releasing_owners()).collect();
     let (exit_deadlines, releases) = (after(EXIT_TIMEOUT), after(RELEASE_TIMEOUT));
-    for shared in lockers {
-        shared.grace_ended.send_replace(true);
-        shared.closed.notify_waiters();
+    for inner in lockers {
+        inner.grace_ended.send_replace(true);
+        inner.closed.notify_waiters();
     }
-    for (shared, end) in releases.iter().filter(|(shared, _)| !shared.grace_ended.is_closed()) {
-        wait_for_either(pin!(shared.grace_ended.closed()), shared.env.sleep_until(*end)).await;
+    for (inner, end) in releases.iter().filter(|(inner, _)| !inner.grace_ended.is_closed()) {
+        wait_for_either(pin!(inner.grace_ended.closed()), inner.env.sleep_until(*end)).await;
     }
     let mut still_held: Vec<_> =
-        lockers.iter().flat_map(|shared| shared.leases.active_holds()).map(Held::new).collect();
+        lockers.iter().flat_map(|inner| inner.leases.active_holds()).map(Held::new).collect();
     let not_released = still_held.len();
     for hold in still_held.iter().flat_map(Held::holds) {
         hold.update_validity(|validity| validity.stop_renewing(LossCause::ShutDown));
@@ -110,27 +109,27 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
     // Once a release has been awaited for as long as the exit hook would wait, the hook need not wait for it again.
     // Record that before the longer waits, because the caller may cancel those.
     wait_for_lease_tables_until(&exit_deadlines, |leases| !leases.has_pending_releases()).await;
-    for (shared, owners) in lockers.iter().zip(due_releases) {
-        shared.leases.stop_delaying_exit_for(&owners);
+    for (inner, owners) in lockers.iter().zip(due_releases) {
+        inner.leases.stop_delaying_exit_for(&owners);
     }
     // Wait briefly for the leases that are being acquired or released, and then longer for the releases alone. An
     // acquisition that is not being polled never notices the shutdown, so waiting longer for it would not help.
     wait_for_lease_tables_until(&releases, |leases| leases.count_held_and_in_transition().1 == 0).await;
     wait_for_lease_tables_until(&latest, |leases| !leases.has_pending_releases()).await;
     // Give this process's waitlist entries time to be removed. A leftover entry would delay the next waiter.
-    for (shared, end) in latest {
-        let limit = shared.env.now().until(end).min(Duration::from_secs(1));
-        shared.with_timeout(limit, pin!(shared.wait_client.wait_until_entries_removed())).await;
+    for (inner, end) in latest {
+        let limit = inner.env.now().until(end).min(Duration::from_secs(1));
+        inner.with_timeout(limit, pin!(inner.wait_client.wait_until_entries_removed())).await;
     }
-    for shared in lockers {
+    for inner in lockers {
         // The listener has its own connection, and ends when it finds no waiters.
-        shared.dropped.notify_one();
-        shared.store.close_idle_connections();
-        warn_of_unrecorded_successes(shared);
-        for (locked, hold) in shared.leases.unconfirmed_releases() {
+        inner.dropped.notify_one();
+        inner.store.close_idle_connections();
+        warn_of_unrecorded_successes(inner);
+        for (locked, hold) in inner.leases.unconfirmed_releases() {
             tracing::warn!(
                 template = locked.template(),
-                store = shared.store.name(),
+                store = inner.store.name(),
                 "the store did not confirm a release before the shutdown; the key may stay locked until it expires"
             );
             let is_listed = |hold: &Arc<HeldState>| {
@@ -148,13 +147,13 @@ async fn wait_for_lease_tables_until(
     lockers: &[(&Arc<LockerInner>, Moment)],
     done: impl Fn(&LeaseTable) -> bool,
 ) {
-    for (shared, end) in lockers {
+    for (inner, end) in lockers {
         loop {
-            let changed = shared.leases.changed.notified();
-            if done(&shared.leases) || shared.env.now() >= *end {
+            let changed = inner.leases.changed.notified();
+            if done(&inner.leases) || inner.env.now() >= *end {
                 break;
             }
-            wait_for_either(pin!(changed), shared.env.sleep_until(*end)).await;
+            wait_for_either(pin!(changed), inner.env.sleep_until(*end)).await;
         }
     }
 }

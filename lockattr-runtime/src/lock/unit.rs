@@ -230,12 +230,12 @@ impl LockBuilder {
             return held.check().map(|()| held);
         };
         let request = self.reentrant(true);
-        let store = request.locker().shared.store_id();
+        let store = request.locker().inner.store_id();
         let is_held = |key: &Arc<str>| scope::find_enclosing_hold(store, key).is_some();
         let keys: Vec<_> = request.keys().map(|key| request.locker().store_key(key)).collect();
         // While this request waits, a concurrent future in the same unit may acquire one of its keys. The request then
         // restarts, and reenters that key.
-        let (env, wait) = (Arc::clone(&request.locker().shared.env), request.get_options().wait);
+        let (env, wait) = (Arc::clone(&request.locker().inner.env), request.get_options().wait);
         let started = env.now();
         let guard = loop {
             let missing: Vec<_> = keys.iter().filter(|key| !is_held(key)).collect();
@@ -266,7 +266,7 @@ impl LockBuilder {
         let mode = request::resolve_mode(self.locker(), &self.first_key_name(), self.get_options()).ok()?;
         let has = |held: &Held, key: &str| {
             held.holds().any(|hold| {
-                hold.store_id() == self.locker().shared.store_id()
+                hold.store_id() == self.locker().inner.store_id()
                     && hold.leases[0].mode.covers(mode)
                     && hold.leases.iter().any(|lease| &*lease.key == key)
             })

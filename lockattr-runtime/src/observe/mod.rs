@@ -84,7 +84,7 @@ pub(crate) fn log_long_wait(locked: &Locked, store: &'static str, waited: Durati
 
 /// Logs that a lock was granted although its previous holder, `before`, never released it. That holder was killed, or
 /// could not reach the store.
-pub(crate) fn log_takeover(locked: &Locked, store: &'static str, before: &Holder) {
+pub(crate) fn log_grant_after_expiry(locked: &Locked, store: &'static str, before: &Holder) {
     let template = locked.template();
     warn!(template, store, %before, "lock taken over: the previous holder did not release it");
 }
@@ -95,7 +95,7 @@ pub(crate) fn log_reentry(locked: &Locked, store: &'static str) {
 }
 
 /// An acquisition ended without a lock. `waits` is whether the caller was willing to wait.
-pub(crate) fn report_not_acquired(error: &LockError, store: &'static str, waited: Duration, waits: bool) {
+pub(crate) fn report_not_acquired(error: &LockError, store: &'static str, waited: Duration, has_wait: bool) {
     let template = error.locked().map_or("", Locked::template);
     if let LockError::Busy { used_window: Some(window), .. } = error
         && window.is_nearly_over()
@@ -110,7 +110,7 @@ pub(crate) fn report_not_acquired(error: &LockError, store: &'static str, waited
     }
     let outcome = match error {
         LockError::Busy { used_window: Some(_), .. } => "busy",
-        LockError::Busy { .. } if !waits => "busy",
+        LockError::Busy { .. } if !has_wait => "busy",
         LockError::Busy { .. } => "timeout",
         LockError::Store { .. } => "store_error",
         LockError::WouldDeadlock { .. } => "would_deadlock",

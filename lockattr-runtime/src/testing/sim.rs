@@ -230,7 +230,7 @@ impl Locker {
     #[must_use]
     pub fn simulated(store: impl Store, machine: &SimMachine) -> Self {
         let locker = Self::from_parts(erase(store), Arc::new(machine.clone()));
-        locker.shared.finish_opening(&*locker.shared.store, Duration::ZERO, false);
+        locker.inner.finish_opening(&*locker.inner.store, Duration::ZERO, false);
         locker
     }
 }

@@ -57,13 +57,13 @@ pub(super) struct Acquisition<'a> {
 
 impl<'a> Acquisition<'a> {
     pub(super) fn new(locker: &'a Locker, request: LockRequest<'a>) -> Self {
-        let waits = request.options.wait != Wait::AtMost(Duration::ZERO);
+        let has_wait = request.options.wait != Wait::AtMost(Duration::ZERO);
         Self {
             locker,
             retry: AcquireRetryState::new(request.policy, request.options.wait, request.started),
             history: AttemptHistory::default(),
             claim: None,
-            queue_handle: waits.then(|| WaitQueueEntries::new(&locker.shared, &request)),
+            queue_handle: has_wait.then(|| WaitQueueEntries::new(&locker.inner, &request)),
             next_attempt: NextAttempt { at: request.started, wakeable_from: request.started },
             offer_length: (request.store_keys.len() == 1).then_some(OfferLength::Short),
             has_waited_for_own_release: false,
@@ -80,7 +80,7 @@ impl<'a> Acquisition<'a> {
     /// Starts the renewal task if necessary. Fails during shutdown, when no lease would be renewed.
     pub(super) fn check_usable_and_start_renewal_task(&self) -> Result<(), LockError> {
         self.check_not_shutting_down()?;
-        renewal::start_renewal_task(&self.locker.shared)
+        renewal::start_renewal_task(&self.locker.inner)
     }
 
     /// Fails if the running body already holds one of the keys, since the call would then wait for its own caller.
@@ -88,7 +88,7 @@ impl<'a> Acquisition<'a> {
         let LockRequest { store_keys: keys, key_names: names, mode, call_site, .. } = &self.request;
         for (key, name) in keys.iter().zip(names) {
             // A body that has lost the key may request it again.
-            let held = scope::find_enclosing_hold(self.locker.shared.store_id(), key)
+            let held = scope::find_enclosing_hold(self.locker.inner.store_id(), key)
                 .filter(|(hold, _)| !matches!(hold.status(), Status::Lost(_)));
             if let Some((hold, outer)) = held {
                 let (locked, outer_place) = (name.clone(), hold.call_site);
@@ -129,19 +129,19 @@ impl<'a> Acquisition<'a> {
     pub(super) fn on_missed_offer(&mut self, now: Moment) {
         self.claim = None;
         let queues_again = self.offer_length == Some(OfferLength::Short)
-            && self.locker.shared.leases.has_long_offer(&self.request.store_keys[0], now);
+            && self.locker.inner.leases.has_long_offer(&self.request.store_keys[0], now);
         self.offer_length = queues_again.then_some(OfferLength::Long);
     }
 
     /// Sends one attempt. Returns `None` if a queue grant arrives before the response.
     pub(super) async fn attempt(&mut self, sent: Moment) -> Option<Attempt> {
-        let releases_before = self.locker.shared.leases.finished_release_count();
+        let releases_before = self.locker.inner.leases.finished_release_count();
         if let Some(outcome) = self.reject_if_overloaded(sent) {
             return Some(Attempt { sent, releases_before, outcome, tokens: Vec::new(), was_unpolled: false });
         }
-        let shared = &self.locker.shared;
+        let inner = &self.locker.inner;
         let attempt =
-            self.queue_handle.as_ref().map(|queued| queued.waiter.begin_attempt(&shared.wait_queues));
+            self.queue_handle.as_ref().map(|queued| queued.waiter.begin_attempt(&inner.wait_queues));
         // Only the front of the local queue keeps an entry in the store's queue. A call that has an entry but is no
         // longer the front gives it up, by requesting an entry TTL of zero.
         let is_displaced = matches!(attempt, Some(QueuePosition { is_front: false, .. }))
@@ -149,7 +149,7 @@ impl<'a> Acquisition<'a> {
         let claim =
             self.claim_for_attempt(attempt.as_ref().map_or(1, |attempt| self.token_block_size(attempt)));
         let entry_ttl = if is_displaced { Duration::ZERO } else { self.retry.queue_entry_ttl(sent) };
-        let join = attempt.map(|QueuePosition { is_front, .. }| WaitParams {
+        let params = attempt.map(|QueuePosition { is_front, .. }| WaitParams {
             waiting: Waiting::new(self.queue_grant_watch_id(), sent, entry_ttl),
             started: self.request.started,
             deadline: self.retry.deadline(),
@@ -164,14 +164,14 @@ impl<'a> Acquisition<'a> {
             .map(|queued| (&queued.waiter.notify, &mut queued.store_entries))
             .unzip();
         let mut deadline =
-            sent + shared.extend_timeout_for_slow_store(self.retry.attempt_timeout(sent), claim.leases());
+            sent + inner.extend_timeout_for_slow_store(self.retry.attempt_timeout(sent), claim.leases());
         let result = {
             let (leases, in_flight) = claim.begin_attempt(sent);
             let request = pin!(send_acquire_request(
-                shared,
+                inner,
                 leases,
                 in_flight,
-                entries.zip(join),
+                entries.zip(params),
                 sent,
                 &mut deadline,
                 self.retry.queue_timeout(sent)
@@ -179,18 +179,18 @@ impl<'a> Acquisition<'a> {
             let notify = notify.filter(|_| self.offer_length.is_some());
             let granted = pin!(async move {
                 let Some(notify) = notify else { return pending().await };
-                while !shared.leases.has_left_requested_stage(leases[0].owner) {
+                while !inner.leases.has_left_requested_stage(leases[0].owner) {
                     notify.notified().await;
                 }
             });
             run_until_cancelled(granted, request).await?
         };
         // Borrowed again, so that the future of a waiter does not have to store it.
-        let shared = &self.locker.shared;
+        let inner = &self.locker.inner;
         let has_timed_out = result.is_none();
-        let now = shared.env.now();
+        let now = inner.env.now();
         let (outcome, tokens) =
-            self.history.record_result(shared, &self.request, claim.leases(), sent, result);
+            self.history.record_result(inner, &self.request, claim.leases(), sent, result);
         if has_timed_out {
             claim.drop_unanswered_attempt();
             self.attribute_timeout_to_overload(now);
@@ -212,20 +212,20 @@ impl<'a> Acquisition<'a> {
             let (blocked_at, response) = self.history.blocked_key_and_response_for_waiters(outcome);
             queued
                 .waiter
-                .end_unsuccessful_attempt(&self.locker.shared.wait_queues, blocked_at, response, sent, now);
+                .end_unsuccessful_attempt(&self.locker.inner.wait_queues, blocked_at, response, sent, now);
         }
     }
 
     /// The ID of the watch on which the store announces a queue grant for this call. Returns 0 if the call has no watch
     /// or accepts no queue grants. The store then makes no queue grant, and leaves the key free between holders.
     fn queue_grant_watch_id(&self) -> u64 {
-        self.locker.shared.contention.watch_id().filter(|_| self.offer_length.is_some()).unwrap_or_default()
+        self.locker.inner.contention.watch_id().filter(|_| self.offer_length.is_some()).unwrap_or_default()
     }
 
     /// Returns the claim for the next attempt. The last attempt's claim is reused, unless it reserves fewer than
     /// `tokens` fencing tokens and the store cannot be holding anything for its owner.
     fn claim_for_attempt(&mut self, tokens: u16) -> Claim {
-        let shared = &self.locker.shared;
+        let inner = &self.locker.inner;
         let same = self
             .claim
             .take()
@@ -233,8 +233,8 @@ impl<'a> Acquisition<'a> {
         let mut claim = same.unwrap_or_else(|| {
             let wake = self.queue_handle.as_ref().map(|queued| Arc::clone(&queued.waiter.notify));
             let claim = Claim::new(
-                shared,
-                self.request.build_leases(self.locker, shared.env.generate_owner(), tokens),
+                inner,
+                self.request.build_leases(self.locker, inner.env.generate_owner(), tokens),
                 &self.request.key_names[0],
                 wake,
                 self.offer_length.unwrap_or_default(),
@@ -243,7 +243,7 @@ impl<'a> Acquisition<'a> {
             claim
         });
         if let Some(queued) = self.queue_handle.as_ref().filter(|_| self.request.store_keys.len() > 1) {
-            let now = shared.env.now();
+            let now = inner.env.now();
             claim.set_ranks(|index| queued.waiter.key_rank(index, now));
         }
         claim
@@ -251,17 +251,15 @@ impl<'a> Acquisition<'a> {
 
     /// How many fencing tokens to request: one for each local task that may get the lease by handoff.
     fn token_block_size(&self, attempt: &QueuePosition) -> u16 {
-        let shared = &self.locker.shared;
+        let inner = &self.locker.inner;
         // A call that accepts no queue grants does not hand its lease off, because the store might not report that
         // other processes are waiting for the key.
         let hands_off = attempt.waiters_behind > 0
             && self.offer_length.is_some()
             && self.request.handoff_requirements().is_some();
-        if !hands_off || !shared.store.supports(Feature::TokenBlocks) {
+        if !hands_off || !inner.store.supports(Feature::TokenBlocks) {
             return 1;
         }
-        handoff_budget::token_block_size(
-            attempt.waiters_behind, attempt.last_handoff_span, &shared.contention,
-        )
+        handoff_budget::token_block_size(attempt.waiters_behind, attempt.last_handoff_span, &inner.contention)
     }
 }

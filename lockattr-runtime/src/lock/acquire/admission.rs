@@ -29,10 +29,10 @@ impl Acquisition<'_> {
 
     /// Whether renewals are queued, and the held locks already need at least two thirds of the measured throughput.
     pub(super) fn is_near_renewal_capacity(&self) -> bool {
-        let shared = &self.locker.shared;
-        let throughput = shared.renewal_limiters.first_attempts.throughput_if_backlogged();
+        let inner = &self.locker.inner;
+        let throughput = inner.renewal_limiters.first_attempts.throughput_if_backlogged();
         throughput.is_some_and(|throughput| {
-            is_renewal_rate_near_capacity(shared.leases.held_keys_and_renewal_rate().1, throughput)
+            is_renewal_rate_near_capacity(inner.leases.held_keys_and_renewal_rate().1, throughput)
         })
     }
 
@@ -42,25 +42,25 @@ impl Acquisition<'_> {
     /// Multi-key grants can add renewal load faster than the store's throughput is measured. This test admits them only
     /// at the rate at which they can be renewed.
     pub(super) async fn reject_grant_if_trial_renewal_fails(&mut self) -> Option<AttemptOutcome> {
-        let (shared, leases) = (&self.locker.shared, self.claim.as_ref()?.leases());
+        let (inner, leases) = (&self.locker.inner, self.claim.as_ref()?.leases());
         let (deadline, timeout) =
-            (shared.env.now() + leases[0].ttl, self.retry.attempt_timeout(shared.env.now()));
+            (inner.env.now() + leases[0].ttl, self.retry.attempt_timeout(inner.env.now()));
         let renewal = async {
             let cost =
                 RequestLoadAndDeadlines { keys: leases.len() as u64, renewal_rate: 0, deadline, timeout };
-            let mut slot = shared.renewal_limiters.first_attempts.admit_or_enqueue(&shared.env, cost);
+            let mut slot = inner.renewal_limiters.first_attempts.start_or_enqueue(&inner.env, cost);
             while let Some(ready) =
-                slot.ready.clone().filter(|_| !slot.is_admitted_or_admit_if_stalled(timeout))
+                slot.ready.clone().filter(|_| !slot.has_started_or_start_if_stalled(timeout))
             {
                 ready.notified().await;
             }
-            let sent = shared.env.now();
-            renewal::renew_all_and_get_min_remaining(shared, leases)
+            let sent = inner.env.now();
+            renewal::renew_all_and_get_min_remaining(inner, leases)
                 .await
-                .inspect(|_| slot.record_success(sent, shared.env.now()))
+                .inspect(|_| slot.record_success(sent, inner.env.now()))
         };
-        let response = shared.with_timeout(timeout, pin!(renewal)).await;
-        let error = match (response, self.message_if_overloaded(shared.env.now())) {
+        let response = inner.with_timeout(timeout, pin!(renewal)).await;
+        let error = match (response, self.message_if_overloaded(inner.env.now())) {
             (Some(Err(error)), _) => error,
             (_, Some(overload)) => StoreError::refused(overload),
             (Some(Ok(Some(_))), None) => return None,
@@ -80,9 +80,9 @@ impl Acquisition<'_> {
     }
 
     fn message_if_overloaded(&self, now: Moment) -> Option<String> {
-        let shared = &self.locker.shared;
-        let capacity = shared.renewal_limiters.throughput_if_overloaded(now)?;
-        let (keys, renewal_rate) = shared.leases.held_keys_and_renewal_rate();
+        let inner = &self.locker.inner;
+        let capacity = inner.renewal_limiters.throughput_if_overloaded(now)?;
+        let (keys, renewal_rate) = inner.leases.held_keys_and_renewal_rate();
         // If the store can serve many more renewals than the held locks need, the queued renewals were left by a stall
         // and are about to drain. That is not overload.
         if !is_renewal_rate_near_capacity(renewal_rate, capacity) {
@@ -102,11 +102,11 @@ impl Acquisition<'_> {
     ///
     /// A lock with N keys is acquired in one request but renewed in N, so its first renewal comes N times sooner.
     pub(super) fn jitter_first_renewal(&self, validity: &mut Validity) {
-        let shared = &self.locker.shared;
-        if shared.leases.holds_many_keys() {
+        let inner = &self.locker.inner;
+        if inner.leases.holds_many_keys() {
             let keys = u32::try_from(self.request.store_keys.len()).unwrap_or(u32::MAX);
             validity.bring_first_renewal_forward(|interval| {
-                random_duration_up_to(interval / keys, shared.env.random())
+                random_duration_up_to(interval / keys, inner.env.random())
             });
         }
     }

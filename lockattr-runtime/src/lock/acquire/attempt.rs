@@ -43,49 +43,51 @@ pub(super) struct Attempt {
 /// Sends one attempt that times out at `deadline`, which may be extended. It may spend `max_queued` in the dispatcher's
 /// queue.
 pub(super) fn send_acquire_request<'a>(
-    shared: &'a LockerInner,
+    inner: &'a LockerInner,
     leases: &'a Arc<[Lease]>,
     in_flight: &'a mut InFlightAttempt,
-    join: Option<(&'a mut WaitlistEntries, WaitParams)>,
+    wait: Option<(&'a mut WaitlistEntries, WaitParams)>,
     sent: Moment,
     deadline: &'a mut Moment,
     max_queued: Duration,
 ) -> impl Future<Output = AttemptResult> {
-    let request: BoxFuture<'a, _> = match join {
-        Some((entries, join)) => Box::pin(shared.wait_client.join(entries, leases, join, in_flight)),
-        None => Box::pin(shared.wait_client.attempt_ignoring_waiters(leases, in_flight)),
+    let request: BoxFuture<'a, _> = match wait {
+        Some((entries, params)) => {
+            Box::pin(inner.wait_client.acquire_or_enqueue(entries, leases, params, in_flight))
+        }
+        None => Box::pin(inner.wait_client.attempt_ignoring_waiters(leases, in_flight)),
     };
-    let request = shared.throttle.limit_request(&shared.env, sent.until(*deadline), request);
-    await_with_extendable_timeout(shared, leases, sent, deadline, queue_timeout::scope(max_queued, request))
+    let request = inner.backpressure.limit_request(&inner.env, sent.until(*deadline), request);
+    await_with_extendable_timeout(inner, leases, sent, deadline, queue_timeout::scope(max_queued, request))
 }
 
 /// Awaits `request`, and returns `None` if it times out. The `deadline` is extended once if the store has
 /// responded to other attempts meanwhile. Otherwise a short `wait` would abandon calls that a busy store is about to
 /// complete, and add their releases to the store's load.
 fn await_with_extendable_timeout<'a, T>(
-    shared: &'a LockerInner,
+    inner: &'a LockerInner,
     leases: &'a [Lease],
     sent: Moment,
     deadline: &'a mut Moment,
     mut request: impl Future<Output = Result<T, StoreError>> + Unpin,
 ) -> impl Future<Output = Option<Result<T, StoreError>>> {
-    let before = shared.successful_responses.load(Ordering::Relaxed);
+    let before = inner.successful_responses.load(Ordering::Relaxed);
     let mut timer = None;
     let mut is_extended = false;
     poll_fn(move |cx| {
         if let Poll::Ready(response) = Pin::new(&mut request).poll(cx) {
-            shared.successful_responses.fetch_add(response.is_ok().into(), Ordering::Relaxed);
+            inner.successful_responses.fetch_add(response.is_ok().into(), Ordering::Relaxed);
             return Poll::Ready(Some(response));
         }
-        let timer = timer.get_or_insert_with(|| shared.env.sleep_until(*deadline));
+        let timer = timer.get_or_insert_with(|| inner.env.sleep_until(*deadline));
         while timer.as_mut().poll(cx).is_ready() {
             if std::mem::replace(&mut is_extended, true)
-                || shared.successful_responses.load(Ordering::Relaxed) == before
+                || inner.successful_responses.load(Ordering::Relaxed) == before
             {
                 return Poll::Ready(None);
             }
             *deadline = (*deadline).max(sent + max_attempt_timeout(leases[0].ttl));
-            *timer = shared.env.sleep_until(*deadline);
+            *timer = inner.env.sleep_until(*deadline);
         }
         Poll::Pending
     })
@@ -96,7 +98,7 @@ fn await_with_extendable_timeout<'a, T>(
 pub(super) struct AttemptHistory {
     pub(super) blocked_by: Option<(usize, BusyReason)>,
     /// The previous holder of the granted key, if that holder's lease expired without a release.
-    pub(super) taken_over_from: Option<Arc<Holder>>,
+    pub(super) expired_holder: Option<Arc<Holder>>,
     pub(super) next_poll: Option<NextPoll>,
     pub(super) last_error: Option<Arc<StoreError>>,
     /// When the first of the latest consecutive timed-out attempts was sent. `None` if the last attempt did not time
@@ -111,7 +113,7 @@ impl AttemptHistory {
     /// Records the `result` of an attempt that was sent at `sent`. Returns its outcome, and the tokens of a grant.
     pub(super) fn record_result(
         &mut self,
-        shared: &LockerInner,
+        inner: &LockerInner,
         request: &LockRequest<'_>,
         leases: &[Lease],
         sent: Moment,
@@ -120,7 +122,7 @@ impl AttemptHistory {
         let response = result.as_ref().and_then(|result| result.as_ref().ok());
         let is_queued = response.is_some_and(|response| response.is_queued);
         self.next_poll = response.and_then(|response| response.next_poll);
-        let supports = |feature| shared.store.supports(feature);
+        let supports = |feature| inner.store.supports(feature);
         // A store that acquires a lease in several steps, such as a quorum, may have completed some steps and then
         // rolled them back. The releases of that rollback may still be in flight.
         let is_multi_step = !supports(Feature::OneStep);
@@ -137,7 +139,7 @@ impl AttemptHistory {
             .filter(|lease| !lease.has_window_used_remark())
             .and_then(Lease::suggested_max_poll_interval)
         {
-            let interval = slow_poll_interval(sent.since(request.started), max, shared.env.random());
+            let interval = slow_poll_interval(sent.since(request.started), max, inner.env.random());
             self.next_poll = interval.map(|after| NextPoll::new(after, PauseRule::LongWait));
         }
         let (rejection_remark, run) = blocked_at.map(Lease::take_remark_and_blocking_run).unwrap_or_default();
@@ -154,20 +156,20 @@ impl AttemptHistory {
         let outcome = match result.map(|result| result.map(|response| response.acquired)) {
             Some(Ok(AcquiredMany::Granted { tokens, remaining })) => {
                 if let Some(Remark::TakenOver(holder)) = remark {
-                    self.taken_over_from = Some(holder);
+                    self.expired_holder = Some(holder);
                 }
                 return (AttemptOutcome::Granted { remaining }, tokens);
             }
             Some(Ok(AcquiredMany::Taken { index, remaining, holder })) => {
                 let rejection = Rejection { remaining, holder, remark: rejection_remark, run };
-                let reason = rejection.into_busy_reason(request, sent, shared.env.now());
+                let reason = rejection.into_busy_reason(request, sent, inner.env.now());
                 let wakeup = if reason.window.is_some() { WakeupKind::Window } else { wakeup };
                 self.blocked_by = Some((index, reason));
-                AttemptOutcome::Held { remaining, rolled_back: index > 0 || is_multi_step, wakeup }
+                AttemptOutcome::Taken { remaining, rolled_back: index > 0 || is_multi_step, wakeup }
             }
             Some(Ok(AcquiredMany::OtherMode { index, mode, holder })) => {
                 self.mode_conflict = Some((index, mode, holder));
-                AttemptOutcome::Held {
+                AttemptOutcome::Taken {
                     remaining: Duration::ZERO,
                     rolled_back: index > 0 || is_multi_step,
                     wakeup,
@@ -175,17 +177,17 @@ impl AttemptHistory {
             }
             Some(Ok(AcquiredMany::Spent { .. })) => AttemptOutcome::Spent,
             Some(Err(error)) => {
-                let rolled_back = shared.failed_attempt_may_hold_keys(leases, &error)
-                    || is_multi_step && error.is_unknown();
+                let rolled_back =
+                    inner.failed_attempt_may_hold_keys(leases, &error) || is_multi_step && error.is_unknown();
                 self.last_error = Some(Arc::new(error));
                 AttemptOutcome::Failed { rolled_back }
             }
             None => {
                 let since = **self.unresponsive_since.insert(silent_since.unwrap_or_else(|| sent.into()));
-                let silence = round_down_to_tenths(shared.env.now().since(since));
+                let silence = round_down_to_tenths(inner.env.now().since(since));
                 self.last_error = Some(Arc::new(StoreError::timeout(leases, format_args!("{silence:?}"))));
                 AttemptOutcome::Failed {
-                    rolled_back: shared.acquires_keys_one_by_one(leases) || is_multi_step,
+                    rolled_back: inner.acquires_keys_one_by_one(leases) || is_multi_step,
                 }
             }
         };
@@ -206,16 +208,16 @@ impl AttemptHistory {
         outcome: AttemptOutcome,
     ) -> (Option<usize>, LastResponse) {
         match (outcome, &self.last_error, &self.blocked_by) {
-            (AttemptOutcome::Failed { .. }, Some(failure), _) if !failure.is_contention() => {
+            (AttemptOutcome::Failed { .. }, Some(failure), _) if !failure.has_lost_races() => {
                 (None, LastResponse::Failed(Arc::clone(failure)))
             }
             // The key is free, but reserved for a waiter in another process.
             (
-                AttemptOutcome::Held { remaining: Duration::ZERO, .. },
+                AttemptOutcome::Taken { remaining: Duration::ZERO, .. },
                 _,
                 Some((index, BusyReason { holder: None, .. })),
             ) if self.next_poll.is_some() => (Some(*index), LastResponse::None),
-            (AttemptOutcome::Held { .. }, _, Some((index, blocker))) if self.mode_conflict.is_none() => {
+            (AttemptOutcome::Taken { .. }, _, Some((index, blocker))) if self.mode_conflict.is_none() => {
                 (Some(*index), LastResponse::Busy(blocker.clone()))
             }
             _ => (None, LastResponse::None),

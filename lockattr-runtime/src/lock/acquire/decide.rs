@@ -23,7 +23,7 @@ impl Acquisition<'_> {
             return Ok(None);
         }
         let Attempt { sent, releases_before, outcome, tokens, .. } = attempt;
-        let now = self.locker.shared.env.now();
+        let now = self.locker.inner.env.now();
         let decision = self.next_step(outcome, sent, now)?;
         if let RetryDecision::Acquired(validity) = &decision
             && let Some(accepted) = self.accept_grant(validity.clone(), tokens, now)
@@ -104,11 +104,11 @@ impl Acquisition<'_> {
             }
             // A wrapper may have replaced the error with its own.
             (AttemptOutcome::Failed { rolled_back }, Some(failure))
-                if failure.is_contention()
+                if failure.has_lost_races()
                     || failure.retry_after().is_none()
-                        && self.claim.as_ref().is_some_and(|claim| claim.leases()[0].is_contended()) =>
+                        && self.claim.as_ref().is_some_and(|claim| claim.leases()[0].is_losing_races()) =>
             {
-                Ok(self.retry.on_contention(sent, now, rolled_back, self.locker.shared.env.random()))
+                Ok(self.retry.on_lost_races(sent, now, rolled_back, self.locker.inner.env.random()))
             }
             // A leader election has no deadline, so it would retry a permanent error forever and never report it.
             (AttemptOutcome::Failed { .. }, Some(failure))
@@ -119,12 +119,12 @@ impl Acquisition<'_> {
             (AttemptOutcome::Failed { rolled_back }, Some(failure))
                 if failure.is_retryable() && failure.retry_after().is_some() =>
             {
-                Ok(self.retry.on_throttled(now, failure, rolled_back, self.locker.shared.env.random()))
+                Ok(self.retry.on_throttled(now, failure, rolled_back, self.locker.inner.env.random()))
             }
-            (AttemptOutcome::Held { remaining, .. }, _) if self.is_waiting_pointless(remaining, now) => {
+            (AttemptOutcome::Taken { remaining, .. }, _) if self.is_waiting_pointless(remaining, now) => {
                 Ok(RetryDecision::GiveUp(GiveUpReason::Busy))
             }
-            _ => Ok(self.retry.on_outcome(sent, now, outcome, self.locker.shared.env.random())),
+            _ => Ok(self.retry.on_outcome(sent, now, outcome, self.locker.inner.env.random())),
         }
     }
 
@@ -149,25 +149,25 @@ impl Acquisition<'_> {
     /// neither, since the call does not return yet.
     fn log_failed_attempt_or_long_wait(&mut self, outcome: AttemptOutcome) {
         match (outcome, &self.history.last_error) {
-            (AttemptOutcome::Failed { .. }, Some(error)) if !error.is_contention() => {
-                let store = &*self.locker.shared.store;
+            (AttemptOutcome::Failed { .. }, Some(error)) if !error.has_lost_races() => {
+                let store = &*self.locker.inner.store;
                 observe::log_failed_attempt(&self.request.key_names[0], store, error, self.retry.failures());
             }
-            (AttemptOutcome::Held { .. }, _) => self.log_long_wait_once(),
+            (AttemptOutcome::Taken { .. }, _) => self.log_long_wait_once(),
             _ => {}
         }
     }
 
     fn log_long_wait_once(&mut self) {
-        let (shared, LockRequest { key_names: names, started, .. }) = (&self.locker.shared, &self.request);
-        let waited = shared.env.now().since(*started);
+        let (inner, LockRequest { key_names: names, started, .. }) = (&self.locker.inner, &self.request);
+        let waited = inner.env.now().since(*started);
         if let Some((index, blocker)) = &self.history.blocked_by
             && waited >= LONG_WAIT_THRESHOLD
             && !self.request.options.is_campaign
             && blocker.window.is_none()
             && !std::mem::replace(&mut self.long_wait_logged, true)
         {
-            observe::log_long_wait(&names[*index], shared.store.name(), waited, blocker.holder.as_deref());
+            observe::log_long_wait(&names[*index], inner.store.name(), waited, blocker.holder.as_deref());
         }
     }
 }

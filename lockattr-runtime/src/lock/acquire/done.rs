@@ -31,7 +31,7 @@ pub(super) enum HoldVerdict {
 impl Acquisition<'_> {
     /// Whether the call should find out what the minimum hold behind `outcome` means. Otherwise it waits anyway.
     pub(super) fn needs_verdict(&mut self, outcome: AttemptOutcome, sent: Moment) -> bool {
-        let (AttemptOutcome::Held { .. }, Some((_, blocker))) = (outcome, &self.history.blocked_by) else {
+        let (AttemptOutcome::Taken { .. }, Some((_, blocker))) = (outcome, &self.history.blocked_by) else {
             return false;
         };
         if !blocker.is_done || blocker.window.is_some() {
@@ -54,7 +54,7 @@ impl Acquisition<'_> {
         let margin = (options.min_hold.unwrap_or_default() / 10).min(MAX_EARLINESS);
         // Some stores end a hold late, which must not make it look like a later one.
         let since = if self.verdict == HoldVerdict::Early {
-            self.locker.shared.env.now()
+            self.locker.inner.env.now()
         } else {
             self.request.started
         };
@@ -72,10 +72,10 @@ impl Acquisition<'_> {
 
     /// Jobs that share a key differ in their other keys, and a store only reports the first one that is unavailable.
     async fn are_other_keys_kept(&mut self, blocked: usize, sent: Moment) -> bool {
-        let shared = &self.locker.shared;
+        let inner = &self.locker.inner;
         let timeout = self.retry.attempt_timeout(sent);
         for (_, key) in self.request.store_keys.iter().enumerate().filter(|(index, _)| *index != blocked) {
-            let record = shared.send_one_shot(Retry::Once, timeout, || shared.store.inspect(key)).await;
+            let record = inner.send_one_shot(Retry::Once, timeout, || inner.store.inspect(key)).await;
             if !matches!(record, Ok(Some(record)) if matches!(record.state, RecordState::Kept { .. })) {
                 return false;
             }

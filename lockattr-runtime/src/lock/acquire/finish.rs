@@ -28,14 +28,14 @@ impl Acquisition<'_> {
     pub(super) fn start_hold(&mut self, claim: Claim, grant: Grant) -> Result<Guard, LockError> {
         // No body has run under this lease yet, so if this check fails, the lease is released without a minimum hold.
         self.check_not_shutting_down()?;
-        let (shared, request) = (&self.locker.shared, &mut self.request);
-        let now = shared.env.now();
+        let (inner, request) = (&self.locker.inner, &mut self.request);
+        let now = inner.env.now();
         if let Some(queued) = &mut self.queue_handle {
             queued.waiter.on_granted(
-                &shared.wait_queues,
+                &inner.wait_queues,
                 &claim.leases()[0].holder,
                 self.history.blocked_by.is_some(),
-                shared.wait_client.combines_permits(claim.leases()),
+                inner.wait_client.combines_permits(claim.leases()),
                 now,
             );
         }
@@ -50,31 +50,31 @@ impl Acquisition<'_> {
         // noticed by this check.
         if self.locker.is_closed_to(options, request.call_site) {
             hold.close_and_return_previous_status();
-            shared.leases.try_mark_releasing(hold.owner());
-            release_in_background(shared, PendingRelease::for_untaken_lease(&hold));
+            inner.leases.try_mark_releasing(hold.owner());
+            release_in_background(inner, PendingRelease::for_untaken_lease(&hold));
             return Err(LockError::ShuttingDown { locked });
         }
-        let guard = Guard::new(shared, hold, options);
+        let guard = Guard::new(inner, hold, options);
         let waited_for_window =
             self.history.blocked_by.as_ref().is_some_and(|(_, blocker)| blocker.window.is_some());
         let limit = match options.wait {
             Wait::AtMost(limit) if !waited_for_window => Some(limit),
             _ => None,
         };
-        let (store, waited) = (shared.store.name(), now.since(request.started));
-        if let Some(previous_holder) = &self.history.taken_over_from {
-            observe::log_takeover(&locked, store, previous_holder);
+        let (store, waited) = (inner.store.name(), now.since(request.started));
+        if let Some(previous_holder) = &self.history.expired_holder {
+            observe::log_grant_after_expiry(&locked, store, previous_holder);
         }
         let previous_holder =
             self.history.blocked_by.as_ref().and_then(|(_, blocker)| blocker.holder.as_deref());
-        let key = shared.logs_contended_keys.load(Ordering::Relaxed).then(|| {
+        let key = inner.logs_contended_keys.load(Ordering::Relaxed).then(|| {
             let blocked_at = self.history.blocked_by.as_ref().map_or(0, |(index, _)| *index);
             request.store_keys[blocked_at].strip_prefix(&*self.locker.prefix).unwrap_or_default()
         });
         observe::report_acquired(&locked, store, waited, limit, previous_holder, key);
         self.locker.spawn_gc_if_due(now);
         // A task that was woken before a fork continues in both processes, and only the parent has the lease.
-        if shared.env.is_forked() {
+        if inner.env.is_forked() {
             return Err(LockError::Forked { locked });
         }
         Ok(guard)
@@ -130,7 +130,7 @@ impl Acquisition<'_> {
                 blocker.is_done &= self.request.store_keys.len() == 1
                     || matches!(self.verdict, HoldVerdict::Early | HoldVerdict::Done);
                 if !self.may_have_wasted_window || blocker.window.is_none() {
-                    return self.request.busy_error(index, blocker, self.locker.shared.env.now());
+                    return self.request.busy_error(index, blocker, self.locker.inner.env.now());
                 }
                 // The window may have been used by this call's own unreleased grant, so `Busy` would wrongly imply that
                 // the job has run.
@@ -157,7 +157,7 @@ impl Acquisition<'_> {
     }
 
     pub(super) fn store_error(&self, source: Arc<StoreError>) -> LockError {
-        let (locked, store) = (self.request.key_names[0].clone(), self.locker.shared.store.name());
+        let (locked, store) = (self.request.key_names[0].clone(), self.locker.inner.store.name());
         LockError::Store { locked, step: Step::Acquire, store, retryable: source.is_retryable(), source }
     }
 }

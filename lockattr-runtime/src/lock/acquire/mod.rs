@@ -54,12 +54,12 @@ impl Locker {
             options
                 .apply_schedule_window_and_cap_wait()
                 .map_err(|reason| LockError::InvalidOptions { locked: name.clone(), reason })?;
-            let started = self.shared.env.now();
+            let started = self.inner.env.now();
             let mut cancel_guard =
-                ReportCancellationOnDrop { shared: &self.shared, name: &name, started, armed: true };
-            let span = observe::acquire_span(&name, self.shared.store.name());
-            let waits = options.wait != Wait::AtMost(Duration::ZERO);
-            let result = if self.shared.store.open_if_lazy().is_some() {
+                ReportCancellationOnDrop { inner: &self.inner, name: &name, started, armed: true };
+            let span = observe::acquire_span(&name, self.inner.store.name());
+            let has_wait = options.wait != Wait::AtMost(Duration::ZERO);
+            let result = if self.inner.store.open_if_lazy().is_some() {
                 // Nothing is held before the store is open, so there is nothing to reenter.
                 Box::pin(async {
                     let is_closed = || self.is_closed_to(&options, call_site);
@@ -80,9 +80,9 @@ impl Locker {
                 self.spawn_audit_if_due();
             }
             if let Err(error) = &result {
-                let waited = self.shared.env.now().since(started);
-                observe::report_not_acquired(error, self.shared.store.name(), waited, waits);
-                if !options.is_skipped_if_busy && self.shared.logs_contended_keys.load(Ordering::Relaxed) {
+                let waited = self.inner.env.now().since(started);
+                observe::report_not_acquired(error, self.inner.store.name(), waited, has_wait);
+                if !options.is_skipped_if_busy && self.inner.logs_contended_keys.load(Ordering::Relaxed) {
                     super::repeated_warnings::warn_if_timed_out(error);
                 }
             }
@@ -93,10 +93,10 @@ impl Locker {
     /// Whether a shutdown rejects the call that is being polled. During the grace period, some bodies may still nest
     /// locks.
     fn is_closed_to(&self, options: &LockOptions, call_site: &'static Location<'static>) -> bool {
-        if !self.shared.is_closing() {
+        if !self.inner.is_closing() {
             return false;
         }
-        if options.is_campaign || *self.shared.grace_ended.borrow() {
+        if options.is_campaign || *self.inner.grace_ended.borrow() {
             return true;
         }
         let nesting = scope::held_locks()
@@ -121,7 +121,7 @@ impl Locker {
         call_site: &'static Location<'static>,
         started: Moment,
     ) -> Result<Guard, LockError> {
-        let shared = &self.shared;
+        let inner = &self.inner;
         let mut acquisition =
             Acquisition::new(self, LockRequest::new(self, keys, options, call_site, started)?);
         acquisition.check_usable_and_start_renewal_task()?;
@@ -129,7 +129,7 @@ impl Locker {
         let (claim, grant) = loop {
             // Wait.
             acquisition.wait_until_attempt_is_due().await?;
-            let sent = shared.env.now();
+            let sent = inner.env.now();
             if let Some(offer) = acquisition.take_offered_lease(sent) {
                 break offer;
             }
@@ -144,7 +144,7 @@ impl Locker {
         };
         // Hold.
         let guard = acquisition.start_hold(claim, grant)?;
-        if let Some(pause) = pause_if_exiting(&shared.env) {
+        if let Some(pause) = pause_if_exiting(&inner.env) {
             pause.await;
             guard.held().check()?;
         }
@@ -155,7 +155,7 @@ impl Locker {
 /// When an acquisition ends, updates the gauge of waiting tasks. Also reports the acquisition as cancelled if its
 /// future was dropped before it finished.
 struct ReportCancellationOnDrop<'a> {
-    shared: &'a LockerInner,
+    inner: &'a LockerInner,
     name: &'a Locked,
     started: Moment,
     armed: bool,
@@ -163,13 +163,13 @@ struct ReportCancellationOnDrop<'a> {
 
 impl Drop for ReportCancellationOnDrop<'_> {
     fn drop(&mut self) {
-        if self.shared.env.is_forked() {
+        if self.inner.env.is_forked() {
             return;
         }
-        self.shared.update_waiter_gauge();
+        self.inner.update_waiter_gauge();
         if self.armed {
-            let waited = self.shared.env.now().since(self.started);
-            observe::report_acquire_cancelled(self.name, self.shared.store.name(), waited);
+            let waited = self.inner.env.now().since(self.started);
+            observe::report_acquire_cancelled(self.name, self.inner.store.name(), waited);
         }
     }
 }

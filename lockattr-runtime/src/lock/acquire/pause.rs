@@ -13,9 +13,9 @@ use crate::time::Moment;
 impl Acquisition<'_> {
     /// Schedules the attempt that follows `outcome`, for which the retry policy has proposed the pause `default`.
     pub(super) fn schedule_retry(&mut self, outcome: AttemptOutcome, default: Pause) {
-        let now = self.locker.shared.env.now();
+        let now = self.locker.inner.env.now();
         let blocker =
-            self.history.blocked_by.as_ref().filter(|_| matches!(outcome, AttemptOutcome::Held { .. }));
+            self.history.blocked_by.as_ref().filter(|_| matches!(outcome, AttemptOutcome::Taken { .. }));
         let (pause, ignores_poll) = self.next_pause(blocker, default, now);
         let wakeable_from = self.wakeable_from(blocker.map(|(index, _)| *index), pause, now);
         self.next_attempt = NextAttempt { at: pause.until, wakeable_from };
@@ -32,16 +32,16 @@ impl Acquisition<'_> {
         default: Pause,
         now: Moment,
     ) -> (Pause, bool) {
-        let shared = &self.locker.shared;
+        let inner = &self.locker.inner;
         let deadline = self.retry.deadline();
         let pause = match (blocker, self.history.next_poll) {
             (Some((index, _)), Some(poll)) => {
                 let until = (now + poll.after).min(deadline);
-                if shared.leases.owners_releasing_key(&self.request.store_keys[*index]).is_empty() {
+                if inner.leases.owners_releasing_key(&self.request.store_keys[*index]).is_empty() {
                     poll.rule.until(until)
                 } else {
                     PauseRule::LocalHolder
-                        .until(until.max(retry_time_behind_local_holder(shared, now, deadline)))
+                        .until(until.max(retry_time_behind_local_holder(inner, now, deadline)))
                 }
             }
             // Whatever delays an early call also delays the job's next run, so it gets no jitter.
@@ -56,14 +56,14 @@ impl Acquisition<'_> {
 
     /// From when a wakeup may end `pause`, if the key with the index `blocked_at` was taken.
     fn wakeable_from(&self, blocked_at: Option<usize>, pause: Pause, now: Moment) -> Moment {
-        let shared = &self.locker.shared;
+        let inner = &self.locker.inner;
         match blocked_at {
             // Unless the call awaits a queue grant, a wakeup would come from its own cleanup, and cut its backoff short.
             None if !self.claim.as_ref().is_some_and(Claim::is_in_store_queue) => pause.until,
             // The store has acquired the earlier keys and released them again, which sends wakeups. Two such calls would
             // wake each other forever.
-            Some(1..) if !shared.store.supports(Feature::AtomicMany) => {
-                now + jittered_backoff(0, shared.env.random())
+            Some(1..) if !inner.store.supports(Feature::AtomicMany) => {
+                now + jittered_backoff(0, inner.env.random())
             }
             _ => now,
         }
@@ -72,10 +72,10 @@ impl Acquisition<'_> {
 
 /// When to contact the store next if another task of this process holds the key. That task hands off its lease or wakes
 /// the front of the queue when it finishes, so this time is only reached if it holds the lock for longer.
-pub(super) fn retry_time_behind_local_holder(shared: &LockerInner, now: Moment, deadline: Moment) -> Moment {
+pub(super) fn retry_time_behind_local_holder(inner: &LockerInner, now: Moment, deadline: Moment) -> Moment {
     let delay = retry::poll_delay_while_held_locally(
-        shared.contention.store_reports_remote_waiters(),
-        shared.env.random(),
+        inner.contention.store_reports_remote_waiters(),
+        inner.env.random(),
     );
     (now + delay).min(deadline.max(now))
 }

@@ -35,7 +35,7 @@ impl Locker {
         let (mut reentered, mut rest) = (Vec::<Guard>::new(), Vec::new());
         let mut first_new_key = None;
         for (key, name) in request.store_keys.iter().zip(&request.key_names) {
-            let outer = scope::find_enclosing_hold(self.shared.store_id(), key).map(|(hold, _)| hold);
+            let outer = scope::find_enclosing_hold(self.inner.store_id(), key).map(|(hold, _)| hold);
             if let Some(hold) = outer.filter(|hold| hold.leases[0].mode.covers(request.mode)) {
                 if reentered.iter().any(|guard| std::ptr::eq(guard.hold(), &raw const *hold)) {
                     continue;
@@ -52,7 +52,7 @@ impl Locker {
                     });
                 }
                 // A lock with no guard left is being released, so its key has to be acquired again.
-                if let Some(guard) = Guard::reenter(&self.shared, &hold, options) {
+                if let Some(guard) = Guard::reenter(&self.inner, &hold, options) {
                     reentered.push(guard);
                     continue;
                 }
@@ -67,8 +67,8 @@ impl Locker {
         if may_deadlock {
             options.to_mut().wait = Wait::AtMost(Duration::ZERO);
         }
-        let inner = match reentered.pop() {
-            Some(inner) if rest.is_empty() => inner,
+        let innermost = match reentered.pop() {
+            Some(guard) if rest.is_empty() => guard,
             last => {
                 reentered.extend(last);
                 let mut result = self.acquire_without_reentry(rest, &options, call_site, started).await;
@@ -78,7 +78,7 @@ impl Locker {
                 result?
             }
         };
-        let guard = inner.with_reentered_guards(reentered);
+        let guard = innermost.with_reentered_guards(reentered);
         if options.body != BodyKind::None
             && request.mode != Mode::Shared
             && guard.start_reentrant_body(&request.store_keys)
@@ -92,6 +92,6 @@ impl Locker {
 
     /// Whether `key` sorts after all keys of this store that the running body holds.
     fn sorts_after_held_keys(&self, key: &Arc<str>) -> bool {
-        scope::held_keys(self.shared.store_id()).iter().all(|held| held < key)
+        scope::held_keys(self.inner.store_id()).iter().all(|held| held < key)
     }
 }

@@ -17,27 +17,27 @@ const MAX_ATTEMPTS_AFTER_TAKEOVER: u8 = 64;
 impl Acquisition<'_> {
     /// Lists `leases` in the journal, unless they may be meant to block others after this process has ended.
     pub(super) fn add_to_journal_if_eligible(&self, leases: &[Lease]) {
-        let shared = &self.locker.shared;
-        if !shared.journaling.is_enabled() {
+        let inner = &self.locker.inner;
+        if !inner.journaling.is_enabled() {
             return;
         }
         // On such a store, the lease itself is the minimum hold of a finished run.
-        let is_min_hold = self.request.options.min_hold.is_some() && !shared.store.supports(Feature::Keep);
+        let is_min_hold = self.request.options.min_hold.is_some() && !inner.store.supports(Feature::Keep);
         if self.request.policy.renews && self.request.lock_delay.is_zero() && !is_min_hold {
-            takeover::add_to_journal(shared, leases);
+            takeover::add_to_journal(inner, leases);
         }
     }
 
     /// Starts a takeover if a dead process has blocked the attempt that was sent at `sent`. Returns whether another
     /// attempt may succeed because of a takeover. A call that goes on waiting is woken by the release.
     pub(super) fn take_over_if_holder_is_dead(&self, outcome: AttemptOutcome, sent: Moment) -> bool {
-        let shared = &self.locker.shared;
-        if !shared.journaling.is_enabled() || !self.request.lock_delay.is_zero() {
+        let inner = &self.locker.inner;
+        if !inner.journaling.is_enabled() || !self.request.lock_delay.is_zero() {
             return false;
         }
         let holder = match (outcome, &self.history.mode_conflict, &self.history.blocked_by) {
             (_, Some((_, _, holder)), _) => holder,
-            (AttemptOutcome::Held { .. }, None, Some((_, blocker))) => &blocker.holder,
+            (AttemptOutcome::Taken { .. }, None, Some((_, blocker))) => &blocker.holder,
             _ => return false,
         };
         let pid = holder.as_ref().map(|holder| holder.pid);
@@ -45,11 +45,11 @@ impl Acquisition<'_> {
         if pid.is_none() && !needs_any_permit {
             return false;
         }
-        if takeover::release_leases_of_dead_holders(shared, &self.request.store_keys, pid, needs_any_permit) {
+        if takeover::release_leases_of_dead_holders(inner, &self.request.store_keys, pid, needs_any_permit) {
             return self.attempts_after_takeover < MAX_ATTEMPTS_AFTER_TAKEOVER;
         }
         // Another call's takeover may have freed the key while the response was on its way.
-        self.attempts_after_takeover == 0 && takeover::has_any_release_ended_since(shared, sent)
+        self.attempts_after_takeover == 0 && takeover::has_any_release_ended_since(inner, sent)
     }
 
     /// Takes over if a dead process shares the key in another mode, as after a restart with other options. Returns
@@ -62,7 +62,7 @@ impl Acquisition<'_> {
         if !self.take_over_if_holder_is_dead(outcome, sent) {
             return false;
         }
-        self.record_attempt_in_wait_queue(outcome, sent, self.locker.shared.env.now());
+        self.record_attempt_in_wait_queue(outcome, sent, self.locker.inner.env.now());
         let is_released = self.wait_for_takeover_or_fail_busy(outcome).await.is_ok();
         if is_released {
             self.history.mode_conflict = None;
@@ -77,9 +77,9 @@ impl Acquisition<'_> {
         outcome: AttemptOutcome,
     ) -> Result<(), LockError> {
         self.attempts_after_takeover += 1;
-        let shared = &self.locker.shared;
+        let inner = &self.locker.inner;
         let (keys, leases) = (&self.request.store_keys, self.claim.as_ref().map(Claim::leases));
-        let is_released = wait_for_releases(shared, || takeover::wait_deadline(shared, keys, leases)).await;
+        let is_released = wait_for_releases(inner, || takeover::wait_deadline(inner, keys, leases)).await;
         self.retry_or_fail_busy(outcome, is_released)
     }
 }

@@ -34,7 +34,7 @@ impl Acquisition<'_> {
                 Validity::from_grant(self.request.policy, sent, now, remaining, 0).deadline() <= now
             }
             AttemptOutcome::Failed { .. } => true,
-            AttemptOutcome::Held { .. } | AttemptOutcome::Spent => false,
+            AttemptOutcome::Taken { .. } | AttemptOutcome::Spent => false,
         };
         has_failed
             && now.since(deadline) > MAX_SCHEDULING_DELAY
@@ -44,30 +44,30 @@ impl Acquisition<'_> {
 
     /// Prepares another attempt. Returns `false` if the store is failing too, so that this attempt counts.
     pub(super) async fn start_over(&mut self, outcome: AttemptOutcome, sent: Moment) -> bool {
-        let shared = &self.locker.shared;
+        let inner = &self.locker.inner;
         self.unpolled_attempts += 1;
         // The waiters behind this call must not report its failure as their own.
-        self.record_attempt_in_wait_queue(AttemptOutcome::Spent, sent, shared.env.now());
+        self.record_attempt_in_wait_queue(AttemptOutcome::Spent, sent, inner.env.now());
         let Some(leases) = self.claim.as_ref().map(Claim::leases) else { return true };
-        let limit = shared.extend_timeout_for_slow_store(OWN_RELEASE_TIMEOUT, leases);
+        let limit = inner.extend_timeout_for_slow_store(OWN_RELEASE_TIMEOUT, leases);
         // The request may still be granted, so the next one needs the same owner.
         if outcome == (AttemptOutcome::Failed { rolled_back: false }) {
-            return is_responsive(shared, Arc::clone(&leases[0].key), limit).await;
+            return is_responsive(inner, Arc::clone(&leases[0].key), limit).await;
         }
-        let (owners, end) = ([leases[0].owner], shared.env.now() + limit);
+        let (owners, end) = ([leases[0].owner], inner.env.now() + limit);
         self.claim = None;
         if matches!(outcome, AttemptOutcome::Failed { .. }) {
-            self.retry.on_rollback(shared.env.now());
+            self.retry.on_rollback(inner.env.now());
         }
-        wait_for_releases(shared, || shared.leases.contains_any_owner(&owners).then_some(end)).await
+        wait_for_releases(inner, || inner.leases.contains_any_owner(&owners).then_some(end)).await
     }
 }
 
 /// Whether the store reads `key` within `limit`, however rarely the caller is polled.
-async fn is_responsive(shared: &Arc<LockerInner>, key: Arc<str>, limit: Duration) -> bool {
+async fn is_responsive(inner: &Arc<LockerInner>, key: Arc<str>, limit: Duration) -> bool {
     let (sender, receiver) = oneshot::channel();
-    let locker = Arc::clone(shared);
-    shared.env.spawn(Box::pin(async move {
+    let locker = Arc::clone(inner);
+    inner.env.spawn(Box::pin(async move {
         let _ = sender.send(locker.with_timeout(limit, locker.store.inspect(&key)).await);
     }));
     matches!(receiver.await, Ok(Some(Ok(_))))

@@ -36,14 +36,14 @@ static WAIT_FOR_GRAPH: ProcessLocal<Mutex<HashMap<ThreadId, Vec<ThreadId>>>> = P
 /// `runtime` is the Tokio runtime of the blocked thread, if it has one.
 pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Handle>) -> LockError {
     let (locker, wait) = (request.locker(), request.get_options().wait);
-    let (shared, env) = (&locker.shared, &locker.shared.env);
+    let (inner, env) = (&locker.inner, &locker.inner.env);
     if wait == Wait::AtMost(Duration::ZERO) {
         return std::future::pending().await;
     }
     env.sleep_until(env.now() + DETECTION_DELAY).await;
     let mut keys: Vec<_> = request.keys().map(|key| locker.store_key(key)).collect();
     // A reentrant request does not wait for the keys of its enclosing bodies.
-    keys.retain(|key| scope::find_enclosing_hold(shared.store_id(), key).is_none());
+    keys.retain(|key| scope::find_enclosing_hold(inner.store_id(), key).is_none());
     let blocked = executor::blocked_thread();
     let endless = blocked.filter(|_| wait == Wait::Forever).map(WaitForGraphEntry);
     let mut probe: Option<JoinHandle<()>> = None;
@@ -54,11 +54,11 @@ pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Han
             probe = runtime.as_ref().map(|runtime| runtime.spawn(async {}));
         }
         if let Some(thread) = blocked {
-            for (leases, locked) in shared.leases.withdraw_pending_requests(thread, &keys) {
-                release_in_background(shared, PendingRelease::for_stray_grant(leases, locked, env.now()));
+            for (leases, locked) in inner.leases.withdraw_pending_requests(thread, &keys) {
+                release_in_background(inner, PendingRelease::for_stray_grant(leases, locked, env.now()));
             }
-            for hold in shared.leases.take_over_stalled_releases(thread, &keys) {
-                release_in_background(shared, PendingRelease::for_ended_hold(&hold));
+            for hold in inner.leases.adopt_stalled_releases(thread, &keys) {
+                release_in_background(inner, PendingRelease::for_ended_hold(&hold));
             }
         }
         let woken = env.now();
@@ -66,7 +66,7 @@ pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Han
             env.sleep_until(woken + STALL_THRESHOLD).await;
             continue;
         };
-        let mut holders = shared.leases.holds_on_keys(&keys);
+        let mut holders = inner.leases.holds_on_keys(&keys);
         for hold in &holders {
             hold.guards.wake_bodies();
         }

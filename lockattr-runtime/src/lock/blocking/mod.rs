@@ -81,12 +81,12 @@ impl Locker {
     ///
     /// Returns [`LockError::Setup`] with a simulated locker, or on the keeper thread.
     pub fn shutdown_blocking(&self, grace: Duration) -> Result<Vec<Held>, LockError> {
-        if self.shared.env.is_forked() {
+        if self.inner.env.is_forked() {
             // The locks belong to the parent process.
             return Ok(Vec::new());
         }
         let locker = self.clone();
-        block_on_keeper(&*self.shared.env, async move { locker.shutdown(grace).await })
+        block_on_keeper(&*self.inner.env, async move { locker.shutdown(grace).await })
     }
 }
 
@@ -113,7 +113,7 @@ impl Blocking {
             let deadlock = pin!(deadlock::watch_for_deadlock(request.clone(), runtime));
             run_until_interrupted(pin!(request.acquire()), deadlock).await?
         });
-        block_on_keeper_in_current_scope(&self.locker.shared.env, locked, acquire)?
+        block_on_keeper_in_current_scope(&self.locker.inner.env, locked, acquire)?
     }
 
     /// Attempts to acquire the lock once, and returns `None` if it is busy. See [`LockBuilder::try_acquire`].
@@ -123,7 +123,7 @@ impl Blocking {
     /// Same as [`acquire`](Self::acquire), except for [busy errors](LockError::is_busy).
     pub fn try_acquire(&self, request: LockBuilder) -> Result<Option<Guard>, LockError> {
         block_on_keeper_in_current_scope(
-            &self.locker.shared.env,
+            &self.locker.inner.env,
             request.first_key_name(),
             request.try_acquire(),
         )?
@@ -137,7 +137,7 @@ impl Blocking {
     /// which case the lock is released in the background.
     #[doc(alias = "unlock")]
     pub fn release(&self, guard: Guard) -> Result<(), LockError> {
-        block_on_keeper_in_current_scope(&self.locker.shared.env, guard.locked().clone(), guard.release())?
+        block_on_keeper_in_current_scope(&self.locker.inner.env, guard.locked().clone(), guard.release())?
     }
 
     /// Acquires the lock, runs `body` on the current thread, and releases the lock, even if `body` panics.

@@ -35,7 +35,7 @@ const ERROR_STREAK_RESET_AFTER: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct Leader {
     held: Held,
-    shared: Arc<LockerInner>,
+    inner: Arc<LockerInner>,
 }
 
 impl Leader {
@@ -50,8 +50,8 @@ impl Leader {
     /// The future is cancel safe.
     pub fn shutdown_signal(&self) -> impl Future<Output = ()> + Send + use<> {
         self.held.holds().for_each(|hold| hold.shutdown.is_draining_leader.store(true, Ordering::Release));
-        let shared = Arc::clone(&self.shared);
-        async move { wait_until_shutdown_begins(&shared).await }
+        let inner = Arc::clone(&self.inner);
+        async move { wait_until_shutdown_begins(&inner).await }
     }
 }
 
@@ -106,8 +106,8 @@ impl LockBuilder {
     // With `AsyncFnMut`, the compiler cannot prove that the future is `Send` if the closure borrows.
     pub async fn lead<T>(self, body: impl AsyncFnOnce(Leader) -> T + Clone) -> Result<Option<T>, LockError> {
         self.validate_election_options()?;
-        let started = self.locker.shared.env.now();
-        let (locked, store) = (self.first_key_name(), self.locker.shared.store.name());
+        let started = self.locker.inner.env.now();
+        let (locked, store) = (self.first_key_name(), self.locker.inner.store.name());
         let result = self.run_election(started, None, body).await;
         // An election is often spawned, and its result never read.
         result.inspect_err(|error| observe::log_campaign_failure(&locked, store, error))
@@ -122,11 +122,11 @@ impl LockBuilder {
         body: impl AsyncFnOnce(Leader) -> T + Clone,
     ) -> Result<Option<T>, LockError> {
         (self.options.wait, self.options.is_campaign) = (Wait::Forever, true);
-        let shared = &self.locker.shared;
+        let inner = &self.locker.inner;
         let mut failures = 0_u32;
         let mut give_up_at: Option<Moment> = None;
         loop {
-            let attempted = shared.env.now();
+            let attempted = inner.env.now();
             let acquired = match first_term.take() {
                 Some(guard) => Ok(guard),
                 None => self.clone().acquire().await,
@@ -134,8 +134,8 @@ impl LockBuilder {
             match acquired {
                 Ok(guard) => {
                     give_up_at = None;
-                    let elected = shared.env.now();
-                    match run_leader_term(shared, guard, body.clone()).await {
+                    let elected = inner.env.now();
+                    match run_leader_term(inner, guard, body.clone()).await {
                         Ok(output) => return Ok(Some(output)),
                         // Reaching `max_hold` is the planned end of a term, so campaign again without a backoff.
                         Err(Some(LossCause::MaxHold)) => {
@@ -144,14 +144,14 @@ impl LockBuilder {
                         }
                         Err(_) => {}
                     }
-                    if shared.env.now().since(elected) > self.options.expires {
+                    if inner.env.now().since(elected) > self.options.expires {
                         failures = 0;
                     }
                 }
                 Err(LockError::ShuttingDown { .. }) => return Ok(None),
                 Err(error) if error.is_retryable() => {}
                 Err(ref error @ LockError::Store { ref locked, ref source, .. }) => {
-                    let now = shared.env.now();
+                    let now = inner.env.now();
                     give_up_at.take_if(|_| now.since(attempted) > ERROR_STREAK_RESET_AFTER);
                     if now
                         >= *give_up_at
@@ -159,16 +159,16 @@ impl LockBuilder {
                     {
                         return Err(error.clone());
                     }
-                    observe::log_failed_attempt(locked, &*shared.store, source, failures);
+                    observe::log_failed_attempt(locked, &*inner.store, source, failures);
                 }
                 Err(error) => return Err(error),
             }
-            if shared.env.is_forked() {
+            if inner.env.is_forked() {
                 return Err(LockError::Forked { locked: self.first_key_name() });
             }
             failures = failures.saturating_add(1);
-            let backoff = jittered_backoff(failures, shared.env.random());
-            if shared.with_timeout(backoff, pin!(wait_until_shutdown_begins(shared))).await.is_some() {
+            let backoff = jittered_backoff(failures, inner.env.random());
+            if inner.with_timeout(backoff, pin!(wait_until_shutdown_begins(inner))).await.is_some() {
                 return Ok(None);
             }
         }
@@ -201,15 +201,15 @@ impl Locker {
 /// Runs `body` for one leadership term, and releases the lock. The error is the cause if the lock was lost, or `None`
 /// if a shutdown cancelled the body.
 async fn run_leader_term<T>(
-    shared: &Arc<LockerInner>,
+    inner: &Arc<LockerInner>,
     mut guard: Guard,
     body: impl AsyncFnOnce(Leader) -> T,
 ) -> Result<T, Option<LossCause>> {
-    let mut grace_ended = shared.grace_ended.subscribe();
-    let leader = Leader { held: guard.held(), shared: Arc::clone(shared) };
+    let mut grace_ended = inner.grace_ended.subscribe();
+    let leader = Leader { held: guard.held(), inner: Arc::clone(inner) };
     let outcome = {
         let cancelled = pin!(async {
-            wait_until_shutdown_begins(shared).await;
+            wait_until_shutdown_begins(inner).await;
             if leader.holds().any(|hold| hold.shutdown.is_draining_leader.load(Ordering::Acquire)) {
                 drop(grace_ended.wait_for(|has_ended| *has_ended).await);
             }
@@ -225,9 +225,9 @@ async fn run_leader_term<T>(
     }
 }
 
-pub(super) async fn wait_until_shutdown_begins(shared: &LockerInner) {
-    let closed = shared.closed.notified();
-    if !shared.is_closing() {
+pub(super) async fn wait_until_shutdown_begins(inner: &LockerInner) {
+    let closed = inner.closed.notified();
+    if !inner.is_closing() {
         closed.await;
     }
 }

@@ -172,11 +172,11 @@ impl LockBuilder {
     #[doc(alias = "is_leader")]
     pub fn campaign(self) -> Result<Leadership, LockError> {
         self.validate_election_options()?;
-        let env = self.locker.shared.env.clone();
+        let env = self.locker.inner.env.clone();
         if env.is_forked() {
             return Err(LockError::Forked { locked: self.first_key_name() });
         }
-        renewal::start_renewal_task(&self.locker.shared)?;
+        renewal::start_renewal_task(&self.locker.inner)?;
         let (sender, state) = watch::channel(CampaignState::Following);
         // A dropped handle's release is due before the campaign has woken up to start it.
         let exit_delay = ExitDelay::register();
@@ -191,15 +191,15 @@ impl LockBuilder {
         let campaign = pin!(self.campaign_until_fatal_error(&state));
         let Some(error) = run_until_cancelled(pin!(state.closed()), campaign).await else { return };
         if !matches!(error, LockError::ShuttingDown { .. }) {
-            observe::log_campaign_failure(&self.first_key_name(), self.locker.shared.store.name(), &error);
+            observe::log_campaign_failure(&self.first_key_name(), self.locker.inner.store.name(), &error);
         }
         state.send_replace(CampaignState::Failed(error));
     }
 
     /// Runs the election, and resumes it after each store error. Returns the first error of another kind.
     async fn campaign_until_fatal_error(&self, state: &watch::Sender<CampaignState>) -> LockError {
-        let (locked, shared) = (self.first_key_name(), &self.locker.shared);
-        let (started, mut first_term) = (shared.env.now(), None);
+        let (locked, inner) = (self.first_key_name(), &self.locker.inner);
+        let (started, mut first_term) = (inner.env.now(), None);
         loop {
             let sender = state.clone();
             let election = self.clone().run_election(started, first_term, async move |leader: Leader| {
@@ -212,14 +212,14 @@ impl LockBuilder {
                 Err(error @ LockError::Store { .. }) => error,
                 Err(error) => return error,
             };
-            let failed_at = shared.env.now();
-            observe::log_campaign_suspended(&locked, shared.store.name(), &error);
+            let failed_at = inner.env.now();
+            observe::log_campaign_suspended(&locked, inner.store.name(), &error);
             state.send_replace(CampaignState::Failed(error));
             first_term = match self.retry_until_store_recovers(state).await {
                 Ok(guard) => guard,
                 Err(error) => return error,
             };
-            observe::log_campaign_resumed(&locked, shared.store.name(), shared.env.now().since(failed_at));
+            observe::log_campaign_resumed(&locked, inner.store.name(), inner.env.now().since(failed_at));
             state.send_replace(CampaignState::Following);
         }
     }
@@ -232,12 +232,12 @@ impl LockBuilder {
         &self,
         state: &watch::Sender<CampaignState>,
     ) -> Result<Option<Guard>, LockError> {
-        let shared = &self.locker.shared;
+        let inner = &self.locker.inner;
         let mut attempt = self.clone();
         attempt.options.is_campaign = true;
         loop {
-            let delay = MIN_RECOVERY_DELAY + random_duration_up_to(MIN_RECOVERY_DELAY, shared.env.random());
-            if shared.with_timeout(delay, pin!(wait_until_shutdown_begins(shared))).await.is_some() {
+            let delay = MIN_RECOVERY_DELAY + random_duration_up_to(MIN_RECOVERY_DELAY, inner.env.random());
+            if inner.with_timeout(delay, pin!(wait_until_shutdown_begins(inner))).await.is_some() {
                 return Err(LockError::ShuttingDown { locked: self.first_key_name() });
             }
             match attempt.clone().try_acquire().await {

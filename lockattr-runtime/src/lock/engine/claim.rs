@@ -22,44 +22,44 @@ use crate::options::LockOptions;
 use crate::time::Moment;
 
 pub(crate) struct Claim {
-    shared: Arc<LockerInner>,
+    inner: Arc<LockerInner>,
     /// Empty once a hold has taken them over, or the claim is abandoned.
     leases: Arc<[Lease]>,
     locked: Locked,
     outstanding: Outstanding,
     in_flight: InFlightAttempt,
     /// The send time of the last attempt that found the key held.
-    last_held_at: Moment,
+    last_taken_at: Moment,
 }
 
 impl Claim {
     /// Registers a lease that a task is about to request. A queue grant notifies `wake`.
     pub(crate) fn new(
-        shared: &Arc<LockerInner>,
+        inner: &Arc<LockerInner>,
         leases: Arc<[Lease]>,
         locked: &Locked,
         wake: Option<Arc<Notify>>,
         offer_length: OfferLength,
     ) -> Self {
-        shared.leases.add(Arc::clone(&leases), locked.clone(), wake, offer_length);
-        Self::from_parts(shared, leases, locked.clone(), Outstanding::default())
+        inner.leases.add(Arc::clone(&leases), locked.clone(), wake, offer_length);
+        Self::from_parts(inner, leases, locked.clone(), Outstanding::default())
     }
 
     /// Claims the lease that `hold` has offered to the next local task.
-    pub(crate) fn from_handoff(shared: &Arc<LockerInner>, hold: &HeldState) -> Self {
+    pub(crate) fn from_handoff(inner: &Arc<LockerInner>, hold: &HeldState) -> Self {
         let mut outstanding = hold.outstanding;
-        outstanding.on_renewal_stopped(hold.leases[0].available_again_at(shared.env.now()));
-        Self::from_parts(shared, Arc::clone(&hold.leases), hold.first_key_name().clone(), outstanding)
+        outstanding.on_renewal_stopped(hold.leases[0].available_again_at(inner.env.now()));
+        Self::from_parts(inner, Arc::clone(&hold.leases), hold.first_key_name().clone(), outstanding)
     }
 
     fn from_parts(
-        shared: &Arc<LockerInner>,
+        inner: &Arc<LockerInner>,
         leases: Arc<[Lease]>,
         locked: Locked,
         outstanding: Outstanding,
     ) -> Self {
-        let (shared, in_flight) = (Arc::clone(shared), InFlightAttempt::default());
-        Self { shared, leases, locked, outstanding, in_flight, last_held_at: Moment::default() }
+        let (inner, in_flight) = (Arc::clone(inner), InFlightAttempt::default());
+        Self { inner, leases, locked, outstanding, in_flight, last_taken_at: Moment::default() }
     }
 
     pub(crate) fn leases(&self) -> &[Lease] {
@@ -130,15 +130,15 @@ impl Claim {
                     now.since(sent),
                 );
             }
-            AttemptOutcome::Held { wakeup: WakeupKind::QueueGrant, .. } => {
+            AttemptOutcome::Taken { wakeup: WakeupKind::QueueGrant, .. } => {
                 self.outstanding.on_taken_or_spent(Some(lease.available_again_at(sent + entry_ttl)));
-                self.last_held_at = sent;
+                self.last_taken_at = sent;
             }
-            AttemptOutcome::Held { .. } if entry_ttl.is_zero() => {
+            AttemptOutcome::Taken { .. } if entry_ttl.is_zero() => {
                 self.outstanding.on_taken_or_spent(None);
-                self.last_held_at = sent;
+                self.last_taken_at = sent;
             }
-            AttemptOutcome::Held { .. } | AttemptOutcome::Spent => self.outstanding.on_taken_or_spent(None),
+            AttemptOutcome::Taken { .. } | AttemptOutcome::Spent => self.outstanding.on_taken_or_spent(None),
             AttemptOutcome::Failed { .. } if was_rejected => self.outstanding.on_rejected(),
             AttemptOutcome::Failed { .. } => self.outstanding.on_timeout(),
         }
@@ -151,7 +151,7 @@ impl Claim {
 
     /// Whether the store's queue has granted the lease, even if that offer has since expired.
     pub(crate) fn has_received_queue_grant(&self) -> bool {
-        self.shared.leases.has_left_requested_stage(self.leases[0].owner)
+        self.inner.leases.has_left_requested_stage(self.leases[0].owner)
     }
 
     /// Takes the queue grant, if enough of its lease remains at `now`. Otherwise the caller must send another attempt.
@@ -163,24 +163,24 @@ impl Claim {
         if !self.has_received_queue_grant() {
             return Ok(None);
         }
-        let (shared, lease) = (&self.shared, &self.leases[0]);
-        let Some(Offer::QueueGrant(turn)) = shared.leases.accept_grant(lease.owner)? else { return Ok(None) };
+        let (inner, lease) = (&self.inner, &self.leases[0]);
+        let Some(Offer::QueueGrant(turn)) = inner.leases.accept_grant(lease.owner)? else { return Ok(None) };
         // A grant for a request older than the last "held" response had already ended when the store sent that
         // response.
-        let is_stale = turn.asked < self.last_held_at;
+        let is_stale = turn.asked < self.last_taken_at;
         if !is_stale {
             self.outstanding
                 .on_queue_grant(lease.available_again_at(now), lease.available_again_at(turn.asked));
         }
         let validity =
-            retry.validity_of_queue_grant(turn.asked, now, shared.env.random()).filter(|_| !is_stale);
+            retry.validity_of_queue_grant(turn.asked, now, inner.env.random()).filter(|_| !is_stale);
         let Some(validity) = validity else {
-            shared.leases.decline_offer(lease.owner);
+            inner.leases.decline_offer(lease.owner);
             self.drop_unanswered_attempt();
             return Ok(None);
         };
         if turn.others_wait {
-            shared.contention.record_remote_waiter(turn.key, now);
+            inner.contention.record_remote_waiter(turn.key, now);
         }
         let handoff_budget = HandoffBudget::for_grant(&self.leases, &[turn.token], now);
         Ok(Some(Grant { tokens: vec![turn.token], validity, handoff_budget }))
@@ -188,7 +188,7 @@ impl Claim {
 
     /// Accepts the granted lease, so that it is not released as an expired offer.
     pub(crate) fn accept_grant(&self) -> Result<(), OfferExpired> {
-        self.shared.leases.accept_grant(self.leases[0].owner).map(drop)
+        self.inner.leases.accept_grant(self.leases[0].owner).map(drop)
     }
 
     /// Starts a hold under this lease.
@@ -201,7 +201,7 @@ impl Claim {
         now: Moment,
     ) -> Arc<HeldState> {
         let LockOptions { min_hold, rerun_failed, .. } = *options;
-        let LockerInner { store, env, leases, .. } = &*self.shared;
+        let LockerInner { store, env, leases, .. } = &*self.inner;
         let params = HoldParams {
             store: Arc::clone(store),
             env: Arc::clone(env),
@@ -211,7 +211,7 @@ impl Claim {
             rerun_failed,
             is_leadership: options.is_campaign,
             has_custom_label: options.label.is_some(),
-            logs_lost_keys: self.shared.logs_lost_keys.load(Ordering::Relaxed),
+            logs_lost_keys: self.inner.logs_lost_keys.load(Ordering::Relaxed),
         };
         let hold = Arc::new(HeldState::new(params, Arc::clone(&self.leases), self.outstanding, grant));
         leases.start_hold(&hold, hold.next_check_at(now).unwrap_or(now));
@@ -224,7 +224,7 @@ impl Claim {
     pub(crate) fn abandon(&mut self) -> Option<ReleaseOnDrop> {
         // A future that has panicked must not be polled again.
         let can_finish = self.in_flight.is_some()
-            && self.shared.store.finishes_cancelled_requests()
+            && self.inner.store.finishes_cancelled_requests()
             && !std::thread::panicking();
         if !can_finish {
             self.drop_unanswered_attempt();
@@ -232,23 +232,23 @@ impl Claim {
         let (mut outstanding, in_flight) = (take(&mut self.outstanding), take(&mut self.in_flight));
         let leases = take(&mut self.leases);
         let lease = &leases[0];
-        if !self.shared.leases.abandon_and_check_if_release_needed(lease.owner, !outstanding.is_clear()) {
-            self.shared.journaling.remove_entry(lease.owner, &self.shared.env);
+        if !self.inner.leases.abandon_and_check_if_release_needed(lease.owner, !outstanding.is_clear()) {
+            self.inner.journaling.remove_entry(lease.owner, &self.inner.env);
             return None;
         }
         if outstanding.is_clear() {
             // The store's queue has granted the lease meanwhile.
-            outstanding.on_renewal_stopped(lease.available_again_at(self.shared.env.now()));
+            outstanding.on_renewal_stopped(lease.available_again_at(self.inner.env.now()));
         }
         let pending =
             PendingRelease::for_abandoned_request(leases, self.locked.clone(), outstanding, in_flight);
-        Some(ReleaseOnDrop::new(&self.shared, pending))
+        Some(ReleaseOnDrop::new(&self.inner, pending))
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        if !self.leases.is_empty() && !self.shared.env.is_forked() {
+        if !self.leases.is_empty() && !self.inner.env.is_forked() {
             drop(self.abandon());
         }
     }

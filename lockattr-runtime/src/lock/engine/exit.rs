@@ -162,10 +162,10 @@ fn wait_for_pending_releases(deadline: Moment) {
 }
 
 /// Logs the successes that the locker is still trying to record, because the process is about to end.
-pub(crate) fn warn_of_unrecorded_successes(shared: &LockerInner) {
-    for (locked, hold) in shared.leases.unconfirmed_releases() {
+pub(crate) fn warn_of_unrecorded_successes(inner: &LockerInner) {
+    for (locked, hold) in inner.leases.unconfirmed_releases() {
         if hold.is_some_and(|hold| hold.has_reported_success()) {
-            observe::log_success_not_recorded_before_exit(&locked, shared.store.name());
+            observe::log_success_not_recorded_before_exit(&locked, inner.store.name());
         }
     }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
+use super::backpressure::Backpressure;
 use super::journaling::Journaling;
-use super::throttle::Throttle;
 use crate::error::StoreError;
 use crate::lease::{Holder, Lease, Mode, Owner};
 use crate::lock::state::contention::RemoteContention;
@@ -40,7 +40,7 @@ pub(crate) struct LockerInner {
     pub(crate) journaling: Journaling,
     pub(crate) renewal_limiters: RenewalLimiters,
     pub(crate) release_limiter: ReleaseLimiter,
-    pub(crate) throttle: Throttle,
+    pub(crate) backpressure: Backpressure,
     pub(crate) contention: RemoteContention,
     pub(crate) closing: AtomicBool,
     /// Notified when a shutdown begins, and when its grace period ends.
@@ -68,7 +68,7 @@ pub(crate) struct LockerInner {
 
 impl LockerInner {
     pub(crate) fn new(store: Arc<dyn ErasedStore>, env: Env) -> Arc<Self> {
-        let shared = Arc::new(Self {
+        let inner = Arc::new(Self {
             wait_client: WaitClient::new(Arc::clone(&store), Arc::clone(&env)),
             store,
             env,
@@ -79,7 +79,7 @@ impl LockerInner {
             journaling: Journaling::default(),
             renewal_limiters: RenewalLimiters::default(),
             release_limiter: ReleaseLimiter::default(),
-            throttle: Throttle::default(),
+            backpressure: Backpressure::default(),
             contention: RemoteContention::default(),
             closing: AtomicBool::new(false),
             closed: Notify::new(),
@@ -99,9 +99,9 @@ impl LockerInner {
         });
         let mut lockers = LOCKERS.get().lock();
         lockers.retain(|locker| locker.strong_count() > 0);
-        lockers.push(Arc::downgrade(&shared));
+        lockers.push(Arc::downgrade(&inner));
         drop(lockers);
-        shared
+        inner
     }
 
     /// Returns every live locker of this process.

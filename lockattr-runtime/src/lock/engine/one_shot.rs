@@ -34,7 +34,7 @@ impl LockerInner {
         let mut earlier_failure = String::new();
         loop {
             let response = if persists {
-                self.with_timeout(timeout, self.throttle.limit_request(env, timeout, request())).await
+                self.with_timeout(timeout, self.backpressure.limit_request(env, timeout, request())).await
             } else {
                 self.with_timeout(env.now().until(deadline), request()).await
             };

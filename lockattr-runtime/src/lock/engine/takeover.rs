@@ -25,33 +25,33 @@ const CONCURRENT_BACKLOG_RELEASES: usize = 16;
 const RELEASE_WAIT: Duration = Duration::from_millis(500);
 
 /// Returns the locker's journal, and creates it on first use. `None` if takeover is off or unavailable.
-pub(crate) fn get_or_create_journal(shared: &Arc<LockerInner>) -> Option<&Journal> {
-    if shared.env.is_forked() {
+pub(crate) fn get_or_create_journal(inner: &Arc<LockerInner>) -> Option<&Journal> {
+    if inner.env.is_forked() {
         return None;
     }
-    if shared.journaling.create_once(&*shared.store) {
-        sweep_in_background(shared);
+    if inner.journaling.create_once(&*inner.store) {
+        sweep_in_background(inner);
     }
-    shared.journaling.journal()
+    inner.journaling.journal()
 }
 
 /// Lists `leases`, which are about to be requested, so that they can be taken over if this process dies.
-pub(crate) fn add_to_journal(shared: &Arc<LockerInner>, leases: &[Lease]) {
-    if get_or_create_journal(shared).is_some() {
-        shared.journaling.add_entry(leases, shared.store.name());
+pub(crate) fn add_to_journal(inner: &Arc<LockerInner>, leases: &[Lease]) {
+    if get_or_create_journal(inner).is_some() {
+        inner.journaling.add_entry(leases, inner.store.name());
     }
 }
 
 /// Removes stale files from the takeover directory, if the locker has a journal.
-pub(crate) fn sweep_in_background(shared: &Arc<LockerInner>) {
-    if shared.journaling.journal().is_none() {
+pub(crate) fn sweep_in_background(inner: &Arc<LockerInner>) {
+    if inner.journaling.journal().is_none() {
         return;
     }
-    let weak = Arc::downgrade(shared);
+    let weak = Arc::downgrade(inner);
     // On the keeper, a slow disk would delay renewals. If the thread cannot start, a later sweep does the work.
     drop(thread::Builder::new().name("lockattr-sweep".to_owned()).spawn(move || {
-        let Some(shared) = weak.upgrade() else { return };
-        if let Some(journal) = shared.journaling.journal() {
+        let Some(inner) = weak.upgrade() else { return };
+        if let Some(journal) = inner.journaling.journal() {
             journal.sweep();
         }
     }));
@@ -61,19 +61,19 @@ pub(crate) fn sweep_in_background(shared: &Arc<LockerInner>) {
 ///
 /// `holder_pid` says where to look. `search_all` is for a key with further holders, which the store does not name.
 pub(crate) fn release_leases_of_dead_holders(
-    shared: &Arc<LockerInner>,
+    inner: &Arc<LockerInner>,
     wanted: &[Arc<str>],
     holder_pid: Option<u32>,
     search_all: bool,
 ) -> bool {
-    let Some(journal) = get_or_create_journal(shared) else { return false };
-    let search = shared.journaling.search.lock();
+    let Some(journal) = get_or_create_journal(inner) else { return false };
+    let search = inner.journaling.search.lock();
     let mut files = holder_pid.map_or_else(Vec::new, |pid| journal.find_dead(Some(pid)));
     if search_all {
         files.extend(journal.find_dead(None));
     }
-    let now = shared.env.now();
-    let mut recovered = shared.journaling.recovered.lock();
+    let now = inner.env.now();
+    let mut recovered = inner.journaling.recovered.lock();
     let mut found = 0;
     for mut file in files {
         let owners = take(&mut file.leases);
@@ -85,49 +85,48 @@ pub(crate) fn release_leases_of_dead_holders(
     let blocks_wanted_key = recovered.latest_release_start(wanted).is_some();
     drop((recovered, search));
     for lease in due {
-        start_release(shared, lease);
+        start_release(inner, lease);
     }
     // Log last, because the application's subscriber may panic.
     if found > 0 {
-        observe::takeover::warn_of_dead_process(shared.store.name(), found);
+        observe::takeover::warn_of_dead_process(inner.store.name(), found);
     }
     blocks_wanted_key
 }
 
 /// Whether the release of any recovered lease has ended at or after `since`.
-pub(crate) fn has_any_release_ended_since(shared: &LockerInner, since: Moment) -> bool {
-    shared.journaling.recovered.lock().has_any_release_ended_since(since)
+pub(crate) fn has_any_release_ended_since(inner: &LockerInner, since: Moment) -> bool {
+    inner.journaling.recovered.lock().has_any_release_ended_since(since)
 }
 
 /// Until when a call that requests `leases` on `keys` should wait for the release of recovered leases. `None` if none remain.
 pub(crate) fn wait_deadline(
-    shared: &LockerInner,
+    inner: &LockerInner,
     keys: &[Arc<str>],
     leases: Option<&[Lease]>,
 ) -> Option<Moment> {
-    let started = shared.journaling.recovered.lock().latest_release_start(keys)?;
+    let started = inner.journaling.recovered.lock().latest_release_start(keys)?;
     Some(
         started
-            + leases
-                .map_or(RELEASE_WAIT, |leases| shared.extend_timeout_for_slow_store(RELEASE_WAIT, leases)),
+            + leases.map_or(RELEASE_WAIT, |leases| inner.extend_timeout_for_slow_store(RELEASE_WAIT, leases)),
     )
 }
 
 /// Hands a recovered lease to the releaser. When that is done, the next one in the backlog follows.
-fn start_release(shared: &Arc<LockerInner>, RecoveredLease { leases, found_at }: RecoveredLease) {
+fn start_release(inner: &Arc<LockerInner>, RecoveredLease { leases, found_at }: RecoveredLease) {
     let leases: Arc<[Lease]> =
         leases.iter().map(|lease| Lease { is_holder_dead: true, ..lease.clone() }).collect();
     let locked = Locked::new("a key of a dead process", &*leases[0].key);
-    shared.leases.add(Arc::clone(&leases), locked.clone(), None, OfferLength::Short);
-    shared.leases.try_mark_releasing(leases[0].owner);
+    inner.leases.add(Arc::clone(&leases), locked.clone(), None, OfferLength::Short);
+    inner.leases.try_mark_releasing(leases[0].owner);
     // This releases a `once_per` lease as unused. A journal keeps `once_per` only for a provisional owner.
     let pending = PendingRelease::for_stray_grant(leases, locked, found_at);
-    let inner = Arc::clone(shared);
-    shared.env.spawn(Box::pin(async move {
-        release_until_clear(Arc::clone(&inner), pending).await;
-        let next = inner.journaling.recovered.lock().take_from_backlog(inner.env.now());
+    let locker = Arc::clone(inner);
+    inner.env.spawn(Box::pin(async move {
+        release_until_clear(Arc::clone(&locker), pending).await;
+        let next = locker.journaling.recovered.lock().take_from_backlog(locker.env.now());
         if let Some(next) = next {
-            start_release(&inner, next);
+            start_release(&locker, next);
         }
     }));
 }

@@ -14,13 +14,13 @@ use crate::store::contract::Feature;
 const IGNORE_LATE_QUEUE_GRANTS_FOR: Duration = Duration::from_secs(120);
 
 /// Ends `hold`, whose last guard has ended, as a crash would. Unlike after a crash, nobody takes the lease over.
-pub(crate) fn leave_to_expire(shared: &Arc<LockerInner>, hold: &HeldState) {
+pub(crate) fn leave_to_expire(inner: &Arc<LockerInner>, hold: &HeldState) {
     hold.close_and_return_previous_status();
-    let erased = shared.journaling.exempt_from_takeover(hold.owner());
-    forget(shared, hold);
+    let erased = inner.journaling.exempt_from_takeover(hold.owner());
+    forget(inner, hold);
     observe::cancel::report_left_to_expire(
         hold.first_key_name(),
-        shared.store.name(),
+        inner.store.name(),
         hold.held_for(),
         erased.err(),
     );
@@ -31,18 +31,18 @@ pub(crate) fn leave_to_expire(shared: &Arc<LockerInner>, hold: &HeldState) {
 ///
 /// A waiter can learn of its grant by polling, and end its hold, before the notification arrives. The notification
 /// would then find no lease in the table, or no locker, and release the key.
-pub(crate) fn forget(shared: &Arc<LockerInner>, hold: &HeldState) {
+pub(crate) fn forget(inner: &Arc<LockerInner>, hold: &HeldState) {
     let owner = hold.owner();
-    if hold.leases[0].waits.is_zero() || !shared.store.supports(Feature::Queue) {
-        shared.leases.remove_released_if_present(owner);
+    if hold.leases[0].waits.is_zero() || !inner.store.supports(Feature::Queue) {
+        inner.leases.remove_released_if_present(owner);
     } else {
-        shared.leases.mark_detached(owner);
-        let locker = Arc::clone(shared);
-        shared.env.spawn(Box::pin(async move {
+        inner.leases.mark_detached(owner);
+        let locker = Arc::clone(inner);
+        inner.env.spawn(Box::pin(async move {
             locker.env.sleep_until(locker.env.now() + IGNORE_LATE_QUEUE_GRANTS_FOR).await;
             locker.leases.remove_released_if_present(owner);
         }));
     }
     // Local waiters must now contact the store instead of awaiting a handoff.
-    shared.wake_local_waiters(&hold.leases);
+    inner.wake_local_waiters(&hold.leases);
 }

@@ -22,68 +22,68 @@ const LISTENER_IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Starts the task that listens for the store's wakeups, unless it is running or the store has none. The caller must
 /// already be in a wait queue: a listener that is about to exit checks once more for waiters, and would otherwise miss
 /// the caller.
-pub(crate) fn start_listener(shared: &Arc<LockerInner>) {
-    if shared.is_listener_running.swap(true, Ordering::AcqRel) {
+pub(crate) fn start_listener(inner: &Arc<LockerInner>) {
+    if inner.is_listener_running.swap(true, Ordering::AcqRel) {
         return;
     }
-    if let Some(watch) = shared.store.watch() {
-        let weak = Arc::downgrade(shared);
+    if let Some(watch) = inner.store.watch() {
+        let weak = Arc::downgrade(inner);
         watch.set_inline_handler(move |wake| match (weak.upgrade(), wake) {
-            (Some(shared), Wake::Granted(turn)) => {
-                shared.leases.deliver_queue_grant(turn, shared.env.now()).map_err(Wake::Granted)
+            (Some(inner), Wake::Granted(turn)) => {
+                inner.leases.deliver_queue_grant(turn, inner.env.now()).map_err(Wake::Granted)
             }
-            (Some(shared), Wake::Wanted(key)) => {
-                shared.contention.record_remote_waiter(key, shared.env.now());
+            (Some(inner), Wake::Wanted(key)) => {
+                inner.contention.record_remote_waiter(key, inner.env.now());
                 Ok(())
             }
             (_, wake) => Err(wake),
         });
-        set_queue_grants_from_store_support(shared, &watch);
-        shared.env.spawn(Box::pin(run_listener(watch, Arc::downgrade(shared))));
+        set_queue_grants_from_store_support(inner, &watch);
+        inner.env.spawn(Box::pin(run_listener(watch, Arc::downgrade(inner))));
     }
 }
 
 async fn run_listener(mut watch: Watch, weak: Weak<LockerInner>) {
     let timer =
-        weak.upgrade().map(|shared| shared.env.sleep_until(shared.env.now() + LISTENER_IDLE_CHECK_INTERVAL));
+        weak.upgrade().map(|inner| inner.env.sleep_until(inner.env.now() + LISTENER_IDLE_CHECK_INTERVAL));
     let Some(mut idle_check) = timer else { return };
     loop {
-        let Some(dropped) = weak.upgrade().map(|shared| Arc::clone(&shared.dropped)) else { return };
+        let Some(dropped) = weak.upgrade().map(|inner| Arc::clone(&inner.dropped)) else { return };
         // Poll the stream only while the locker is alive to handle a queue grant.
         let next_wake = poll_fn(|cx| match weak.upgrade() {
-            Some(shared) => watch.poll(cx).map(|wake| Some((shared, wake))),
+            Some(inner) => watch.poll(cx).map(|wake| Some((inner, wake))),
             None => Poll::Ready(None),
         });
         let wake =
             run_until_cancelled(wait_for_either(pin!(dropped.notified()), &mut idle_check), pin!(next_wake))
                 .await;
         match wake {
-            Some(Some((shared, Some(wake)))) => handle_wakeup(&shared, &watch, wake),
+            Some(Some((inner, Some(wake)))) => handle_wakeup(&inner, &watch, wake),
             // The store has ended the stream, and would end a new one too, so the listener is not restarted.
-            Some(Some((shared, None))) => {
-                shared.contention.set_watch_id(0, shared.env.now());
+            Some(Some((inner, None))) => {
+                inner.contention.set_watch_id(0, inner.env.now());
                 return;
             }
             Some(None) => return,
             None => {
-                let Some(shared) = weak.upgrade() else { return };
+                let Some(inner) = weak.upgrade() else { return };
                 // Disable queue grants before deciding whether to exit. Otherwise the store might grant a key to a new
                 // waiter through a stream that is no longer read.
-                shared.contention.set_watch_id(0, shared.env.now());
+                inner.contention.set_watch_id(0, inner.env.now());
                 // Keep listening while this locker has leases. The store's queue may still announce a grant for one of
                 // them, and it ends the lease if nobody is listening.
-                let may_be_granted = shared.store.supports(Feature::Queue) && !shared.leases.is_empty();
-                if shared.wait_queues.waiter_count() > 0 || may_be_granted {
-                    set_queue_grants_from_store_support(&shared, &watch);
-                    idle_check = shared.env.sleep_until(shared.env.now() + LISTENER_IDLE_CHECK_INTERVAL);
+                let may_be_granted = inner.store.supports(Feature::Queue) && !inner.leases.is_empty();
+                if inner.wait_queues.waiter_count() > 0 || may_be_granted {
+                    set_queue_grants_from_store_support(&inner, &watch);
+                    idle_check = inner.env.sleep_until(inner.env.now() + LISTENER_IDLE_CHECK_INTERVAL);
                     continue;
                 }
                 drop(watch);
-                shared.is_listener_running.store(false, Ordering::Release);
+                inner.is_listener_running.store(false, Ordering::Release);
                 // A task may have started waiting just now, and not started a listener because this one was still
                 // marked as running.
-                if shared.wait_queues.waiter_count() > 0 {
-                    start_listener(&shared);
+                if inner.wait_queues.waiter_count() > 0 {
+                    start_listener(&inner);
                 }
                 return;
             }
@@ -93,30 +93,30 @@ async fn run_listener(mut watch: Watch, weak: Weak<LockerInner>) {
 
 /// Enables queue grants through `watch` if the store has a queue, and disables them otherwise. Support is checked on
 /// every call, because a store may learn only after connecting that it cannot use its queue.
-fn set_queue_grants_from_store_support(shared: &LockerInner, watch: &Watch) {
-    let watch_id = if shared.store.supports(Feature::Queue) { watch.number() } else { 0 };
-    shared.contention.set_watch_id(watch_id, shared.env.now());
+fn set_queue_grants_from_store_support(inner: &LockerInner, watch: &Watch) {
+    let watch_id = if inner.store.supports(Feature::Queue) { watch.number() } else { 0 };
+    inner.contention.set_watch_id(watch_id, inner.env.now());
 }
 
-fn handle_wakeup(shared: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
+fn handle_wakeup(inner: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
     match wake {
-        Wake::Freed(key) => shared.wait_queues.wake(&key),
+        Wake::Freed(key) => inner.wait_queues.wake(&key),
         Wake::Missed => {
-            set_queue_grants_from_store_support(shared, watch);
-            shared.wait_queues.wake_all();
+            set_queue_grants_from_store_support(inner, watch);
+            inner.wait_queues.wake_all();
         }
         // The store's queue has granted a key. If the task that requested it is gone, the key is released.
         Wake::Granted(turn) => {
-            let now = shared.env.now();
-            if let Err(turn) = shared.leases.deliver_queue_grant(turn, now) {
+            let now = inner.env.now();
+            if let Err(turn) = inner.leases.deliver_queue_grant(turn, now) {
                 let locked = Locked::new("a key that nobody waits for", &*turn.key);
                 let leases: Arc<[Lease]> = [turn.into_lease_for_release()].into();
-                shared.leases.add(Arc::clone(&leases), locked.clone(), None, OfferLength::Short);
-                shared.leases.try_mark_releasing(leases[0].owner);
-                release_in_background(shared, PendingRelease::for_stray_grant(leases, locked, now));
+                inner.leases.add(Arc::clone(&leases), locked.clone(), None, OfferLength::Short);
+                inner.leases.try_mark_releasing(leases[0].owner);
+                release_in_background(inner, PendingRelease::for_stray_grant(leases, locked, now));
             }
         }
-        Wake::Wanted(key) if shared.store.has_waitlist() => shared.wait_client.record_announced_waiter(&key),
-        Wake::Wanted(key) => shared.contention.record_remote_waiter(key, shared.env.now()),
+        Wake::Wanted(key) if inner.store.has_waitlist() => inner.wait_client.record_announced_waiter(&key),
+        Wake::Wanted(key) => inner.contention.record_remote_waiter(key, inner.env.now()),
     }
 }

@@ -46,8 +46,8 @@ impl Guard {
     ///
     /// Dropping the future drops the guard.
     pub async fn detach(mut self) -> Result<Ticket, LockError> {
-        let (shared, hold, locked) = (&self.shared, &self.hold, self.locked().clone());
-        if shared.env.is_forked() {
+        let (inner, hold, locked) = (&self.inner, &self.hold, self.locked().clone());
+        if inner.env.is_forked() {
             return Err(LockError::Forked { locked });
         }
         if let Some(reason) = self.why_not_detachable() {
@@ -56,14 +56,14 @@ impl Guard {
         self.check()?;
         let ticket = Ticket::from_hold(hold);
         // Renew the lease to its full TTL, since only part of it is left after a handoff or a long hold.
-        if ticket.renew_and_get_remaining(shared, Step::Renew).await?.is_none() {
+        if ticket.renew_and_get_remaining(inner, Step::Renew).await?.is_none() {
             hold.mark_lost(LossCause::NotOurs);
         }
-        if let Err(error) = shared.journaling.exempt_from_takeover(hold.owner()) {
+        if let Err(error) = inner.journaling.exempt_from_takeover(hold.owner()) {
             let source = StoreError::refused(format!(
                 "failed to erase the lease from the takeover directory: {error}"
             ));
-            let (store, retryable) = (shared.store.name(), source.is_retryable());
+            let (store, retryable) = (inner.store.name(), source.is_retryable());
             return Err(LockError::Store {
                 locked,
                 step: Step::Renew,
@@ -79,11 +79,11 @@ impl Guard {
             });
         }
         if let Status::Lost(cause) = hold.close_and_return_previous_status() {
-            drop(handoff::hand_off_or_begin_release(shared, hold));
+            drop(handoff::hand_off_or_begin_release(inner, hold));
             return Err(hold.lost_error(cause));
         }
-        unreleased::forget(shared, hold);
-        tracing::debug!(template = locked.template(), store = shared.store.name(), "lock detached");
+        unreleased::forget(inner, hold);
+        tracing::debug!(template = locked.template(), store = inner.store.name(), "lock detached");
         Ok(ticket)
     }
 
@@ -99,7 +99,7 @@ impl Guard {
         } else if self.hold.would_count_as_failed_run() {
             "a ticket cannot report the outcome that `rerun_failed` needs; remove the option".to_owned()
         } else if self.is_ttl_capped {
-            let (store, limit) = (self.shared.store.name(), self.hold.leases[0].ttl);
+            let (store, limit) = (self.inner.store.name(), self.hold.leases[0].ttl);
             format!(
                 "the {store} store keeps a ticket's lease for at most {limit:?}; lower `expires` and renew more often"
             )

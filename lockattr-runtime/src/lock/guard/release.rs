@@ -34,10 +34,10 @@ impl Guard {
 
     /// Does the work of [`release`](Self::release), in a large future that the caller should box.
     pub(crate) async fn release_all_holds(&mut self) -> Result<(), LockError> {
-        if self.shared.env.is_forked() {
+        if self.inner.env.is_forked() {
             return Err(LockError::Forked { locked: self.hold.first_key_name().clone() });
         }
-        let span = observe::release_span(self.hold.first_key_name(), self.shared.store.name());
+        let span = observe::release_span(self.hold.first_key_name(), self.inner.store.name());
         let mut last = pin!(self.release_own_hold()).instrument(span).await;
         let mut result = Ok(());
         for mut guard in std::mem::take(&mut self.reentered_guards) {
@@ -81,7 +81,7 @@ impl Guard {
                 retryable: failure.is_retryable(),
                 locked: self.hold.first_key_name().clone(),
                 step: Step::Release,
-                store: self.shared.store.name(),
+                store: self.inner.store.name(),
                 source: Arc::new(failure),
             }),
         }
@@ -106,7 +106,7 @@ impl Guard {
         // Last, so that the lock is released even if the application's subscriber panics.
         // A guard without a body is cut short if the body around it is.
         let mut frames = self.frame.ancestors().take(if is_dropped { usize::MAX } else { 1 });
-        if self.shared.is_closing() && frames.any(|frame| frame.is_suspended.get()) {
+        if self.inner.is_closing() && frames.any(|frame| frame.is_suspended.get()) {
             self.hold.report_cut_by_shutdown();
         }
         release
@@ -114,16 +114,16 @@ impl Guard {
 
     fn end_hold(&self) -> Option<ReleaseOnDrop> {
         if self.hold.must_expire.load(Ordering::Acquire) && !self.hold.needs_release() {
-            unreleased::leave_to_expire(&self.shared, &self.hold);
+            unreleased::leave_to_expire(&self.inner, &self.hold);
             return None;
         }
-        handoff::hand_off_or_begin_release(&self.shared, &self.hold)
+        handoff::hand_off_or_begin_release(&self.inner, &self.hold)
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if !self.shared.env.is_forked() {
+        if !self.inner.env.is_forked() {
             drop(self.leave_hold_and_end_it_if_last(true));
         }
     }

@@ -37,23 +37,23 @@ fn remember_audit(store: &dyn ErasedStore) {
 impl Locker {
     /// Starts the audit of a locker that was created without a request. Call it once the store has responded.
     pub(in crate::lock) fn spawn_audit_if_due(&self) {
-        let is_due = &self.shared.is_audit_due;
+        let is_due = &self.inner.is_audit_due;
         if is_due.load(Ordering::Relaxed) && is_due.swap(false, Ordering::Relaxed) {
-            remember_audit(&*self.shared.store);
+            remember_audit(&*self.inner.store);
             let locker = self.clone();
-            self.shared.env.spawn(Box::pin(async move {
+            self.inner.env.spawn(Box::pin(async move {
                 let is_unreachable = locker.clone().run_startup_audit().await.is_err_and(|error| {
                     tracing::warn!(target: LOG_TARGET, %error, "the server's settings are unverified");
                     error.is_retryable()
                 });
-                locker.shared.is_audit_due.store(is_unreachable, Ordering::Relaxed);
+                locker.inner.is_audit_due.store(is_unreachable, Ordering::Relaxed);
             }));
         }
     }
 
     /// Audits the store's configuration, logs the findings, and keeps them for `Locker::findings`.
     pub(in crate::lock) async fn run_startup_audit(self) -> Result<Self, LockError> {
-        let store = self.shared.store.name();
+        let store = self.inner.store.name();
         let findings = match self.send_audit(AUDIT_TIMEOUT).await {
             Ok(audit) => audit.findings,
             Err(error) => {
@@ -72,17 +72,17 @@ impl Locker {
                 tracing::debug!(target: LOG_TARGET, store, "{}", finding.text);
             }
         }
-        self.shared.findings.get_or_init(|| findings);
+        self.inner.findings.get_or_init(|| findings);
         Ok(self)
     }
 
     pub(in crate::lock) async fn read_probe_key(&self, limit: Duration) -> Result<(), StoreError> {
         let key = self.store_key(PROBE_KEY);
-        self.shared.send_one_shot(Retry::Once, limit, || self.shared.store.inspect(&key)).await.map(drop)
+        self.inner.send_one_shot(Retry::Once, limit, || self.inner.store.inspect(&key)).await.map(drop)
     }
 
     pub(super) async fn send_audit(&self, limit: Duration) -> Result<Audit, LockError> {
-        let audit = self.shared.send_one_shot(Retry::Once, limit, || self.shared.store.audit()).await;
+        let audit = self.inner.send_one_shot(Retry::Once, limit, || self.inner.store.audit()).await;
         audit.map_err(|error| self.store_error("the store's configuration", Step::Audit, error))
     }
 }

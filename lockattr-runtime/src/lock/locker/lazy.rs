@@ -39,11 +39,11 @@ impl Locker {
     pub fn connect_lazy(url: &str) -> Result<Self, LockError> {
         let store = LazyStore::new(url)?;
         let locker = Self::in_this_process(Arc::new(Arc::clone(&store)));
-        let shared = Arc::downgrade(&locker.shared);
+        let inner = Arc::downgrade(&locker.inner);
         store.on_open.get_or_init(|| {
             Box::new(move |store, elapsed| {
-                if let Some(shared) = shared.upgrade() {
-                    shared.finish_opening(store, elapsed, true);
+                if let Some(inner) = inner.upgrade() {
+                    inner.finish_opening(store, elapsed, true);
                 }
             })
         });
@@ -58,12 +58,12 @@ impl Locker {
         started: Moment,
         is_rejected: impl Fn() -> bool,
     ) -> Result<(), LockError> {
-        if self.shared.env.is_forked() {
+        if self.inner.env.is_forked() {
             return Err(LockError::Forked { locked: name.clone() });
         }
         let mut opening = pin!(self.retry_opening(name, started, started + wait.limit()));
         loop {
-            let closed = pin!(self.shared.closed.notified());
+            let closed = pin!(self.inner.closed.notified());
             if is_rejected() {
                 return Err(LockError::ShuttingDown { locked: name.clone() });
             }
@@ -74,11 +74,10 @@ impl Locker {
     }
 
     async fn retry_opening(&self, name: &Locked, started: Moment, deadline: Moment) -> Result<(), LockError> {
-        let (env, store, mut backoff) =
-            (&self.shared.env, &self.shared.store, Backoff::new(started, deadline));
+        let (env, store, mut backoff) = (&self.inner.env, &self.inner.store, Backoff::new(started, deadline));
         while let Some(attempt) = store.open_if_lazy() {
             let limit = env.now().until(deadline).max(MIN_CONNECT_TIMEOUT);
-            let source = match self.shared.with_timeout(limit, attempt).await {
+            let source = match self.inner.with_timeout(limit, attempt).await {
                 Some(Err(LockError::Store { source, .. })) => source,
                 Some(result) => return result,
                 None => Arc::new(StoreError::refused(format!("no connection within {limit:.0?}"))),

@@ -55,7 +55,7 @@ const DEFAULT_MAX_WAITERS: usize = 1_000_000;
 #[doc(alias = "Client", alias = "LockManager")]
 #[derive(Clone)]
 pub struct Locker {
-    pub(crate) shared: Arc<LockerInner>,
+    pub(crate) inner: Arc<LockerInner>,
     pub(super) prefix: Arc<str>,
     pub(super) lock_delay: Duration,
     /// How long the record of a free key is kept, if that overrides the store's default.
@@ -74,8 +74,8 @@ impl Locker {
     #[must_use]
     pub fn new(store: impl Store) -> Self {
         let locker = Self::in_this_process(erase(store));
-        let store = &*locker.shared.store;
-        locker.shared.finish_opening(store, Duration::ZERO, checks::needs_background_audit(store));
+        let store = &*locker.inner.store;
+        locker.inner.finish_opening(store, Duration::ZERO, checks::needs_background_audit(store));
         locker
     }
 
@@ -94,7 +94,7 @@ impl Locker {
     /// [`audit`](Self::audit), this sends no request.
     #[must_use]
     pub fn findings(&self) -> &[Finding] {
-        self.shared.findings.get().map_or(&[], Vec::as_slice)
+        self.inner.findings.get().map_or(&[], Vec::as_slice)
     }
 
     /// A locker with the real clock and environment variables, as opposed to a simulated one.
@@ -104,9 +104,9 @@ impl Locker {
 
     pub(crate) fn from_parts(store: Arc<dyn ErasedStore>, env: Env) -> Self {
         let prefix = Arc::from(store.default_prefix());
-        let shared = LockerInner::new(store, env);
+        let inner = LockerInner::new(store, env);
         Self {
-            shared,
+            inner,
             prefix,
             lock_delay: Duration::ZERO,
             retention: None,
@@ -140,7 +140,7 @@ impl Locker {
             return Err(LockError::Setup { reason: "the prefix contains a control character".to_owned() });
         }
         if let Some(finding) = audit_prefix_for_quotes_or_whitespace(prefix) {
-            tracing::warn!(store = self.shared.store.name(), "{}", finding.text);
+            tracing::warn!(store = self.inner.store.name(), "{}", finding.text);
         }
         self.prefix = Arc::from(prefix);
         Ok(self)
@@ -200,7 +200,7 @@ impl Locker {
     /// applies to all clones, and is off by default because keys may identify people.
     #[must_use]
     pub fn log_lost_keys(self, enabled: bool) -> Self {
-        self.shared.logs_lost_keys.store(enabled, Ordering::Relaxed);
+        self.inner.logs_lost_keys.store(enabled, Ordering::Relaxed);
         self
     }
 
@@ -208,7 +208,7 @@ impl Locker {
     /// five a minute for each template. It applies to all clones, and is off by default because keys may identify people.
     #[must_use]
     pub fn log_contended_keys(self, enabled: bool) -> Self {
-        self.shared.logs_contended_keys.store(enabled, Ordering::Relaxed);
+        self.inner.logs_contended_keys.store(enabled, Ordering::Relaxed);
         self
     }
 
@@ -218,7 +218,7 @@ impl Locker {
     /// Returns `None` if the store does not implement [`Store::location`].
     #[must_use]
     pub fn location(&self) -> Option<String> {
-        self.shared.store.location()
+        self.inner.store.location()
     }
 
     /// Returns the key prefix in effect: the one set with [`prefix`](Self::prefix), or the store's default.
@@ -230,10 +230,10 @@ impl Locker {
     /// Returns the locks that this locker currently holds. The list is empty in a forked child.
     #[must_use]
     pub fn held(&self) -> Vec<Held> {
-        if self.shared.env.is_forked() {
+        if self.inner.env.is_forked() {
             return Vec::new();
         }
-        self.shared.leases.active_holds().into_iter().map(Held::new).collect()
+        self.inner.leases.active_holds().into_iter().map(Held::new).collect()
     }
 
     /// Checks the store's configuration and returns the guarantee that it provides.
@@ -266,7 +266,7 @@ impl Locker {
         if audit.level >= level {
             return Ok(self);
         }
-        let store = self.shared.store.name();
+        let store = self.inner.store.name();
         let findings: Vec<_> =
             audit.findings.into_iter().filter(|f| f.level < level).map(|f| f.text).collect();
         Err(LockError::Setup {
@@ -289,7 +289,7 @@ impl Locker {
     }
 
     pub(super) fn store_error(&self, what: &str, step: Step, source: crate::error::StoreError) -> LockError {
-        LockError::store_error(what, step, self.shared.store.name(), source)
+        LockError::store_error(what, step, self.inner.store.name(), source)
     }
 }
 
@@ -315,7 +315,7 @@ fn audit_prefix_for_quotes_or_whitespace(prefix: &str) -> Option<Finding> {
 impl fmt::Debug for Locker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Locker")
-            .field("store", &self.shared.store.name())
+            .field("store", &self.inner.store.name())
             .field("prefix", &self.prefix)
             .finish_non_exhaustive()
     }

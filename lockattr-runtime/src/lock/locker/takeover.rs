@@ -38,7 +38,7 @@ impl Locker {
         if !directory.as_os_str().is_empty() {
             // The process may change its working directory before the first lock.
             let directory = std::path::absolute(&directory).unwrap_or(directory);
-            self.shared.journaling.configure(TakeoverSetting::Requested(directory));
+            self.inner.journaling.configure(TakeoverSetting::Requested(directory));
         }
         self
     }
@@ -48,7 +48,7 @@ impl Locker {
     /// The setting applies to all clones. Call it before the first lock.
     #[must_use]
     pub fn without_takeover(self) -> Self {
-        self.shared.journaling.configure(TakeoverSetting::Off);
+        self.inner.journaling.configure(TakeoverSetting::Off);
         self
     }
 
@@ -57,10 +57,10 @@ impl Locker {
     #[doc(hidden)]
     #[must_use]
     pub fn takeover_by_default(self) -> Self {
-        if self.shared.journaling.is_unset()
-            && let Some(directory) = self.shared.store.takeover_info().directory
+        if self.inner.journaling.is_unset()
+            && let Some(directory) = self.inner.store.takeover_info().directory
         {
-            self.shared.journaling.configure(TakeoverSetting::ByDefault(directory));
+            self.inner.journaling.configure(TakeoverSetting::ByDefault(directory));
         }
         self
     }
@@ -76,18 +76,18 @@ impl Locker {
     /// Fails if the file descriptor cannot be duplicated.
     pub fn share_takeover_lock(&self) -> io::Result<Option<File>> {
         // A lazy store may not be open yet, although its URL turns takeover on.
-        self.shared.journaling.apply_store_options(&*self.shared.store);
-        let journal = get_or_create_journal(&self.shared);
-        if journal.is_none() && !self.shared.env.is_forked() {
+        self.inner.journaling.apply_store_options(&*self.inner.store);
+        let journal = get_or_create_journal(&self.inner);
+        if journal.is_none() && !self.inner.env.is_forked() {
             // The child gets no file of a later journal, so its leases could be taken over while it runs.
-            self.shared.journaling.stop_retrying();
+            self.inner.journaling.stop_retrying();
         }
         journal.map(Journal::share_lock).transpose()
     }
 
     pub(super) fn with_takeover_from_environment(self) -> Self {
         // The memory store's locks end with their process.
-        match std::env::var_os(DIRECTORY_VARIABLE).filter(|_| self.shared.store.name() != "memory") {
+        match std::env::var_os(DIRECTORY_VARIABLE).filter(|_| self.inner.store.name() != "memory") {
             Some(directory) => self.takeover_dir(directory),
             None => self,
         }

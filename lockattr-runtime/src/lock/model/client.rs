@@ -205,7 +205,7 @@ impl Client {
                 let attempt = match response {
                     Response::Granted { remaining, .. } => Attempt::Granted { remaining },
                     // The remaining time only determines when to retry, and the model may retry at any time.
-                    Response::Held { queued } => Attempt::Held {
+                    Response::Held { queued } => Attempt::Taken {
                         remaining: Duration::ZERO,
                         rolled_back: false,
                         wakeup: if queued { WakeupKind::QueueGrant } else { WakeupKind::None },

@@ -93,12 +93,12 @@ async fn check_renewal_extends_lease(probe: &KeyProbe<'_>) -> Result<(), CheckEr
         }
         (held.sent, held.received) = (sent, probe.now());
     }
-    expect_takeover_on_time(probe, &held, "renewed").await
+    expect_expiry_on_time(probe, &held, "renewed").await
 }
 
 async fn check_abandoned_lease_expires(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
     let held = acquire_free_key(probe, 0, probe.short_ttl).await?;
-    expect_takeover_on_time(probe, &held, "granted").await
+    expect_expiry_on_time(probe, &held, "granted").await
 }
 
 async fn check_tokens_increase(probe: &KeyProbe<'_>) -> Result<(), CheckError> {
@@ -148,7 +148,7 @@ async fn expect_other_locker_is_rejected(
 
 /// Checks that `held` expires neither early nor late, by polling from the other connection until that one acquires the
 /// key. `event` is "granted" or "renewed", for the message.
-async fn expect_takeover_on_time(
+async fn expect_expiry_on_time(
     probe: &KeyProbe<'_>,
     held: &ProbeLease,
     event: &str,

@@ -28,7 +28,7 @@ struct Contention<'a> {
 }
 
 pub(super) async fn check(lockers: [&Locker; 2]) -> CheckOutcome {
-    let env = &lockers[0].shared.env;
+    let env = &lockers[0].inner.env;
     let check = &Contention {
         lockers,
         id: env.random(),

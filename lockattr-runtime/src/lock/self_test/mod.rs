@@ -131,14 +131,14 @@ impl Locker {
             on_check(&check);
             check
         };
-        if self.shared.store_id() == other.shared.store_id() {
+        if self.inner.store_id() == other.inner.store_id() {
             let reason =
                 "the self-test needs two independent connections; connect a second locker instead of cloning";
             return Err(LockError::Setup { reason: reason.to_owned() });
         }
-        super::engine::renewal::start_renewal_task(&self.shared)?;
+        super::engine::renewal::start_renewal_task(&self.inner)?;
         for locker in [self, other] {
-            if let Some(opening) = locker.shared.store.open_if_lazy() {
+            if let Some(opening) = locker.inner.store.open_if_lazy() {
                 opening.await?;
             }
         }

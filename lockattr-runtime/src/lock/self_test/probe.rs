@@ -54,11 +54,11 @@ pub(super) struct KeyProbe<'a> {
 
 impl<'a> KeyProbe<'a> {
     pub(super) fn new(lockers: [&'a Locker; 2], ttl_factor: u32) -> Self {
-        let shared = &lockers[0].shared;
-        let range = shared.store.ttl_range();
+        let inner = &lockers[0].inner;
+        let range = inner.store.ttl_range();
         Self {
             lockers,
-            key: format!("lockattr-self-test:{:016x}", shared.env.random()),
+            key: format!("lockattr-self-test:{:016x}", inner.env.random()),
             short_ttl: (SHORT_TTL * ttl_factor).max(range.min).min(range.max),
             long_ttl: LONG_TTL.max(range.min).min(range.max),
             outstanding: Mutex::default(),
@@ -66,23 +66,23 @@ impl<'a> KeyProbe<'a> {
     }
 
     pub(super) fn now(&self) -> Moment {
-        self.lockers[0].shared.env.now()
+        self.lockers[0].inner.env.now()
     }
 
     pub(super) async fn sleep_until(&self, at: Moment) {
-        self.lockers[0].shared.env.sleep_until(at).await;
+        self.lockers[0].inner.env.sleep_until(at).await;
     }
 
     /// Whether a race for a free key can end without a winner, as it does when the contenders split a quorum's votes.
     pub(super) fn race_may_have_no_winner(&self) -> bool {
-        !self.lockers[0].shared.store.supports(Feature::OneStep)
+        !self.lockers[0].inner.store.supports(Feature::OneStep)
     }
 
     /// Builds a lease request for the test key with a new owner, for the locker at `locker_index`.
     pub(super) fn new_lease_request(&self, locker_index: usize, ttl: Duration) -> Lease {
         let locker = self.lockers[locker_index];
-        let lease = Lease::new(locker.store_key(&self.key), locker.shared.env.generate_owner(), ttl);
-        Lease { holder: Arc::clone(&locker.shared.host), ..lease }
+        let lease = Lease::new(locker.store_key(&self.key), locker.inner.env.generate_owner(), ttl);
+        Lease { holder: Arc::clone(&locker.inner.host), ..lease }
     }
 
     pub(super) async fn try_acquire(
@@ -92,7 +92,7 @@ impl<'a> KeyProbe<'a> {
     ) -> Result<Option<ProbeLease>, CheckError> {
         let (lease, sent) = (self.new_lease_request(locker_index, ttl), self.now());
         self.outstanding.lock().push((locker_index, lease.clone()));
-        match self.await_with_timeout(self.lockers[locker_index].shared.store.acquire(&lease)).await? {
+        match self.await_with_timeout(self.lockers[locker_index].inner.store.acquire(&lease)).await? {
             Acquired::Granted { token, .. } => {
                 Ok(Some(ProbeLease { locker_index, lease, token, sent, received: self.now() }))
             }
@@ -105,12 +105,12 @@ impl<'a> KeyProbe<'a> {
     }
 
     pub(super) async fn renew(&self, locker_index: usize, lease: &Lease) -> Result<Renewed, CheckError> {
-        self.await_with_timeout(self.lockers[locker_index].shared.store.renew(lease)).await
+        self.await_with_timeout(self.lockers[locker_index].inner.store.renew(lease)).await
     }
 
     pub(super) async fn release(&self, locker_index: usize, lease: &Lease) -> Result<Released, CheckError> {
         let released =
-            self.await_with_timeout(self.lockers[locker_index].shared.store.release(lease, None)).await?;
+            self.await_with_timeout(self.lockers[locker_index].inner.store.release(lease, None)).await?;
         self.remove_from_outstanding(lease.owner);
         Ok(released)
     }
@@ -130,7 +130,7 @@ impl<'a> KeyProbe<'a> {
         &self,
         request: BoxFuture<'_, Result<T, StoreError>>,
     ) -> Result<T, CheckError> {
-        let response = self.lockers[0].shared.with_timeout(REQUEST_TIMEOUT, request).await;
+        let response = self.lockers[0].inner.with_timeout(REQUEST_TIMEOUT, request).await;
         let response =
             response.ok_or_else(|| CheckError::Store(format!("no response within {REQUEST_TIMEOUT:?}")))?;
         response.map_err(|error| CheckError::Store(format_causes(&error)))

@@ -116,7 +116,7 @@ pub(crate) struct LimiterPermit<'a> {
 }
 
 impl AdaptiveLimiter {
-    pub(crate) fn admit_or_enqueue<'a>(
+    pub(crate) fn start_or_enqueue<'a>(
         &'a self,
         env: &'a Env,
         cost: RequestLoadAndDeadlines,
@@ -178,7 +178,7 @@ impl State {
         self.in_flight.iter().position(|(other, _)| *other == id)
     }
 
-    fn admit_queued(&mut self, now: Moment) {
+    fn start_queued(&mut self, now: Moment) {
         while self.has_room() {
             // Prefer the most urgent request that can still complete before its deadline. Sending requests whose leases
             // will expire in flight anyway would make all those behind them late too.
@@ -210,7 +210,7 @@ impl LimiterPermit<'_> {
     /// Returns whether the request has left the queue and may be sent. If the limiter has sent nothing for
     /// `stall_timeout`, this request is admitted despite the limit: the requests in flight may be stuck, and their
     /// timeouts may be longer than this request's lease lasts.
-    pub(crate) fn is_admitted_or_admit_if_stalled(&mut self, stall_timeout: Duration) -> bool {
+    pub(crate) fn has_started_or_start_if_stalled(&mut self, stall_timeout: Duration) -> bool {
         let (mut state, now) = (self.limiter.state.lock(), self.env.now());
         let queue_key = (self.cost.deadline, self.id);
         if now.since(state.last_sent) >= stall_timeout && state.dequeue(queue_key).is_some() {
@@ -284,7 +284,7 @@ impl Drop for LimiterPermit<'_> {
             state.in_flight.remove(position);
             state.keys_in_flight -= self.cost.keys;
         }
-        state.admit_queued(self.env.now());
+        state.start_queued(self.env.now());
         self.limiter.has_queue.store(!state.queue.is_empty(), Ordering::Relaxed);
     }
 }

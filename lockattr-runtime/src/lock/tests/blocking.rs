@@ -65,7 +65,7 @@ fn blocking_on_the_keeper_thread_is_rejected() {
     let locker = Locker::new(MemoryStore::new());
     let (sender, receiver) = mpsc::channel();
     let inside = locker.clone();
-    locker.shared.env.spawn(Box::pin(async move {
+    locker.inner.env.spawn(Box::pin(async move {
         let _ = sender.send(inside.blocking().acquire(inside.lock("k")).map(drop));
     }));
     let result = receiver.recv_timeout(10 * SECOND).expect("it does not block for ever");

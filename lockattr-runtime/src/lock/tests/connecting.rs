@@ -30,7 +30,7 @@ async fn an_unreachable_store_fails_to_connect() {
 async fn a_distant_store_gets_longer_timeouts() {
     for (connected_in, succeeds) in [(SECOND / 100, false), (2 * SECOND, true)] {
         let (locker, faults) = faulty_locker();
-        locker.shared.finish_opening(&*locker.shared.store, connected_in, false);
+        locker.inner.finish_opening(&*locker.inner.store, connected_in, false);
         faults.always(Verb::Acquire, Fault::LateAnswer(3 * SECOND));
         assert_eq!(locker.lock("k").wait(SECOND).acquire().await.is_ok(), succeeds);
     }

@@ -77,7 +77,7 @@ async fn a_renewal_never_recreates_a_record() {
 async fn an_expired_holder_cannot_release_its_successors_lease() {
     let (slow, machine) = locker();
     let store = store();
-    let slow = Locker { shared: Locker::simulated(store.clone(), &machine).shared, ..slow };
+    let slow = Locker { inner: Locker::simulated(store.clone(), &machine).inner, ..slow };
     let other = Locker::simulated(store, &SimMachine::new(2));
     let held_up = slow.lock("k").expires(SECOND).acquire().await.expect("it is free");
     machine.pause();

@@ -10,6 +10,7 @@ use crate::store::{Audit, Feature, MemoryStore, StoreError};
 use crate::{LockError, Locker, LossCause, Moment, SimMachine, Wait};
 
 mod again;
+mod backpressure;
 mod blocking;
 #[cfg(feature = "_searches")]
 mod burst;
@@ -49,7 +50,6 @@ mod successes;
 #[cfg(target_os = "linux")]
 mod takeover;
 mod threads;
-mod throttle;
 mod units;
 mod unpolled;
 mod unused_windows;

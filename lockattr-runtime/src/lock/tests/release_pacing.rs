@@ -33,9 +33,9 @@ async fn ten_checks_for_a_late_grant_cover_the_lease_and_its_lock_delay() {
     let (locker, faults) = faulty_locker();
     abandon(locker.clone().lock_delay(10 * MINUTE).lock("k").expires(10 * MINUTE), &faults, false).await;
     assert_eq!(releases_within(19 * MINUTE, &faults).await, 10);
-    assert_eq!(locker.shared.release_limiter.task_count(), 1);
+    assert_eq!(locker.inner.release_limiter.task_count(), 1);
     assert_eq!(releases_within(60 * MINUTE, &faults).await, 1);
-    assert_eq!(locker.shared.release_limiter.task_count(), 0);
+    assert_eq!(locker.inner.release_limiter.task_count(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -131,7 +131,7 @@ async fn a_release_logs_one_outcome() {
 async fn the_ten_thousandth_task_gives_up_its_window() {
     for (other_tasks, continues) in [(9_998, true), (9_999, false)] {
         let (locker, faults) = faulty_locker();
-        (0..other_tasks).for_each(|_| locker.shared.release_limiter.on_task_started());
+        (0..other_tasks).for_each(|_| locker.inner.release_limiter.on_task_started());
         abandon(locker.lock("k").once_per(600 * MINUTE), &faults, false).await;
         sleep(2 * MINUTE).await;
         assert_eq!(releases_within(60 * MINUTE, &faults).await > 0, continues, "{other_tasks}");

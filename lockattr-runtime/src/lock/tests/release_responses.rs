@@ -99,8 +99,8 @@ async fn one_response_settles_a_stray_grant_that_has_no_window_to_reopen() {
     let (locker, faults, _) = lockers(false);
     let lease = Lease { once_per: Some(600 * SECOND), ..Lease::new("a", Owner::random(), 60 * SECOND) };
     let stray =
-        PendingRelease::for_stray_grant([lease].into(), Locked::from_key("a"), locker.shared.env.now());
-    release_in_background(&locker.shared, stray);
+        PendingRelease::for_stray_grant([lease].into(), Locked::from_key("a"), locker.inner.env.now());
+    release_in_background(&locker.inner, stray);
     sleep(60 * SECOND).await;
     assert_eq!(faults.calls(Verb::Release), 1);
 }

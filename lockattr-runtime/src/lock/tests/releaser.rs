@@ -71,10 +71,10 @@ async fn a_release_that_the_keeper_repeats_reports_a_loss_only_if_there_was_one(
         let stalled = tokio::spawn(guard.release());
         tokio::time::sleep(SECOND).await;
         let take_over =
-            || locker.shared.leases.take_over_stalled_releases(std::thread::current().id(), &["k".into()]);
+            || locker.inner.leases.adopt_stalled_releases(std::thread::current().id(), &["k".into()]);
         let holds = take_over();
         assert!(holds.len() == 1 && take_over().is_empty());
-        release_in_background(&locker.shared, PendingRelease::for_ended_hold(&holds[0]));
+        release_in_background(&locker.inner, PendingRelease::for_ended_hold(&holds[0]));
         let result = stalled.await.expect("no panic");
         assert_eq!(result.is_err_and(|error| error.is_lost()), is_forced);
     }

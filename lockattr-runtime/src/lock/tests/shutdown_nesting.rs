@@ -44,12 +44,12 @@ async fn jobs_may_nest_at_any_depth_and_other_bodies_may_not() {
         (|request| request.min_hold(60 * SECOND), true),
         (|request| request, false),
     ];
-    for (options, is_admitted) in cases {
+    for (options, has_started) in cases {
         let (locker, _) = locker();
         let middle = locker.lock("middle").run(async |_| nest(locker.clone()).await);
         let job = options(locker.lock("job")).run(async |_| middle.await?);
         let result = Box::pin(during_shutdown(&locker, job)).await;
-        assert_eq!((result.is_ok(), is_rejected(&result)), (is_admitted, !is_admitted), "{result:?}");
+        assert_eq!((result.is_ok(), is_rejected(&result)), (has_started, !has_started), "{result:?}");
     }
 }
 
@@ -94,10 +94,10 @@ async fn the_end_of_the_grace_period_rejects_nested_calls_and_waiters() {
 async fn admitted_jobs(locker: Locker) -> Result<[bool; 4], ()> {
     sleep(SECOND).await;
     let mut admitted = [false; 4];
-    for (index, is_admitted) in admitted.iter_mut().enumerate() {
+    for (index, has_started) in admitted.iter_mut().enumerate() {
         let job = locker.lock(index.to_string()).rerun_failed(index >= 2);
         let job = if index % 2 == 0 { job.once_per(3_600 * SECOND) } else { job.min_hold(SECOND) };
-        *is_admitted = !is_rejected(&job.acquire().await);
+        *has_started = !is_rejected(&job.acquire().await);
     }
     Ok(admitted)
 }

@@ -12,7 +12,7 @@ use crate::error::Locked;
 async fn the_futures_of_a_waiter_stay_small() {
     let (locker, _) = locker();
     let options = LockOptions { wait: Wait::Forever, ..LockOptions::default() };
-    let now = locker.shared.env.now();
+    let now = locker.inner.env.now();
     let waiting = size_of_val(&locker.acquire_without_reentry(
         vec![Locked::from_key("k")],
         &options,

@@ -55,7 +55,7 @@ fn a_request_dropped_with_its_runtime_leaks_nothing() {
     drop(runtime);
     drop(guard);
     assert_key_becomes_free(&other);
-    assert_eq!(locker.shared.wait_queues.waiter_count(), 0);
+    assert_eq!(locker.inner.wait_queues.waiter_count(), 0);
 }
 
 #[test]

@@ -205,11 +205,11 @@ async fn finished_waiters_leak_no_tasks_or_queue_entries() {
             drop(waiter.await);
         }
     }
-    assert!(locker.shared.is_listener_running.load(Ordering::Relaxed), "it listened");
+    assert!(locker.inner.is_listener_running.load(Ordering::Relaxed), "it listened");
     // By then the locker has checked whether a task still waits.
     tokio::time::sleep(60 * SECOND).await;
-    assert_eq!((locker.shared.wait_queues.waiter_count(), tasks()), (0, before));
-    assert!(!locker.shared.is_listener_running.load(Ordering::Relaxed));
+    assert_eq!((locker.inner.wait_queues.waiter_count(), tasks()), (0, before));
+    assert!(!locker.inner.is_listener_running.load(Ordering::Relaxed));
     // A later waiter still gets wakeups.
     let guard = locker.lock("k").acquire().await.expect("it is free");
     let (waiter, requests) = (spawn_waiter(&locker, "k"), store.faults().calls(Verb::Acquire));

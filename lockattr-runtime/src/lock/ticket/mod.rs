@@ -97,49 +97,49 @@ impl Ticket {
     /// error reports as having failed.
     pub(super) async fn renew_and_get_remaining(
         &self,
-        shared: &LockerInner,
+        inner: &LockerInner,
         step: Step,
     ) -> Result<Option<Duration>, LockError> {
-        let (lease, sent) = (self.lease(), shared.env.now());
-        let response = self.send_with_retry(shared, step, || shared.store.renew(&lease)).await?;
+        let (lease, sent) = (self.lease(), inner.env.now());
+        let response = self.send_with_retry(inner, step, || inner.store.renew(&lease)).await?;
         let Renewed::Renewed { remaining } = response else { return Ok(None) };
         if let Some(ceiling) = self.token_ceiling {
-            let record = self.send_with_retry(shared, step, || shared.store.inspect(&lease.key)).await?;
+            let record = self.send_with_retry(inner, step, || inner.store.inspect(&lease.key)).await?;
             if record.is_some_and(|record| record.token > ceiling) {
                 // The ticket's lease has ended, and a delayed request has acquired the key again for the same owner.
                 // Nobody uses that new lease, so release it. If the release fails, the lease expires.
-                let _ = self.release(shared, RecordUse::History).await;
+                let _ = self.release(inner, RecordUse::History).await;
                 return Ok(None);
             }
         }
-        let remaining = shared.env.now().until(lease_deadline_with_drift_margin(sent, remaining));
+        let remaining = inner.env.now().until(lease_deadline_with_drift_margin(sent, remaining));
         if remaining.is_zero() {
             let error =
                 StoreError::unknown("the response took longer than the lease; use a longer `expires`");
-            return Err(LockError::store_error(&self.key, step, shared.store.name(), error));
+            return Err(LockError::store_error(&self.key, step, inner.store.name(), error));
         }
         Ok(Some(remaining))
     }
 
-    async fn release(&self, shared: &LockerInner, record_use: RecordUse) -> Result<(), LockError> {
+    async fn release(&self, inner: &LockerInner, record_use: RecordUse) -> Result<(), LockError> {
         let lease = Lease { record_use, ..self.lease() };
         // Every response counts as success, even "not held": an earlier try of this request may already have released
         // the lease.
-        self.send_with_retry(shared, Step::Release, || shared.store.release(&lease, None)).await?;
-        shared.wait_queues.wake(&lease.key);
+        self.send_with_retry(inner, Step::Release, || inner.store.release(&lease, None)).await?;
+        inner.wait_queues.wake(&lease.key);
         Ok(())
     }
 
     /// Sends an idempotent request, and retries transient failures until the timeout.
     async fn send_with_retry<'a, T>(
         &self,
-        shared: &LockerInner,
+        inner: &LockerInner,
         step: Step,
         request: impl Fn() -> BoxFuture<'a, Result<T, StoreError>>,
     ) -> Result<T, LockError> {
-        let limit = shared.extend_timeout_for_slow_store(RELEASE_TIMEOUT, &[self.lease()]);
-        let response = shared.send_one_shot(Retry::UntilTimeout, limit, request).await;
-        response.map_err(|error| LockError::store_error(&self.key, step, shared.store.name(), error))
+        let limit = inner.extend_timeout_for_slow_store(RELEASE_TIMEOUT, &[self.lease()]);
+        let response = inner.send_one_shot(Retry::UntilTimeout, limit, request).await;
+        response.map_err(|error| LockError::store_error(&self.key, step, inner.store.name(), error))
     }
 }
 
@@ -183,25 +183,25 @@ impl Locker {
         // Renew first, to find out whether the lease was lost. A release cannot show that, because stores also confirm
         // the release of an expired lease.
         self.renew_ticket(ticket, Step::Release).await?;
-        ticket.release(&self.shared, self.record_use(false)).await
+        ticket.release(&self.inner, self.record_use(false)).await
     }
 
     async fn renew_ticket(&self, ticket: &Ticket, step: Step) -> Result<Duration, LockError> {
-        let (shared, locked) = (&self.shared, Locked::from_key(&ticket.key));
-        if shared.env.is_forked() {
+        let (inner, locked) = (&self.inner, Locked::from_key(&ticket.key));
+        if inner.env.is_forked() {
             return Err(LockError::Forked { locked });
         }
         if *ticket.prefix != *self.prefix {
             let reason = "was issued for another key prefix; use the store and prefix that issued it";
             return Err(LockError::InvalidTicket { reason });
         }
-        if ticket.ttl > shared.store.ttl_range().max {
+        if ticket.ttl > inner.store.ttl_range().max {
             let reason = "is for a longer lease than this store can keep; use the store that issued it";
             return Err(LockError::InvalidTicket { reason });
         }
         // Start the keeper, which runs the timers for the request's timeout.
-        renewal::start_renewal_task(shared)?;
-        ticket.renew_and_get_remaining(shared, step).await?.ok_or(LockError::Lost {
+        renewal::start_renewal_task(inner)?;
+        ticket.renew_and_get_remaining(inner, step).await?.ok_or(LockError::Lost {
             locked,
             cause: LossCause::NotOurs,
             held_for: Duration::ZERO,

@@ -1,4 +1,4 @@
-//! The waiting protocol for all stores: [`WaitClient::join`] acquires the keys or keeps the caller queued, and may
+//! The waiting protocol for all stores: [`WaitClient::acquire_or_enqueue`] acquires the keys or keeps the caller queued, and may
 //! suggest when to call it again.
 //!
 //! Most stores need only [`Store::join`](crate::store::Store::join). On a store with a waitlist, a [`WaitlistHandle`] polls
@@ -133,7 +133,7 @@ impl WaitClient {
     }
 
     /// Acquires all of `leases`, or queues at the key that blocks them.
-    pub(crate) async fn join(
+    pub(crate) async fn acquire_or_enqueue(
         self: &Arc<Self>,
         entries: &mut WaitlistEntries,
         leases: &Arc<[Lease]>,
@@ -148,7 +148,8 @@ impl WaitClient {
             || !self.store.has_waitlist()
             || self.is_on_demand() && self.races(entries, leases, params)
         {
-            let is_starving = params.waiting.asked.since(params.started) >= on_demand::patience(params) / 4;
+            let is_starving =
+                params.waiting.asked.since(params.started) >= on_demand::announce_delay(params) / 4;
             let waiting =
                 Some(Waiting { is_starving, ..params.waiting }).filter(|_| is_last || params.is_front);
             let response = in_flight.send(&self.store, leases, waiting).await?;
@@ -234,7 +235,7 @@ impl WaitClient {
             let mut start = contended.map(|index| (index, true));
             if start.is_none() {
                 probe = leases.iter().enumerate().find_map(|(index, lease)| {
-                    pacing.reserve_due_probe_and_get_hold_class(&lease.key, sent).map(|class| (index, class))
+                    pacing.book_due_probe_and_get_hold_class(&lease.key, sent).map(|class| (index, class))
                 });
                 start = probe.map(|(index, _)| (index, false));
             }
@@ -340,7 +341,10 @@ mod tests {
             let mut state = Box::<EntriesInner>::default();
             state.switch_awaited_key(&client, &leases, params, 0, true).unwrap().is_advancing = true;
             let mut entries = WaitlistEntries(Some(state));
-            client.join(&mut entries, &leases, params, &mut InFlightAttempt::default()).await.unwrap();
+            client
+                .acquire_or_enqueue(&mut entries, &leases, params, &mut InFlightAttempt::default())
+                .await
+                .unwrap();
             assert_eq!(entries.0.unwrap().handles[0].is_advancing, is_held);
         }
     }

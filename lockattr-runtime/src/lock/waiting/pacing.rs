@@ -33,7 +33,7 @@ pub(super) fn rejection_backoff(count: u32, waited: Duration) -> Duration {
 pub(super) fn poll_interval(status: &Standing, elapsed: Duration) -> Duration {
     let per_turn = status.grant_interval.clamp(MS * 3, MS * 60);
     match (status.waiters_ahead, &status.key_state) {
-        (0, KeyState::Held { age, .. }) => ((*age + elapsed) / 16).clamp(MS / 2, MS * 20),
+        (0, KeyState::Taken { age, .. }) => ((*age + elapsed) / 16).clamp(MS / 2, MS * 20),
         (0, KeyState::Available { .. }) => (elapsed / 16).clamp(MS / 2, MS * 20),
         (ahead, _) => (per_turn * ahead / 2).min(MS * (200 + 10 * ahead)).min(MAX_POLL_INTERVAL),
     }
@@ -61,7 +61,7 @@ struct KeyHistory {
 impl Pacing {
     /// Counts one poll against the locker's rate limit, and returns the delay before it: `interval`, or longer if the
     /// locker is polling for many keys. Short bursts are not delayed, and the added delay is bounded.
-    pub(super) fn reserve_poll_and_get_delay(&mut self, interval: Duration, now: Moment) -> Duration {
+    pub(super) fn book_poll_and_get_delay(&mut self, interval: Duration, now: Moment) -> Duration {
         self.next_poll = (self.next_poll.max(now) + MIN_POLL_SPACING).min(now + MAX_POLL_INTERVAL);
         interval.max(now.until(self.next_poll).saturating_sub(MIN_POLL_SPACING * 32))
     }
@@ -98,7 +98,7 @@ impl Pacing {
     /// that keeps reacquiring a key may never find it held, and would otherwise not notice its waiters.
     ///
     /// If a probe is due, returns the hold class to pass to [`schedule_next_probe_by_round_trip`](Self::schedule_next_probe_by_round_trip).
-    pub(super) fn reserve_due_probe_and_get_hold_class(&mut self, key: &str, now: Moment) -> Option<usize> {
+    pub(super) fn book_due_probe_and_get_hold_class(&mut self, key: &str, now: Moment) -> Option<usize> {
         let (released, class) = self.get(key)?.last_release?;
         let next = &mut self.next_probe[class];
         (now < released + EVICTION_GRACE_PERIOD && *next <= now).then(|| {

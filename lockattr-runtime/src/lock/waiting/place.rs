@@ -110,7 +110,7 @@ impl WaitlistHandle {
         }
         let status = self.add_or_refresh_entry(leases, params, arrival).await?;
         // Only an attempt shows whether a minimum hold belongs to a run in the caller's `once_per` window.
-        let is_min_hold = matches!(status.key_state, KeyState::Held { holder: None, .. });
+        let is_min_hold = matches!(status.key_state, KeyState::Taken { holder: None, .. });
         if status.should_attempt
             || status.is_bypassed
             || is_min_hold && leases[self.key_index].once_per.is_some()
@@ -120,7 +120,7 @@ impl WaitlistHandle {
         }
         self.rejections = 0;
         let (remaining, holder) = match status.key_state {
-            KeyState::Held { remaining, holder, .. } => (remaining, holder),
+            KeyState::Taken { remaining, holder, .. } => (remaining, holder),
             KeyState::Available { .. } => (Duration::ZERO, None),
         };
         let next_poll = params.is_front.then(|| self.next_poll(remaining, params.waiting.asked));
@@ -141,11 +141,11 @@ impl WaitlistHandle {
         // On an on-demand list, standbys would then poll too rarely, and leave one at a time.
         let lease = &leases[self.key_index];
         self.lease = Lease { once_per: lease.once_per.filter(|_| self.on_demand.is_some()), ..lease.clone() };
-        let remaining = if params.is_front { sent.until(params.deadline) } else { Duration::ZERO };
+        let entry_ttl = if params.is_front { sent.until(params.deadline) } else { Duration::ZERO };
         // A reservation's entry is brief, and a caller that is no longer the front must remove its own.
         let settled = self.status.as_ref().filter(|(status, at)| {
             status.is_settled
-                && remaining > EVICTION_GRACE_PERIOD
+                && entry_ttl > EVICTION_GRACE_PERIOD
                 && leases.len() == 1
                 && status.arrival.is_some()
                 && sent.since(*at) < SETTLED_REFRESH_INTERVAL
@@ -155,7 +155,7 @@ impl WaitlistHandle {
             arrival: *arrival,
             suspected_waiter: self.suspected_waiter.map(|(id, since)| (id, sent.since(since))),
             is_contended: params.is_front && self.is_contended && self.status.is_none(),
-            ..WaitlistRequest::new(self.id, remaining)
+            ..WaitlistRequest::new(self.id, entry_ttl)
         };
         if let Some(on_demand) = &mut self.on_demand {
             if on_demand.is_suspended(sent) {
@@ -182,7 +182,7 @@ impl WaitlistHandle {
                 on_demand.on_response(request, self.status.as_ref(), &status, now);
                 status.other_waiters >= CONTENDED_ENTRIES
             }
-            None => status.other_waiters > 0 || matches!(status.key_state, KeyState::Held { .. }),
+            None => status.other_waiters > 0 || matches!(status.key_state, KeyState::Taken { .. }),
         };
         client.pacing.lock().update_contention(&self.lease.key, is_contended, self.status.is_none(), now);
         self.update_suspected_dead_waiter(&status, now);
@@ -243,7 +243,7 @@ impl WaitlistHandle {
         // One rejection calls for a backoff only after a long wait for a held key. If the list showed the key as
         // available, the attempt has probably just lost a race.
         let is_long_wait_for_held_key = |status: &Standing| {
-            matches!(status.key_state, KeyState::Held { .. })
+            matches!(status.key_state, KeyState::Taken { .. })
                 && !pacing::min_poll_interval_after_waiting(waited).is_zero()
         };
         let after = match &self.status {
@@ -283,8 +283,8 @@ impl WaitlistHandle {
             (KeyState::Available { .. }, _) if status.list_time.is_some() => Some(now),
             (KeyState::Available { idle }, _) if !idle.is_zero() => Some(now - *idle),
             (KeyState::Available { .. }, _) => Some(before.map_or(now, |(_, at)| *at)),
-            (KeyState::Held { .. }, Some((before, _))) if before.token != status.token => Some(now),
-            (KeyState::Held { .. }, _) => None,
+            (KeyState::Taken { .. }, Some((before, _))) if before.token != status.token => Some(now),
+            (KeyState::Taken { .. }, _) => None,
         };
         self.suspected_waiter =
             self.suspected_waiter.filter(|(id, _)| Some(*id) == first).or(first.zip(since));
@@ -295,7 +295,7 @@ impl WaitlistHandle {
         if let Some(on_demand) = &mut self.on_demand {
             let poll = on_demand.next_poll(self.status.as_ref(), remaining, now);
             return NextPoll {
-                after: self.client.pacing.lock().reserve_poll_and_get_delay(poll.after, now),
+                after: self.client.pacing.lock().book_poll_and_get_delay(poll.after, now),
                 ..poll
             };
         }
@@ -310,14 +310,14 @@ impl WaitlistHandle {
         let mut pause = (interval.saturating_sub(latency), PauseRule::Position)
             .max((relief, PauseRule::SlowStore))
             .max((floor, PauseRule::LongWait));
-        if matches!(status.key_state, KeyState::Held { age, .. } if age >= OLD_HOLD_AGE) {
+        if matches!(status.key_state, KeyState::Taken { age, .. } if age >= OLD_HOLD_AGE) {
             pause = (MAX_POLL_INTERVAL, PauseRule::OldHold);
         }
         // Readers do not wait for each other, so they would all poll at the first waiter's fast rate. Slow them down.
         if self.lease.mode == Mode::Shared {
             pause = pause.max((MS * 20, PauseRule::Reader));
         }
-        let limited = self.client.pacing.lock().reserve_poll_and_get_delay(pause.0, now);
+        let limited = self.client.pacing.lock().book_poll_and_get_delay(pause.0, now);
         if limited > pause.0 {
             pause = (limited, PauseRule::ManyKeys);
         }

@@ -17,7 +17,7 @@ use crate::store::dispatch::{self, Priority};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::{self, edit::Edit};
 use crate::store::rules::ops::{
-    self, Acquire, Release, Renew, ReserveForWriter, ReserveLowerRankedKey, ResponseDependsOn, Rule,
+    self, Acquire, BarJoinsAtLowerRankedKey, BarJoinsForWriter, Release, Renew, ResponseDependsOn, Rule,
     WatchEvent,
 };
 use crate::store::rules::record_data::RecordData;
@@ -30,9 +30,9 @@ pub(crate) const MAX_CAS_ATTEMPTS: usize = 64;
 /// Short enough for many tries within the shortest timeout of a request.
 const MAX_CONFLICT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// How many times to try the write that reserves a key for a waiting writer. The limit is low because the writer's
+/// How many times to try the write that bars joins for a waiting writer. The limit is low because the writer's
 /// rejection is already known, and these tries delay it.
-const MAX_RESERVATION_ATTEMPTS: usize = 2;
+const MAX_BARRIER_ATTEMPTS: usize = 2;
 
 /// A record as it was read.
 #[derive(Clone, Debug)]
@@ -72,7 +72,7 @@ pub(crate) type EditResult = Result<u64, CasResult>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Edits {
     Never,
-    /// Only renewals and writers' reservations that have lost a race. They are too few to starve anyone.
+    /// Only renewals and writers' barriers that have lost a race. They are too few to starve anyone.
     AfterConflict,
     /// Also leaves that have lost a race. Joins still take turns with all processes.
     AfterConflictUnlessJoining,
@@ -134,7 +134,7 @@ pub(crate) trait CasBackend: Sync {
         self.read(key)
     }
 
-    /// Whether to pause after repeated conflicts. Renewals and writers' reservations must not, so that they go first.
+    /// Whether to pause after repeated conflicts. Renewals and writers' barriers must not, so that they go first.
     fn backs_off_after_conflict(&self, rejected: &Snapshot<Self::Version>) -> bool {
         matches!(Priority::current(), Priority::Release(_)) && rejected.do_all_members_pause()
     }
@@ -229,7 +229,7 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
         }
         rejected = Some(snapshot);
     }
-    Err(StoreError::contention(false))
+    Err(StoreError::lost_races(false))
 }
 
 /// Reads the record for a try. `rejected` is the snapshot of the last try, which has lost its race.
@@ -280,7 +280,7 @@ pub(super) async fn apply_and_write<S: CasBackend, R: Rule>(
                 // If the record stays the same, a proxy is at fault, which only further tries reveal.
                 let is_race = rejected.is_some_and(|before| before.record != snapshot.record);
                 if is_grant && is_race && should_yield::<S>(lease, tries, snapshot) {
-                    return Err(StoreError::contention(false));
+                    return Err(StoreError::lost_races(false));
                 }
             }
             Ok(ControlFlow::Continue(()))
@@ -399,14 +399,13 @@ pub(crate) async fn release<S: CasBackend>(
 /// writer's, temporarily keeps new members out of that key and out of the keys of lower rank.
 ///
 /// Errors are ignored: the response to this attempt is already known, and the next attempt tries again.
-pub(crate) async fn reserve_keys_for_writer(backend: &impl CasBackend, leases: &[Lease], blocked: usize) {
+pub(crate) async fn bar_joins_for_writer(backend: &impl CasBackend, leases: &[Lease], blocked: usize) {
     let lease = &leases[blocked];
     if lease.waits.is_zero() || lease.mode != Mode::Exclusive {
         return;
     }
     if !matches!(
-        apply_with_retries(backend, MAX_RESERVATION_ATTEMPTS, &lease.key, ReserveForWriter(lease), None)
-            .await,
+        apply_with_retries(backend, MAX_BARRIER_ATTEMPTS, &lease.key, BarJoinsForWriter(lease), None).await,
         Ok(true)
     ) {
         return;
@@ -414,9 +413,9 @@ pub(crate) async fn reserve_keys_for_writer(backend: &impl CasBackend, leases: &
     for index in group::lower_ranked_key_indexes(leases, blocked) {
         apply_with_retries(
             backend,
-            MAX_RESERVATION_ATTEMPTS,
+            MAX_BARRIER_ATTEMPTS,
             &leases[index].key,
-            ReserveLowerRankedKey(lease.waits),
+            BarJoinsAtLowerRankedKey(lease.waits),
             None,
         )
         .await
@@ -425,14 +424,14 @@ pub(crate) async fn reserve_keys_for_writer(backend: &impl CasBackend, leases: &
 }
 
 /// Acquires several keys on a `store` that cannot do so atomically.
-pub(crate) async fn acquire_one_by_one_or_reserve(
+pub(crate) async fn acquire_one_by_one_or_bar_joins(
     store: &impl Store,
     backend: &impl CasBackend,
     leases: &[Lease],
 ) -> Result<AcquiredMany, StoreError> {
     let response = store::acquire_one_by_one(store, leases).await?;
     if let AcquiredMany::Taken { index, .. } = response {
-        reserve_keys_for_writer(backend, leases, index).await;
+        bar_joins_for_writer(backend, leases, index).await;
     }
     Ok(response)
 }

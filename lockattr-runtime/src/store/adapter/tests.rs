@@ -67,7 +67,7 @@ async fn a_join_gives_up_early_only_if_it_is_retried_and_races_with_others_that_
         let lease = Lease { mode: Mode::Shared, position, ..Lease::new("k", Owner::random(), TTL) };
         ops::step(&mut backend.record, Acquire(&Lease { owner: member, ..lease.clone() }), AT).unwrap();
         let error = cas::acquire(&backend, &lease).await.unwrap_err();
-        assert!(error.is_contention() && !error.is_unknown());
+        assert!(error.has_lost_races() && !error.is_unknown());
         assert_eq!(backend.writes.load(Relaxed), writes);
     }
 }

@@ -68,7 +68,7 @@ impl LazyStore {
         }))
     }
 
-    async fn join_or_start_attempt(self: &Arc<Self>) -> Result<(), LockError> {
+    async fn share_or_start_attempt(self: &Arc<Self>) -> Result<(), LockError> {
         if self.fork_guard.is_forked() {
             return Err(
                 self.error(StoreError::refused("this process was forked; create a new locker").lasting())
@@ -150,7 +150,7 @@ macro_rules! open_and_forward {
             match self.store.get() {
                 Some(store) => store.$method($($name),*),
                 None => Box::pin(async move {
-                    self.join_or_start_attempt().await.map_err(to_store_error)?;
+                    self.share_or_start_attempt().await.map_err(to_store_error)?;
                     self.$method($($name),*).await
                 }),
             }
@@ -165,7 +165,7 @@ impl ErasedStore for Arc<LazyStore> {
     }
 
     fn open_if_lazy(&self) -> Option<BoxFuture<'_, Result<(), LockError>>> {
-        self.store.get().is_none().then(|| -> BoxFuture<'_, _> { Box::pin(self.join_or_start_attempt()) })
+        self.store.get().is_none().then(|| -> BoxFuture<'_, _> { Box::pin(self.share_or_start_attempt()) })
     }
 
     fn health(&self) -> &Health {

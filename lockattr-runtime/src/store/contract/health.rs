@@ -132,7 +132,7 @@ impl Health {
             Ok(_) => {}
             // The error may be due to the cancellation, and so says nothing about the store.
             Err(_) if is_abandoned() => {}
-            Err(error) if error.is_contention() => {}
+            Err(error) if error.has_lost_races() => {}
             Err(error) => self.record_failure(error.failed_capability(), &crate::error::format_chain(error)),
         }
         response
@@ -140,7 +140,7 @@ impl Health {
 
     /// Records that a request was abandoned after `waited` without a response.
     pub(crate) fn record_timeout(&self, leases: &[Lease], waited: Duration) {
-        if !leases.iter().any(Lease::is_contended) {
+        if !leases.iter().any(Lease::is_losing_races) {
             self.record_failure(Capability::Respond, &format_args!("no response within {waited:.1?}"));
         }
     }

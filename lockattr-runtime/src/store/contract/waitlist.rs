@@ -57,8 +57,8 @@ pub struct WaitlistRequest {
     pub(crate) id: WaiterId,
     /// The arrival time from an earlier response. It restores the position of a waiter whose entry was removed.
     pub(crate) arrival: Option<u64>,
-    /// How much longer the caller will wait. Zero adds no entry, and removes an existing one.
-    pub(crate) remaining: Duration,
+    /// How long to keep the entry, like `Waiting::stays`. Zero adds no entry, and removes an existing one.
+    pub(crate) entry_ttl: Duration,
     /// A waiter that may have crashed: the one that was first in the list at an earlier poll, and for how long it may
     /// have left the key unused.
     pub(crate) suspected_waiter: Option<(WaiterId, Duration)>,
@@ -82,11 +82,11 @@ pub struct WaitlistRequest {
 }
 
 impl WaitlistRequest {
-    pub(crate) fn new(id: WaiterId, remaining: Duration) -> Self {
+    pub(crate) fn new(id: WaiterId, entry_ttl: Duration) -> Self {
         Self {
             id,
             arrival: None,
-            remaining,
+            entry_ttl,
             suspected_waiter: None,
             is_contended: false,
             is_cleanup: false,
@@ -149,7 +149,7 @@ pub(crate) enum KeyState {
     Available {
         idle: Duration,
     },
-    Held {
+    Taken {
         age: Duration,
         remaining: Duration,
         holder: Option<Arc<Holder>>,

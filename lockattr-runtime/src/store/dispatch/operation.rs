@@ -30,7 +30,7 @@ pub(super) struct Operation {
     /// How many of the dispatcher's requests had succeeded when this operation was created.
     succeeded_before: u64,
     slot: Cell<Option<Slot>>,
-    is_admitted: Cell<bool>,
+    has_left_queue: Cell<bool>,
     has_started: Cell<bool>,
     resends: Cell<u32>,
     /// A channel that closes when the caller is cancelled. `None` for a release, which runs regardless.
@@ -50,7 +50,7 @@ impl Operation {
             sequence: dispatcher.dispatched.fetch_add(1, Ordering::Relaxed),
             succeeded_before: dispatcher.succeeded.load(Ordering::Relaxed),
             slot: Cell::new(None),
-            is_admitted: Cell::new(false),
+            has_left_queue: Cell::new(false),
             has_started: Cell::new(false),
             resends: Cell::new(0),
             caller: RefCell::new(caller),
@@ -95,7 +95,7 @@ pub(super) async fn acquire_slot_or_check_cancelled(slots: &Arc<SlotQueue>) -> R
         if let Some(granted) = granted {
             wait_unless_cancelled_or_timed_out(granted).await?.ok();
         }
-        with_current_or_default(|operation| operation.is_admitted.set(true));
+        with_current_or_default(|operation| operation.has_left_queue.set(true));
         mark_may_have_had_effect();
         Ok(())
     };
@@ -111,7 +111,7 @@ pub(super) async fn acquire_slot_or_check_cancelled(slots: &Arc<SlotQueue>) -> R
 }
 
 pub(crate) fn has_ever_acquired_slot() -> bool {
-    with_current_or_default(|operation| operation.is_admitted.get())
+    with_current_or_default(|operation| operation.has_left_queue.get())
 }
 
 /// Gives up the current operation's slot, so that the next operation can start while this one waits for a connection
@@ -123,7 +123,7 @@ pub(crate) fn release_slot_early() {
 /// Gives up the current operation's slot before a pause, so that other keys do not wait. Its next request queues again.
 pub(crate) fn requeue() {
     release_slot_early();
-    with_current_or_default(|operation| operation.is_admitted.set(false));
+    with_current_or_default(|operation| operation.has_left_queue.set(false));
 }
 
 /// Records that the operation may have had an effect, after which it no longer times out in a queue.

@@ -56,7 +56,7 @@ pub(crate) async fn resolve(host: &str) -> Result<Answer, String> {
     if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
         return Ok(Answer { addresses: vec![SocketAddr::new(ip, 0)], delay: Duration::ZERO });
     }
-    let mut lookup = join_or_start_lookup(host);
+    let mut lookup = share_or_start_lookup(host);
     let before = lookup.borrow().clone();
     let recent = before.recent_answer();
     let limit = match recent {
@@ -76,7 +76,7 @@ pub(crate) fn is_any_lookup_slow() -> bool {
     HOSTS.get().lock().values().any(|host| host.borrow().is_slow())
 }
 
-fn join_or_start_lookup(name: &str) -> watch::Receiver<Host> {
+fn share_or_start_lookup(name: &str) -> watch::Receiver<Host> {
     let mut hosts = HOSTS.get().lock();
     hosts.retain(|_, host| {
         let host = host.borrow();

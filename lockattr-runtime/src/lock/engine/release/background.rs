@@ -27,22 +27,22 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_TASKS_REOPENING_WINDOWS: u32 = 10_000;
 
 /// Repeats the release until the store can no longer have anything for its owner.
-pub(crate) async fn release_until_clear(shared: Arc<LockerInner>, mut pending: PendingRelease) {
-    let _task = ReleaseTaskGuard::start(&shared, pending.owner());
-    finish_cancelled_attempt(&shared, &mut pending).await;
-    wait_for_min_hold_then_close_hold(&shared, &mut pending).await;
+pub(crate) async fn release_until_clear(inner: Arc<LockerInner>, mut pending: PendingRelease) {
+    let _task = ReleaseTaskGuard::start(&inner, pending.owner());
+    finish_cancelled_attempt(&inner, &mut pending).await;
+    wait_for_min_hold_then_close_hold(&inner, &mut pending).await;
     if pending.outstanding.is_clear() {
         return;
     }
-    let (env, lease) = (&shared.env, &pending.leases[0]);
+    let (env, lease) = (&inner.env, &pending.leases[0]);
     let (started, lease_duration) = (env.now(), lease.ttl + lease.lock_delay);
     let mut reopen_until =
         pending.length_of_window_to_reopen().map(|window| started + window.min(RESULT_TIMEOUT));
     let (mut first_response_at, mut check_permit) = (None, None);
     loop {
-        let response = send_release(&shared, &mut pending).await;
+        let response = send_release(&inner, &mut pending).await;
         drop(check_permit.take());
-        let (now, task_count) = (env.now(), shared.release_limiter.task_count());
+        let (now, task_count) = (env.now(), inner.release_limiter.task_count());
         let is_reopened = pending.outstanding.is_clear()
             || response.as_ref().is_ok_and(|released| *released != Released::NotHeld);
         reopen_until = reopen_until.filter(|_| !is_reopened && task_count < MAX_TASKS_REOPENING_WINDOWS);
@@ -62,7 +62,7 @@ pub(crate) async fn release_until_clear(shared: Arc<LockerInner>, mut pending: P
         }
         let elapsed = now.since(*first_response_at.get_or_insert(now));
         env.sleep_until(until.min(now + delay_before_late_grant_check(elapsed, lease_duration))).await;
-        check_permit = wait_for_late_grant_check_permit(&shared, until).await;
+        check_permit = wait_for_late_grant_check_permit(&inner, until).await;
         // A late grant expires by itself, but its window would stay used.
         if check_permit.is_none() && reopen_until.is_none() {
             break;
@@ -74,16 +74,16 @@ pub(crate) async fn release_until_clear(shared: Arc<LockerInner>, mut pending: P
 }
 
 /// Awaits the response to the attempt whose caller was cancelled, which shows whether there is anything to release.
-async fn finish_cancelled_attempt(shared: &LockerInner, pending: &mut PendingRelease) {
+async fn finish_cancelled_attempt(inner: &LockerInner, pending: &mut PendingRelease) {
     let Some(attempt) = pending.cancelled_attempt.take() else { return };
     let (leases, outstanding) = (&pending.leases, &mut pending.outstanding);
-    let limit = shared.extend_timeout_for_slow_store(max_attempt_timeout(leases[0].ttl), leases);
+    let limit = inner.extend_timeout_for_slow_store(max_attempt_timeout(leases[0].ttl), leases);
     // A process that is about to end sends the release at once. Where the store keeps the order of requests, that frees
     // the key even if no response arrives in time.
     let stop_waiting = pin!(async {
-        let (closed, exiting) = (pin!(shared.closed.notified()), pin!(shared.exiting.notified()));
-        if !shared.is_closing() {
-            shared.with_timeout(limit, pin!(wait_for_either(closed, exiting))).await;
+        let (closed, exiting) = (pin!(inner.closed.notified()), pin!(inner.exiting.notified()));
+        if !inner.is_closing() {
+            inner.with_timeout(limit, pin!(wait_for_either(closed, exiting))).await;
         }
     });
     let mut attempt = pin!(abandoned::scope(attempt));
@@ -93,54 +93,54 @@ async fn finish_cancelled_attempt(shared: &LockerInner, pending: &mut PendingRel
     });
     let may_hold = match run_until_cancelled(stop_waiting, attempt).await.flatten() {
         Some(Ok(response)) => response.is_queued || matches!(response.acquired, AcquiredMany::Granted { .. }),
-        Some(Err(error)) if !error.is_unknown() => shared.failed_attempt_may_hold_keys(leases, &error),
+        Some(Err(error)) if !error.is_unknown() => inner.failed_attempt_may_hold_keys(leases, &error),
         Some(Err(_)) | None => return outstanding.on_timeout(),
     };
-    outstanding.on_response_after_cancel(may_hold.then(|| leases[0].available_again_at(shared.env.now())));
+    outstanding.on_response_after_cancel(may_hold.then(|| leases[0].available_again_at(inner.env.now())));
     if !may_hold && leases.len() > 1 {
         // The attempt may have held its first keys briefly, and so made local waiters sleep.
-        shared.wake_local_waiters(leases);
+        inner.wake_local_waiters(leases);
     }
 }
 
 /// If the store does not support minimum holds, the keeper renews the lease instead. This waits until that has ended.
-async fn wait_for_min_hold_then_close_hold(shared: &LockerInner, pending: &mut PendingRelease) {
+async fn wait_for_min_hold_then_close_hold(inner: &LockerInner, pending: &mut PendingRelease) {
     let Some(hold) = pending.hold.as_ref().filter(|hold| hold.cached_status() == Status::Held) else {
         return;
     };
-    shared.env.sleep_until(hold.acquired_at() + hold.min_hold().unwrap_or_default()).await;
+    inner.env.sleep_until(hold.acquired_at() + hold.min_hold().unwrap_or_default()).await;
     hold.close_and_return_previous_status();
-    shared.leases.try_mark_releasing(hold.owner());
+    inner.leases.try_mark_releasing(hold.owner());
     *pending = PendingRelease::for_ended_hold(hold);
 }
 
 /// Waits until a check for a late grant may be sent. `None` if `deadline` passes first.
 async fn wait_for_late_grant_check_permit(
-    shared: &LockerInner,
+    inner: &LockerInner,
     deadline: Moment,
 ) -> Option<SemaphorePermit<'_>> {
     let permit =
-        pin!(shared.release_limiter.acquire_late_grant_check_permit(shared.leases.has_pending_releases()));
-    shared.with_timeout(shared.env.now().until(deadline), permit).await?
+        pin!(inner.release_limiter.acquire_late_grant_check_permit(inner.leases.has_pending_releases()));
+    inner.with_timeout(inner.env.now().until(deadline), permit).await?
 }
 
 /// Counts a running task. Dropping it removes the lease from the table even if the store has never responded, or has
 /// panicked. Otherwise a shutdown would wait for the lease.
 struct ReleaseTaskGuard<'a> {
-    shared: &'a LockerInner,
+    inner: &'a LockerInner,
     owner: Owner,
 }
 
 impl<'a> ReleaseTaskGuard<'a> {
-    fn start(shared: &'a LockerInner, owner: Owner) -> Self {
-        shared.release_limiter.on_task_started();
-        Self { shared, owner }
+    fn start(inner: &'a LockerInner, owner: Owner) -> Self {
+        inner.release_limiter.on_task_started();
+        Self { inner, owner }
     }
 }
 
 impl Drop for ReleaseTaskGuard<'_> {
     fn drop(&mut self) {
-        self.shared.release_limiter.on_task_ended();
-        self.shared.remove_released_lease(self.owner);
+        self.inner.release_limiter.on_task_ended();
+        self.inner.remove_released_lease(self.owner);
     }
 }

@@ -20,37 +20,37 @@ use crate::error::StoreError;
 use crate::lease::Released;
 
 /// Hands `pending` to the keeper. Never blocks.
-pub(crate) fn release_in_background(shared: &Arc<LockerInner>, pending: PendingRelease) {
+pub(crate) fn release_in_background(inner: &Arc<LockerInner>, pending: PendingRelease) {
     super::exit::move_exit_hook_forward_once();
-    shared.env.spawn(Box::pin(release_until_clear(Arc::clone(shared), pending)));
+    inner.env.spawn(Box::pin(release_until_clear(Arc::clone(inner), pending)));
 }
 
 /// Lets the task that ended a lease send its first release, and see the response. Whatever remains to be done when this
 /// is dropped continues in the background.
 pub(crate) struct ReleaseOnDrop {
-    shared: Arc<LockerInner>,
+    inner: Arc<LockerInner>,
     /// Only `drop` takes it out.
     pending: Option<PendingRelease>,
 }
 
 impl ReleaseOnDrop {
-    pub(crate) fn new(shared: &Arc<LockerInner>, pending: PendingRelease) -> Self {
-        Self { shared: Arc::clone(shared), pending: Some(pending) }
+    pub(crate) fn new(inner: &Arc<LockerInner>, pending: PendingRelease) -> Self {
+        Self { inner: Arc::clone(inner), pending: Some(pending) }
     }
 
     /// Sends one release from the current task.
     pub(crate) async fn send(&mut self) -> Result<Released, StoreError> {
         let Some(pending) = &mut self.pending else { return Ok(Released::NotHeld) };
-        request::send_release(&self.shared, pending).await
+        request::send_release(&self.inner, pending).await
     }
 }
 
 impl Drop for ReleaseOnDrop {
     fn drop(&mut self) {
         if let Some(pending) = self.pending.take_if(|pending| !pending.outstanding.is_clear())
-            && !self.shared.env.is_forked()
+            && !self.inner.env.is_forked()
         {
-            release_in_background(&self.shared, pending);
+            release_in_background(&self.inner, pending);
         }
     }
 }

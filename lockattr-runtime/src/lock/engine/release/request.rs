@@ -16,7 +16,7 @@ pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends one release for `pending`, and logs a failure.
 pub(super) async fn send_release(
-    shared: &LockerInner,
+    inner: &LockerInner,
     pending: &mut PendingRelease,
 ) -> Result<Released, StoreError> {
     if let Some(hold) = pending.hold.as_ref().filter(|hold| hold.renewing.try_lock().is_err()) {
@@ -24,17 +24,17 @@ pub(super) async fn send_release(
     }
     pending.sent_count = pending.sent_count.saturating_add(1);
     let held_for = pending.hold.as_ref().map(|hold| hold.held_for()).unwrap_or_default();
-    let limit = shared.extend_timeout_for_slow_store(RELEASE_TIMEOUT, &pending.leases);
+    let limit = inner.extend_timeout_for_slow_store(RELEASE_TIMEOUT, &pending.leases);
     let response = {
-        let request = pin!(release_all_keys(shared, &pending.leases, pending.min_hold_for_store()));
+        let request = pin!(release_all_keys(inner, &pending.leases, pending.min_hold_for_store()));
         let request = queue_timeout::scope(queue_timeout::for_call_timeout(limit), request);
-        shared.with_timeout(limit, request).await
+        inner.with_timeout(limit, request).await
     };
     match response.unwrap_or_else(|| Err(StoreError::timeout(&pending.leases, format_args!("{limit:.0?}")))) {
-        Ok(response) => Ok(finish_release_and_wake_waiters(shared, pending, response, held_for)),
+        Ok(response) => Ok(finish_release_and_wake_waiters(inner, pending, response, held_for)),
         Err(error) => {
             pending.rejected_count += u32::from(!error.is_unknown());
-            let (locked, store) = (&pending.locked, shared.store.name());
+            let (locked, store) = (&pending.locked, inner.store.name());
             observe::report_release_failed(locked, store, &error);
             if pending.sent_count == 1 && pending.length_of_window_to_reopen().is_some() {
                 // A caller that was dropped or shut down gets no error that could carry this warning.
@@ -53,29 +53,29 @@ pub(super) async fn send_release(
 
 /// Releases all of `leases`, and returns the worst of the store's responses.
 async fn release_all_keys(
-    shared: &LockerInner,
+    inner: &LockerInner,
     leases: &[Lease],
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
-    let LockerInner { store, env, throttle, .. } = shared;
+    let LockerInner { store, env, backpressure, .. } = inner;
     let [lease] = leases else {
         let responses =
-            throttle.limit_request(env, RELEASE_TIMEOUT, store.release_many(leases, keep)).await?;
+            backpressure.limit_request(env, RELEASE_TIMEOUT, store.release_many(leases, keep)).await?;
         let worst = [Released::NotHeld, Released::AlreadyReleased];
         return Ok(worst.into_iter().find(|bad| responses.contains(bad)).unwrap_or(Released::Released));
     };
-    throttle.limit_request(env, RELEASE_TIMEOUT, store.release(lease, keep)).await
+    backpressure.limit_request(env, RELEASE_TIMEOUT, store.release(lease, keep)).await
 }
 
 /// Updates `pending` and the lease table, wakes local waiters, and logs the outcome. Returns the response that the caller
 /// should see: `Released` if the keeper's repeat of this release may have arrived first.
 fn finish_release_and_wake_waiters(
-    shared: &LockerInner,
+    inner: &LockerInner,
     pending: &mut PendingRelease,
     response: Released,
     held_for: Duration,
 ) -> Released {
-    let (owner, store) = (pending.owner(), shared.store.name());
+    let (owner, store) = (pending.owner(), inner.store.name());
     let (keep, is_success_at_stake) = (pending.min_hold_for_store(), pending.is_success_at_stake());
     // A lease that a delayed request acquires after this response was never used, so it gets no minimum hold.
     let hold = pending.hold.take();
@@ -89,7 +89,7 @@ fn finish_release_and_wake_waiters(
     let is_unexpired = || hold.as_ref().is_some_and(|hold| hold.is_unexpired());
     // A forced release leaves the window used, but has no minimum hold.
     let lacks_min_hold =
-        || keep.is_some() && (was_ended_by_others || !shared.store.keeps_late_success() && !is_unexpired());
+        || keep.is_some() && (was_ended_by_others || !inner.store.keeps_late_success() && !is_unexpired());
     let is_success = hold.is_some() && pending.leases[0].is_success;
     let may_run_again = is_success && (response == Released::NotHeld || lacks_min_hold());
 
@@ -98,11 +98,11 @@ fn finish_release_and_wake_waiters(
         hold.report_success_not_recorded();
     }
     pending.outstanding.on_released(was_found);
-    let is_first_response = shared.remove_released_lease(owner);
+    let is_first_response = inner.remove_released_lease(owner);
     // A failed attempt at several keys may have held some of them, although the worst response is `NotHeld`.
     let may_have_blocked = hold.is_some() || response != Released::NotHeld || pending.leases.len() > 1;
     if was_found || is_first_response && may_have_blocked {
-        shared.wake_local_waiters(&pending.leases);
+        inner.wake_local_waiters(&pending.leases);
     }
 
     // A rejected release of several keys may have freed some, so only the first release proves a loss.

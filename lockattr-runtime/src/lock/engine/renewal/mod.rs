@@ -27,36 +27,36 @@ use crate::store::contract::Feature;
 use crate::time::Moment;
 
 /// Starts the locker's renewal task, unless it is already running.
-pub(crate) fn start_renewal_task(shared: &Arc<LockerInner>) -> Result<(), LockError> {
-    shared.env.start_executor().map_err(|error| LockError::Setup {
+pub(crate) fn start_renewal_task(inner: &Arc<LockerInner>) -> Result<(), LockError> {
+    inner.env.start_executor().map_err(|error| LockError::Setup {
         reason: format!("failed to start the keeper thread: {error}; check the process's resource limits"),
     })?;
-    if !shared.is_renewal_running.swap(true, Ordering::AcqRel) {
+    if !inner.is_renewal_running.swap(true, Ordering::AcqRel) {
         super::exit::enable_exit_hook();
-        shared.env.spawn(Box::pin(run_renewal_task(Arc::downgrade(shared))));
+        inner.env.spawn(Box::pin(run_renewal_task(Arc::downgrade(inner))));
     }
     Ok(())
 }
 
 async fn run_renewal_task(weak: Weak<LockerInner>) {
-    while let Some(shared) = weak.upgrade() {
-        let (env, schedule_changed) = (Arc::clone(&shared.env), Arc::clone(&shared.leases.schedule_changed));
-        let (due, next) = shared.leases.take_due_work_and_next_due_time(env.now());
+    while let Some(inner) = weak.upgrade() {
+        let (env, schedule_changed) = (Arc::clone(&inner.env), Arc::clone(&inner.leases.schedule_changed));
+        let (due, next) = inner.leases.take_due_work_and_next_due_time(env.now());
         for due in due {
             match due {
                 DueWork::CheckHold(hold) => {
-                    env.spawn(Box::pin(renew_if_due_and_reschedule(Arc::clone(&shared), hold)));
+                    env.spawn(Box::pin(renew_if_due_and_reschedule(Arc::clone(&inner), hold)));
                 }
                 DueWork::ReleaseOffer(locked, offer) => {
-                    let shared = Arc::clone(&shared);
+                    let inner = Arc::clone(&inner);
                     // Use a separate task, because logging calls the application's subscriber, whose panic must not end
                     // the renewal task.
-                    env.spawn(Box::pin(async move { release_expired_offer(&shared, &locked, *offer) }));
+                    env.spawn(Box::pin(async move { release_expired_offer(&inner, &locked, *offer) }));
                 }
             }
         }
         // Do not keep an unused locker alive while sleeping.
-        drop(shared);
+        drop(inner);
         if next == Moment::NEVER {
             schedule_changed.notified().await;
         } else {
@@ -65,45 +65,45 @@ async fn run_renewal_task(weak: Weak<LockerInner>) {
     }
 }
 
-fn release_expired_offer(shared: &Arc<LockerInner>, locked: &Locked, offer: Offer) {
+fn release_expired_offer(inner: &Arc<LockerInner>, locked: &Locked, offer: Offer) {
     let pending = match offer {
         Offer::QueueGrant(turn) => PendingRelease::for_stray_grant(
             [turn.into_lease_for_release()].into(),
             locked.clone(),
-            shared.env.now(),
+            inner.env.now(),
         ),
         Offer::Handoff(hold, _) => PendingRelease::for_untaken_lease(&hold),
     };
-    release_in_background(shared, pending);
-    observe::log_offer_expired(locked, shared.store.name());
+    release_in_background(inner, pending);
+    observe::log_offer_expired(locked, inner.store.name());
 }
 
 /// Renews `hold` if that is due, and schedules its next check.
-async fn renew_if_due_and_reschedule(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
-    if let Some((slot, now)) = wait_for_permit_if_renewal_due(&shared, &hold).await {
-        renew(&shared, &hold, slot, now).await;
+async fn renew_if_due_and_reschedule(inner: Arc<LockerInner>, hold: Arc<HeldState>) {
+    if let Some((slot, now)) = wait_for_permit_if_renewal_due(&inner, &hold).await {
+        renew(&inner, &hold, slot, now).await;
         if hold.outstanding.may_have_late_request(now, hold.leases[0].ttl) {
-            shared.env.spawn(Box::pin(mark_lost_if_token_superseded(Arc::clone(&shared), Arc::clone(&hold))));
+            inner.env.spawn(Box::pin(mark_lost_if_token_superseded(Arc::clone(&inner), Arc::clone(&hold))));
         }
     }
-    let Some(next) = hold.next_check_at(shared.env.now()) else {
-        return pinned::wait_for_unpin_then_wake_bodies(&shared, &hold).await;
+    let Some(next) = hold.next_check_at(inner.env.now()) else {
+        return pinned::wait_for_unpin_then_wake_bodies(&inner, &hold).await;
     };
     // Schedule before logging, because the application's subscriber may panic.
-    shared.leases.schedule_check(&hold, next);
+    inner.leases.schedule_check(&hold, next);
     if hold.status() == Status::Held {
-        wake_or_report_idle_body(&shared, &hold);
+        wake_or_report_idle_body(&inner, &hold);
     }
 }
 
 /// If a renewal of `hold` is due, waits until the limiter admits it, and returns the permit and the current time.
 /// Returns `None` if no renewal is due, or the lock ends meanwhile.
 async fn wait_for_permit_if_renewal_due<'a>(
-    shared: &'a LockerInner,
+    inner: &'a LockerInner,
     hold: &HeldState,
 ) -> Option<(LimiterPermit<'a>, Moment)> {
     let due = || {
-        Some(shared.env.now()).filter(|now| {
+        Some(inner.env.now()).filter(|now| {
             hold.update_validity(|validity| validity.check_renewal_due(*now)) == validity::RenewalDue::Renew
         })
     };
@@ -112,18 +112,18 @@ async fn wait_for_permit_if_renewal_due<'a>(
         (validity.deadline(), validity.renewal_timeout(now), validity.last_renewal_failed())
     });
     let limiter =
-        if is_retry { &shared.renewal_limiters.retries } else { &shared.renewal_limiters.first_attempts };
+        if is_retry { &inner.renewal_limiters.retries } else { &inner.renewal_limiters.first_attempts };
     let (keys, demand) = (hold.leases.len() as u64, limiter::renewal_rate(&hold.leases));
-    let mut slot = limiter.admit_or_enqueue(
-        &shared.env,
+    let mut slot = limiter.start_or_enqueue(
+        &inner.env,
         RequestLoadAndDeadlines { keys, renewal_rate: demand, deadline, timeout },
     );
     let stall_timeout = (timeout / 2).max(Duration::from_millis(10));
     while let Some(ready) = slot.ready.clone() {
-        let pause = shared.env.sleep_until(deadline.min(now + stall_timeout));
+        let pause = inner.env.sleep_until(deadline.min(now + stall_timeout));
         wait_for_either(wait_for_either(pin!(hold.wait_until_ended()), pause), pin!(ready.notified())).await;
         now = due()?;
-        if slot.is_admitted_or_admit_if_stalled(stall_timeout) {
+        if slot.has_started_or_start_if_stalled(stall_timeout) {
             break;
         }
     }
@@ -142,7 +142,7 @@ impl Drop for MarkLostOnDrop<'_> {
     }
 }
 
-async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, sent: Moment) {
+async fn renew(inner: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, sent: Moment) {
     let _renewing = hold.renewing.lock().await;
     if hold.cached_status() != Status::Held {
         return;
@@ -150,22 +150,22 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
     let mut lose_on_panic = MarkLostOnDrop(Some(hold));
     let limit = hold.update_validity(|validity| validity.renewal_timeout(sent));
     let response = {
-        let timeout = pin!(wait_for_renewal_timeout(shared, hold, &slot, sent, limit));
+        let timeout = pin!(wait_for_renewal_timeout(inner, hold, &slot, sent, limit));
         run_until_cancelled(
             wait_for_either(pin!(hold.wait_until_ended()), timeout),
             // The timeout also tells `CellStore` that the caller is a locker.
             queue_timeout::scope(
                 queue_timeout::DEFAULT,
-                pin!(renew_all_and_get_min_remaining(shared, &hold.leases)),
+                pin!(renew_all_and_get_min_remaining(inner, &hold.leases)),
             ),
         )
         .await
     };
-    let (now, random) = (shared.env.now(), shared.env.random());
+    let (now, random) = (inner.env.now(), inner.env.random());
     if now.since(sent) > limit / 2 {
-        // Renewals are slow, so throttle other requests for long enough to cover the retries and the next regular
+        // Renewals are slow, so hold other requests back for long enough to cover the retries and the next regular
         // renewal.
-        shared.throttle.enable_until(now + limit * 6);
+        inner.backpressure.enable_until(now + limit * 6);
     }
     match response {
         Some(Ok(Some(remaining))) => {
@@ -174,7 +174,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
             let late = hold.update_validity(|validity| {
                 validity.record_renewal_and_check_if_late(sent, now, remaining, random)
             });
-            observe::report_renewed(hold.first_key_name(), shared.store.name(), now, late);
+            observe::report_renewed(hold.first_key_name(), inner.store.name(), now, late);
         }
         Some(Ok(None)) => hold.mark_lost(LossCause::NotOurs),
         Some(Err(error)) => {
@@ -188,7 +188,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
                 validity.record_renewal_failure(now, random);
                 validity.defer_renewal(now, error.retry_after().unwrap_or_default());
             });
-            observe::report_renewal_failed(hold.first_key_name(), shared.store.name(), now, Some(&error));
+            observe::report_renewal_failed(hold.first_key_name(), inner.store.name(), now, Some(&error));
         }
         None if hold.cached_status() != Status::Held => {}
         None => {
@@ -197,8 +197,8 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
             hold.renewal_error.lock().get_or_insert_with(timed_out);
             slot.record_timeout();
             hold.update_validity(|validity| validity.record_renewal_failure(now, random));
-            shared.store.health().record_timeout(&hold.leases, now.since(sent));
-            observe::report_renewal_failed(hold.first_key_name(), shared.store.name(), now, None);
+            inner.store.health().record_timeout(&hold.leases, now.since(sent));
+            observe::report_renewal_failed(hold.first_key_name(), inner.store.name(), now, None);
         }
     }
     lose_on_panic.0 = None;
@@ -208,7 +208,7 @@ async fn renew(shared: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, 
 /// minimum number of concurrent renewals takes longer than that, and every renewal would be abandoned before its
 /// response. The timeout is therefore extended for as long as responses to earlier renewals keep arriving.
 async fn wait_for_renewal_timeout(
-    shared: &LockerInner,
+    inner: &LockerInner,
     hold: &HeldState,
     slot: &LimiterPermit<'_>,
     sent: Moment,
@@ -216,13 +216,13 @@ async fn wait_for_renewal_timeout(
 ) {
     let (deadline, is_retry) =
         hold.update_validity(|validity| (validity.deadline(), validity.last_renewal_failed()));
-    let is_crowded = || shared.leases.held_keys_and_renewal_rate().0 as u64 > limiter::MIN_CONCURRENCY_LIMIT;
+    let is_crowded = || inner.leases.held_keys_and_renewal_rate().0 as u64 > limiter::MIN_CONCURRENCY_LIMIT;
     // Give a retry twice as long. It may be queued behind other locks' timed-out renewals, whose responses are never
     // seen and so cannot extend the timeout.
     let mut at = sent + if is_retry && is_crowded() { limit * 2 } else { limit };
     loop {
-        shared.env.sleep_until(at.min(deadline)).await;
-        let now = shared.env.now();
+        inner.env.sleep_until(at.min(deadline)).await;
+        let now = inner.env.now();
         if now >= deadline || !is_crowded() || !slot.are_earlier_requests_completing(sent, now) {
             return;
         }
@@ -234,10 +234,10 @@ async fn wait_for_renewal_timeout(
 ///
 /// The renewals are concurrent. In sequence, the last lease could expire while the others are being renewed.
 pub(crate) async fn renew_all_and_get_min_remaining(
-    shared: &LockerInner,
+    inner: &LockerInner,
     leases: &[Lease],
 ) -> Result<Option<Duration>, StoreError> {
-    let mut renewals: Vec<_> = leases.iter().map(|lease| shared.store.renew(lease)).collect();
+    let mut renewals: Vec<_> = leases.iter().map(|lease| inner.store.renew(lease)).collect();
     let mut shortest = Duration::MAX;
     poll_fn(|cx| {
         let mut next = 0;
@@ -260,15 +260,15 @@ pub(crate) async fn renew_all_and_get_min_remaining(
 /// Marks the lock as lost if a key's token shows that another holder has had it since the grant. After a forced
 /// release, a delayed request of the same owner may reacquire the key, and the store renews that lease as if it were
 /// the original.
-async fn mark_lost_if_token_superseded(shared: Arc<LockerInner>, hold: Arc<HeldState>) {
+async fn mark_lost_if_token_superseded(inner: Arc<LockerInner>, hold: Arc<HeldState>) {
     // A larger token proves nothing in two cases: a shared key gets one for each new sharer, and the nodes of a quorum
     // may issue one at a renewal.
-    if hold.leases[0].mode != Mode::Exclusive || !shared.store.supports(Feature::OneStep) {
+    if hold.leases[0].mode != Mode::Exclusive || !inner.store.supports(Feature::OneStep) {
         return;
     }
     let check = async {
         for (lease, last) in hold.leases_with_last_token() {
-            if let Ok(Some(record)) = shared.store.inspect(&lease.key).await
+            if let Ok(Some(record)) = inner.store.inspect(&lease.key).await
                 && record.token > last
             {
                 hold.mark_lost(LossCause::NotOurs);
@@ -277,14 +277,14 @@ async fn mark_lost_if_token_superseded(shared: Arc<LockerInner>, hold: Arc<HeldS
         }
     };
     // If this times out, the next renewal checks again.
-    shared.with_timeout(RELEASE_TIMEOUT, pin!(check)).await;
+    inner.with_timeout(RELEASE_TIMEOUT, pin!(check)).await;
 }
 
 /// Wakes a locked body that has not been polled for eight TTLs, and logs a warning if it has still not been polled
 /// after ten. Its task is then stuck, and its lock would be renewed forever.
-fn wake_or_report_idle_body(shared: &LockerInner, hold: &HeldState) {
+fn wake_or_report_idle_body(inner: &LockerInner, hold: &HeldState) {
     let Some(polled) = hold.guards.last_polled() else { return };
-    let idle = shared.env.now().since(polled);
+    let idle = inner.env.now().since(polled);
     let ttl = hold.leases[0].ttl;
     if idle > ttl * 10 {
         if hold.guards.try_mark_stall_reported() {

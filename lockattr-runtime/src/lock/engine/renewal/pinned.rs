@@ -23,17 +23,17 @@ impl Drop for ForgetPinAndWakeBodiesOnDrop<'_> {
 }
 
 /// Waits until no transaction pins the lost lock any longer, and then wakes its bodies so that they stop.
-pub(super) async fn wait_for_unpin_then_wake_bodies(shared: &LockerInner, hold: &HeldState) {
+pub(super) async fn wait_for_unpin_then_wake_bodies(inner: &LockerInner, hold: &HeldState) {
     let unpin = ForgetPinAndWakeBodiesOnDrop(hold);
     while let Some(deadline) = hold.pin_defers_cancellation_until()
         && !hold.guards.is_empty()
     {
-        let sent = shared.env.now();
+        let sent = inner.env.now();
         if hold.update_validity(|validity| validity.may_still_be_pinned())
             && let Some(check) = hold.query_still_pinned()
         {
-            let response = run_until_cancelled(shared.env.sleep_until(deadline), check).await;
-            let now = shared.env.now();
+            let response = run_until_cancelled(inner.env.sleep_until(deadline), check).await;
+            let now = inner.env.now();
             match response {
                 Some(Ok(true)) => hold.update_validity(|validity| validity.on_pinned(sent)),
                 Some(Ok(false)) => hold.update_validity(|validity| validity.on_unpinned(now)),
@@ -44,7 +44,7 @@ pub(super) async fn wait_for_unpin_then_wake_bodies(shared: &LockerInner, hold: 
             }
         }
         let deadline = hold.pin_defers_cancellation_until().unwrap_or_default();
-        shared.env.sleep_until((shared.env.now() + PIN_POLL_INTERVAL).min(deadline)).await;
+        inner.env.sleep_until((inner.env.now() + PIN_POLL_INTERVAL).min(deadline)).await;
     }
     drop(unpin);
 }

@@ -91,11 +91,11 @@ pub(super) struct KeyQueue {
     /// For each waiter that runs inside other locked bodies, the keys that those bodies hold. Keyed by arrival number.
     outer_keys: BTreeMap<u64, KeySet>,
     /// Readers and permit holders up to this arrival number may contact the store at the same time as the front.
-    admitted_up_to: u64,
+    invited_up_to: u64,
     /// The highest arrival number of a front that an earlier call has displaced. It may still be in the store's queue.
     displaced_up_to: u64,
     /// How many more readers or permit holders may be allowed to contact the store at the same time as the front.
-    admission_credits: u32,
+    invitations: u32,
     pub(super) response: LastResponse,
     /// When `response` was last known to be true.
     pub(super) response_at: Moment,
@@ -125,16 +125,16 @@ impl KeyQueue {
     ) {
         self.outer_keys.extend(outer_keys.map(|keys| (arrival, Arc::clone(keys))));
         if self.entries.is_empty() {
-            self.admission_credits = max_holders(entry.mode) - 1;
-        } else if arrival < self.admitted_up_to {
-            self.stop_admitting_sharers();
+            self.invitations = max_holders(entry.mode) - 1;
+        } else if arrival < self.invited_up_to {
+            self.stop_inviting_sharers();
         }
         self.entries.insert(arrival, entry);
         if self.is_front(arrival) {
             self.front_polled_at = now;
             self.displaced_up_to = self.displaced_up_to.max(self.entries.keys().nth(1).copied().unwrap_or(0));
         }
-        self.admit_sharers();
+        self.invite_sharers();
     }
 
     pub(super) fn remove(&mut self, arrival: u64, now: Moment) {
@@ -145,7 +145,7 @@ impl KeyQueue {
             (self.front_polled_at, self.busy_since) = (now, None);
             self.wake_front();
         }
-        self.admit_sharers();
+        self.invite_sharers();
     }
 
     /// Removes all waiters before `arrival`, because the front is not being polled. Each rejoins at its next poll.
@@ -167,7 +167,7 @@ impl KeyQueue {
     }
 
     pub(super) fn may_contact_store(&self, arrival: u64) -> bool {
-        arrival <= self.admitted_up_to || self.is_front(arrival)
+        arrival <= self.invited_up_to || self.is_front(arrival)
     }
 
     /// Whether a call in `mode` cannot get the key by `deadline`, because the window is used or the front shares the key
@@ -221,26 +221,26 @@ impl KeyQueue {
         self.entries.get_mut(&arrival).is_some_and(|entry| std::mem::take(&mut entry.is_woken))
     }
 
-    pub(super) fn stop_admitting_sharers(&mut self) {
-        (self.admitted_up_to, self.admission_credits) = (0, 0);
+    pub(super) fn stop_inviting_sharers(&mut self) {
+        (self.invited_up_to, self.invitations) = (0, 0);
     }
 
     /// Lets more readers or permit holders contact the store, now that one of them has acquired the key. All readers
     /// may follow, and so may calls that the store combines. Other permit holders are let through gradually, as in TCP
     /// slow start: if all waiters tried after each grant, a full semaphore would get a request from each of them.
-    pub(super) fn add_sharer_admission_credits(&mut self, mode: Mode, had_to_wait: bool, is_combined: bool) {
+    pub(super) fn add_invitations(&mut self, mode: Mode, had_to_wait: bool, is_combined: bool) {
         let extra = if mode == Mode::Shared || is_combined { u32::MAX } else { 2 - u32::from(had_to_wait) };
-        self.admission_credits = self.admission_credits.saturating_add(extra).min(max_holders(mode) - 1);
+        self.invitations = self.invitations.saturating_add(extra).min(max_holders(mode) - 1);
     }
 
-    fn admit_sharers(&mut self) {
+    fn invite_sharers(&mut self) {
         let Some((&front, &WaiterEntry { mode, .. })) = self.entries.first_key_value() else { return };
-        let behind = (Bound::Excluded(front.max(self.admitted_up_to)), Bound::Unbounded);
+        let behind = (Bound::Excluded(front.max(self.invited_up_to)), Bound::Unbounded);
         for (&arrival, entry) in self.entries.range_mut(behind) {
-            if self.admission_credits == 0 || mode == Mode::Exclusive || entry.mode != mode {
+            if self.invitations == 0 || mode == Mode::Exclusive || entry.mode != mode {
                 break;
             }
-            (self.admitted_up_to, self.admission_credits) = (arrival, self.admission_credits - 1);
+            (self.invited_up_to, self.invitations) = (arrival, self.invitations - 1);
             entry.wake();
         }
     }

@@ -45,7 +45,7 @@ const NEW_HOLDER_BACKOFF_STEP: u32 = 2;
 /// The expiry time computed for one lease may differ by this much between responses, because their latency varies.
 const EXPIRY_ESTIMATE_TOLERANCE: Duration = Duration::from_millis(10);
 /// The backoff after lost races stops growing at that of this attempt number, at most 400 ms.
-const MAX_CONTENTION_STEP: u8 = 4;
+const MAX_LOST_RACES_STEP: u8 = 4;
 /// How long a call's last attempt is repeated while it loses races. This equals its shortest timeout.
 const LAST_ATTEMPT_TIME: Duration = Duration::from_secs(1);
 /// A store that returns `Spent` more often than this to one call violates its contract.
@@ -57,7 +57,7 @@ pub(crate) enum AttemptOutcome {
     Granted {
         remaining: Duration,
     },
-    Held {
+    Taken {
         remaining: Duration,
         /// The store granted other keys of this multi-key attempt, which were then released again.
         rolled_back: bool,
@@ -118,7 +118,7 @@ pub(crate) struct AcquireRetryState {
     /// Whether the last attempt failed with an error or a timeout.
     has_just_failed: bool,
     spent_responses: u8,
-    /// How many attempts have lost their races since the last that did not, up to [`MAX_CONTENTION_STEP`].
+    /// How many attempts have lost their races since the last that did not, up to [`MAX_LOST_RACES_STEP`].
     lost_races: u8,
     /// Whether the store has returned `Spent` since it last reported the key as held.
     was_spent: bool,
@@ -223,7 +223,7 @@ impl AcquireRetryState {
                     self.retry_with_backoff_or_give_up(sent, now, GiveUpReason::TooLate, true, random)
                 }
             }
-            AttemptOutcome::Held { remaining, rolled_back, wakeup } => {
+            AttemptOutcome::Taken { remaining, rolled_back, wakeup } => {
                 // If the window is reported as used right after a `Spent` response, an earlier owner of this same call
                 // has used it.
                 let is_own = std::mem::take(&mut self.was_spent) && wakeup == WakeupKind::Window;
@@ -318,14 +318,14 @@ impl AcquireRetryState {
 
     /// Like [`on_outcome`](Self::on_outcome), for an attempt that has lost its races for the record. The call retries
     /// as if it were throttled, so it may outlast a short `wait`.
-    pub(crate) fn on_contention(
+    pub(crate) fn on_lost_races(
         &mut self,
         sent: Moment,
         now: Moment,
         rolled_back: bool,
         random: u64,
     ) -> RetryDecision {
-        self.lost_races = MAX_CONTENTION_STEP.min(self.lost_races + 1);
+        self.lost_races = MAX_LOST_RACES_STEP.min(self.lost_races + 1);
         self.has_just_failed = false;
         if rolled_back {
             self.on_rollback(now);

@@ -14,7 +14,7 @@ fn retry(wait: Duration) -> AcquireRetryState {
 
 const FAILED: AttemptOutcome = AttemptOutcome::Failed { rolled_back: false };
 const HELD: AttemptOutcome =
-    AttemptOutcome::Held { remaining: TTL, rolled_back: false, wakeup: WakeupKind::None };
+    AttemptOutcome::Taken { remaining: TTL, rolled_back: false, wakeup: WakeupKind::None };
 
 #[test]
 fn without_a_wait_a_held_key_is_busy_at_once() {
@@ -72,7 +72,7 @@ fn the_last_sleep_ends_at_the_deadline_and_one_attempt_follows() {
 
 #[test]
 fn a_window_that_outlasts_the_wait_is_not_waited_for() {
-    let window = |seconds| AttemptOutcome::Held {
+    let window = |seconds| AttemptOutcome::Taken {
         remaining: Duration::from_secs(seconds),
         rolled_back: false,
         wakeup: WakeupKind::Window,
@@ -127,7 +127,7 @@ fn a_spent_owner_is_replaced_a_limited_number_of_times() {
 #[test]
 fn a_known_expiry_shortens_the_backoff() {
     let mut retry = retry(Duration::from_secs(100));
-    let taken = AttemptOutcome::Held {
+    let taken = AttemptOutcome::Taken {
         remaining: Duration::from_millis(3),
         rolled_back: false,
         wakeup: WakeupKind::None,
@@ -153,7 +153,7 @@ fn longest_delay(ttl: Duration, lasts: Duration, wakeup: WakeupKind) -> Duration
         let step = retry.on_outcome(
             now,
             now,
-            AttemptOutcome::Held { remaining, rolled_back: false, wakeup },
+            AttemptOutcome::Taken { remaining, rolled_back: false, wakeup },
             random,
         );
         let RetryDecision::Retry { pause: Pause { until: next, .. }, .. } = step else { panic!("{step:?}") };
@@ -224,11 +224,11 @@ fn random_for_millis(millis: u64) -> u64 {
 }
 
 fn held(millis: u64, wakeup: WakeupKind) -> AttemptOutcome {
-    AttemptOutcome::Held { remaining: Duration::from_millis(millis), rolled_back: false, wakeup }
+    AttemptOutcome::Taken { remaining: Duration::from_millis(millis), rolled_back: false, wakeup }
 }
 
-fn retry_at(millis: u64) -> RetryDecision {
-    RetryDecision::Retry { pause: PauseRule::Backoff.until(at(millis)), new_owner: false }
+fn retry_at(millis: u64, rule: PauseRule) -> RetryDecision {
+    RetryDecision::Retry { pause: rule.until(at(millis)), new_owner: false }
 }
 
 #[test]
@@ -273,7 +273,10 @@ fn an_attempt_times_out_after_a_sixth_of_the_ttl_or_near_the_deadline() {
 fn failures_within_the_wait_are_counted_and_backed_off() {
     let mut retry = retry(TTL);
     for (failures, pause) in [(1, 25), (2, 50), (3, 100)] {
-        assert_eq!(retry.on_outcome(at(0), at(0), FAILED, random_for_millis(pause)), retry_at(pause));
+        assert_eq!(
+            retry.on_outcome(at(0), at(0), FAILED, random_for_millis(pause)),
+            retry_at(pause, PauseRule::Backoff)
+        );
         assert_eq!(retry.failures(), failures);
     }
 }
@@ -283,9 +286,9 @@ fn a_window_is_retried_just_after_its_end_and_once_a_minute() {
     let next = |wait, left| {
         retry(wait).on_outcome(at(0), at(0), held(left, WakeupKind::Window), random_for_millis(7))
     };
-    assert_eq!(next(TTL, 5_000), retry_at(5_007));
-    assert_eq!(next(TTL, 60_000), retry_at(60_000));
-    assert_eq!(next(TTL * 10, 300_000), retry_at(60_007));
+    assert_eq!(next(TTL, 5_000), retry_at(5_007, PauseRule::Window));
+    assert_eq!(next(TTL, 60_000), retry_at(60_000, PauseRule::Window));
+    assert_eq!(next(TTL * 10, 300_000), retry_at(60_007, PauseRule::Window));
 }
 
 #[test]
@@ -305,7 +308,7 @@ fn a_notified_waiter_backs_off_before_it_relies_on_notifications() {
     for pause in [7, 7, 7, 7, 7, 7, 957, 957] {
         assert_eq!(
             retry.on_outcome(at(0), at(0), held(60_000, WakeupKind::Freed), random_for_millis(7)),
-            retry_at(pause)
+            retry_at(pause, PauseRule::Wakeup)
         );
     }
 }
@@ -345,7 +348,7 @@ fn only_a_long_wait_with_many_attempts_polls_once_a_second() {
         [(MAX_BACKOFF_STEP, 60_000, 950), (MAX_BACKOFF_STEP, 59_999, 1), (MAX_BACKOFF_STEP - 1, 60_000, 1)]
     {
         let mut retry = AcquireRetryState { attempts, ..retry(TTL * 2) };
-        assert_eq!(retry.on_outcome(at(now), at(now), HELD, 0), retry_at(now + pause));
+        assert_eq!(retry.on_outcome(at(now), at(now), HELD, 0), retry_at(now + pause, PauseRule::Backoff));
     }
 }
 

@@ -48,11 +48,7 @@ impl LeaseTable {
 
     /// Returns the holds on any of `keys` that a task on `thread` is releasing, and records that the keeper sends those
     /// releases again.
-    pub(crate) fn take_over_stalled_releases(
-        &self,
-        thread: ThreadId,
-        keys: &[Arc<str>],
-    ) -> Vec<Arc<HeldState>> {
+    pub(crate) fn adopt_stalled_releases(&self, thread: ThreadId, keys: &[Arc<str>]) -> Vec<Arc<HeldState>> {
         let table = self.table();
         let releasing = table.entries.values().filter_map(|entry| match &entry.stage {
             LeaseStage::Releasing(Some(hold), _) if entry.has_any_key(keys) => Some(hold),

@@ -1,7 +1,7 @@
 //! When a caller uses the waitlist of etcd, ZooKeeper or Redis. No I/O.
 //!
 //! Taking turns costs writes and raises the median wait, so callers compete for a key until one has run out of
-//! *patience*. That caller starts the list, and whoever sees entries queues behind them. A process that keeps reacquiring
+//! *announce delay*. That caller starts the list, and whoever sees entries queues behind them. A process that keeps reacquiring
 //! the key never finds it held, so a first waiter that is overtaken *announces* the list to all lockers.
 //!
 //! A waiter counts wakeups to tell when its turn is near. Timers cover lost wakeups, and waiters that give up or die.
@@ -28,7 +28,7 @@ const MIN_FALLBACK_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_FALLBACK_INTERVAL: Duration = Duration::from_millis(1_100);
 
 pub(super) struct OnDemand {
-    patience: Duration,
+    announce_delay: Duration,
     min_hold: Option<Duration>,
     /// When the caller first found one of its keys contended.
     blocked_since: Moment,
@@ -52,10 +52,10 @@ type Polled = (Standing, Moment);
 impl OnDemand {
     pub(super) fn new(params: WaitParams, blocked_since: Moment) -> Self {
         Self {
-            patience: patience(params),
+            announce_delay: announce_delay(params),
             min_hold: params.min_hold,
             blocked_since,
-            announce_at: blocked_since + patience(params),
+            announce_at: blocked_since + announce_delay(params),
             is_overtaken: false,
             last_grant: params.waiting.asked,
             pace: None,
@@ -66,7 +66,7 @@ impl OnDemand {
     }
 
     pub(super) fn is_patient(&self, now: Moment) -> bool {
-        now < self.blocked_since + self.patience
+        now < self.blocked_since + self.announce_delay
     }
 
     pub(super) fn is_suspended(&self, now: Moment) -> bool {
@@ -83,7 +83,7 @@ impl OnDemand {
     pub(super) fn on_request(&mut self, request: &mut WaitlistRequest, last: Option<&Polled>, now: Moment) {
         let is_patient = self.is_patient(now) && request.arrival.is_none();
         request.enlist = if is_patient { Enlist::BehindOthers } else { Enlist::Always };
-        request.waited = now.since(self.blocked_since).min(self.patience);
+        request.waited = now.since(self.blocked_since).min(self.announce_delay);
         request.list_time = enlisted(last).and_then(|(status, at)| Some(status.list_time? + now.since(*at)));
         request.announces = now >= self.announce_at && self.is_overtaken;
         // A first waiter that only loses races is probably alive, and restoring its entry would take writes.
@@ -152,7 +152,7 @@ impl OnDemand {
             (None, _) => now
                 .since(self.blocked_since)
                 .max(MIN_FALLBACK_INTERVAL)
-                .min(now.until(self.blocked_since + self.patience)),
+                .min(now.until(self.blocked_since + self.announce_delay)),
             (Some((status, _)), Some(pace)) if releases_until_turn(status) > 2 => {
                 let turn = releases_until_turn(status);
                 // Wakeups may be merged, and waiters ahead may give up. The pace accounts for those.
@@ -167,7 +167,7 @@ impl OnDemand {
         }
         // No wakeup marks the end of a minimum hold. The callers of one key probably have the same one.
         if let (Some((status, _)), Some(min_hold)) = (enlisted(last), self.min_hold) {
-            let age = if let KeyState::Held { age, .. } = status.key_state { age } else { Duration::ZERO };
+            let age = if let KeyState::Taken { age, .. } = status.key_state { age } else { Duration::ZERO };
             let turn = (min_hold * releases_until_turn(status)).saturating_sub(age);
             if !turn.is_zero() {
                 after = after.min(turn);
@@ -178,7 +178,7 @@ impl OnDemand {
     }
 }
 
-pub(super) fn patience(params: WaitParams) -> Duration {
+pub(super) fn announce_delay(params: WaitParams) -> Duration {
     (params.started.until(params.deadline) / 4).min(MAX_PATIENCE)
 }
 
@@ -187,5 +187,5 @@ fn enlisted(last: Option<&Polled>) -> Option<&Polled> {
 }
 
 fn releases_until_turn(status: &Standing) -> u32 {
-    status.waiters_ahead + u32::from(matches!(status.key_state, KeyState::Held { .. }))
+    status.waiters_ahead + u32::from(matches!(status.key_state, KeyState::Taken { .. }))
 }

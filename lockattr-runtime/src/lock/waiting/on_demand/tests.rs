@@ -11,7 +11,7 @@ fn at(millis: u32) -> Moment {
     Moment::default() + MS * (100_000 + millis)
 }
 
-/// A caller whose patience ends after a second.
+/// A caller whose announce delay ends after a second.
 fn caller() -> OnDemand {
     OnDemand::new(params(4_000), at(0))
 }
@@ -29,7 +29,7 @@ fn params(wait: u32) -> WaitParams {
 }
 
 fn held(age: u32) -> KeyState {
-    KeyState::Held { age: MS * age, remaining: MS * 60_000, holder: None }
+    KeyState::Taken { age: MS * age, remaining: MS * 60_000, holder: None }
 }
 
 fn status(waiters_ahead: u32, key_state: KeyState, token: u64) -> Standing {
@@ -69,7 +69,10 @@ fn next_poll(caller: &mut OnDemand, last: Option<&Polled>, remaining: u32, now: 
 
 #[test]
 fn patience_is_a_quarter_of_the_wait_up_to_a_limit() {
-    assert_eq!([400, 4_000, 60_000].map(|wait| patience(params(wait)).as_millis()), [100, 1_000, 1_250]);
+    assert_eq!(
+        [400, 4_000, 60_000].map(|wait| announce_delay(params(wait)).as_millis()),
+        [100, 1_000, 1_250]
+    );
 }
 
 #[test]

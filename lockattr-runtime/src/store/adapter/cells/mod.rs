@@ -3,11 +3,11 @@
 //!
 //! Invariant: later versions extend the trait only by methods with safe defaults.
 
-mod admission;
 mod background;
 mod cache;
 mod cancellation;
 pub(crate) mod format;
+mod queues;
 mod records;
 mod recovery;
 mod restored;

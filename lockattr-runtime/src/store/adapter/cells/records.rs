@@ -265,7 +265,7 @@ fn record_time_if_known_expired(
     }
 }
 
-/// Whether the record has no holder, so that only minimum holds can reserve the key.
+/// Whether the record has no holder, so that only minimum holds can block the key.
 fn is_unowned_or_has_only_min_holds(record: &RecordData) -> bool {
     record.owner.is_none() || group::has_only_min_holds(record)
 }

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::Cells;
-use super::admission::Admission;
 use super::cancellation::drop_if_abandoned;
+use super::queues::RequestQueues;
 use super::records::CellStoreInner;
 use super::recovery::MAX_THROTTLED_TIME;
 use crate::error::StoreError;
@@ -52,7 +52,7 @@ use crate::store::rules::clock::Clock;
 pub struct CellStore<C: Cells> {
     inner: Arc<CellStoreInner<C>>,
     /// `None` if a dispatcher limits the operations instead.
-    admission: Option<Arc<Admission>>,
+    queues: Option<Arc<RequestQueues>>,
     /// Caches [`Cells::has_watch`].
     has_watch: Arc<OnceLock<bool>>,
     has_waitlist: bool,
@@ -63,7 +63,7 @@ impl<C: Cells> Clone for CellStore<C> {
     fn clone(&self) -> Self {
         Self {
             inner: Arc::clone(&self.inner),
-            admission: self.admission.clone(),
+            queues: self.queues.clone(),
             has_watch: Arc::clone(&self.has_watch),
             ..*self
         }
@@ -99,7 +99,7 @@ impl<C: Cells> CellStore<C> {
         let env: Env = Arc::new(SystemEnv::new());
         let clock = cells.server_clock().map_or(clock, Clock::Server);
         Self {
-            admission: dispatcher.is_none().then(|| Arc::new(Admission::new(cells.max_concurrency(), &env))),
+            queues: dispatcher.is_none().then(|| Arc::new(RequestQueues::new(cells.max_concurrency(), &env))),
             is_built_in: dispatcher.is_some(),
             inner: Arc::new(CellStoreInner::new(cells, clock, dispatcher)),
             has_watch: Arc::default(),
@@ -109,10 +109,10 @@ impl<C: Cells> CellStore<C> {
 
     #[cfg(feature = "testing")]
     pub(crate) fn with_env(cells: C, env: Env) -> Self {
-        let admission = Some(Arc::new(Admission::new(cells.max_concurrency(), &env)));
+        let queues = Some(Arc::new(RequestQueues::new(cells.max_concurrency(), &env)));
         let clock =
             Clock::Custom(Arc::new(move || (env.now(), env.now().since(crate::time::Moment::default()))));
-        Self { admission, ..Self::from_parts(cells, clock, None) }
+        Self { queues, ..Self::from_parts(cells, clock, None) }
     }
 
     /// Returns the underlying key-value store.
@@ -122,30 +122,30 @@ impl<C: Cells> CellStore<C> {
     }
 
     /// The store for the single-key steps of an operation that has been admitted as a whole.
-    fn already_admitted(&self) -> Self {
-        Self { admission: None, ..self.clone() }
+    fn without_queues(&self) -> Self {
+        Self { queues: None, ..self.clone() }
     }
 
-    async fn admit_acquisition<T>(
+    async fn queue_acquisition<T>(
         &self,
         leases: &[Lease],
         acquisition: BoxFuture<'_, Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        match self.admission.as_ref().zip(leases.first()) {
-            Some((admission, lease)) => {
-                drop_if_abandoned(admission.acquisitions.run(lease.ttl, leases.len(), acquisition)).await
+        match self.queues.as_ref().zip(leases.first()) {
+            Some((queues, lease)) => {
+                drop_if_abandoned(queues.acquisitions.run(lease.ttl, leases.len(), acquisition)).await
             }
             None => acquisition.await,
         }
     }
 
-    async fn admit_release<T>(
+    async fn queue_release<T>(
         &self,
         leases: &[Lease],
         release: BoxFuture<'_, Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        match self.admission.as_ref().zip(leases.first()) {
-            Some((admission, lease)) => admission.releases.run(lease.ttl, leases.len(), release).await,
+        match self.queues.as_ref().zip(leases.first()) {
+            Some((queues, lease)) => queues.releases.run(lease.ttl, leases.len(), release).await,
             None => release.await,
         }
     }
@@ -221,11 +221,11 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        self.admit_acquisition(from_ref(lease), Box::pin(self.acquire_and_pace_polling(lease))).await
+        self.queue_acquisition(from_ref(lease), Box::pin(self.acquire_and_pace_polling(lease))).await
     }
 
     async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        self.admit_acquisition(leases, Box::pin(dispatched::acquire_many(&self.already_admitted(), leases)))
+        self.queue_acquisition(leases, Box::pin(dispatched::acquire_many(&self.without_queues(), leases)))
             .await
     }
 
@@ -258,7 +258,7 @@ impl<C: Cells> Store for CellStore<C> {
     async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
         let release =
             self.inner.retry_while_throttled(MAX_THROTTLED_TIME, || dispatched::release(self, lease, keep));
-        self.admit_release(from_ref(lease), Box::pin(release)).await
+        self.queue_release(from_ref(lease), Box::pin(release)).await
     }
 
     async fn release_many(
@@ -266,7 +266,7 @@ impl<C: Cells> Store for CellStore<C> {
         leases: &[Lease],
         keep: Option<Duration>,
     ) -> Result<Vec<Released>, StoreError> {
-        self.admit_release(leases, Box::pin(dispatched::release_many(&self.already_admitted(), leases, keep)))
+        self.queue_release(leases, Box::pin(dispatched::release_many(&self.without_queues(), leases, keep)))
             .await
     }
 

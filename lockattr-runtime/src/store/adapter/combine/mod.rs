@@ -89,7 +89,7 @@ async fn run<S: CasBackend>(
                 return Ok(None);
             }
             Reply::Again => {}
-            Reply::Lost(_) if lost_races + 1 == MAX_CAS_ATTEMPTS => break StoreError::contention(false),
+            Reply::Lost(_) if lost_races + 1 == MAX_CAS_ATTEMPTS => break StoreError::lost_races(false),
             Reply::Lost(pause) => {
                 // The step no longer counts as queued.
                 dispatch::mark_may_have_had_effect();

@@ -113,7 +113,7 @@ fn interpret(result: Result<CasResult, StoreError>, written: Outcome, resends_be
     match result {
         Ok(CasResult::Written) => written,
         Ok(CasResult::Conflict) if dispatch::resends() > resends_before => {
-            Outcome::Unknown(StoreError::contention(true))
+            Outcome::Unknown(StoreError::lost_races(true))
         }
         Ok(CasResult::Conflict) => Outcome::Lost,
         Err(error) if error.is_unknown() => Outcome::Unknown(error),

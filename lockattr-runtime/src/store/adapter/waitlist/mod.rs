@@ -106,7 +106,7 @@ pub(crate) fn apply_request(
     let before = entries.clone();
     let known = entries.iter().position(|entry| entry.id == request.id).map(|index| entries.remove(index));
     let back = entries.last().map_or(wall, |entry| wall.max(entry.arrival.saturating_add(1)));
-    let ttl = request.remaining.min(WAITLIST_ENTRY_TTL);
+    let ttl = request.entry_ttl.min(WAITLIST_ENTRY_TTL);
     let own = known.filter(|entry| entry.expires > after(ttl / 2)).unwrap_or(WaitlistEntry {
         arrival: known
             .map(|entry| entry.arrival)
@@ -162,7 +162,7 @@ pub(crate) fn apply_request(
         Enlist::Always => true,
     };
     let needs_entry = !ttl.is_zero() && (known.is_some() || enlists);
-    let is_settled = matches!(key, KeyState::Held { age, holder: Some(_), .. } if age >= OLD_HOLD_AGE)
+    let is_settled = matches!(key, KeyState::Taken { age, holder: Some(_), .. } if age >= OLD_HOLD_AGE)
         && !must_attempt
         && !group::is_group(&lock.holder);
     let status = Standing {
@@ -215,7 +215,7 @@ fn saturating_u32(entries: usize) -> u32 {
 fn max_shared_waiters_to_skip(lock: &RecordData, lease: &Lease, at: ClockReading) -> usize {
     match lease.mode {
         // A writer waits for earlier sharers, unless a group holds the key. In that case it goes next anyway, because
-        // its reservation blocks new readers and permit holders.
+        // its barrier blocks new readers and permit holders.
         Mode::Exclusive if !group::is_group(&lock.holder) => 0,
         // A permit waiter may skip one earlier waiter for each free permit besides the one that it needs.
         Mode::Permits(permits) => usize::try_from(permits.get() - 1)
@@ -235,7 +235,7 @@ fn key_state_and_must_attempt(lock: &RecordData, lease: &Lease, at: ClockReading
     let outcome = ops::step(&mut trial, Acquire(lease), at).map(|(acquired, _)| acquired);
     let conflicts = matches!(outcome, Ok(Acquired::OtherMode { .. }));
     if let Ok(Acquired::Taken { remaining, holder, .. }) = outcome {
-        return (KeyState::Held { age: at.now.since(lock.granted), remaining, holder }, trial != *lock);
+        return (KeyState::Taken { age: at.now.since(lock.granted), remaining, holder }, trial != *lock);
     }
     let idle = match lock.expires {
         Some(expires) => at.now.since(expires + lease.lock_delay),
@@ -291,7 +291,7 @@ where
             CasResult::Pinned(error) => return Err(error),
         }
     }
-    Err(StoreError::contention(false))
+    Err(StoreError::lost_races(false))
 }
 
 #[cfg(test)]

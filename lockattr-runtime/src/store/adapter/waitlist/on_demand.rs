@@ -59,7 +59,7 @@ pub(crate) async fn update(
         request.arrival = status.arrival.or(request.arrival);
         cas::back_off_after_conflicts(conflicts, Moment::now().since(started)).await;
     }
-    Err(StoreError::contention(false))
+    Err(StoreError::lost_races(false))
 }
 
 /// Applies `request` to `list`, which was read `at` that time. A cleanup needs no `lock`.
@@ -96,7 +96,7 @@ fn apply_unless_bypassed(
     let Some(token) = token else { return apply_request(lock, list, lease, request, at) };
     let is_in_use = request.enlist == Enlist::Always || *list != RecordData::default();
     let status =
-        apply_request(lock, list, lease, WaitlistRequest { remaining: Duration::ZERO, ..request }, at);
+        apply_request(lock, list, lease, WaitlistRequest { entry_ttl: Duration::ZERO, ..request }, at);
     if is_in_use && list.holder.host.parse() != Ok(token) {
         start_bypass(list, token, at);
     }

@@ -58,7 +58,7 @@ impl Quorum {
                     )),
                 }
             }
-            AcquireVerdict::Held { remaining, holder } => {
+            AcquireVerdict::Taken { remaining, holder } => {
                 if min_hold_count.load(Ordering::Relaxed) >= self.majority_size() {
                     lease.remark(Remark::MinHold);
                 }

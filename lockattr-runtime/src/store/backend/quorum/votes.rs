@@ -31,7 +31,7 @@ pub(crate) enum AcquireVerdict {
     NeedsTokenWriteBack {
         token: FencingToken,
     },
-    Held {
+    Taken {
         remaining: Duration,
         holder: Option<Arc<Holder>>,
     },
@@ -66,7 +66,10 @@ pub(crate) fn tally_acquire(responses: &NodeResponses<Acquired>) -> AcquireVerdi
     let needed = majority - granted.len();
     let mut left: Vec<_> = taken.iter().map(|(remaining, _)| *remaining).collect();
     left.sort();
-    AcquireVerdict::Held { remaining: left[needed.min(left.len()) - 1], holder: most_frequent_holder(&taken) }
+    AcquireVerdict::Taken {
+        remaining: left[needed.min(left.len()) - 1],
+        holder: most_frequent_holder(&taken),
+    }
 }
 
 fn verdict_for_majority_grant(granted: &[(FencingToken, Duration)], majority: usize) -> AcquireVerdict {
@@ -201,11 +204,11 @@ mod tests {
     #[test]
     fn a_split_vote_means_held_and_too_few_votes_mean_failure() {
         let split = tally_acquire(&[granted(1), granted(2), held(9, "a"), held(4, "b"), held(6, "b")]);
-        let AcquireVerdict::Held { remaining, holder } = split else { panic!("{split:?}") };
+        let AcquireVerdict::Taken { remaining, holder } = split else { panic!("{split:?}") };
         assert_eq!((remaining, holder.unwrap().label.as_str()), (4 * SECOND, "b"));
         assert!(matches!(
             tally_acquire(&[held(9, "a"), held(8, "a"), held(7, "a"), dead(), dead()]),
-            AcquireVerdict::Held { remaining, .. } if remaining == 9 * SECOND
+            AcquireVerdict::Taken { remaining, .. } if remaining == 9 * SECOND
         ));
         assert_eq!(
             tally_acquire(&[held(9, "a"), held(8, "a"), dead(), dead(), dead()]),

@@ -150,7 +150,7 @@ pub(super) fn was_owner_queued(response: &Value) -> bool {
 }
 
 /// Appends the channel and watch ID on which the waiter receives its queue grant, and the TTL of its queue entry.
-pub(super) fn append_join_queue_args(command: &mut Cmd, channel: &str, waiting: Waiting) {
+pub(super) fn append_enqueue_args(command: &mut Cmd, channel: &str, waiting: Waiting) {
     let Waiting { watch, asked, stays, .. } = waiting;
     command.arg(channel);
     command.write_arg_fmt(format_args!("{watch} {}", asked.as_nanos()));

@@ -160,7 +160,7 @@ impl Store for RedisStore {
         lease: &Lease,
         waiting: Waiting,
     ) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
-        locks::acquire_or_join_queue(&self.0, lease, waiting)
+        locks::acquire_or_enqueue(&self.0, lease, waiting)
     }
 
     fn has_waitlist(&self) -> bool {

@@ -64,6 +64,6 @@ pub(crate) fn advance_record_clock(record: &mut RecordData, now: Moment, to: Clo
     for member in group.members.iter_mut().filter(|member| member.last_renewed() >= cutoff) {
         (member.expires, member.granted) = (member.expires + lag, member.granted + lag);
     }
-    group.reserved_until = group.reserved_until + lag;
+    group.barred_until = group.barred_until + lag;
     group.write_to_record(record, to);
 }

@@ -28,7 +28,7 @@ pub(super) fn encode_head(group: &Group) -> String {
         Mode::Permits(max) => max.get(),
         Mode::Exclusive | Mode::Shared => 0,
     };
-    format!("{LABEL_PREFIX}{} {permits} {}", encode_owner(group.owner), group.reserved_until.as_nanos())
+    format!("{LABEL_PREFIX}{} {permits} {}", encode_owner(group.owner), group.barred_until.as_nanos())
 }
 
 pub(crate) fn encode(group: &Group) -> String {
@@ -52,10 +52,10 @@ pub(crate) fn decode(text: &str) -> Option<Group> {
     let mut words = lines.next()?.split(' ');
     let owner = parse_owner(words.next()?)?;
     let mode = NonZeroU32::new(words.next()?.parse().ok()?).map_or(Mode::Shared, Mode::Permits);
-    let reserved_until = parse_moment(words.next()?)?;
+    let barred_until = parse_moment(words.next()?)?;
     let former_members = words.map(parse_owner).collect::<Option<_>>()?;
     let members = lines.map(decode_member).collect::<Option<_>>()?;
-    Some(Group { owner, mode, reserved_until, members, former_members })
+    Some(Group { owner, mode, barred_until, members, former_members })
 }
 
 fn decode_member(line: &str) -> Option<Member> {
@@ -108,7 +108,7 @@ mod tests {
         let mut group = Group {
             owner: Owner::random(),
             mode: Mode::Shared,
-            reserved_until: at(3),
+            barred_until: at(3),
             members: vec![
                 member(Some(Owner::random()), Holder::new("web 1", 7, "account:{id} – ü ")),
                 member(None, Holder::default()),
@@ -130,7 +130,7 @@ mod tests {
         let mut group = Group {
             owner: Owner::random(),
             mode: Mode::Shared,
-            reserved_until: expires,
+            barred_until: expires,
             members: vec![member],
             former_members: vec![],
         };

@@ -17,8 +17,8 @@ use std::time::Duration;
 use uuid::Uuid;
 
 pub(crate) use self::writers::{
-    lower_ranked_key_indexes, reserve_if_group_blocks_writer, reserve_keys_for_writer,
-    reserve_lower_ranked_key,
+    bar_joins_at_lower_ranked_key, bar_joins_for_writer, bar_joins_if_group_blocks_writer,
+    lower_ranked_key_indexes,
 };
 use super::clock::ClockReading;
 use super::record_data::RecordData;
@@ -29,7 +29,7 @@ use crate::time::Moment;
 
 /// A waiting writer blocks new members for this long after each of its requests, or until its wait ends if that is
 /// sooner. It retries within a second. If it gives up, other callers are delayed by at most this long.
-const MAX_WRITER_RESERVATION_TIME: Duration = Duration::from_millis(2_500);
+const MAX_BARRIER_TIME: Duration = Duration::from_millis(2_500);
 /// How many former members are remembered, so that their late requests are rejected.
 const MAX_FORMER_MEMBERS: usize = 16;
 
@@ -38,7 +38,7 @@ pub(crate) struct Group {
     owner: Owner,
     mode: Mode,
     /// No new member is admitted before this time, because a writer is waiting.
-    reserved_until: Moment,
+    barred_until: Moment,
     /// The members that have not left. The leases of some may have expired.
     members: Vec<Member>,
     former_members: Vec<Owner>,
@@ -73,7 +73,7 @@ impl Group {
         Self {
             owner,
             mode: lease.mode,
-            reserved_until: Moment::default(),
+            barred_until: Moment::default(),
             members: Vec::new(),
             former_members: Vec::new(),
         }
@@ -138,11 +138,11 @@ impl Group {
             (Mode::Permits(stored), Mode::Permits(_)) => lease.record_other_permits(stored),
             (mode, _) => return Some(Acquired::OtherMode { mode, holder }),
         }
-        let reservation = now.until(self.reserved_until);
-        // A waiting writer blocks new members. Ignore a reservation that is longer than any writer can make: it dates
+        let barrier = now.until(self.barred_until);
+        // A waiting writer blocks new members. Ignore a barrier that is longer than any writer can make: it dates
         // from before the clock went back.
-        if !reservation.is_zero() && reservation <= MAX_WRITER_RESERVATION_TIME {
-            return Some(Acquired::Taken { remaining: reservation, holder, queued: false });
+        if !barrier.is_zero() && barrier <= MAX_BARRIER_TIME {
+            return Some(Acquired::Taken { remaining: barrier, holder, queued: false });
         }
         let Mode::Permits(permits) = lease.mode else { return None };
         if in_use.len() < usize::try_from(permits.get()).unwrap_or(usize::MAX) {
@@ -331,7 +331,7 @@ pub(crate) fn has_free_permit(record: &RecordData, permits: u32, now: Moment) ->
     Group::from_record(record, now).is_some_and(|group| {
         let in_use = group.members.iter().filter(|member| member.expires > now).count();
         group.mode != Mode::Shared
-            && now >= group.reserved_until
+            && now >= group.barred_until
             && in_use < usize::try_from(permits).unwrap_or(usize::MAX)
     })
 }

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use super::{Group, MAX_WRITER_RESERVATION_TIME};
+use super::{Group, MAX_BARRIER_TIME};
 use crate::lease::{Lease, Mode};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::record_data::RecordData;
 
 impl Group {
     /// Temporarily blocks new members on behalf of a writer that will wait for `waits`.
-    fn block_new_members(mut self, record: &mut RecordData, waits: Duration, at: ClockReading) {
-        let reservation = waits.min(MAX_WRITER_RESERVATION_TIME);
-        // Rewrite the reservation only if less than half of it is left, or it is implausibly long. A write on every
+    fn block_new_members(mut self, record: &mut RecordData, wait: Duration, at: ClockReading) {
+        let barrier = wait.min(MAX_BARRIER_TIME);
+        // Rewrite the barrier only if less than half of it is left, or it is implausibly long. A write on every
         // attempt would delay the members' renewals.
-        if !(reservation / 2..=MAX_WRITER_RESERVATION_TIME).contains(&at.now.until(self.reserved_until)) {
-            self.reserved_until = at.now + reservation;
+        if !(barrier / 2..=MAX_BARRIER_TIME).contains(&at.now.until(self.barred_until)) {
+            self.barred_until = at.now + barrier;
             self.write_to_record(record, at);
         }
     }
@@ -22,7 +22,7 @@ impl Group {
 
 /// If `lease` is a writer that will keep waiting and a member of the group blocks it, temporarily keeps new members out
 /// and returns `true`.
-pub(crate) fn reserve_if_group_blocks_writer(
+pub(crate) fn bar_joins_if_group_blocks_writer(
     record: &mut RecordData,
     lease: &Lease,
     at: ClockReading,
@@ -31,7 +31,7 @@ pub(crate) fn reserve_if_group_blocks_writer(
         return false;
     }
     let Some(group) = Group::from_record(record, at.now) else { return false };
-    // The writer may have been rejected only because its `once_per` window is used. No reservation is made then.
+    // The writer may have been rejected only because its `once_per` window is used. No barrier is made then.
     let is_blocked =
         group.members.iter().any(|member| !member.remaining_blocking_time(lease, at.now).is_zero());
     if is_blocked {
@@ -42,31 +42,31 @@ pub(crate) fn reserve_if_group_blocks_writer(
 
 /// Keeps new members out of a lower-ranked key of a multi-key writer, while a group blocks one of the writer's later
 /// keys. If readers kept coming and going on each key, the keys would rarely all be free at once.
-pub(crate) fn reserve_lower_ranked_key(record: &mut RecordData, waits: Duration, at: ClockReading) {
+pub(crate) fn bar_joins_at_lower_ranked_key(record: &mut RecordData, wait: Duration, at: ClockReading) {
     if let Some(group) = Group::from_record(record, at.now) {
-        group.block_new_members(record, waits, at);
+        group.block_new_members(record, wait, at);
     }
 }
 
 /// Called when a multi-key request was rejected at the index `blocked`. If it is a writer that a group blocks, keeps
 /// new members out of that key and out of the keys of lower rank. `records[i]` is the record of `leases[i]`.
-pub(crate) fn reserve_keys_for_writer(
+pub(crate) fn bar_joins_for_writer(
     records: &mut [RecordData],
     leases: &[Lease],
     blocked: usize,
     at: ClockReading,
 ) {
-    let waits = leases[blocked].waits;
-    if reserve_if_group_blocks_writer(&mut records[blocked], &leases[blocked], at) {
+    let wait = leases[blocked].waits;
+    if bar_joins_if_group_blocks_writer(&mut records[blocked], &leases[blocked], at) {
         for index in lower_ranked_key_indexes(leases, blocked) {
-            reserve_lower_ranked_key(&mut records[index], waits, at);
+            bar_joins_at_lower_ranked_key(&mut records[index], wait, at);
         }
     }
 }
 
-/// The indexes of the keys that rank before the one at `blocked`, which are the keys that a blocked writer may reserve.
+/// The indexes of the keys that rank before the one at `blocked`, which are the keys that a blocked writer may bar.
 ///
-/// Reserving a later key could deadlock: a member of the blocking group may be waiting for that key, so the member
+/// Barring a later key could deadlock: a member of the blocking group may be waiting for that key, so the member
 /// would wait for the writer, and the writer for the member.
 pub(crate) fn lower_ranked_key_indexes(leases: &[Lease], blocked: usize) -> impl Iterator<Item = usize> {
     (0..leases.len()).filter(move |&index| (leases[index].rank, index) < (leases[blocked].rank, blocked))

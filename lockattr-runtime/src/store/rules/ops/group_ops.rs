@@ -8,8 +8,8 @@ use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::{
-    Group, has_only_min_holds, owner_of_token, permits_in_use, reserve_if_group_blocks_writer,
-    reserve_lower_ranked_key,
+    Group, bar_joins_at_lower_ranked_key, bar_joins_if_group_blocks_writer, has_only_min_holds,
+    owner_of_token, permits_in_use,
 };
 use crate::store::rules::record_data::RecordData;
 
@@ -82,11 +82,11 @@ impl Rule for ForceReleaseMember<'_> {
     }
 }
 
-/// [`reserve_if_group_blocks_writer`] as a separate request, for stores that update one record at a time.
+/// [`bar_joins_if_group_blocks_writer`] as a separate request, for stores that update one record at a time.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReserveForWriter<'a>(pub(crate) &'a Lease);
+pub(crate) struct BarJoinsForWriter<'a>(pub(crate) &'a Lease);
 
-impl Rule for ReserveForWriter<'_> {
+impl Rule for BarJoinsForWriter<'_> {
     type Response = bool;
 
     fn apply(
@@ -94,15 +94,15 @@ impl Rule for ReserveForWriter<'_> {
         record: &mut RecordData,
         at: ClockReading,
     ) -> Result<(bool, Option<WatchEvent>), StoreError> {
-        Ok((reserve_if_group_blocks_writer(record, self.0, at), None))
+        Ok((bar_joins_if_group_blocks_writer(record, self.0, at), None))
     }
 }
 
-/// [`reserve_lower_ranked_key`] as a separate request. The field is how long the writer will wait.
+/// [`bar_joins_at_lower_ranked_key`] as a separate request. The field is how long the writer will wait.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReserveLowerRankedKey(pub(crate) Duration);
+pub(crate) struct BarJoinsAtLowerRankedKey(pub(crate) Duration);
 
-impl Rule for ReserveLowerRankedKey {
+impl Rule for BarJoinsAtLowerRankedKey {
     type Response = ();
 
     fn apply(
@@ -110,7 +110,7 @@ impl Rule for ReserveLowerRankedKey {
         record: &mut RecordData,
         at: ClockReading,
     ) -> Result<((), Option<WatchEvent>), StoreError> {
-        reserve_lower_ranked_key(record, self.0, at);
+        bar_joins_at_lower_ranked_key(record, self.0, at);
         Ok(((), None))
     }
 }

@@ -42,7 +42,7 @@ pub(crate) fn acquire_many(
             }
         }
         if let AcquiredMany::Taken { .. } = rejection {
-            group::reserve_keys_for_writer(records, leases, index, at);
+            group::bar_joins_for_writer(records, leases, index, at);
         }
         return Ok((rejection, events));
     }

@@ -16,7 +16,7 @@ mod window;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::group_ops::{ForceReleaseMember, ReserveForWriter, ReserveLowerRankedKey};
+pub(crate) use self::group_ops::{BarJoinsAtLowerRankedKey, BarJoinsForWriter, ForceReleaseMember};
 pub(crate) use self::many::{acquire_many, release_many};
 pub(crate) use self::members::{Applied, MemberResponse, MemberRule, MemberStep, apply_member_steps};
 use self::queue_ops::grant_to_first_queued;
@@ -113,7 +113,7 @@ impl Rule for Acquire<'_> {
         }
         if let Some(response) = rejection_or_existing_grant(record, lease, at) {
             if let Acquired::Taken { .. } = response {
-                group::reserve_if_group_blocks_writer(record, lease, at);
+                group::bar_joins_if_group_blocks_writer(record, lease, at);
             }
             return Ok((response, None));
         }
@@ -253,7 +253,7 @@ impl Rule for Renew<'_> {
     }
 }
 
-/// Ends a lease, or removes its owner from the queue. With a minimum hold, the key stays reserved until that long after
+/// Ends a lease, or removes its owner from the queue. With a minimum hold, the key stays unavailable until that long after
 /// the grant. An expired lease gets its minimum hold only if it is a success.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Release<'a>(pub(crate) &'a Lease, pub(crate) Option<Duration>);

@@ -122,7 +122,7 @@ impl Waiter {
             self.arrival = state.last_arrival;
         }
         let reserved_until = self.update_reservation_and_get_expiry(&mut state, now);
-        let fifo = self.join_queue(&mut state, self.current_stop, now);
+        let fifo = self.enqueue(&mut state, self.current_stop, now);
         if !fifo.may_contact_store(self.arrival) && now.since(fifo.front_polled_at) >= UNPOLLED_FRONT_TIMEOUT
         {
             fifo.evict_waiters_ahead_of(self.arrival, now);
@@ -262,7 +262,7 @@ impl Waiter {
             fifo.busy_since = matches!(response, LastResponse::Busy(_)).then_some(busy_since);
             (fifo.response, fifo.response_at, fifo.reserved_since) = (response, sent, None);
             fifo.is_contended |= blocked_at.is_some();
-            fifo.stop_admitting_sharers();
+            fifo.stop_inviting_sharers();
         }
     }
 
@@ -285,14 +285,14 @@ impl Waiter {
             (fifo.response, fifo.reserved_since, fifo.is_contended) = (LastResponse::None, None, true);
             fifo.response_at = now;
             if self.mode != Mode::Exclusive {
-                fifo.add_sharer_admission_credits(self.mode, had_to_wait, is_combined);
+                fifo.add_invitations(self.mode, had_to_wait, is_combined);
             } else if stop >= self.route.window_queue_count() {
                 fifo.response = LastResponse::Busy(BusyReason {
                     holder: Some(Arc::clone(holder)),
                     ..BusyReason::default()
                 });
                 fifo.is_held_locally = true;
-                fifo.stop_admitting_sharers();
+                fifo.stop_inviting_sharers();
             }
         }
     }
@@ -343,7 +343,7 @@ impl Waiter {
 
     /// Joins the queue at `stop`, unless the call is already in it, and returns the queue. A new entry counts as woken,
     /// because it may have missed a release.
-    fn join_queue<'a>(&self, state: &'a mut State, stop: u8, now: Moment) -> &'a mut KeyQueue {
+    fn enqueue<'a>(&self, state: &'a mut State, stop: u8, now: Moment) -> &'a mut KeyQueue {
         let (key, class) = self.route.queue_at(stop);
         // Wake the front so that it can detect a deadlock: it may be reserving this key while it waits for one of the
         // keys that the new waiter holds.

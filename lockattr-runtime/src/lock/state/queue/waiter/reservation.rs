@@ -92,7 +92,7 @@ impl Waiter {
             self.leave_queue_and_take_orphaned_handoff(state, later, now);
         }
         for earlier in 0..=stop {
-            let fifo = self.join_queue(state, earlier, now);
+            let fifo = self.enqueue(state, earlier, now);
             // Another call may have reserved the key meanwhile. Counting that time would end the new reservation at once,
             // and discard a route that was never tried.
             if gave_way_at != Moment::NEVER && fifo.is_front(self.arrival) {

@@ -1,11 +1,11 @@
 //! Tests of `CellStore` with processes whose clocks are unrelated.
 
-mod admission;
 mod bytes;
 mod cancellation;
 #[cfg(feature = "_searches")]
 mod fresh_clients;
 mod mock_cells;
+mod queues;
 mod recovery;
 
 use std::num::NonZeroU32;

@@ -85,7 +85,7 @@ impl SqlStore<Postgres> {
             }
         }
         // Nothing was written, so the locker need not undo a grant.
-        Err(StoreError::contention(false).for_whole_acquire_many())
+        Err(StoreError::lost_races(false).for_whole_acquire_many())
     }
 
     pub(super) async fn acquire_many_atomically(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {

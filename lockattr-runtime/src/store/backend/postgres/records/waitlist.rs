@@ -62,7 +62,7 @@ fn append_waiter_sql(table: &TableName, list: &str, mode: Mode, request: Waitlis
     let id = text_literal(&format!("{:016x}", request.id.0));
     let entry = format!(
         "concat_ws(':', to_hex({NOW_US}), {id}, to_hex({NOW_US} + {ttl}), {is_shared})",
-        ttl = capped_micros(request.remaining.min(WAITLIST_ENTRY_TTL)),
+        ttl = capped_micros(request.entry_ttl.min(WAITLIST_ENTRY_TTL)),
         is_shared = u8::from(mode != Mode::Exclusive),
     );
     format!(

@@ -146,7 +146,7 @@ impl Client {
                 }
                 None
             }
-            AcquireVerdict::Held { .. } | AcquireVerdict::Spent | AcquireVerdict::TooFewResponses => {
+            AcquireVerdict::Taken { .. } | AcquireVerdict::Spent | AcquireVerdict::TooFewResponses => {
                 self.phase = Phase::Idle;
                 for (node, result) in nodes.iter_mut().zip(responses()) {
                     if node_may_hold_lease(&result) {

@@ -52,7 +52,7 @@ pub(crate) async fn acquire(
     codec::into_single_key_result(run_acquire_script(connection, std::slice::from_ref(lease)).await?, false)
 }
 
-pub(crate) async fn acquire_or_join_queue(
+pub(crate) async fn acquire_or_enqueue(
     connection: &Arc<StoreConnection>,
     lease: &Lease,
     waiting: Waiting,
@@ -74,7 +74,7 @@ pub(crate) async fn acquire_or_join_queue(
         }
         return Ok(response);
     }
-    let response = run_join_script(connection, lease, waiting).await?;
+    let response = run_enqueue_script(connection, lease, waiting).await?;
     if matches!(response, Acquired::Taken { queued: false, .. }) && !waiting.stays.is_zero() {
         // The queue is full, so this waiter has to poll. Suspending the queue's grants gives it a chance to get the
         // key.
@@ -97,7 +97,7 @@ pub(crate) async fn update_waitlist(
     };
     // Outside a cluster, a release is only published if the record shows a waiter.
     let request_wakeups = async {
-        if !request.remaining.is_zero() && !node.is_cluster() {
+        if !request.entry_ttl.is_zero() && !node.is_cluster() {
             suspend_queue_grants(connection, key, None).await;
         }
     };
@@ -149,7 +149,7 @@ pub(crate) async fn acquire_many(
     let response = if is_atomic {
         run_acquire_script(connection, leases).await?
     } else {
-        cas::acquire_one_by_one_or_reserve(store, &Records::of(connection), leases).await?
+        cas::acquire_one_by_one_or_bar_joins(store, &Records::of(connection), leases).await?
     };
     // A multi-key waiter cannot join the queue, so it suspends the queue of the key that blocks it. This also marks the
     // record as having waiters, without which a release publishes no notification.
@@ -216,12 +216,12 @@ async fn run_acquire_script(
         }
     };
     let response = connection.run_script_or_batch(leases, BatchOp::Acquire(None), &ACQUIRE, fill).await?;
-    confirm_grant_or_reserve_for_writer(connection, &response, leases).await
+    confirm_grant_or_bar_joins(connection, &response, leases).await
 }
 
 /// Decodes the reply to an acquisition, and waits for the replicas to acknowledge a grant. If readers or permit holders
-/// block a lease, also reserves the key for that lease, so that no new ones are admitted.
-async fn confirm_grant_or_reserve_for_writer(
+/// block a lease, also bars further joins for that lease.
+async fn confirm_grant_or_bar_joins(
     connection: &Arc<StoreConnection>,
     response: &ScriptReply,
     leases: &[Lease],
@@ -236,7 +236,7 @@ async fn confirm_grant_or_reserve_for_writer(
             if let Some(found) = holder.take() {
                 if group::is_group(&found) {
                     // Boxed, like all rare paths, so that the futures of common requests stay small.
-                    Box::pin(cas::reserve_keys_for_writer(&Records::of(connection), leases, *index)).await;
+                    Box::pin(cas::bar_joins_for_writer(&Records::of(connection), leases, *index)).await;
                 }
                 *holder = group::reported_holder(&found);
             }
@@ -288,7 +288,7 @@ pub(crate) fn supports_granting_queue(connection: &Arc<StoreConnection>) -> bool
         && connection.node.required_replica_acks() == 0
 }
 
-async fn run_join_script(
+async fn run_enqueue_script(
     connection: &Arc<StoreConnection>,
     lease: &Lease,
     waiting: Waiting,
@@ -297,14 +297,14 @@ async fn run_join_script(
         append_key_count_and_keys(command, [&*lease.key]);
         node.append_retention_and_release_channel(command);
         codec::append_acquire_args(command, lease);
-        codec::append_join_queue_args(command, node.queue_grant_channel(), waiting);
+        codec::append_enqueue_args(command, node.queue_grant_channel(), waiting);
     };
     let response = connection
         .run_script_or_batch(std::slice::from_ref(lease), BatchOp::Acquire(Some(waiting)), &JOIN, fill)
         .await?;
     let queued = codec::was_owner_queued(&response.value);
     codec::into_single_key_result(
-        confirm_grant_or_reserve_for_writer(connection, &response, std::slice::from_ref(lease)).await?,
+        confirm_grant_or_bar_joins(connection, &response, std::slice::from_ref(lease)).await?,
         queued,
     )
 }

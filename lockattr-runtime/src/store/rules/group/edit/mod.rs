@@ -22,7 +22,7 @@ pub(crate) const MAX_FORMER_BYTES: usize = MAX_FORMER_MEMBERS * 33;
 /// A store applies an edit only if all of this holds:
 ///
 /// 1. The group `owner` holds the record, so no writer does.
-/// 2. The label begins with `head`, so the mode is the same, and no writer has reserved the key since.
+/// 2. The label begins with `head`, so the mode is the same, and no writer has barred joins since.
 /// 3. Every line in `removed` is there, so no such member has renewed, left or been pruned since.
 /// 4. The joiner is neither a member nor a former one, and its tokens do not exceed `MAX_TOKEN`.
 /// 5. Between one and `limit` members remain, which is the joiner's own permit count. Only a compare-and-swap frees a record.
@@ -101,7 +101,7 @@ impl<'a> Edit<'a> {
         (before != after || !edit.removed.is_empty()).then_some(edit)
     }
 
-    /// Whether a member joins or leaves, as opposed to a renewal or a writer's reservation.
+    /// Whether a member joins or leaves, as opposed to a renewal or a writer's barrier.
     pub(crate) fn changes_members(&self) -> bool {
         self.joiner.is_some() || !self.former.is_empty()
     }

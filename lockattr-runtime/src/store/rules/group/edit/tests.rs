@@ -123,8 +123,10 @@ impl Pending {
         };
         let mut expected = before.clone();
         if self.lease.mode == Mode::Exclusive {
-            // A writer's rejection is known before it reserves the key, which is allowed for as long as the group exists.
-            crate::store::rules::group::reserve_lower_ranked_key(&mut expected, self.lease.waits, self.at);
+            // A writer's rejection is known before it bars joins, which is allowed for as long as the group exists.
+            crate::store::rules::group::bar_joins_at_lower_ranked_key(
+                &mut expected, self.lease.waits, self.at,
+            );
             return view(&expected) == view(edited);
         }
         let response = self.step(&mut RecordData {

@@ -93,7 +93,7 @@ fn a_waiting_writer_blocks_new_readers_for_a_bounded_time() {
     let mut record = held_by(&[&reader()]);
     expect_held(&mut record, &writer(), at(3));
     assert_eq!(expect_held(&mut record, &reader(), at(3)), SECOND * 2);
-    // While half of the writer's reservation remains, a retry does not extend it.
+    // While half of the writer's barrier remains, a retry does not extend it.
     expect_held(&mut record, &writer(), at(4));
     assert_eq!(expect_held(&mut record, &reader(), at(4)), SECOND);
     expect_grant(&mut record.clone(), &reader(), at(5));
@@ -108,7 +108,7 @@ fn only_a_blocked_waiting_writer_reserves_the_key() {
         [(writer(), 9, true), (writer(), 10, false), (lease(), 9, false), (waiting_reader, 9, false)]
     {
         assert_eq!(
-            apply(&mut held_by(&[&reader()]), ReserveForWriter(&lease), at(seconds)),
+            apply(&mut held_by(&[&reader()]), BarJoinsForWriter(&lease), at(seconds)),
             waits,
             "{lease:?}"
         );
@@ -124,7 +124,7 @@ fn a_multi_key_writer_blocks_readers_up_to_the_held_key() {
     assert_eq!(expect_held(before, &reader(), at(1)), SECOND * 2);
     assert_eq!(expect_held(blocked, &reader(), at(1)), SECOND * 2);
     expect_grant(after, &reader(), at(1));
-    apply(after, ReserveLowerRankedKey(SECOND), at(1));
+    apply(after, BarJoinsAtLowerRankedKey(SECOND), at(1));
     assert_eq!(expect_held(after, &reader(), at(1)), SECOND);
 }
 

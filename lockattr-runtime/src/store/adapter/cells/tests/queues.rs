@@ -11,16 +11,16 @@ use crate::rt::env::{Env, SystemEnv};
 use crate::rt::future::BoxFuture;
 use crate::rt::keeper::Keeper;
 use crate::rt::queue_timeout;
-use crate::store::adapter::cells::admission::Admission;
+use crate::store::adapter::cells::queues::RequestQueues;
 use crate::time::Moment;
 
 type Operation<'a> = BoxFuture<'a, Result<(), StoreError>>;
 
 const LONG_TTL: Duration = Duration::from_secs(60);
 
-fn admission(max_concurrency: usize) -> Admission {
+fn queues(max_concurrency: usize) -> RequestQueues {
     let env: Env = Arc::new(SystemEnv::new());
-    Admission::new(max_concurrency, &env)
+    RequestQueues::new(max_concurrency, &env)
 }
 
 fn poll_each(operations: &mut Vec<Operation<'_>>) {
@@ -30,9 +30,8 @@ fn poll_each(operations: &mut Vec<Operation<'_>>) {
 }
 
 /// Occupies the only slot for acquisitions.
-fn hang(admission: &Admission) -> Vec<Operation<'_>> {
-    let mut operations: Vec<Operation<'_>> =
-        vec![Box::pin(admission.acquisitions.run(LONG_TTL, 1, pending()))];
+fn hang(queues: &RequestQueues) -> Vec<Operation<'_>> {
+    let mut operations: Vec<Operation<'_>> = vec![Box::pin(queues.acquisitions.run(LONG_TTL, 1, pending()))];
     poll_each(&mut operations);
     operations
 }
@@ -40,14 +39,14 @@ fn hang(admission: &Admission) -> Vec<Operation<'_>> {
 #[test]
 fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
     for (succeeds, expected) in [(true, [32, 64, 100, 100]), (false, [32; 4])] {
-        let (admission, responses, started) = (admission(100), Semaphore::new(0), AtomicU64::new(0));
+        let (queues, responses, started) = (queues(100), Semaphore::new(0), AtomicU64::new(0));
         let request = || async {
             started.fetch_add(1, Ordering::Relaxed);
             responses.acquire().await.unwrap().forget();
             succeeds.then_some(()).ok_or_else(|| StoreError::refused("slow down"))
         };
         let mut burst = (0..500)
-            .map(|_| -> Operation<'_> { Box::pin(admission.acquisitions.run(LONG_TTL, 1, request())) })
+            .map(|_| -> Operation<'_> { Box::pin(queues.acquisitions.run(LONG_TTL, 1, request())) })
             .collect();
         for running in expected {
             poll_each(&mut burst);
@@ -59,16 +58,13 @@ fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
 
 #[tokio::test]
 async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
-    let admission = admission(1);
-    let hanging = hang(&admission);
+    let queues = queues(1);
+    let hanging = hang(&queues);
     let acquire = || {
-        queue_timeout::scope(
-            Duration::ZERO,
-            Box::pin(admission.acquisitions.run(LONG_TTL, 1, async { Ok(()) })),
-        )
+        queue_timeout::scope(Duration::ZERO, Box::pin(queues.acquisitions.run(LONG_TTL, 1, async { Ok(()) })))
     };
     assert!(acquire().await.unwrap_err().proves_acquire_many_granted_no_key());
-    queue_timeout::scope(Duration::ZERO, Box::pin(admission.releases.run(LONG_TTL, 1, async { Ok(()) })))
+    queue_timeout::scope(Duration::ZERO, Box::pin(queues.releases.run(LONG_TTL, 1, async { Ok(()) })))
         .await
         .unwrap();
     drop(hanging);
@@ -77,19 +73,17 @@ async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
 
 #[tokio::test]
 async fn an_operation_that_is_not_polled_loses_its_slot() {
-    let admission = admission(1);
-    let _hanging = hang(&admission);
-    queue_timeout::scope(TTL, Box::pin(admission.acquisitions.run(SECOND, 1, async { Ok(()) })))
-        .await
-        .unwrap();
+    let queues = queues(1);
+    let _hanging = hang(&queues);
+    queue_timeout::scope(TTL, Box::pin(queues.acquisitions.run(SECOND, 1, async { Ok(()) }))).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_queued_acquisition_is_rejected_while_most_of_its_timeout_remains() {
     for (timeout, expected) in [(SECOND * 3 / 4, SECOND / 4), (SECOND * 15 / 4, SECOND / 2)] {
-        let admission = admission(1);
-        let _hanging = hang(&admission);
-        let acquisition = Box::pin(admission.acquisitions.run(LONG_TTL, 1, async { Ok(()) }));
+        let queues = queues(1);
+        let _hanging = hang(&queues);
+        let acquisition = Box::pin(queues.acquisitions.run(LONG_TTL, 1, async { Ok(()) }));
         let mut queued: Vec<Operation<'_>> = vec![Box::pin(queue_timeout::scope(timeout, acquisition))];
         poll_each(&mut queued);
         // The keeper's timers fire in order.

@@ -24,13 +24,13 @@ const NEVER_ENABLED: u64 = 0;
 type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
 #[derive(Default)]
-pub(crate) struct Throttle {
-    /// Until when requests are throttled, as a `Moment` in nanoseconds. `NEVER_ENABLED` if they never were.
+pub(crate) struct Backpressure {
+    /// Until when requests are held back, as a `Moment` in nanoseconds. `NEVER_ENABLED` if they never were.
     enabled_until: AtomicU64,
     limiter: AdaptiveLimiter,
 }
 
-impl Throttle {
+impl Backpressure {
     pub(crate) fn enable_until(&self, until: Moment) {
         self.enabled_until.fetch_max(until.as_nanos(), Ordering::Relaxed);
     }
@@ -40,7 +40,7 @@ impl Throttle {
         until != NEVER_ENABLED && env.now().as_nanos() < until
     }
 
-    /// While throttling is enabled, delays `request` until the concurrency limit has room for it. If that takes more
+    /// While backpressure is enabled, delays `request` until the concurrency limit has room for it. If that takes more
     /// than half of `timeout`, the request fails without being sent.
     pub(crate) fn limit_request<'a, T: 'a>(
         &'a self,
@@ -53,13 +53,13 @@ impl Throttle {
         }
         Box::pin(async move {
             let (arrived, deadline) = (env.now(), env.now() + timeout / 2);
-            let mut slot = self.limiter.admit_or_enqueue(
+            let mut slot = self.limiter.start_or_enqueue(
                 env,
                 RequestLoadAndDeadlines { keys: 1, renewal_rate: 0, deadline, timeout: MAX_TARGET_LATENCY },
             );
             if let Some(ready) = slot.ready.clone() {
                 wait_for_either(env.sleep_until(deadline), pin!(ready.notified())).await;
-                if !slot.is_admitted_or_admit_if_stalled(timeout / 2) {
+                if !slot.has_started_or_start_if_stalled(timeout / 2) {
                     return Err(StoreError::refused(
                         "the store is overloaded or blocked, so the request was not sent; check the \
                          store, or limit how many tasks use locks at once",

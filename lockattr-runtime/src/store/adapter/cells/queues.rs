@@ -1,4 +1,4 @@
-//! Admission control for custom cells. Without it, a burst of calls shares the store so evenly that all of them time out.
+//! Request queues for custom cells. Without them, a burst of calls shares the store so evenly that all of them time out.
 //!
 //! Unlike a `Dispatcher`, it leaves each operation on its caller's task, and does not know the store's capacity.
 //!
@@ -24,14 +24,14 @@ const MIN_CONCURRENCY: usize = 32;
 const MAX_ACQUISITION_QUEUE_TIME: Duration = Duration::from_millis(500);
 
 /// Releases have their own queue, so that they never wait behind acquisitions. Renewals are never queued here.
-pub(super) struct Admission {
-    pub(super) acquisitions: AdmissionQueue,
-    pub(super) releases: AdmissionQueue,
+pub(super) struct RequestQueues {
+    pub(super) acquisitions: RequestQueue,
+    pub(super) releases: RequestQueue,
 }
 
-impl Admission {
+impl RequestQueues {
     pub(super) fn new(max_concurrency: usize, env: &Env) -> Self {
-        let queue = |queue_time| AdmissionQueue::new(max_concurrency.max(1), queue_time, Arc::clone(env));
+        let queue = |queue_time| RequestQueue::new(max_concurrency.max(1), queue_time, Arc::clone(env));
         // An acquisition that is rejected unsent is retried with a new timeout. One that is admitted too late for a
         // distant store fails. A release is not retried for its caller, so it waits as long as it can.
         Self {
@@ -42,7 +42,7 @@ impl Admission {
 }
 
 /// Admits operations in arrival order. The limit doubles each round trip while that does not slow them down.
-pub(super) struct AdmissionQueue {
+pub(super) struct RequestQueue {
     state: Mutex<State>,
     max_concurrency: usize,
     /// How much of its caller's queue timeout an operation may wait.
@@ -78,12 +78,12 @@ struct OperationStart {
 
 /// An operation's entry in the queue, and then its right to run.
 struct Slot<'a> {
-    queue: &'a AdmissionQueue,
+    queue: &'a RequestQueue,
     id: u64,
     unfinished: Option<OperationStart>,
 }
 
-impl AdmissionQueue {
+impl RequestQueue {
     fn new(max_concurrency: usize, queue_time: fn(Duration) -> Duration, env: Env) -> Self {
         let state = State {
             limit: MIN_CONCURRENCY.min(max_concurrency),
