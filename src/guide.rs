@@ -48,6 +48,7 @@ pages! {
     fencing: "docs/fencing.md" [needs "postgres"]
     guarantees: "docs/guarantees.md"
     compatibility: "docs/compatibility.md"
+    upgrading: "docs/upgrading.md"
     errors: "docs/errors.md"
     operations: "docs/operations.md" [needs "metrics-0-25"]
     troubleshooting: "docs/troubleshooting.md"
