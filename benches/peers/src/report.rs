@@ -79,16 +79,23 @@ pub(crate) fn overview(results: &Results) -> String {
             results.workloads.values().map(|measured| field(&measured.setting)).collect();
         Vec::from_iter(values).join(separator)
     };
+    let range = |field| {
+        let values = all(field, " ");
+        match values.split_once(' ').zip(values.rsplit_once(' ')) {
+            Some(((least, _), (_, most))) => format!("{least} to {most}"),
+            None => values,
+        }
+    };
     let ours =
         results.workloads.values().flat_map(|measured| &measured.rows).filter(|row| row.library == OURS);
     let versions = Vec::from_iter(ours.map(|row| &*row.version).collect::<BTreeSet<_>>()).join(" and ");
     format!(
-        "{LEGEND}\n\nMeasured with lockattr {versions} on {}, on {}. The idle proxies added {} ms, and {} ms.\nServers: {}.\n\n\
+        "{LEGEND}\n\nMeasured with lockattr {versions} on {}, on {}. When idle, the near proxy added {} ms, and the far one {} ms.\nServers: {}.\n\n\
          ![Overview][overview]\n\n[overview]: overview.svg\n",
         all(|setting| &setting.date, " and "),
         all(|setting| &setting.machine, " or "),
-        all(|setting| &setting.near_delay, " or "),
-        all(|setting| &setting.far_delay, " or "),
+        range(|setting| &setting.near_delay),
+        range(|setting| &setting.far_delay),
         all(|setting| &setting.server, ", "),
     )
 }

@@ -22,10 +22,10 @@ type Line<'a> = (Store, Link, &'a [Row]);
 const CHARTED: [(&str, Measure); 6] = [
     ("order", Measure::Rate),
     ("order", Measure::LongestWait),
-    ("readers", Measure::Rate),
-    ("permits", Measure::Rate),
+    ("readers-4x16", Measure::Rate),
+    ("permits-4x16", Measure::Rate),
     ("tasks-1", Measure::Rate),
-    ("tasks-64", Measure::Rate),
+    ("tasks-640", Measure::Rate),
 ];
 
 pub(super) fn write(results: &Results, directory: &Path) -> Result<(), Failure> {
@@ -103,6 +103,7 @@ fn panel(case: &Case, lines: &[Line<'_>], measure: Measure) -> Option<Panel> {
         // Fast sharing is lockattr's option, so the native lock has only the plain store's bar.
         let label = |row: &Row| match store.title().strip_suffix(", fast") {
             Some(server) => (row.library == OURS).then(|| format!("{server}, fast sharing")),
+            None if *store == Store::Redis && row.library == NATIVE => Some("Redis, sorted set".to_owned()),
             None => Some(format!("{}, {}", store.title(), row.library)),
         };
         bars.extend(rows.iter().filter_map(|row| Bar::of(label(row)?, row, measure)));

@@ -247,7 +247,7 @@ pub(super) const ALL: [Case; 17] = [
         workload: Workload {
             name: "tasks-640",
             title: "640 tasks with a key each",
-            text: "The same. Native locks would need more connections than the servers allow.",
+            text: "One process with four connections, and no work under the lock. Native locks would need more connections than the servers allow.",
             crews: &[Crew { tasks: 640, own_keys: true, ..CREW }],
             lasts: ms(3000),
             warm_up: ms(1500),

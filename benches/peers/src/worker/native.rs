@@ -67,7 +67,13 @@ impl Contender for Native {
         if job.holders == READERS {
             return self.acquire(&job.key, SHARED).await.map(Some);
         }
-        self.lock(&format!("{}-{}", job.key, (job.process as u64 * job.tasks + task) % u64::from(job.holders))).await.map(Some)
+        self.lock(&format!(
+            "{}-{}",
+            job.key,
+            (job.process as u64 * job.tasks + task) % u64::from(job.holders)
+        ))
+        .await
+        .map(Some)
     }
 
     async fn unlock(&self, (mut session, key, unlock, _permit): Self::Held) -> Result<(), Failure> {
