@@ -68,12 +68,10 @@ impl Ticks {
 }
 
 async fn sleep(delay: Duration) {
-    match Keeper::get_or_start() {
-        Ok(keeper) => keeper.sleep_until(Moment::now() + delay).await,
-        // The process is at its limit of threads, which may pass. No timer is certain to exist meanwhile.
-        Err(_) => {
-            std::thread::sleep(THREAD_RETRY_INTERVAL);
-            tokio::task::yield_now().await;
-        }
+    if let Ok(keeper) = Keeper::get_or_start() {
+        return keeper.sleep_until(Moment::now() + delay).await;
     }
+    // The process is at its limit of threads, which may pass. No timer is certain to exist meanwhile.
+    std::thread::sleep(THREAD_RETRY_INTERVAL);
+    tokio::task::yield_now().await;
 }

@@ -84,7 +84,7 @@ async fn each_time_has_one_success_through_a_kill_and_a_rolling_restart() {
     let mut children = start_three(directory).await;
     // A run at startup may come too late in its window for a standby to repeat it.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-    let first = now.next_multiple_of(PERIOD) + if now % PERIOD == 0 { PERIOD } else { 0 };
+    let first = (now + 1).next_multiple_of(PERIOD);
     wait_for_file(directory, &format!("done-{first}")).await;
 
     let (pid, killed) = stop_next_run(directory).await;

@@ -7,6 +7,8 @@ use std::time::Duration;
 use lockattr::lease::{Acquired, FencingToken, Lease, Mode, Record, RecordState, Released, Renewed};
 use lockattr::store::{Feature, Store, StoreError};
 
+type Join = (Arc<str>, FencingToken);
+
 /// The fault of a broken store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
@@ -72,7 +74,7 @@ pub(crate) struct BrokenStore<S> {
     fault: Fault,
     requests: Arc<AtomicU64>,
     /// The key and the token of the last join, unless another has followed it.
-    last_join: Arc<Mutex<Option<(Arc<str>, FencingToken)>>>,
+    last_join: Arc<Mutex<Option<Join>>>,
 }
 
 impl<S: Store> BrokenStore<S> {

@@ -68,6 +68,7 @@ pub(crate) type PinCheck =
     Arc<dyn Fn(Arc<[Lease]>) -> BoxFuture<'static, Result<bool, StoreError>> + Send + Sync>;
 
 /// The parameters of a hold that come from the lock request.
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct HoldParams {
     pub(crate) store: Arc<dyn ErasedStore>,
     pub(crate) env: Env,

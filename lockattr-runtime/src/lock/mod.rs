@@ -26,7 +26,8 @@ mod ticket;
 mod unit;
 mod waiting;
 
-#[cfg(all(test, feature = "_searches"))]
+#[cfg(test)]
+#[cfg(feature = "_searches")]
 mod model;
 #[cfg(all(test, feature = "testing"))]
 mod tests;

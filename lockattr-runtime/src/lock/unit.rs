@@ -107,7 +107,9 @@ impl Drop for EndOnDrop {
         let guards = self.unit.end_and_take_guards();
         // An enclosing body is being dropped, and its statement in flight may be this unit's commit.
         if self.frame.ancestors().any(|frame| frame.expires_on_drop.get()) {
-            guards.iter().for_each(|guard| guard.held().expire_with_body());
+            for guard in guards.iter() {
+                guard.held().expire_with_body();
+            }
         }
     }
 }

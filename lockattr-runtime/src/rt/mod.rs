@@ -7,7 +7,8 @@ pub(crate) mod executor;
 pub(crate) mod fork;
 pub(crate) mod future;
 pub(crate) mod keeper;
-#[cfg(all(test, feature = "_searches"))]
+#[cfg(test)]
+#[cfg(feature = "_searches")]
 pub(crate) mod model_check;
 pub(crate) mod queue_timeout;
 pub(crate) mod random;

@@ -64,7 +64,7 @@ impl Acquisition<'_> {
             && ends_at <= since + margin;
         if is_early {
             warn_once(self.request.call_site, Warning::EarlyCall, || {
-                warn_of_early_call(&self.request.key_names[0])
+                warn_of_early_call(&self.request.key_names[0]);
             });
         }
         self.verdict = if is_early { HoldVerdict::Early } else { HoldVerdict::Done };

@@ -121,12 +121,12 @@ fn start_release(inner: &Arc<LockerInner>, RecoveredLease { leases, found_at }: 
     inner.leases.try_mark_releasing(leases[0].owner);
     // This releases a `once_per` lease as unused. A journal keeps `once_per` only for a provisional owner.
     let pending = PendingRelease::for_stray_grant(leases, locked, found_at);
-    let locker = Arc::clone(inner);
+    let state = Arc::clone(inner);
     inner.env.spawn(Box::pin(async move {
-        release_until_clear(Arc::clone(&locker), pending).await;
-        let next = locker.journaling.recovered.lock().take_from_backlog(locker.env.now());
+        release_until_clear(Arc::clone(&state), pending).await;
+        let next = state.journaling.recovered.lock().take_from_backlog(state.env.now());
         if let Some(next) = next {
-            start_release(&locker, next);
+            start_release(&state, next);
         }
     }));
 }

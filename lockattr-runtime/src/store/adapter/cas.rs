@@ -211,13 +211,12 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
     let mut rejected = None;
     for tries in 1..=max_tries {
         let started = Moment::now();
-        let snapshot = match first.take() {
-            Some(snapshot) => snapshot,
-            None => {
-                // Redis takes no slots, so nothing else would stop an operation that nobody awaits.
-                dispatch::fail_if_caller_cancelled()?;
-                read_again(backend, key, rejected.as_ref()).await?
-            }
+        let snapshot = if let Some(snapshot) = first.take() {
+            snapshot
+        } else {
+            // Redis takes no slots, so nothing else would stop an operation that nobody awaits.
+            dispatch::fail_if_caller_cancelled()?;
+            read_again(backend, key, rejected.as_ref()).await?
         };
         match apply_and_write(backend, key, request, &snapshot, rejected.as_ref(), tries).await? {
             ControlFlow::Break(response) => return Ok(response),

@@ -12,7 +12,8 @@
 
 mod fanout;
 mod grant;
-#[cfg(all(test, feature = "_searches"))]
+#[cfg(test)]
+#[cfg(feature = "_searches")]
 mod model;
 mod options;
 mod records;

@@ -84,11 +84,11 @@ async fn a_queued_acquisition_is_rejected_while_most_of_its_timeout_remains() {
         let queues = queues(1);
         let _hanging = hang(&queues);
         let acquisition = Box::pin(queues.acquisitions.run(LONG_TTL, 1, async { Ok(()) }));
-        let mut queued: Vec<Operation<'_>> = vec![Box::pin(queue_timeout::scope(timeout, acquisition))];
-        poll_each(&mut queued);
+        let mut operations: Vec<Operation<'_>> = vec![Box::pin(queue_timeout::scope(timeout, acquisition))];
+        poll_each(&mut operations);
         // The keeper's timers fire in order.
         Keeper::get_or_start().unwrap().sleep_until(Moment::now() + expected + SECOND / 10).await;
-        poll_each(&mut queued);
-        assert!(queued.is_empty(), "{timeout:?}");
+        poll_each(&mut operations);
+        assert!(operations.is_empty(), "{timeout:?}");
     }
 }

@@ -4,7 +4,8 @@
 //! Invariant: an edit's conditions cover all that the step relied on. So it fails, or does what the rules would do
 //! to the current record. The rules themselves stay in `group`.
 
-#[cfg(all(test, feature = "_searches"))]
+#[cfg(test)]
+#[cfg(feature = "_searches")]
 mod model;
 #[cfg(test)]
 mod tests;
