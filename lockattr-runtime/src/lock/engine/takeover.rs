@@ -14,7 +14,6 @@ use crate::error::Locked;
 use crate::journal::Journal;
 use crate::lease::Lease;
 use crate::lock::state::recovered::RecoveredLease;
-use crate::lock::state::table::OfferLength;
 use crate::observe;
 use crate::time::Moment;
 
@@ -117,8 +116,7 @@ fn start_release(inner: &Arc<LockerInner>, RecoveredLease { leases, found_at }: 
     let leases: Arc<[Lease]> =
         leases.iter().map(|lease| Lease { is_holder_dead: true, ..lease.clone() }).collect();
     let locked = Locked::new("a key of a dead process", &*leases[0].key);
-    inner.leases.add(Arc::clone(&leases), locked.clone(), None, OfferLength::Short);
-    inner.leases.try_mark_releasing(leases[0].owner);
+    inner.leases.add_releasing(Arc::clone(&leases), locked.clone());
     // This releases a `once_per` lease as unused. A journal keeps `once_per` only for a provisional owner.
     let pending = PendingRelease::for_stray_grant(leases, locked, found_at);
     let state = Arc::clone(inner);

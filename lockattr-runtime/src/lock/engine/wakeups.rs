@@ -12,7 +12,6 @@ use super::inner::LockerInner;
 use super::release::{PendingRelease, release_in_background};
 use crate::error::Locked;
 use crate::lease::Lease;
-use crate::lock::state::table::OfferLength;
 use crate::rt::future::{run_until_cancelled, wait_for_either};
 use crate::store::contract::{Feature, Wake, Watch};
 
@@ -111,8 +110,7 @@ fn handle_wakeup(inner: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
             if let Err(turn) = inner.leases.deliver_queue_grant(turn, now) {
                 let locked = Locked::new("a key that nobody waits for", &*turn.key);
                 let leases: Arc<[Lease]> = [turn.into_lease_for_release()].into();
-                inner.leases.add(Arc::clone(&leases), locked.clone(), None, OfferLength::Short);
-                inner.leases.try_mark_releasing(leases[0].owner);
+                inner.leases.add_releasing(Arc::clone(&leases), locked.clone());
                 release_in_background(inner, PendingRelease::for_stray_grant(leases, locked, now));
             }
         }

@@ -10,6 +10,7 @@ use crate::error::Locked;
 use crate::held::{Grant, HeldState};
 use crate::lease::{Lease, Owner, Turn};
 use crate::lock::state::exit_delay::ExitDelay;
+use crate::rt::executor;
 use crate::time::Moment;
 
 pub(super) struct LeaseEntry {
@@ -89,6 +90,19 @@ pub(crate) enum DueWork {
 }
 
 impl LeaseEntry {
+    pub(super) fn new(leases: Arc<[Lease]>, locked: Locked) -> Self {
+        Self {
+            leases,
+            locked,
+            wake: None,
+            offer_length: OfferLength::Short,
+            thread: executor::mark_thread_as_executor(),
+            stage: LeaseStage::Requested,
+            next_check_at: Moment::NEVER,
+            is_indexed: false,
+        }
+    }
+
     /// Performs the check that was scheduled for `now`, and returns what the renewal task must do.
     pub(super) fn take_due_work(&mut self, now: Moment) -> Option<DueWork> {
         self.next_check_at = Moment::NEVER;
