@@ -140,16 +140,16 @@ impl<'a> Acquisition<'a> {
             return Some(Attempt { sent, releases_before, outcome, tokens: Vec::new(), was_unpolled: false });
         }
         let inner = &self.locker.inner;
-        let attempt =
+        let position =
             self.queue_handle.as_ref().map(|queued| queued.waiter.begin_attempt(&inner.wait_queues));
         // Only the front of the local queue keeps an entry in the store's queue. A call that has an entry but is no
         // longer the front gives it up, by requesting an entry TTL of zero.
-        let is_displaced = matches!(attempt, Some(QueuePosition { is_front: false, .. }))
+        let is_displaced = matches!(position, Some(QueuePosition { is_front: false, .. }))
             && self.claim.as_ref().is_some_and(Claim::is_in_store_queue);
         let claim =
-            self.claim_for_attempt(attempt.as_ref().map_or(1, |attempt| self.token_block_size(attempt)));
+            self.claim_for_attempt(position.as_ref().map_or(1, |position| self.token_block_size(position)));
         let entry_ttl = if is_displaced { Duration::ZERO } else { self.retry.queue_entry_ttl(sent) };
-        let params = attempt.map(|QueuePosition { is_front, .. }| WaitParams {
+        let params = position.map(|QueuePosition { is_front, .. }| WaitParams {
             waiting: Waiting::new(self.queue_grant_watch_id(), sent, entry_ttl),
             started: self.request.started,
             deadline: self.retry.deadline(),
@@ -250,16 +250,18 @@ impl<'a> Acquisition<'a> {
     }
 
     /// How many fencing tokens to request: one for each local task that may get the lease by handoff.
-    fn token_block_size(&self, attempt: &QueuePosition) -> u16 {
+    fn token_block_size(&self, position: &QueuePosition) -> u16 {
         let inner = &self.locker.inner;
         // A call that accepts no queue grants does not hand its lease off, because the store might not report that
         // other processes are waiting for the key.
-        let hands_off = attempt.waiters_behind > 0
+        let hands_off = position.waiters_behind > 0
             && self.offer_length.is_some()
             && self.request.handoff_requirements().is_some();
         if !hands_off || !inner.store.supports(Feature::TokenBlocks) {
             return 1;
         }
-        handoff_budget::token_block_size(attempt.waiters_behind, attempt.last_handoff_span, &inner.contention)
+        handoff_budget::token_block_size(
+            position.waiters_behind, position.last_handoff_span, &inner.contention,
+        )
     }
 }

@@ -24,7 +24,7 @@ impl Acquisition<'_> {
         }
         let Attempt { sent, releases_before, outcome, tokens, .. } = attempt;
         let now = self.locker.inner.env.now();
-        let decision = self.next_step(outcome, sent, now)?;
+        let decision = self.retry_decision(outcome, sent, now)?;
         if let RetryDecision::Acquired(validity) = &decision
             && let Some(accepted) = self.accept_grant(validity.clone(), tokens, now)
         {
@@ -88,7 +88,7 @@ impl Acquisition<'_> {
     }
 
     /// Asks the retry policy about an attempt that was sent at `sent` and ended with `outcome` at `now`.
-    fn next_step(
+    fn retry_decision(
         &mut self,
         outcome: AttemptOutcome,
         sent: Moment,

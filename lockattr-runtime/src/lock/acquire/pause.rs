@@ -16,25 +16,20 @@ impl Acquisition<'_> {
         let now = self.locker.inner.env.now();
         let blocker =
             self.history.blocked_by.as_ref().filter(|_| matches!(outcome, AttemptOutcome::Taken { .. }));
-        let (pause, ignores_poll) = self.next_pause(blocker, default, now);
+        let pause = self.next_pause(blocker, default, now);
         let wakeable_from = self.wakeable_from(blocker.map(|(index, _)| *index), pause, now);
         self.next_attempt = NextAttempt { at: pause.until, wakeable_from };
         let position = self.history.next_poll.and_then(|poll| poll.position);
-        self.history.next_poll.take_if(|_| ignores_poll);
+        self.history.next_poll.take_if(|_| pause.rule == PauseRule::LocalHolder);
+        let rule = if pause.until == self.retry.deadline() { PauseRule::Deadline } else { pause.rule };
         let template = self.request.key_names[0].template();
-        tracing::debug!(template, position, pause = ?now.until(pause.until), rule = ?pause.rule, "waiting");
+        tracing::debug!(template, position, pause = ?now.until(pause.until), ?rule, "waiting");
     }
 
-    /// Returns the pause, and whether it overrides the store's suggestion.
-    fn next_pause(
-        &self,
-        blocker: Option<&(usize, BusyReason)>,
-        default: Pause,
-        now: Moment,
-    ) -> (Pause, bool) {
+    fn next_pause(&self, blocker: Option<&(usize, BusyReason)>, default: Pause, now: Moment) -> Pause {
         let inner = &self.locker.inner;
         let deadline = self.retry.deadline();
-        let pause = match (blocker, self.history.next_poll) {
+        match (blocker, self.history.next_poll) {
             (Some((index, _)), Some(poll)) => {
                 let until = (now + poll.after).min(deadline);
                 if inner.leases.owners_releasing_key(&self.request.store_keys[*index]).is_empty() {
@@ -49,9 +44,7 @@ impl Acquisition<'_> {
                 default.rule.until(default.until.min(blocker.ends_at))
             }
             _ => default,
-        };
-        let rule = if pause.until == deadline { PauseRule::Deadline } else { pause.rule };
-        (Pause { rule, ..pause }, pause.rule == PauseRule::LocalHolder)
+        }
     }
 
     /// From when a wakeup may end `pause`, if the key with the index `blocked_at` was taken.

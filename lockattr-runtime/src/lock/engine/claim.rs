@@ -28,7 +28,7 @@ pub(crate) struct Claim {
     locked: Locked,
     outstanding: Outstanding,
     in_flight: InFlightAttempt,
-    /// The send time of the last attempt that found the key held.
+    /// The send time of the last attempt that found the key taken.
     last_taken_at: Moment,
 }
 
@@ -165,7 +165,7 @@ impl Claim {
         }
         let (inner, lease) = (&self.inner, &self.leases[0]);
         let Some(Offer::QueueGrant(turn)) = inner.leases.accept_grant(lease.owner)? else { return Ok(None) };
-        // A grant for a request older than the last "held" response had already ended when the store sent that
+        // A grant for a request older than the last "taken" response had already ended when the store sent that
         // response.
         let is_stale = turn.asked < self.last_taken_at;
         if !is_stale {
