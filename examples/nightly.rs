@@ -14,6 +14,16 @@ async fn report(schedule: &Schedule) -> anyhow::Result<()> {
     Ok(())
 }
 
+async fn run_reports(schedule: &Schedule) {
+    let mut ticks = schedule.ticks().start_within(Duration::from_secs(2 * 3600));
+    loop {
+        ticks.tick().await;
+        if let Err(error) = report(schedule).await {
+            eprintln!("the report is not done: {error:#}");
+        }
+    }
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let expression = std::env::var("REPORT_SCHEDULE").unwrap_or("30 2 * * *".to_owned());
@@ -21,21 +31,15 @@ async fn main() -> anyhow::Result<()> {
     lockattr::install(Locker::connect("sqlite:locks.db").await?);
 
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut shutdown = tokio::spawn(async move {
+    let shutdown = async {
         terminate.recv().await;
-        // Ends a standby's wait at once, and gives a run 20 seconds to finish.
+        // Returns at once while the loop waits for a tick or as a standby. A run gets 20 seconds to finish.
         lockattr::shutdown(Duration::from_secs(20)).await;
-    });
-
-    let mut ticks = schedule.ticks().start_within(Duration::from_secs(2 * 3600));
-    loop {
-        // Only the tick races the shutdown. A run that lost this race would be cancelled.
-        tokio::select! {
-            _ = &mut shutdown => return Ok(()),
-            _ = ticks.tick() => {}
-        }
-        if let Err(error) = report(&schedule).await {
-            eprintln!("the report is not done: {error:#}");
-        }
+    };
+    // Never race the run against the signal itself, which would cancel it at once.
+    tokio::select! {
+        () = shutdown => {}
+        () = run_reports(&schedule) => {}
     }
+    Ok(())
 }
