@@ -1,0 +1,179 @@
+//! What a store provides so that the rules can run by compare-and-swap.
+
+use std::time::Duration;
+
+use crate::error::StoreError;
+use crate::lease::{Acquired, Lease, Owner, Released};
+use crate::store::adapter::key_mutexes::KeyMutexes;
+use crate::store::adapter::lanes::Lanes;
+use crate::store::dispatch::Priority;
+use crate::store::rules::clock::ClockReading;
+use crate::store::rules::group::{self, edit::Edit};
+use crate::store::rules::ops::{ResponseDependsOn, WatchEvent};
+use crate::store::rules::record_data::RecordData;
+
+/// A record as it was read.
+#[derive(Clone, Debug)]
+pub(crate) struct Snapshot<V> {
+    pub(crate) record: RecordData,
+    /// Lets the store detect whether the record has changed since.
+    pub(crate) version: V,
+    /// The store's time after the read.
+    pub(crate) at: ClockReading,
+}
+
+impl<V> Snapshot<V> {
+    /// Beside processes of earlier releases, which retry at once, one that paused would rarely get a turn.
+    pub(crate) fn do_all_members_pause(&self) -> bool {
+        !group::owners(&self.record, self.at.now).into_iter().any(Owner::never_pauses)
+    }
+}
+
+/// The result of a single-request acquisition: the grant, or else the record that prevented it, if known.
+pub(crate) type FastPathAcquireResult<V> = Result<Acquired, Option<Snapshot<V>>>;
+
+/// The outcome of a compare-and-swap.
+#[derive(Debug)]
+pub(crate) enum CasResult {
+    Written,
+    /// Another request has changed the record first.
+    Conflict,
+    /// An application transaction pins the record. The error is for requests that have no [`Rule::response_while_pinned`]
+    /// response.
+    Pinned(StoreError),
+}
+
+/// The record's last token after an edit, or else why the edit was not applied.
+pub(crate) type EditResult = Result<u64, CasResult>;
+
+/// Which steps on a group a store writes as an [`Edit`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Edits {
+    Never,
+    /// Only renewals and writers' barriers that have lost a race. They are too few to starve anyone.
+    AfterConflict,
+    /// Also leaves that have lost a race. Joins still take turns with all processes.
+    AfterConflictUnlessJoining,
+    /// Joins and leaves too. On a saturated key, they starve the processes that use compare-and-swap.
+    Always,
+}
+
+impl Edits {
+    /// The edit that writes `after`, or `None` for a compare-and-swap. `tries` counts from one.
+    pub(crate) fn plan<'a, V>(
+        self,
+        snapshot: &'a Snapshot<V>,
+        after: &'a RecordData,
+        member: Option<&Lease>,
+        tries: usize,
+    ) -> Option<Edit<'a>> {
+        let edit = || Edit::between(&snapshot.record, after, member, snapshot.at.now);
+        match self {
+            Self::Always => edit(),
+            Self::AfterConflict if tries > 1 => edit().filter(|edit| !edit.changes_members()),
+            Self::AfterConflictUnlessJoining if tries > 1 => edit().filter(|edit| edit.joiner.is_none()),
+            _ => None,
+        }
+    }
+}
+
+/// Keeps the tasks of one process from racing each other for a shared key.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    pub(crate) lanes: Lanes,
+    /// For the joins that are not combined.
+    pub(super) join_mutexes: KeyMutexes,
+}
+
+/// The storage operations that this adapter needs.
+///
+/// The last three methods are optional fast paths that handle the common case in one request instead of two. Their
+/// defaults do nothing. An implementation must behave exactly as `rules::ops` would.
+pub(crate) trait CasBackend: Sync {
+    type Version: Send + Sync;
+
+    /// The precision with which the store handles `once_per` periods. A period is rounded down to a multiple of this,
+    /// for compatibility with lockattr's first version.
+    const WINDOW_RESOLUTION: Duration = Duration::from_nanos(1);
+
+    /// How many races a locker's join may lose. The locker then pauses, and times the lease from its next attempt.
+    const JOIN_TRIES: usize = 2;
+
+    fn turns(&self) -> &Turns;
+
+    fn read(&self, key: &str) -> impl Future<Output = Result<Snapshot<Self::Version>, StoreError>> + Send;
+
+    /// Reads the record again, because a write that expected the `rejected` version has hit a conflict.
+    fn read_after_conflict(
+        &self,
+        key: &str,
+        _rejected: &Self::Version,
+    ) -> impl Future<Output = Result<Snapshot<Self::Version>, StoreError>> + Send {
+        self.read(key)
+    }
+
+    /// Whether to pause after repeated conflicts. Renewals and writers' barriers must not, so that they go first.
+    fn backs_off_after_conflict(&self, rejected: &Snapshot<Self::Version>) -> bool {
+        matches!(Priority::current(), Priority::Release(_)) && rejected.do_all_members_pause()
+    }
+
+    /// Replaces the record with `after` if it is unchanged since `snapshot`, and publishes `event`.
+    fn compare_and_swap(
+        &self,
+        key: &str,
+        snapshot: &Snapshot<Self::Version>,
+        after: &RecordData,
+        event: Option<&WatchEvent>,
+    ) -> impl Future<Output = Result<CasResult, StoreError>> + Send;
+
+    fn edits(&self) -> Edits {
+        Edits::Never
+    }
+
+    /// Applies `edit` if its conditions hold, and publishes `event`.
+    fn edit_group(
+        &self,
+        _key: &str,
+        _edit: &Edit<'_>,
+        _event: Option<&WatchEvent>,
+    ) -> impl Future<Output = Result<EditResult, StoreError>> + Send {
+        async { Ok(Err(CasResult::Conflict)) }
+    }
+
+    /// Whether to write the record even though the rule left it unchanged. A store needs this if only a successful
+    /// write can confirm the response's assumption, `depends_on`.
+    fn must_write_unchanged_record(
+        &self,
+        _key: &str,
+        _snapshot: &Snapshot<Self::Version>,
+        _depends_on: ResponseDependsOn,
+    ) -> bool {
+        false
+    }
+
+    /// Fast path: grants a released or never used key to an owner that has not held it before.
+    fn acquire_fast_path(
+        &self,
+        _lease: &Lease,
+    ) -> impl Future<Output = Result<FastPathAcquireResult<Self::Version>, StoreError>> + Send {
+        async { Ok(Err(None)) }
+    }
+
+    /// Fast path: extends a live lease, and returns its remaining time. `None` falls back to reading the record.
+    fn renew_fast_path(
+        &self,
+        _lease: &Lease,
+    ) -> impl Future<Output = Result<Option<Duration>, StoreError>> + Send {
+        async { Ok(None) }
+    }
+
+    /// Fast path: ends a lease, with the minimum hold `keep`. Returns `None` if the outcome has to be read from the
+    /// record.
+    fn release_fast_path(
+        &self,
+        _lease: &Lease,
+        _keep: Option<Duration>,
+    ) -> impl Future<Output = Result<Option<Released>, StoreError>> + Send {
+        async { Ok(None) }
+    }
+}
