@@ -26,4 +26,15 @@ impl Shop {
     }
 }
 
+#[async_trait::async_trait]
+trait Pay {
+    async fn pay(&self) -> Result<(), LockError>;
+}
+
+#[async_trait::async_trait]
+impl Pay for Shop {
+    #[distributed_lock(key = "a", on_cancel = finish)]
+    async fn pay(&self) -> Result<(), LockError> { Ok(()) }
+}
+
 fn main() {}
