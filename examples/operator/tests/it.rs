@@ -36,7 +36,8 @@ fn reconciler_of(server: &Server, name: &str) -> u32 {
     run(format!("label configmap {name} stamp=yes"));
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        if let Ok(pid) = run(format!("get configmap {name} -o jsonpath={{.metadata.annotations.*}}")).parse() {
+        if let Ok(pid) = run(format!("get configmap {name} -o jsonpath={{.metadata.annotations.*}}")).parse()
+        {
             return pid;
         }
         assert!(Instant::now() < deadline, "nobody has reconciled {name}");
