@@ -269,7 +269,7 @@ fn the_guides_match_their_tested_code() {
 
 #[test]
 fn the_jobs_guide_matches_its_example() {
-    assert_page_contains_source("docs/guides/scheduled-jobs.md", "examples/nightly.rs");
+    assert_page_contains_source("docs/guides/scheduled-jobs.md", "examples/nightly_job.rs");
 }
 
 /// The README's figures are copied from `docs/measurements`.

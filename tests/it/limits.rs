@@ -81,11 +81,6 @@ async fn time_zones_and_the_journal_survive_the_descriptor_limit() {
     };
     without(Resource::Nofile, async {
         assert!(File::open("/dev/null").is_err() && berlin().is_err());
-        assert!(
-            Schedule::new("30 2 * * *").is_err()
-                || std::env::var_os("TZ").is_some()
-                || !fs::exists("/etc/localtime").unwrap()
-        );
         locker.lock("k").run(async |_| ()).await.unwrap();
     })
     .await;

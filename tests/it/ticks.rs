@@ -145,7 +145,7 @@ fn a_tick_needs_no_runtime_and_survives_a_dropped_future() {
 #[test]
 fn the_nightly_example_runs_and_stops_on_sigterm() {
     let directory = tempfile::tempdir().unwrap();
-    let mut command = crate::examples::example("nightly");
+    let mut command = crate::examples::example("nightly_job");
     command.env("REPORT_SCHEDULE", "* * * * * *").current_dir(&directory).stdout(Stdio::piped());
     let mut child = ChildProcess(command.spawn().unwrap());
     let mut lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
