@@ -1,4 +1,4 @@
-//! An operator that stamps each `ConfigMap` with the label `stamp`. Run several replicas: only the leader reconciles.
+//! An operator that stamps the `ConfigMap`s in its namespace that have the label `stamp`. Only the leading replica does.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +46,7 @@ async fn main() -> anyhow::Result<()> {
     // `~` is the pod's own namespace.
     let url = std::env::var("LOCKATTR_URL").unwrap_or("kubernetes://~".to_owned());
     let locker = Locker::connect(&url).await?;
-    let maps = Api::all(Client::try_default().await?);
+    let maps = Api::default_namespaced(Client::try_default().await?);
 
     let election = locker.lock("stamp-operator").expires(Duration::from_secs(15));
     let campaign = tokio::spawn(election.lead(move |leader| control(maps.clone(), leader)));

@@ -31,7 +31,7 @@ impl Drop for Replica {
 
 /// Creates an object, and returns the process that reconciles it.
 fn reconciler_of(server: &Server, name: &str) -> u32 {
-    let run = |arguments: String| kubectl(&server.endpoint, &format!("-n locks {arguments}"), "").unwrap();
+    let run = |arguments: String| kubectl(&server.endpoint, &format!("-n default {arguments}"), "").unwrap();
     run(format!("create configmap {name}"));
     run(format!("label configmap {name} stamp=yes"));
     let deadline = Instant::now() + Duration::from_secs(60);
