@@ -32,7 +32,10 @@ pub(super) fn check(timeline: &Timeline, report: &mut Report, ttl: Duration) {
         } else {
             EXPIRY_SLACK
         };
-    check_shared_keys(timeline, report, if reachable { RELEASE_GRACE } else { lease }, lease);
+    // etcd's page states this bound: on a shared key that others write, a timer must first start and then run for a TTL.
+    let is_timed = report.row.kind == StoreKind::Etcd && report.row.nemesis == Nemesis::Kill;
+    let share = if is_timed { lease + ttl } else { lease };
+    check_shared_keys(timeline, report, if reachable { RELEASE_GRACE } else { lease }, share);
     let owners: std::collections::BTreeMap<_, _> =
         timeline.grants.iter().map(|grant| ((grant.key.as_str(), grant.token), grant)).collect();
     for ((key, token), seen) in &timeline.held_listings {
