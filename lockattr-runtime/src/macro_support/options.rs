@@ -182,12 +182,14 @@ macro_rules! permits {
             }
         }
 
+        #[diagnostic::do_not_recommend]
         impl LockPermits for NonZero<$given> {
             fn lock_permits(&self) -> u32 {
                 self.get().lock_permits()
             }
         }
 
+        #[diagnostic::do_not_recommend]
         impl LockPermits for &NonZero<$given> {
             fn lock_permits(&self) -> u32 {
                 self.get().lock_permits()
