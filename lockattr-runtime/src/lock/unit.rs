@@ -107,7 +107,7 @@ impl Drop for EndOnDrop {
         let guards = self.unit.end_and_take_guards();
         // An enclosing body is being dropped, and its statement in flight may be this unit's commit.
         if self.frame.ancestors().any(|frame| frame.expires_on_drop.get()) {
-            for guard in guards.iter() {
+            for guard in &guards {
                 guard.held().expire_with_body();
             }
         }
