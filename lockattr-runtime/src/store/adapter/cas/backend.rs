@@ -38,7 +38,7 @@ pub(crate) enum CasResult {
     Written,
     /// Another request has changed the record first.
     Conflict,
-    /// An application transaction pins the record. The error is for requests that have no [`Rule::response_while_pinned`]
+    /// An application transaction pins the record. The error is for requests that have no `Rule::response_while_pinned`
     /// response.
     Pinned(StoreError),
 }
