@@ -10,7 +10,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 source ci/tools.sh
 
 say_what_is_missing
-if [ $# = 0 ]; then echo "Then runs the tests: 15 to 35 minutes on two cores, a third of it to compile them."; fi
+if [ $# = 0 ]; then echo "Then runs the tests: about 20 minutes on two cores, a third of it to compile them."; fi
 
 install_servers() {
     step "Debian's servers" 600 tools
