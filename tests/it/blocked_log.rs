@@ -1,6 +1,6 @@
 //! The keeper calls the log subscriber, so the manual's non-blocking writer must keep a stalled pipe away from it.
 
-use std::io::pipe;
+use std::io::{Read as _, pipe};
 use std::time::Duration;
 
 use lockattr::Locker;
@@ -20,12 +20,14 @@ async fn a_lock_survives_a_stalled_pipe_behind_a_non_blocking_writer() {
         assert!(ChildProcess::start(test, CHILD_ENV, "1").0.wait().unwrap().success());
         return;
     }
-    let (_unread, output) = pipe().unwrap();
+    let (mut input, output) = pipe().unwrap();
     let (writer, _flush) =
         tracing_appender::non_blocking::NonBlockingBuilder::default().buffered_lines_limit(16).finish(output);
     let dropped = writer.error_counter();
     tracing_subscriber::fmt().with_max_level(Level::DEBUG).with_writer(writer).init();
     tracing::info!("{}", "more than the pipe takes ".repeat(100_000));
+    // A writer thread that started late would free a place in the full queue.
+    input.read_exact(&mut [0]).unwrap();
     while dropped.dropped_lines() == 0 {
         tracing::info!("the queue fills");
     }
