@@ -164,7 +164,7 @@ newer_mysql() {
 
 newer_mariadb() {
     # Not in the cache folder: under root the server runs as `nobody`, who may not read that.
-    XDG_CACHE_HOME=$temporary ci/unpack.sh mariadb-server mariadbd my_print_defaults
+    XDG_CACHE_HOME=$temporary ci/unpack.sh mariadb-server mariadbd my_print_defaults resolveip
     export LOCKATTR_MARIADB_HOME=$temporary/lockattr/mariadb-server
     # The installer expects a whole installation around these wrappers.
     ln -s ../usr/bin/mariadb-install-db "$LOCKATTR_MARIADB_HOME/bin"

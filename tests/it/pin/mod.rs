@@ -14,6 +14,10 @@ use std::time::Duration;
 
 use lockattr::{Guard, LockError, Locker};
 
+/// Turns off what `MariaDB` enables by default since 11.6.2. To other servers, this is a comment.
+#[cfg(all(unix, any(feature = "mysql", feature = "postgres")))]
+const ALLOW_OLD_SNAPSHOTS: &str = "/*M!110602 set session innodb_snapshot_isolation = off */";
+
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The lease is far longer than any test here.

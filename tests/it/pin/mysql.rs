@@ -57,6 +57,8 @@ async fn pin_after_renewal(test: &str, is_strict: bool) -> Result<(), LockError>
     let mut connection = pool.acquire().await.unwrap();
     if is_strict {
         connection.execute("set session innodb_snapshot_isolation = on").await.unwrap();
+    } else {
+        connection.execute(super::ALLOW_OLD_SNAPSHOTS).await.unwrap();
     }
     let mut transaction = sqlx::Connection::begin(&mut *connection).await.unwrap();
     let sql = |statement: &str| AssertSqlSafe(statement.replace("pin_", &format!("pin_{test}")));

@@ -93,6 +93,7 @@ async fn a_prepared_statement_sees_the_loss_of_one_key() {
 
         // On MySQL, this takes a snapshot in which the lock is still held.
         let mut transaction = pool.begin().await.unwrap();
+        transaction.execute(crate::pin::ALLOW_OLD_SNAPSHOTS).await.unwrap();
         transaction.execute("select count(*) from pin_prepared").await.unwrap();
         pool.execute(AssertSqlSafe(format!("update pin_prepared set {loss} where lock_key = 'z{n}'")))
             .await
