@@ -1,5 +1,6 @@
 //! What a held lock permits during a shutdown's grace period, and what the shutdown reports of it.
 
+use std::panic::Location;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use super::HeldState;
@@ -12,6 +13,8 @@ pub(crate) struct ShutdownState {
     pub(crate) finishing_bodies: AtomicU32,
     /// Whether this is a leader that has asked for the grace period.
     pub(crate) is_draining_leader: AtomicBool,
+    /// Whether a nested job was left to this run's rerun, so that the run must not count as a success.
+    pub(super) needs_rerun: AtomicBool,
     is_cut_reported: AtomicBool,
 }
 
@@ -38,6 +41,22 @@ impl HeldState {
         } else {
             Nesting::None
         }
+    }
+
+    /// Makes a `rerun_failed` run count as failed, whatever its body returns. Returns `false` for any other hold.
+    pub(crate) fn require_rerun(&self, call_site: &Location<'_>) -> bool {
+        // A task in a `Scope` can outlive the run, whose outcome is then already decided.
+        let is_running = self.reruns_failed() && !self.guards.is_empty();
+        if is_running && !self.shutdown.needs_rerun.swap(true, Ordering::AcqRel) {
+            let keys = self.keys_for_log();
+            observe::jobs::warn_of_needed_rerun(
+                self.first_key_name(),
+                self.tokens[0].get(),
+                keys.as_deref(),
+                call_site,
+            );
+        }
+        is_running
     }
 
     /// Warns, once, if the run that a shutdown cuts short leaves its window used.

@@ -157,12 +157,13 @@ impl HeldState {
 
     /// Whether this is a `rerun_failed` run that has not reported success, and so counts as failed if it ends now.
     pub(crate) fn would_count_as_failed_run(&self) -> bool {
-        self.has_succeeded.as_ref().is_some_and(|succeeded| !succeeded.load(Ordering::Acquire))
+        self.reruns_failed() && !self.has_reported_success()
     }
 
     /// Whether this is a `rerun_failed` run that has reported success, which its release must record.
     pub(crate) fn has_reported_success(&self) -> bool {
         self.has_succeeded.as_ref().is_some_and(|succeeded| succeeded.load(Ordering::Acquire))
+            && !self.shutdown.needs_rerun.load(Ordering::Acquire)
     }
 
     /// Whether the release does more than free the key: it starts a minimum hold, or records the run's outcome.

@@ -66,6 +66,22 @@ pub(crate) fn warn_of_rejected_job(call_site: &Location<'_>) {
     );
 }
 
+pub(crate) fn warn_of_needed_rerun(
+    locked: &Locked,
+    token: u64,
+    keys: Option<&str>,
+    call_site: &Location<'_>,
+) {
+    warn!(
+        template = locked.template(),
+        token,
+        keys,
+        %call_site,
+        "the shutdown rejected a nested job, so this run counts as failed and must be started again, by a standby or \
+         by hand; `rerun_failed` on the nested call would admit it"
+    );
+}
+
 pub(crate) fn warn_of_cut_run(locked: &Locked, token: u64, keys: Option<&str>) {
     warn!(
         template = locked.template(),

@@ -106,7 +106,7 @@ impl Locker {
         match nesting.unwrap_or(Nesting::None) {
             Nesting::None => true,
             Nesting::Repeatable if counts_as_done => {
-                warn_once(call_site, Warning::RejectedJob, || observe::jobs::warn_of_rejected_job(call_site));
+                leave_job_to_rerun(call_site);
                 true
             }
             Nesting::Repeatable | Nesting::Any => false,
@@ -149,6 +149,18 @@ impl Locker {
             guard.held().check()?;
         }
         Ok(guard)
+    }
+}
+
+/// Ensures that the enclosing runs are repeated, because their bodies may ignore the nested job's error. A leader's
+/// successor runs the body anyway.
+fn leave_job_to_rerun(call_site: &'static Location<'static>) {
+    let mut has_run = false;
+    for held in scope::held_locks() {
+        held.holds().for_each(|hold| has_run |= hold.require_rerun(call_site));
+    }
+    if !has_run {
+        warn_once(call_site, Warning::RejectedJob, || observe::jobs::warn_of_rejected_job(call_site));
     }
 }
 

@@ -116,7 +116,82 @@ async fn a_body_that_is_repeated_may_only_nest_jobs_that_are_too() {
     let (second, _) = locker();
     let job = second.lock("job").once_per(3_600 * SECOND).rerun_failed(true);
     assert_eq!(during_shutdown(&second, job.run_fallible(|_| admitted_jobs(second.clone()))).await, expected);
-    assert_eq!(log.text().matches("rejected a nested job").count(), 1);
+    assert_eq!(log.text().matches("so that its successor runs the job").count(), 1);
+    assert_eq!(log.text().matches("must be started again").count(), 1);
+}
+
+/// A locker, and its successor on the same store.
+fn two_lockers() -> [Locker; 2] {
+    let store = store();
+    [1, 2].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)))
+}
+
+fn repeated_job(locker: &Locker, key: &str) -> LockBuilder {
+    let job = locker.lock(key).rerun_failed(true);
+    if key == "outer" { job.min_hold(3_600 * SECOND) } else { job.once_per(86_400 * SECOND) }
+}
+
+/// Bills each tenant that is not yet billed, and ignores their errors.
+async fn bill_tenants(locker: &Locker, billed: &AtomicU32) -> Result<(), ()> {
+    for tenant in 0..20 {
+        let bill = locker.lock(format!("tenant:{tenant}")).once_per(86_400 * SECOND).run(async |_| {
+            sleep(SECOND / 5).await;
+            billed.fetch_add(1, Ordering::Relaxed);
+        });
+        drop(bill.await);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_job_withholds_success_from_every_enclosing_run() {
+    let log = Log::default();
+    let _subscriber = tracing::subscriber::set_default(log.clone());
+    let [first, successor] = two_lockers();
+    let billed = AtomicU32::new(0);
+    let run = async |locker: &Locker| {
+        let inner = repeated_job(locker, "inner").run_fallible(|_| bill_tenants(locker, &billed));
+        repeated_job(locker, "outer").run_fallible(async |_| inner.await.expect("it is not done")).await
+    };
+    assert_eq!(during_shutdown(&first, run(&first)).await, Ok(()));
+    assert_eq!(billed.load(Ordering::Relaxed), 3);
+    let text = log.text();
+    let warnings: Vec<_> = text.lines().filter(|line| line.contains("must be started again")).collect();
+    assert!(
+        matches!(warnings[..], [inner, outer] if inner.contains("inner") && outer.contains("outer")),
+        "{text}"
+    );
+
+    assert_eq!(run(&successor).await.expect("it is not done"), Ok(()));
+    assert_eq!(billed.load(Ordering::Relaxed), 20);
+    assert!(run(&successor).await.is_err_and(|error| error.is_done()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_job_also_revokes_a_success_that_was_already_marked() {
+    let [first, successor] = two_lockers();
+    let guard = repeated_job(&first, "inner").acquire().await.expect("it is free");
+    guard.mark_success();
+    let work = async {
+        guard.held().scope().run(bill_tenants(&first, &AtomicU32::new(0))).await.expect("it ignores errors");
+        guard.release().await
+    };
+    during_shutdown(&first, work).await;
+    assert!(repeated_job(&successor, "inner").acquire().await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_other_rejection_withholds_success() {
+    let [first, successor] = two_lockers();
+    let job = repeated_job(&first, "inner").run_fallible(async |_| {
+        sleep(SECOND).await;
+        assert_eq!(first.lock("election").lead(async |_| ()).await?, None);
+        sleep(20 * SECOND).await;
+        assert!(is_rejected(&first.lock("too late").once_per(SECOND).acquire().await));
+        Ok::<_, LockError>(())
+    });
+    during_shutdown(&first, job).await.expect("it succeeds");
+    assert!(repeated_job(&successor, "inner").acquire().await.is_err_and(|error| error.is_done()));
 }
 
 #[tokio::test(start_paused = true)]
