@@ -13,6 +13,9 @@ pub(crate) struct ShutdownState {
     pub(crate) finishing_bodies: AtomicU32,
     /// Whether this is a leader that has asked for the grace period.
     pub(crate) is_draining_leader: AtomicBool,
+    /// Whether this is a share that was granted during the shutdown. Its `min_hold` is then only a rate limit, and must
+    /// not admit a job that the enclosing run would leave to its rerun.
+    pub(crate) is_late_share: AtomicBool,
     /// Whether a nested job was left to this run's rerun, so that the run must not count as a success.
     pub(super) needs_rerun: AtomicBool,
     is_cut_reported: AtomicBool,
@@ -36,7 +39,9 @@ impl HeldState {
             Nesting::Any
         } else if self.reruns_failed() || self.shutdown.is_draining_leader.load(Ordering::Acquire) {
             Nesting::Repeatable
-        } else if self.leases[0].once_per.is_some() || self.min_hold().is_some() {
+        } else if self.leases[0].once_per.is_some()
+            || self.min_hold().is_some() && !self.shutdown.is_late_share.load(Ordering::Acquire)
+        {
             Nesting::Any
         } else {
             Nesting::None

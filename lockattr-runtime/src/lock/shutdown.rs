@@ -46,11 +46,6 @@ impl Locker {
     /// New and waiting requests fail with [`LockError::ShuttingDown`](crate::LockError::ShuttingDown), while
     /// running bodies continue. Releases in flight get an additional 5 seconds.
     ///
-    /// Until `grace` ends, calls are still admitted inside a body with `once_per`, `min_hold` or `on_cancel = finish`,
-    /// and inside a leader that has called [`shutdown_signal`](crate::Leader::shutdown_signal). But if all
-    /// such enclosing bodies are leaders or have `rerun_failed`, and none has `finish`, a call with `once_per` or
-    /// `min_hold` needs `rerun_failed` too. Otherwise it would count as done even if it were cut short.
-    ///
     /// Returns the locks that are still held after `grace`. They are not released, but their renewal stops,
     /// so their bodies are cancelled before the leases expire, as for any lost lock.
     /// Locks whose release the store has not confirmed are returned too, and logged. They may block others
@@ -58,6 +53,24 @@ impl Locker {
     ///
     /// [Leaders](crate::LockBuilder::lead) are stopped and released, and [tickets](crate::Ticket) stay valid.
     /// Idle connections to PostgreSQL and MySQL are closed, so that a test can drop its database.
+    ///
+    /// # Nested calls
+    ///
+    /// Until `grace` ends, some running bodies may still acquire locks, but not start an election. A *one-shot* call has
+    /// `once_per` or `min_hold` but not `rerun_failed`, so it counts as done even if it is cut short. If bodies are nested,
+    /// the first row that matches any of them applies.
+    ///
+    /// | Enclosing body | Admitted calls |
+    /// |---|---|
+    /// | Has `on_cancel = finish`, or is one-shot | All |
+    /// | Has `rerun_failed`, or is a leader that has called [`shutdown_signal`](crate::Leader::shutdown_signal) | All but one-shot calls |
+    /// | Any other | None |
+    ///
+    /// A reader or permit holder with `min_hold`, such as a rate limit, is one-shot only if it got its lock before the shutdown.
+    ///
+    /// A call that the second row rejects is left to the enclosing body's next run, even if its work is already done. Every
+    /// enclosing `rerun_failed` run then counts as failed, whatever it returns, and logs a warning. It must be started again,
+    /// which repeats its other steps. To have the nested call admitted instead, give it `rerun_failed` too.
     ///
     /// # Cancel safety
     ///

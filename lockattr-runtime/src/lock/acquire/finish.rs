@@ -14,6 +14,7 @@ use super::done::HoldVerdict;
 use super::scheduled::ScheduledCall;
 use crate::error::{LockError, Step, StoreError, add_window_may_be_used_warning};
 use crate::held::Grant;
+use crate::lease::Mode;
 use crate::lock::engine::claim::Claim;
 use crate::lock::engine::release::{PendingRelease, release_in_background};
 use crate::lock::guard::Guard;
@@ -53,6 +54,9 @@ impl Acquisition<'_> {
             inner.leases.try_mark_releasing(hold.owner());
             release_in_background(inner, PendingRelease::for_untaken_lease(&hold));
             return Err(LockError::ShuttingDown { locked });
+        }
+        if request.mode != Mode::Exclusive && inner.is_closing() {
+            hold.shutdown.is_late_share.store(true, Ordering::Release);
         }
         let guard = Guard::new(inner, hold, options);
         let waited_for_window =

@@ -91,7 +91,7 @@ impl Locker {
     }
 
     /// Whether a shutdown rejects the call that is being polled. During the grace period, some bodies may still nest
-    /// locks.
+    /// locks. Rejecting a nested job also fails the enclosing `rerun_failed` runs.
     fn is_closed_to(&self, options: &LockOptions, call_site: &'static Location<'static>) -> bool {
         if !self.inner.is_closing() {
             return false;
@@ -102,7 +102,10 @@ impl Locker {
         let nesting = scope::held_locks()
             .filter_map(|held| held.holds().map(|hold| hold.nesting_during_shutdown()).max())
             .max();
-        let counts_as_done = options.once_per.or(options.min_hold).is_some() && !options.rerun_failed;
+        // A sharer's minimum hold is a rate limit, and records no work as done.
+        let is_exclusive = !options.read && options.permits.is_none();
+        let counts_as_done =
+            is_exclusive && options.once_per.or(options.min_hold).is_some() && !options.rerun_failed;
         match nesting.unwrap_or(Nesting::None) {
             Nesting::None => true,
             Nesting::Repeatable if counts_as_done => {

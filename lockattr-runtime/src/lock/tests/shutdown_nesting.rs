@@ -254,3 +254,38 @@ async fn a_cut_run_is_also_reported_if_a_guard_or_a_unit_has_its_window() {
     assert!(during_shutdown(&locker, leader).await.is_none());
     assert_eq!(log.text().matches("lockattr reopen").count(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rate_limit_is_not_a_job() {
+    async fn flush(locker: &Locker) -> Result<(), LockError> {
+        sleep(SECOND).await;
+        for request in [locker.lock("api").permits(5), locker.lock_many(["a", "b"]).read(true)] {
+            for _ in 0..8 {
+                request.clone().min_hold(SECOND).wait(5 * SECOND).run(async |_| ()).await?;
+            }
+        }
+        Ok(())
+    }
+    let (first, _) = locker();
+    let leader = first.lock("leader").lead(async |leader| {
+        leader.shutdown_signal().await;
+        flush(&first).await
+    });
+    assert!(matches!(during_shutdown(&first, leader).await, Some(Ok(()))));
+
+    let [second, successor] = two_lockers();
+    let job = repeated_job(&second, "inner").run_fallible(|_| flush(&second));
+    during_shutdown(&second, job).await.expect("all calls are admitted");
+    assert!(repeated_job(&successor, "inner").acquire().await.is_err_and(|error| error.is_done()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rate_limit_does_not_admit_a_job_that_is_left_to_the_rerun() {
+    let [first, successor] = two_lockers();
+    let job = repeated_job(&first, "inner").run_fallible(async |_| {
+        sleep(SECOND).await;
+        first.lock("api").permits(5).min_hold(SECOND).run(|_| admitted_jobs(first.clone())).await
+    });
+    assert_eq!(during_shutdown(&first, job).await.ok(), Some(Ok([false, false, true, true])));
+    assert!(repeated_job(&successor, "inner").acquire().await.is_ok());
+}
