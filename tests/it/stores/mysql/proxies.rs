@@ -1,6 +1,8 @@
 //! Imitations of the rules by which MySQL proxies route or reject a message.
 
 use std::io;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use lockattr::Locker;
@@ -47,13 +49,27 @@ async fn connect_error(url: &str) -> String {
 
 #[tokio::test]
 async fn no_request_looks_like_a_read_and_rejections_name_the_proxy() {
+    static READS: AtomicUsize = AtomicUsize::new(0);
+    static BATCHES: AtomicUsize = AtomicUsize::new(0);
     let server = Server::start(&[]);
     let direct = server.store().await;
-    let splitting =
-        start_proxy(&server, |text| (text.starts_with("select") || text.starts_with("show")).then_some(9006));
+    let splitting = start_proxy(&server, |text| {
+        let is_read = text.starts_with("select") || text.starts_with("show");
+        READS.fetch_add(is_read.into(), Relaxed);
+        BATCHES.fetch_add(text.contains("@lockattr_held").into(), Relaxed);
+        is_read.then_some(9006)
+    });
     let store = MySqlStore::connect(&splitting.await).await.unwrap();
     call_every_method(&store).await.unwrap();
     assert_eq!(store.audit().await.unwrap(), direct.audit().await.unwrap());
+    // A rejected batch fails no call, because its requests are then sent singly. So count the rejections.
+    let locker = Locker::new(store);
+    let call = |key| locker.lock(format!("key {key}")).wait(TTL).run(async |_| ());
+    for result in futures_util::future::join_all((0..64).map(call)).await {
+        result.unwrap();
+    }
+    assert_ne!(BATCHES.load(Relaxed), 0);
+    assert_eq!(READS.load(Relaxed), 0);
 
     let strict = start_proxy(&server, |text| text.contains("select ").then_some(9006)).await;
     assert!(connect_error(&strict).await.contains("route all of this user's queries to the writers"));

@@ -28,7 +28,7 @@ set session transaction read write; \
 set /*M! session wsrep_sync_wait = @@wsrep_sync_wait | 1, session wsrep_retry_autocommit = 0, \
 @lockattr_galera = @@wsrep_on, */ @lockattr_free = null; set session timestamp = default";
 
-/// Precedes a read, which a proxy would otherwise send to a replica. `MaxScale` takes `do` for a write, and the usual
+/// Precedes a message that begins with a read, which a proxy would otherwise send to a replica. `MaxScale` takes `do` for a write, and the usual
 /// rule of `ProxySQL` matches only a leading `select`.
 pub(super) const ROUTE_TO_PRIMARY: &str = "do 0; ";
 

@@ -13,7 +13,7 @@ use sqlx::mysql::MySql;
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::store::backend::mysql::queries::{
-    CLOCK, EPOCH, bytes_literal, min_hold_assignments_sql, unix_micros_sql, uuid_literal,
+    CLOCK, EPOCH, ROUTE_TO_PRIMARY, bytes_literal, min_hold_assignments_sql, unix_micros_sql, uuid_literal,
 };
 use crate::store::backend::mysql::{audit, error, last_row_i64};
 use crate::store::rules::record_data::MAX_TOKEN;
@@ -108,7 +108,7 @@ fn batch_sql(store: &SqlStore<MySql>, kind: BatchKind, leases: &[Lease]) -> Stri
             // `nowait`.
             candidates = each_key(",", &|n, key| format!("if(find_in_set('{n}',@lockattr_held),null,{key})"));
             prepare = format!(
-                "select count(*) = {count}, coalesce(group_concat({position}), ''), \
+                "{ROUTE_TO_PRIMARY}select count(*) = {count}, coalesce(group_concat({position}), ''), \
                    group_concat(if(expires_at is null, null, {position})) \
                  into @lockattr_all, @lockattr_found, @lockattr_held from {rows} where lock_key in ({all}); \
                  insert into {table} (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
