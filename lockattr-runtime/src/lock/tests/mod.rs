@@ -35,6 +35,7 @@ mod on_busy;
 mod on_call;
 mod one_shot;
 mod pinned;
+mod probes;
 mod release_pacing;
 mod release_responses;
 mod releaser;

@@ -19,6 +19,8 @@ use crate::time::Moment;
 const MAX_FINAL_ATTEMPTS: usize = 4;
 /// How long a call for several keys may keep the next waiter off a key that it has never had to wait for.
 pub(super) const UNUSED_RESERVATION_TIMEOUT: Duration = Duration::from_millis(500);
+/// The least time between two probes, which are extra requests while the key is held.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The settings that a lease must have for a waiter to accept it in a handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +98,12 @@ pub(super) struct KeyQueue {
     displaced_up_to: u64,
     /// How many more readers or permit holders may be allowed to contact the store at the same time as the front.
     invitations: u32,
+    /// The arrival number of the sharer that may make one attempt out of turn, or zero. See [`Self::start_probe`].
+    probe: u64,
+    next_probe_at: Moment,
+    /// Whether the front's next attempt stays out of the waitlist, because the last front of a semaphore was cancelled
+    /// during its first. Removing an entry for each such call would saturate the connections that the probe needs.
+    skips_waitlist: bool,
     pub(super) response: LastResponse,
     /// When `response` was last known to be true.
     pub(super) response_at: Moment,
@@ -129,6 +137,10 @@ impl KeyQueue {
         } else if arrival < self.invited_up_to {
             self.stop_inviting_sharers();
         }
+        if arrival < self.probe && self.entries.get(&self.probe).is_some_and(|probe| probe.mode != entry.mode)
+        {
+            self.probe = 0;
+        }
         self.entries.insert(arrival, entry);
         if self.is_front(arrival) {
             self.front_polled_at = now;
@@ -140,12 +152,58 @@ impl KeyQueue {
     pub(super) fn remove(&mut self, arrival: u64, now: Moment) {
         self.outer_keys.remove(&arrival);
         let was_front = self.is_front(arrival);
-        self.entries.remove(&arrival);
+        let entry = self.entries.remove(&arrival);
         if was_front {
+            // A front that has had a response came early enough, and so may the next.
+            if let Some(WaiterEntry { mode, is_in_flight: true, .. }) = entry
+                && self.busy_since.is_none()
+            {
+                self.skips_waitlist = matches!(mode, Mode::Permits(_));
+                self.start_probe(mode, now);
+            }
             (self.front_polled_at, self.busy_since) = (now, None);
             self.wake_front();
         }
         self.invite_sharers();
+    }
+
+    /// Lets the newest call in `mode` make an attempt, because the front was cancelled during its own.
+    ///
+    /// If callers share an outer timeout, the front is the one with the least time left. At a high rate, no front then
+    /// lives long enough to find the key free, and only a grant restores the invitations.
+    fn start_probe(&mut self, mode: Mode, now: Moment) {
+        let is_probing = self.entries.get(&self.probe).is_some_and(|probe| probe.is_in_flight);
+        if mode == Mode::Exclusive || is_probing || now < self.next_probe_at {
+            return;
+        }
+        self.next_probe_at = now + PROBE_INTERVAL;
+        // Passing a call in another mode could starve it.
+        let newest = self.entries.iter_mut().take_while(|(_, entry)| entry.mode == mode).last();
+        if let Some((&arrival, entry)) = newest.filter(|(arrival, _)| **arrival > self.invited_up_to) {
+            self.probe = arrival;
+            entry.wake();
+        }
+    }
+
+    /// Records that a waiter's attempt starts. Returns whether it acts as the front.
+    pub(super) fn begin_attempt(&mut self, arrival: u64) -> bool {
+        let Some(entry) = self.entries.get_mut(&arrival) else { return false };
+        entry.is_woken = false;
+        entry.is_in_flight = true;
+        let has_permits = matches!(entry.mode, Mode::Permits(_));
+        self.is_front(arrival) && !(std::mem::take(&mut self.skips_waitlist) && has_permits)
+    }
+
+    /// Records that a waiter's attempt has ended. Returns whether it was the probe.
+    pub(super) fn end_attempt(&mut self, arrival: u64) -> bool {
+        if let Some(entry) = self.entries.get_mut(&arrival) {
+            entry.is_in_flight = false;
+        }
+        let is_probe = self.probe == arrival;
+        if is_probe {
+            self.probe = 0;
+        }
+        is_probe
     }
 
     /// Removes all waiters before `arrival`, because the front is not being polled. Each rejoins at its next poll.
@@ -167,7 +225,7 @@ impl KeyQueue {
     }
 
     pub(super) fn may_contact_store(&self, arrival: u64) -> bool {
-        arrival <= self.invited_up_to || self.is_front(arrival)
+        arrival <= self.invited_up_to || arrival == self.probe || self.is_front(arrival)
     }
 
     /// Whether a call in `mode` cannot get the key by `deadline`, because the window is used or the front shares the key
@@ -226,10 +284,10 @@ impl KeyQueue {
     }
 
     /// Lets more readers or permit holders contact the store, now that one of them has acquired the key. All readers
-    /// may follow, and so may calls that the store combines. Other permit holders are let through gradually, as in TCP
-    /// slow start: if all waiters tried after each grant, a full semaphore would get a request from each of them.
-    pub(super) fn add_invitations(&mut self, mode: Mode, had_to_wait: bool, is_combined: bool) {
-        let extra = if mode == Mode::Shared || is_combined { u32::MAX } else { 2 - u32::from(had_to_wait) };
+    /// may follow. Unless `invites_all` is set, permit holders are let through gradually, as in TCP slow start: if all
+    /// waiters tried after each grant, a full semaphore would get a request from each of them.
+    pub(super) fn add_invitations(&mut self, mode: Mode, had_to_wait: bool, invites_all: bool) {
+        let extra = if mode == Mode::Shared || invites_all { u32::MAX } else { 2 - u32::from(had_to_wait) };
         self.invitations = self.invitations.saturating_add(extra).min(max_holders(mode) - 1);
     }
 

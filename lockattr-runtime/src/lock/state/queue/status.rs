@@ -21,6 +21,7 @@ pub(crate) enum WaiterStatus {
 
 /// A call's position in its queue when it starts an attempt.
 pub(crate) struct QueuePosition {
+    /// Whether the attempt acts for its queue, and so may enter the store's queue or waitlist.
     pub(crate) is_front: bool,
     pub(crate) waiters_behind: usize,
     pub(crate) last_handoff_span: Duration,

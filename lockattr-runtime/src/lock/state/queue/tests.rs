@@ -248,3 +248,26 @@ fn a_long_queue_that_times_out_between_two_holders_makes_few_last_attempts() {
     waiters[0].end_unsuccessful_attempt(&queues, Some(0), LastResponse::None, NOW, NOW);
     assert_eq!(uninformed(&waiters), 4);
 }
+
+#[test]
+fn only_a_front_that_is_cancelled_in_its_first_attempt_starts_a_probe() {
+    let permits = Mode::Permits(NonZeroU32::MIN);
+    for (mode, had_response, probes) in
+        [(permits, false, true), (permits, true, false), (Mode::Exclusive, false, false)]
+    {
+        let queues = WaitQueues::default();
+        let [mut front, next, mut middle, mut newest] = [(); 4].map(|()| join(&queues, &["k"], mode));
+        if had_response {
+            reject(&queues, &mut front, 0, NOW);
+        }
+        front.begin_attempt(&queues);
+        front.leave_queues_and_take_orphaned_handoff(&queues, NOW);
+        assert!(!may_attempt(&queues, &mut middle, NOW));
+        assert_eq!(may_attempt(&queues, &mut newest, NOW), probes);
+        // The next front is likely to be cancelled too, so its first attempt stays out of the waitlist.
+        assert_eq!(next.begin_attempt(&queues).is_front, !probes);
+        assert!(next.begin_attempt(&queues).is_front);
+        reject(&queues, &mut newest, 0, NOW);
+        assert!(!may_attempt(&queues, &mut newest, NOW));
+    }
+}

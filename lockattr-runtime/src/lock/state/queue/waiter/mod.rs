@@ -210,10 +210,7 @@ impl Waiter {
         let mut state = queues.0.lock();
         for stop in self.first_stop..=self.current_stop {
             let Some(fifo) = self.queue_at_position(&mut state, stop) else { continue };
-            if let Some(entry) = fifo.entries.get_mut(&self.arrival) {
-                (entry.is_woken, entry.is_in_flight) = (false, true);
-            }
-            attempt.is_front = fifo.is_front(self.arrival);
+            attempt.is_front = fifo.begin_attempt(self.arrival);
             (attempt.waiters_behind, attempt.last_handoff_span) =
                 (fifo.entries.len().saturating_sub(1), fifo.last_handoff_span);
         }
@@ -239,9 +236,7 @@ impl Waiter {
         };
         for stop in self.first_stop..=self.current_stop {
             let Some(fifo) = self.queue_at_position(&mut state, stop) else { continue };
-            if let Some(entry) = fifo.entries.get_mut(&self.arrival) {
-                entry.is_in_flight = false;
-            }
+            fifo.end_attempt(self.arrival);
             if blocked_at.is_none() {
                 fifo.response = response.clone();
             } else if matches!(fifo.response, LastResponse::Failed(_)) {
@@ -285,7 +280,9 @@ impl Waiter {
             (fifo.response, fifo.reserved_since, fifo.is_contended) = (LastResponse::None, None, true);
             fifo.response_at = now;
             if self.mode != Mode::Exclusive {
-                fifo.add_invitations(self.mode, had_to_wait, is_combined);
+                // After a probe, a slow start would only invite the calls that are about to be cancelled.
+                let is_probe = fifo.end_attempt(self.arrival);
+                fifo.add_invitations(self.mode, had_to_wait, is_combined || is_probe);
             } else if stop >= self.route.window_queue_count() {
                 fifo.response = LastResponse::Busy(BusyReason {
                     holder: Some(Arc::clone(holder)),
