@@ -1,6 +1,6 @@
 //! Decides which of a process's steps on one key reads the record, and which wait to be written with it.
 //!
-//! Invariant: a follower gets a reply, withdraws, or has been taken by a leader. Only in the last case can it have an effect.
+//! Invariant: a follower gets a reply, withdraws, or has been taken by a combiner. Only in the last case can it have an effect.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,13 +22,13 @@ const MAX_FOLLOWERS_PER_WRITE: usize = 255;
 /// A key, and whether the lane is for its renewals. Those have their own, so that they never wait for a join.
 type LaneKey = (Arc<str>, bool);
 
-pub(super) struct Step {
+pub(super) struct PendingStep {
     pub(super) kind: MemberStep,
     pub(super) lease: Lease,
     pub(super) arrived: Moment,
 }
 
-impl Step {
+impl PendingStep {
     fn lane(&self) -> LaneKey {
         (Arc::clone(&self.lease.key), self.kind == MemberStep::Renew)
     }
@@ -36,7 +36,7 @@ impl Step {
 
 /// A step that waits for its next try.
 pub(super) struct Entry {
-    pub(super) step: Arc<Step>,
+    pub(super) step: Arc<PendingStep>,
     pub(super) lost_races: usize,
     pub(super) reply: oneshot::Sender<Reply>,
 }
@@ -44,7 +44,7 @@ pub(super) struct Entry {
 pub(super) enum Reply {
     Done(Result<MemberResponse, StoreError>),
     /// The write has lost its race, and the step pauses for this long.
-    Lost(Duration),
+    Conflict(Duration),
     /// The step was not part of a write, and enters its lane again.
     Again,
     /// The step has had no effect, and continues outside its lane.
@@ -53,8 +53,8 @@ pub(super) enum Reply {
 
 #[derive(Default)]
 struct Lane {
-    /// The leader, and when its try began.
-    leader: Option<(Arc<Step>, Instant)>,
+    /// The combiner, and when its try began.
+    combiner: Option<(Arc<PendingStep>, Instant)>,
     followers: Vec<Entry>,
 }
 
@@ -69,32 +69,32 @@ impl fmt::Debug for Lanes {
 }
 
 impl Lanes {
-    /// Makes `entry` its lane's leader, or else a follower until the returned time. It leads once its pause has ended at
-    /// `resume_at`, if the lane has no leader or that one's try has taken `max_wait`.
+    /// Makes `entry` its lane's combiner, or else a follower until the returned time. It combines once its pause has ended at
+    /// `resume_at`, if the lane has no combiner or that one's try has taken `max_wait`.
     pub(super) fn enter(
         &self,
         entry: Entry,
         resume_at: Instant,
         max_wait: Duration,
-    ) -> Result<(Lead<'_>, Entry), Instant> {
+    ) -> Result<(Combiner<'_>, Entry), Instant> {
         let mut lanes = self.0.lock();
         let lane = lanes.entry(entry.step.lane()).or_default();
-        let leads_at = lane.leader.as_ref().map_or(resume_at, |(leader, since)| {
-            // Joins that wait for a slot may replace each other as leader, which must not delay a leave each time.
-            let outranks = leader.kind == MemberStep::Join && entry.step.kind != MemberStep::Join;
+        let combines_at = lane.combiner.as_ref().map_or(resume_at, |(combiner, since)| {
+            // Joins that wait for a slot may replace each other as combiner, which must not delay a leave each time.
+            let outranks = combiner.kind == MemberStep::Join && entry.step.kind != MemberStep::Join;
             resume_at.max(if outranks { resume_at.min(*since) } else { *since } + max_wait)
         });
         let now = Instant::now();
-        if now < leads_at {
+        if now < combines_at {
             lane.followers.push(entry);
-            return Err(leads_at);
+            return Err(combines_at);
         }
-        lane.leader = Some((Arc::clone(&entry.step), now));
-        Ok((Lead { lanes: self, step: Arc::clone(&entry.step) }, entry))
+        lane.combiner = Some((Arc::clone(&entry.step), now));
+        Ok((Combiner { lanes: self, step: Arc::clone(&entry.step) }, entry))
     }
 
     /// Removes a follower. Returns `false` if it has a reply, or is being written.
-    pub(super) fn withdraw(&self, step: &Arc<Step>) -> bool {
+    pub(super) fn withdraw(&self, step: &Arc<PendingStep>) -> bool {
         self.update(step, |lane| {
             lane.followers.extract_if(.., |entry| Arc::ptr_eq(&entry.step, step)).next().is_some()
         })
@@ -106,25 +106,25 @@ impl Lanes {
     }
 
     /// Applies `change` to the lane of `step`, and removes the lane if it is then unused.
-    fn update<T: Default>(&self, step: &Step, change: impl FnOnce(&mut Lane) -> T) -> T {
+    fn update<T: Default>(&self, step: &PendingStep, change: impl FnOnce(&mut Lane) -> T) -> T {
         let mut lanes = self.0.lock();
         let key = step.lane();
         let Some(lane) = lanes.get_mut(&key) else { return T::default() };
         let output = change(lane);
-        if lane.leader.is_none() && lane.followers.is_empty() {
+        if lane.combiner.is_none() && lane.followers.is_empty() {
             lanes.remove(&key);
         }
         output
     }
 }
 
-/// The leadership of a lane for one try. Dropping it lets the followers compete for the next.
-pub(super) struct Lead<'a> {
+/// The role of a lane's combiner for one try. Dropping it lets the followers compete for the next.
+pub(super) struct Combiner<'a> {
     lanes: &'a Lanes,
-    step: Arc<Step>,
+    step: Arc<PendingStep>,
 }
 
-impl Lead<'_> {
+impl Combiner<'_> {
     pub(super) fn take_followers(&self) -> Vec<Entry> {
         self.lanes.update(&self.step, |lane| {
             lane.followers.drain(..lane.followers.len().min(MAX_FOLLOWERS_PER_WRITE)).collect()
@@ -132,13 +132,13 @@ impl Lead<'_> {
     }
 }
 
-impl Drop for Lead<'_> {
+impl Drop for Combiner<'_> {
     fn drop(&mut self) {
         let mut followers = self.lanes.update(&self.step, |lane| {
-            lane.leader.take_if(|(step, _)| Arc::ptr_eq(step, &self.step));
+            lane.combiner.take_if(|(step, _)| Arc::ptr_eq(step, &self.step));
             mem::take(&mut lane.followers)
         });
-        // The first to wake leads, and a leave has the better slots.
+        // The first to wake combines, and a leave has the better slots.
         followers.sort_by_key(|entry| entry.step.kind == MemberStep::Join);
         for entry in followers {
             entry.reply.send(Reply::Again).ok();

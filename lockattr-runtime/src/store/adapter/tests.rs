@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use super::cas::{self, CasBackend, CasResult, Snapshot, Turns};
+use super::cas::{self, CasBackend, CasResult, Sequencer, Snapshot};
 use super::waitlist;
 use crate::error::StoreError;
 use crate::lease::{KeyPosition, Lease, Mode, Owner};
@@ -19,7 +19,7 @@ const AT: ClockReading = ClockReading { now: Moment::from_nanos(1), wall: Durati
 /// Every write conflicts.
 #[derive(Default)]
 struct Crowded {
-    turns: Turns,
+    sequencer: Sequencer,
     writes: AtomicU32,
     record: RecordData,
     /// Zero if the record never changes, as behind a broken proxy.
@@ -33,8 +33,8 @@ fn snapshot(record: RecordData) -> Snapshot<()> {
 impl CasBackend for Crowded {
     type Version = ();
 
-    fn turns(&self) -> &Turns {
-        &self.turns
+    fn sequencer(&self) -> &Sequencer {
+        &self.sequencer
     }
 
     async fn read(&self, _: &str) -> Result<Snapshot<()>, StoreError> {

@@ -79,7 +79,7 @@ impl Edits {
 
 /// Keeps the tasks of one process from racing each other for a shared key.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
+pub(crate) struct Sequencer {
     pub(crate) lanes: Lanes,
     /// For the joins that are not combined.
     pub(super) join_mutexes: KeyMutexes,
@@ -99,7 +99,7 @@ pub(crate) trait CasBackend: Sync {
     /// How many races a locker's join may lose. The locker then pauses, and times the lease from its next attempt.
     const JOIN_TRIES: usize = 2;
 
-    fn turns(&self) -> &Turns;
+    fn sequencer(&self) -> &Sequencer;
 
     fn read(&self, key: &str) -> impl Future<Output = Result<Snapshot<Self::Version>, StoreError>> + Send;
 

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 pub(crate) use self::backend::{
-    CasBackend, CasResult, EditResult, Edits, FastPathAcquireResult, Snapshot, Turns,
+    CasBackend, CasResult, EditResult, Edits, FastPathAcquireResult, Sequencer, Snapshot,
 };
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, KeyPosition, Lease, Mode, Released, Renewed};
@@ -158,7 +158,7 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
     if lease.mode != Mode::Exclusive {
         // Skip the per-key mutex if this operation already has a dispatcher slot. The mutex's holder may be waiting for
         // that slot, so waiting for the mutex could deadlock.
-        let lock = backend.turns().join_mutexes.lock(&lease.key);
+        let lock = backend.sequencer().join_mutexes.lock(&lease.key);
         let _guard = if backend.edits() == Edits::Always || dispatch::has_ever_acquired_slot() {
             None
         } else {

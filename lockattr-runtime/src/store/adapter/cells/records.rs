@@ -14,7 +14,7 @@ use super::format::{self, StoredRecord};
 use super::{Cell, Cells, Change, OPERATOR_LOG_TARGET, cancellation, timer};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Released, Renewed};
-use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, Turns};
+use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Sequencer, Snapshot};
 use crate::store::adapter::collector::Collector;
 use crate::store::dispatch::Dispatcher;
 use crate::store::rules::clock::{self, ClockReading};
@@ -42,7 +42,7 @@ pub(super) struct CellStoreInner<C: Cells> {
     /// Runs the store's operations on the keeper. Custom cells have none.
     pub(super) dispatcher: Option<Dispatcher>,
     pub(super) cache: RecordCache<C::Version>,
-    turns: Turns,
+    sequencer: Sequencer,
     pub(super) collector: Collector<(String, Option<C::Version>)>,
     pub(super) restored_warning: Once,
     /// Whether the first record that was read had an age or a marker.
@@ -81,7 +81,7 @@ impl<C: Cells> CellStoreInner<C> {
             clock,
             dispatcher,
             cache: RecordCache::default(),
-            turns: Turns::default(),
+            sequencer: Sequencer::default(),
             collector: Collector::default(),
             restored_warning: Once::new(),
             has_ages: OnceLock::new(),
@@ -283,8 +283,8 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
     /// The first try may only find that the cache is stale.
     const JOIN_TRIES: usize = 3;
 
-    fn turns(&self) -> &Turns {
-        &self.turns
+    fn sequencer(&self) -> &Sequencer {
+        &self.sequencer
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {

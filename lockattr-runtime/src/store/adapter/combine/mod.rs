@@ -1,10 +1,10 @@
 //! Combines a process's steps on one shared key, so that it races for the record once, however many tasks it has.
 //!
-//! Each step is an operation on the keeper. For one try, one of them is the *leader*: it takes a slot, reads the record,
-//! and writes it for itself and all *followers* that have arrived by then. A leader without followers does what `cas`
+//! Each step is an operation on the keeper. For one try, one of them is the *combiner*: it takes a slot, reads the record,
+//! and writes it for itself and all *followers* that have arrived by then. A combiner without followers does what `cas`
 //! would. Each step keeps its own member line, token and result.
 //!
-//! Invariant: the compare-and-swap alone keeps this safe, so it does no harm if a key has two leaders.
+//! Invariant: the compare-and-swap alone keeps this safe, so it does no harm if a key has two combiners.
 
 #[cfg(test)]
 mod tests;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::write::Read;
 use super::cas::{self, CasBackend, Edits, MAX_CAS_ATTEMPTS, Snapshot};
-use super::lanes::{Entry, Lanes, Lead, Reply, Step};
+use super::lanes::{Combiner, Entry, Lanes, PendingStep, Reply};
 use crate::error::StoreError;
 use crate::lease::{Acquired, KeyPosition, Lease, Mode, Released, Renewed};
 use crate::store::dispatch;
@@ -28,7 +28,7 @@ use crate::store::rules::ops::{MemberResponse, MemberRule, MemberStep};
 use crate::time::Moment;
 
 /// A try that takes this long may be on a dead connection, so a follower starts another.
-const MAX_WAIT_FOR_LEADER: Duration = Duration::from_millis(500);
+const MAX_WAIT_FOR_COMBINER: Duration = Duration::from_millis(500);
 
 /// Whether the steps of `lease` are combined. Calls with several keys keep one slot for all of them, so they could block
 /// each other. With fast sharing, steps do not conflict.
@@ -61,16 +61,16 @@ pub(crate) async fn leave(
     }
 }
 
-/// Leads or follows until the step has a response. Returns `None` if it has to continue alone.
+/// Combines or follows until the step has a response. Returns `None` if it has to continue alone.
 async fn run<S: CasBackend>(
     backend: &S,
     kind: MemberStep,
     lease: &Lease,
 ) -> Result<Option<MemberResponse>, StoreError> {
-    let lanes = &backend.turns().lanes;
-    let step = Arc::new(Step { kind, lease: lease.clone(), arrived: Moment::now() });
+    let lanes = &backend.sequencer().lanes;
+    let step = Arc::new(PendingStep { kind, lease: lease.clone(), arrived: Moment::now() });
     // The locker gives a renewal a sixth of the TTL.
-    let max_wait = MAX_WAIT_FOR_LEADER.min(lease.ttl / 24);
+    let max_wait = MAX_WAIT_FOR_COMBINER.min(lease.ttl / 24);
     let mut resume_at = Instant::now();
     let mut rejected = None;
     let mut lost_races = 0;
@@ -78,7 +78,9 @@ async fn run<S: CasBackend>(
         let (reply, receiver) = oneshot::channel();
         let reply =
             match lanes.enter(Entry { step: Arc::clone(&step), lost_races, reply }, resume_at, max_wait) {
-                Ok((lead, entry)) => try_as_leader(backend, lead, entry, receiver, &mut rejected).await,
+                Ok((combiner, entry)) => {
+                    try_as_combiner(backend, combiner, entry, receiver, &mut rejected).await
+                }
                 Err(until) => follow(lanes, &step, receiver, until).await,
             };
         match reply.unwrap_or_else(|error| Reply::Done(Err(error))) {
@@ -89,8 +91,8 @@ async fn run<S: CasBackend>(
                 return Ok(None);
             }
             Reply::Again => {}
-            Reply::Lost(_) if lost_races + 1 == MAX_CAS_ATTEMPTS => break StoreError::lost_races(false),
-            Reply::Lost(pause) => {
+            Reply::Conflict(_) if lost_races + 1 == MAX_CAS_ATTEMPTS => break StoreError::lost_races(false),
+            Reply::Conflict(pause) => {
                 // The step no longer counts as queued.
                 dispatch::mark_may_have_had_effect();
                 lost_races += 1;
@@ -101,10 +103,10 @@ async fn run<S: CasBackend>(
     Err(error.unknown_if(dispatch::resends() > 0))
 }
 
-/// Reads the record and writes it once. An error concerns only the leader.
-async fn try_as_leader<S: CasBackend>(
+/// Reads the record and writes it once. An error concerns only the combiner.
+async fn try_as_combiner<S: CasBackend>(
     backend: &S,
-    lead: Lead<'_>,
+    combiner: Combiner<'_>,
     entry: Entry,
     receiver: oneshot::Receiver<Reply>,
     rejected: &mut Option<Snapshot<S::Version>>,
@@ -118,7 +120,7 @@ async fn try_as_leader<S: CasBackend>(
     dispatch::fail_if_caller_cancelled()?;
     // Only a join's requests can create a record, or give way to a pinned one.
     let may_combine = step.kind == MemberStep::Join || group::is_group(&snapshot.record.holder);
-    let mut entries = if may_combine { lead.take_followers() } else { Vec::new() };
+    let mut entries = if may_combine { combiner.take_followers() } else { Vec::new() };
     let reply = if entries.is_empty() {
         let rule = MemberRule(step.kind, &step.lease);
         let tries = entry.lost_races + 1;
@@ -126,27 +128,27 @@ async fn try_as_leader<S: CasBackend>(
             ControlFlow::Break(response) => Reply::Done(Ok(response)),
             ControlFlow::Continue(()) if backend.backs_off_after_conflict(&snapshot) => {
                 dispatch::requeue();
-                Reply::Lost(cas::pause_after_conflicts(tries, started.elapsed()))
+                Reply::Conflict(cas::pause_after_conflicts(tries, started.elapsed()))
             }
-            ControlFlow::Continue(()) => Reply::Lost(Duration::ZERO),
+            ControlFlow::Continue(()) => Reply::Conflict(Duration::ZERO),
         }
     } else {
         entries.insert(0, entry);
         write::write_together(backend, Read { key, snapshot: &snapshot, sent, started }, entries).await;
         receiver.await.map_err(StoreError::unknown)?
     };
-    *rejected = matches!(reply, Reply::Lost(_)).then_some(snapshot);
+    *rejected = matches!(reply, Reply::Conflict(_)).then_some(snapshot);
     Ok(reply)
 }
 
-/// Waits for a leader's reply, or until the step may lead.
+/// Waits for a combiner's reply, or until the step may combine.
 async fn follow(
     lanes: &Lanes,
-    step: &Arc<Step>,
+    step: &Arc<PendingStep>,
     mut receiver: oneshot::Receiver<Reply>,
     until: Instant,
 ) -> Result<Reply, StoreError> {
-    // The leader may need this slot.
+    // The combiner may need this slot.
     dispatch::requeue();
     let reply = match dispatch::wait_unless_cancelled_or_timed_out(timeout_at(until, &mut receiver)).await {
         Ok(Ok(reply)) => reply,

@@ -15,7 +15,7 @@ use crate::store::dispatch;
 use crate::store::rules::ops::{self, Applied, MemberResponse, MemberRule, MemberStep, Rule as _};
 use crate::time::Moment;
 
-/// A leader's read.
+/// A combiner's read.
 pub(super) struct Read<'a, V> {
     pub(super) key: &'a str,
     pub(super) snapshot: &'a Snapshot<V>,
@@ -32,7 +32,7 @@ enum Outcome {
     Swapped,
     /// An edit confirms only the lines that it changes.
     Edited,
-    Lost,
+    Conflict,
     Refused,
     Unknown(StoreError),
 }
@@ -67,7 +67,7 @@ pub(super) async fn write_together<S: CasBackend>(
     };
 
     // The more steps wait, the shorter their pause, so that processes share the record by their number of calls.
-    let pause = if matches!(outcome, Outcome::Lost) && snapshot.do_all_members_pause() {
+    let pause = if matches!(outcome, Outcome::Conflict) && snapshot.do_all_members_pause() {
         let steps = u32::try_from(entries.len()).unwrap_or(u32::MAX);
         cas::pause_after_conflicts(tries, read.started.elapsed() / steps)
     } else {
@@ -115,7 +115,7 @@ fn interpret(result: Result<CasResult, StoreError>, written: Outcome, resends_be
         Ok(CasResult::Conflict) if dispatch::resends() > resends_before => {
             Outcome::Unknown(StoreError::lost_races(true))
         }
-        Ok(CasResult::Conflict) => Outcome::Lost,
+        Ok(CasResult::Conflict) => Outcome::Conflict,
         Err(error) if error.is_unknown() => Outcome::Unknown(error),
         // The cause may concern only some steps, as when a full Redis refuses grants.
         Ok(CasResult::Pinned(_)) | Err(_) => Outcome::Refused,
@@ -144,9 +144,9 @@ fn reply<S: CasBackend>(
         Outcome::Unneeded => lateness.is_zero(),
         Outcome::Swapped => true,
         Outcome::Edited => has_changed,
-        Outcome::Lost => {
+        Outcome::Conflict => {
             entry.step.lease.record_conflict();
-            return Reply::Lost(pause);
+            return Reply::Conflict(pause);
         }
         Outcome::Refused => return Reply::Alone,
         Outcome::Unknown(error) if has_changed => return Reply::Done(Err(error.duplicate())),

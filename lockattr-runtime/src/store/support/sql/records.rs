@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Dialect, SqlStore, StoreResult, Version};
 use crate::lease::{Lease, Released};
 use crate::store::adapter::cas::{
-    CasBackend, CasResult, EditResult, Edits, FastPathAcquireResult, Snapshot, Turns,
+    CasBackend, CasResult, EditResult, Edits, FastPathAcquireResult, Sequencer, Snapshot,
 };
 use crate::store::rules::group::edit::Edit;
 use crate::store::rules::ops::{ResponseDependsOn, WatchEvent};
@@ -20,8 +20,8 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
 
     const WINDOW_RESOLUTION: Duration = Duration::from_micros(1);
 
-    fn turns(&self) -> &Turns {
-        &self.turns
+    fn sequencer(&self) -> &Sequencer {
+        &self.sequencer
     }
 
     /// A retried acquisition that finds its own grant writes the record again, although nothing changes. The first

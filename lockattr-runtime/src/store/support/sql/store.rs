@@ -15,7 +15,7 @@ use crate::error::{LockError, Step, StoreError};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
 };
-use crate::store::adapter::cas::{CasBackend, CasResult, Snapshot, Turns};
+use crate::store::adapter::cas::{CasBackend, CasResult, Sequencer, Snapshot};
 use crate::store::adapter::collector::Collector;
 use crate::store::adapter::dispatched::{self, DispatchedStore};
 use crate::store::adapter::waitlist;
@@ -34,7 +34,7 @@ pub(crate) struct SqlStoreInner<D: SqlDriver> {
     pub(crate) state: D::BackendState,
     pub(crate) has_created_table: AtomicBool,
     pub(crate) batcher: Batcher,
-    pub(super) turns: Turns,
+    pub(super) sequencer: Sequencer,
     collector: Collector<String>,
 }
 
@@ -48,7 +48,7 @@ impl<D: Dialect> SqlStore<D> {
             state,
             has_created_table: AtomicBool::new(false),
             batcher: Batcher::new(MAX_CONNECTIONS),
-            turns: Turns::default(),
+            sequencer: Sequencer::default(),
             collector: Collector::default(),
         }))
     }

@@ -12,7 +12,7 @@ use super::*;
 use crate::lease::{Owner, RecordUse};
 use crate::rt::sync::Mutex;
 use crate::rt::{abandoned, queue_timeout, random};
-use crate::store::adapter::cas::{CasResult, EditResult, Turns};
+use crate::store::adapter::cas::{CasResult, EditResult, Sequencer};
 use crate::store::dispatch::{Dispatcher, Priority, SlotLimits};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::edit::Edit;
@@ -38,7 +38,7 @@ enum Fault {
 
 struct Server {
     dispatcher: Dispatcher,
-    turns: Turns,
+    sequencer: Sequencer,
     edits: Edits,
     started: Instant,
     record: Mutex<RecordData>,
@@ -50,7 +50,7 @@ struct Server {
 fn server(edits: Edits) -> Arc<Server> {
     Arc::new(Server {
         dispatcher: Dispatcher::simulated(SlotLimits { renewals: 2, releases: 2, others: 2 }),
-        turns: Turns::default(),
+        sequencer: Sequencer::default(),
         edits,
         started: Instant::now(),
         record: Mutex::default(),
@@ -131,8 +131,8 @@ impl Server {
 impl CasBackend for Server {
     type Version = ();
 
-    fn turns(&self) -> &Turns {
-        &self.turns
+    fn sequencer(&self) -> &Sequencer {
+        &self.sequencer
     }
 
     fn edits(&self) -> Edits {
@@ -230,7 +230,7 @@ async fn a_burst_takes_one_read_and_one_write_for_each_256_steps() {
     let expected =
         "read, swap +256, read, swap +44, read, swap +0, read, swap +0, read, swap -256, read, swap -44";
     assert_eq!(server.take_requests(), expected);
-    assert!(server.turns.lanes.is_empty());
+    assert!(server.sequencer.lanes.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -331,7 +331,7 @@ async fn a_step_that_may_have_been_written_has_an_unknown_outcome() {
             assert!(task.await.unwrap().unwrap_err().is_unknown());
         }
         granted(server.spawn(MemberStep::Join, &reader())).await;
-        assert!(server.turns.lanes.is_empty());
+        assert!(server.sequencer.lanes.is_empty());
     }
 }
 

@@ -22,7 +22,7 @@ use self::recovery::SilentPeriod;
 use super::error;
 use crate::error::StoreError;
 use crate::rt::future::run_until_cancelled;
-use crate::store::adapter::cas::Turns;
+use crate::store::adapter::cas::Sequencer;
 use crate::store::adapter::collector::Collector;
 use crate::store::dispatch::{self, Dispatcher, Priority, SlotLimits};
 use crate::store::support::batch::Batcher;
@@ -46,7 +46,7 @@ pub(super) struct Connection {
     database: String,
     collection: String,
     pub(super) dispatcher: Dispatcher,
-    pub(super) turns: Turns,
+    pub(super) sequencer: Sequencer,
     pub(super) collector: Collector<Document>,
     pub(super) batcher: Batcher,
 }
@@ -68,7 +68,7 @@ impl Connection {
                 releases: MAX_CONCURRENT_REQUESTS,
                 others: MAX_CONCURRENT_REQUESTS,
             }),
-            turns: Turns::default(),
+            sequencer: Sequencer::default(),
             collector: Collector::default(),
             batcher: Batcher::new(MAX_CONCURRENT_REQUESTS),
         }

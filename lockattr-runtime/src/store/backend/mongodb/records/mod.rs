@@ -17,7 +17,7 @@ use super::queries::{
 use super::{COMMAND_TIMEOUT, MongoDbStore, error};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner, Released};
-use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Snapshot, Turns};
+use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Sequencer, Snapshot};
 use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::WatchEvent;
@@ -33,8 +33,8 @@ impl CasBackend for MongoDbStore {
 
     const WINDOW_RESOLUTION: Duration = Duration::from_millis(1);
 
-    fn turns(&self) -> &Turns {
-        &self.connection.turns
+    fn sequencer(&self) -> &Sequencer {
+        &self.connection.sequencer
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<()>, StoreError> {

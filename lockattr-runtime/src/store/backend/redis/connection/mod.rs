@@ -21,7 +21,7 @@ use super::queries::Script;
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::rt::sync::Mutex;
-use crate::store::adapter::cas::{Edits, Turns};
+use crate::store::adapter::cas::{Edits, Sequencer};
 use crate::store::adapter::collector::Collector;
 use crate::store::dispatch::{Dispatcher, SlotLimits};
 use crate::store::support::tls;
@@ -32,7 +32,7 @@ pub(crate) struct StoreConnection {
     /// The primary or, in a cluster, any one node. Pub/sub notifications arrive through this node.
     pub(super) node: Arc<Node>,
     cluster: Option<Arc<Cluster>>,
-    pub(super) turns: Turns,
+    pub(super) sequencer: Sequencer,
     /// Moves combined steps to the keeper.
     pub(super) dispatcher: Dispatcher,
     pub(super) edits: Edits,
@@ -59,7 +59,7 @@ impl StoreConnection {
             endpoint,
             node,
             cluster,
-            turns: Turns::default(),
+            sequencer: Sequencer::default(),
             dispatcher: Dispatcher::new(SlotLimits::MULTIPLEXED),
             edits,
             collector: Collector::default(),

@@ -18,7 +18,7 @@ use super::connection::transport::node::Node;
 use super::queries::{EDIT, EDIT_TO_GRANT, READ_RECORDS, REPLACE, REPLACE_TO_GRANT};
 use crate::error::StoreError;
 use crate::lease::{Lease, Mode, Owner, Record};
-use crate::store::adapter::cas::{self, CasBackend, CasResult, EditResult, Edits, Snapshot, Turns};
+use crate::store::adapter::cas::{self, CasBackend, CasResult, EditResult, Edits, Sequencer, Snapshot};
 use crate::store::contract::waitlist::ON_DEMAND_KEY_SEPARATOR;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
@@ -185,8 +185,8 @@ impl CasBackend for Records<'_> {
     /// Redis pauses between the tries instead.
     const JOIN_TRIES: usize = cas::MAX_CAS_ATTEMPTS;
 
-    fn turns(&self) -> &Turns {
-        &self.connection.turns
+    fn sequencer(&self) -> &Sequencer {
+        &self.connection.sequencer
     }
 
     /// Whether to write the record even though the request did not change it. With `replicas`, a retried request may
