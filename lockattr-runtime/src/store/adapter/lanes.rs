@@ -51,6 +51,14 @@ pub(super) enum Reply {
     Alone,
 }
 
+pub(super) enum Role<'a> {
+    Combiner(Combiner<'a>, Entry),
+    /// The step waits for a reply, and enters its lane again if none has come by this time.
+    Follower {
+        until: Instant,
+    },
+}
+
 #[derive(Default)]
 struct Lane {
     /// The combiner, and when its try began.
@@ -69,28 +77,24 @@ impl fmt::Debug for Lanes {
 }
 
 impl Lanes {
-    /// Makes `entry` its lane's combiner, or else a follower until the returned time. It combines once its pause has ended at
+    /// Makes `entry` its lane's combiner, or else a follower. It combines once its pause has ended at
     /// `resume_at`, if the lane has no combiner or that one's try has taken `max_wait`.
-    pub(super) fn enter(
-        &self,
-        entry: Entry,
-        resume_at: Instant,
-        max_wait: Duration,
-    ) -> Result<(Combiner<'_>, Entry), Instant> {
+    pub(super) fn enter(&self, entry: Entry, resume_at: Instant, max_wait: Duration) -> Role<'_> {
         let mut lanes = self.0.lock();
         let lane = lanes.entry(entry.step.lane()).or_default();
         let combines_at = lane.combiner.as_ref().map_or(resume_at, |(combiner, since)| {
             // Joins that wait for a slot may replace each other as combiner, which must not delay a leave each time.
             let outranks = combiner.kind == MemberStep::Join && entry.step.kind != MemberStep::Join;
-            resume_at.max(if outranks { resume_at.min(*since) } else { *since } + max_wait)
+            let waits_from = if outranks { resume_at.min(*since) } else { *since };
+            resume_at.max(waits_from + max_wait)
         });
         let now = Instant::now();
         if now < combines_at {
             lane.followers.push(entry);
-            return Err(combines_at);
+            return Role::Follower { until: combines_at };
         }
         lane.combiner = Some((Arc::clone(&entry.step), now));
-        Ok((Combiner { lanes: self, step: Arc::clone(&entry.step) }, entry))
+        Role::Combiner(Combiner { lanes: self, step: Arc::clone(&entry.step) }, entry)
     }
 
     /// Removes a follower. Returns `false` if it has a reply, or is being written.

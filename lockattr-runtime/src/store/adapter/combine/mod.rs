@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::write::Read;
 use super::cas::{self, CasBackend, Edits, MAX_CAS_ATTEMPTS, Snapshot};
-use super::lanes::{Combiner, Entry, Lanes, PendingStep, Reply};
+use super::lanes::{Combiner, Entry, Lanes, PendingStep, Reply, Role};
 use crate::error::StoreError;
 use crate::lease::{Acquired, KeyPosition, Lease, Mode, Released, Renewed};
 use crate::store::dispatch;
@@ -29,6 +29,12 @@ use crate::time::Moment;
 
 /// A try that takes this long may be on a dead connection, so a follower starts another.
 const MAX_WAIT_FOR_COMBINER: Duration = Duration::from_millis(500);
+/// With a short lease, a follower waits only this fraction of its TTL for a try.
+const COMBINER_WAITS_PER_TTL: u32 = 24;
+/// A renewal waits this fraction of its TTL more for the write that carries it. The locker gives a renewal a sixth of
+/// the TTL, so both waits together leave time for another try.
+const HUNG_WRITE_WAITS_PER_TTL: u32 = 16;
+const WRONG_RESPONSE: &str = "a step's response is of the step's own kind";
 
 /// Whether the steps of `lease` are combined. Calls with several keys keep one slot for all of them, so they could block
 /// each other. With fast sharing, steps do not conflict.
@@ -39,14 +45,16 @@ pub(crate) fn applies(backend: &impl CasBackend, lease: &Lease) -> bool {
 pub(crate) async fn join(backend: &impl CasBackend, lease: &Lease) -> Result<Acquired, StoreError> {
     match Box::pin(run(backend, MemberStep::Join, lease)).await? {
         Some(MemberResponse::Join(response)) => Ok(response),
-        _ => cas::acquire(backend, lease).await.map_err(|error| error.unknown_if(dispatch::resends() > 0)),
+        Some(_) => unreachable!("{WRONG_RESPONSE}"),
+        None => cas::acquire(backend, lease).await.map_err(|error| error.unknown_if(dispatch::resends() > 0)),
     }
 }
 
 pub(crate) async fn renew(backend: &impl CasBackend, lease: &Lease) -> Result<Renewed, StoreError> {
     match Box::pin(run(backend, MemberStep::Renew, lease)).await? {
         Some(MemberResponse::Renew(response)) => Ok(response),
-        _ => cas::renew(backend, lease).await.map_err(|error| error.unknown_if(dispatch::resends() > 0)),
+        Some(_) => unreachable!("{WRONG_RESPONSE}"),
+        None => cas::renew(backend, lease).await.map_err(|error| error.unknown_if(dispatch::resends() > 0)),
     }
 }
 
@@ -57,7 +65,8 @@ pub(crate) async fn leave(
 ) -> Result<Released, StoreError> {
     match Box::pin(run(backend, MemberStep::Leave(keep), lease)).await? {
         Some(MemberResponse::Leave(response)) => Ok(response),
-        _ => cas::release(backend, lease, keep).await,
+        Some(_) => unreachable!("{WRONG_RESPONSE}"),
+        None => cas::release(backend, lease, keep).await,
     }
 }
 
@@ -69,8 +78,7 @@ async fn run<S: CasBackend>(
 ) -> Result<Option<MemberResponse>, StoreError> {
     let lanes = &backend.sequencer().lanes;
     let step = Arc::new(PendingStep { kind, lease: lease.clone(), arrived: Moment::now() });
-    // The locker gives a renewal a sixth of the TTL.
-    let max_wait = MAX_WAIT_FOR_COMBINER.min(lease.ttl / 24);
+    let max_wait = MAX_WAIT_FOR_COMBINER.min(lease.ttl / COMBINER_WAITS_PER_TTL);
     let mut resume_at = Instant::now();
     let mut rejected = None;
     let mut lost_races = 0;
@@ -78,10 +86,10 @@ async fn run<S: CasBackend>(
         let (reply, receiver) = oneshot::channel();
         let reply =
             match lanes.enter(Entry { step: Arc::clone(&step), lost_races, reply }, resume_at, max_wait) {
-                Ok((combiner, entry)) => {
+                Role::Combiner(combiner, entry) => {
                     try_as_combiner(backend, combiner, entry, receiver, &mut rejected).await
                 }
-                Err(until) => follow(lanes, &step, receiver, until).await,
+                Role::Follower { until } => follow(lanes, &step, receiver, until).await,
             };
         match reply.unwrap_or_else(|error| Reply::Done(Err(error))) {
             Reply::Done(Ok(response)) => return Ok(Some(response)),
@@ -155,7 +163,7 @@ async fn follow(
         interrupted if lanes.withdraw(step) => return interrupted.map(|_| Reply::Again),
         // The write that carries it may hang, and a renewal can safely be repeated.
         _ if step.kind == MemberStep::Renew => {
-            timeout(step.lease.ttl / 16, receiver).await.unwrap_or_else(|_| {
+            timeout(step.lease.ttl / HUNG_WRITE_WAITS_PER_TTL, receiver).await.unwrap_or_else(|_| {
                 dispatch::count_resend();
                 Ok(Reply::Again)
             })

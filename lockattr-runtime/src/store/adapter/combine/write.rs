@@ -15,6 +15,9 @@ use crate::store::dispatch;
 use crate::store::rules::ops::{self, Applied, MemberResponse, MemberRule, MemberStep, Rule as _};
 use crate::time::Moment;
 
+/// A step that arrives more than this fraction of its TTL after the read was sent waits for the next read.
+const MAX_LATENESS_PER_TTL: u32 = 6;
+
 /// A combiner's read.
 pub(super) struct Read<'a, V> {
     pub(super) key: &'a str,
@@ -98,7 +101,8 @@ fn select(mut entries: Vec<Entry>, read_at: Moment, edits_leaves: bool) -> Vec<E
         entry.step.arrived > read_at && matches!(entry.step.lease.record_use, RecordUse::Job { .. })
     };
     // A lease counts from the read too, so a slow one would use up much of it.
-    let is_stale = |entry: &Entry| entry.step.arrived.since(read_at) > entry.step.lease.ttl / 6;
+    let is_stale =
+        |entry: &Entry| entry.step.arrived.since(read_at) > entry.step.lease.ttl / MAX_LATENESS_PER_TTL;
     for entry in
         entries.extract_if(.., |entry| is_stale(entry) || is_join(entry) && (is_edit || is_early_job(entry)))
     {
