@@ -76,11 +76,14 @@ pub(super) async fn write_together<S: CasBackend>(
     } else {
         Duration::ZERO
     };
+    // Decided once for all leaves, because it decodes the whole group.
+    let leaves_go_first =
+        pause.is_zero() || edits_leaves && has_joins || !backend.backs_off_after_conflict(snapshot);
     for (entry, applied) in entries.into_iter().zip(applied) {
         let goes_first = match entry.step.kind {
             MemberStep::Join => false,
             MemberStep::Renew => true,
-            MemberStep::Leave(_) => edits_leaves && has_joins || !backend.backs_off_after_conflict(snapshot),
+            MemberStep::Leave(_) => leaves_go_first,
         };
         let pause = if goes_first { Duration::ZERO } else { pause };
         let reply = reply(backend, &read, &entry, applied, &outcome, pause);

@@ -45,6 +45,8 @@ struct Server {
     faults: Mutex<VecDeque<Fault>>,
     /// Each request, with the change in the number of members that a write asks for.
     requests: Mutex<Vec<String>>,
+    /// How often the whole group was decoded to decide on a pause.
+    pause_checks: Mutex<usize>,
 }
 
 fn server(edits: Edits) -> Arc<Server> {
@@ -56,6 +58,7 @@ fn server(edits: Edits) -> Arc<Server> {
         record: Mutex::default(),
         faults: Mutex::default(),
         requests: Mutex::default(),
+        pause_checks: Mutex::default(),
     })
 }
 
@@ -137,6 +140,11 @@ impl CasBackend for Server {
 
     fn edits(&self) -> Edits {
         self.edits
+    }
+
+    fn backs_off_after_conflict(&self, rejected: &Snapshot<()>) -> bool {
+        *self.pause_checks.lock() += 1;
+        matches!(Priority::current(), Priority::Release(_)) && rejected.do_all_members_pause()
     }
 
     fn must_write_unchanged_record(&self, _: &str, _: &Snapshot<()>, depends_on: ResponseDependsOn) -> bool {
@@ -231,6 +239,19 @@ async fn a_burst_takes_one_read_and_one_write_for_each_256_steps() {
         "read, swap +256, read, swap +44, read, swap +0, read, swap +0, read, swap -256, read, swap -44";
     assert_eq!(server.take_requests(), expected);
     assert!(server.sequencer.lanes.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_decodes_the_group_once_for_all_its_leaves() {
+    for conflicts in [0, 3] {
+        let server = server(Edits::Never);
+        let leases = server.admit([(); 32].map(|()| reader())).await;
+        server.inject(vec![Fault::Conflict; conflicts]);
+        for task in leases.map(|lease| server.spawn(LEAVE, &lease)) {
+            assert_released(task).await;
+        }
+        assert!(*server.pause_checks.lock() <= conflicts);
+    }
 }
 
 #[tokio::test(start_paused = true)]
