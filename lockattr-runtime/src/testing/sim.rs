@@ -241,7 +241,7 @@ impl<C: Cells> CellStore<C> {
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn simulated(cells: C, machine: &SimMachine) -> Self {
-        Self::with_env(cells, Arc::new(machine.clone()))
+        Self::with_env(cells, None, Arc::new(machine.clone()))
     }
 }
 

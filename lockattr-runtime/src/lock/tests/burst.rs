@@ -9,7 +9,6 @@ use super::*;
 use crate::LockBuilder;
 use crate::rt::sync::Mutex;
 use crate::store::dispatch::{Dispatcher, SlotLimits};
-use crate::store::rules::clock::Clock;
 use crate::store::{Audit, Cell, CellStore, Cells, Change, Level, StoreError};
 
 const ROUND_TRIP: Duration = Duration::from_millis(125);
@@ -93,8 +92,7 @@ fn slow_locker() -> Locker {
     let cells = SlowCells { dispatcher: dispatcher.clone(), values: Arc::default() };
     // On the real clock, a lease would expire while a slow machine computes the burst.
     let machine = SimMachine::new(1);
-    let clock = Clock::Custom(Arc::new(move || (machine.now(), machine.now().since(Moment::default()))));
-    Locker::simulated(CellStore::from_parts(cells, clock, Some(dispatcher)), &SimMachine::new(1))
+    Locker::simulated(CellStore::with_env(cells, Some(dispatcher), Arc::new(machine)), &SimMachine::new(1))
 }
 
 /// Returns how many calls of a tenfold burst complete, and how many a steady load would.

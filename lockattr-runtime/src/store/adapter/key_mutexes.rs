@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use tokio::sync::OwnedMutexGuard;
 
+use crate::rt::env::Env;
 use crate::rt::future::run_until_cancelled;
-use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
-use crate::time::Moment;
 
 /// How long a request waits for its key's mutex before replacing it with a new one. This is
 /// well below the timeout of an acquisition attempt, which is a second or more.
@@ -40,14 +39,16 @@ impl std::fmt::Debug for KeyMutexes {
 impl KeyMutexes {
     /// Locks the mutex for `key`. Returns `None` instead of waiting if the keeper cannot provide a timer, because the
     /// wait might then never end.
-    pub(super) async fn lock(&self, key: &str) -> Option<OwnedMutexGuard<()>> {
+    pub(super) async fn lock(&self, key: &str, env: &Env) -> Option<OwnedMutexGuard<()>> {
         loop {
             let KeyMutex { mutex, handoffs } = self.get_or_insert(key);
             if let Ok(guard) = Arc::clone(&mutex).try_lock_owned() {
                 return Some(guard);
             }
-            let keeper = Keeper::get_or_start().ok()?;
-            let timeout = pin!(keeper.sleep_until(Moment::now() + KEY_MUTEX_TIMEOUT));
+            if env.is_forked() || env.start_executor().is_err() {
+                return None;
+            }
+            let timeout = env.sleep_until(env.now() + KEY_MUTEX_TIMEOUT);
             let guard = run_until_cancelled(timeout, pin!(Arc::clone(&mutex).lock_owned())).await;
             if let Some(current) = self.0.lock().get_mut(key).filter(|it| Arc::ptr_eq(&it.mutex, &mutex)) {
                 if guard.is_some() {
@@ -79,24 +80,27 @@ mod tests {
     use std::task::Poll;
 
     use super::*;
+    use crate::rt::env::SystemEnv;
 
     #[tokio::test]
     async fn an_unpolled_future_does_not_block_its_key() {
+        let env: Env = Arc::new(SystemEnv::new());
         let mutexes = KeyMutexes::default();
-        let first = mutexes.lock("k").await;
-        let mut second = pin!(mutexes.lock("k"));
+        let first = mutexes.lock("k", &env).await;
+        let mut second = pin!(mutexes.lock("k", &env));
         assert!(poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_pending())).await);
         // The mutex now passes to `second`, which is never polled again.
         drop(first);
-        let third = tokio::time::timeout(Duration::from_secs(60), mutexes.lock("k")).await;
+        let third = tokio::time::timeout(Duration::from_secs(60), mutexes.lock("k", &env)).await;
         assert!(third.is_ok(), "no turn comes");
     }
 
     #[tokio::test]
     async fn a_queue_that_moves_keeps_its_mutex() {
+        let env: Env = Arc::new(SystemEnv::new());
         let mutexes = KeyMutexes::default();
-        let first = mutexes.lock("k").await;
-        let (mut second, mut third) = (pin!(mutexes.lock("k")), pin!(mutexes.lock("k")));
+        let first = mutexes.lock("k", &env).await;
+        let (mut second, mut third) = (pin!(mutexes.lock("k", &env)), pin!(mutexes.lock("k", &env)));
         assert!(poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_pending())).await);
         assert!(poll_fn(|cx| Poll::Ready(third.as_mut().poll(cx).is_pending())).await);
         drop(first);

@@ -104,7 +104,7 @@ impl Lanes {
         })
     }
 
-    #[cfg(test)]
+    #[cfg(all(test, feature = "testing"))]
     pub(super) fn is_empty(&self) -> bool {
         self.0.lock().is_empty()
     }

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use super::Sequencer;
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Owner, Released};
-use crate::store::adapter::key_mutexes::KeyMutexes;
-use crate::store::adapter::lanes::Lanes;
 use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::{self, edit::Edit};
@@ -75,14 +74,6 @@ impl Edits {
             _ => None,
         }
     }
-}
-
-/// Keeps the tasks of one process from racing each other for a shared key.
-#[derive(Debug, Default)]
-pub(crate) struct Sequencer {
-    pub(crate) lanes: Lanes,
-    /// For the joins that are not combined.
-    pub(super) join_mutexes: KeyMutexes,
 }
 
 /// The storage operations that this adapter needs.

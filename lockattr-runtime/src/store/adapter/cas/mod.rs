@@ -5,16 +5,15 @@
 //! than the response reported, never more.
 
 mod backend;
+mod sequencer;
 
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-pub(crate) use self::backend::{
-    CasBackend, CasResult, EditResult, Edits, FastPathAcquireResult, Sequencer, Snapshot,
-};
+pub(crate) use self::backend::{CasBackend, CasResult, EditResult, Edits, FastPathAcquireResult, Snapshot};
+pub(crate) use self::sequencer::Sequencer;
 use crate::error::StoreError;
 use crate::lease::{Acquired, AcquiredMany, KeyPosition, Lease, Mode, Released, Renewed};
-use crate::rt::keeper::Keeper;
 use crate::store::contract::{Store, store};
 use crate::store::dispatch;
 use crate::store::rules::group;
@@ -22,14 +21,10 @@ use crate::store::rules::ops::{
     self, Acquire, BarJoinsAtLowerRankedKey, BarJoinsForWriter, Release, Renew, Rule,
 };
 use crate::store::rules::record_data::RecordData;
-use crate::time::Moment;
 
 /// How many times a rule's compare-and-swap is tried before the operation fails. Each conflict means that another
 /// request has succeeded.
 pub(crate) const MAX_CAS_ATTEMPTS: usize = 64;
-
-/// Short enough for many tries within the shortest timeout of a request.
-const MAX_CONFLICT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// How many times to try the write that bars joins for a waiting writer. The limit is low because the writer's
 /// rejection is already known, and these tries delay it.
@@ -45,7 +40,7 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
 ) -> Result<R::Response, StoreError> {
     let mut rejected = None;
     for tries in 1..=max_tries {
-        let started = Moment::now();
+        let started = backend.sequencer().now();
         let snapshot = if let Some(snapshot) = first.take() {
             snapshot
         } else {
@@ -57,7 +52,7 @@ async fn apply_with_retries<S: CasBackend, R: Rule>(
             ControlFlow::Break(response) => return Ok(response),
             ControlFlow::Continue(()) if backend.backs_off_after_conflict(&snapshot) => {
                 dispatch::requeue();
-                Box::pin(back_off_after_conflicts(tries, Moment::now().since(started))).await;
+                Box::pin(backend.sequencer().back_off_after_conflicts(tries, started)).await;
             }
             ControlFlow::Continue(()) => {}
         }
@@ -125,26 +120,6 @@ pub(super) async fn apply_and_write<S: CasBackend, R: Rule>(
     }
 }
 
-/// The pause of a write that has lost `conflicts` races in a row, each of which takes `try_time`. A record accepts one
-/// write per round trip, so immediate retries by N processes would cost N requests for each.
-pub(super) fn pause_after_conflicts(conflicts: usize, try_time: Duration) -> Duration {
-    let tries = match conflicts {
-        ..=1 => return Duration::ZERO,
-        2 => 8,
-        _ => 20,
-    };
-    (try_time * tries).min(MAX_CONFLICT_BACKOFF) * uuid::Uuid::new_v4().as_bytes()[0].into() / 255
-}
-
-pub(crate) async fn back_off_after_conflicts(conflicts: usize, try_time: Duration) {
-    let pause = pause_after_conflicts(conflicts, try_time);
-    if !pause.is_zero()
-        && let Ok(keeper) = Keeper::get_or_start()
-    {
-        keeper.sleep_until(Moment::now() + pause).await;
-    }
-}
-
 /// Reads the record, applies `request` and writes the result, retrying on conflicts.
 pub(crate) async fn apply_rule<R: Rule>(
     backend: &impl CasBackend,
@@ -158,7 +133,7 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
     if lease.mode != Mode::Exclusive {
         // Skip the per-key mutex if this operation already has a dispatcher slot. The mutex's holder may be waiting for
         // that slot, so waiting for the mutex could deadlock.
-        let lock = backend.sequencer().join_mutexes.lock(&lease.key);
+        let lock = backend.sequencer().lock_for_join(&lease.key);
         let _guard = if backend.edits() == Edits::Always || dispatch::has_ever_acquired_slot() {
             None
         } else {

@@ -14,6 +14,7 @@ use super::format::{self, StoredRecord};
 use super::{Cell, Cells, Change, OPERATOR_LOG_TARGET, cancellation, timer};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Released, Renewed};
+use crate::rt::env::Env;
 use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Sequencer, Snapshot};
 use crate::store::adapter::collector::Collector;
 use crate::store::dispatch::Dispatcher;
@@ -75,13 +76,13 @@ impl<V: Clone> RecordVersion<V> {
 }
 
 impl<C: Cells> CellStoreInner<C> {
-    pub(super) fn new(cells: C, clock: clock::Clock, dispatcher: Option<Dispatcher>) -> Self {
+    pub(super) fn new(cells: C, clock: clock::Clock, dispatcher: Option<Dispatcher>, env: Env) -> Self {
         Self {
             cells,
             clock,
             dispatcher,
             cache: RecordCache::default(),
-            sequencer: Sequencer::default(),
+            sequencer: Sequencer::new(env),
             collector: Collector::default(),
             restored_warning: Once::new(),
             has_ages: OnceLock::new(),

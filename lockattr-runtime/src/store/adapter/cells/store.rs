@@ -80,12 +80,12 @@ impl<C: Cells> CellStore<C> {
     /// Creates a store on top of `cells` without sending any request.
     #[must_use]
     pub fn new(cells: C) -> Self {
-        Self::from_parts(cells, Clock::default(), None)
+        Self::from_parts(cells, Clock::default(), None, Arc::new(SystemEnv::new()))
     }
 
     /// Runs whole operations on the `dispatcher` through which the cells send their requests.
     pub(crate) fn with_dispatcher(cells: C, dispatcher: Dispatcher) -> Self {
-        Self::from_parts(cells, Clock::default(), Some(dispatcher))
+        Self::from_parts(cells, Clock::default(), Some(dispatcher), Arc::new(SystemEnv::new()))
     }
 
     /// Orders the waiters of contended keys. The cells' watch must report the deletion of every marker.
@@ -95,24 +95,23 @@ impl<C: Cells> CellStore<C> {
     }
 
     /// `clock` applies unless the cells have their server's.
-    pub(crate) fn from_parts(cells: C, clock: Clock, dispatcher: Option<Dispatcher>) -> Self {
-        let env: Env = Arc::new(SystemEnv::new());
+    pub(crate) fn from_parts(cells: C, clock: Clock, dispatcher: Option<Dispatcher>, env: Env) -> Self {
         let clock = cells.server_clock().map_or(clock, Clock::Server);
         Self {
             queues: dispatcher.is_none().then(|| Arc::new(RequestQueues::new(cells.max_concurrency(), &env))),
             is_built_in: dispatcher.is_some(),
-            inner: Arc::new(CellStoreInner::new(cells, clock, dispatcher)),
+            inner: Arc::new(CellStoreInner::new(cells, clock, dispatcher, env)),
             has_watch: Arc::default(),
             has_waitlist: false,
         }
     }
 
     #[cfg(feature = "testing")]
-    pub(crate) fn with_env(cells: C, env: Env) -> Self {
-        let queues = Some(Arc::new(RequestQueues::new(cells.max_concurrency(), &env)));
+    pub(crate) fn with_env(cells: C, dispatcher: Option<Dispatcher>, env: Env) -> Self {
+        let time = Arc::clone(&env);
         let clock =
-            Clock::Custom(Arc::new(move || (env.now(), env.now().since(crate::time::Moment::default()))));
-        Self { queues, ..Self::from_parts(cells, clock, None) }
+            Clock::Custom(Arc::new(move || (time.now(), time.now().since(crate::time::Moment::default()))));
+        Self::from_parts(cells, clock, dispatcher, env)
     }
 
     /// Returns the underlying key-value store.

@@ -6,7 +6,7 @@
 //!
 //! Invariant: the compare-and-swap alone keeps this safe, so it does no harm if a key has two combiners.
 
-#[cfg(test)]
+#[cfg(all(test, feature = "testing"))]
 mod tests;
 mod write;
 
@@ -25,7 +25,6 @@ use crate::lease::{Acquired, KeyPosition, Lease, Mode, Released, Renewed};
 use crate::store::dispatch;
 use crate::store::rules::group;
 use crate::store::rules::ops::{MemberResponse, MemberRule, MemberStep};
-use crate::time::Moment;
 
 /// A try that takes this long may be on a dead connection, so a follower starts another.
 const MAX_WAIT_FOR_COMBINER: Duration = Duration::from_millis(500);
@@ -76,8 +75,9 @@ async fn run<S: CasBackend>(
     kind: MemberStep,
     lease: &Lease,
 ) -> Result<Option<MemberResponse>, StoreError> {
-    let lanes = &backend.sequencer().lanes;
-    let step = Arc::new(PendingStep { kind, lease: lease.clone(), arrived: Moment::now() });
+    let sequencer = backend.sequencer();
+    let lanes = &sequencer.lanes;
+    let step = Arc::new(PendingStep { kind, lease: lease.clone(), arrived: sequencer.now() });
     let max_wait = MAX_WAIT_FOR_COMBINER.min(lease.ttl / COMBINER_WAITS_PER_TTL);
     let mut resume_at = Instant::now();
     let mut rejected = None;
@@ -121,8 +121,8 @@ async fn try_as_combiner<S: CasBackend>(
 ) -> Result<Reply, StoreError> {
     let step = Arc::clone(&entry.step);
     let key = &step.lease.key;
-    let sent = Moment::now();
-    let started = Instant::now();
+    let sequencer = backend.sequencer();
+    let sent = sequencer.now();
     dispatch::fail_if_caller_cancelled()?;
     let snapshot = cas::read_again(backend, key, rejected.as_ref()).await?;
     dispatch::fail_if_caller_cancelled()?;
@@ -136,13 +136,13 @@ async fn try_as_combiner<S: CasBackend>(
             ControlFlow::Break(response) => Reply::Done(Ok(response)),
             ControlFlow::Continue(()) if backend.backs_off_after_conflict(&snapshot) => {
                 dispatch::requeue();
-                Reply::Conflict(cas::pause_after_conflicts(tries, started.elapsed()))
+                Reply::Conflict(sequencer.pause_after_conflicts(tries, sequencer.now().since(sent)))
             }
             ControlFlow::Continue(()) => Reply::Conflict(Duration::ZERO),
         }
     } else {
         entries.insert(0, entry);
-        write::write_together(backend, Read { key, snapshot: &snapshot, sent, started }, entries).await;
+        write::write_together(backend, Read { key, snapshot: &snapshot, sent }, entries).await;
         receiver.await.map_err(StoreError::unknown)?
     };
     *rejected = matches!(reply, Reply::Conflict(_)).then_some(snapshot);

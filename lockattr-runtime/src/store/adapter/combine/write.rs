@@ -5,11 +5,9 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use crate::error::StoreError;
 use crate::lease::{Acquired, RecordUse, Renewed};
-use crate::store::adapter::cas::{self, CasBackend, CasResult, Edits, Snapshot};
+use crate::store::adapter::cas::{CasBackend, CasResult, Edits, Snapshot};
 use crate::store::adapter::lanes::{Entry, Reply};
 use crate::store::dispatch;
 use crate::store::rules::ops::{self, Applied, MemberResponse, MemberRule, MemberStep, Rule as _};
@@ -23,8 +21,6 @@ pub(super) struct Read<'a, V> {
     pub(super) key: &'a str,
     pub(super) snapshot: &'a Snapshot<V>,
     pub(super) sent: Moment,
-    /// The same time, by the clock that times pauses.
-    pub(super) started: Instant,
 }
 
 /// What became of the steps' write.
@@ -72,7 +68,8 @@ pub(super) async fn write_together<S: CasBackend>(
     // The more steps wait, the shorter their pause, so that processes share the record by their number of calls.
     let pause = if matches!(outcome, Outcome::Conflict) && snapshot.do_all_members_pause() {
         let steps = u32::try_from(entries.len()).unwrap_or(u32::MAX);
-        cas::pause_after_conflicts(tries, read.started.elapsed() / steps)
+        let sequencer = backend.sequencer();
+        sequencer.pause_after_conflicts(tries, sequencer.now().since(read.sent) / steps)
     } else {
         Duration::ZERO
     };

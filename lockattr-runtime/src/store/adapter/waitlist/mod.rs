@@ -13,7 +13,7 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
-use super::cas::{self, CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
+use super::cas::{CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Holder, Lease, Mode, Waiters};
 use crate::store::contract::waitlist::{
@@ -264,7 +264,7 @@ where
 {
     let deadline = Moment::now() + MAX_POLL_TIME;
     for tries in 1..=MAX_CAS_ATTEMPTS {
-        let started = Moment::now();
+        let started = backend.sequencer().now();
         // After a pause, the key's record and its time are stale too, which could evict live waiters.
         let Ok([lock, list]) = <[_; 2]>::try_from(read(tries == 1).await?) else {
             return Err(StoreError::refused("the store did not return both the lock and its waitlist"));
@@ -286,7 +286,7 @@ where
             }
             CasResult::Conflict => {
                 dispatch::requeue();
-                cas::back_off_after_conflicts(tries, Moment::now().since(started)).await;
+                backend.sequencer().back_off_after_conflicts(tries, started).await;
             }
             CasResult::Pinned(error) => return Err(error),
         }

@@ -15,7 +15,7 @@ use super::{MAX_POLL_TIME, apply_request, decode};
 use crate::error::StoreError;
 use crate::lease::{Lease, Waiters};
 use crate::rt::future::join;
-use crate::store::adapter::cas::{self, CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
+use crate::store::adapter::cas::{CasBackend, CasResult, MAX_CAS_ATTEMPTS, Snapshot};
 use crate::store::contract::waitlist::{Enlist, Standing, WaitlistRequest, WaitlistStatus};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
@@ -35,7 +35,7 @@ pub(crate) async fn update(
 ) -> Result<WaitlistStatus, StoreError> {
     let deadline = Moment::now() + MAX_POLL_TIME;
     for conflicts in 1..=MAX_CAS_ATTEMPTS {
-        let started = Moment::now();
+        let started = backend.sequencer().now();
         let lock =
             async { if request.is_cleanup { Ok(None) } else { backend.read(&lease.key).await.map(Some) } };
         let (lock, list) = join(lock, backend.read(list_key)).await;
@@ -57,7 +57,7 @@ pub(crate) async fn update(
         }
         // A write conflict must not cost the waiter its position.
         request.arrival = status.arrival.or(request.arrival);
-        cas::back_off_after_conflicts(conflicts, Moment::now().since(started)).await;
+        backend.sequencer().back_off_after_conflicts(conflicts, started).await;
     }
     Err(StoreError::lost_races(false))
 }

@@ -42,7 +42,12 @@ impl SimulatedTime {
                 Duration::from_secs(1_700_000_000 + wall + passed),
             )
         };
-        CellStore::from_parts(cells.clone(), Clock::Custom(Arc::new(read)), None)
+        CellStore::from_parts(
+            cells.clone(),
+            Clock::Custom(Arc::new(read)),
+            None,
+            Arc::new(crate::rt::env::SystemEnv::new()),
+        )
     }
 }
 

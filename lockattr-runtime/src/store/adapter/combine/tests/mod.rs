@@ -1,6 +1,6 @@
 //! Steps on a scripted record, through a dispatcher on paused time.
 
-#[cfg(all(feature = "_searches", feature = "testing"))]
+#[cfg(feature = "_searches")]
 mod simulation;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -18,6 +18,7 @@ use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::edit::Edit;
 use crate::store::rules::ops::{self, ResponseDependsOn, WatchEvent};
 use crate::store::rules::record_data::RecordData;
+use crate::{Moment, SimMachine};
 
 const MS: Duration = Duration::from_millis(1);
 const ROUND_TRIP: Duration = Duration::from_millis(10);
@@ -50,9 +51,13 @@ struct Server {
 }
 
 fn server(edits: Edits) -> Arc<Server> {
+    server_on(&SimMachine::new(1), edits)
+}
+
+fn server_on(machine: &SimMachine, edits: Edits) -> Arc<Server> {
     Arc::new(Server {
         dispatcher: Dispatcher::simulated(SlotLimits { renewals: 2, releases: 2, others: 2 }),
-        sequencer: Sequencer::default(),
+        sequencer: Sequencer::new(Arc::new(machine.clone())),
         edits,
         started: Instant::now(),
         record: Mutex::default(),
@@ -308,7 +313,7 @@ async fn a_step_that_arrives_during_the_read_does_not_rely_on_its_time() {
     let job =
         server.spawn(MemberStep::Join, &Lease { record_use: RecordUse::Job { prefix_len: 0 }, ..permit(3) });
     assert_eq!(granted(leader).await.1, TTL);
-    assert!(granted(late).await.1 < TTL);
+    assert_eq!(granted(late).await.1, TTL.saturating_sub(MS));
     assert_eq!(granted(job).await.1, TTL);
     assert_eq!(server.take_requests(), "read, swap +2, read, swap +1");
 
@@ -319,6 +324,35 @@ async fn a_step_that_arrives_during_the_read_does_not_rely_on_its_time() {
         assert!(matches!(response(task).await, MemberResponse::Join(Acquired::Taken { .. })));
     }
     assert_eq!(server.take_requests(), "read, read");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_renewal_counts_from_the_read() {
+    let server = server(Edits::Never);
+    let [first, second] = server.admit([reader(), reader()]).await;
+    let _combiner = server.spawn(MemberStep::Renew, &first);
+    sleep(7 * MS).await;
+    let renewed = Renewed::Renewed { remaining: TTL.saturating_sub(7 * MS) };
+    assert_eq!(response(server.spawn(MemberStep::Renew, &second)).await, MemberResponse::Renew(renewed));
+    assert_eq!(server.take_requests(), "read, swap +0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_is_more_than_a_sixth_of_its_ttl_late_waits_for_the_next_read() {
+    let ttl = 1_200 * MS;
+    for (lateness, remaining, requests) in
+        [(200 * MS, 1_000 * MS, "read, swap +2"), (201 * MS, ttl, "read, swap +1, read, swap +1")]
+    {
+        let machine = SimMachine::new(1);
+        let server = server_on(&machine, Edits::Never);
+        let combiner = server.spawn(MemberStep::Join, &reader());
+        sleep(MS).await;
+        // The machine is suspended during the read, which Tokio's clock does not show.
+        machine.jump(lateness.saturating_sub(MS));
+        assert_eq!(granted(server.spawn(MemberStep::Join, &Lease { ttl, ..reader() })).await.1, remaining);
+        granted(combiner).await;
+        assert_eq!(server.take_requests(), requests);
+    }
 }
 
 #[tokio::test(start_paused = true)]

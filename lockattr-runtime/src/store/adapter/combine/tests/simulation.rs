@@ -10,9 +10,8 @@ use tokio::time::{sleep, timeout};
 use crate::lease::{Mode, RecordState};
 use crate::rt::sync::Mutex;
 use crate::store::dispatch::{Dispatcher, SlotLimits};
-use crate::store::rules::clock::Clock;
 use crate::store::{Audit, Cell, CellStore, Cells, Change, Level, StoreError};
-use crate::{Held, Locker, Moment, SimMachine};
+use crate::{Held, Locker, SimMachine};
 
 const MS: Duration = Duration::from_millis(1);
 const TTL: Duration = Duration::from_secs(2);
@@ -146,10 +145,8 @@ impl Cells for Network {
 fn locker(world: &Arc<World>) -> Locker {
     let dispatcher = Dispatcher::simulated(SlotLimits { renewals: 4, releases: 3, others: 3 });
     let machine = SimMachine::new(world.random.chance());
-    let time = machine.clone();
-    let clock = Clock::Custom(Arc::new(move || (time.now(), time.now().since(Moment::default()))));
     let cells = Network { world: Arc::clone(world), dispatcher: dispatcher.clone() };
-    Locker::simulated(CellStore::from_parts(cells, clock, Some(dispatcher)), &machine)
+    Locker::simulated(CellStore::with_env(cells, Some(dispatcher), Arc::new(machine.clone())), &machine)
 }
 
 async fn call(world: &World, locker: &Locker, shared: Mode) {
@@ -223,4 +220,16 @@ async fn an_acknowledged_write_that_has_lost_its_race_is_detected() {
         }
     }
     panic!("no run had too many holders");
+}
+
+#[test]
+fn a_seed_repeats_its_run() {
+    // A token is the time of its grant, so any difference in timing shows.
+    let tokens = |seed| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        runtime.unwrap().block_on(run(seed, false)).tokens
+    };
+    for seed in 0..4 {
+        assert_eq!(tokens(seed), tokens(seed), "seed {seed}");
+    }
 }
