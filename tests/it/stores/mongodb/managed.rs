@@ -169,3 +169,28 @@ async fn atlas_errors_name_their_cause() {
         );
     }
 }
+
+#[tokio::test]
+async fn load_shedding_is_throttling_for_connections_reads_and_writes() {
+    let server = Server::start(MongoDb::with_faults()).unwrap();
+    let client = Client::with_uri_str(server.url()).await.unwrap();
+    let store = MongoDbStore::connect(&server.url()).await.unwrap();
+    for code in [433, 449, 462] {
+        let data = doc! {
+            "failCommands": ["find", "aggregate", "findAndModify", "update"],
+            "errorCode": code,
+            "errorLabels": ["SystemOverloadedError"],
+        };
+        let command = doc! {"configureFailPoint": "failCommand", "mode": "alwaysOn", "data": data};
+        client.database("admin").run_command(command).await.unwrap();
+        let Err(lockattr::LockError::Store { source, .. }) = MongoDbStore::connect(&server.url()).await
+        else {
+            panic!("{code}: connecting did not fail with a store error")
+        };
+        let read = store.inspect("k").await.unwrap_err();
+        let write = store.acquire(&lease("k")).await.unwrap_err();
+        for error in [&*source, &read, &write] {
+            assert!(error.is_retryable() && error.retry_after().is_some(), "{code}: {error:?}");
+        }
+    }
+}

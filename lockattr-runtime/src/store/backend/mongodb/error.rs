@@ -15,6 +15,8 @@ pub(super) const REQUIRED_PRIVILEGES: &str = "`find`, `insert`, `update` and `re
 const DUPLICATE_KEY: i32 = 11000;
 const WRITE_CONFLICT: i32 = 112;
 const INGRESS_RATE_LIMIT_EXCEEDED: i32 = 462;
+/// Marks every kind of load shedding. An error for one document of a command has no labels.
+const OVERLOADED_LABEL: &str = "SystemOverloadedError";
 const UNAUTHORIZED: i32 = 13;
 const NAMESPACE_NOT_FOUND: i32 = 26;
 /// Atlas forbids some commands on its shared tiers with this code.
@@ -102,6 +104,10 @@ pub(super) fn request_error(error: &Error) -> StoreError {
     {
         return atlas_error(&command.message);
     }
+    // The driver also labels a failed handshake, which may be an outage.
+    if matches!(*error.kind, ErrorKind::Command(_)) && error.contains_label(OVERLOADED_LABEL) {
+        return throttled_error();
+    }
     if let Some((code, code_name)) = error_code_and_name(error) {
         return server_error(code, code_name);
     }
@@ -136,6 +142,12 @@ pub(super) fn request_error(error: &Error) -> StoreError {
         )),
         _ => StoreError::unknown("invalid response from MongoDB"),
     }
+}
+
+/// The outcome is unknown, because the driver may have sent this request once before.
+fn throttled_error() -> StoreError {
+    StoreError::unknown("the MongoDB server is limiting the rate of requests")
+        .with_retry_after(std::time::Duration::from_millis(100))
 }
 
 /// Atlas has one code for all its limits. Its message is not passed on, since it may quote the request.
@@ -227,11 +239,7 @@ fn server_error(code: i32, code_name: &str) -> StoreError {
             ))
             .not_retryable()
         }
-        // The outcome is unknown, because the driver may have sent this request once before.
-        INGRESS_RATE_LIMIT_EXCEEDED => {
-            StoreError::unknown("the MongoDB server is limiting the rate of requests")
-                .with_retry_after(std::time::Duration::from_millis(100))
-        }
+        INGRESS_RATE_LIMIT_EXCEEDED => throttled_error(),
         DUPLICATE_KEY | WRITE_CONFLICT => StoreError::refused(
             "every attempt hit a write conflict; if this persists, remove any collation or unique index \
              from the MongoDB collection",
@@ -367,7 +375,7 @@ pub(super) fn read_only_request_error(error: &Error) -> StoreError {
     match std::error::Error::source(&failed) {
         Some(why) if failed.is_unknown() => match why.downcast_ref() {
             Some(PossibleElectionError(why)) => StoreError::refused(PossibleElectionError(why.clone())),
-            None => StoreError::refused(why.to_string()),
+            None => StoreError::refused(why.to_string()).with_retry_policy_of(&failed),
         },
         _ => failed,
     }
