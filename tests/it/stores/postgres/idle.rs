@@ -3,8 +3,12 @@
 use std::time::Duration;
 
 use lockattr::Locker;
+use tokio::io::{AsyncWriteExt as _, copy, copy_bidirectional, sink};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
 
 use super::server::Server;
+use crate::servers::proxy;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const OTHER_CONNECTIONS: &str =
@@ -61,4 +65,37 @@ async fn a_read_succeeds_after_the_server_has_closed_the_connections() {
     locker.leader("job").await.unwrap();
     assert!(!server.execute(terminate).await.is_empty());
     locker.list("", None, 1).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_call_succeeds_after_a_pooler_has_ended_the_idle_sessions() {
+    // What Pgpool-II sends at its `client_idle_limit`.
+    const FIELDS: &[u8] = b"SFATAL\0C57000\0Mconnection terminated due to client idle limit reached\0\0";
+
+    let server = Server::start(&["fsync=off"]);
+    server.store().await;
+    let (idle_limit, receiver) = watch::channel(());
+    let forward = move |mut client: TcpStream, mut server: TcpStream| {
+        let mut reached = receiver.clone();
+        reached.mark_unchanged();
+        async move {
+            tokio::select! {
+                _ = reached.changed() => {}
+                ended = copy_bidirectional(&mut client, &mut server) => return ended.map(drop),
+            }
+            drop(server);
+            let length = u32::try_from(FIELDS.len() + 4).unwrap().to_be_bytes();
+            client.write_all(&[b"E", &length[..], FIELDS].concat()).await?;
+            client.shutdown().await?;
+            // A reset would discard the message.
+            copy(&mut client, &mut sink()).await.map(drop)
+        }
+    };
+    let address = proxy::start(server.0.endpoint.address(), forward).await.unwrap();
+    let locker = Locker::connect(&server.0.url_at(address)).await.unwrap();
+    for _ in 0..3 {
+        locker.lock("job").run(async |_| ()).await.unwrap();
+        idle_limit.send_replace(());
+        assert_no_connections_within(&server, 15).await;
+    }
 }

@@ -71,9 +71,10 @@ pub(super) fn is_row_lock_error(failed: &QueryError) -> bool {
 
 /// Whether `code` means that the session may have ended, leaving it unknown whether the transaction committed. These
 /// are the classes "connection exception", "operator intervention", "system error" and "internal error" (PostgreSQL's
-/// manual, "PostgreSQL Error Codes"), and 40003, "statement completion unknown".
+/// manual, "PostgreSQL Error Codes"), and 40003, "statement completion unknown". Pgpool-II ends an idle session with
+/// 57000, but 57014 of the same class is a statement timeout on a healthy one.
 pub(super) fn is_fatal_to_session(code: &str) -> bool {
-    ["08", "57P", "58", "XX"].iter().any(|class| code.starts_with(class)) || code == "40003"
+    ["08", "57P", "58", "XX"].iter().any(|class| code.starts_with(class)) || matches!(code, "40003" | "57000")
 }
 
 pub(super) fn query_error_to_store_error(failed: QueryError, table: &TableName) -> StoreError {
