@@ -174,7 +174,9 @@ impl HeldState {
     /// Whether leaving the lease to expire now would lose a success, or cut the minimum hold short.
     pub(crate) fn needs_release(&self) -> bool {
         let outlasts_lease = |min_hold| self.acquired_at() + min_hold > self.validity().deadline();
-        self.has_reported_success() || self.min_hold().is_some_and(outlasts_lease)
+        // A body that `max_hold` has stopped gets no minimum hold.
+        let is_stopped = self.cached_status() == Status::Lost(LossCause::MaxHold);
+        self.has_reported_success() || !is_stopped && self.min_hold().is_some_and(outlasts_lease)
     }
 
     pub(super) fn reruns_failed(&self) -> bool {

@@ -99,14 +99,9 @@ pub(super) fn parse(args: &Args, keys: &[KeySource], errors: &mut Errors) -> Set
     Settings { calls: settings, renews, reruns_failed }
 }
 
-/// Reports a `min_hold` above `max_hold`, and a `window_offset` that does not fit `once_per`.
+/// Reports a `window_offset` that does not fit `once_per`.
 fn check_conflicting_durations(known: &[(&str, Duration)], args: &Args, errors: &mut Errors) {
     let get = |name| known.iter().find(|(known, _)| *known == name).map(|(_, duration)| *duration);
-    if let (Some(min), Some(max), Some(arg)) = (get("min_hold"), get("max_hold"), &args.min_hold)
-        && min > max
-    {
-        errors.push_spanned(&arg.name, "`min_hold` must not exceed `max_hold`");
-    }
     let Some(arg) = &args.window_offset else { return };
     if args.once_per.is_none() {
         errors.push_spanned(

@@ -37,7 +37,8 @@ impl LockBuilder {
     /// [shutdown](crate::shutdown) waits for it. Set [`max_hold`](Self::max_hold), or a hung body keeps its key forever.
     ///
     /// At `max_hold`, without a runtime, or when the runtime shuts down, the body is dropped as with
-    /// [`OnCancel::Expire`](crate::OnCancel::Expire).
+    /// [`OnCancel::Expire`](crate::OnCancel::Expire). But `max_hold` releases the lock with `renew(false)`, or with a
+    /// `min_hold` that is no longer than `max_hold`.
     #[doc(alias = "finish", alias = "shield")]
     pub async fn run_to_completion<F>(self, body: impl FnOnce(Held) -> F) -> Result<F::Output, LockError>
     where

@@ -131,6 +131,10 @@ impl LockBuilder {
     }
 
     /// Limits how long the lock may be held, after which it counts as lost. Unlimited by default.
+    ///
+    /// This limits the body, and [`min_hold`](Self::min_hold) the key, so the minimum hold may be the longer one. A body
+    /// that this stops gets no minimum hold. A custom store without [`Feature::Keep`](crate::store::Feature::Keep) rejects
+    /// a longer `min_hold`.
     #[doc(alias = "lockAtMostFor")]
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.options.max_hold = Some(max_hold);

@@ -71,3 +71,28 @@ async fn a_minimum_hold_applies_after_a_panic() {
     tokio::time::sleep(2 * SECOND).await;
     assert!(!is_key_held(&locker, "k").await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_minimum_hold_outlasts_max_hold_unless_that_has_stopped_the_body() {
+    for (work, is_kept) in [(9, true), (11, false)] {
+        for_each_kind(async |locker, request| {
+            let request = request.min_hold(3_600 * SECOND).max_hold(10 * SECOND);
+            assert_eq!(request.run(|_| tokio::time::sleep(work * SECOND)).await.is_ok(), is_kept);
+            assert_eq!(is_key_held(locker, "k").await, is_kept);
+            tokio::time::sleep(3_590 * SECOND).await;
+            assert_eq!(is_key_held(locker, "k").await, is_kept);
+            tokio::time::sleep(2 * SECOND).await;
+            assert!(!is_key_held(locker, "k").await);
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_minimum_hold_that_needs_renewals_must_fit_max_hold() {
+    let (locker, _) = locker_without_min_hold_support();
+    let request = locker.lock("k").max_hold(10 * SECOND);
+    let error = request.clone().min_hold(11 * SECOND).acquire().await.expect_err("it is longer");
+    assert!(matches!(error, LockError::InvalidOptions { .. }), "{error}");
+    drop(request.min_hold(10 * SECOND).acquire().await.expect("it fits"));
+}
