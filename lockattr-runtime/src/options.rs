@@ -166,6 +166,15 @@ impl LockOptions {
         false
     }
 
+    /// Whether `wait` is as long as the schedule allows.
+    #[cfg_attr(not(feature = "cron"), expect(clippy::unused_self))]
+    pub(crate) fn is_wait_capped(&self) -> bool {
+        #[cfg(feature = "cron")]
+        return self.schedule_window.as_ref().is_some_and(|window| self.wait.limit() >= window.max_wait);
+        #[cfg(not(feature = "cron"))]
+        false
+    }
+
     /// Sets `once_per` and `window_offset` to the current window of the cron schedule, if there is one, and shortens
     /// `wait` so that it ends within that window.
     #[cfg(feature = "cron")]

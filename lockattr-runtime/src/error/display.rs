@@ -5,7 +5,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use super::{Locked, REOPEN_FEATURE_NAME, Step, StoreError, UsedWindow};
+use super::{Locked, REOPEN_FEATURE_NAME, Step, StoreError, UsedWindow, WaitLimit};
 use crate::lease::Holder;
 
 pub(super) fn busy_message(
@@ -14,13 +14,17 @@ pub(super) fn busy_message(
     holder: Option<&Holder>,
     used: Option<&UsedWindow>,
     is_done: bool,
-    is_out_of_order: bool,
+    wait_limit: WaitLimit,
 ) -> String {
     let Some(used) = used else {
-        let remedy = if is_out_of_order {
-            "waiting could deadlock with the caller's other keys, so release those and retry, or acquire all keys at once"
-        } else {
-            "retry later or increase `wait`"
+        let remedy = match wait_limit {
+            WaitLimit::Wait => "retry later or increase `wait`",
+            WaitLimit::KeyOrder => {
+                "waiting could deadlock with the caller's other keys, so release those and retry, or acquire all keys at once"
+            }
+            WaitLimit::Schedule => {
+                "the next scheduled time is too near to wait longer; shorten the job, or run it less often"
+            }
         };
         return format!("{}; {remedy}", held_message(locked, waited, holder));
     };

@@ -4,7 +4,7 @@ use std::panic::Location;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{LockError, Locked, LossCause, Step, StoreError};
+use super::{LockError, Locked, LossCause, Step, StoreError, WaitLimit};
 
 /// Constructors for testing your error handling.
 ///
@@ -42,7 +42,7 @@ impl LockError {
             used_window: None,
             is_done,
             had_wait: false,
-            is_out_of_order: false,
+            wait_limit: WaitLimit::Wait,
             free_in_millis: 0,
         }
     }

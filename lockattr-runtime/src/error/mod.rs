@@ -25,6 +25,7 @@ pub(crate) use self::display::{
     format_chain,
 };
 pub use self::locked::Locked;
+pub(crate) use self::reasons::WaitLimit;
 pub use self::reasons::{LossCause, Step, UsedWindow};
 pub(crate) use self::store::Capability;
 pub use self::store::StoreError;
@@ -62,7 +63,7 @@ use crate::lease::Holder;
 pub enum LockError {
     /// The lock was busy until the wait timed out, or its `once_per` window is already used. Nothing was
     /// acquired.
-    #[error("{}", display::busy_message(locked, *waited, holder.as_deref(), used_window.as_deref(), *is_done, *is_out_of_order))]
+    #[error("{}", display::busy_message(locked, *waited, holder.as_deref(), used_window.as_deref(), *is_done, *wait_limit))]
     #[non_exhaustive]
     Busy {
         /// The requested lock.
@@ -79,9 +80,9 @@ pub enum LockError {
         // Whether the caller had a `wait`. `waited` does not tell, because it includes the request.
         #[doc(hidden)]
         had_wait: bool,
-        // Whether a reentrant call's `wait` was ignored, because waiting could have deadlocked.
+        // Decides the message's remedy.
         #[doc(hidden)]
-        is_out_of_order: bool,
+        wait_limit: WaitLimit,
         // See `LockError::retry_after`. Zero if unknown, and in milliseconds to keep the error small.
         #[doc(hidden)]
         free_in_millis: u32,

@@ -8,6 +8,16 @@ use std::time::Duration;
 
 use crate::lease::Holder;
 
+/// What has limited the wait of a call that found its lock busy.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum WaitLimit {
+    Wait,
+    /// A reentrant call's `wait` was ignored, because waiting could have deadlocked.
+    KeyOrder,
+    Schedule,
+}
+
 /// The store operation that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::request::LockRequest;
-use crate::error::{LockError, Locked};
+use crate::error::{LockError, Locked, WaitLimit};
 use crate::held::validity::Status;
 use crate::lease::Mode;
 use crate::lock::call_sites::{Warning, warn_once};
@@ -72,8 +72,11 @@ impl Locker {
             last => {
                 reentered.extend(last);
                 let mut result = self.acquire_without_reentry(rest, &options, call_site, started).await;
-                if let Err(LockError::Busy { had_wait, is_out_of_order, .. }) = &mut result {
-                    (*had_wait, *is_out_of_order) = (wanted_to_wait, may_deadlock);
+                if let Err(LockError::Busy { had_wait, wait_limit, .. }) = &mut result {
+                    *had_wait = wanted_to_wait;
+                    if may_deadlock {
+                        *wait_limit = WaitLimit::KeyOrder;
+                    }
                 }
                 result?
             }

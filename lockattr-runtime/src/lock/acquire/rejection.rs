@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::request::LockRequest;
 #[cfg(feature = "cron")]
 use super::scheduled::ScheduledCall;
-use crate::error::{LockError, UsedWindow};
+use crate::error::{LockError, UsedWindow, WaitLimit};
 use crate::lease::{BlockingRun, Holder, Mode, Remark};
 use crate::lock::state::queue::{BusyReason, ExhaustedWindow};
 use crate::options::Wait;
@@ -85,7 +85,7 @@ impl LockRequest<'_> {
             used_window,
             is_done,
             had_wait: self.options.wait != Wait::AtMost(Duration::ZERO),
-            is_out_of_order: false,
+            wait_limit: if self.options.is_wait_capped() { WaitLimit::Schedule } else { WaitLimit::Wait },
         }
     }
 }

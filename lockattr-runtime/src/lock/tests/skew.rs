@@ -79,3 +79,15 @@ async fn a_window_used_with_a_longer_or_shorter_period_is_warned_of() {
         assert!(log.text().contains(&holder), "{}", log.text());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_longer_wait_is_advised_only_if_the_schedule_allows_one() {
+    for (wait, is_advised) in [(Wait::AtMost(SECOND), true), (Wait::Forever, false)] {
+        let (job, _) = job_due_now();
+        let other = job.clone().options(crate::LockOptions::default()).expires(3_600 * SECOND);
+        let _guard = other.rerun_failed(true).once_per(SECOND).acquire().await.expect("it is free");
+        let text = succeed(&job.wait(wait)).await.expect_err("it is held").to_string();
+        assert_eq!(text.contains("increase `wait`"), is_advised, "{text}");
+        assert_eq!(text.contains("next scheduled time"), !is_advised, "{text}");
+    }
+}
