@@ -108,7 +108,10 @@ async fn free_lines(
             format_rounded_duration(left)
         )
     } else if let Some(other) = locker.taken_without_prefix(key).await? {
-        format!("{name} is free, but {} is held; omit the locker's prefix.", styled(BOLD, other.key))
+        format!(
+            "{name} is free, but {} is held; omit the locker's prefix.",
+            styled(BOLD, escape_control_chars(&other.key))
+        )
     } else {
         format!("{name} is free.")
     };

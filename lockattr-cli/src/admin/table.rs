@@ -77,11 +77,28 @@ fn record_row(record: &Record) -> [Cell; 6] {
     };
     let pids: Vec<_> = shown_holders.iter().map(|holder| holder.pid.to_string()).collect();
     [
-        Cell::new(&record.key).add_attribute(Attribute::Bold),
+        Cell::new(escape_control_chars(&record.key)).add_attribute(Attribute::Bold),
         Cell::new(hosts.join("\n")),
         Cell::new(pids.join("\n")),
         Cell::new(time_since_acquired(state).map(format_rounded_duration).unwrap_or_default()),
         Cell::new(remaining_ttl_or_min_hold(state).map(format_rounded_duration).unwrap_or_default()),
         Cell::new(record.token),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use lockattr::FencingToken;
+
+    use super::*;
+
+    #[test]
+    fn a_key_that_another_program_has_stored_cannot_control_the_terminal() {
+        let record = Record::new("job\u{1b}]0;title\u{7}".into(), FencingToken::new(1), RecordState::Free);
+        let text = format_records(&[record], false);
+        assert!(
+            text.contains("]0;title") && !text.contains("\u{1b}]") && !text.contains('\u{7}'),
+            "{text:?}"
+        );
+    }
 }
