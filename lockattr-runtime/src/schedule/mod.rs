@@ -8,6 +8,7 @@ mod window;
 mod zone;
 
 use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -144,10 +145,32 @@ impl PartialEq for Schedule {
 
 impl Eq for Schedule {}
 
+/// Same as [`Schedule::new`].
+impl FromStr for Schedule {
+    type Err = InvalidSchedule;
+
+    fn from_str(expression: &str) -> Result<Self, InvalidSchedule> {
+        Self::new(expression)
+    }
+}
+
+/// Prints the expression with its prefix. `{:#}` also prints a zone that was given to
+/// [`with_time_zone`](Schedule::with_time_zone), so use that for a string that will be parsed again.
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// # fn main() -> Result<(), lockattr::InvalidSchedule> {
+/// let nightly = lockattr::Schedule::with_time_zone("30 2 * * *", "UTC")?;
+/// assert_eq!(format!("{nightly}"), "30 2 * * *");
+/// assert_eq!(format!("{nightly:#}"), "CRON_TZ=UTC 30 2 * * *");
+/// # Ok(()) }
+/// ```
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let ZoneSource::Prefix(name) = &self.0.zone_source {
-            write!(f, "CRON_TZ={name} ")?;
+        match &self.0.zone_source {
+            ZoneSource::Prefix(name) => write!(f, "CRON_TZ={name} ")?,
+            ZoneSource::Argument(name) if f.alternate() => write!(f, "CRON_TZ={name} ")?,
+            _ => {}
         }
         f.write_str(self.0.crons[0].as_str())
     }

@@ -25,7 +25,8 @@ pub(super) fn parse_crons(expression: &str) -> Result<[Cron; 2], String> {
     let fields: Vec<&str> = lowercase.split_whitespace().collect();
     let explain = |general_reason: String| unsupported_form(&fields).map_or(general_reason, str::to_owned);
     let matches_both_days = match fields[..] {
-        [name] if ALIASES.contains(&name) => false,
+        // Each has `*` in a day field. It prints as its five fields, which must parse to an equal schedule.
+        [name] if ALIASES.contains(&name) => true,
         // Cron requires both day fields to match if either starts with `*`, even if it is a step such as `*/2`.
         [_, _, day, _, weekday] => day.starts_with('*') || weekday.starts_with('*'),
         [_, _, _, _, _, _] => true,

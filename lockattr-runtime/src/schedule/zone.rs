@@ -23,7 +23,7 @@ const LEAP_YEAR: Duration = Duration::from_secs(366 * 24 * 3600);
 /// Where a schedule's time zone comes from.
 pub(super) enum ZoneSource {
     System,
-    Argument,
+    Argument(Box<str>),
     /// A `CRON_TZ=` or `TZ=` prefix with this name.
     Prefix(Box<str>),
 }
@@ -35,7 +35,7 @@ pub(super) fn choose(
 ) -> Result<(TimeZone, ZoneSource), InvalidSchedule> {
     match (prefix, argument) {
         (None, None) => Ok((system_zone()?, ZoneSource::System)),
-        (None, Some(name)) => Ok((named_zone(name)?, ZoneSource::Argument)),
+        (None, Some(name)) => Ok((named_zone(name)?, ZoneSource::Argument(name.into()))),
         (Some(name), _) => {
             let zone = named_zone(name)?;
             if let Some(other) = argument

@@ -9,7 +9,11 @@ const HOUR: Duration = Duration::from_secs(3600);
 const HELSINKI: &str = "EET-2EEST,M3.5.0/3,M10.5.0/4";
 
 fn helsinki(expression: &str) -> Result<Schedule, InvalidSchedule> {
-    Schedule::parse(expression, TimeZone::posix(HELSINKI).unwrap(), ZoneSource::Argument)
+    Schedule::parse(
+        expression,
+        TimeZone::posix(HELSINKI).unwrap(),
+        ZoneSource::Argument("Europe/Helsinki".into()),
+    )
 }
 
 fn time(text: &str) -> Timestamp {
@@ -191,4 +195,18 @@ fn a_parsed_schedule_is_reused_only_in_the_same_zone() {
     let again = |zone| Schedule::parse_or_reuse("@daily", Some(zone), Some(&first)).unwrap();
     assert!(Arc::ptr_eq(&again("UTC").0, &first.0));
     assert_ne!(again("Asia/Tokyo"), first);
+}
+
+#[test]
+fn the_alternate_form_parses_to_the_same_schedule() {
+    for expression in
+        ["30 2 * * *", "@daily", "@weekly", "@monthly", "0 30 2 * * MON-FRI", "TZ=Europe/Helsinki 30 2 * * *"]
+    {
+        let with_argument = Schedule::with_time_zone(expression, "Europe/Helsinki").unwrap();
+        for schedule in [with_argument, expression.parse().unwrap()] {
+            assert_eq!(format!("{schedule:#}").parse(), Ok(schedule));
+        }
+    }
+    assert_eq!(helsinki("30 2 * * *").unwrap().to_string(), "30 2 * * *");
+    assert!("30 2 * *".parse::<Schedule>().is_err());
 }
