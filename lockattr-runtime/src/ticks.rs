@@ -12,33 +12,47 @@ const THREAD_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Waits for each time of a [`Schedule`], like Tokio's `Interval`. It needs no store, and works on any executor.
 ///
+/// To run a locked job, use [`LockBuilder::on_schedule`](crate::LockBuilder::on_schedule), which also retries it.
+///
 /// ```no_run
 /// # extern crate lockattr_runtime as lockattr;
-/// # async fn report(_: &lockattr::Schedule) {}
+/// # async fn report(_: lockattr::Schedule, _: std::time::SystemTime) {}
 /// # async fn run() -> Result<(), lockattr::InvalidSchedule> {
 /// let schedule = lockattr::Schedule::with_time_zone("30 2 * * *", "UTC")?;
 /// let mut ticks = schedule.ticks();
 /// loop {
-///     ticks.tick().await;
-///     report(&schedule).await;
+///     let time = ticks.tick().await;
+///     // In a task, so that a panic does not end the loop.
+///     if let Err(error) = tokio::spawn(report(schedule.clone(), time)).await {
+///         eprintln!("the report has failed: {error}");
+///     }
 /// }
 /// # }
 /// ```
 ///
+/// - **Give each job its own loop.** In a common `select!`, one job misses its times while another runs or waits.
+/// - **Pass the same schedule to `once_per`, never a duration.** A duration's windows can begin right at the ticks, so
+///   that runs are repeated or skipped.
+/// - It reads the wall clock, and ignores Tokio's paused clock. Test the job, not its loop.
+///
 /// A tick is never early by the wall clock. Times that are missed during a long run or a suspend give one late tick, or
-/// none if the next time is so close that a call would count for it.
+/// none if the next time is so close that a call would count for it. A ticker logs a warning the first time that it
+/// passes over a scheduled time.
 ///
 /// A step of the clock is noticed within a minute. A step back repeats no tick, unless it is longer than the time between
 /// two ticks.
 #[derive(Debug)]
 #[must_use = "nothing happens until `tick` is awaited"]
 #[doc(alias = "interval", alias = "scheduler", alias = "ticker")]
-pub struct Ticks(Calendar);
+pub struct Ticks {
+    calendar: Calendar,
+    has_warned: bool,
+}
 
 impl Schedule {
     /// Returns a ticker whose first tick is the next scheduled time.
     pub fn ticks(&self) -> Ticks {
-        Ticks(Calendar::new(self.clone(), Timestamp::now()))
+        Ticks { calendar: Calendar::new(self.clone(), Timestamp::now()), has_warned: false }
     }
 }
 
@@ -48,7 +62,7 @@ impl Ticks {
     ///
     /// If the job's first deployment falls within the allowance, it repeats the run of the scheduler that it replaces.
     pub fn start_within(mut self, allowance: Duration) -> Self {
-        self.0.start_earlier(allowance);
+        self.calendar.start_earlier(allowance);
         self
     }
 
@@ -58,16 +72,38 @@ impl Ticks {
     ///
     /// If the future is dropped, no tick is lost.
     pub async fn tick(&mut self) -> SystemTime {
-        loop {
-            match self.0.poll(Timestamp::now()) {
-                Due::Now(time) => return time.try_into().unwrap_or_else(|_| SystemTime::now()),
-                Due::After(delay) => sleep(delay.min(MAX_SLEEP)).await,
+        let schedule = self.calendar.schedule().clone();
+        let warn_once = |time| {
+            if !std::mem::replace(&mut self.has_warned, true) {
+                tracing::warn!(
+                    schedule = format!("{schedule:#}"),
+                    scheduled_time = %time,
+                    "a ticker passed over a scheduled time, because it was not awaited in time; shorten the job, and give \
+                     each job its own loop; this is logged only once"
+                );
             }
+        };
+        to_system_time(next_tick(&mut self.calendar, warn_once).await)
+    }
+}
+
+/// Waits for the next tick. Calls `on_missed` with the first time of each stretch that gets none.
+pub(crate) async fn next_tick(calendar: &mut Calendar, mut on_missed: impl FnMut(Timestamp)) -> Timestamp {
+    loop {
+        let due = calendar.poll(Timestamp::now());
+        calendar.take_missed().map(&mut on_missed);
+        match due {
+            Due::Now(time) => return time,
+            Due::After(delay) => sleep(delay.min(MAX_SLEEP)).await,
         }
     }
 }
 
-async fn sleep(delay: Duration) {
+pub(crate) fn to_system_time(time: Timestamp) -> SystemTime {
+    time.try_into().unwrap_or_else(|_| SystemTime::now())
+}
+
+pub(crate) async fn sleep(delay: Duration) {
     if let Ok(keeper) = Keeper::get_or_start() {
         return keeper.sleep_until(Moment::now() + delay).await;
     }

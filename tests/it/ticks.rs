@@ -16,6 +16,7 @@ use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::children::{ChildProcess, wait_for_file, write_file};
+use crate::support::WarningCounter;
 
 const TEST: &str = "ticks::each_time_has_one_success_through_a_kill_and_a_rolling_restart";
 const DIRECTORY_ENV: &str = "LOCKATTR_TEST_TICKS";
@@ -140,6 +141,19 @@ fn a_tick_needs_no_runtime_and_survives_a_dropped_future() {
         std::thread::sleep(Duration::from_millis(10));
     }
     assert!(Some(block_on(ticks.tick())) > last);
+}
+
+#[test]
+fn a_ticker_warns_once_of_the_times_that_it_passes_over() {
+    let warnings = WarningCounter::default();
+    let _subscriber = tracing::subscriber::set_default(warnings.clone());
+    let mut ticks = Schedule::with_time_zone("* * * * * *", "UTC").unwrap().ticks();
+    for _ in 0..2 {
+        // A run that outlasts two scheduled times.
+        std::thread::sleep(Duration::from_secs(2));
+        block_on(ticks.tick());
+        assert_eq!(warnings.count(), 1);
+    }
 }
 
 #[test]

@@ -20,6 +20,7 @@ pub(crate) struct Calendar {
     last_tick: Option<Timestamp>,
     /// The latest time that the clock has shown.
     high_water: Timestamp,
+    missed: Option<Timestamp>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -31,7 +32,7 @@ pub(crate) enum Due {
 
 impl Calendar {
     pub(crate) fn new(schedule: Schedule, now: Timestamp) -> Self {
-        Self { schedule, due_after: now, last_tick: None, high_water: now }
+        Self { schedule, due_after: now, last_tick: None, high_water: now, missed: None }
     }
 
     pub(crate) fn start_earlier(&mut self, allowance: Duration) {
@@ -49,6 +50,9 @@ impl Calendar {
             self.last_tick = None;
             self.high_water = now;
         }
+        // Earlier times came before this calendar existed, or before the clock stepped back, so it has not missed them.
+        let first_new =
+            if latest > self.high_water { self.schedule.next_run_after(self.high_water) } else { None };
         self.high_water = self.high_water.max(now);
         // The step back may have come a whole sleep ago, before a scheduled time.
         if now < self.due_after {
@@ -56,16 +60,21 @@ impl Calendar {
         }
         let is_new = latest > self.due_after && Some(latest) > self.last_tick;
         self.due_after = now;
-        if is_new && self.is_in_window_of(latest, now) {
+        let is_due = is_new && self.schedule.max_wait_for(latest, now).is_some();
+        self.missed = self.missed.or(first_new.filter(|first| !is_due || *first < latest));
+        if is_due {
             self.last_tick = Some(latest);
             return Due::Now(latest);
         }
         Due::After(duration_between(now, next))
     }
 
-    fn is_in_window_of(&self, time: Timestamp, now: Timestamp) -> bool {
-        self.schedule.window_at(now).is_some_and(|window| {
-            window.since_scheduled_time == duration_between(time, now) && !window.max_wait.is_zero()
-        })
+    /// The first of the scheduled times that have come and gone without a tick since the last call.
+    pub(crate) fn take_missed(&mut self) -> Option<Timestamp> {
+        self.missed.take()
+    }
+
+    pub(crate) fn schedule(&self) -> &Schedule {
+        &self.schedule
     }
 }

@@ -23,6 +23,7 @@ const CALENDAR_CYCLE_YEARS: u32 = 28;
 /// The `once_per` window of one scheduled time, by this host's clock at the time of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Window {
+    pub(super) scheduled_time: Timestamp,
     pub(crate) length: Duration,
     pub(crate) offset: Duration,
     /// How long a caller may wait for the lock without reaching the next window, even if the store's clock is slightly
@@ -74,6 +75,7 @@ impl Schedule {
         let offset = duration_between(Timestamp::UNIX_EPOCH, boundary).as_millis() % length.as_millis();
         let until_end = duration_between(now.min(end), end);
         Some(Window {
+            scheduled_time: current,
             length,
             offset: Duration::from_millis(offset.try_into().ok()?),
             max_wait: until_end.saturating_sub(end_allowance),
@@ -84,6 +86,12 @@ impl Schedule {
             allowance: allowed_early_start(previous, current).min(end_allowance),
             is_near_boundary: is_near_start || is_near_end,
         })
+    }
+
+    /// How long a call for the scheduled `time` may wait from `now`. `None` if it could use another time's window.
+    pub(crate) fn max_wait_for(&self, time: Timestamp, now: Timestamp) -> Option<Duration> {
+        let window = self.window_at(now)?;
+        (window.scheduled_time == time && !window.max_wait.is_zero()).then_some(window.max_wait)
     }
 
     /// Whether the gaps between runs fit in a window, sampled once in each year of a calendar cycle.

@@ -101,3 +101,37 @@ fn a_clock_that_was_ahead_at_the_start_skips_no_time() {
         assert_eq!(process.tick_from(noticed_at), time("2026-01-10T00:30Z"));
     }
 }
+
+#[test]
+fn only_times_that_pass_without_a_tick_are_missed() {
+    for (now, missed) in [
+        ("2026-01-11T00:00Z", None),
+        // It gets a late tick.
+        ("2026-01-11T12:00Z", None),
+        ("2026-01-12T00:29:50Z", Some("2026-01-11T00:30Z")),
+        ("2026-01-15T12:00Z", Some("2026-01-11T00:30Z")),
+        // Steps back.
+        ("2026-01-10T00:00Z", None),
+        ("2020-01-01T12:00Z", None),
+    ] {
+        for allowance in [Duration::ZERO, Duration::MAX] {
+            let mut process = Process::start(NIGHTLY, "2026-01-10T12:00Z");
+            process.calendar.start_earlier(allowance);
+            process.tick_from(now);
+            assert_eq!(process.calendar.take_missed(), missed.map(time), "{now}");
+            process.tick();
+            assert_eq!(process.calendar.take_missed(), None, "{now}");
+        }
+    }
+}
+
+#[test]
+fn a_time_owns_its_window_from_its_early_start_until_the_wait_ends() {
+    let schedule = helsinki(NIGHTLY).unwrap();
+    let max_wait = |now| schedule.max_wait_for(time("2026-01-10T00:30Z"), time(now));
+    assert_eq!(max_wait("2026-01-10T00:29:29Z"), None);
+    assert!(max_wait("2026-01-10T00:29:31Z").is_some());
+    assert_eq!(max_wait("2026-01-10T23:29Z"), Some(HOUR));
+    assert_eq!(max_wait("2026-01-11T00:29Z"), None);
+    assert_eq!(max_wait("2026-01-11T00:29:50Z"), None);
+}
