@@ -30,7 +30,7 @@ pub use lockattr_runtime::Moment;
 pub use lockattr_runtime::PinTransaction;
 pub use lockattr_runtime::lease::FencingToken;
 #[cfg(feature = "cron")]
-pub use lockattr_runtime::{InvalidSchedule, Schedule, Ticks};
+pub use lockattr_runtime::{InvalidSchedule, Schedule, ScheduledRun, Ticks};
 #[cfg(feature = "testing")]
 pub use lockattr_runtime::{SimMachine, conformance, testing};
 

@@ -33,6 +33,8 @@ pub use held::Held;
 #[cfg(all(target_os = "linux", fuzzing))]
 #[doc(hidden)]
 pub use journal::fuzzing::fuzz_journal;
+#[cfg(feature = "cron")]
+pub use lock::ScheduledRun;
 pub use lock::{
     Blocking, Check, CheckOutcome, Guard, Leader, Leadership, LockBuilder, Locker, Scope, SelfTest, Ticket,
     current, disable_exit_hook, holds, shutdown, shutdown_blocking, unit,

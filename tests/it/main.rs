@@ -45,5 +45,5 @@ mod stores;
 mod support;
 #[cfg(all(target_os = "linux", feature = "sqlite", feature = "testing"))]
 mod takeover;
-#[cfg(all(unix, feature = "cron", feature = "sqlite"))]
+#[cfg(all(unix, feature = "cron", feature = "redis", feature = "sqlite"))]
 mod ticks;

@@ -11,51 +11,71 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lockattr::{Locker, Schedule, distributed_lock};
+use lockattr::{Locker, Schedule, ScheduledRun, Wait};
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::children::{ChildProcess, wait_for_file, write_file};
+use crate::servers::Server;
+use crate::servers::redis::Redis;
 use crate::support::WarningCounter;
 
-const TEST: &str = "ticks::each_time_has_one_success_through_a_kill_and_a_rolling_restart";
+const TEST: &str = "ticks::each_time_has_one_success_or_start_through_failures_restarts_and_an_outage";
 const DIRECTORY_ENV: &str = "LOCKATTR_TEST_TICKS";
+/// In seconds. A run may start during the first half.
 const PERIOD: u64 = 10;
 
-/// Stops at a barrier if the parent has asked for one, and otherwise records its success.
-#[distributed_lock(
-    key = "report", once_per = schedule, rerun_failed, catch_up, expires = 1, wait = "1h", on_busy = skip_done
-)]
-async fn report(schedule: &Schedule, directory: &Path, time: u64) -> anyhow::Result<()> {
-    if fs::remove_file(directory.join("barrier")).is_ok() {
-        write_file(directory, "stopped", &format!("{} {time}", std::process::id()));
-        std::future::pending::<()>().await;
-    }
-    let mut successes = File::options().create(true).append(true).open(directory.join("successes"))?;
-    successes.write_all(format!("{time}\n").as_bytes())?;
-    write_file(directory, &format!("done-{time}"), "");
+// The scheduled times, counted from the first, and what happens at each.
+const PANIC: u64 = 0;
+const SHORT_FAILURE: u64 = 1;
+const KILL: u64 = 2;
+const ROLLING_RESTART: u64 = 3;
+const OUTAGE: u64 = 4;
+
+fn unix_seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap().as_secs()
+}
+
+/// Adds a byte to a file, and returns its new length.
+fn count(directory: &Path, name: &str) -> u64 {
+    let mut file = File::options().create(true).append(true).open(directory.join(name)).unwrap();
+    file.write_all(b".").unwrap();
+    file.metadata().unwrap().len()
+}
+
+async fn run_job(directory: &Path, job: &str, first: u64, time: SystemTime) -> anyhow::Result<()> {
+    let index = (unix_seconds(time) - first) / PERIOD;
+    match (index, count(directory, &format!("{job}-started-{index}"))) {
+        (PANIC, ..=3) => std::panic::resume_unwind(Box::new("a bad row")),
+        (SHORT_FAILURE, _) if time.elapsed()? < Duration::from_millis(1_500) => {
+            anyhow::bail!("no mail server")
+        }
+        (KILL | ROLLING_RESTART, 1) => {
+            write_file(directory, &format!("{job}-hangs-{index}"), &std::process::id().to_string());
+            std::future::pending().await
+        }
+        _ => count(directory, &format!("{job}-succeeded-{index}")),
+    };
     Ok(())
 }
 
 async fn serve(directory: PathBuf) {
     let mut terminate = signal(SignalKind::terminate()).unwrap();
-    lockattr::install(Locker::connect(&format!("sqlite:{}/locks.db", directory.display())).await.unwrap());
-    let mut shutdown = tokio::spawn(async move {
-        terminate.recv().await;
-        lockattr::shutdown(Duration::from_millis(100)).await;
-    });
-    let schedule = Schedule::with_time_zone(&format!("*/{PERIOD} * * * * *"), "UTC").unwrap();
-    let mut ticks = schedule.ticks().start_within(Duration::from_secs(PERIOD));
+    let locker = Locker::connect(&wait_for_file(&directory, "url").await).await.unwrap();
     write_file(&directory, &format!("ready-{}", std::process::id()), "");
-    loop {
-        let time = tokio::select! {
-            _ = &mut shutdown => return,
-            time = ticks.tick() => time,
-        };
-        assert!(time <= SystemTime::now());
-        // A shutdown fails the call. The parent checks what has succeeded.
-        report(&schedule, &directory, time.duration_since(UNIX_EPOCH).unwrap().as_secs()).await.ok();
+    let first: u64 = wait_for_file(&directory, "first").await.parse().unwrap();
+    let schedule =
+        Schedule::with_time_zone(&format!("{}/{PERIOD} * * * * *", first % PERIOD), "UTC").unwrap();
+    let rerun = locker.lock("rerun").rerun_failed(true);
+    let once = locker.lock("once").max_hold(Duration::from_secs(3));
+    for request in [rerun, once] {
+        let directory = directory.clone();
+        let request = request.expires(Duration::from_secs(2)).wait(Wait::Forever);
+        let body = async move |run: ScheduledRun| run_job(&directory, run.key(), first, run.time()).await;
+        tokio::spawn(request.on_schedule(schedule.clone(), body));
     }
+    terminate.recv().await;
+    locker.shutdown(Duration::from_millis(100)).await;
 }
 
 async fn start_three(directory: &Path) -> BTreeMap<u32, ChildProcess> {
@@ -66,47 +86,58 @@ async fn start_three(directory: &Path) -> BTreeMap<u32, ChildProcess> {
     children.into_iter().map(|child| (child.0.id(), child)).collect()
 }
 
-/// Stops the next run inside its body. Returns its process and its scheduled time.
-async fn stop_next_run(directory: &Path) -> (u32, u64) {
-    write_file(directory, "barrier", "");
-    let stopped = wait_for_file(directory, "stopped").await;
-    fs::remove_file(directory.join("stopped")).unwrap();
-    let (pid, time) = stopped.split_once(' ').unwrap();
-    (pid.parse().unwrap(), time.parse().unwrap())
-}
-
 #[tokio::test]
-async fn each_time_has_one_success_through_a_kill_and_a_rolling_restart() {
+async fn each_time_has_one_success_or_start_through_failures_restarts_and_an_outage() {
     if let Some(directory) = std::env::var_os(DIRECTORY_ENV) {
         return serve(directory.into()).await;
     }
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
+    let event = async |name: &str, index: u64| wait_for_file(directory, &format!("{name}-{index}")).await;
+    let mut redis = Server::start(Redis::durable()).unwrap();
+    write_file(directory, "url", &redis.url());
     let mut children = start_three(directory).await;
-    // A run at startup may come too late in its window for a standby to repeat it.
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-    let first = (now + 1).next_multiple_of(PERIOD);
-    wait_for_file(directory, &format!("done-{first}")).await;
+    // The time before this one is too long ago for a run at startup.
+    let first = unix_seconds(SystemTime::now()) + 2;
+    write_file(directory, "first", &first.to_string());
 
-    let (pid, killed) = stop_next_run(directory).await;
+    let pid = event("rerun-hangs", KILL).await.parse().unwrap();
     children.remove(&pid).unwrap();
-    wait_for_file(directory, &format!("done-{killed}")).await;
 
     // The standby ends before the run, so only a new process can take over.
-    let (pid, cut) = stop_next_run(directory).await;
+    let pid = event("rerun-hangs", ROLLING_RESTART).await.parse().unwrap();
     let runner = children.remove(&pid).unwrap();
     for mut child in children.into_values().chain([runner]) {
         child.signal(Signal::TERM);
         assert!(child.0.wait().unwrap().success());
     }
-    assert!(!directory.join(format!("done-{cut}")).exists());
+    assert!(!directory.join(format!("rerun-succeeded-{ROLLING_RESTART}")).exists());
     let _children = start_three(directory).await;
-    wait_for_file(directory, &format!("done-{}", cut + PERIOD)).await;
 
-    let successes = fs::read_to_string(directory.join("successes")).unwrap();
-    let times = successes.lines().map(|line| line.parse::<u64>().unwrap()).filter(|time| *time >= first);
-    assert_eq!(times.collect::<Vec<_>>(), [first, killed, cut, cut + PERIOD]);
-    assert_eq!(cut, first + 2 * PERIOD);
+    let sleep_until =
+        |time: SystemTime| tokio::time::sleep(time.duration_since(SystemTime::now()).unwrap_or_default());
+    let tick = UNIX_EPOCH + Duration::from_secs(first + OUTAGE * PERIOD);
+    sleep_until(tick - Duration::from_secs(2)).await;
+    redis.kill().unwrap();
+    sleep_until(tick + Duration::from_millis(500)).await;
+    redis.restart().unwrap();
+    event("rerun-succeeded", OUTAGE).await;
+    event("once-succeeded", OUTAGE).await;
+    // Until then, a standby could still repeat a run.
+    sleep_until(tick + Duration::from_secs(PERIOD / 2)).await;
+
+    let total = |name: &str, index: u64| {
+        fs::metadata(directory.join(format!("{name}-{index}"))).map_or(0, |file| file.len())
+    };
+    for index in PANIC..=OUTAGE {
+        assert_eq!(total("rerun-succeeded", index), 1, "time {index}");
+        let starts = total("once-started", index);
+        assert!(
+            starts == 1 || starts == 0 && matches!(index, KILL | ROLLING_RESTART),
+            "time {index}: {starts}"
+        );
+    }
+    assert_eq!(total("rerun-started", PANIC), 4);
 }
 
 fn block_on<F: Future>(future: F) -> F::Output {

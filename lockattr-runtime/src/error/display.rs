@@ -95,10 +95,14 @@ pub(crate) fn format_chain(error: &StoreError) -> String {
     format!("{error}: {}", format_causes(error))
 }
 
-/// Joins the messages of an error's causes, skipping duplicates: many driver errors repeat their own cause.
 pub(crate) fn format_causes(error: &StoreError) -> String {
+    error.source().map(format_with_causes).unwrap_or_default()
+}
+
+/// Joins the messages of an error and its causes, skipping duplicates: many errors repeat their own cause.
+pub(crate) fn format_with_causes(error: &(dyn Error + 'static)) -> String {
     let mut text = String::new();
-    for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
+    for cause in std::iter::successors(Some(error), |&cause| cause.source()) {
         let cause = cause.to_string();
         if !text.contains(&cause) {
             text.extend([if text.is_empty() { "" } else { ": " }, &cause]);

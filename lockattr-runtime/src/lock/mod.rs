@@ -33,6 +33,8 @@ mod model;
 mod tests;
 
 pub use blocking::{Blocking, shutdown_blocking};
+#[cfg(feature = "cron")]
+pub use builder::ScheduledRun;
 pub use builder::{Leader, Leadership, LockBuilder};
 pub use engine::exit::disable_exit_hook;
 pub use guard::Guard;

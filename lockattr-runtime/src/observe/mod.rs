@@ -8,6 +8,8 @@ mod counters;
 #[cfg(any(feature = "metrics", feature = "metrics-0-25"))]
 mod holds;
 pub(crate) mod jobs;
+#[cfg(feature = "cron")]
+pub(crate) mod scheduled;
 pub(crate) mod takeover;
 pub(crate) mod why;
 

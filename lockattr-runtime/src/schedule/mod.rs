@@ -22,8 +22,8 @@ use self::zone::ZoneSource;
 
 const MAX_EXPRESSION_BYTES: usize = 1024;
 
-/// The cron schedule of a job, for `once_per` and [`LockBuilder::once_per_schedule`](crate::LockBuilder::once_per_schedule).
-/// Its [`ticks`](Self::ticks) start the job.
+/// The cron schedule of a job. [`LockBuilder::on_schedule`](crate::LockBuilder::on_schedule) starts the job at its times. Under
+/// another scheduler, pass it to `once_per` or [`LockBuilder::once_per_schedule`](crate::LockBuilder::once_per_schedule).
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;

@@ -44,7 +44,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "lock",
         &[
             "rt", "store::contract", "lock::waiting", "observe", "held", "lock::state", "lock::engine",
-            "lock::locker",
+            "lock::locker", "ticks",
         ],
     ),
     ("lock::connect", &["rt", "store::contract", "store::connect", "lock::state", "lock::locker"]),

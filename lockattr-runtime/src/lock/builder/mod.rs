@@ -5,12 +5,16 @@ mod completion;
 mod create;
 mod leader;
 mod leadership;
+#[cfg(feature = "cron")]
+mod scheduled;
 
 use std::panic::Location;
 use std::time::Duration;
 
 pub use self::leader::Leader;
 pub use self::leadership::Leadership;
+#[cfg(feature = "cron")]
+pub use self::scheduled::ScheduledRun;
 use super::locker::Locker;
 use crate::error::Locked;
 use crate::options::{BodyKind, LockOptions, OnCancel, OnLost, Wait};
@@ -171,7 +175,7 @@ impl LockBuilder {
 
     /// Like [`once_per`](Self::once_per), but grants the key once for each time of the job's own cron schedule.
     ///
-    /// This triggers nothing. A call belongs to the latest scheduled time, or to the next one if that is at most 30
+    /// This triggers nothing, unlike [`on_schedule`](Self::on_schedule). A call belongs to the latest scheduled time, or to the next one if that is at most 30
     /// seconds away, and at most a quarter of the interval. All hosts must use the same schedule and time zone, and keep
     /// their clocks within that allowance of the store's. A [`wait`](Self::wait) ends before the next scheduled time.
     ///

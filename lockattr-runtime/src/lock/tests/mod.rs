@@ -39,6 +39,8 @@ mod probes;
 mod release_pacing;
 mod release_responses;
 mod releaser;
+#[cfg(feature = "cron")]
+mod scheduled;
 mod sharing;
 mod shutdown;
 mod shutdown_nesting;
