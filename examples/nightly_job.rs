@@ -1,45 +1,55 @@
-//! A nightly job without a scheduler. Run this in several terminals, with `REPORT_SCHEDULE='*/5 * * * * *'`.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "it talks to a person")]
+//! Two scheduled jobs beside a web server. Run this in several terminals, with `REPORT_AT='*/5 * * * * *'` and
+//! `ADDRESS=127.0.0.1:0`.
+#![expect(clippy::unused_async, reason = "the jobs stand for real work")]
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use lockattr::{Locker, Schedule, distributed_lock};
+use axum::{Router, routing::get};
+use lockattr::{Locker, Schedule};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
 
-#[distributed_lock(
-    key = "report", once_per = schedule, rerun_failed, catch_up, wait = "2h", max_hold = "1h", on_busy = skip_done
-)]
-async fn report(schedule: &Schedule) -> anyhow::Result<()> {
-    println!("writing the report");
+const HOUR: Duration = Duration::from_secs(3600);
+
+async fn write_report(time: SystemTime) -> anyhow::Result<()> {
+    tracing::info!(?time, "writing the report");
     Ok(())
 }
 
-async fn run_reports(schedule: &Schedule) {
-    let mut ticks = schedule.ticks().start_within(Duration::from_secs(2 * 3600));
-    loop {
-        ticks.tick().await;
-        if let Err(error) = report(schedule).await {
-            eprintln!("the report is not done: {error:#}");
-        }
-    }
+async fn send_digest() -> anyhow::Result<()> {
+    tracing::info!("sending the digest");
+    Ok(())
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let expression = std::env::var("REPORT_SCHEDULE").unwrap_or("30 2 * * *".to_owned());
-    let schedule = Schedule::with_time_zone(&expression, "UTC")?;
-    lockattr::install(Locker::connect("sqlite:locks.db").await?);
-
+    tracing_subscriber::fmt::init();
+    let setting = |name, default: &str| std::env::var(name).unwrap_or(default.to_owned());
+    let nightly = Schedule::with_time_zone(&setting("REPORT_AT", "30 2 * * *"), "UTC")?;
+    let hourly = Schedule::with_time_zone(&setting("DIGEST_AT", "0 * * * *"), "UTC")?;
+    let locker = Locker::connect("sqlite:locks.db").await?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let shutdown = async {
-        terminate.recv().await;
-        // Returns at once while the loop waits for a tick or as a standby. A run gets 20 seconds to finish.
-        lockattr::shutdown(Duration::from_secs(20)).await;
-    };
-    // Never race the run against the signal itself, which would cancel it at once.
-    tokio::select! {
-        () = shutdown => {}
-        () = run_reports(&schedule) => {}
-    }
+
+    let mut jobs = tokio::task::JoinSet::new();
+    // Retried until it succeeds, for up to two hours.
+    let report = locker.lock("report").rerun_failed(true).wait(2 * HOUR).max_hold(HOUR);
+    jobs.spawn(report.on_schedule(nightly, async |run| write_report(run.time()).await));
+    // At most once: a repeat would mail some people twice.
+    let digest = locker.lock("digest").wait(HOUR / 2).max_hold(HOUR / 4);
+    jobs.spawn(digest.on_schedule(hourly, async |_run| send_digest().await));
+
+    let app = Router::new().route("/", get(async || "ok"));
+    let listener = tokio::net::TcpListener::bind(setting("ADDRESS", "127.0.0.1:3000")).await?;
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let server = axum::serve(listener, app).with_graceful_shutdown(async { _ = stopped.await });
+    let server = tokio::spawn(server.into_future());
+
+    terminate.recv().await;
+    drop(stop);
+    _ = timeout(Duration::from_secs(5), server).await;
+    // Waits for the runs in progress, and ends both jobs.
+    locker.shutdown(Duration::from_secs(15)).await;
+    // Lets them log a time that they leave unfinished.
+    _ = timeout(Duration::from_secs(1), jobs.join_all()).await;
     Ok(())
 }

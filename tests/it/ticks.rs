@@ -191,11 +191,11 @@ fn a_ticker_warns_once_of_the_times_that_it_passes_over() {
 fn the_nightly_example_runs_and_stops_on_sigterm() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = crate::examples::example("nightly_job");
-    command.env("REPORT_SCHEDULE", "* * * * * *").current_dir(&directory).stdout(Stdio::piped());
-    let mut child = ChildProcess(command.spawn().unwrap());
+    command.envs([("REPORT_AT", "* * * * * *"), ("DIGEST_AT", "* * * * * *"), ("ADDRESS", "127.0.0.1:0")]);
+    let mut child = ChildProcess(command.current_dir(&directory).stdout(Stdio::piped()).spawn().unwrap());
     let mut lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
-    for _ in 0..2 {
-        assert_eq!(lines.next().unwrap().unwrap(), "writing the report");
+    for message in ["writing the report", "sending the digest"].repeat(2) {
+        assert!(lines.any(|line| line.unwrap().contains(message)));
     }
     child.signal(Signal::TERM);
     assert!(child.0.wait().unwrap().success());
