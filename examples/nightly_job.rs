@@ -31,10 +31,10 @@ async fn main() -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
 
     let mut jobs = tokio::task::JoinSet::new();
-    // Retried until it succeeds, for up to two hours.
+    // A run may start up to two hours late, and is repeated if it fails.
     let report = locker.lock("report").rerun_failed(true).wait(2 * HOUR).max_hold(HOUR);
     jobs.spawn(report.on_schedule(nightly, async |run| write_report(run.time()).await));
-    // At most once: a repeat would mail some people twice.
+    // A run that fails is not repeated, which could mail some people twice.
     let digest = locker.lock("digest").wait(HOUR / 2).max_hold(HOUR / 4);
     jobs.spawn(digest.on_schedule(hourly, async |_run| send_digest().await));
 
@@ -49,7 +49,7 @@ async fn main() -> anyhow::Result<()> {
     _ = timeout(Duration::from_secs(5), server).await;
     // Waits for the runs in progress, and ends both jobs.
     locker.shutdown(Duration::from_secs(15)).await;
-    // Lets them log a time that they leave unfinished.
+    // Lets standbys log the time that they leave unfinished.
     _ = timeout(Duration::from_secs(1), jobs.join_all()).await;
     Ok(())
 }

@@ -46,3 +46,7 @@ pub(crate) fn left_by_shutdown(locked: &Locked, time: Timestamp) {
 pub(crate) fn job_stopped(locked: &Locked, error: &LockError) {
     error!(template = locked.template(), %error, "scheduled job stopped");
 }
+
+pub(crate) fn store_unavailable(locked: &Locked, error: &LockError) {
+    warn!(template = locked.template(), %error, "the store of a scheduled job is unavailable; it is tried again at the next time");
+}

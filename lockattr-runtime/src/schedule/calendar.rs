@@ -60,7 +60,7 @@ impl Calendar {
         }
         let is_new = latest > self.due_after && Some(latest) > self.last_tick;
         self.due_after = now;
-        let is_due = is_new && self.schedule.max_wait_for(latest, now).is_some();
+        let is_due = is_new && self.schedule.window_for(latest, now).is_some();
         self.missed = self.missed.or(first_new.filter(|first| !is_due || *first < latest));
         if is_due {
             self.last_tick = Some(latest);

@@ -88,10 +88,9 @@ impl Schedule {
         })
     }
 
-    /// How long a call for the scheduled `time` may wait from `now`. `None` if it could use another time's window.
-    pub(crate) fn max_wait_for(&self, time: Timestamp, now: Timestamp) -> Option<Duration> {
-        let window = self.window_at(now)?;
-        (window.scheduled_time == time && !window.max_wait.is_zero()).then_some(window.max_wait)
+    /// The window of the scheduled `time`. `None` if a call that starts `now` could use another time's.
+    pub(crate) fn window_for(&self, time: Timestamp, now: Timestamp) -> Option<Window> {
+        self.window_at(now).filter(|window| window.scheduled_time == time && !window.max_wait.is_zero())
     }
 
     /// Whether the gaps between runs fit in a window, sampled once in each year of a calendar cycle.

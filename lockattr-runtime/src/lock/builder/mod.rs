@@ -175,7 +175,9 @@ impl LockBuilder {
 
     /// Like [`once_per`](Self::once_per), but grants the key once for each time of the job's own cron schedule.
     ///
-    /// This triggers nothing, unlike [`on_schedule`](Self::on_schedule). A call belongs to the latest scheduled time, or to the next one if that is at most 30
+    /// This triggers nothing, unlike [`on_schedule`](Self::on_schedule).
+    ///
+    /// A call belongs to the latest scheduled time, or to the next one if that is at most 30
     /// seconds away, and at most a quarter of the interval. All hosts must use the same schedule and time zone, and keep
     /// their clocks within that allowance of the store's. A [`wait`](Self::wait) ends before the next scheduled time.
     ///

@@ -2,8 +2,9 @@
 //!
 //! Invariant: a call starts only while its scheduled time owns the window, and its wait ends before the next one.
 
+use std::convert::Infallible;
 use std::error::Error;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
@@ -21,12 +22,12 @@ use crate::lock::acquire::request::LockRequest;
 use crate::lock::state::retry::random_duration_up_to;
 use crate::observe::scheduled as log;
 use crate::options::{BodyKind, Wait};
-use crate::rt::future::run_until_cancelled;
+use crate::rt::future::{run_until_cancelled, run_until_interrupted};
 use crate::schedule::{Calendar, Schedule};
 use crate::ticks;
 
-/// How late a job without a `wait` may still make its attempt.
-const MAX_DELAY_WITHOUT_WAIT: Duration = Duration::from_secs(10);
+/// How late a job without a `wait` may still make its attempt, and how long after its `wait` any call may be granted.
+const MAX_DELAY: Duration = Duration::from_secs(10);
 /// The pause before each rerun: its maximum, and the number by which the remaining allowance is divided to fit it.
 const RERUN_PAUSES: [(Duration, u32); 2] = [(Duration::from_secs(30), 8), (Duration::from_secs(300), 2)];
 /// A call retries an outage by itself. These bound the pause after an error that it returns early, which mostly needs
@@ -82,6 +83,9 @@ impl LockBuilder {
     /// # Ok(()) }
     /// ```
     ///
+    /// The body returns `Result<(), E>`, where `E` converts into a boxed error that is `Send + Sync`. A body that only uses
+    /// `?` must name its error type, as in `async move |run| { save(&pool, run.time()).await?; anyhow::Ok(()) }`.
+    ///
     /// # How late a run may start
     ///
     /// [`wait`](Self::wait), or else the locker's default, is how long after its scheduled time a run may still start.
@@ -89,7 +93,8 @@ impl LockBuilder {
     /// busy with an earlier run, catches up. It always ends before the next scheduled time: a minute before, or halfway
     /// there if that is less than two minutes away. [`Wait::Forever`] lasts until then.
     ///
-    /// Without a `wait`, each time gets one attempt, up to ten seconds late, and a process makes none at startup.
+    /// Without a `wait`, each time gets one attempt, up to ten seconds late, and a process makes none at startup. The
+    /// time is skipped in silence if the key is held then, even by an earlier run or one that has crashed.
     ///
     /// # Failed runs
     ///
@@ -107,7 +112,8 @@ impl LockBuilder {
     ///
     /// An invalid key or option is logged and returned before the first scheduled time. These are
     /// [invalid](LockError::InvalidOptions) here: `once_per`, `once_per_schedule`, `window_offset`, `min_hold`, `read`,
-    /// `permits`, `reentrant`, several keys, and `rerun_failed` without a `wait`.
+    /// `permits`, `reentrant`, several keys, and `rerun_failed` without a `wait`. If a [lazy](crate::Locker::connect_lazy)
+    /// store is down at first, that is logged, and an option that it lacks is only found once it is up.
     ///
     /// A [shutdown](crate::Locker::shutdown) returns `Ok`: at once, or after the run if one is in progress.
     ///
@@ -133,13 +139,21 @@ struct Job {
     request: LockBuilder,
 }
 
+struct Limits {
+    wait: Duration,
+    /// When the call is dropped, unless its body has begun.
+    starts_by: Timestamp,
+}
+
 /// How the last call for a scheduled time has ended.
 enum Outcome {
     /// The work is done, by this call or another.
     Done,
-    /// No call was made.
+    /// No call was made, or the process has stalled during one.
     TooLate,
     ShutDown,
+    /// The run has outlasted the grace period, which is already logged.
+    Cut,
     RunFailed(BoxError),
     NotAcquired(LockError),
 }
@@ -161,8 +175,10 @@ impl Job {
             inner.env.now(),
             || inner.is_closing(),
         );
-        if Box::pin(opening).await.is_ok() {
-            self.validate()?;
+        match Box::pin(opening).await {
+            Ok(()) => self.validate()?,
+            Err(LockError::ShuttingDown { .. }) => {}
+            Err(error) => log::store_unavailable(&self.name, &error),
         }
         loop {
             let tick = ticks::next_tick(&mut calendar, |time| log::dropped(&self.name, time));
@@ -210,26 +226,30 @@ impl Job {
     ) -> Result<(), LockError> {
         let reruns = if self.request.options.rerun_failed { &RERUN_PAUSES[..] } else { &[] };
         let mut reruns = reruns.iter();
+        let inner = &self.request.locker.inner;
         let mut outcome = Outcome::TooLate;
-        while let Some(wait) = self.wait_left(time) {
-            let before = std::mem::replace(&mut outcome, self.call(time, wait, body.clone()).await?);
-            let left = self.wait_left(time).unwrap_or_default();
+        let mut is_retry = false;
+        while let Some(limits) = self.limits(time) {
+            outcome = self.call(time, limits, body.clone()).await?;
+            let left = self.limits(time).map_or(Duration::ZERO, |limits| limits.wait);
             let pause = match &outcome {
                 Outcome::RunFailed(_) => reruns.next().map(|&(max, divisor)| max.min(left / divisor)),
+                // Another run has used the window. After a failure, it may be this process's grant, which is being undone.
+                Outcome::NotAcquired(LockError::Busy { used_window: Some(_), .. }) if !is_retry => None,
                 Outcome::NotAcquired(_) => {
                     let base = (left / 8).clamp(MIN_ACQUIRE_PAUSE, MAX_ACQUIRE_PAUSE);
-                    Some(base + random_duration_up_to(base, self.request.locker.inner.env.random()))
+                    Some(base + random_duration_up_to(base, inner.env.random()))
                 }
                 _ => None,
             };
             let Some(pause) = pause.filter(|pause| *pause < left) else { break };
-            match (&before, &outcome) {
-                (_, Outcome::RunFailed(error)) => log::retrying(&self.name, time, &**error, pause),
-                // It may fail like this for hours.
-                (Outcome::NotAcquired(_), _) => {}
-                (_, Outcome::NotAcquired(error)) => log::retrying(&self.name, time, error, pause),
+            match &outcome {
+                Outcome::RunFailed(error) => log::retrying(&self.name, time, &**error, pause),
+                // Only once, since it may fail like this for hours.
+                Outcome::NotAcquired(error) if !is_retry => log::retrying(&self.name, time, error, pause),
                 _ => {}
             }
+            is_retry = matches!(outcome, Outcome::NotAcquired(_));
             if self.unless_shut_down(ticks::sleep(pause)).await.is_none() {
                 outcome = Outcome::ShutDown;
                 break;
@@ -243,36 +263,46 @@ impl Job {
     async fn call<E: Into<BoxError>>(
         &self,
         time: Timestamp,
-        wait: Duration,
+        Limits { wait, starts_by }: Limits,
         body: impl AsyncFnOnce(ScheduledRun) -> Result<(), E>,
     ) -> Result<Outcome, LockError> {
         let inner = &self.request.locker.inner;
         let has_begun = &AtomicBool::new(false);
         let mut call = pin!(self.request_with(wait).run_fallible(async move |held| {
             has_begun.store(true, Ordering::Relaxed);
-            body(ScheduledRun { held, time: ticks::to_system_time(time) })
-                .await
-                .map_err(Into::<BoxError>::into)
+            let run = pin!(body(ScheduledRun { held, time: ticks::to_system_time(time) }));
+            let Ok(result) = run_until_interrupted(run, pin!(self.warn_if_grace_ends(time))).await;
+            result.map_err(Into::<BoxError>::into)
         }));
         let mut shutdown = pin!(wait_until_shutdown_begins(inner));
         let result = poll_fn(|cx| {
-            // Inside a leader or another job, the shutdown itself would let the call keep waiting.
-            if !has_begun.load(Ordering::Relaxed) && shutdown.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(Err(LockError::ShuttingDown { locked: self.name.clone() }));
+            if !has_begun.load(Ordering::Relaxed) {
+                // Inside a leader or another job, the shutdown itself would let the call keep waiting.
+                if shutdown.as_mut().poll(cx).is_ready() {
+                    return Poll::Ready(Err(Outcome::ShutDown));
+                }
+                // After a stall, the call would make one more attempt, and run this time's body in the next one's
+                // window. Dropping it undoes any grant.
+                if Timestamp::now() > starts_by {
+                    return Poll::Ready(Err(Outcome::TooLate));
+                }
             }
-            catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(cx))).unwrap_or_else(|panic| {
+            catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(cx).map(Ok))).unwrap_or_else(|panic| {
                 let message = panic.downcast_ref::<String>().map(String::as_str);
                 let message = message.or(panic.downcast_ref().copied()).unwrap_or("no message");
-                Poll::Ready(Ok(Err(format!("the job panicked: {message}").into())))
+                Poll::Ready(Err(Outcome::RunFailed(format!("the job panicked: {message}").into())))
             })
         });
-        Ok(match result.await {
+        let result = match result.await {
+            Ok(result) => result,
+            Err(outcome) => return Ok(outcome),
+        };
+        Ok(match result {
             Ok(Ok(())) => Outcome::Done,
             Ok(Err(error)) => Outcome::RunFailed(error),
             Err(error) if error.is_done() => Outcome::Done,
-            Err(LockError::ShuttingDown { .. } | LockError::Lost { cause: LossCause::ShutDown, .. }) => {
-                Outcome::ShutDown
-            }
+            Err(LockError::ShuttingDown { .. }) => Outcome::ShutDown,
+            Err(LockError::Lost { cause: LossCause::ShutDown, .. }) => Outcome::Cut,
             Err(error @ LockError::Lost { .. }) if has_begun.load(Ordering::Relaxed) => {
                 Outcome::RunFailed(error.into())
             }
@@ -287,10 +317,20 @@ impl Job {
         })
     }
 
+    /// A process usually exits right after its shutdown, long before the run loses its lock.
+    async fn warn_if_grace_ends(&self, time: Timestamp) -> Infallible {
+        let mut grace_ended = self.request.locker.inner.grace_ended.subscribe();
+        drop(grace_ended.wait_for(|has_ended| *has_ended).await);
+        log::left_by_shutdown(&self.name, time);
+        // The shutdown waits for this.
+        drop(grace_ended);
+        pending().await
+    }
+
     fn log_unless_done(&self, time: Timestamp, outcome: Outcome) {
         match outcome {
             Outcome::TooLate => log::dropped(&self.name, time),
-            Outcome::Done => {}
+            Outcome::Done | Outcome::Cut => {}
             Outcome::ShutDown => log::left_by_shutdown(&self.name, time),
             Outcome::NotAcquired(error @ LockError::Busy { used_window: None, .. }) => {
                 if !self.allowance().is_zero() {
@@ -306,14 +346,17 @@ impl Job {
         self.request.options.wait.limit()
     }
 
-    /// How long a call for `time` may wait from now, or `None` if it is too late for one. This reads the wall clock,
-    /// because a pause, a suspend or a step of the clock may have moved the process into the next time's window.
-    fn wait_left(&self, time: Timestamp) -> Option<Duration> {
+    /// The limits of a call for `time`, or `None` if it is too late for one. This reads the wall clock, because a pause, a
+    /// suspend or a step of the clock may have moved the process into the next time's window.
+    fn limits(&self, time: Timestamp) -> Option<Limits> {
         let now = Timestamp::now();
-        let max_wait = self.schedule.max_wait_for(time, now)?;
-        let delay = now.max(time).duration_since(time).unsigned_abs();
-        let limit = if self.allowance().is_zero() { MAX_DELAY_WITHOUT_WAIT } else { self.allowance() };
-        (delay < limit).then(|| self.allowance().saturating_sub(delay).min(max_wait))
+        let window = self.schedule.window_for(time, now)?;
+        let delay = window.since_scheduled_time;
+        let max_delay = if self.allowance().is_zero() { MAX_DELAY } else { self.allowance() };
+        let wait = self.allowance().saturating_sub(delay).min(window.max_wait);
+        // The last attempt gets half of the margin before the next window, and clock skew the rest.
+        let starts_by = now + (wait + MAX_DELAY).min((window.max_wait + window.until_end) / 2);
+        (delay < max_delay).then_some(Limits { wait, starts_by })
     }
 
     fn request_with(&self, wait: Duration) -> LockBuilder {

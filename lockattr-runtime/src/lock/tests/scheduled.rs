@@ -285,6 +285,8 @@ async fn a_shutdown_lets_a_run_finish_and_warns_if_it_cuts_one() {
         };
         let grace = if is_cut { Duration::ZERO } else { TIMEOUT };
         assert_eq!(tokio::join!(fixture.locker.shutdown(grace), end_run).0.len(), usize::from(is_cut));
+        // A process may exit now.
+        assert_eq!(fixture.count(UNFINISHED), usize::from(is_cut));
         assert!(matches!(job.await, Ok(Ok(()))));
         assert_eq!([fixture.count(UNFINISHED), fixture.count("")], [usize::from(is_cut); 2]);
     }
@@ -317,4 +319,47 @@ async fn mistakes_are_returned_and_logged_before_the_first_time() {
             assert_eq!(fixture.log.text().matches("scheduled job stopped").count(), logged + 1);
         }
     }
+}
+
+#[tokio::test]
+async fn a_stalled_standby_does_not_run_its_time_in_the_next_window() {
+    let fixture = Fixture::new();
+    let second = TimeZone::UTC.to_datetime(Timestamp::now()).second();
+    let expression = format!("{second},{} * * * * *", (second + 8) % 60);
+    let schedule = Schedule::with_time_zone(&expression, "UTC").expect("it is valid");
+    let next = schedule.next_after(SystemTime::now());
+    let other = Locker::new(fixture.store.clone());
+    let guard = other.lock("k").once_per_schedule(schedule.clone()).acquire().await.expect("it is free");
+    let (sender, mut times) = tokio::sync::mpsc::unbounded_channel();
+    let body = async move |run: ScheduledRun| sender.send(run.time());
+    let job = tokio::spawn(fixture.locker.lock("k").wait(HOUR).on_schedule(schedule, body));
+    fixture.until(|it| it.log.text().contains("rule=")).await;
+    drop(guard);
+    std::thread::sleep(7 * SECOND);
+    assert_eq!(timeout(TIMEOUT, times.recv()).await, Ok(next));
+    fixture.shut_down(job).await;
+    assert_eq!(fixture.count("too late"), 1);
+}
+
+#[tokio::test]
+async fn a_standby_gives_up_at_once_after_a_run_that_is_not_repeated_has_crashed() {
+    let fixture = Fixture::new();
+    let schedule = due_now();
+    let crashed = fixture.locker.lock("k").once_per_schedule(schedule.clone()).expires(SECOND).renew(false);
+    let _guard = crashed.acquire().await.expect("it is free");
+    let standby = Locker::new(fixture.store.clone()).lock("k").wait(HOUR);
+    let job = fixture.spawn(standby, schedule, async |_| Ok(()));
+    fixture.until(|it| it.count(GAVE_UP) == 1).await;
+    job.abort();
+    assert_eq!((fixture.runs(), fixture.count("no success is recorded"), fixture.count("")), (0, 1, 1));
+}
+
+#[cfg(feature = "redis")]
+#[tokio::test]
+async fn a_lazy_store_that_is_down_is_reported_at_once() {
+    let mut fixture = Fixture::new();
+    fixture.locker = Locker::connect_lazy("redis+unix:///nonexistent/redis.sock").expect("it is valid");
+    let job = fixture.spawn(fixture.locker.lock("k"), daily_at(Timestamp::now() + HOUR), async |_| Ok(()));
+    fixture.until(|it| it.log.text().contains("the store of a scheduled job is unavailable")).await;
+    fixture.shut_down(job).await;
 }

@@ -128,7 +128,8 @@ fn only_times_that_pass_without_a_tick_are_missed() {
 #[test]
 fn a_time_owns_its_window_from_its_early_start_until_the_wait_ends() {
     let schedule = helsinki(NIGHTLY).unwrap();
-    let max_wait = |now| schedule.max_wait_for(time("2026-01-10T00:30Z"), time(now));
+    let max_wait =
+        |now| schedule.window_for(time("2026-01-10T00:30Z"), time(now)).map(|window| window.max_wait);
     assert_eq!(max_wait("2026-01-10T00:29:29Z"), None);
     assert!(max_wait("2026-01-10T00:29:31Z").is_some());
     assert_eq!(max_wait("2026-01-10T23:29Z"), Some(HOUR));
