@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use lockattr::Locker;
 use lockattr::store::{Credentials, MySqlOptions, PostgresOptions, Store};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -90,4 +92,34 @@ async fn idle_connections_survive_a_slow_response_on_mysql() {
     let vault = Arc::clone(&network);
     let options = MySqlOptions::new().credentials(move || vault.credentials());
     network.assert_idle_connections_are_kept(options.connect(&server.url_at(proxy)).await.unwrap()).await;
+}
+
+/// With a slow network, semaphores on many keys use every connection that the URL allows, and no more.
+async fn assert_connections_are_limited(server: Server) {
+    for (parameter, expected) in [("", 3..=4), ("&lockattr_connections=16", 9..=16)] {
+        let (network, proxy) = Network::start(&server).await;
+        let locker = Locker::connect(&(server.url_at(proxy) + parameter)).await.unwrap();
+        let call = |tenant| locker.lock(format!("tenant {tenant}")).permits(5).wait(TTL).run(async |_| ());
+        assert!(join_all((0..48).map(call)).await.iter().all(Result::is_ok));
+        let opened = network.opened.load(Ordering::SeqCst);
+        // A machine that stalls for a second makes up to four connections look unresponsive.
+        assert!((*expected.start()..=expected.end() + 4).contains(&opened), "{parameter}: {opened}");
+    }
+    for value in ["3", "33", "many", ""] {
+        let error =
+            Locker::connect(&format!("{}&lockattr_connections={value}", server.url())).await.unwrap_err();
+        assert!(error.to_string().contains("must be 4 to 32"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn the_number_of_connections_is_configurable_on_postgres() {
+    assert!(PostgresOptions::new().connections(32).is_ok() && PostgresOptions::new().connections(3).is_err());
+    assert_connections_are_limited(Server::start(Postgres::default().migrating()).unwrap()).await;
+}
+
+#[tokio::test]
+async fn the_number_of_connections_is_configurable_on_mysql() {
+    assert!(MySqlOptions::new().connections(4).is_ok() && MySqlOptions::new().connections(33).is_err());
+    assert_connections_are_limited(Server::start(MariaDb::default().migrating()).unwrap()).await;
 }

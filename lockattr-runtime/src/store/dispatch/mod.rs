@@ -216,6 +216,6 @@ pub(crate) fn fail_if_forked(is_forked: bool) -> Result<(), StoreError> {
 pub(crate) fn overloaded_error() -> StoreError {
     StoreError::refused(
         "the store is overloaded: too many requests of this process are waiting for it; limit how many tasks acquire \
-         locks at once",
+         locks at once, or raise `lockattr_connections` on PostgreSQL and MySQL",
     )
 }

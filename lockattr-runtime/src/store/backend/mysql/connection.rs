@@ -17,7 +17,7 @@ impl SqlDriver for MySql {
     const PRODUCT_NAME: &'static str = "MySQL";
     const TLS_FEATURE: &'static str = "mysql-tls";
     const URL_PARAMETERS: &'static str =
-        "`lockattr_table=`, `lockattr_migrate=` and `lockattr_password_file=`";
+        "`lockattr_table=`, `lockattr_connections=`, `lockattr_migrate=` and `lockattr_password_file=`";
     const IS_WRITABLE_QUERY: Option<&'static str> = None;
     const SESSION_SETUP: Option<&'static str> = Some(queries::SESSION_SETUP);
     const ROUTE_TO_PRIMARY: Option<&'static str> = Some(queries::ROUTE_TO_PRIMARY);

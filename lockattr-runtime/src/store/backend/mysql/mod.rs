@@ -53,7 +53,8 @@ impl MySqlStore {
     ///
     /// The URL is `mysql://user:password@host:3306/database`, or
     /// `mysql://user@localhost/database?socket=/run/mysqld/mysqld.sock` for a Unix socket. The parameters
-    /// `lockattr_migrate` and `lockattr_table` set the corresponding options. TLS requires the `mysql-tls` feature,
+    /// `lockattr_migrate`, `lockattr_connections` and `lockattr_table` set the corresponding options.
+    /// TLS requires the `mysql-tls` feature,
     /// and so does `caching_sha2_password`, the default authentication since MySQL 8.
     ///
     /// # Errors

@@ -63,6 +63,18 @@ impl MySqlOptions {
         self
     }
 
+    /// Sets how many connections the store may open, from 4 to 32. Defaults to 4.
+    ///
+    /// More help only calls that are not batched, such as readers and permit holders on many different keys.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Setup`] if `count` is out of range.
+    pub fn connections(mut self, count: usize) -> Result<Self, LockError> {
+        self.sql.set_connections(count).map_err(|reason| LockError::Setup { reason })?;
+        Ok(self)
+    }
+
     /// Calls `give` for the credentials of each new connection, to support rotating passwords and expiring tokens.
     ///
     /// `give` runs on the store's background thread and must not block. It times out after five seconds. If it fails,
@@ -109,7 +121,7 @@ impl MySqlOptions {
 
     /// Creates a store with a pool's connection settings. It connects lazily.
     ///
-    /// The store opens up to four dedicated connections, so that an exhausted pool or a blocked runtime cannot delay
+    /// The store opens dedicated [connections](Self::connections), so that an exhausted pool or a blocked runtime cannot delay
     /// renewals. They follow changes made with [`set_connect_options`](sqlx::Pool::set_connect_options).
     ///
     /// The store keeps a clone of the pool, so dropping yours does not close it. Call [`close`](sqlx::Pool::close)
@@ -137,7 +149,7 @@ impl MySqlOptions {
     /// Applies the URL's `lockattr_` parameters to these options, and parses the rest for the driver. Errors must not
     /// repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn parse_url(&mut self, url: &str) -> Result<ParsedUrl<MySqlConnectOptions>, String> {
-        let accepted = "`lockattr_migrate=true` or `=false`, `lockattr_table=name`, `lockattr_password_file=path`, \
+        let accepted = "`lockattr_migrate=true` or `=false`, `lockattr_table=name`, `lockattr_connections=4`, `lockattr_password_file=path`, \
                         and the driver's own, such as `ssl-mode=`";
         url::parse(&self.sql.apply_and_strip_lockattr_parameters(url, None, accepted)?, &self.sql.table)
     }

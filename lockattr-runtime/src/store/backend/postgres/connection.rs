@@ -16,7 +16,7 @@ impl SqlDriver for Postgres {
 
     const PRODUCT_NAME: &'static str = "PostgreSQL";
     const TLS_FEATURE: &'static str = "postgres-tls";
-    const URL_PARAMETERS: &'static str = "`lockattr_table=`, `lockattr_migrate=`, `lockattr_password_file=`, \
+    const URL_PARAMETERS: &'static str = "`lockattr_table=`, `lockattr_connections=`, `lockattr_migrate=`, `lockattr_password_file=`, \
         `lockattr_notify=` and `lockattr_fast_sharing=`";
     // The first statement of these queries keeps them on the primary, like `BEGIN`.
     const IS_WRITABLE_QUERY: Option<&'static str> = Some(

@@ -73,8 +73,8 @@ impl PostgresStore {
     ///
     /// The URL is `postgres://user:password@host:5432/database`, or
     /// `postgres:///database?host=/run/postgresql&user=name` for a Unix socket. Separate several hosts with commas.
-    /// Missing parts come from libpq's environment variables. The parameters `lockattr_migrate`, `lockattr_notify`
-    /// and `lockattr_table` set the corresponding options. TLS requires the `postgres-tls` feature.
+    /// Missing parts come from libpq's environment variables. The parameters `lockattr_migrate`, `lockattr_notify`,
+    /// `lockattr_connections` and `lockattr_table` set the corresponding options. TLS requires the `postgres-tls` feature.
     ///
     /// # Errors
     ///

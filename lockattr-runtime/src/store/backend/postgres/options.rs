@@ -66,6 +66,18 @@ impl PostgresOptions {
         self
     }
 
+    /// Sets how many connections the store may open, from 4 to 32. Defaults to 4.
+    ///
+    /// More help only calls that are not batched, such as readers and permit holders on many different keys.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Setup`] if `count` is out of range.
+    pub fn connections(mut self, count: usize) -> Result<Self, LockError> {
+        self.sql.set_connections(count).map_err(|reason| LockError::Setup { reason })?;
+        Ok(self)
+    }
+
     /// Announces releases with `NOTIFY`, so that a waiter need not wait for its next poll. Off by default. Enable it in
     /// all processes that share the table, or in none.
     ///
@@ -142,7 +154,7 @@ impl PostgresOptions {
 
     /// Creates a store with a pool's connection settings. It connects lazily.
     ///
-    /// The store opens up to four dedicated connections, so that an exhausted pool or a blocked runtime cannot delay
+    /// The store opens dedicated [connections](Self::connections), so that an exhausted pool or a blocked runtime cannot delay
     /// renewals. They follow changes made with [`set_connect_options`](sqlx::Pool::set_connect_options).
     ///
     /// The store keeps a clone of the pool, so dropping yours does not close it. Call [`close`](sqlx::Pool::close)
@@ -180,7 +192,7 @@ impl PostgresOptions {
     /// repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn parse_url(&mut self, url: &str) -> Result<ParsedUrl<PgConnectOptions>, String> {
         let accepted = "`lockattr_migrate=`, `lockattr_notify=` and `lockattr_fast_sharing=` with `true` or `false`, \
-                        `lockattr_table=name`, `lockattr_password_file=path`, and the driver's own, such as `sslmode=`";
+                        `lockattr_table=name`, `lockattr_connections=4`, `lockattr_password_file=path`, and the driver's own, such as `sslmode=`";
         url::parse(
             &self.sql.apply_and_strip_lockattr_parameters(url, Some(&mut self.postgres), accepted)?,
             &self.sql.table,

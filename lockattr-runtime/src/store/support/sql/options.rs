@@ -1,15 +1,19 @@
 //! The options that PostgreSQL and MySQL have in common.
 
 use super::TableName;
+use super::pool::DEFAULT_CONNECTIONS;
 use crate::store::support::credentials::CredentialsProvider;
 use crate::store::support::password_file;
 use crate::store::support::scheme::resolve_scheme_alias;
 use crate::store::support::url::{extract_lockattr_parameters, unknown_or_invalid_parameter_error};
 
+const MAX_CONNECTIONS: usize = 32;
+
 #[derive(Clone, Debug)]
 pub(crate) struct SqlOptions {
     pub(crate) table: TableName,
     pub(crate) migrate: bool,
+    pub(crate) connections: usize,
     pub(crate) credentials: Option<CredentialsProvider>,
     identifier_quote: char,
 }
@@ -23,11 +27,25 @@ pub(crate) struct PostgresFlags {
 
 impl SqlOptions {
     pub(crate) fn new(quote: char) -> Self {
-        Self { table: TableName::default(quote), migrate: false, credentials: None, identifier_quote: quote }
+        Self {
+            table: TableName::default(quote),
+            migrate: false,
+            connections: DEFAULT_CONNECTIONS,
+            credentials: None,
+            identifier_quote: quote,
+        }
     }
 
     pub(crate) fn set_table(&mut self, name: &str) -> Result<(), String> {
         self.table = TableName::new(name, self.identifier_quote)?;
+        Ok(())
+    }
+
+    pub(crate) fn set_connections(&mut self, count: usize) -> Result<(), String> {
+        if !(DEFAULT_CONNECTIONS..=MAX_CONNECTIONS).contains(&count) {
+            return Err(format!("`lockattr_connections` must be {DEFAULT_CONNECTIONS} to {MAX_CONNECTIONS}"));
+        }
+        self.connections = count;
         Ok(())
     }
 
@@ -45,6 +63,7 @@ impl SqlOptions {
                 ("lockattr_migrate", Ok(flag), _) => self.migrate = flag,
                 ("lockattr_notify", Ok(flag), Some(postgres)) => postgres.notify = flag,
                 ("lockattr_fast_sharing", Ok(flag), Some(postgres)) => postgres.fast_sharing = flag,
+                ("lockattr_connections", ..) => self.set_connections(value.parse().unwrap_or_default())?,
                 ("lockattr_table", ..) => self.set_table(&value)?,
                 (password_file::PARAMETER, ..) => self.credentials = Some(password_file::provider(&value)?),
                 _ => return Err(unknown_or_invalid_parameter_error(url, &name, accepted)),

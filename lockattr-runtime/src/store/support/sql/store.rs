@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::login::Connector;
-use super::pool::{MAX_CONNECTIONS, QueryKind};
+use super::pool::{DEFAULT_CONNECTIONS, QueryKind};
 use super::{
     Dialect, Pool, QueryError, SettingsSource, SqlDriver, SqlOptions, StoreResult, TableName, Version,
 };
@@ -41,13 +41,14 @@ pub(crate) struct SqlStoreInner<D: SqlDriver> {
 impl<D: Dialect> SqlStore<D> {
     /// Creates a store that connects on its first request.
     pub(crate) fn new(options: SqlOptions, settings: SettingsSource<D>, state: D::BackendState) -> Self {
-        let pool = Arc::new(Pool::new(Connector::new(settings, options.credentials)));
+        let pool = Arc::new(Pool::new(Connector::new(settings, options.credentials), options.connections));
         Self(Arc::new(SqlStoreInner {
             pool,
             table: options.table,
             state,
             has_created_table: AtomicBool::new(false),
-            batcher: Batcher::new(MAX_CONNECTIONS),
+            // More connections must not delay batching, which is cheaper for the server than single requests.
+            batcher: Batcher::new(DEFAULT_CONNECTIONS),
             sequencer: Sequencer::default(),
             collector: Collector::default(),
         }))

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use super::idle::PoolConnection;
-use super::{MAX_CONNECTIONS, Pool, SLOW_CONNECT_THRESHOLD};
+use super::{Pool, SLOW_CONNECT_THRESHOLD};
 use crate::rt::future::run_until_interrupted;
 use crate::store::support::sql::driver::SqlDriver;
 use crate::store::support::sql::login::{ConnectError, Session};
@@ -39,9 +39,10 @@ impl<DB: SqlDriver> Pool<DB> {
             }
         };
         let idle_list = self.connections.clone();
+        let max_connections = self.max_connections;
         tokio::spawn(async move {
             if let Ok(connection) = connect.await
-                && idle_list.idle_and_in_use_count() < MAX_CONNECTIONS
+                && idle_list.idle_and_in_use_count() < max_connections
             {
                 idle_list.add_checked_out_and_close_possibly_dead(connection).return_to_pool();
             }

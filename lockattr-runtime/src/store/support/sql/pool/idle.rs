@@ -58,11 +58,19 @@ impl<C> ConnectionList<C> {
 
     /// Removes the connections that have not been used for `time`, including those set aside as possibly dead.
     pub(super) fn remove_idle_for(&self, time: Duration) -> Vec<C> {
+        self.remove_idle_for_except(time, 0)
+    }
+
+    /// The same, but leaves at least `kept` connections that are not in use.
+    pub(super) fn remove_idle_for_except(&self, time: Duration, kept: usize) -> Vec<C> {
         let State { idle, possibly_dead, .. } = &mut *self.state();
+        let surplus = (idle.len() + possibly_dead.len()).saturating_sub(kept);
         let now = Moment::now();
         let is_old = |(_, used): &mut (C, Moment)| now.since(*used) >= time;
-        idle.extract_if(.., is_old)
-            .chain(possibly_dead.extract_if(.., is_old))
+        possibly_dead
+            .extract_if(.., is_old)
+            .chain(idle.extract_if(.., is_old))
+            .take(surplus)
             .map(|(connection, _)| connection)
             .collect()
     }
@@ -275,6 +283,15 @@ mod tests {
         assert_eq!((list.try_checkout().as_deref(), list.state().idle.len()), (Some(&2), 1));
         age(IDLE_TIMEOUT / 2);
         assert!(list.try_checkout().is_none() && list.state().idle.is_empty());
+    }
+
+    #[test]
+    fn a_long_lease_keeps_only_the_newest_idle_connections() {
+        let list = ConnectionList::default();
+        (0..16).for_each(|number| list.add_checked_out_and_close_possibly_dead(number).return_to_pool());
+        assert!(list.remove_idle_for_except(IDLE_TIMEOUT, 4).is_empty());
+        assert_eq!(list.remove_idle_for_except(Duration::ZERO, 4), (0..12).collect::<Vec<_>>());
+        assert!(list.remove_idle_for_except(Duration::ZERO, 4).is_empty());
     }
 
     #[test]

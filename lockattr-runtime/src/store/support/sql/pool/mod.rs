@@ -28,12 +28,9 @@ use super::stuck_commits::StuckCommitCheck;
 use crate::error::StoreError;
 use crate::store::dispatch::{self, Dispatcher, Priority, SlotLimits};
 
-/// The maximum number of responsive connections. The same number of unresponsive connections may be open in addition.
-pub(super) const MAX_CONNECTIONS: usize = 4;
-/// How many operations of each kind may run concurrently. Neither acquisitions nor releases can occupy every
-/// connection, so a renewal waits behind a few of them at most.
-const CONCURRENCY_LIMITS: SlotLimits =
-    SlotLimits { renewals: 8 * MAX_CONNECTIONS, releases: MAX_CONNECTIONS - 1, others: MAX_CONNECTIONS - 1 };
+/// The default for the maximum number of responsive connections. Whatever the maximum, this many unresponsive ones may be
+/// open in addition.
+pub(super) const DEFAULT_CONNECTIONS: usize = 4;
 /// After this long, a request that is connecting also accepts a connection that another request frees.
 const SLOW_CONNECT_THRESHOLD: Duration = Duration::from_millis(250);
 /// If a request gets no response for this long, the server may be gone, so the idle connections are set aside as
@@ -58,6 +55,7 @@ pub(crate) enum QueryKind {
 pub(crate) struct Pool<DB: SqlDriver> {
     pub(crate) connector: Connector<DB>,
     connections: ConnectionList<Session<DB>>,
+    max_connections: usize,
     pub(crate) dispatcher: Dispatcher,
     in_flight_permits: Semaphore,
     unresponsive_permits: Semaphore,
@@ -70,14 +68,22 @@ pub(crate) struct Pool<DB: SqlDriver> {
 
 impl<DB: SqlDriver> Pool<DB> {
     /// Creates an empty pool, which connects on the first request.
-    pub(crate) fn new(connector: Connector<DB>) -> Self {
+    pub(crate) fn new(connector: Connector<DB>, max_connections: usize) -> Self {
+        // Neither acquisitions nor releases can occupy every connection, so a renewal waits for one request at most on
+        // each.
+        let limits = SlotLimits {
+            renewals: 8 * max_connections,
+            releases: max_connections - 1,
+            others: max_connections - 1,
+        };
         Self {
             connector,
             connections: ConnectionList::default(),
-            dispatcher: Dispatcher::new(CONCURRENCY_LIMITS),
-            in_flight_permits: Semaphore::new(MAX_CONNECTIONS),
-            unresponsive_permits: Semaphore::new(MAX_CONNECTIONS),
-            background_connect_permits: Arc::new(Semaphore::new(MAX_CONNECTIONS - 1)),
+            max_connections,
+            dispatcher: Dispatcher::new(limits),
+            in_flight_permits: Semaphore::new(max_connections),
+            unresponsive_permits: Semaphore::new(DEFAULT_CONNECTIONS),
+            background_connect_permits: Arc::new(Semaphore::new(max_connections - 1)),
             stuck_commit_check: StuckCommitCheck::default(),
             reaper: Once::new(),
             long_leases: reaper::LongLeases::default(),
@@ -93,7 +99,7 @@ impl<DB: SqlDriver> Pool<DB> {
         let this = Arc::clone(self);
         let request = async move {
             // Connections that were in use when the others were closed still have the old user.
-            let mut retries = 0..MAX_CONNECTIONS;
+            let mut retries = 0..this.max_connections;
             loop {
                 let response = this.acquire_permit_and_execute(&build_sql, kind).await;
                 let Err(QueryError::Denied { error, user }) = &response else { return response };

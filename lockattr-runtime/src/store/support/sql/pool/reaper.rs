@@ -8,7 +8,7 @@ use sqlx::Connection as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::idle::IDLE_TIMEOUT;
-use super::{Pool, RESPONSE_TIMEOUT, UNRESPONSIVE_THRESHOLD};
+use super::{DEFAULT_CONNECTIONS, Pool, RESPONSE_TIMEOUT, UNRESPONSIVE_THRESHOLD};
 use crate::lease::{Lease, Owner};
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
@@ -20,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Long enough that other lockers of the store keep the connections that they are busy with.
 const IDLE_TIMEOUT_AFTER_SHUTDOWN: Duration = Duration::from_millis(250);
 
-/// When the leases end that may be held through an idle timeout. Their holders keep the connections, because a full
+/// When the leases end that may be held through an idle timeout. Their holders keep a few connections, because a full
 /// server would deny them another for the renewal or release.
 #[derive(Default)]
 pub(crate) struct LongLeases(Mutex<HashMap<Owner, Moment>>);
@@ -52,11 +52,9 @@ impl<DB: SqlDriver> Pool<DB> {
                 loop {
                     sleep(CHECK_INTERVAL).await;
                     let Some(pool) = pool.upgrade() else { return };
-                    if !pool.long_leases.is_any_held() {
-                        close_in_background(
-                            pool.connections.remove_idle_for(IDLE_TIMEOUT.saturating_sub(CHECK_INTERVAL)),
-                        );
-                    }
+                    let kept = if pool.long_leases.is_any_held() { DEFAULT_CONNECTIONS } else { 0 };
+                    let time = IDLE_TIMEOUT.saturating_sub(CHECK_INTERVAL);
+                    close_in_background(pool.connections.remove_idle_for_except(time, kept));
                 }
             });
         });

@@ -9,7 +9,7 @@ use std::time::Duration;
 use sqlx::Connection as _;
 use tokio::time::timeout;
 
-use super::{MAX_CONNECTIONS, Pool};
+use super::Pool;
 use crate::store::support::sql::driver::SqlDriver;
 
 impl<DB: SqlDriver> Pool<DB> {
@@ -20,9 +20,10 @@ impl<DB: SqlDriver> Pool<DB> {
         let has_suspects = !suspects.is_empty();
         for mut suspect in suspects {
             let idle_list = self.connections.clone();
+            let max_connections = self.max_connections;
             tokio::spawn(async move {
                 let response = timeout(ping_timeout, suspect.connection.ping()).await;
-                if matches!(response, Ok(Ok(()))) && idle_list.idle_and_in_use_count() <= MAX_CONNECTIONS {
+                if matches!(response, Ok(Ok(()))) && idle_list.idle_and_in_use_count() <= max_connections {
                     suspect.return_to_pool();
                 }
             });
