@@ -335,13 +335,36 @@ const JOB_ROWS: [(StoreKind, Nemesis, u64); 14] = [
 
 /// The rows of the default run, by their names.
 const SAMPLE: [&str; 31] = [
-    "memory panic", "memory no-runtime", "memory busy", "sqlite fork", "sqlite file-delete",
-    "sqlite kill, shared", "redis cancel", "redis pause", "redis server-forgets", "redis server-evicts",
-    "redis calm", "postgres reply-lost, batched", "postgres clock-forward", "postgres force", "mysql late",
-    "mysql clock-back", "mongodb half-open", "mongodb clock-forward-delay", "etcd kill", "etcd delay",
-    "zookeeper reset", "sentinel server-pause", "cluster server-restart", "quorum black-hole",
-    "sqlite cancel, jobs", "redis outage, jobs", "sqlite kill-takeover", "postgres async-commit-crash",
-    "redis reply-lost, shared, fast", "postgres reply-lost, shared, batched",
+    "memory panic",
+    "memory no-runtime",
+    "memory busy",
+    "sqlite fork",
+    "sqlite file-delete",
+    "sqlite kill, shared",
+    "redis cancel",
+    "redis pause",
+    "redis server-forgets",
+    "redis server-evicts",
+    "redis calm",
+    "postgres reply-lost, batched",
+    "postgres clock-forward",
+    "postgres force",
+    "mysql late",
+    "mysql clock-back",
+    "mongodb half-open",
+    "mongodb clock-forward-delay",
+    "etcd kill",
+    "etcd delay",
+    "zookeeper reset",
+    "sentinel server-pause",
+    "cluster server-restart",
+    "quorum black-hole",
+    "sqlite cancel, jobs",
+    "redis outage, jobs",
+    "sqlite kill-takeover",
+    "postgres async-commit-crash",
+    "redis reply-lost, shared, fast, batched",
+    "postgres reply-lost, shared, batched",
     "redis cancel, shared, batched",
 ];
 
@@ -369,17 +392,12 @@ pub(crate) fn sample() -> Result<Vec<Row>, String> {
     }
 }
 
+fn row(kind: StoreKind, nemesis: Nemesis, seconds: u64) -> Row {
+    Row { kind, nemesis, is_shared: false, is_fast: false, is_batched: false, runs_jobs: false, seconds }
+}
+
 /// All rows.
 pub(crate) fn all() -> Vec<Row> {
-    let row = |kind, nemesis, seconds| Row {
-        kind,
-        nemesis,
-        is_shared: false,
-        is_fast: false,
-        is_batched: false,
-        runs_jobs: false,
-        seconds,
-    };
     let mut rows = Vec::new();
     for (nemesis, seconds) in [
         (Nemesis::Calm, 2),
@@ -447,11 +465,12 @@ pub(crate) fn all() -> Vec<Row> {
     for kind in [StoreKind::Redis, StoreKind::Postgres, StoreKind::Mysql, StoreKind::Mongodb] {
         rows.extend(BATCH_FAULTS.map(|nemesis| Row { is_batched: true, ..row(kind, nemesis, 4) }));
     }
-    rows.extend(combining_rows().map(|(kind, nemesis, seconds)| Row {
-        is_shared: true,
-        is_batched: true,
-        ..row(kind, nemesis, seconds)
-    }));
+    for (kind, nemesis, seconds) in combining_rows() {
+        let combined = Row { is_shared: true, is_batched: true, ..row(kind, nemesis, seconds) };
+        let has_edits = matches!(kind, StoreKind::Redis | StoreKind::Postgres | StoreKind::Sentinel);
+        rows.push(combined);
+        rows.extend(has_edits.then_some(Row { is_fast: true, ..combined }));
+    }
     rows.extend(
         JOB_ROWS.map(|(kind, nemesis, seconds)| Row { runs_jobs: true, ..row(kind, nemesis, seconds) }),
     );

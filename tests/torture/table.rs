@@ -78,6 +78,7 @@ fn table_by_fault(rows: &[(Report, u64)]) -> String {
         (true, true, false, false, "; keys are shared, with fast sharing"),
         (false, false, true, false, "; requests are batched"),
         (true, false, true, false, "; keys are shared, and steps combined"),
+        (true, true, true, false, "; keys are shared, and steps combined, with fast sharing"),
         (false, false, false, true, "; clients run jobs"),
     ];
     let kinds = loads.map(|load| Nemesis::ALL.map(|(nemesis, name)| (nemesis, name, load)));

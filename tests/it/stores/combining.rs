@@ -21,9 +21,9 @@ async fn release_all(guards: Vec<Guard>) {
     releases.join_all().await.into_iter().for_each(Result::unwrap);
 }
 
-async fn assert_combines(program: impl Program + 'static) {
+async fn assert_combines(program: impl Program + 'static, parameters: &str) {
     let server = Server::start(program).unwrap();
-    let locker = Locker::connect(&server.url()).await.unwrap();
+    let locker = Locker::connect(&(server.url() + parameters)).await.unwrap();
     let guards = acquire_readers(&locker).await;
     let tokens: BTreeSet<_> = guards.iter().map(|guard| guard.token().get()).collect();
     // A token is the store's time in microseconds, so only those of one write are consecutive.
@@ -36,11 +36,11 @@ async fn assert_combines(program: impl Program + 'static) {
 }
 
 macro_rules! combines_on {
-    ($($name:ident, $feature:literal: $program:expr;)*) => {$(
+    ($($name:ident, $feature:literal: $program:expr $(, $parameters:literal)?;)*) => {$(
         #[cfg(feature = $feature)]
         #[tokio::test]
         async fn $name() {
-            assert_combines($program).await;
+            assert_combines($program, concat!($($parameters)?)).await;
         }
     )*};
 }
@@ -48,6 +48,8 @@ macro_rules! combines_on {
 combines_on! {
     redis, "redis": servers::redis::Redis::default();
     postgres, "postgres": servers::postgres::Postgres::default().migrating();
+    fast_redis, "redis": servers::redis::Redis::default(), "?lockattr_fast_sharing=true";
+    fast_postgres, "postgres": servers::postgres::Postgres::default().migrating(), "&lockattr_fast_sharing=true";
     mysql, "mysql": servers::mariadb::MariaDb::default().migrating();
     mongodb, "mongodb": servers::mongodb::MongoDb::default();
     etcd, "etcd": servers::etcd::Etcd::standalone().unwrap();
@@ -58,16 +60,26 @@ combines_on! {
 /// On its own, a release would not wait for the replica.
 #[tokio::test]
 async fn a_grant_that_is_written_with_a_release_still_needs_the_redis_replica() {
+    for is_fast in [false, true] {
+        assert_grant_needs_replica(is_fast).await;
+    }
+}
+
+async fn assert_grant_needs_replica(is_fast: bool) {
     use servers::redis::Redis;
 
     let primary = Server::start(Redis::default()).unwrap();
     let replica = Server::start(Redis::replica_of(primary.endpoint.port)).unwrap();
-    let locker = Locker::connect(&format!("{}?replicas=1", primary.url())).await.unwrap();
+    let locker = Locker::connect(&format!("{}?replicas=1&lockattr_fast_sharing={is_fast}", primary.url()))
+        .await
+        .unwrap();
     let permit = locker.lock("k").permits(100);
     let mut guards = Vec::new();
     for _ in 0..4 {
         guards.push(permit.clone().wait(WAIT).acquire().await.unwrap());
     }
+    // An edit needs a member that stays.
+    let _staying = guards.pop();
     replica.pause().unwrap();
     // The steps gather behind the first one's read.
     primary.pause().unwrap();

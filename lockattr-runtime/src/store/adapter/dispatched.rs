@@ -25,7 +25,7 @@ pub(crate) trait DispatchedStore: Store + Clone {
 
 /// Custom cells and S3 have no dispatcher, and a leader on its caller's task could stall its followers.
 fn combines(store: &impl DispatchedStore, lease: &Lease) -> bool {
-    combine::applies(store.cas_backend(), lease) && store.dispatcher().is_some()
+    combine::applies(lease) && store.dispatcher().is_some()
 }
 
 /// The owner of all `leases`.

@@ -180,7 +180,7 @@ impl<S: Store> Clients<'_, S> {
     }
 
     /// Grants `key` to the holders 0 and 1. This also loads Redis's scripts, so that no write is sent again for that.
-    async fn start_group(&self, key: &str, mode: Mode) -> [Lease; 2] {
+    pub(super) async fn start_group(&self, key: &str, mode: Mode) -> [Lease; 2] {
         let members = [0, 1].map(|number| lease(key, number, mode));
         for member in &members {
             self.acquire(member).await;
@@ -196,19 +196,19 @@ impl<S: Store> Clients<'_, S> {
     }
 
     /// How many writes the last delayed request has sent, including those that the server has refused.
-    fn writes(&self) -> u32 {
+    pub(super) fn writes(&self) -> u32 {
         self.gate.writes.load(SeqCst)
     }
 
-    async fn acquire(&self, lease: &Lease) {
+    pub(super) async fn acquire(&self, lease: &Lease) {
         assert_eq!(send(self.direct, Request::Acquire, lease).await.0, "Granted", "{}", lease.key);
     }
 
-    async fn release(&self, lease: &Lease) {
+    pub(super) async fn release(&self, lease: &Lease) {
         assert_eq!(self.direct.release(lease, None).await.unwrap(), Released::Released, "{}", lease.key);
     }
 
-    async fn holders(&self, key: &str) -> Vec<u32> {
+    pub(super) async fn holders(&self, key: &str) -> Vec<u32> {
         state(self.direct, key).await.0.into_iter().map(|(number, _)| number).collect()
     }
 
@@ -229,7 +229,7 @@ impl Clients<'_, RedisStore> {
     }
 }
 
-fn permits(count: u32) -> Mode {
+pub(super) fn permits(count: u32) -> Mode {
     Mode::Permits(NonZeroU32::new(count).unwrap())
 }
 

@@ -1,5 +1,6 @@
 //! A request whose write is held up while others change its group has the same effect as on the memory store.
 
+mod combined;
 mod conditions;
 
 use std::net::SocketAddr;
@@ -26,6 +27,8 @@ const LABELS: [&str; 4] = ["", "it's \\ %1 (.*) $$ \u{1}", "a\nb\t1 2 3000 4 ", 
 #[derive(Default)]
 struct Gate {
     is_armed: AtomicBool,
+    /// Whether to delay the next request, so that other steps gather behind its read.
+    gathers: AtomicBool,
     reached: Notify,
     opened: Notify,
     writes: AtomicU32,
@@ -43,6 +46,9 @@ impl Gate {
                 let mut buffer = vec![0; 64 * 1024];
                 while let Ok(length @ 1..) = requests.read(&mut buffer).await {
                     let text = String::from_utf8_lossy(&buffer[..length]);
+                    if gate.gathers.swap(false, SeqCst) {
+                        tokio::time::sleep(Duration::from_millis(100)).await;
+                    }
                     // PostgreSQL gets a whole label in hexadecimal.
                     if text.contains("lockattr group") || text.contains("6c6f636b617474722067726f7570") {
                         gate.writes.fetch_add(1, SeqCst);
@@ -248,6 +254,7 @@ async fn redis() {
     let direct = RedisStore::connect(&format!("{}?{OPTION}", server.url())).await.unwrap();
     let clients = Clients { gate: &gate, delayed: &delayed, direct: &direct };
     clients.check_conditions().await;
+    clients.check_combined_edits().await;
     clients.a_minimum_hold_stops_a_renewal().await;
     for seed in 0..SEEDS {
         compare_with_memory(&gate, &delayed, &direct, seed).await;
@@ -275,6 +282,7 @@ async fn postgres() {
     let direct = PostgresStore::connect(&format!("{}&{OPTION}", server.url())).await.unwrap();
     let clients = Clients { gate: &gate, delayed: &delayed, direct: &direct };
     clients.check_conditions().await;
+    clients.check_combined_edits().await;
     for seed in 0..SEEDS {
         compare_with_memory(&gate, &delayed, &direct, seed).await;
     }

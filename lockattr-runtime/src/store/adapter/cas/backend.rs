@@ -63,14 +63,14 @@ impl Edits {
         self,
         snapshot: &'a Snapshot<V>,
         after: &'a RecordData,
-        member: Option<&Lease>,
+        members: &[&Lease],
         tries: usize,
     ) -> Option<Edit<'a>> {
-        let edit = || Edit::between(&snapshot.record, after, member, snapshot.at.now);
+        let edit = || Edit::between(&snapshot.record, after, members, snapshot.at.now);
         match self {
             Self::Always => edit(),
             Self::AfterConflict if tries > 1 => edit().filter(|edit| !edit.changes_members()),
-            Self::AfterConflictUnlessJoining if tries > 1 => edit().filter(|edit| edit.joiner.is_none()),
+            Self::AfterConflictUnlessJoining if tries > 1 => edit().filter(|edit| edit.joiners.is_empty()),
             _ => None,
         }
     }

@@ -89,15 +89,15 @@ pub(super) async fn apply_and_write<S: CasBackend, R: Rule>(
     {
         return Ok(ControlFlow::Break(response));
     }
-    let result = match backend.edits().plan(snapshot, &after, request.member(), tries) {
+    let result = match backend.edits().plan(snapshot, &after, request.member().as_slice(), tries) {
         None => backend.compare_and_swap(key, snapshot, &after, event.as_ref()).await?,
-        Some(edit) => match (Box::pin(backend.edit_group(key, &edit, event.as_ref())).await?, edit.joiner) {
-            (Ok(last), Some(joiner)) => {
+        Some(edit) => match Box::pin(backend.edit_group(key, &edit, event.as_ref())).await? {
+            Ok(last) if edit.tokens > 0 => {
                 // The same step again, for a response with the tokens that the store has issued.
-                let mut record = RecordData { token: last - joiner.tokens, ..snapshot.record.clone() };
+                let mut record = RecordData { token: last - edit.tokens, ..snapshot.record.clone() };
                 return Ok(ControlFlow::Break(ops::step(&mut record, request, snapshot.at)?.0));
             }
-            (result, _) => result.err().unwrap_or(CasResult::Written),
+            result => result.err().unwrap_or(CasResult::Written),
         },
     };
     match result {

@@ -6,7 +6,8 @@
 //!
 //! Invariant: the compare-and-swap alone keeps this safe, so it does no harm if a key has two combiners.
 
-#[cfg(all(test, feature = "testing"))]
+#[cfg(test)]
+#[cfg(feature = "testing")]
 mod tests;
 mod write;
 
@@ -18,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::write::Read;
-use super::cas::{self, CasBackend, Edits, MAX_CAS_ATTEMPTS, Snapshot};
+use super::cas::{self, CasBackend, MAX_CAS_ATTEMPTS, Snapshot};
 use super::lanes::{Combiner, Entry, Lanes, PendingStep, Reply, Role};
 use crate::error::StoreError;
 use crate::lease::{Acquired, KeyPosition, Lease, Mode, Released, Renewed};
@@ -36,9 +37,9 @@ const HUNG_WRITE_WAITS_PER_TTL: u32 = 16;
 const WRONG_RESPONSE: &str = "a step's response is of the step's own kind";
 
 /// Whether the steps of `lease` are combined. Calls with several keys keep one slot for all of them, so they could block
-/// each other. With fast sharing, steps do not conflict.
-pub(crate) fn applies(backend: &impl CasBackend, lease: &Lease) -> bool {
-    lease.mode != Mode::Exclusive && lease.position == KeyPosition::Only && backend.edits() != Edits::Always
+/// each other.
+pub(crate) fn applies(lease: &Lease) -> bool {
+    lease.mode != Mode::Exclusive && lease.position == KeyPosition::Only
 }
 
 pub(crate) async fn join(backend: &impl CasBackend, lease: &Lease) -> Result<Acquired, StoreError> {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::error::StoreError;
-use crate::lease::{Acquired, RecordUse, Renewed};
+use crate::lease::{Acquired, FencingToken, RecordUse, Renewed};
 use crate::store::adapter::cas::{CasBackend, CasResult, Edits, Snapshot};
 use crate::store::adapter::lanes::{Entry, Reply};
 use crate::store::dispatch;
@@ -15,6 +15,9 @@ use crate::time::Moment;
 
 /// A step that arrives more than this fraction of its TTL after the read was sent waits for the next read.
 const MAX_LATENESS_PER_TTL: u32 = 6;
+/// With fast sharing, a write of this many steps tries a compare-and-swap before it edits, because the server takes far
+/// longer for a large edit. Such a process does most of its key's writes, so it rarely loses the race.
+const MIN_STEPS_TO_SWAP_FIRST: usize = 32;
 
 /// A combiner's read.
 pub(super) struct Read<'a, V> {
@@ -29,8 +32,8 @@ enum Outcome {
     Unneeded,
     /// The compare-and-swap confirms the whole snapshot.
     Swapped,
-    /// An edit confirms only the lines that it changes.
-    Edited,
+    /// An edit confirms only the lines that it changes. The store has raised its joiners' tokens by this much.
+    Edited(u64),
     Conflict,
     Refused,
     Unknown(StoreError),
@@ -51,18 +54,25 @@ pub(super) async fn write_together<S: CasBackend>(
     let mut after = snapshot.record.clone();
     let steps = entries.iter().map(|entry| MemberRule(entry.step.kind, &entry.step.lease));
     let (applied, event) = ops::apply_member_steps(&mut after, steps, snapshot.at);
+    let joiners: Vec<_> = (entries.iter().zip(&applied))
+        .filter(|(entry, applied)| is_join(entry) && matches!(applied, Ok((_, true))))
+        .map(|(entry, _)| &entry.step.lease)
+        .collect();
+    let may_edit = if backend.edits() == Edits::Always {
+        tries > 1 || entries.len() < MIN_STEPS_TO_SWAP_FIRST
+    } else {
+        !has_joins
+    };
     let resends = dispatch::resends();
     let outcome = if !applied.iter().flatten().any(|(_, has_changed)| *has_changed) {
         Outcome::Unneeded
-    } else if !has_joins && let Some(edit) = backend.edits().plan(snapshot, &after, None, tries) {
-        let result = backend.edit_group(key, &edit, event.as_ref()).await;
-        interpret(result.map(|result| result.err().unwrap_or(CasResult::Written)), Outcome::Edited, resends)
+    } else if may_edit && let Some(edit) = backend.edits().plan(snapshot, &after, &joiners, tries) {
+        match backend.edit_group(key, &edit, event.as_ref()).await {
+            Ok(Ok(last)) => Outcome::Edited(last.saturating_sub(after.token)),
+            result => interpret(result.map(|result| result.err().unwrap_or(CasResult::Conflict)), resends),
+        }
     } else {
-        interpret(
-            backend.compare_and_swap(key, snapshot, &after, event.as_ref()).await,
-            Outcome::Swapped,
-            resends,
-        )
+        interpret(backend.compare_and_swap(key, snapshot, &after, event.as_ref()).await, resends)
     };
 
     // The more steps wait, the shorter their pause, so that processes share the record by their number of calls.
@@ -113,9 +123,9 @@ fn select(mut entries: Vec<Entry>, read_at: Moment, edits_leaves: bool) -> Vec<E
     entries
 }
 
-fn interpret(result: Result<CasResult, StoreError>, written: Outcome, resends_before: u32) -> Outcome {
+fn interpret(result: Result<CasResult, StoreError>, resends_before: u32) -> Outcome {
     match result {
-        Ok(CasResult::Written) => written,
+        Ok(CasResult::Written) => Outcome::Swapped,
         Ok(CasResult::Conflict) if dispatch::resends() > resends_before => {
             Outcome::Unknown(StoreError::lost_races(true))
         }
@@ -147,7 +157,12 @@ fn reply<S: CasBackend>(
     let is_confirmed = match outcome {
         Outcome::Unneeded => lateness.is_zero(),
         Outcome::Swapped => true,
-        Outcome::Edited => has_changed,
+        Outcome::Edited(raise) => {
+            if let MemberResponse::Join(Acquired::Granted { token, .. }) = &mut response {
+                *token = FencingToken::new(token.get() + raise);
+            }
+            has_changed
+        }
         Outcome::Conflict => {
             entry.step.lease.record_conflict();
             return Reply::Conflict(pause);

@@ -85,7 +85,7 @@ fn is_plain(value: &str) -> bool {
     value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"\x01:._-/{}".contains(&byte))
 }
 
-fn hex_literal(value: &str) -> String {
+pub(super) fn hex_literal(value: &str) -> String {
     format!("convert_from(decode('{}', 'hex'), 'UTF8')", hex_encode(value.as_bytes()))
 }
 

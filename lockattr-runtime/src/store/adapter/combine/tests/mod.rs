@@ -1,5 +1,6 @@
 //! Steps on a scripted record, through a dispatcher on paused time.
 
+mod edits;
 #[cfg(feature = "_searches")]
 mod simulation;
 
@@ -12,10 +13,11 @@ use super::*;
 use crate::lease::{Owner, RecordUse};
 use crate::rt::sync::Mutex;
 use crate::rt::{abandoned, queue_timeout, random};
+use crate::store::adapter::cas::Edits;
 use crate::store::adapter::cas::{CasResult, EditResult, Sequencer};
 use crate::store::dispatch::{Dispatcher, Priority, SlotLimits};
 use crate::store::rules::clock::ClockReading;
-use crate::store::rules::group::edit::Edit;
+use crate::store::rules::group::edit::{self, Edit};
 use crate::store::rules::ops::{self, ResponseDependsOn, WatchEvent};
 use crate::store::rules::record_data::RecordData;
 use crate::{Moment, SimMachine};
@@ -192,16 +194,18 @@ impl CasBackend for Server {
         }
     }
 
-    /// Right only while no other write intervenes.
     async fn edit_group(
         &self,
         _: &str,
         edit: &Edit<'_>,
         _: Option<&WatchEvent>,
     ) -> Result<EditResult, StoreError> {
-        self.round_trip(format!("edit -{} +{}", edit.removed.len(), edit.added.len())).await?;
-        *self.record.lock() = edit.after.clone();
-        Ok(Ok(edit.after.token))
+        self.round_trip(format!("edit -{} +{}", edit.removed.len(), edit.added.len() + edit.joiners.len()))
+            .await?;
+        let mut record = self.record.lock();
+        let Some(edited) = edit::apply(edit, &record, None) else { return Ok(Err(CasResult::Conflict)) };
+        *record = edited;
+        Ok(Ok(record.token))
     }
 }
 

@@ -47,9 +47,9 @@ impl SqlStore<Postgres> {
                 let key = &leases[n].key;
                 let notifies =
                     self.state.notifies_on_release && events.contains(&WatchEvent::Freed(Arc::clone(key)));
-                let write = match self.edits().plan(&snapshots[n], &records[n], Some(&leases[n]), tries) {
+                let write = match self.edits().plan(&snapshots[n], &records[n], &[&leases[n]], tries) {
                     Some(edit) => {
-                        joins.extend(edit.joiner.map(|joiner| (row, n, joiner.tokens)));
+                        joins.extend((edit.tokens > 0).then_some((row, n, edit.tokens)));
                         edit_group_sql(&self.table, key, &edit, notifies)
                     }
                     None => replace_if_unchanged_sql(&self.table, key, &snapshots[n], &records[n], notifies),

@@ -249,8 +249,7 @@ impl Dialect for Postgres {
 
     fn supports(store: &SqlStore<Self>, feature: Feature) -> bool {
         match feature {
-            Feature::AtomicMany => true,
-            Feature::CombinedPermits => !store.state.fast_sharing,
+            Feature::AtomicMany | Feature::CombinedPermits => true,
             Feature::Watch => store.state.notifies_on_release,
             _ => feature.is_supported_by_rules(),
         }

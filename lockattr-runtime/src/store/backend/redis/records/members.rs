@@ -13,7 +13,7 @@ use crate::store::dispatch::{self, Priority};
 
 pub(super) async fn join(connection: &Arc<StoreConnection>, lease: &Lease) -> Result<Acquired, StoreError> {
     let records = Records::for_lease(connection, lease);
-    if !combine::applies(&records, lease) {
+    if !combine::applies(lease) {
         return cas::acquire(&records, lease).await;
     }
     run_on_keeper(connection, Priority::Acquisition(lease.owner), lease, |connection, lease| async move {
@@ -24,7 +24,7 @@ pub(super) async fn join(connection: &Arc<StoreConnection>, lease: &Lease) -> Re
 
 pub(super) async fn renew(connection: &Arc<StoreConnection>, lease: &Lease) -> Result<Renewed, StoreError> {
     let records = Records::of(connection);
-    if !combine::applies(&records, lease) {
+    if !combine::applies(lease) {
         return cas::renew(&records, lease).await;
     }
     run_on_keeper(connection, Priority::Renewal, lease, |connection, lease| async move {
@@ -40,7 +40,7 @@ pub(super) async fn leave(
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
     let records = Records::for_lease(connection, lease);
-    if !combine::applies(&records, lease) {
+    if !combine::applies(lease) {
         return cas::release(&records, lease, keep).await;
     }
     run_on_keeper(connection, Priority::Release(lease.owner), lease, |connection, lease| async move {

@@ -239,25 +239,29 @@ impl CasBackend for Records<'_> {
         edit: &Edit<'_>,
         event: Option<&WatchEvent>,
     ) -> Result<EditResult, StoreError> {
-        let joiner = edit.joiner.unwrap_or_default();
+        let joiners = edit
+            .joiners
+            .iter()
+            .map(|it| format!("\n{} {} {}", it.owner, it.offset, it.rest))
+            .collect::<Vec<_>>()
+            .concat();
         let fill = |command: &mut Cmd, node: &Node| {
             append_key_count_and_keys(command, [key]);
             node.append_retention_and_release_channel(command);
             codec::append_owner(command, edit.owner);
             command.arg(&edit.head).arg(&edit.new_head).arg(&edit.former).arg(MAX_FORMER_BYTES);
             command.arg(edit.added.iter().flat_map(|line| ["\n", line]).collect::<String>()).arg(edit.limit);
-            command.arg(joiner.owner).arg(joiner.tokens).arg(joiner.rest);
+            command.arg(&joiners).arg(edit.tokens);
             command.arg(edit.after.token).arg(moment_to_micros(edit.after.granted));
             command.arg(u8::from(event.is_some()));
             for line in &edit.removed {
                 command.arg(format!("\n{line}"));
             }
         };
-        let script = if edit.joiner.is_some() { &EDIT_TO_GRANT } else { &EDIT };
+        let script = if edit.tokens > 0 { &EDIT_TO_GRANT } else { &EDIT };
         let response = self.connection.run_script(key, script, fill).await?;
         let Value::Int(token) = response.value else { return Err(unexpected_response_error()) };
-        // As in `compare_and_swap`, a release waits for the replicas only if it leaves a minimum hold.
-        if token > 0 && (edit.joiner.is_some() || edit.added.len() >= edit.removed.len()) {
+        if token > 0 && edit.needs_replicas() {
             response.wait_for_replicas(edit.after.ttl).await?;
         }
         Ok(if token > 0 { Ok(token.unsigned_abs()) } else { Err(CasResult::Conflict) })

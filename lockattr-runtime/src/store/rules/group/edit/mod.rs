@@ -1,4 +1,4 @@
-//! A step's change to a group, as member lines to remove and to add. A store can apply it after other members have
+//! The change of one or several steps to a group, as member lines to remove and to add. A store can apply it after other members have
 //! joined, renewed or left, so these steps do not conflict.
 //!
 //! Invariant: an edit's conditions cover all that the step relied on. So it fails, or does what the rules would do
@@ -8,7 +8,11 @@
 #[cfg(feature = "_searches")]
 mod model;
 #[cfg(test)]
+mod reference;
+#[cfg(test)]
 mod tests;
+#[cfg(all(test, feature = "testing"))]
+pub(crate) use self::reference::apply;
 
 use std::collections::HashSet;
 
@@ -25,10 +29,13 @@ pub(crate) const MAX_FORMER_BYTES: usize = MAX_FORMER_MEMBERS * 33;
 /// 1. The group `owner` holds the record, so no writer does.
 /// 2. The label begins with `head`, so the mode is the same, and no writer has barred joins since.
 /// 3. Every line in `removed` is there, so no such member has renewed, left or been pruned since.
-/// 4. The joiner is neither a member nor a former one, and its tokens do not exceed `MAX_TOKEN`.
-/// 5. Between one and `limit` members remain, which is the joiner's own permit count. Only a compare-and-swap frees a record.
+/// 4. No joiner is a member or a former one, and the tokens do not exceed `MAX_TOKEN`.
+/// 5. Between one and `limit` members remain. Only a compare-and-swap frees a record.
 ///
 /// The record's expiry and TTL become the greatest of its members'.
+///
+/// A record lists only its last former members, which one combined leave can replace. A delayed duplicate of a join then
+/// passes the fourth condition. The other conditions still hold, so its share blocks others but admits nobody.
 #[derive(Debug)]
 pub(crate) struct Edit<'a> {
     pub(crate) owner: Owner,
@@ -38,29 +45,32 @@ pub(crate) struct Edit<'a> {
     pub(crate) former: String,
     pub(crate) removed: Vec<&'a str>,
     pub(crate) added: Vec<&'a str>,
-    pub(crate) joiner: Option<Joiner<'a>>,
+    pub(crate) joiners: Vec<Joiner<'a>>,
+    /// The number of the joiners' tokens. The last is at least that of [`Edit::after`].
+    pub(crate) tokens: u64,
     pub(crate) limit: u32,
     /// The record that the step made of its snapshot. A join also stores its time of grant.
     pub(crate) after: &'a RecordData,
 }
 
 /// A new member. Only the store knows the next token, so it builds the line: `owner`, the first token and `rest`.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Joiner<'a> {
     pub(crate) owner: &'a str,
-    /// The number of tokens. The last is at least that of [`Edit::after`].
-    pub(crate) tokens: u64,
+    /// How far its first token is below the record's last.
+    pub(crate) offset: u64,
     pub(crate) rest: &'a str,
 }
 
 impl<'a> Edit<'a> {
     /// `None` unless the same group holds both records, in the same mode.
     ///
-    /// The line of `member` is rewritten even if it is unchanged, which confirms a repeated request on the replicas.
+    /// The lines of `members` are rewritten even if they are unchanged, which confirms a repeated request on the replicas. If
+    /// any have joined, `members` must be the joiners, in order.
     pub(crate) fn between(
         before: &'a RecordData,
         after: &'a RecordData,
-        member: Option<&Lease>,
+        members: &[&Lease],
         now: Moment,
     ) -> Option<Self> {
         let owner = before.owner.filter(|_| before.owner == after.owner)?;
@@ -70,12 +80,11 @@ impl<'a> Edit<'a> {
         }
         let old = Group::from_record(before, now)?;
         let new = Group::from_record(after, now).filter(|new| new.mode == old.mode)?;
-        let mode = member.map(|lease| lease.mode);
-        let member = member.map(|lease| encoding::encode_owner(lease.owner));
+        let owners: HashSet<_> = members.iter().map(|lease| encoding::encode_owner(lease.owner)).collect();
         let lines = |record: &'a RecordData| record.holder.label.split('\n').skip(1);
+        let is_members = |line: &str| line.split_once(' ').is_some_and(|(owner, _)| owners.contains(owner));
         let changed = |record, other| {
             let other: HashSet<_> = lines(other).collect();
-            let is_members = |line: &str| member.as_ref().is_some_and(|member| line.starts_with(member));
             lines(record).filter(|line| !other.contains(line) || is_members(line)).collect()
         };
         let former = new.former_members.iter().filter(|owner| !old.former_members.contains(owner));
@@ -86,24 +95,49 @@ impl<'a> Edit<'a> {
             former: former.flat_map(|owner| [" ".to_owned(), encoding::encode_owner(*owner)]).collect(),
             removed: changed(before, after),
             added: changed(after, before),
-            joiner: None,
+            joiners: Vec::new(),
+            tokens: 0,
             limit: u32::MAX,
             after,
         };
         if after.token != before.token {
-            let (owner, line) = edit.added.pop()?.split_once(' ')?;
-            let tokens = after.token - new.members.last()?.token + 1;
-            edit.joiner = Some(Joiner { owner, tokens, rest: line.split_once(' ')?.1 });
-            if let Mode::Permits(permits) = mode? {
-                edit.limit = permits.get();
-            }
+            let lines: Vec<_> = edit.added.extract_if(.., |line| is_members(line)).collect();
+            edit.add_joiners(&lines, members)?;
         }
         // Otherwise the response rests on a former member's line, which no condition checks.
         (before != after || !edit.removed.is_empty()).then_some(edit)
     }
 
+    /// `None` unless each of `leases` has a line, which it lacks if it has also left.
+    fn add_joiners(&mut self, lines: &[&'a str], leases: &[&Lease]) -> Option<()> {
+        let mut later = u32::try_from(lines.len()).ok().filter(|_| lines.len() == leases.len())?;
+        for (line, lease) in lines.iter().zip(leases) {
+            later -= 1;
+            let (owner, rest) = line.split_once(' ')?;
+            let (token, rest) = rest.split_once(' ')?;
+            self.joiners.push(Joiner {
+                owner,
+                offset: self.after.token.checked_sub(token.parse().ok()?)?,
+                rest,
+            });
+            // A joiner's permit count does not limit the later joiners, who may have a larger one.
+            if let Mode::Permits(permits) = lease.mode {
+                self.limit = self.limit.min(permits.get().saturating_add(later));
+            }
+        }
+        self.tokens = self.joiners.first()?.offset + 1;
+        Some(())
+    }
+
+    /// Whether a failover that loses this edit could admit somebody too early. If it only removes members, their leases
+    /// would merely last until they expire.
+    #[cfg(any(test, feature = "redis"))]
+    pub(crate) fn needs_replicas(&self) -> bool {
+        !self.joiners.is_empty() || !self.added.is_empty() || self.removed.is_empty()
+    }
+
     /// Whether a member joins or leaves, as opposed to a renewal or a writer's barrier.
     pub(crate) fn changes_members(&self) -> bool {
-        self.joiner.is_some() || !self.former.is_empty()
+        !self.joiners.is_empty() || !self.former.is_empty()
     }
 }

@@ -1,0 +1,75 @@
+//! Combined steps with fast sharing, beside a rival in another process.
+
+use super::*;
+
+/// Applies the rival's step while the next write is on its way.
+async fn during_write(server: &Server, step: MemberStep, lease: &Lease) -> u64 {
+    sleep(ROUND_TRIP * 3 / 2).await;
+    let elapsed = server.started.elapsed();
+    // The rival's token is far above those that the write has derived from its snapshot.
+    let at = ClockReading { now: Moment::default() + elapsed, wall: 2 * TTL + elapsed };
+    let mut record = server.record.lock();
+    ops::step(&mut record, MemberRule(step, lease), at).unwrap();
+    record.token
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_edit_carries_joins_and_leaves_past_a_rival() {
+    let server = server(Edits::Always);
+    let [leaving, kept, _] = server.admit([reader(), reader(), reader()]).await;
+    let leaves = [server.spawn(LEAVE, &leaving), server.spawn(MemberStep::Leave(Some(TTL)), &kept)];
+    let joiners = [reader(), Lease { tokens: 5, ..reader() }, reader()];
+    let joins = joiners.each_ref().map(|lease| server.spawn(MemberStep::Join, lease));
+    let rival = during_write(&server, MemberStep::Join, &reader()).await;
+    let mut tokens = Vec::new();
+    for task in joins {
+        tokens.push(granted(task).await.0);
+    }
+    for task in leaves {
+        assert_released(task).await;
+    }
+    assert_eq!(server.take_requests(), "read, edit -2 +4");
+    assert_eq!(tokens, [1, 2, 7].map(|offset| rival + offset));
+    for (lease, token) in joiners.iter().zip(tokens) {
+        assert_eq!(granted(server.spawn(MemberStep::Join, lease)).await.0, token);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_joiner_counts_from_the_read_and_a_rejection_is_read_again() {
+    let server = server(Edits::Always);
+    let [holder, _] = server.admit([permit(4), permit(4)]).await;
+    let first = server.spawn(MemberStep::Join, &permit(4));
+    sleep(MS).await;
+    let [late, rejected] = [(); 2].map(|()| server.spawn(MemberStep::Join, &permit(4)));
+    // The edit succeeds all the same, so it does not show that the key is still full.
+    during_write(&server, LEAVE, &holder).await;
+    assert_eq!(granted(first).await.1, TTL);
+    assert_eq!(granted(late).await.1, TTL.saturating_sub(MS));
+    granted(rejected).await;
+    assert_eq!(server.take_requests(), "read, edit -0 +2, read, edit -0 +1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_stops_all_joiners_of_an_edit() {
+    let server = server(Edits::Always);
+    server.admit([reader()]).await;
+    let joins = [(); 3].map(|()| server.spawn(MemberStep::Join, &reader()));
+    during_write(&server, MemberStep::Join, &Lease { mode: Mode::Exclusive, waits: TTL, ..reader() }).await;
+    for task in joins {
+        assert!(matches!(response(task).await, MemberResponse::Join(Acquired::Taken { .. })));
+    }
+    assert_eq!(server.take_requests(), "read, edit -0 +3, read");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_write_edits_only_after_a_lost_race() {
+    let server = server(Edits::Always);
+    server.admit([reader()]).await;
+    let joins = [(); 64].map(|()| server.spawn(MemberStep::Join, &reader()));
+    during_write(&server, MemberStep::Join, &reader()).await;
+    for task in joins {
+        granted(task).await;
+    }
+    assert_eq!(server.take_requests(), "read, swap +64, read, edit -0 +64");
+}
