@@ -22,8 +22,10 @@ use crate::servers::{Server, cluster};
 pub(super) enum Store {
     Postgres,
     FastPostgres,
+    WidePostgres,
     #[value(alias = "mysql")]
     Mariadb,
+    WideMariadb,
     Mongodb,
     Sqlite,
     Etcd,
@@ -44,6 +46,8 @@ impl Store {
         match self {
             Self::Postgres => "PostgreSQL",
             Self::FastPostgres => "PostgreSQL, fast",
+            Self::WidePostgres => "PostgreSQL, 16 connections",
+            Self::WideMariadb => "MariaDB, 16 connections",
             Self::Redis => "Redis",
             Self::FastRedis => "Redis, fast",
             Self::Mariadb => "MariaDB",
@@ -57,14 +61,17 @@ impl Store {
     }
 
     pub(super) fn has_native_locks(self, is_shared: bool) -> bool {
-        matches!(self, Self::Postgres | Self::FastPostgres | Self::Redis | Self::FastRedis)
-            || !is_shared && matches!(self, Self::Mariadb | Self::Etcd | Self::Zookeeper)
+        matches!(
+            self,
+            Self::Postgres | Self::FastPostgres | Self::WidePostgres | Self::Redis | Self::FastRedis
+        ) || !is_shared && matches!(self, Self::Mariadb | Self::Etcd | Self::Zookeeper)
     }
 
     pub(super) fn url_suffix(self) -> &'static str {
         match self {
             Self::FastPostgres => "&lockattr_fast_sharing=true",
             Self::FastRedis => "?lockattr_fast_sharing=true",
+            Self::WidePostgres | Self::WideMariadb => "&lockattr_connections=16",
             Self::Zookeeper => "?fair=true",
             _ => "",
         }
@@ -72,10 +79,10 @@ impl Store {
 
     pub(super) fn start(self) -> Result<Running, Failure> {
         let server = match self {
-            Self::Postgres | Self::FastPostgres => {
+            Self::Postgres | Self::FastPostgres | Self::WidePostgres => {
                 Server::start(Postgres::with(&["max_connections=300"]).migrating())
             }
-            Self::Mariadb => {
+            Self::Mariadb | Self::WideMariadb => {
                 // Restores the server's default sizes, which the tests reduce.
                 let settings =
                     ["max-connections=300", "innodb-buffer-pool-size=128M", "innodb-log-file-size=96M"];
@@ -134,11 +141,11 @@ impl Running {
             text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().to_owned()
         };
         let version: String = match store {
-            Store::Postgres | Store::FastPostgres => {
+            Store::Postgres | Store::FastPostgres | Store::WidePostgres => {
                 let mut connection = PgConnection::connect(&url).await?;
                 sqlx::query_scalar("show server_version").fetch_one(&mut connection).await?
             }
-            Store::Mariadb => {
+            Store::Mariadb | Store::WideMariadb => {
                 let mut connection = MySqlConnection::connect(&url).await?;
                 sqlx::query_scalar("select version()").fetch_one(&mut connection).await?
             }
@@ -158,7 +165,7 @@ impl Running {
         };
         Ok(format!(
             "{} {}",
-            store.title().trim_end_matches(", fast"),
+            store.title().split(',').next().unwrap_or_default(),
             version.split([' ', '-']).next().unwrap_or_default()
         ))
     }

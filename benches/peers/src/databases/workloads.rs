@@ -5,7 +5,7 @@ use lockattr_peers::job::READERS;
 
 use super::store::Store::{
     self, Cluster, Etcd, FastPostgres, FastRedis, Mariadb, Mongodb, Postgres, Redis, Replicas, Sqlite,
-    Zookeeper,
+    WideMariadb, WidePostgres, Zookeeper,
 };
 use crate::measure::Measure;
 use crate::workload::{CONTENDED, CREW, Crew, Workload, ms};
@@ -100,7 +100,7 @@ const SHARED: Case = Case {
     links: &[Link::Delayed],
 };
 
-pub(super) const ALL: [Case; 17] = [
+pub(super) const ALL: [Case; 19] = [
     Case {
         workload: Workload {
             name: "crowd",
@@ -179,6 +179,16 @@ pub(super) const ALL: [Case; 17] = [
     },
     Case {
         workload: Workload {
+            name: "readers-8x4",
+            title: "One key, 8 × 4 readers, 50 ms of work",
+            text: "Eight processes of four tasks.",
+            crews: &[Crew { processes: 8, tasks: 4, ..SERVICE }],
+            ..SHARED.workload
+        },
+        ..SHARED
+    },
+    Case {
+        workload: Workload {
             name: "permits-4x16",
             title: "20 permits, 4 × 16 callers, 50 ms of work",
             text: "Four processes of sixteen tasks.",
@@ -199,6 +209,20 @@ pub(super) const ALL: [Case; 17] = [
         },
         stores: &[FastRedis, Redis, FastPostgres, Postgres],
         links: &[Link::Distant],
+    },
+    Case {
+        workload: Workload {
+            name: "tenants",
+            title: "A semaphore per tenant, 50 ms of work",
+            text: "One process has 64 tasks, each with a key of five permits. Advisory locks use 64 connections.",
+            measures: &[Measure::Rate, Measure::LongestWait],
+            crews: &[Crew { tasks: 64, own_keys: true, section: ms(50), ..CREW }],
+            holders: 5,
+            warm_up: ms(1500),
+            ..SHARED.workload
+        },
+        stores: &[Postgres, WidePostgres, Mariadb, WideMariadb],
+        links: &[Link::Delayed, Link::Distant],
     },
     Case {
         workload: Workload {

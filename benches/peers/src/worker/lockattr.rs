@@ -32,8 +32,14 @@ impl Contender for Lockattr {
         }
     }
 
-    async fn share(&self, job: &Job, _task: u64, limit: Duration) -> Result<Option<Guard>, Failure> {
-        let lock = self.locker.lock(&*job.key).expires(self.expiry).wait(limit);
+    async fn share(
+        &self,
+        job: &Job,
+        key: &str,
+        _task: u64,
+        limit: Duration,
+    ) -> Result<Option<Guard>, Failure> {
+        let lock = self.locker.lock(key).expires(self.expiry).wait(limit);
         let lock = if job.holders == READERS { lock.read(true) } else { lock.permits(job.holders) };
         match lock.acquire().await {
             Err(LockError::Busy { .. }) => Ok(None),

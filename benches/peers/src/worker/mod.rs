@@ -48,6 +48,7 @@ trait Contender: Clone + Send + Sync + 'static {
     fn share(
         &self,
         _job: &Job,
+        _key: &str,
         _task: u64,
         _limit: Duration,
     ) -> impl Future<Output = Result<Option<Self::Held>, Failure>> + Send {
@@ -149,7 +150,7 @@ async fn take_part<C: Contender>(contender: C, job: Arc<Job>, number: u64) -> Re
                 key = format!("{}-{number}-{}", job.key, done.len());
             }
             let outcome = match job.wait {
-                Some(limit) if job.holders > 1 => contender.share(&job, number, limit).await,
+                Some(limit) if job.holders > 1 => contender.share(&job, &key, number, limit).await,
                 Some(limit) => contender.lock_within(&key, limit).await,
                 None => Ok(Some(contender.lock(&key).await?)),
             };

@@ -63,17 +63,19 @@ impl Contender for Native {
     }
 
     /// A semaphore is one lock per permit, and each caller has a fixed one.
-    async fn share(&self, job: &Job, task: u64, _limit: Duration) -> Result<Option<Self::Held>, Failure> {
+    async fn share(
+        &self,
+        job: &Job,
+        key: &str,
+        task: u64,
+        _limit: Duration,
+    ) -> Result<Option<Self::Held>, Failure> {
         if job.holders == READERS {
-            return self.acquire(&job.key, SHARED).await.map(Some);
+            return self.acquire(key, SHARED).await.map(Some);
         }
-        self.lock(&format!(
-            "{}-{}",
-            job.key,
-            (job.process as u64 * job.tasks + task) % u64::from(job.holders)
-        ))
-        .await
-        .map(Some)
+        self.lock(&format!("{key}-{}", (job.process as u64 * job.tasks + task) % u64::from(job.holders)))
+            .await
+            .map(Some)
     }
 
     async fn unlock(&self, (mut session, key, unlock, _permit): Self::Held) -> Result<(), Failure> {

@@ -43,8 +43,14 @@ impl Contender for SortedSet {
         self.join(key, 1).await
     }
 
-    async fn share(&self, job: &Job, _task: u64, _limit: Duration) -> Result<Option<Self::Held>, Failure> {
-        self.join(&job.key, job.holders).await.map(Some)
+    async fn share(
+        &self,
+        job: &Job,
+        key: &str,
+        _task: u64,
+        _limit: Duration,
+    ) -> Result<Option<Self::Held>, Failure> {
+        self.join(key, job.holders).await.map(Some)
     }
 
     async fn unlock(&self, (key, member): Self::Held) -> Result<(), Failure> {
