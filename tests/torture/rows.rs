@@ -68,6 +68,13 @@ pub(crate) enum StoreKind {
     Broken(Fault),
 }
 
+impl StoreKind {
+    /// Whether it accepts `lockattr_fast_sharing`.
+    pub(crate) fn has_edits(self) -> bool {
+        matches!(self, Self::Redis | Self::Sentinel | Self::Cluster | Self::Postgres)
+    }
+}
+
 /// One store under one fault.
 #[expect(clippy::struct_excessive_bools, reason = "the workloads are independent")]
 #[derive(Clone, Copy, Debug)]
@@ -467,9 +474,8 @@ pub(crate) fn all() -> Vec<Row> {
     }
     for (kind, nemesis, seconds) in combining_rows() {
         let combined = Row { is_shared: true, is_batched: true, ..row(kind, nemesis, seconds) };
-        let has_edits = matches!(kind, StoreKind::Redis | StoreKind::Postgres | StoreKind::Sentinel);
         rows.push(combined);
-        rows.extend(has_edits.then_some(Row { is_fast: true, ..combined }));
+        rows.extend(kind.has_edits().then_some(Row { is_fast: true, ..combined }));
     }
     rows.extend(
         JOB_ROWS.map(|(kind, nemesis, seconds)| Row { runs_jobs: true, ..row(kind, nemesis, seconds) }),

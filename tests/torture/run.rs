@@ -72,9 +72,9 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
     };
     let job_window_offset = row.runs_jobs.then(jobs::centered_window_offset).transpose()?;
     let mut store = fixture.store_url.clone();
-    if row.is_fast {
+    if row.is_shared && !row.is_fast && row.kind.has_edits() {
         store += if store.contains('?') { "&" } else { "?" };
-        store += "lockattr_fast_sharing=true";
+        store += "lockattr_fast_sharing=false";
     }
     let config = ClientConfig {
         directory: directory.path().to_owned(),

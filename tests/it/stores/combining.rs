@@ -48,8 +48,8 @@ macro_rules! combines_on {
 combines_on! {
     redis, "redis": servers::redis::Redis::default();
     postgres, "postgres": servers::postgres::Postgres::default().migrating();
-    fast_redis, "redis": servers::redis::Redis::default(), "?lockattr_fast_sharing=true";
-    fast_postgres, "postgres": servers::postgres::Postgres::default().migrating(), "&lockattr_fast_sharing=true";
+    plain_redis, "redis": servers::redis::Redis::default(), "?lockattr_fast_sharing=false";
+    plain_postgres, "postgres": servers::postgres::Postgres::default().migrating(), "&lockattr_fast_sharing=false";
     mysql, "mysql": servers::mariadb::MariaDb::default().migrating();
     mongodb, "mongodb": servers::mongodb::MongoDb::default();
     etcd, "etcd": servers::etcd::Etcd::standalone().unwrap();

@@ -69,8 +69,8 @@ impl Store {
 
     pub(super) fn url_suffix(self) -> &'static str {
         match self {
-            Self::FastPostgres => "&lockattr_fast_sharing=true",
-            Self::FastRedis => "?lockattr_fast_sharing=true",
+            Self::Postgres => "&lockattr_fast_sharing=false",
+            Self::Redis => "?lockattr_fast_sharing=false",
             Self::WidePostgres | Self::WideMariadb => "&lockattr_connections=16",
             Self::Zookeeper => "?fair=true",
             _ => "",

@@ -88,7 +88,7 @@ const SHARED: Case = Case {
     workload: Workload {
         name: "readers",
         title: "One key, 32 readers, 50 ms of work",
-        text: "Each reader is a process. \"Fast\" is `lockattr_fast_sharing=true`.",
+        text: "Each reader is a process. \"Fast\" is the default on Redis and PostgreSQL, whose other rows have `lockattr_fast_sharing=false`.",
         measures: &[Measure::Rate, Measure::Busy, Measure::LongestWait],
         crews: &[Crew { processes: 32, section: ms(50), ..CREW }],
         holders: READERS,

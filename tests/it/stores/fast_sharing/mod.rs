@@ -19,6 +19,7 @@ use crate::rng::Rng;
 use crate::servers::proxy;
 
 const OPTION: &str = "lockattr_fast_sharing=true";
+const PLAIN: &str = "lockattr_fast_sharing=false";
 const HOUR: Duration = Duration::from_secs(3_600);
 const CRASHED_TTL: Duration = Duration::from_millis(1);
 const LABELS: [&str; 4] = ["", "it's \\ %1 (.*) $$ \u{1}", "a\nb\t1 2 3000 4 ", "lockattr group ü"];
@@ -250,7 +251,7 @@ async fn redis() {
     let server = super::redis::server::Server::start_with_port(&[]);
     let gate = Arc::<Gate>::default();
     let address = gate.start(([127, 0, 0, 1], server.port()).into()).await;
-    let delayed = RedisStore::connect(&format!("redis://{address}?{OPTION}")).await.unwrap();
+    let delayed = RedisStore::connect(&format!("redis://{address}")).await.unwrap();
     let direct = RedisStore::connect(&format!("{}?{OPTION}", server.url())).await.unwrap();
     let clients = Clients { gate: &gate, delayed: &delayed, direct: &direct };
     clients.check_conditions().await;
@@ -262,7 +263,7 @@ async fn redis() {
     assert_no_conflicts(&gate, &delayed, &direct, 2).await;
     assert_gets_through(
         &gate,
-        &RedisStore::connect(&format!("redis://{address}")).await.unwrap(),
+        &RedisStore::connect(&format!("redis://{address}?{PLAIN}")).await.unwrap(),
         &direct,
         Request::Renew,
     )
@@ -278,7 +279,7 @@ async fn postgres() {
         "postgres://postgres@{}/postgres?sslmode=disable",
         gate.start(server.0.endpoint.address()).await
     );
-    let delayed = PostgresStore::connect(&format!("{url}&{OPTION}")).await.unwrap();
+    let delayed = PostgresStore::connect(&url).await.unwrap();
     let direct = PostgresStore::connect(&format!("{}&{OPTION}", server.url())).await.unwrap();
     let clients = Clients { gate: &gate, delayed: &delayed, direct: &direct };
     clients.check_conditions().await;
@@ -287,7 +288,7 @@ async fn postgres() {
         compare_with_memory(&gate, &delayed, &direct, seed).await;
     }
     assert_no_conflicts(&gate, &delayed, &direct, 1).await;
-    let plain = PostgresStore::connect(&url).await.unwrap();
+    let plain = PostgresStore::connect(&format!("{url}&{PLAIN}")).await.unwrap();
     for request in [Request::Renew, Request::Release(None)] {
         assert_gets_through(&gate, &plain, &direct, request).await;
     }

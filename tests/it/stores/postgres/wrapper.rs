@@ -65,7 +65,7 @@ impl Store for Wrapper {
 
 async fn wrapped(name: String) -> Wrapper {
     // The options are the opposite of the main suite's.
-    Wrapper(server::storage_with(format!("{name} wrapped"), "&lockattr_fast_sharing=true").await)
+    Wrapper(server::storage_with(format!("{name} wrapped"), "&lockattr_fast_sharing=false").await)
 }
 
 lockattr::conformance! {

@@ -19,10 +19,16 @@ pub(crate) struct SqlOptions {
 }
 
 /// The URL parameters that MySQL lacks.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct PostgresFlags {
     pub(crate) notify: bool,
     pub(crate) fast_sharing: bool,
+}
+
+impl Default for PostgresFlags {
+    fn default() -> Self {
+        Self { notify: false, fast_sharing: true }
+    }
 }
 
 impl SqlOptions {

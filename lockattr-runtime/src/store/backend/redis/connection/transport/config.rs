@@ -8,11 +8,23 @@ pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 /// The default and maximum time for which an unused record is kept.
 pub(crate) const MAX_RECORD_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Config {
     pub(crate) allow_eviction: bool,
     pub(crate) retention: Option<Duration>,
     pub(crate) replicas: u32,
     pub(crate) fast_sharing: bool,
     pub(crate) credentials_provider: Option<CredentialsProvider>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            allow_eviction: false,
+            retention: None,
+            replicas: 0,
+            fast_sharing: true,
+            credentials_provider: None,
+        }
+    }
 }
