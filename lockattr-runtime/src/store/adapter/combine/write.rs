@@ -47,7 +47,7 @@ pub(super) async fn write_together<S: CasBackend>(
 ) {
     let Read { key, snapshot, .. } = read;
     let edits_leaves = backend.edits() == Edits::AfterConflictUnlessJoining;
-    let entries = select(entries, read.sent, edits_leaves);
+    let entries = select(entries, read.sent, backend.edits());
     let has_joins = entries.iter().any(is_join);
     let tries = entries.iter().map(|entry| entry.lost_races).max().unwrap_or(0) + 1;
 
@@ -103,9 +103,15 @@ fn is_join(entry: &Entry) -> bool {
 }
 
 /// The entries to write, in order. The others wait for the next try.
-fn select(mut entries: Vec<Entry>, read_at: Moment, edits_leaves: bool) -> Vec<Entry> {
-    // An edit always wins its race, so joins that rode on it would starve other processes.
-    let is_edit = edits_leaves && entries.iter().any(|entry| !is_join(entry) && entry.lost_races > 0);
+pub(super) fn select(mut entries: Vec<Entry>, read_at: Moment, edits: Edits) -> Vec<Entry> {
+    let has_lost = |races| entries.iter().any(|entry| !is_join(entry) && entry.lost_races >= races);
+    let defers_joins = match edits {
+        // An edit always wins its race, so joins that rode on it would starve other processes.
+        Edits::AfterConflictUnlessJoining => has_lost(1),
+        // An edit fails if rivals have taken its joiners' permits, which must not hold up a leave for long.
+        Edits::Always => has_lost(2),
+        Edits::Never | Edits::AfterConflict => false,
+    };
     // A minimum hold counts from the read, which must not precede the call.
     let is_early_job = |entry: &Entry| {
         entry.step.arrived > read_at && matches!(entry.step.lease.record_use, RecordUse::Job { .. })
@@ -113,8 +119,8 @@ fn select(mut entries: Vec<Entry>, read_at: Moment, edits_leaves: bool) -> Vec<E
     // A lease counts from the read too, so a slow one would use up much of it.
     let is_stale =
         |entry: &Entry| entry.step.arrived.since(read_at) > entry.step.lease.ttl / MAX_LATENESS_PER_TTL;
-    for entry in
-        entries.extract_if(.., |entry| is_stale(entry) || is_join(entry) && (is_edit || is_early_job(entry)))
+    for entry in entries
+        .extract_if(.., |entry| is_stale(entry) || is_join(entry) && (defers_joins || is_early_job(entry)))
     {
         entry.reply.send(Reply::Again).ok();
     }
@@ -157,6 +163,7 @@ fn reply<S: CasBackend>(
     let is_confirmed = match outcome {
         Outcome::Unneeded => lateness.is_zero(),
         Outcome::Swapped => true,
+        Outcome::Edited(_) if !has_changed && backend.edits() == Edits::Always => return Reply::Unconfirmed,
         Outcome::Edited(raise) => {
             if let MemberResponse::Join(Acquired::Granted { token, .. }) = &mut response {
                 *token = FencingToken::new(token.get() + raise);

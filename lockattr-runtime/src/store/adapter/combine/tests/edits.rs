@@ -73,3 +73,30 @@ async fn a_large_write_edits_only_after_a_lost_race() {
     }
     assert_eq!(server.take_requests(), "read, swap +64, read, edit -0 +64");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_changes_nothing_is_answered_under_steady_traffic() {
+    let server = server(Edits::Always);
+    server.admit([reader()]).await;
+    let stranger = server.spawn(LEAVE, &reader());
+    for _ in 0..40 {
+        server.spawn(MemberStep::Join, &reader());
+        sleep(ROUND_TRIP / 2).await;
+    }
+    assert!(stranger.is_finished(), "{}", server.take_requests());
+    assert_eq!(response(stranger).await, MemberResponse::Leave(Released::NotHeld));
+}
+
+#[test]
+fn a_leave_that_has_lost_two_races_is_written_without_joins() {
+    let now = Moment::default();
+    let entry = |kind, lost_races| Entry {
+        step: Arc::new(PendingStep { kind, lease: permit(2), arrived: now }),
+        lost_races,
+        reply: oneshot::channel().0,
+    };
+    for (lost_races, written) in [(1, 2), (2, 1)] {
+        let entries = vec![entry(MemberStep::Join, 0), entry(LEAVE, lost_races)];
+        assert_eq!(write::select(entries, now, Edits::Always).len(), written);
+    }
+}
