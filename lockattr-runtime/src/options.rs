@@ -48,7 +48,20 @@ pub enum OnCancel {
     /// Release the lock at once. A request that the body has already sent may overlap with the next holder.
     #[default]
     Release,
-    /// Keep the key locked until its lease expires, as after a crash.
+    /// Keep the key locked until its lease expires, as after a crash. At least half of the lease remains while the
+    /// store is healthy, but ZooKeeper may have shortened it.
+    ///
+    /// This also applies if `max_hold` stops the body, but a panic releases the lock. It is rejected with `min_hold`,
+    /// `renew = false` and `release = unit`.
+    ///
+    /// # Nested locks and units
+    ///
+    /// - Other locks nested in the body need their own `on_cancel`.
+    /// - A reentered lock is renewed until its outer body ends, and then expires. It must not have `min_hold` or
+    ///   `rerun_failed`. If that body retries the dropped call, the retry starts at once, beside the first call's work.
+    /// - The keys of a [unit](crate::unit) inside or around the body expire too, even if the unit goes on and commits.
+    ///   That includes the keys that the unit has reentered, but not those with `min_hold` or `renew = false`.
+    /// - Put `max_hold` on the body. On a unit's key, it can free that key during the commit.
     Expire,
 }
 

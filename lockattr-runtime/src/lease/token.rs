@@ -14,6 +14,8 @@ use std::str::FromStr;
 /// Tokens keep increasing across releases, expiry and restarts as long as the store retains the key's record.
 /// **After data loss, the next token comes from the wall clock**, so it is larger only if that clock, in
 /// microseconds, has passed the last token. Never compare tokens from different stores.
+///
+/// Tokens stay below 2⁵³ until the year 2255, so a JSON number or an `f64` holds them exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken(u64);
 

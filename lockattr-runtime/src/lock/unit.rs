@@ -150,6 +150,9 @@ impl Drop for EndOnDrop {
 ///
 /// Spawned tasks are not part of the unit. Units can be nested, and a lock belongs to the innermost one.
 ///
+/// The attribute's `release = unit` needs an `async fn`, and cannot have `once_per`, `min_hold` or `on_cancel`. The loss of
+/// a lock with `on_lost = continue` does not cancel `work`, so check it before you commit.
+///
 /// # Errors
 ///
 /// Returns [`LockError::Lost`] if any of the locks is lost, after cancelling `work` at its next await point.
@@ -158,7 +161,8 @@ impl Drop for EndOnDrop {
 /// # Cancel safety
 ///
 /// Dropping the future drops `work`, then releases the locks in the background. Partial work is not undone. If a
-/// body around or inside the unit [leaves its lease to expire](crate::OnCancel::Expire), so does the unit.
+/// body around or inside the unit [leaves its lease to expire](crate::OnCancel::Expire), so does the unit, also
+/// for the keys that it has reentered.
 pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
     let outer = CURRENT.with_borrow(|outer| outer.as_ref().map(|outer| Arc::clone(&outer.lock_added)));
     let unit = Arc::new(Unit { lock_added: outer.unwrap_or_default(), ..Unit::default() });

@@ -26,6 +26,40 @@ pub fn isolate() -> Isolated {
 }
 
 /// Like [`isolate`], with the given locker.
+///
+/// # On a real server
+///
+/// A function that calls `pin` needs a locker on the database of its transaction. Give each run of a test its own prefix:
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// # use lockattr::{LockError, Locker, testing::{Isolated, isolate_with}, uuid::Uuid};
+/// async fn isolate_on_server(url: &str) -> Result<Isolated, LockError> {
+///     let prefix = format!("lockattr:{}:", Uuid::new_v4());
+///     Ok(isolate_with(Locker::connect(url).await?.prefix(&prefix)?))
+/// }
+/// ```
+///
+/// If the database is dropped afterwards, as by `#[sqlx::test]`, end the test with [`Locker::shutdown`] to close the
+/// connections. To simulate two hosts without a server, give two lockers clones of one [`MemoryStore`].
+///
+/// # On several threads
+///
+/// To cover `spawn_blocking` and the workers of a multi-threaded runtime, build the runtime yourself, and do not call `install`:
+///
+/// ```
+/// # extern crate lockattr_runtime as lockattr;
+/// # use lockattr::{Locker, testing::{isolate, isolate_with}};
+/// let locks = isolate();
+/// let locker = Locker::clone(&locks);
+/// let runtime = tokio::runtime::Builder::new_multi_thread()
+///     // `forget` keeps the locker in place until the thread exits.
+///     .on_thread_start(move || std::mem::forget(isolate_with(locker.clone())))
+///     .build()?;
+/// let task = runtime.spawn(async { lockattr::installed().is_some() });
+/// assert!(runtime.block_on(task)?);
+/// # Ok::<_, std::io::Error>(())
+/// ```
 pub fn isolate_with(locker: Locker) -> Isolated {
     ISOLATED.with_borrow_mut(|lockers| {
         let id = lockers.last().map_or(0, |(last, _)| last + 1);

@@ -225,6 +225,33 @@ impl Environment for SimMachine {
 impl Locker {
     /// Creates a locker on a simulated machine. It runs entirely on the caller's runtime, which may be
     /// paused (`tokio::time::pause`), and uses that machine's clock. No thread is started.
+    ///
+    /// Enable Tokio's `test-util` feature. Blocking calls cannot use such a locker.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # use std::time::Duration;
+    /// # use lockattr::{LockError, Locker, SimMachine, store::MemoryStore};
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), LockError> {
+    /// let server = SimMachine::new(0);
+    /// let store = MemoryStore::with_clock(move || {
+    ///     let now = server.now();
+    ///     (now, Duration::from_nanos(now.as_nanos()))
+    /// });
+    /// let machine = SimMachine::new(1);
+    /// let locker = Locker::simulated(store, &machine);
+    ///
+    /// // The wait times out instantly.
+    /// let guard = locker.lock("account:7").await?;
+    /// let second = locker.lock("account:7").wait(Duration::from_secs(30)).await;
+    /// assert!(second.is_err_and(|error| error.is_busy()));
+    ///
+    /// // Suspend the machine for longer than the lease.
+    /// machine.jump(Duration::from_secs(120));
+    /// assert!(guard.check().is_err_and(|error| error.is_lost()));
+    /// # Ok(()) }
+    /// ```
     // Repeats the module's `cfg`, because the `lockattr` docs only show an item's own.
     #[cfg(feature = "testing")]
     #[must_use]

@@ -60,6 +60,28 @@ impl Locker {
     ///     Ok(())
     /// }
     /// ```
+    ///
+    /// # On an async thread
+    ///
+    /// A direct call works, even on a current-thread runtime. If a task that it stalls uses the same key and locker:
+    ///
+    /// | The stalled task | The blocking call |
+    /// |---|---|
+    /// | Is waiting for the lock | Overtakes it |
+    /// | Is acquiring or releasing it | Overtakes it if `wait` allows. In rare races, waits until that lease expires |
+    /// | Holds it | Fails with [`LockError::Busy`] when `wait` ends, or with [`LockError::Setup`] if that is forever |
+    ///
+    /// Set a finite `wait`, because deadlock detection is not exact. It can miss a guard that the calling task holds, and a
+    /// store built on a client of the blocked runtime. It can also fail a call that would have succeeded.
+    ///
+    /// # With rayon
+    ///
+    /// Everything that runs on the thread during a blocking body counts as part of it, including jobs that rayon steals and
+    /// tasks in `block_on`. Such a job fails with [`LockError::WouldDeadlock`] on the same key. **With `reentrant` it would
+    /// enter the lock**, so do not combine the two.
+    ///
+    /// If both the callers and the body use one rayon pool, set a finite `wait`. A thread that helps with the body can steal
+    /// another call for the same key, and the two would wait for each other forever.
     #[must_use]
     pub fn blocking(&self) -> Blocking {
         Blocking { locker: self.clone() }

@@ -37,8 +37,11 @@ impl LockBuilder {
     /// [shutdown](crate::shutdown) waits for it. Set [`max_hold`](Self::max_hold), or a hung body keeps its key forever.
     ///
     /// At `max_hold`, without a runtime, or when the runtime shuts down, the body is dropped as with
-    /// [`OnCancel::Expire`](crate::OnCancel::Expire). But `max_hold` releases the lock with `renew(false)`, or with a
-    /// `min_hold` that is no longer than `max_hold`.
+    /// [`OnCancel::Expire`](crate::OnCancel::Expire). But `max_hold` releases the lock with `renew(false)`, with a
+    /// `min_hold` that is no longer than `max_hold`, or if the body has reentered a job's lock.
+    ///
+    /// A body on an idle current-thread runtime is not polled, and keeps its key too. Open a [unit](crate::unit) inside the
+    /// body, not around it. If an enclosing body drops a reentrant call and retries it, the two overlap.
     #[doc(alias = "finish", alias = "shield")]
     pub async fn run_to_completion<F>(self, body: impl FnOnce(Held) -> F) -> Result<F::Output, LockError>
     where

@@ -27,6 +27,16 @@ impl Locker {
 
     /// Creates a request that acquires all of `keys` or none of them. It accepts up to 64 keys in any order,
     /// and ignores duplicates.
+    ///
+    /// # Reservations
+    ///
+    /// A waiting call holds none of its keys. Suppose that it needs `a` and `b`, and that `a` has become free while `b` is
+    /// busy. If others could take `a` meanwhile, the call might never get both. So it reserves `a`, and later callers stay
+    /// behind it.
+    ///
+    /// The first reservation lasts 250 ms, and each further one up to four times as long. **Only the call's `wait` limits
+    /// this.** If two jobs hold `a` and `b` for long and overlapping periods, a free key can stay unused for 1, 4 and then
+    /// 16 seconds. If `a` is shared, new holders can be delayed for as long as the call has waited for the old ones.
     #[must_use = "a request does nothing until you call `acquire`, `try_acquire` or `run` and await it"]
     #[track_caller]
     pub fn lock_many<K: AsRef<str>>(&self, keys: impl IntoIterator<Item = K>) -> LockBuilder {

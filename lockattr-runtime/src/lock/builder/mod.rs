@@ -313,7 +313,8 @@ impl LockBuilder {
     /// Each holder has its own lease, so a crashed holder's permit becomes available when that lease expires.
     ///
     /// A call is admitted while the key has fewer holders than its own count. Differing counts log a warning. An
-    /// exclusive request waits until all permits are released.
+    /// exclusive request waits until all permits are released, and a reader fails with
+    /// [`LockError::InvalidOptions`](crate::LockError::InvalidOptions). A custom store may reject a differing count.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
@@ -329,7 +330,7 @@ impl LockBuilder {
     /// ```
     ///
     /// Combine it with [`min_hold`](Self::min_hold) for rate limiting: five permits and a minimum hold of one
-    /// second allow five calls per second. The limits of [`read`](Self::read) also apply.
+    /// second allow about five calls per second. The limits of [`read`](Self::read) also apply.
     #[doc(alias = "semaphore", alias = "rate_limit")]
     pub fn permits(mut self, permits: u32) -> Self {
         self.options.permits = Some(permits);

@@ -51,6 +51,16 @@ static HOOK_DEADLINE: AtomicU64 = AtomicU64::new(0);
 /// lockattr::disable_exit_hook();
 /// std::process::exit(1);
 /// ```
+///
+/// # While the process waits
+///
+/// - Calls pause instead of acquiring a lock.
+/// - The wait never outlasts a held lease. There is none within five seconds of losing one, so a former leader stops in time.
+/// - A C library that was first used after your first lock may run its exit handler before the wait. A thread that still uses
+///   it can then crash. Initialize it earlier, or await `shutdown` before you exit.
+/// - If your own exit handler takes a lock, it must await the release, because the process waits only once.
+/// - A fatal signal or an abort skips the wait. On Windows, so do `process::exit` and a DLL, so call
+///   [`shutdown_blocking`](crate::shutdown_blocking) first.
 pub fn disable_exit_hook() {
     IS_DISABLED.store(true, Ordering::Release);
 }

@@ -73,8 +73,8 @@ use crate::store::rules::ops::{ForceReleaseMember, Reopen};
 ///
 /// # Fairness
 ///
-/// A release hands the lock to the waiting processes in arrival order. The manual's
-/// [Redis page](https://docs.rs/lockattr/latest/lockattr/guide/stores/redis/index.html#implementation-notes) lists the exceptions.
+/// A release hands the lock to the waiting processes in arrival order. The
+/// [manual](https://docs.rs/lockattr/latest/lockattr/guide/guarantees/index.html#fairness) lists the exceptions.
 #[derive(Clone, Debug)]
 pub struct RedisStore(Arc<StoreConnection>);
 
