@@ -30,7 +30,7 @@ steps() {
 steps=$(steps)
 
 # nextest does not list the tests that these commands run.
-for command in --doc '--test '{torture,rustc} ci/versions.sh$ ci/consumers.sh examples/{actix-web,operator,sea-orm,tokio-cron-scheduler} benches/peers; do
+for command in --doc '--example shop' '--test '{torture,rustc} ci/versions.sh$ ci/consumers.sh examples/{actix-web,operator,sea-orm,tokio-cron-scheduler} benches/peers; do
     if ! grep -qe "$command" <<<"$steps"; then
         echo "No step of the gate or the workflow matches \`$command\`."
         exit 1

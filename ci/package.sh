@@ -32,7 +32,7 @@ drivers=$PWD/tests/drivers
 cd "$project"
 cat >Cargo.toml <<TOML
 [package]
-name = "payments"
+name = "search"
 edition = "2024"
 
 [dependencies]
@@ -53,8 +53,8 @@ members = ["crates/*"]
 TOML
 awk '/^```rust/ { on = 1; next } /^```/ && on { exit } on' crates/lockattr/README.md >src/main.rs
 export CARGO_TARGET_DIR=$target
-cargo run --offline --package payments | tee output
-grep --quiet 'paid$' output
+cargo run --offline --package search | tee output
+grep --quiet 'done$' output
 cargo build --offline --workspace --all-features
 # That build unifies the features of dependencies, which hides any that a package fails to request.
 for crate in "${crates[@]}"; do cargo check --offline --package "$crate" --all-features; done

@@ -10,7 +10,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 source ci/tools.sh
 
 say_what_is_missing
-if [ $# = 0 ]; then echo "Then runs the tests: about 20 minutes on two cores, a third of it to compile them."; fi
+if [ $# = 0 ]; then echo "Then runs the tests: 20 to 35 minutes on two cores, a third of it to compile them."; fi
 
 install_servers() {
     step "Debian's servers" 600 tools
@@ -34,6 +34,7 @@ meanwhile step "simulations and model checks" 3600 ci/idle.sh cargo nextest run 
 step "every test runs somewhere" 300 ci/coverage.sh
 step "CPU-bound tests" 1200 nextest --profile cpu-bound "${fail_fast[@]}"
 step "doc tests" 600 cargo test "${all[@]}" --doc
+step "the tutorial's test" 300 pg_virtualenv -t env DATABASE_URL=postgres:// cargo test "${all[@]}" --example shop
 step "real-clock tests" 1800 nextest --profile real-clock "${fail_fast[@]}"
 joined
 step "nothing runs on" 60 nothing_runs_on

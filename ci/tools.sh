@@ -30,7 +30,7 @@ missing_packages() {
     if [ ! -f /usr/share/java/zookeeper.jar ]; then echo libzookeeper-java; fi
     if ! has redis-server; then echo redis-server; fi
     if ! has mariadbd; then echo mariadb-server; fi
-    if ! has initdb && ! compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; then echo postgresql; fi
+    if ! compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || ! has pg_virtualenv; then echo postgresql; fi
     if ! has pgbouncer; then echo pgbouncer; fi
     if [ ! -d /usr/share/zoneinfo/Europe ]; then echo tzdata; fi
     if ! has pgrep; then echo procps; fi

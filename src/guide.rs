@@ -14,26 +14,29 @@ macro_rules! pages {
 }
 
 pages! {
+    tutorial: "docs/tutorial.md"
     concepts: "docs/concepts.md"
     stores: "docs/stores/README.md" [needs "redis"] {
         #[doc(hidden)]
         memory
         sqlite: "docs/stores/sqlite.md"
-        redis: "docs/stores/redis.md" [needs "redis"]
+        redis: "docs/stores/redis.md"
         postgres: "docs/stores/postgres.md" [needs "postgres"]
-        mysql: "docs/stores/mysql.md" [needs "mysql"]
+        mysql: "docs/stores/mysql.md"
         mongodb: "docs/stores/mongodb.md"
         etcd: "docs/stores/etcd.md"
         zookeeper: "docs/stores/zookeeper.md"
         kubernetes: "docs/stores/kubernetes.md"
         s3: "docs/stores/s3.md"
         quorum: "docs/stores/quorum.md"
+        providers: "docs/stores/providers.md"
         custom: "docs/stores/custom.md"
     }
     #[doc = "# Guides"]
     recipes {
         web_services: "docs/guides/web-services.md"
         scheduled_jobs: "docs/guides/scheduled-jobs.md" [needs "cron"]
+        cron: "docs/guides/cron.md"
         duplicate_work: "docs/guides/duplicate-work.md"
         leader_election: "docs/guides/leader-election.md"
         shards: "docs/guides/shards.md"
@@ -48,6 +51,7 @@ pages! {
     fencing: "docs/fencing.md" [needs "postgres"]
     guarantees: "docs/guarantees.md"
     compatibility: "docs/compatibility.md"
+    #[doc(hidden)]
     upgrading: "docs/upgrading.md"
     errors: "docs/errors.md"
     operations: "docs/operations.md" [needs "metrics-0-25"]

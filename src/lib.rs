@@ -4,6 +4,10 @@
 // Shows which feature an item needs. docs.rs has the compiler for it.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+#[cfg(all(doctest, feature = "cron"))]
+#[doc = include_str!("../README.md")]
+struct Readme;
+
 #[cfg(doc)]
 pub mod guide;
 pub mod lease;

@@ -100,7 +100,7 @@ fn every_relative_link_leads_to_a_file_and_its_heading() {
 #[test]
 fn a_dead_link_is_found() {
     let page = root().join("README.md");
-    let text = "[a](docs/none.md) [b](docs/concepts.md#none)\n```\n[c](none.md)\n```\n\n[d]: none.md\n[e]: docs/concepts.md#fairness\n";
+    let text = "[a](docs/none.md) [b](docs/concepts.md#none)\n```\n[c](none.md)\n```\n\n[d]: none.md\n[e]: docs/concepts.md#choosing-timeouts\n";
     let found: Vec<_> =
         link_targets(text).into_iter().filter(|target| check_link(&page, target).is_some()).collect();
     assert_eq!(found, ["docs/none.md", "docs/concepts.md#none", "none.md"]);
@@ -233,21 +233,22 @@ fn assert_page_contains_source(page: &str, file: &str) {
 
 #[test]
 fn the_readme_example_serializes_two_processes() {
-    assert_page_contains_source("README.md", "examples/payment.rs");
+    assert_page_contains_source("README.md", "examples/index.rs");
+    assert_page_contains_source("src/front.md", "examples/index.rs");
 
     let directory = tempfile::tempdir().unwrap();
     let mut output = tempfile::tempfile().unwrap();
     let run = || {
-        let mut payment = crate::examples::example("payment");
-        payment.current_dir(&directory).stdout(output.try_clone().unwrap()).spawn().unwrap()
+        let mut rebuild = crate::examples::example("index");
+        rebuild.current_dir(&directory).stdout(output.try_clone().unwrap()).spawn().unwrap()
     };
-    for mut payment in [run(), run()] {
-        assert!(payment.wait().unwrap().success());
+    for mut rebuild in [run(), run()] {
+        assert!(rebuild.wait().unwrap().success());
     }
     let mut printed = String::new();
     output.rewind().unwrap();
     output.read_to_string(&mut printed).unwrap();
-    assert_eq!(printed, "user 7: paying 250 cents\nuser 7: paid\n".repeat(2));
+    assert_eq!(printed, "shop 7: rebuilding\nshop 7: done\n".repeat(2));
 }
 
 #[test]
@@ -267,9 +268,33 @@ fn the_guides_match_their_tested_code() {
     assert_page_contains_source("docs/guides/web-services.md", "tests/it/graceful_shutdown/guide.rs");
 }
 
+/// The contents of a page's code blocks in `language`, which is empty for rustdoc's default.
+fn code_blocks(page: &str, language: &str) -> Vec<String> {
+    let text = read(&root().join(page));
+    let blocks = text.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
+    blocks.filter(|(name, _)| *name == language).map(|(_, code)| code.to_owned()).collect()
+}
+
 #[test]
-fn the_jobs_guide_matches_its_example() {
-    assert_page_contains_source("docs/guides/scheduled-jobs.md", "examples/nightly_job.rs");
+fn the_tutorial_is_its_example() {
+    let source = read(&root().join("examples/shop.rs"));
+    let (_, code) = source.split_once("\n\n").expect("a module comment");
+    assert_eq!(code_blocks("docs/tutorial.md", "rust,ignore").join("\n"), code);
+}
+
+#[test]
+fn every_option_of_the_attribute_has_an_example() {
+    let page = "src/distributed_lock.md";
+    let examples = code_blocks(page, "").concat();
+    let text = read(&root().join(page));
+    let table = text.split("\n# ").find(|section| section.starts_with("Options")).expect("the section");
+    let rows = table.lines().filter(|line| line.starts_with("| ["));
+    let options: Vec<_> = rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect();
+    assert_eq!(options.len(), 24, "{options:?}");
+    for option in options {
+        let is_shown = [" =", ",", ")"].iter().any(|end| examples.contains(&format!("{option}{end}")));
+        assert!(is_shown, "{page} has no example of `{option}`");
+    }
 }
 
 /// The README's figures are copied from `docs/measurements`.

@@ -41,8 +41,8 @@ fn every_example_is_run_here() {
     assert_eq!(
         found,
         [
-            "axum", "cron", "editing", "fencing", "fencing_sql", "guard", "leader", "leader_flag",
-            "nightly_job", "payment", "shards", "transfer"
+            "axum", "cron", "editing", "fencing", "fencing_sql", "guard", "index", "leader", "leader_flag",
+            "nightly_job", "shards", "shop", "transfer"
         ]
     );
 }

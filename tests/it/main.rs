@@ -47,3 +47,5 @@ mod support;
 mod takeover;
 #[cfg(all(unix, feature = "cron", feature = "redis", feature = "sqlite"))]
 mod ticks;
+#[cfg(all(unix, feature = "cron", feature = "postgres", feature = "testing"))]
+mod tutorial;

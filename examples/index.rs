@@ -1,0 +1,21 @@
+//! The README's example. Run it in two terminals at once: the second rebuild waits for the first.
+#![expect(clippy::print_stdout, reason = "it talks to a person")]
+
+use std::time::Duration;
+
+use lockattr::{LockError, Locker, distributed_lock};
+
+/// One rebuild per shop at a time. A second call waits up to 30 seconds, and a crash blocks the shop for 10.
+#[distributed_lock(key = "index:{shop}", expires = 10, wait = 30)]
+async fn rebuild_index(shop: u64) -> Result<(), LockError> {
+    println!("shop {shop}: rebuilding");
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    println!("shop {shop}: done");
+    Ok(())
+}
+
+#[tokio::main]
+async fn main() -> Result<(), LockError> {
+    lockattr::install(Locker::connect("sqlite:locks.db").await?);
+    rebuild_index(7).await
+}
