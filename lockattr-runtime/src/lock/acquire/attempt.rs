@@ -1,26 +1,29 @@
 //! One attempt to acquire a lease: sending the request, and interpreting the response for the next attempt, the
 //! caller's error and the waiters behind this one.
 
-use std::future::poll_fn;
-use std::pin::Pin;
+use std::future::{pending, poll_fn};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
+use super::acquisition::Acquisition;
 use super::rejection::Rejection;
 use super::request::LockRequest;
 use crate::error::StoreError;
-use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark};
+use crate::lease::{AcquiredMany, FencingToken, Holder, Lease, Mode, Remark, Waiting};
 use crate::lock::call_sites::{Warning, warn_once};
+use crate::lock::engine::claim::Claim;
 use crate::lock::engine::inner::LockerInner;
-use crate::lock::state::queue::{BusyReason, LastResponse};
+use crate::lock::state::handoff_budget;
+use crate::lock::state::queue::{BusyReason, LastResponse, QueuePosition};
 use crate::lock::state::retry::{AttemptOutcome, WakeupKind, max_attempt_timeout, slow_poll_interval};
 use crate::lock::waiting::{
     AttemptResponse, InFlightAttempt, NextPoll, PauseRule, WaitParams, WaitlistEntries,
 };
 use crate::observe;
-use crate::rt::future::BoxFuture;
+use crate::rt::future::{BoxFuture, run_until_cancelled};
 use crate::rt::queue_timeout;
 use crate::store::contract::Feature;
 use crate::time::Moment;
@@ -40,9 +43,129 @@ pub(super) struct Attempt {
     pub(super) was_unpolled: bool,
 }
 
+impl Acquisition<'_> {
+    /// Sends one attempt. Returns `None` if a queue grant arrives before the response.
+    pub(super) async fn attempt(&mut self, sent: Moment) -> Option<Attempt> {
+        let releases_before = self.locker.inner.leases.finished_release_count();
+        if let Some(outcome) = self.reject_if_overloaded(sent) {
+            return Some(Attempt { sent, releases_before, outcome, tokens: Vec::new(), was_unpolled: false });
+        }
+        let inner = &self.locker.inner;
+        let position =
+            self.queue_handle.as_ref().map(|queued| queued.waiter.begin_attempt(&inner.wait_queues));
+        // Only the front of the local queue keeps an entry in the store's queue. A call that has an entry but is no
+        // longer the front gives it up, by requesting an entry TTL of zero.
+        let is_displaced = matches!(position, Some(QueuePosition { is_front: false, .. }))
+            && self.claim.as_ref().is_some_and(Claim::is_in_store_queue);
+        let claim =
+            self.claim_for_attempt(position.as_ref().map_or(1, |position| self.token_block_size(position)));
+        let entry_ttl = if is_displaced { Duration::ZERO } else { self.retry.queue_entry_ttl(sent) };
+        let params = position.map(|QueuePosition { is_front, .. }| WaitParams {
+            waiting: Waiting::new(self.queue_grant_watch_id(), sent, entry_ttl),
+            started: self.request.started,
+            deadline: self.retry.deadline(),
+            is_front,
+            is_campaign: self.request.options.is_campaign,
+            min_hold: self.request.options.min_hold,
+        });
+        let claim = self.claim.insert(claim);
+        let (notify, entries) = self
+            .queue_handle
+            .as_mut()
+            .map(|queued| (&queued.waiter.notify, &mut queued.store_entries))
+            .unzip();
+        let mut deadline =
+            sent + inner.extend_timeout_for_slow_store(self.retry.attempt_timeout(sent), claim.leases());
+        let result = {
+            let (leases, in_flight) = claim.begin_attempt(sent);
+            let request = pin!(send_acquire_request(
+                inner,
+                leases,
+                in_flight,
+                entries.zip(params),
+                sent,
+                &mut deadline,
+                self.retry.queue_timeout(sent)
+            ));
+            let notify = notify.filter(|_| self.offer_length.is_some());
+            let granted = pin!(async move {
+                let Some(notify) = notify else { return pending().await };
+                while !inner.leases.has_left_requested_stage(leases[0].owner) {
+                    notify.notified().await;
+                }
+            });
+            run_until_cancelled(granted, request).await?
+        };
+        // Borrowed again, so that the future of a waiter does not have to store it.
+        let inner = &self.locker.inner;
+        let has_timed_out = result.is_none();
+        let now = inner.env.now();
+        let (outcome, tokens) =
+            self.history.record_result(inner, &self.request, claim.leases(), sent, result);
+        if has_timed_out {
+            claim.drop_unanswered_attempt();
+            self.attribute_timeout_to_overload(now);
+        } else {
+            claim.on_response(outcome, self.history.failed_without_effect(outcome), sent, now, entry_ttl);
+        }
+        let was_unpolled = now > deadline && self.has_failed_unpolled(outcome, sent, deadline, now);
+        let tokens = if was_unpolled { Vec::new() } else { tokens };
+        Some(Attempt { sent, releases_before, outcome, tokens, was_unpolled })
+    }
+
+    /// The ID of the watch on which the store announces a queue grant for this call. Returns 0 if the call has no watch
+    /// or accepts no queue grants. The store then makes no queue grant, and leaves the key free between holders.
+    fn queue_grant_watch_id(&self) -> u64 {
+        self.locker.inner.contention.watch_id().filter(|_| self.offer_length.is_some()).unwrap_or_default()
+    }
+
+    /// Returns the claim for the next attempt. The last attempt's claim is reused, unless it reserves fewer than
+    /// `tokens` fencing tokens and the store cannot be holding anything for its owner.
+    fn claim_for_attempt(&mut self, tokens: u16) -> Claim {
+        let inner = &self.locker.inner;
+        let same = self
+            .claim
+            .take()
+            .filter(|claim| !claim.has_nothing_outstanding() || claim.requests_at_least_n_tokens(tokens));
+        let mut claim = same.unwrap_or_else(|| {
+            let wake = self.queue_handle.as_ref().map(|queued| Arc::clone(&queued.waiter.notify));
+            let claim = Claim::new(
+                inner,
+                self.request.build_leases(self.locker, inner.env.generate_owner(), tokens),
+                &self.request.key_names[0],
+                wake,
+                self.offer_length.unwrap_or_default(),
+            );
+            self.add_to_journal_if_eligible(claim.leases());
+            claim
+        });
+        if let Some(queued) = self.queue_handle.as_ref().filter(|_| self.request.store_keys.len() > 1) {
+            let now = inner.env.now();
+            claim.set_ranks(|index| queued.waiter.key_rank(index, now));
+        }
+        claim
+    }
+
+    /// How many fencing tokens to request: one for each local task that may get the lease by handoff.
+    fn token_block_size(&self, position: &QueuePosition) -> u16 {
+        let inner = &self.locker.inner;
+        // A call that accepts no queue grants does not hand its lease off, because the store might not report that
+        // other processes are waiting for the key.
+        let hands_off = position.waiters_behind > 0
+            && self.offer_length.is_some()
+            && self.request.handoff_requirements().is_some();
+        if !hands_off || !inner.store.supports(Feature::TokenBlocks) {
+            return 1;
+        }
+        handoff_budget::token_block_size(
+            position.waiters_behind, position.last_handoff_span, &inner.contention,
+        )
+    }
+}
+
 /// Sends one attempt that times out at `deadline`, which may be extended. It may spend `max_queued` in the dispatcher's
 /// queue.
-pub(super) fn send_acquire_request<'a>(
+fn send_acquire_request<'a>(
     inner: &'a LockerInner,
     leases: &'a Arc<[Lease]>,
     in_flight: &'a mut InFlightAttempt,

@@ -145,6 +145,18 @@ impl Acquisition<'_> {
         Some((claim, Grant { tokens, validity, handoff_budget }))
     }
 
+    /// Abandons the last attempt's owner. Dropping its claim releases whatever the store may hold for it.
+    async fn discard_claim(&mut self) {
+        // If the store may hold an unused grant for this owner, wait for its release. Otherwise the next attempt could
+        // find the `once_per` window used by that grant.
+        if let Some(mut release) =
+            self.claim.take().filter(Claim::may_waste_window).and_then(|mut claim| claim.abandon())
+        {
+            // A failure is logged, and retried in the background.
+            self.may_have_wasted_window |= Box::pin(async move { release.send().await }).await.is_err();
+        }
+    }
+
     /// Logs an attempt that will be retried: its store error, or that the wait has become long. The caller sees
     /// neither, since the call does not return yet.
     fn log_failed_attempt_or_long_wait(&mut self, outcome: AttemptOutcome) {

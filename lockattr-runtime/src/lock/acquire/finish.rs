@@ -5,8 +5,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-#[cfg(feature = "cron")]
-use std::time::Duration;
 
 use super::acquisition::Acquisition;
 use super::done::HoldVerdict;
@@ -21,8 +19,6 @@ use crate::lock::guard::Guard;
 use crate::lock::state::retry::GiveUpReason;
 use crate::observe;
 use crate::options::Wait;
-#[cfg(feature = "cron")]
-use crate::time::Moment;
 
 impl Acquisition<'_> {
     /// Creates the guard for a lease that the store granted, or that another task handed off. This ends the acquisition.
@@ -82,40 +78,6 @@ impl Acquisition<'_> {
             return Err(LockError::Forked { locked });
         }
         Ok(guard)
-    }
-
-    /// Abandons the last attempt's owner. Dropping its claim releases whatever the store may hold for it.
-    pub(super) async fn discard_claim(&mut self) {
-        // If the store may hold an unused grant for this owner, wait for its release. Otherwise the next attempt could
-        // find the `once_per` window used by that grant.
-        if let Some(mut release) =
-            self.claim.take().filter(Claim::may_waste_window).and_then(|mut claim| claim.abandon())
-        {
-            // A failure is logged, and retried in the background.
-            self.may_have_wasted_window |= Box::pin(async move { release.send().await }).await.is_err();
-        }
-    }
-
-    /// Fails a call with a cron schedule if a stall has delayed it far past its `wait` deadline. An attempt at that
-    /// point could use the window of a later scheduled time.
-    #[cfg(feature = "cron")]
-    pub(super) fn fail_if_cron_call_overran_wait_deadline(&mut self, now: Moment) -> Result<(), LockError> {
-        // How far past its deadline a call may still make an attempt. This is longer than a throttled request is
-        // retried, and shorter than the allowance for clock skew.
-        const MAX_DELAY_PAST_DEADLINE: Duration = Duration::from_secs(10);
-
-        let options = self.request.options;
-        let (Some(_), Wait::AtMost(limit)) = (&options.once_per_schedule, options.wait) else {
-            return Ok(());
-        };
-        if now.since(self.request.started) <= limit + MAX_DELAY_PAST_DEADLINE {
-            return Ok(());
-        }
-        Err(self.give_up_error(if self.history.blocked_by.is_some() {
-            GiveUpReason::Busy
-        } else {
-            GiveUpReason::Store
-        }))
     }
 
     /// Fails once a shutdown rejects this call.
