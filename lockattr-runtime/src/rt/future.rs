@@ -1,6 +1,7 @@
 //! Boxed futures, and races between two futures.
 //!
-//! The races take pinned futures, because an `async fn` would store each of them twice.
+//! The races take pinned futures, because an `async fn` would store each of them twice. Like `tokio::time::timeout`,
+//! they take the limit first and the work last.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -10,12 +11,23 @@ pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Returns the output of `work` as `Ok`, or that of `end` as `Err` if it is ready first. `work` is polled first.
 pub(crate) fn run_until_interrupted<T, E>(
-    mut work: impl Future<Output = T> + Unpin,
     mut end: impl Future<Output = E> + Unpin,
+    mut work: impl Future<Output = T> + Unpin,
 ) -> impl Future<Output = Result<T, E>> + Unpin {
     poll_fn(move |cx| match Pin::new(&mut work).poll(cx) {
         Poll::Ready(output) => Poll::Ready(Ok(output)),
         Poll::Pending => Pin::new(&mut end).poll(cx).map(Err),
+    })
+}
+
+/// Like [`run_until_interrupted`], but `end` is polled first, so `work` does not start if that is ready.
+pub(crate) fn run_unless_interrupted<T, E>(
+    mut end: impl Future<Output = E> + Unpin,
+    mut work: impl Future<Output = T> + Unpin,
+) -> impl Future<Output = Result<T, E>> + Unpin {
+    poll_fn(move |cx| match Pin::new(&mut end).poll(cx) {
+        Poll::Ready(output) => Poll::Ready(Err(output)),
+        Poll::Pending => Pin::new(&mut work).poll(cx).map(Ok),
     })
 }
 
@@ -24,7 +36,7 @@ pub(crate) fn run_until_cancelled<T>(
     end: impl Future<Output = ()> + Unpin,
     work: impl Future<Output = T> + Unpin,
 ) -> impl Future<Output = Option<T>> + Unpin {
-    let mut race = run_until_interrupted(work, end);
+    let mut race = run_until_interrupted(end, work);
     poll_fn(move |cx| Pin::new(&mut race).poll(cx).map(Result::ok))
 }
 
@@ -33,14 +45,14 @@ pub(crate) fn wait_for_either(
     one: impl Future<Output = ()> + Unpin,
     other: impl Future<Output = ()> + Unpin,
 ) -> impl Future<Output = ()> + Unpin {
-    let mut race = run_until_interrupted(other, one);
+    let mut race = run_until_interrupted(one, other);
     poll_fn(move |cx| Pin::new(&mut race).poll(cx).map(drop))
 }
 
 /// Runs two futures concurrently, and returns both outputs.
 pub(crate) async fn join<A, B>(one: impl Future<Output = A>, other: impl Future<Output = B>) -> (A, B) {
     let (mut one, mut other) = (Box::pin(one), Box::pin(other));
-    match run_until_interrupted(&mut one, &mut other).await {
+    match run_until_interrupted(&mut other, &mut one).await {
         Ok(one) => (one, other.await),
         Err(other) => (one.await, other),
     }

@@ -133,7 +133,7 @@ impl Blocking {
         let (locked, runtime) = (request.first_key_name(), Handle::try_current().ok());
         let acquire = executor::with_blocked_thread(async move {
             let deadlock = pin!(deadlock::watch_for_deadlock(request.clone(), runtime));
-            run_until_interrupted(pin!(request.acquire()), deadlock).await?
+            run_until_interrupted(deadlock, pin!(request.acquire())).await?
         });
         block_on_keeper_in_current_scope(&self.locker.inner.env, locked, acquire)?
     }

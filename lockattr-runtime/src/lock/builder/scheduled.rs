@@ -271,7 +271,7 @@ impl Job {
         let mut call = pin!(self.request_with(wait).run_fallible(async move |held| {
             has_begun.store(true, Ordering::Relaxed);
             let run = pin!(body(ScheduledRun { held, time: ticks::to_system_time(time) }));
-            let Ok(result) = run_until_interrupted(run, pin!(self.warn_if_grace_ends(time))).await;
+            let Ok(result) = run_until_interrupted(pin!(self.warn_if_grace_ends(time)), run).await;
             result.map_err(Into::<BoxError>::into)
         }));
         let mut shutdown = pin!(wait_until_shutdown_begins(inner));

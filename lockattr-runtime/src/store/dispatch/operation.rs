@@ -15,7 +15,7 @@ use super::slots::{Slot, SlotQueue};
 use super::{DispatcherInner, Priority, overloaded_error};
 use crate::error::StoreError;
 use crate::rt::abandoned::cancelled_error;
-use crate::rt::future::run_until_interrupted;
+use crate::rt::future::{run_unless_interrupted, run_until_interrupted};
 
 /// The retry delay for an operation that timed out in the queue. It is short because the operation has already waited.
 const RETRY_DELAY_AFTER_QUEUE_TIMEOUT: Duration = Duration::from_millis(10);
@@ -165,10 +165,8 @@ pub(crate) async fn wait_unless_cancelled_or_timed_out<T>(
         sleep_until(deadline).await;
         CURRENT.with(Operation::queue_timeout_error)
     });
-    match run_until_interrupted(run_until_interrupted(cancellation, timeout), ready).await {
-        Ok(Ok(error) | Err(error)) => Err(error),
-        Err(output) => Ok(output),
-    }
+    let end = run_until_interrupted(timeout, cancellation);
+    run_unless_interrupted(end, ready).await.map_err(|(Ok(error) | Err(error))| error)
 }
 
 /// Fails if the caller was cancelled. Call it before sending, after any wait for a connection.

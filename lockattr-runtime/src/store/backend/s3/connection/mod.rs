@@ -24,7 +24,7 @@ use self::http::{Connector, ResponseDetails};
 use super::error::{Rejection, root_cause, transport_error};
 use super::url::{Url, variable};
 use crate::error::StoreError;
-use crate::rt::future::run_until_interrupted;
+use crate::rt::future::run_unless_interrupted;
 use crate::store::adapter::cells::run_in_background;
 use crate::store::rules::server_clock::ServerClock;
 use crate::store::support::credentials::CredentialsProvider;
@@ -233,10 +233,10 @@ impl Connection {
                 ))
             })?;
             // Otherwise the connections of abandoned requests would pile up while the server hangs.
-            match run_until_interrupted(caller_gone, pin!(request)).await {
-                Ok(_) => Err(StoreError::unknown("the request was cancelled")),
-                Err(Ok(response)) => Ok(Ok(response)),
-                Err(Err(error)) => {
+            match run_unless_interrupted(caller_gone, pin!(request)).await {
+                Err(_) => Err(StoreError::unknown("the request was cancelled")),
+                Ok(Ok(response)) => Ok(Ok(response)),
+                Ok(Err(error)) => {
                     details.rejection.get().cloned().map(Err).ok_or_else(|| transport_error(&error))
                 }
             }

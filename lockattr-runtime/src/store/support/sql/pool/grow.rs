@@ -31,7 +31,7 @@ impl<DB: SqlDriver> Pool<DB> {
             }
             pending().await
         });
-        let (connection, permit) = match run_until_interrupted(reuse, &mut connect).await {
+        let (connection, permit) = match run_until_interrupted(&mut connect, reuse).await {
             Ok(reused) => reused,
             Err(connected) => {
                 return connected
