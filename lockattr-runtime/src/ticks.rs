@@ -60,13 +60,17 @@ impl Ticks {
     /// Also ticks at once if the latest scheduled time is less than `allowance` ago. A new process then takes over a run
     /// that a deployment has cut short.
     ///
-    /// If the job's first deployment falls within the allowance, it repeats the run of the scheduler that it replaces.
+    /// If the job's first deployment falls within the allowance, it repeats the run of the scheduler that it replaces. So it
+    /// does after a change of the time or the key, or the loss of the store's data.
     pub fn start_within(mut self, allowance: Duration) -> Self {
         self.calendar.start_earlier(allowance);
         self
     }
 
     /// Waits for the next tick, and returns its scheduled time.
+    ///
+    /// The timer runs on lockattr's background thread. While the process is at its thread limit and cannot start that, this
+    /// retries about every millisecond, and blocks the caller's thread in between.
     ///
     /// # Cancel safety
     ///

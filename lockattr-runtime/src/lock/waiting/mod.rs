@@ -289,9 +289,9 @@ impl EntriesInner {
         if self.handles.last().is_none_or(|handle| handle.key_index != index) {
             let blocked_since = *self.blocked_since.get_or_insert(params.waiting.asked);
             let on_demand = client.is_on_demand().then(|| OnDemand::new(params, blocked_since));
-            let Some(handle) = WaitlistHandle::new_if_below_entry_limit(
-                client, leases, params, index, is_contended, on_demand,
-            ) else {
+            let Some(handle) =
+                WaitlistHandle::try_new(client, leases, params, index, is_contended, on_demand)
+            else {
                 self.handles.clear();
                 return None;
             };

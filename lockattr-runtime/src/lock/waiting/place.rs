@@ -56,7 +56,8 @@ pub(super) struct WaitlistHandle {
 }
 
 impl WaitlistHandle {
-    pub(super) fn new_if_below_entry_limit(
+    /// Returns `None` if the locker already has its maximum of entries.
+    pub(super) fn try_new(
         client: &Arc<WaitClient>,
         leases: &[Lease],
         params: WaitParams,

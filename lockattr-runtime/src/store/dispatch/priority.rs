@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 use tokio::sync::Notify;
 
@@ -57,27 +57,23 @@ impl InFlightAcquisitions {
     /// If `priority` is that of an acquisition, counts it as in flight until the returned guard is dropped.
     pub(super) fn register_if_acquisition(&self, priority: Priority) -> Option<InFlightGuard> {
         let Priority::Acquisition(owner) = priority else { return None };
-        self.lock_owners().entry(owner).or_default().0 += 1;
+        self.0.lock().entry(owner).or_default().0 += 1;
         Some(InFlightGuard { acquisitions: self.clone(), owner })
     }
 
     /// Waits until this owner has no acquisition in flight.
     pub(super) async fn wait_until_finished(&self, owner: Owner) {
         loop {
-            let ended = self.lock_owners().get(&owner).map(|(_, ended)| Arc::clone(ended).notified_owned());
+            let ended = self.0.lock().get(&owner).map(|(_, ended)| Arc::clone(ended).notified_owned());
             let Some(ended) = ended else { return };
             ended.await;
         }
-    }
-
-    fn lock_owners(&self) -> MutexGuard<'_, InFlightByOwner> {
-        self.0.lock()
     }
 }
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        let mut owners = self.acquisitions.lock_owners();
+        let mut owners = self.acquisitions.0.lock();
         if let Entry::Occupied(mut entry) = owners.entry(self.owner) {
             entry.get_mut().0 -= 1;
             if entry.get().0 == 0 {

@@ -38,7 +38,7 @@ pub(super) async fn send_release(
             observe::report_release_failed(locked, store, &error);
             if pending.sent_count == 1 && pending.length_of_window_to_reopen().is_some() {
                 // A caller that was dropped or shut down gets no error that could carry this warning.
-                // Its target is that of earlier releases, for the sake of users' log filters.
+                // Its target is that of earlier versions, for the sake of users' log filters.
                 tracing::warn!(
                     target: "lockattr_runtime::lock::engine::claim::release",
                     template = locked.template(),

@@ -151,7 +151,8 @@ impl Connection {
     /// Whether the object is neither the version with `etag`, nor the `bytes` that were to replace it.
     async fn has_other_write(&self, name: &str, etag: Option<&str>, bytes: &[u8]) -> bool {
         let unchanged = etag.map(|etag| etag.trim_start_matches("W/"));
-        matches!(self.get(name).await, Ok(Some(object)) if Some(object.etag.trim_start_matches("W/")) != unchanged && object.bytes != bytes)
+        let Ok(Some(object)) = self.get(name).await else { return false };
+        Some(object.etag.trim_start_matches("W/")) != unchanged && object.bytes != bytes
     }
 
     pub(super) async fn list_nonempty_older_than(&self, age: Duration) -> Result<Vec<String>, StoreError> {

@@ -107,14 +107,10 @@ impl Session {
     }
 }
 
-fn lock(pool: &Mutex<SessionPool>) -> MutexGuard<'_, SessionPool> {
-    pool.lock()
-}
-
 /// Disconnects retired sessions, even while there are no requests.
 async fn prune_sessions_periodically(pool: Weak<Mutex<SessionPool>>, interval: Duration) {
     while let Some(pool) = pool.upgrade() {
-        lock(&pool).sessions.retain(|session| !session.should_leave_pool(Moment::now()));
+        pool.lock().sessions.retain(|session| !session.should_leave_pool(Moment::now()));
         drop(pool);
         sleep(interval).await;
     }
@@ -283,7 +279,7 @@ impl Connection {
     }
 
     fn pool(&self) -> MutexGuard<'_, SessionPool> {
-        lock(&self.pool)
+        self.pool.lock()
     }
 
     /// Whether `session` is the ID of a session that this store opened and used recently.

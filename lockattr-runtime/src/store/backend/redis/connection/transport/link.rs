@@ -217,6 +217,6 @@ pub(super) fn no_response_error() -> RedisError {
 
 impl fmt::Debug for NodeConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Link").field("number", &self.id).finish_non_exhaustive()
+        f.debug_struct("NodeConnection").field("id", &self.id).finish_non_exhaustive()
     }
 }
