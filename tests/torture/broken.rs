@@ -64,7 +64,8 @@ impl Fault {
     ];
 
     pub(crate) fn from_name(name: &str) -> Self {
-        Self::ALL.iter().find(|(_, known)| *known == name).map_or(Self::GrantsTwice, |(fault, _)| *fault)
+        let known = Self::ALL.iter().find(|(_, known)| *known == name);
+        known.unwrap_or_else(|| panic!("there is no fault `{name}`")).0
     }
 }
 

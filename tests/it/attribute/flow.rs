@@ -136,7 +136,9 @@ fn on_lost_continue_finishes_the_body_and_does_not_release_the_next_holder() {
     static OTHER_INSIDE: AtomicBool = AtomicBool::new(false);
     static FIRST_GONE: AtomicBool = AtomicBool::new(false);
     async fn until(flag: &AtomicBool) {
+        let started = std::time::Instant::now();
         while !flag.load(Ordering::SeqCst) {
+            assert!(started.elapsed() < Duration::from_secs(60), "the other call never got that far");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }

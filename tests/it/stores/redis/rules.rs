@@ -273,9 +273,11 @@ async fn compare(load: Load) -> bool {
     let (holder, waiter) = (crate::stores::common::lease("held"), crate::stores::common::lease("held"));
     redis.store.acquire(&holder).await.unwrap();
     let waiting = Waiting::new(redis.watch.number(), Moment::now(), TTL);
-    while !matches!(redis.store.join(&waiter, waiting).await.unwrap(), Acquired::Taken { queued: true, .. }) {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    crate::stores::common::eventually(async || match redis.store.join(&waiter, waiting).await.unwrap() {
+        Acquired::Taken { queued: true, .. } => Ok(()),
+        _ => Err(lockattr::store::StoreError::refused("the waiter is not queued")),
+    })
+    .await;
     // A request counts as in flight until its caller has seen the response.
     let store = redis.store.clone();
     let pending = if load == Load::Idle { 0 } else { 64 };
