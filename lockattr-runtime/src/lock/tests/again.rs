@@ -2,16 +2,11 @@
 
 use super::*;
 use crate::current;
-use crate::store::{Fault, FaultStore, Verb};
-
-fn counting_locker() -> (Locker, FaultStore<MemoryStore>) {
-    let store = FaultStore::new(store());
-    (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
-}
+use crate::store::{Fault, Verb};
 
 #[tokio::test(start_paused = true)]
 async fn reentry_sends_no_request_and_keeps_the_token() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = faulty_locker();
     let request = locker.lock_many(["a", "b"]).reentrant(true);
     let ran = request.clone().run(async |held| {
         let acquires = store.faults().calls(Verb::Acquire);
@@ -74,7 +69,7 @@ async fn a_non_reentrant_nested_call_reports_both_call_sites() {
 
 #[tokio::test(start_paused = true)]
 async fn partial_reentry_acquires_only_the_missing_keys() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = faulty_locker();
     let outer = locker.lock("b").run(async |held| {
         for keys in [["b", "c"], ["b", "a"]] {
             let both = locker.lock_many(keys).reentrant(true).wait(Wait::Forever);
@@ -103,7 +98,7 @@ async fn partial_reentry_acquires_only_the_missing_keys() {
 
 #[tokio::test(start_paused = true)]
 async fn one_request_can_reenter_several_enclosing_locks() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = faulty_locker();
     let both = || locker.lock_many(["a", "b"]).reentrant(true);
     let outer = locker.lock("b").run(async |b| {
         let inner = locker.lock("a").run(async |a| {

@@ -1,7 +1,7 @@
 //! Cancellation at any await point, and late or lost responses, never leak a lease.
 
 use super::*;
-use crate::store::{Fault, FaultStore, Verb};
+use crate::store::{Fault, Verb};
 
 /// The faults to inject into the first requests of an operation.
 const FAULTS: [Option<Fault>; 6] = [
@@ -13,12 +13,12 @@ const FAULTS: [Option<Fault>; 6] = [
     Some(Fault::Repeat(Duration::from_millis(300))),
 ];
 
-fn faulty_locker(verb: Verb, fault: Option<Fault>) -> (Locker, FaultStore<MemoryStore>) {
-    let store = FaultStore::new(store());
+fn locker_failing_twice(verb: Verb, fault: Option<Fault>) -> (Locker, FaultStore<MemoryStore>) {
+    let (locker, store) = faulty_locker();
     if let Some(fault) = fault {
         store.faults().times(verb, 2, fault);
     }
-    (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
+    (locker, store)
 }
 
 /// Polls `future` up to `times` times, with a little time between, and drops it. Returns whether it was
@@ -45,7 +45,7 @@ async fn assert_no_lease_leaked(locker: &Locker, case: &str) {
 async fn an_acquisition_cancelled_at_any_await_leaks_no_lease() {
     for fault in FAULTS {
         for polls in 0.. {
-            let (locker, _) = faulty_locker(Verb::Acquire, fault);
+            let (locker, _) = locker_failing_twice(Verb::Acquire, fault);
             let ready =
                 poll_then_drop(locker.lock("k").expires(10 * SECOND).wait(SECOND).acquire(), polls).await;
             assert_no_lease_leaked(&locker, &format!("{fault:?}, {polls} polls")).await;
@@ -58,7 +58,8 @@ async fn an_acquisition_cancelled_at_any_await_leaks_no_lease() {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_that_this_process_is_releasing_is_not_busy() {
-    let (locker, _) = faulty_locker(Verb::Release, Some(Fault::LateRequest(Duration::from_millis(300))));
+    let (locker, _) =
+        locker_failing_twice(Verb::Release, Some(Fault::LateRequest(Duration::from_millis(300))));
     drop(locker.lock("k").acquire().await.expect("it is free"));
     let _guard = locker.lock("k").acquire().await.expect("it comes back");
     assert!(locker.lock("k").acquire().await.expect_err("it is held").is_busy());
@@ -68,7 +69,7 @@ async fn a_key_that_this_process_is_releasing_is_not_busy() {
 async fn a_release_cancelled_at_any_await_continues_in_the_background() {
     for fault in FAULTS {
         for polls in 0.. {
-            let (locker, _) = faulty_locker(Verb::Release, fault);
+            let (locker, _) = locker_failing_twice(Verb::Release, fault);
             let guard = locker.lock("k").expires(10 * SECOND).acquire().await.expect("it is free");
             let ready = poll_then_drop(guard.release(), polls).await;
             assert_no_lease_leaked(&locker, &format!("{fault:?}, {polls} polls")).await;
@@ -84,7 +85,7 @@ async fn a_multi_key_call_cancelled_at_any_await_leaks_no_lease() {
     for (fault, verb) in FAULTS.into_iter().flat_map(|fault| [(fault, Verb::Acquire), (fault, Verb::Release)])
     {
         for polls in 0.. {
-            let (locker, store) = faulty_locker(verb, fault);
+            let (locker, store) = locker_failing_twice(verb, fault);
             store.faults().hide(Feature::AtomicMany);
             let keys = ["k", "l", "m"];
             let work = locker.lock_many(keys).expires(10 * SECOND).wait(SECOND).run(async |_| ());
@@ -105,7 +106,7 @@ async fn a_multi_key_call_cancelled_at_any_await_leaks_no_lease() {
 async fn a_lost_response_is_retried_with_the_same_owner_and_is_not_busy() {
     for wait in [Duration::ZERO, SECOND] {
         for fault in [Fault::LoseAnswer, Fault::LateAnswer(7 * SECOND), Fault::LateRequest(7 * SECOND)] {
-            let (locker, store) = faulty_locker(Verb::Acquire, None);
+            let (locker, store) = locker_failing_twice(Verb::Acquire, None);
             store.faults().once(Verb::Acquire, fault);
             let guard = locker.lock("k").expires(30 * SECOND).wait(wait).acquire().await;
             let guard = guard.unwrap_or_else(|error| panic!("{wait:?} {fault:?}: {error}"));
@@ -120,7 +121,7 @@ async fn a_lost_response_is_retried_with_the_same_owner_and_is_not_busy() {
 
 #[tokio::test(start_paused = true)]
 async fn a_rejected_request_needs_no_release() {
-    let (locker, store) = faulty_locker(Verb::Acquire, None);
+    let (locker, store) = locker_failing_twice(Verb::Acquire, None);
     store.faults().always(Verb::Acquire, Fault::Refuse);
     let error = locker.lock("k").acquire().await.expect_err("the store refuses");
     assert!(matches!(error, LockError::Store { .. }), "{error}");
@@ -130,7 +131,7 @@ async fn a_rejected_request_needs_no_release() {
 
 #[tokio::test(start_paused = true)]
 async fn a_possible_grant_is_released_repeatedly_until_it_would_have_expired() {
-    let (locker, store) = faulty_locker(Verb::Acquire, None);
+    let (locker, store) = locker_failing_twice(Verb::Acquire, None);
     // The request arrives 20 seconds after the caller has given up.
     store.faults().always(Verb::Acquire, Fault::LateRequest(20 * SECOND));
     let error = locker.lock("k").acquire().await.expect_err("there is no answer");
@@ -149,7 +150,7 @@ async fn a_possible_grant_is_released_repeatedly_until_it_would_have_expired() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_release_never_replaces_the_bodys_result() {
-    let (locker, store) = faulty_locker(Verb::Release, None);
+    let (locker, store) = locker_failing_twice(Verb::Release, None);
     store.faults().always(Verb::Release, Fault::LoseRequest);
     assert_eq!(locker.lock("k").expires(SECOND).run(async |_| 7).await.expect("it is free"), 7);
     assert!(is_key_held(&locker, "k").await);
@@ -184,7 +185,7 @@ async fn a_request_that_arrives_after_its_release_holds_the_key_for_at_most_a_se
 /// Each of these requests may still arrive, so its lease is released again and again until it would have expired.
 #[tokio::test(start_paused = true)]
 async fn releases_for_many_lost_requests_do_not_flood_the_store() {
-    let (locker, store) = faulty_locker(Verb::Acquire, None);
+    let (locker, store) = locker_failing_twice(Verb::Acquire, None);
     store.faults().always(Verb::Acquire, Fault::LoseRequest);
     for number in 0..1_000 {
         let key = format!("k{number}");

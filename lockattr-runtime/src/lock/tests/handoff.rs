@@ -1,17 +1,10 @@
 //! Handoff between local tasks: the requests that it saves, and its limits.
 
 use super::*;
-use crate::store::{FaultStore, Verb};
+use crate::store::Verb;
 use crate::{Guard, Held, LockBuilder};
 
 type Waiter = tokio::task::JoinHandle<Result<Guard, LockError>>;
-
-/// A locker on a store that does not report remote waiters.
-fn counting_locker() -> (Locker, FaultStore<MemoryStore>) {
-    let store = FaultStore::new(store());
-    store.faults().hide(Feature::Queue);
-    (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
-}
 
 /// How many acquire and release requests the store has received.
 fn acquire_and_release_counts(store: &FaultStore<MemoryStore>) -> (usize, usize) {
@@ -38,7 +31,7 @@ async fn guard_with_token_block(locker: &Locker, behind: Vec<LockBuilder>) -> (G
 
 #[tokio::test(start_paused = true)]
 async fn local_waiters_share_one_lease_without_store_requests() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = locker_without(Feature::Queue);
     let (guard, waiters) = guard_with_token_block(&locker, vec![waiting_request(&locker); 20]).await;
     let before = acquire_and_release_counts(&store);
     let (mut tokens, mut last) = (vec![guard.token()], guard);
@@ -59,7 +52,7 @@ async fn local_waiters_share_one_lease_without_store_requests() {
 
 #[tokio::test(start_paused = true)]
 async fn handoffs_stop_after_five_milliseconds() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = locker_without(Feature::Queue);
     let (mut guard, waiters) = guard_with_token_block(&locker, vec![waiting_request(&locker); 12]).await;
     let before = acquire_and_release_counts(&store);
     for waiter in waiters {
@@ -82,7 +75,7 @@ async fn handoff_requires_compatible_options() {
         |lock| lock,
     ];
     for (index, kind) in kinds.into_iter().enumerate() {
-        let (locker, store) = counting_locker();
+        let (locker, store) = locker_without(Feature::Queue);
         let (guard, mut waiters) =
             guard_with_token_block(&locker, vec![kind(waiting_request(&locker))]).await;
         let before = acquire_and_release_counts(&store);
@@ -96,7 +89,7 @@ async fn handoff_requires_compatible_options() {
 
 #[tokio::test(start_paused = true)]
 async fn the_previous_holder_sees_its_lock_as_released_after_a_handoff() {
-    let (locker, _) = counting_locker();
+    let (locker, _) = locker_without(Feature::Queue);
     let (guard, mut waiters) = guard_with_token_block(&locker, vec![waiting_request(&locker)]).await;
     let before: Held = guard.held();
     guard.release().await.expect("it was ours");
@@ -109,7 +102,7 @@ async fn the_previous_holder_sees_its_lock_as_released_after_a_handoff() {
 
 #[tokio::test(start_paused = true)]
 async fn a_handed_off_lease_is_renewed_and_its_loss_is_detected() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = locker_without(Feature::Queue);
     let (guard, mut waiters) =
         guard_with_token_block(&locker, vec![waiting_request(&locker).expires(60 * SECOND)]).await;
     let last = locker.inspect("k").await.expect("it answers").expect("there is one").token;
@@ -126,7 +119,7 @@ async fn a_handed_off_lease_is_renewed_and_its_loss_is_detected() {
 
 #[tokio::test(start_paused = true)]
 async fn max_hold_counts_from_the_handoff() {
-    let (locker, _) = counting_locker();
+    let (locker, _) = locker_without(Feature::Queue);
     let (guard, mut waiters) =
         guard_with_token_block(&locker, vec![waiting_request(&locker).max_hold(100 * SECOND)]).await;
     guard.release().await.expect("it was ours");
@@ -139,7 +132,7 @@ async fn max_hold_counts_from_the_handoff() {
 
 #[tokio::test(start_paused = true)]
 async fn a_handoff_to_a_cancelled_waiter_passes_to_the_next() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = locker_without(Feature::Queue);
     let (guard, mut waiters) = guard_with_token_block(&locker, vec![waiting_request(&locker); 2]).await;
     let released = acquire_and_release_counts(&store).1;
     // The lease passes to the first of the two waiters, which is gone before it is polled.
@@ -154,7 +147,7 @@ async fn a_handoff_to_a_cancelled_waiter_passes_to_the_next() {
 
 #[tokio::test(start_paused = true)]
 async fn a_handoff_to_a_cancelled_last_waiter_is_released() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = locker_without(Feature::Queue);
     let (guard, waiters) = guard_with_token_block(&locker, vec![waiting_request(&locker)]).await;
     let released = acquire_and_release_counts(&store).1;
     drop(guard);
@@ -167,7 +160,7 @@ async fn a_handoff_to_a_cancelled_last_waiter_is_released() {
 
 #[tokio::test(start_paused = true)]
 async fn a_handoff_to_an_unpolled_waiter_is_released_for_other_processes() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = locker_without(Feature::Queue);
     let stranger = Locker::simulated(store.clone(), &SimMachine::new(2));
     let (guard, mut waiters) = guard_with_token_block(&locker, vec![waiting_request(&locker)]).await;
     let mut unpolled = Box::pin(waiting_request(&locker).acquire());
@@ -188,7 +181,7 @@ async fn a_handoff_to_an_unpolled_waiter_is_released_for_other_processes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_releases_a_pending_handoff() {
-    let (locker, _) = counting_locker();
+    let (locker, _) = locker_without(Feature::Queue);
     let (guard, mut waiters) = guard_with_token_block(&locker, vec![waiting_request(&locker)]).await;
     // The lease passes to the waiter, which is not polled before the shutdown.
     drop(guard);
@@ -201,7 +194,7 @@ async fn a_shutdown_releases_a_pending_handoff() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pinned_lease_is_not_handed_off() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = locker_without(Feature::Queue);
     let (guard, mut waiters) = guard_with_token_block(&locker, vec![waiting_request(&locker)]).await;
     let released = acquire_and_release_counts(&store).1;
     guard.hold().pinned.store(true, Ordering::Release);
@@ -212,7 +205,7 @@ async fn a_pinned_lease_is_not_handed_off() {
 
 #[tokio::test(start_paused = true)]
 async fn an_abandoned_handoff_is_released_if_the_next_waiter_is_incompatible() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = locker_without(Feature::Queue);
     let (guard, mut waiters) = guard_with_token_block(
         &locker,
         vec![waiting_request(&locker), waiting_request(&locker).min_hold(SECOND)],

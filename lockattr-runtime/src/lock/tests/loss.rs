@@ -7,13 +7,8 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use super::log::Log;
 use super::*;
-use crate::store::{Fault, FaultStore, Verb};
+use crate::store::{Fault, Verb};
 use crate::{Held, OnLost};
-
-fn faulty_locker() -> (Locker, FaultStore<MemoryStore>) {
-    let store = FaultStore::new(store());
-    (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
-}
 
 fn cause(error: &LockError) -> Option<LossCause> {
     match error {

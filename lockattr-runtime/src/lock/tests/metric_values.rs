@@ -7,7 +7,7 @@ use std::time::UNIX_EPOCH;
 
 use metrics::{Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 
-use super::observed::{TEMPLATE, faulty_locker, options, trigger_every_event, user_key};
+use super::observed::{TEMPLATE, options, trigger_every_event, user_key};
 use super::*;
 use crate::error::Locked;
 use crate::options::LockOptions;

@@ -1,18 +1,12 @@
 //! Minimum holds on a store that does not support them: the keeper renews the lease until the minimum hold ends.
 
 use super::*;
-use crate::store::{Fault, FaultStore, Verb};
-
-fn locker_without_min_hold_support() -> (Locker, FaultStore<MemoryStore>) {
-    let store = FaultStore::new(store());
-    store.faults().hide(Feature::Keep);
-    (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
-}
+use crate::store::{Fault, Verb};
 
 #[tokio::test(start_paused = true)]
 async fn the_keeper_renews_a_released_lock_until_its_minimum_hold_ends() {
     for dropped in [false, true] {
-        let (locker, _) = locker_without_min_hold_support();
+        let (locker, _) = locker_without(Feature::Keep);
         let guard = locker.lock("k").expires(3 * SECOND).min_hold(30 * SECOND).acquire().await;
         let guard = guard.expect("it is free");
         let held = guard.held();
@@ -34,7 +28,7 @@ async fn the_keeper_renews_a_released_lock_until_its_minimum_hold_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_lost_during_its_minimum_hold_is_not_listed_as_held() {
-    let (locker, _) = locker_without_min_hold_support();
+    let (locker, _) = locker_without(Feature::Keep);
     let guard =
         locker.lock("k").expires(3 * SECOND).min_hold(30 * SECOND).acquire().await.expect("it is free");
     locker.force_release("k", guard.token()).await.expect("it is held");
@@ -46,7 +40,7 @@ async fn a_lock_lost_during_its_minimum_hold_is_not_listed_as_held() {
 
 #[tokio::test(start_paused = true)]
 async fn the_release_after_a_minimum_hold_is_retried() {
-    let (locker, store) = locker_without_min_hold_support();
+    let (locker, store) = locker_without(Feature::Keep);
     let guard =
         locker.lock("k").expires(10 * SECOND).min_hold(30 * SECOND).acquire().await.expect("it is free");
     guard.release().await.expect("it was ours");
@@ -90,7 +84,7 @@ async fn a_minimum_hold_outlasts_max_hold_unless_that_has_stopped_the_body() {
 
 #[tokio::test(start_paused = true)]
 async fn a_minimum_hold_that_needs_renewals_must_fit_max_hold() {
-    let (locker, _) = locker_without_min_hold_support();
+    let (locker, _) = locker_without(Feature::Keep);
     let request = locker.lock("k").max_hold(10 * SECOND);
     let error = request.clone().min_hold(11 * SECOND).acquire().await.expect_err("it is longer");
     assert!(matches!(error, LockError::InvalidOptions { .. }), "{error}");

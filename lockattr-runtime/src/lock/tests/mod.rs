@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed};
-use crate::store::{Audit, Feature, MemoryStore, StoreError};
+use crate::store::{Audit, FaultStore, Feature, MemoryStore, StoreError};
 use crate::{LockError, Locker, LossCause, Moment, SimMachine, Wait};
 
 mod again;
@@ -73,6 +73,19 @@ fn store() -> MemoryStore {
 fn locker() -> (Locker, SimMachine) {
     let machine = SimMachine::new(1);
     (Locker::simulated(store(), &machine), machine)
+}
+
+/// A locker whose store counts its requests, and fails those that the test chooses.
+fn faulty_locker() -> (Locker, FaultStore<MemoryStore>) {
+    let store = FaultStore::new(store());
+    (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
+}
+
+/// Like [`faulty_locker`], on a store that lacks `feature`.
+fn locker_without(feature: Feature) -> (Locker, FaultStore<MemoryStore>) {
+    let store = FaultStore::new(store());
+    store.faults().hide(feature);
+    (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
 }
 
 /// A request of each kind. All of them lock `k`.
@@ -315,7 +328,7 @@ async fn futures_and_guards_are_send() {
 #[tokio::test(start_paused = true)]
 async fn queued_waiters_report_the_front_waiters_last_response() {
     let machine = SimMachine::new(1);
-    let store = crate::store::FaultStore::new(store());
+    let store = FaultStore::new(store());
     let faults = store.faults();
     let locker = Locker::simulated(store, &machine);
     let _guard = locker.lock("k").acquire().await.expect("it is free");

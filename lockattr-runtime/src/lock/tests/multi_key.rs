@@ -1,17 +1,11 @@
 //! Multi-key requests, on a store that acquires the keys one by one.
 
 use super::*;
-use crate::store::{Fault, FaultStore, Verb};
-
-fn locker_without_atomic_many() -> (Locker, FaultStore<MemoryStore>) {
-    let store = FaultStore::new(store());
-    store.faults().hide(Feature::AtomicMany);
-    (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
-}
+use crate::store::{Fault, Verb};
 
 #[tokio::test(start_paused = true)]
 async fn a_delayed_rollback_does_not_release_a_later_attempts_keys() {
-    let (locker, store) = locker_without_atomic_many();
+    let (locker, store) = locker_without(Feature::AtomicMany);
     let other = locker.lock("b").acquire().await.expect("it is free");
     // `a` is granted and `b` is not. The rollback of `a` arrives after its timeout.
     store.faults().once(Verb::Release, Fault::LateRequest(20 * SECOND));
@@ -28,7 +22,7 @@ async fn a_delayed_rollback_does_not_release_a_later_attempts_keys() {
 
 #[tokio::test(start_paused = true)]
 async fn a_multi_key_waiter_holds_no_key() {
-    let (locker, _) = locker_without_atomic_many();
+    let (locker, _) = locker_without(Feature::AtomicMany);
     let _other = locker.lock("c").acquire().await.expect("it is free");
     let waiting = tokio::spawn(locker.lock_many(["c", "b", "a", "b"]).wait(Wait::Forever).acquire());
     tokio::time::sleep(5 * SECOND).await;
@@ -38,7 +32,7 @@ async fn a_multi_key_waiter_holds_no_key() {
 
 #[tokio::test(start_paused = true)]
 async fn opposite_orders_do_not_block_each_other() {
-    let (locker, _) = locker_without_atomic_many();
+    let (locker, _) = locker_without(Feature::AtomicMany);
     let tasks = (0..20).map(|number| {
         let keys = if number % 2 == 0 { ["a", "b"] } else { ["b", "a"] };
         let request = locker.lock_many(keys).wait(Wait::Forever);
@@ -52,7 +46,7 @@ async fn opposite_orders_do_not_block_each_other() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_rollback_is_a_store_error_rather_than_busy() {
-    let (locker, store) = locker_without_atomic_many();
+    let (locker, store) = locker_without(Feature::AtomicMany);
     store.faults().once(Verb::Acquire, Fault::LateAnswer(30 * SECOND));
     store.faults().always(Verb::Release, Fault::LoseRequest);
     let error =
@@ -62,7 +56,7 @@ async fn a_failed_rollback_is_a_store_error_rather_than_busy() {
 
 #[tokio::test(start_paused = true)]
 async fn each_key_has_a_token_and_a_nested_request_for_any_would_deadlock() {
-    let (locker, _) = locker_without_atomic_many();
+    let (locker, _) = locker_without(Feature::AtomicMany);
     let ran = locker.lock_many(["b", "a"]).run(async |held| {
         assert_eq!(held.keys().collect::<Vec<_>>(), ["a", "b"]);
         assert!(held.token_of("a").is_some() && held.token_of("b").is_some() && held.token_of("c").is_none());
@@ -81,7 +75,7 @@ async fn each_key_has_a_token_and_a_nested_request_for_any_would_deadlock() {
 
 #[tokio::test(start_paused = true)]
 async fn the_keys_of_one_lock_are_renewed_concurrently() {
-    let (locker, store) = locker_without_atomic_many();
+    let (locker, store) = locker_without(Feature::AtomicMany);
     let keys: Vec<_> = (0..20).map(|number| format!("k{number}")).collect();
     let guard = locker.lock_many(keys).expires(SECOND).acquire().await.expect("they are free");
     store.faults().always(Verb::Renew, Fault::LateAnswer(SECOND / 20));

@@ -10,7 +10,7 @@ use super::*;
 use crate::error::Locked;
 use crate::lease::{Holder, Owner};
 use crate::options::LockOptions;
-use crate::store::{Fault, FaultStore, Store as _, Verb};
+use crate::store::{Fault, Store as _, Verb};
 
 pub(super) const TEMPLATE: &str = "user:{email}";
 const KEY: &str = "user:ann@example.org";
@@ -67,11 +67,6 @@ pub(super) async fn trigger_every_event(locker: &Locker, store: &FaultStore<Memo
     }
     guard.release().await.expect("it was ours");
     owner
-}
-
-pub(super) fn faulty_locker() -> (Locker, FaultStore<MemoryStore>) {
-    let store = FaultStore::new(store());
-    (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
 }
 
 #[tokio::test(start_paused = true)]

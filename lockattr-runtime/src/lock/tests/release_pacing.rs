@@ -7,14 +7,9 @@ use super::*;
 use crate::LockBuilder;
 use crate::error::WINDOW_MAY_BE_USED_WARNING;
 use crate::lock::state::release_limiter::ReleaseLimiter;
-use crate::store::{Fault, FaultStore, Faults, Verb};
+use crate::store::{Fault, Faults, Verb};
 
 const MINUTE: Duration = Duration::from_secs(60);
-
-fn faulty_locker() -> (Locker, Faults) {
-    let store = FaultStore::new(store());
-    (Locker::simulated(store.clone(), &SimMachine::new(1)), store.faults())
-}
 
 /// Cancels `request` before its response. The store has applied it if `is_granted`.
 async fn abandon(request: LockBuilder, faults: &Faults, is_granted: bool) {
@@ -30,7 +25,8 @@ async fn releases_within(span: Duration, faults: &Faults) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn ten_checks_for_a_late_grant_cover_the_lease_and_its_lock_delay() {
-    let (locker, faults) = faulty_locker();
+    let (locker, store) = faulty_locker();
+    let faults = store.faults();
     abandon(locker.clone().lock_delay(10 * MINUTE).lock("k").expires(10 * MINUTE), &faults, false).await;
     assert_eq!(releases_within(19 * MINUTE, &faults).await, 10);
     assert_eq!(locker.inner.release_limiter.task_count(), 1);
@@ -43,7 +39,8 @@ async fn checks_outlast_the_lease_only_while_a_window_may_be_wasted() {
     for (is_granted, rerun_failed, continues) in
         [(false, false, true), (true, false, false), (false, true, false)]
     {
-        let (locker, faults) = faulty_locker();
+        let (locker, store) = faulty_locker();
+        let faults = store.faults();
         abandon(locker.lock("k").once_per(600 * MINUTE).rerun_failed(rerun_failed), &faults, is_granted)
             .await;
         sleep(2 * MINUTE).await;
@@ -58,7 +55,9 @@ async fn checks_outlast_the_lease_only_while_a_window_may_be_wasted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_window_that_cannot_be_reopened_is_logged_once() {
-    let (log, (locker, faults)) = (Log::default(), faulty_locker());
+    let log = Log::default();
+    let (locker, store) = faulty_locker();
+    let faults = store.faults();
     let _log = tracing::subscriber::set_default(log.clone());
     faults.always(Verb::Release, Fault::Refuse);
     abandon(locker.lock("job").once_per(MINUTE), &faults, true).await;
@@ -70,7 +69,8 @@ async fn a_window_that_cannot_be_reopened_is_logged_once() {
 #[tokio::test(start_paused = true)]
 async fn many_failing_releases_slow_down_unless_their_locks_were_held() {
     for (was_held, expected) in [(true, 3000..5000), (false, 1000..2000)] {
-        let (locker, faults) = faulty_locker();
+        let (locker, store) = faulty_locker();
+        let faults = store.faults();
         faults.always(Verb::Release, Fault::Refuse);
         for request in (0..200).map(|key| locker.lock(key.to_string())) {
             if was_held { drop(request.await.unwrap()) } else { abandon(request, &faults, true).await }
@@ -105,7 +105,9 @@ async fn a_release_logs_one_outcome() {
         (false, Some(Fault::LoseAnswer), [1, 0]),
         (false, Some(Fault::Refuse), [1, 0]),
     ] {
-        let (log, (locker, faults)) = (Log::default(), faulty_locker());
+        let log = Log::default();
+        let (locker, store) = faulty_locker();
+        let faults = store.faults();
         let _log = tracing::subscriber::set_default(log.clone());
         let guard = locker.lock("k").min_hold(MINUTE).rerun_failed(true).await.unwrap();
         guard.mark_success();
@@ -130,7 +132,8 @@ async fn a_release_logs_one_outcome() {
 #[tokio::test(start_paused = true)]
 async fn the_ten_thousandth_task_gives_up_its_window() {
     for (other_tasks, continues) in [(9_998, true), (9_999, false)] {
-        let (locker, faults) = faulty_locker();
+        let (locker, store) = faulty_locker();
+        let faults = store.faults();
         (0..other_tasks).for_each(|_| locker.inner.release_limiter.on_task_started());
         abandon(locker.lock("k").once_per(600 * MINUTE), &faults, false).await;
         sleep(2 * MINUTE).await;
