@@ -12,6 +12,16 @@ source ci/tools.sh
 # This script starts no server, and must not end the processes of tests that run beside it.
 running() { :; }
 
+# Including an example gives the dependencies the same features as for clippy, so they are not rebuilt.
+document() { RUSTDOCFLAGS="--deny warnings" cargo doc "${all[@]}" --no-deps --lib --example guard "$@"; }
+
+# Checks the pages as docs.rs shows them. With private items, links to hidden ones would work.
+public_links() {
+    rm -rf "$target/doc"
+    document
+    python3 ci/links.py "$target/doc/lockattr"
+}
+
 step "build tools" 600 build_tools
 pinned=1.95
 # With the standard library's sources installed, errors quote them.
@@ -22,9 +32,8 @@ only=("$@")
 step "format" 60 cargo fmt --all --check
 # Select tests by pattern, since `--tests` skips those that are run by a separate command.
 step "clippy" 1200 cargo clippy "${all[@]}" --lib --bins --examples --benches --test '*' -- --deny warnings
-# Including an example gives the dependencies the same features as for clippy, so they are not rebuilt.
-RUSTDOCFLAGS="--deny warnings" step "documentation" 900 cargo doc "${all[@]}" --no-deps --lib --example guard \
-    --document-private-items
+step "documentation" 900 document --document-private-items
+step "links" 900 public_links
 step "compiler errors" 900 cargo test "${all[@]}" --test rustc
 if [ ${#summary[@]} = 1 ]; then
     echo "no step begins with \`$*\`"

@@ -14,11 +14,13 @@ has_kubernetes() {
         { has kubectl || [ -x "$servers/kubernetes-client/bin/kubectl" ]; }
 }
 
-# Prints the missing Debian packages that the build needs: a C compiler, since SQLite is built from source, and protoc.
+# Prints the missing Debian packages that the build needs: a C compiler, since SQLite is built from source, protoc, and Python for
+# the check of links.
 missing_build_packages() {
     if ! has cc; then echo gcc libc6-dev; fi
     # The etcd driver is generated from protobuf definitions.
     if ! has protoc; then echo protobuf-compiler libprotobuf-dev; fi
+    if ! has python3; then echo python3; fi
 }
 
 # The same, with the servers that the tests start.

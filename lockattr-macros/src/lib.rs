@@ -47,8 +47,8 @@ pub fn distributed_lock(arguments: TokenStream, item: TokenStream) -> TokenStrea
 }
 
 // Editors show only a macro's own documentation, and rustdoc appends that to a re-export's. So `lockattr` puts its manual
-// on this copy, which has none.
-#[doc(hidden)]
+// on this copy, which has none. It must not be hidden, or rustdoc drops every link to it.
+#[allow(missing_docs, reason = "see above")]
 #[proc_macro_attribute]
 pub fn undocumented(arguments: TokenStream, item: TokenStream) -> TokenStream {
     expand_attribute(arguments.into(), item.into()).into()

@@ -1,14 +1,9 @@
 //! The optional capabilities of a store.
 
-#[cfg(doc)]
-use super::Store;
-#[cfg(doc)]
-use crate::{error::StoreError, lease::Lease};
-
-/// An optional capability of a [`Store`].
+/// An optional capability of a [`Store`](super::Store).
 ///
 /// An older store might claim a feature that was added later. New capabilities therefore always come with a
-/// [`Store`] method that has a safe default.
+/// [`Store`](super::Store) method that has a safe default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Feature {
@@ -16,25 +11,25 @@ pub enum Feature {
     Shared,
     /// Semaphores: [`Mode::Permits`](crate::lease::Mode::Permits).
     Permits,
-    /// [`Store::acquire_many`] is atomic.
+    /// [`Store::acquire_many`](super::Store::acquire_many) is atomic.
     AtomicMany,
-    /// Minimum holds enforced by the store: the `keep` argument of [`Store::release`].
+    /// Minimum holds enforced by the store: the `keep` argument of [`Store::release`](super::Store::release).
     Keep,
-    /// At most one grant per window: [`Lease::once_per`].
+    /// At most one grant per window: [`Lease::once_per`](crate::lease::Lease::once_per).
     OncePer,
-    /// Reserving multiple tokens in one grant: [`Lease::tokens`].
+    /// Reserving multiple tokens in one grant: [`Lease::tokens`](crate::lease::Lease::tokens).
     TokenBlocks,
-    /// A lower bound for tokens: [`Lease::token_floor`].
+    /// A lower bound for tokens: [`Lease::token_floor`](crate::lease::Lease::token_floor).
     TokenFloor,
-    /// [`Store::watch`] returns a stream.
+    /// [`Store::watch`](super::Store::watch) returns a stream.
     Watch,
     /// `acquire` is a single atomic operation. An unsuccessful attempt leaves no state or request in flight,
     /// so the same owner may retry.
     ///
     /// Without this feature, as in a [`Quorum`](crate::store::Quorum), the locker generates a new owner for
-    /// each attempt, except after an error that [had no effect](StoreError::refused).
+    /// each attempt, except after an error that [had no effect](crate::store::StoreError::refused).
     OneStep,
-    /// [`Store::join`] maintains a wait queue. [`Store::watch`] delivers its grants and
+    /// [`Store::join`](super::Store::join) maintains a wait queue. [`Store::watch`](super::Store::watch) delivers its grants and
     /// [`Wake::Wanted`](super::Wake::Wanted).
     Queue,
     /// No store supports this, and the locker ignores it. A store that grants a key at its release reports
@@ -47,7 +42,7 @@ pub enum Feature {
     /// together. Not part of the public API.
     #[doc(hidden)]
     CombinedPermits,
-    /// Each page of [`Store::list`] may read all keys. Not part of the public API.
+    /// Each page of [`Store::list`](super::Store::list) may read all keys. Not part of the public API.
     #[doc(hidden)]
     UnorderedListing,
 }

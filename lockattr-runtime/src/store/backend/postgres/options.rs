@@ -155,9 +155,9 @@ impl PostgresOptions {
     /// Creates a store with a pool's connection settings. It connects lazily.
     ///
     /// The store opens dedicated [connections](Self::connections), so that an exhausted pool or a blocked runtime cannot delay
-    /// renewals. They follow changes made with [`set_connect_options`](sqlx::Pool::set_connect_options).
+    /// renewals. They follow changes made with [`set_connect_options`](https://docs.rs/sqlx/0.9/sqlx/struct.Pool.html#method.set_connect_options).
     ///
-    /// The store keeps a clone of the pool, so dropping yours does not close it. Call [`close`](sqlx::Pool::close)
+    /// The store keeps a clone of the pool, so dropping yours does not close it. Call [`close`](https://docs.rs/sqlx/0.9/sqlx/struct.Pool.html#method.close)
     /// instead.
     #[must_use]
     pub fn from_pool(self, pool: &PgPool) -> PostgresStore {
