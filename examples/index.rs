@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use lockattr::{LockError, Locker, distributed_lock};
 
-/// One rebuild per shop at a time. A second call waits up to 30 seconds, and a crash blocks the shop for 10.
+/// One rebuild per shop at a time. A second call waits up to 30 seconds.
+/// After a crash, the lock expires within 10.
 #[distributed_lock(key = "index:{shop}", expires = 10, wait = 30)]
 async fn rebuild_index(shop: u64) -> Result<(), LockError> {
     println!("shop {shop}: rebuilding");

@@ -6,6 +6,8 @@
 mod connect;
 
 mod builder;
+mod shutdown;
+
 mod locker;
 
 mod acquire;
@@ -20,7 +22,6 @@ mod ready;
 mod repeated_warnings;
 mod scope;
 mod self_test;
-mod shutdown;
 mod state;
 mod ticket;
 mod unit;

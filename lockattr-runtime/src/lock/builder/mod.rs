@@ -1,12 +1,7 @@
 //! The lock request builder and its options.
 
 mod acquire;
-mod completion;
 mod create;
-mod leader;
-mod leadership;
-#[cfg(feature = "cron")]
-mod scheduled;
 
 use std::panic::Location;
 use std::time::Duration;
@@ -29,7 +24,7 @@ use crate::options::{BodyKind, LockOptions, OnCancel, OnLost, Wait};
 /// # use std::time::Duration;
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let locker = lockattr::Locker::connect("memory:").await?;
-/// let request = locker.lock("report").expires(Duration::from_secs(30)).wait(Duration::from_secs(5));
+/// let request = locker.lock("report").wait(Duration::from_secs(5));
 /// let total = request.run(async |_held| 40 + 2).await?;
 /// assert_eq!(total, 42);
 /// # Ok(()) }
@@ -48,31 +43,6 @@ impl LockBuilder {
     pub(crate) fn new(locker: Locker, keys: Vec<Locked>) -> Self {
         let options = locker.default_options().cloned().unwrap_or_default();
         Self { locker, keys, options, call_site: Location::caller() }
-    }
-
-    /// Replaces all options of this request, for example with values from your configuration.
-    ///
-    /// Options set earlier are overwritten, even where `options` has the default. Options set afterwards
-    /// apply on top.
-    ///
-    /// ```
-    /// # extern crate lockattr_runtime as lockattr;
-    /// # use std::time::Duration;
-    /// # use lockattr::{LockError, LockOptions, Locker, store::MemoryStore};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
-    /// let mut patient = LockOptions::default();
-    /// patient.expires = Duration::from_secs(10);
-    /// patient.wait = Duration::from_secs(5).into();
-    ///
-    /// let locker = Locker::new(MemoryStore::new());
-    /// let invoice = locker.lock("invoice:7").options(patient.clone()).acquire().await?;
-    /// let report = locker.lock("report").options(patient).max_hold(Duration::from_secs(5 * 60)).acquire().await?;
-    /// # assert!(invoice.remaining() < Duration::from_secs(11) && report.is_held());
-    /// # Ok(()) }
-    /// ```
-    pub fn options(mut self, options: LockOptions) -> Self {
-        self.options = options;
-        self
     }
 
     /// Sets the lease duration (TTL), from 100 ms to 24 h. Defaults to 60 s.
@@ -378,6 +348,31 @@ impl LockBuilder {
         self
     }
 
+    /// Replaces all options of this request, for example with values from your configuration.
+    ///
+    /// Options set earlier are overwritten, even where `options` has the default. Options set afterwards
+    /// apply on top.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # use std::time::Duration;
+    /// # use lockattr::{LockError, LockOptions, Locker, store::MemoryStore};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
+    /// let mut patient = LockOptions::default();
+    /// patient.expires = Duration::from_secs(10);
+    /// patient.wait = Duration::from_secs(5).into();
+    ///
+    /// let locker = Locker::new(MemoryStore::new());
+    /// let invoice = locker.lock("invoice:7").options(patient.clone()).acquire().await?;
+    /// let report = locker.lock("report").options(patient).max_hold(Duration::from_secs(5 * 60)).acquire().await?;
+    /// # assert!(invoice.remaining() < Duration::from_secs(11) && report.is_held());
+    /// # Ok(()) }
+    /// ```
+    pub fn options(mut self, options: LockOptions) -> Self {
+        self.options = options;
+        self
+    }
+
     /// Sets the label that describes this holder in the store, truncated to 255 bytes. Defaults to the key,
     /// or the attribute's key template.
     pub fn label(mut self, label: impl Into<String>) -> Self {
@@ -408,3 +403,10 @@ impl LockBuilder {
         self.keys.iter().map(Locked::key)
     }
 }
+
+// Rustdoc lists methods in the order of declaration, so the rarely needed ones come last.
+mod completion;
+mod leader;
+mod leadership;
+#[cfg(feature = "cron")]
+mod scheduled;

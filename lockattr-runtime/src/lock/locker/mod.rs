@@ -2,7 +2,6 @@
 
 pub(super) mod checks;
 mod lazy;
-mod takeover;
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,15 +28,6 @@ const DEFAULT_MAX_WAITERS: usize = 1_000_000;
 ///
 /// Create one locker per process and store, and reuse it. Clones are cheap and share their state.
 ///
-/// # Fairness
-///
-/// Each key has one FIFO queue for all modes and key sets, and only its front contacts the store. On release, the
-/// lease is handed off to the next task with a larger fencing token, without a round trip.
-///
-/// While another process is waiting, handoff is limited to 5 ms and 16 tasks. If the store does not report
-/// waiters, it is always limited to 5 ms and 64 tasks. Handoff requires single-key requests with the same
-/// `expires`, renewal enabled, and neither `min_hold` nor `once_per`.
-///
 /// # Examples
 ///
 /// ```
@@ -47,11 +37,20 @@ const DEFAULT_MAX_WAITERS: usize = 1_000_000;
 ///
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
 /// let locker = Locker::connect("memory:").await?;
-/// let guard = locker.lock("report").expires(Duration::from_secs(30)).wait(Duration::from_secs(5)).acquire().await?;
+/// let guard = locker.lock("report").wait(Duration::from_secs(5)).acquire().await?;
 /// // … the work …
 /// guard.release().await?;
 /// # Ok(()) }
 /// ```
+///
+/// # Fairness
+///
+/// Each key has one FIFO queue for all modes and key sets, and only its front contacts the store. On release, the
+/// lease is handed off to the next task with a larger fencing token, without a round trip.
+///
+/// While another process is waiting, handoff is limited to 5 ms and 16 tasks. If the store does not report
+/// waiters, it is always limited to 5 ms and 64 tasks. Handoff requires single-key requests with the same
+/// `expires`, renewal enabled, and neither `min_hold` nor `once_per`.
 #[doc(alias = "Client", alias = "LockManager")]
 #[derive(Clone)]
 pub struct Locker {
@@ -77,24 +76,6 @@ impl Locker {
         let store = &*locker.inner.store;
         locker.inner.finish_opening(store, Duration::ZERO, checks::needs_background_audit(store));
         locker
-    }
-
-    /// Returns configuration problems that may break mutual exclusion, such as a quoted prefix, a second
-    /// lock table or disabled TLS verification.
-    ///
-    /// [`connect`](Self::connect) and [`prefix`](Self::prefix) detect and log them. This method sends no
-    /// request.
-    #[must_use]
-    pub fn warnings(&self) -> Vec<Finding> {
-        let urgent = self.findings().iter().filter(|finding| finding.is_urgent).cloned();
-        urgent.chain(audit_prefix_for_quotes_or_whitespace(&self.prefix)).collect()
-    }
-
-    /// Returns the findings of the audit that ran when the locker connected, or none if it has not finished. Unlike
-    /// [`audit`](Self::audit), this sends no request.
-    #[must_use]
-    pub fn findings(&self) -> &[Finding] {
-        self.inner.findings.get().map_or(&[], Vec::as_slice)
     }
 
     /// A locker with the real clock and environment variables, as opposed to a simulated one.
@@ -236,6 +217,24 @@ impl Locker {
         self.inner.leases.active_holds().into_iter().map(Held::new).collect()
     }
 
+    /// Returns configuration problems that may break mutual exclusion, such as a quoted prefix, a second
+    /// lock table or disabled TLS verification.
+    ///
+    /// [`connect`](Self::connect) and [`prefix`](Self::prefix) detect and log them. This method sends no
+    /// request.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<Finding> {
+        let urgent = self.findings().iter().filter(|finding| finding.is_urgent).cloned();
+        urgent.chain(audit_prefix_for_quotes_or_whitespace(&self.prefix)).collect()
+    }
+
+    /// Returns the findings of the audit that ran when the locker connected, or none if it has not finished. Unlike
+    /// [`audit`](Self::audit), this sends no request.
+    #[must_use]
+    pub fn findings(&self) -> &[Finding] {
+        self.inner.findings.get().map_or(&[], Vec::as_slice)
+    }
+
     /// Checks the store's configuration and returns the guarantee that it provides.
     ///
     /// # Errors
@@ -320,3 +319,6 @@ impl fmt::Debug for Locker {
             .finish_non_exhaustive()
     }
 }
+
+// Rustdoc lists methods in the order of declaration, so the rarely needed ones come last.
+mod takeover;
