@@ -15,11 +15,7 @@ source ci/tools.sh
 if ! has c++; then install g++; fi
 if ! has cargo-fuzz; then cargo install --debug --locked --root "$servers" cargo-fuzz@0.13.2; fi
 
-if [ $# = 0 ]; then
-    cargo fmt --manifest-path fuzz/Cargo.toml --check
-    # The entry points in the runtime.
-    cargo clippy --locked --workspace --all-features --lib -- --cfg fuzzing --deny warnings
-fi
+if [ $# = 0 ]; then cargo fmt --manifest-path fuzz/Cargo.toml --check; fi
 
 # Other compiler flags would invalidate the main build.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/fuzz

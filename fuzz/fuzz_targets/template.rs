@@ -7,10 +7,10 @@ mod macros {
     pub(crate) mod key;
 }
 
-use macros::key::{PlaceholderField, PlaceholderRoot, Template};
+use macros::key::{PlaceholderField, PlaceholderRoot, Purpose, Template};
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
-    let (template, errors) = Template::parse_and_collect_errors(text);
+    let (template, errors) = Template::parse_and_collect_errors(text, Purpose::Key);
     let separators = template.separator_chars();
     if !errors.is_empty() {
         return;
@@ -22,7 +22,7 @@ libfuzzer_sys::fuzz_target!(|text: &str| {
     let canonical = print(&template);
     // `{id}` is printed as `{id:}`.
     assert_eq!(canonical.replace(":}", "}"), text.replace(":}", "}"));
-    let (reparsed, errors) = Template::parse_and_collect_errors(&canonical);
+    let (reparsed, errors) = Template::parse_and_collect_errors(&canonical, Purpose::Key);
     assert_eq!((print(&reparsed), errors), (canonical, Vec::new()));
 });
 

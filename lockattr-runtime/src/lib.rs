@@ -30,7 +30,7 @@ mod time;
 pub use error::{LockError, Locked, LossCause, Step, UsedWindow};
 pub use fence::{FenceGate, StaleToken};
 pub use held::Held;
-#[cfg(all(target_os = "linux", fuzzing))]
+#[cfg(all(target_os = "linux", feature = "_fuzzing"))]
 #[doc(hidden)]
 pub use journal::fuzzing::fuzz_journal;
 #[cfg(feature = "cron")]

@@ -13,7 +13,7 @@
 mod directory;
 #[cfg(target_os = "linux")]
 mod format;
-#[cfg(all(target_os = "linux", fuzzing))]
+#[cfg(all(target_os = "linux", feature = "_fuzzing"))]
 pub(crate) mod fuzzing;
 #[cfg(target_os = "linux")]
 mod identity;

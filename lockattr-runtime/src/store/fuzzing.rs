@@ -1,4 +1,4 @@
-//! Entry points for the targets in `fuzz/`, compiled only by cargo-fuzz. Each panics if a property is violated.
+//! Entry points for the targets in `fuzz/`. Each panics if a property is violated.
 //!
 //! Invariant: nothing here connects, resolves a name or creates a file.
 

@@ -15,7 +15,7 @@ pub(crate) mod contract;
 pub(crate) mod dispatch;
 #[cfg(feature = "testing")]
 mod fault;
-#[cfg(fuzzing)]
+#[cfg(feature = "_fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
 pub(crate) mod rules;
