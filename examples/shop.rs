@@ -70,8 +70,10 @@ async fn main() -> anyhow::Result<()> {
 
     terminate.recv().await;
     drop(stop);
+    // Let requests drain, but not forever.
     _ = timeout(Duration::from_secs(3), server).await;
     lockattr::shutdown(Duration::from_secs(20)).await;
+    // Let the job log a run that it leaves unfinished.
     _ = timeout(Duration::from_secs(1), reports).await;
     Ok(())
 }
