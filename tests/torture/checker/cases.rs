@@ -22,7 +22,20 @@ const FOURTH: u32 = 4;
 pub(crate) fn check() -> Result<(), String> {
     check_listings()?;
     check_killed_waiters()?;
+    check_token_blocks()?;
     check_restarts()
+}
+
+fn check_token_blocks() -> Result<(), String> {
+    let long_hold = |last_token| {
+        let held = Case::default().asks(HOLDER, &[KEY]).gets(HOLDER, 100).ends(HOLDER, 4000, Outcome::Done);
+        held.listed_with(HOLDER, KEY, 200, last_token).listed_with(HOLDER, KEY, 3900, last_token)
+    };
+    let cases = [
+        ("a hold with the largest block of tokens", long_hold(65_535), false),
+        ("a token beyond that block", long_hold(65_536), true),
+    ];
+    expect("etcd server-restart", Rule::Orphan, cases)
 }
 
 fn check_listings() -> Result<(), String> {
@@ -141,8 +154,12 @@ impl Case {
     }
 
     fn listed(self, pid: u32, key: &str, at: u64) -> Self {
+        self.listed_with(pid, key, at, pid.into())
+    }
+
+    fn listed_with(self, pid: u32, key: &str, at: u64, token: u64) -> Self {
         let from = at * MILLISECOND;
-        self.coordinator(Event::Seen { from, to: from, key: key.to_owned(), token: pid.into(), pid })
+        self.coordinator(Event::Seen { from, to: from, key: key.to_owned(), token, pid })
     }
 
     fn listed_shared(self, pid: u32, at: u64) -> Self {

@@ -15,8 +15,8 @@ const EXPIRY_SLACK: Duration = Duration::from_millis(500);
 /// The same on Kubernetes and S3, whose clocks count whole seconds. Their pages in the manual state this bound.
 const COARSE_CLOCK_EXPIRY_SLACK: Duration = Duration::from_secs(3);
 /// The store lists the last token of a lease. Local holds that pass a lease on by handoff draw their tokens from a
-/// block of at most this size.
-const MAX_TOKEN_BLOCK: u64 = 64;
+/// block of at most this size, which grows with the microseconds that the key's previous lease has lasted.
+const MAX_TOKEN_BLOCK: u64 = u16::MAX as u64;
 
 pub(super) fn check(timeline: &Timeline, report: &mut Report, ttl: Duration) {
     // If the clients or the store are unreachable, a key only becomes free when its lease expires. The same is true for
