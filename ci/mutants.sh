@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Mutation testing of the I/O-free rules and the releaser, as configured in .cargo/mutants.toml. Fails if a mutant survives.
+# Mutation testing of the I/O-free rules, the releaser and the combiner, as configured in .cargo/mutants.toml. Fails if a mutant survives.
 #
 # `--iterate` reruns only the mutants that survived or have not run. Results: target/mutants/results.json.
 
@@ -15,7 +15,7 @@ if ! has cargo-mutants; then cargo install --debug --locked --root "$servers" ca
 
 # cargo-mutants succeeds if a pattern matches nothing, which would hide a renamed module.
 files=$(cargo mutants --package lockattr-runtime --list-files)
-for module in ops group validity cleanup retry engine/release release_limiter waiting/on_demand; do
+for module in ops group validity cleanup retry engine/release release_limiter waiting/on_demand combine; do
     if ! grep -qE "/$module(/mod)?\.rs$" <<<"$files"; then
         echo "there is no module \`$module\`; update .cargo/mutants.toml and this script" >&2
         exit 1
