@@ -17,14 +17,18 @@ use crate::error::LockError;
 use crate::rt::future::BoxFuture;
 
 /// Opens the store that `url` names, ignoring whitespace around it. `STORES` lists the schemes.
-pub(crate) async fn connect(url: &str) -> Result<Arc<dyn ErasedStore>, LockError> {
-    let url = url.trim();
-    match url.split_once(':') {
-        Some((scheme, nodes)) if scheme.eq_ignore_ascii_case("quorum") => {
-            Ok(erase(Quorum::connect(nodes.split_ascii_whitespace()).await?))
+///
+/// The future is boxed as `dyn`, or the user's crate would compile those of the quorum and of Redis again.
+pub(crate) fn connect(url: &str) -> BoxFuture<'_, Result<Arc<dyn ErasedStore>, LockError>> {
+    Box::pin(async move {
+        let url = url.trim();
+        match url.split_once(':') {
+            Some((scheme, nodes)) if scheme.eq_ignore_ascii_case("quorum") => {
+                Ok(erase(Quorum::connect(nodes.split_ascii_whitespace()).await?))
+            }
+            _ => connect_single(url).await,
         }
-        _ => connect_single(url).await,
-    }
+    })
 }
 
 /// Opens a member of a quorum. It connects lazily if possible, so that one unavailable server does not prevent the
