@@ -283,3 +283,10 @@ fn a_throttled_renewal_is_deferred_by_at_most_half_of_the_time_left() {
 fn has_max_hold_follows_the_policy() {
     assert!(new_validity(true, Some(TTL)).has_max_hold() && !new_validity(true, None).has_max_hold());
 }
+
+#[test]
+fn a_lease_reports_whether_it_is_renewed() {
+    for renews in [false, true] {
+        assert_eq!(new_validity(renews, None).renews(), renews);
+    }
+}

@@ -361,3 +361,39 @@ fn slow_polling_grows_with_the_wait_up_to_the_stores_limit() {
     assert_eq!([7, 8, 60, 3600].map(|waited| interval(waited, 0)), [None, Some(500), Some(3750), Some(4000)]);
     assert_eq!([400_000_000, 400_000_001].map(|random| interval(3600, random)), [Some(3600), Some(4000)]);
 }
+
+#[test]
+fn the_pause_doubles_with_each_lost_race_up_to_400_ms() {
+    let mut retry = retry(TTL);
+    assert!(!retry.has_just_lost_races());
+    for longest in [50, 100, 200, 400, 400] {
+        // As a number of nanoseconds, it draws this pause only if the limit allows it.
+        let random = longest * 1_000_000;
+        let pause = PauseRule::Contention.until(at(10 + longest));
+        assert_eq!(
+            retry.on_lost_races(at(0), at(10), false, random),
+            RetryDecision::Retry { pause, new_owner: false }
+        );
+        assert!(retry.has_just_lost_races());
+    }
+    retry.on_outcome(at(10), at(20), HELD, 0);
+    assert!(!retry.has_just_lost_races());
+}
+
+#[test]
+fn a_last_attempt_that_loses_races_is_repeated_while_another_fits_into_a_second() {
+    for (sent, now, next) in [
+        (59_900, 59_990, Some(60_000)),
+        (59_990, 60_000, Some(60_001)),
+        (59_000, 62_000, Some(62_001)),
+        (60_000, 60_499, Some(60_500)),
+        (60_000, 60_500, None),
+        (60_100, 62_000, None),
+    ] {
+        let expected = next.map_or(RetryDecision::GiveUp(GiveUpReason::Store), |next| RetryDecision::Retry {
+            pause: PauseRule::Contention.until(at(next)),
+            new_owner: false,
+        });
+        assert_eq!(retry(TTL).on_lost_races(at(sent), at(now), false, 50_000_000), expected, "{sent}, {now}");
+    }
+}

@@ -100,3 +100,43 @@ fn a_leave_that_has_lost_two_races_is_written_without_joins() {
         assert_eq!(write::select(entries, now, Edits::Always).len(), written);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_swaps_first_from_32_steps_on() {
+    for (count, expected) in [(31, "read, edit -0 +31"), (32, "read, swap +32")] {
+        let server = server(Edits::Always);
+        server.admit([reader()]).await;
+        for task in (0..count).map(|_| server.spawn(MemberStep::Join, &reader())).collect::<Vec<_>>() {
+            granted(task).await;
+        }
+        assert_eq!(server.take_requests(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_changes_nothing_continues_alone_after_three_edits() {
+    let server = server(Edits::Always);
+    server.admit([reader()]).await;
+    let stranger = server.spawn(LEAVE, &reader());
+    for _ in 0..40 {
+        server.spawn(MemberStep::Join, &reader());
+        sleep(ROUND_TRIP / 4).await;
+        if stranger.is_finished() {
+            break;
+        }
+    }
+    assert_eq!(server.take_requests().matches("edit").count(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_edit_that_merely_removes_members_skips_the_replicas() {
+    let server = server(Edits::Always);
+    let [member, _] = server.admit([reader(), reader()]).await;
+    let at = ClockReading { now: Moment::default() + server.started.elapsed(), wall: 2 * TTL };
+    let snapshot = Snapshot { record: server.record.lock().clone(), version: (), at };
+    for (step, expected) in [(LEAVE, false), (MemberStep::Renew, true)] {
+        let mut after = snapshot.record.clone();
+        ops::step(&mut after, MemberRule(step, &member), at).unwrap();
+        assert_eq!(Edits::Always.plan(&snapshot, &after, &[], 1).unwrap().needs_replicas(), expected);
+    }
+}

@@ -1,6 +1,7 @@
 //! Steps on a scripted record, through a dispatcher on paused time.
 
 mod edits;
+mod failures;
 #[cfg(feature = "_searches")]
 mod simulation;
 
@@ -33,6 +34,7 @@ enum Fault {
     /// It is applied, and resent after its response was lost, as on MongoDB.
     Resent,
     LostResponse,
+    Refuses,
     RefusesGrants,
     Hangs,
     Panics,
@@ -175,6 +177,7 @@ impl CasBackend for Server {
         self.round_trip(format!("swap {:+}", members(after) - members(&seen.record))).await?;
         match fault {
             Some(Fault::Conflict) => return Ok(CasResult::Conflict),
+            Some(Fault::Refuses) => return Err(StoreError::refused("read-only")),
             Some(Fault::RefusesGrants) if after.token != seen.record.token => {
                 return Err(StoreError::refused("full"));
             }
@@ -226,6 +229,22 @@ async fn assert_released(task: Task) {
 
 async fn assert_renewed(task: Task) {
     assert!(matches!(response(task).await, MemberResponse::Renew(Renewed::Renewed { .. })));
+}
+
+#[test]
+fn only_the_steps_of_one_shared_key_are_combined() {
+    assert!(applies(&reader()) && applies(&permit(2)));
+    assert!(!applies(&Lease { mode: Mode::Exclusive, ..reader() }));
+    assert!(!applies(&Lease { position: KeyPosition::Other, ..reader() }));
+}
+
+#[test]
+fn a_job_that_arrives_with_the_read_is_written() {
+    let now = Moment::default();
+    let lease = Lease { record_use: RecordUse::Job { prefix_len: 0 }, ..permit(2) };
+    let step = Arc::new(PendingStep { kind: MemberStep::Join, lease, arrived: now });
+    let entry = Entry { step, lost_races: 0, reply: oneshot::channel().0 };
+    assert_eq!(write::select(vec![entry], now, Edits::Never).len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -235,3 +235,63 @@ fn only_keys_that_rank_before_the_blocked_one_may_be_reserved() {
     let leases = [2, 1, 1, 1, 0].map(|rank| Lease { rank, ..writer() });
     assert_eq!(group::lower_ranked_key_indexes(&leases, 2).collect::<Vec<_>>(), [1, 4]);
 }
+
+#[test]
+fn a_forced_release_ends_only_the_member_with_that_token() {
+    let members = [reader(), reader()];
+    let mut record = RecordData::default();
+    let tokens = members.each_ref().map(|member| expect_grant(&mut record, member, at(0)));
+    let force = ForceReleaseMember(&members[1].key, FencingToken::new(tokens[1]));
+    assert_eq!(apply(&mut record, force, at(1)), Forced::Released);
+    assert_eq!(
+        members.each_ref().map(|member| group::is_member(&record, member.owner, at(1).now)),
+        [true, false]
+    );
+    assert_eq!(apply(&mut record, force, at(1)), Forced::Changed);
+}
+
+#[test]
+fn only_a_join_a_renewal_or_a_minimum_hold_adds_a_member_line() {
+    let [first, second, third] = [reader(), reader(), reader()];
+    let before = held_by(&[&first, &second]);
+    for (rule, is_new) in [
+        (MemberRule(MemberStep::Join, &third), true),
+        (MemberRule(MemberStep::Renew, &first), true),
+        (MemberRule(MemberStep::Leave(Some(TTL)), &first), true),
+        (MemberRule(MemberStep::Leave(None), &first), false),
+    ] {
+        let mut after = before.clone();
+        apply(&mut after, rule, at(2));
+        assert_eq!(group::has_new_member_line(&before.holder, &after.holder), is_new, "{:?}", rule.0);
+    }
+    assert!(!group::has_new_member_line(&before.holder, &Holder::new("host", 7, "two\nlines")));
+}
+
+#[test]
+fn combined_leaves_wake_waiters_if_they_free_a_permit_or_the_key() {
+    for (members, leaving, wakes) in
+        [([reader(), reader()], 1, false), ([reader(), reader()], 2, true), ([permit(), permit()], 1, true)]
+    {
+        let mut record = held_by(&members.each_ref());
+        let leaves = members[..leaving].iter().map(|member| MemberRule(MemberStep::Leave(None), member));
+        assert_eq!(apply_member_steps(&mut record, leaves, at(2)).1.is_some(), wakes);
+    }
+}
+
+#[test]
+fn only_a_join_is_answered_while_the_record_is_pinned() {
+    let record = held_by(&[&lease()]);
+    let member = reader();
+    let response = |step| MemberRule(step, &member).response_while_pinned(&record);
+    assert!(matches!(response(MemberStep::Join), Some(MemberResponse::Join(Acquired::Taken { .. }))));
+    assert_eq!([MemberStep::Renew, MemberStep::Leave(None)].map(response), [None, None]);
+}
+
+/// Its lost races are counted there.
+#[test]
+fn a_leave_names_its_lease() {
+    let member = reader();
+    let owner = |lease: Option<&Lease>| lease.map(|lease| lease.owner);
+    assert_eq!(owner(Release(&member, None).lease()), Some(member.owner));
+    assert_eq!(owner(MemberRule(MemberStep::Leave(None), &member).lease()), Some(member.owner));
+}

@@ -1,0 +1,109 @@
+//! What steps do after a write has lost its race, has been refused, or has no response.
+
+use uuid::Uuid;
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn a_step_gives_up_after_64_lost_races() {
+    let server = server(Edits::Never);
+    let [member] = server.admit([reader()]).await;
+    server.inject([Fault::Conflict; 99]);
+    assert!(!server.spawn(MemberStep::Renew, &member).await.unwrap().unwrap_err().is_unknown());
+    assert_eq!(server.take_requests().matches("swap").count(), 64);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_step_pauses_after_lost_races_only_if_its_store_says_so() {
+    for (step, pauses) in [(MemberStep::Renew, false), (LEAVE, true)] {
+        let server = server(Edits::Never);
+        let [member, _] = server.admit([reader(), reader()]).await;
+        server.inject([Fault::Conflict; 5]);
+        let started = Instant::now();
+        response(server.spawn(step, &member)).await;
+        assert_eq!(started.elapsed() > 12 * ROUND_TRIP, pauses);
+    }
+}
+
+/// The pauses of a join, a leave and a renewal whose write loses the join's third race.
+async fn pauses_after_conflict(edits: Edits, bystander: Lease) -> [Duration; 3] {
+    let server = server(edits);
+    let [leaving, renewing, _] = server.admit([reader(), reader(), bystander]).await;
+    server.inject([Fault::Conflict]);
+    let priority = Priority::Release(leaving.owner);
+    let dispatcher = server.dispatcher.clone();
+    let write = async move {
+        let snapshot = server.read("k").await?;
+        let sent = server.sequencer.now();
+        let mut entries = Vec::new();
+        let steps = [(MemberStep::Join, reader(), 2), (LEAVE, leaving, 0), (MemberStep::Renew, renewing, 0)];
+        let receivers = steps.map(|(kind, lease, lost_races)| {
+            let (reply, receiver) = oneshot::channel();
+            entries.push(Entry {
+                step: Arc::new(PendingStep { kind, lease, arrived: sent }),
+                lost_races,
+                reply,
+            });
+            receiver
+        });
+        write::write_together(&*server, Read { key: "k", snapshot: &snapshot, sent }, entries).await;
+        Ok::<_, StoreError>(receivers)
+    };
+    dispatcher.run_operation(priority, write).await.unwrap().map(|mut receiver| match receiver.try_recv() {
+        Ok(Reply::Conflict(pause)) => pause,
+        _ => panic!("the write has not lost its race"),
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn steps_share_one_pause_which_renewals_and_editable_leaves_skip() {
+    let none = Duration::ZERO;
+    let pause = server(Edits::Never).sequencer.pause_after_conflicts(3, ROUND_TRIP / 3);
+    assert_ne!(pause, none);
+    assert_eq!(pauses_after_conflict(Edits::Never, reader()).await, [pause, pause, none]);
+    assert_eq!(pauses_after_conflict(Edits::AfterConflictUnlessJoining, reader()).await, [pause, none, none]);
+
+    let of_earlier_version = Lease { owner: Owner::from_uuid(Uuid::from_u128(1)), ..reader() };
+    assert_eq!(pauses_after_conflict(Edits::Never, of_earlier_version).await, [none; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_renewal_is_in_doubt_only_after_a_hung_write() {
+    for (hangs, followers) in [(false, 1), (true, 1), (true, 2)] {
+        let server = server(Edits::Never);
+        let members = server.admit([(); 3].map(|()| Lease { ttl: 1_200 * MS, ..reader() })).await;
+        server.inject(hangs.then_some(Fault::Hangs).into_iter().chain([Fault::Refuses; 9]));
+        let mut tasks: Vec<_> =
+            members[..=followers].iter().map(|member| server.spawn(MemberStep::Renew, member)).collect();
+        for task in tasks.split_off(1) {
+            assert_eq!(task.await.unwrap().unwrap_err().is_unknown(), hangs);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_join_is_in_doubt_if_it_has_resent_a_write() {
+    let server = server(Edits::Never);
+    let [holder] = server.admit([reader()]).await;
+    server.inject([Fault::Resent, Fault::Refuses]);
+    let [repeated, _] = [holder, reader()].map(|lease| server.spawn(MemberStep::Join, &lease));
+    assert!(repeated.await.unwrap().unwrap_err().is_unknown());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_join_in_a_hung_write_is_not_sent_again() {
+    let server = server(Edits::Never);
+    server.inject([Fault::Hangs]);
+    let _joins = [(); 2].map(|()| server.spawn(MemberStep::Join, &Lease { ttl: 1_200 * MS, ..reader() }));
+    sleep(600 * MS).await;
+    assert_eq!(server.take_requests(), "read, swap +2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_response_does_not_fail_a_step_that_has_changed_nothing() {
+    let server = server(Edits::Never);
+    server.admit([reader()]).await;
+    server.inject([Fault::LostResponse]);
+    let _joiner = server.spawn(MemberStep::Join, &reader());
+    assert_eq!(response(server.spawn(LEAVE, &reader())).await, MemberResponse::Leave(Released::NotHeld));
+}
