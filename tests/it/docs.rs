@@ -268,6 +268,11 @@ fn the_guides_match_their_tested_code() {
     assert_page_contains_source("docs/guides/web-services.md", "tests/it/graceful_shutdown/guide.rs");
 }
 
+#[test]
+fn the_jobs_guide_matches_its_example() {
+    assert_page_contains_source("docs/guides/scheduled-jobs.md", "examples/nightly_job.rs");
+}
+
 /// The contents of a page's code blocks in `language`, which is empty for rustdoc's default.
 fn code_blocks(page: &str, language: &str) -> Vec<String> {
     let text = read(&root().join(page));
