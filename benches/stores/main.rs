@@ -15,8 +15,6 @@ mod growth;
 #[cfg(all(feature = "etcd", feature = "kubernetes", feature = "s3", feature = "zookeeper"))]
 mod month;
 mod peak;
-#[path = "../../tests/servers/mod.rs"]
-mod servers;
 mod store;
 mod table;
 mod takeover;
@@ -26,6 +24,7 @@ use std::time::{Duration, Instant};
 use lockattr::lease::{self, Lease, Owner};
 use lockattr::store::{MemoryStore, MongoDbStore, MySqlStore, PostgresStore, RedisStore, SqliteStore, Store};
 use lockattr::{LockError, Locker, distributed_lock};
+use lockattr_servers as servers;
 use servers::mariadb::MariaDb;
 use servers::mongodb::MongoDb;
 use servers::postgres::Postgres;

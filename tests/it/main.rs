@@ -33,9 +33,6 @@ mod processes;
 #[cfg(any(feature = "_searches", feature = "postgres", feature = "redis"))]
 #[cfg_attr(not(feature = "_searches"), allow(dead_code, reason = "only the simulation uses all of it"))]
 mod rng;
-#[cfg(unix)]
-#[path = "../servers/mod.rs"]
-mod servers;
 #[cfg(feature = "testing")]
 mod service;
 #[cfg(feature = "_searches")]
@@ -49,3 +46,6 @@ mod takeover;
 mod ticks;
 #[cfg(all(unix, feature = "cron", feature = "postgres", feature = "testing"))]
 mod tutorial;
+
+#[cfg(unix)]
+use lockattr_servers as servers;

@@ -14,20 +14,20 @@ const OFFSET_FILE: &str = "clock.shift";
 const SHIM_FILE: &str = "clock.so";
 
 /// Makes `command` use the [`Clock`] in `directory`.
-pub(crate) fn preload<'a>(command: &'a mut Command, directory: &Path) -> &'a mut Command {
+pub fn preload<'a>(command: &'a mut Command, directory: &Path) -> &'a mut Command {
     command.env("LD_PRELOAD", directory.join(SHIM_FILE)).env("LOCKATTR_CLOCK", directory.join(OFFSET_FILE))
 }
 
 /// How far a server's wall clock is ahead of the machine's.
 #[derive(Debug)]
-pub(crate) struct Clock {
+pub struct Clock {
     offset_file: File,
     offset_nanos: i64,
 }
 
 impl Clock {
     /// Builds a library that shifts a program's clock, in this directory, which must outlive the program.
-    pub(crate) fn new(directory: &Path) -> Result<Self, Failure> {
+    pub fn new(directory: &Path) -> Result<Self, Failure> {
         let [source, shift, shim] = ["clock.c", OFFSET_FILE, SHIM_FILE].map(|name| directory.join(name));
         fs::write(&source, SHIM_SOURCE)?;
         let built =
@@ -43,16 +43,16 @@ impl Clock {
         Ok(Self { offset_file: File::options().write(true).open(&shift)?, offset_nanos: 0 })
     }
 
-    pub(crate) fn forward(&mut self, by: Duration) -> Result<(), Failure> {
+    pub fn forward(&mut self, by: Duration) -> Result<(), Failure> {
         self.set_offset(self.offset_nanos + i64::try_from(by.as_nanos())?)
     }
 
-    pub(crate) fn back(&mut self, by: Duration) -> Result<(), Failure> {
+    pub fn back(&mut self, by: Duration) -> Result<(), Failure> {
         self.set_offset(self.offset_nanos - i64::try_from(by.as_nanos())?)
     }
 
     /// Stops the clock at this time since 1970.
-    pub(crate) fn freeze_at(&self, time: Duration) -> Result<(), Failure> {
+    pub fn freeze_at(&self, time: Duration) -> Result<(), Failure> {
         Ok(self.offset_file.write_all_at(&i64::try_from(time.as_nanos())?.to_ne_bytes(), 8)?)
     }
 
@@ -64,14 +64,14 @@ impl Clock {
 }
 
 /// A program whose clock can be set.
-pub(crate) struct Clocked<P> {
+pub struct Clocked<P> {
     program: P,
     directory: PathBuf,
 }
 
 impl<P: Program> Clocked<P> {
     /// The directory must outlive the program.
-    pub(crate) fn new(program: P, directory: &Path) -> Result<(Self, Clock), Failure> {
+    pub fn new(program: P, directory: &Path) -> Result<(Self, Clock), Failure> {
         Ok((Self { program, directory: directory.to_owned() }, Clock::new(directory)?))
     }
 }

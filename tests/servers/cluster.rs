@@ -10,26 +10,26 @@ use super::{Failure, Server, free_port};
 const SLOTS: usize = 16_384;
 
 /// Primaries that share the slots, optionally with one replica each.
-pub(crate) struct Cluster {
-    pub(crate) nodes: Vec<Server>,
+pub struct Cluster {
+    pub nodes: Vec<Server>,
     primaries: usize,
 }
 
 /// A node that belongs to no cluster yet.
-pub(crate) fn node() -> Result<Redis, Failure> {
+pub fn node() -> Result<Redis, Failure> {
     let port = free_port()?.to_string();
     let node = Redis::with(&["--cluster-enabled", "yes", "--cluster-port", &port]);
     Ok(node.args(&["--cluster-node-timeout", "1000", "--appendonly", "yes"]))
 }
 
 /// Sends a command, and turns an error reply into `Err`.
-pub(crate) fn send_checked(node: SocketAddr, command: &str) -> Result<String, Failure> {
+pub fn send_checked(node: SocketAddr, command: &str) -> Result<String, Failure> {
     let reply = Redis::send(node, &command.split(' ').collect::<Vec<_>>())?;
     if reply.starts_with('-') { Err(format!("{command}: {reply}").into()) } else { Ok(reply) }
 }
 
 /// Forms a cluster from new nodes. The first `primaries` of them share the slots, and the rest are replicas.
-pub(crate) fn join(nodes: &[SocketAddr], primaries: usize) -> Result<(), Failure> {
+pub fn join(nodes: &[SocketAddr], primaries: usize) -> Result<(), Failure> {
     for (number, node) in nodes.iter().enumerate() {
         send_checked(*node, &format!("CLUSTER SET-CONFIG-EPOCH {}", number + 1))?;
         if number < primaries {
@@ -65,7 +65,7 @@ pub(crate) fn join(nodes: &[SocketAddr], primaries: usize) -> Result<(), Failure
 
 impl Cluster {
     /// Starts this many primaries, each with a replica if `replicas` is set.
-    pub(crate) fn start(primaries: usize, replicas: bool) -> Result<Self, Failure> {
+    pub fn start(primaries: usize, replicas: bool) -> Result<Self, Failure> {
         let all = if replicas { 2 * primaries } else { primaries };
         let nodes = (0..all).map(|_| Server::start(node()?)).collect::<Result<Vec<_>, _>>()?;
         let cluster = Self { nodes, primaries };
@@ -78,13 +78,13 @@ impl Cluster {
     }
 
     /// The URL with all nodes.
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         let addresses: Vec<_> = self.addresses().iter().map(ToString::to_string).collect();
         format!("redis+cluster://{}", addresses.join(","))
     }
 
     /// The index of one of the primaries.
-    pub(crate) fn primary(&self) -> Result<usize, Failure> {
+    pub fn primary(&self) -> Result<usize, Failure> {
         let is_primary = |node: &Server| {
             let info = Redis::send(node.endpoint.address(), &["INFO", "replication"]);
             info.is_ok_and(|info| info.contains("role:master"))
@@ -93,7 +93,7 @@ impl Cluster {
     }
 
     /// Waits until the replica of the node `former` is promoted, and returns its index.
-    pub(crate) fn wait_for_promotion(&self, former: usize) -> Result<usize, Failure> {
+    pub fn wait_for_promotion(&self, former: usize) -> Result<usize, Failure> {
         let other = (former + self.primaries) % self.nodes.len();
         wait_until("a fail-over", || {
             let info = Redis::send(self.nodes[other].endpoint.address(), &["INFO", "replication"])?;
@@ -113,7 +113,7 @@ impl Cluster {
     }
 
     /// Waits until a former primary has synchronized with its replacement.
-    pub(crate) fn wait_for_resync(&self, former: usize) -> Result<(), Failure> {
+    pub fn wait_for_resync(&self, former: usize) -> Result<(), Failure> {
         wait_until("the replica's copy", || {
             let info = Redis::send(self.nodes[former].endpoint.address(), &["INFO", "replication"])?;
             Ok(info.contains("master_link_status:up"))

@@ -10,7 +10,7 @@ use super::{Endpoint, Failure, Program, find_binary, free_port};
 
 /// An etcd member. It serves clients on the port of its [`Endpoint`].
 #[derive(Clone, Debug)]
-pub(crate) struct Etcd {
+pub struct Etcd {
     name: String,
     /// The port on which the other members reach it.
     peer_port: u16,
@@ -22,12 +22,12 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     /// A cluster of one member.
-    pub(crate) fn standalone() -> Result<Self, Failure> {
+    pub fn standalone() -> Result<Self, Failure> {
         Ok(Self::cluster(1)?.remove(0))
     }
 
     /// The members of one cluster. They serve requests only while a majority runs.
-    pub(crate) fn cluster(members: usize) -> Result<Vec<Self>, Failure> {
+    pub fn cluster(members: usize) -> Result<Vec<Self>, Failure> {
         let peers = (0..members).map(|_| free_port()).collect::<Result<Vec<_>, _>>()?;
         let all = peers.iter().enumerate().map(|(member, port)| format!("m{member}={}", http_url(*port)));
         let cluster = all.collect::<Vec<_>>().join(",");
@@ -42,13 +42,13 @@ impl Etcd {
     }
 
     /// Serves clients over TLS.
-    pub(crate) fn with_tls(mut self, certificate: &str, key: &str) -> Self {
+    pub fn with_tls(mut self, certificate: &str, key: &str) -> Self {
         self.uses_tls = true;
         self.args(&["--cert-file", certificate, "--key-file", key])
     }
 
     /// Adds command-line arguments.
-    pub(crate) fn args(mut self, arguments: &[&str]) -> Self {
+    pub fn args(mut self, arguments: &[&str]) -> Self {
         self.arguments.extend(arguments.iter().map(ToString::to_string));
         self
     }
@@ -97,7 +97,7 @@ fn candidate_binaries() -> Vec<PathBuf> {
 }
 
 /// How many Raft proposals the member has committed.
-pub(crate) fn raft_writes(member: SocketAddr) -> Result<u64, Failure> {
+pub fn raft_writes(member: SocketAddr) -> Result<u64, Failure> {
     let mut stream = TcpStream::connect(member)?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
     let metrics = std::io::read_to_string(stream)?;

@@ -18,7 +18,7 @@ const MANUAL: &str = include_str!("../../docs/stores/kubernetes.md");
 const USERS: &str = "admin,admin,0,system:masters\napp,system:serviceaccount:locks:app,1\nguest,guest,2\n";
 
 #[derive(Debug, Default)]
-pub(crate) struct Kubernetes {
+pub struct Kubernetes {
     directory: OnceLock<PathBuf>,
 }
 
@@ -68,7 +68,7 @@ impl Program for Kubernetes {
 }
 
 /// The URL for `NAMESPACE/SET`, with these kubeconfig fields for the user.
-pub(crate) fn url(endpoint: &Endpoint, names: &str, user: &str) -> String {
+pub fn url(endpoint: &Endpoint, names: &str, user: &str) -> String {
     let path = kubeconfig(endpoint, user).expect("the server's directory is writable");
     format!("kubernetes://{names}?kubeconfig={}", path.display())
 }
@@ -87,7 +87,7 @@ fn kubeconfig(endpoint: &Endpoint, user: &str) -> Result<PathBuf, Failure> {
 }
 
 /// Runs kubectl as the administrator, and returns its output.
-pub(crate) fn kubectl(endpoint: &Endpoint, arguments: &str, input: &str) -> Result<String, Failure> {
+pub fn kubectl(endpoint: &Endpoint, arguments: &str, input: &str) -> Result<String, Failure> {
     let mut command = command_without_kube_env(&binary_path("client", "kubectl"));
     command.env("HOME", &endpoint.directory).arg("--kubeconfig").arg(kubeconfig(endpoint, "token: admin")?);
     command.args(arguments.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -6,7 +6,7 @@ use std::process::Command;
 use super::redis::Redis;
 use super::{Endpoint, Failure, Program, conda_binary};
 
-pub(crate) struct Kvrocks;
+pub struct Kvrocks;
 
 impl Program for Kvrocks {
     fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {

@@ -18,7 +18,7 @@ const MYSQL_ROOT_SQL: &str = "create user if not exists root@'127.0.0.1';\n\
 
 /// A server whose user `root` needs no password.
 #[derive(Debug, Default)]
-pub(crate) struct MariaDb {
+pub struct MariaDb {
     settings: Vec<String>,
     /// Options for the locker, at the end of the URL.
     url_options: &'static str,
@@ -26,12 +26,12 @@ pub(crate) struct MariaDb {
 
 impl MariaDb {
     /// A server with these extra settings, each as `name=value`.
-    pub(crate) fn with(settings: &[&str]) -> Self {
+    pub fn with(settings: &[&str]) -> Self {
         Self { settings: settings.iter().map(ToString::to_string).collect(), url_options: "" }
     }
 
     /// Lets lockers create the table.
-    pub(crate) fn migrating(self) -> Self {
+    pub fn migrating(self) -> Self {
         Self { url_options: "&lockattr_migrate=true", ..self }
     }
 
@@ -115,7 +115,7 @@ impl Program for MariaDb {
     }
 }
 
-pub(crate) fn is_mysql() -> bool {
+pub fn is_mysql() -> bool {
     mysql_binary().is_some()
 }
 

@@ -12,11 +12,11 @@ use mongodb::bson::doc;
 
 use super::{Endpoint, Failure, Program, find_binary};
 
-pub(crate) const REPLICA_SET: &str = "rs0";
+pub const REPLICA_SET: &str = "rs0";
 
 /// A replica set of one member.
 #[derive(Debug, Default)]
-pub(crate) struct MongoDb {
+pub struct MongoDb {
     is_standalone: bool,
     has_users: bool,
     arguments: Vec<String>,
@@ -24,29 +24,29 @@ pub(crate) struct MongoDb {
 
 impl MongoDb {
     /// A server outside a replica set, with these extra arguments.
-    pub(crate) fn standalone(arguments: &[&str]) -> Self {
+    pub fn standalone(arguments: &[&str]) -> Self {
         let arguments = arguments.iter().map(ToString::to_string).collect();
         Self { is_standalone: true, arguments, ..Self::default() }
     }
 
     /// A member of a larger replica set, which the caller initiates.
-    pub(crate) fn member() -> Self {
+    pub fn member() -> Self {
         Self::standalone(&["--replSet", REPLICA_SET])
     }
 
     /// A server whose clock may be set back. It is standalone, because a replica set would write nothing until the
     /// clock had caught up.
-    pub(crate) fn for_clock_changes() -> Self {
+    pub fn for_clock_changes() -> Self {
         Self::standalone(&[])
     }
 
     /// A server that supports error injection with `failCommand`.
-    pub(crate) fn with_faults() -> Self {
+    pub fn with_faults() -> Self {
         Self { is_standalone: false, ..Self::standalone(&["--setParameter", "enableTestCommands=1"]) }
     }
 
     /// Requires authentication. The initial user is `root`, with the password `hunter2`.
-    pub(crate) fn with_users() -> Self {
+    pub fn with_users() -> Self {
         Self { has_users: true, ..Self::default() }
     }
 

@@ -14,7 +14,7 @@ const VERSIONS_DIRECTORY: &str = "/usr/lib/postgresql";
 
 /// A server whose user `postgres` needs no password.
 #[derive(Debug, Default)]
-pub(crate) struct Postgres {
+pub struct Postgres {
     settings: Vec<String>,
     /// Options for the locker, at the end of the URL.
     url_options: &'static str,
@@ -24,17 +24,17 @@ pub(crate) struct Postgres {
 
 impl Postgres {
     /// A server with these extra settings, each as `name=value`.
-    pub(crate) fn with(settings: &[&str]) -> Self {
+    pub fn with(settings: &[&str]) -> Self {
         Self { settings: settings.iter().map(ToString::to_string).collect(), ..Self::default() }
     }
 
     /// A streaming standby of the server at `url`.
-    pub(crate) fn standby_of(url: String) -> Self {
+    pub fn standby_of(url: String) -> Self {
         Self { primary: Some(url), ..Self::with(&["fsync=off"]) }
     }
 
     /// Lets lockers create the table.
-    pub(crate) fn migrating(self) -> Self {
+    pub fn migrating(self) -> Self {
         Self { url_options: "&lockattr_migrate=true", ..self }
     }
 
@@ -81,13 +81,13 @@ impl Program for Postgres {
 }
 
 /// Runs SQL statements with `psql`.
-pub(crate) fn execute(url: &str, statements: &str) -> Result<(), Failure> {
+pub fn execute(url: &str, statements: &str) -> Result<(), Failure> {
     run(Command::new(binary_path("psql")?).args(["--no-psqlrc", "--command", statements, url]))
 }
 
 /// One of PostgreSQL's programs: from the directory `LOCKATTR_TEST_POSTGRES`, or else from the newest version that
 /// Debian has installed, or from the path.
-pub(crate) fn binary_path(name: &str) -> Result<PathBuf, Failure> {
+pub fn binary_path(name: &str) -> Result<PathBuf, Failure> {
     if let Some(directory) = std::env::var_os("LOCKATTR_TEST_POSTGRES") {
         return Ok(PathBuf::from(directory).join(name));
     }
@@ -105,8 +105,8 @@ pub(crate) fn binary_path(name: &str) -> Result<PathBuf, Failure> {
 
 /// `PgBouncer` lends the server's connections to its clients, for one transaction each.
 #[derive(Debug)]
-pub(crate) struct PgBouncer {
-    pub(crate) server: SocketAddr,
+pub struct PgBouncer {
+    pub server: SocketAddr,
 }
 
 impl Program for PgBouncer {

@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// Listens on the current runtime, and gives `forward` each client with a new connection to `upstream`.
-pub(crate) async fn start<F: Future<Output: Send> + Send + 'static>(
+pub async fn start<F: Future<Output: Send> + Send + 'static>(
     upstream: SocketAddr,
     forward: impl FnOnce(TcpStream, TcpStream) -> F + Clone + Send + 'static,
 ) -> io::Result<SocketAddr> {
@@ -32,7 +32,7 @@ pub(crate) async fn start<F: Future<Output: Send> + Send + 'static>(
 }
 
 /// Adds `round_trip` of latency, including one round trip for the TCP handshake.
-pub(crate) async fn with_latency(upstream: SocketAddr, round_trip: Duration) -> io::Result<SocketAddr> {
+pub async fn with_latency(upstream: SocketAddr, round_trip: Duration) -> io::Result<SocketAddr> {
     start(upstream, move |client, server| async move {
         let (client, server) = (client.into_split(), server.into_split());
         sleep(round_trip).await;

@@ -11,7 +11,7 @@ use super::{Endpoint, Failure, Program, find_binary};
 
 /// A server without persistence, unless its arguments enable it.
 #[derive(Debug, Default)]
-pub(crate) struct Redis {
+pub struct Redis {
     arguments: Vec<String>,
     /// Options for the locker, at the end of the URL.
     url_options: &'static str,
@@ -19,34 +19,34 @@ pub(crate) struct Redis {
 
 impl Redis {
     /// A server with these extra arguments. The first may be a configuration file.
-    pub(crate) fn with(arguments: &[&str]) -> Self {
+    pub fn with(arguments: &[&str]) -> Self {
         Self { arguments: arguments.iter().map(ToString::to_string).collect(), url_options: "" }
     }
 
     /// Syncs each write to disk before replying. With `appendfsync everysec` a crash can undo an acknowledged write.
-    pub(crate) fn durable() -> Self {
+    pub fn durable() -> Self {
         Self::with(&["--appendonly", "yes", "--appendfsync", "always"])
     }
 
     /// Evicts random keys when its memory is full, like a cache.
-    pub(crate) fn evicting() -> Self {
+    pub fn evicting() -> Self {
         let arguments = ["--maxmemory", "4mb", "--maxmemory-policy", "allkeys-random"];
         Self { url_options: "?allow_eviction=true", ..Self::with(&arguments) }
     }
 
     /// A replica of the server on this port. It counts as ready once it has synchronized.
-    pub(crate) fn replica_of(port: u16) -> Self {
+    pub fn replica_of(port: u16) -> Self {
         Self::with(&["--replicaof", "127.0.0.1", &port.to_string()])
     }
 
     /// Adds command-line arguments.
-    pub(crate) fn args(mut self, arguments: &[&str]) -> Self {
+    pub fn args(mut self, arguments: &[&str]) -> Self {
         self.arguments.extend(arguments.iter().map(ToString::to_string));
         self
     }
 
     /// Sends a command, and returns the raw RESP reply.
-    pub(crate) fn send(address: SocketAddr, command: &[&str]) -> Result<String, Failure> {
+    pub fn send(address: SocketAddr, command: &[&str]) -> Result<String, Failure> {
         let mut stream = TcpStream::connect(address)?;
         // A paused server would never reply.
         stream.set_read_timeout(Some(Duration::from_secs(1)))?;
@@ -67,7 +67,7 @@ impl Redis {
     }
 
     /// Writes this many extra keys of 64 KiB.
-    pub(crate) fn fill(address: SocketAddr, count: usize) -> Result<(), Failure> {
+    pub fn fill(address: SocketAddr, count: usize) -> Result<(), Failure> {
         const SIZE: usize = 64 * 1024;
         let mut stream = TcpStream::connect(address)?;
         for number in 0..count {
@@ -84,7 +84,7 @@ impl Redis {
         Ok(())
     }
 
-    pub(crate) fn socket_path(directory: &Path) -> PathBuf {
+    pub fn socket_path(directory: &Path) -> PathBuf {
         directory.join("s")
     }
 }

@@ -5,11 +5,11 @@ use std::process::Command;
 
 use super::{Endpoint, Failure, Program, conda_binary, free_port};
 
-pub(crate) const KEY_ID: &str = "madeup";
-pub(crate) const SECRET: &str = "hunter2hunter2";
+pub const KEY_ID: &str = "madeup";
+pub const SECRET: &str = "hunter2hunter2";
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum S3 {
+pub enum S3 {
     Minio,
     Seaweed,
     Ceph,
@@ -19,7 +19,7 @@ pub(crate) enum S3 {
 
 impl S3 {
     /// The server for the conformance suite, which `LOCKATTR_TEST_S3=seaweedfs` or `ceph` changes.
-    pub(crate) fn selected() -> Self {
+    pub fn selected() -> Self {
         match std::env::var("LOCKATTR_TEST_S3").as_deref() {
             Ok("seaweedfs") => Self::Seaweed,
             Ok("ceph") => Self::Ceph,
@@ -29,12 +29,12 @@ impl S3 {
 }
 
 /// `path` is the bucket and the prefix.
-pub(crate) fn url(address: SocketAddr, path: &str) -> String {
+pub fn url(address: SocketAddr, path: &str) -> String {
     format!("s3://{KEY_ID}:{SECRET}@{path}?region=us-east-1&endpoint=http://{address}")
 }
 
 /// Sends a signed request without lockattr, and returns the response's body.
-pub(crate) fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> Result<String, Failure> {
+pub fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> Result<String, Failure> {
     let mut curl = Command::new("curl");
     curl.args([
         "-fsS", "--noproxy", "*", "--max-time", "20", "--aws-sigv4", "aws:amz:us-east-1:s3", "-X", method,

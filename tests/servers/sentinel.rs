@@ -15,13 +15,13 @@ const SENTINELS: usize = 3;
 
 /// One Sentinel.
 #[derive(Debug)]
-pub(crate) struct Sentinel {
+pub struct Sentinel {
     /// The port of the primary at the start.
-    pub(crate) primary: u16,
+    pub primary: u16,
     /// How many Sentinels must agree that the primary is gone.
-    pub(crate) quorum: usize,
+    pub quorum: usize,
     /// Extra command-line arguments.
-    pub(crate) options: Vec<String>,
+    pub options: Vec<String>,
 }
 
 impl Program for Sentinel {
@@ -53,20 +53,20 @@ impl Program for Sentinel {
 }
 
 /// The URL with all these Sentinels.
-pub(crate) fn url(sentinels: impl IntoIterator<Item = SocketAddr>) -> String {
+pub fn url(sentinels: impl IntoIterator<Item = SocketAddr>) -> String {
     let addresses: Vec<_> = sentinels.into_iter().map(|address| address.to_string()).collect();
     format!("redis+sentinel://{}/{PRIMARY_NAME}", addresses.join(","))
 }
 
 /// Servers of which one is the primary, and the Sentinels that watch it.
-pub(crate) struct SentinelGroup {
-    pub(crate) servers: Vec<Server>,
+pub struct SentinelGroup {
+    pub servers: Vec<Server>,
     sentinels: Vec<Server>,
 }
 
 impl SentinelGroup {
     /// Starts a primary, this many replicas, and Sentinels that know each other.
-    pub(crate) fn start(replicas: usize) -> Result<Self, Failure> {
+    pub fn start(replicas: usize) -> Result<Self, Failure> {
         let durable = ["--appendonly", "yes"];
         let mut servers = vec![Server::start(Redis::with(&durable))?];
         let primary = servers[0].endpoint.port;
@@ -87,12 +87,12 @@ impl SentinelGroup {
         Ok(group)
     }
 
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         url(self.sentinels.iter().map(|sentinel| sentinel.endpoint.address()))
     }
 
     /// The index of the primary, according to a majority of the Sentinels.
-    pub(crate) fn primary(&self) -> Result<usize, Failure> {
+    pub fn primary(&self) -> Result<usize, Failure> {
         for (number, server) in self.servers.iter().enumerate() {
             let port = format!("\r\n{}\r\n", server.endpoint.port);
             let names = |sentinel: &&Server| {
@@ -107,7 +107,7 @@ impl SentinelGroup {
     }
 
     /// Waits until a server other than `former` is the primary, and reports that role itself. Returns its index.
-    pub(crate) fn wait_for_promotion(&self, former: usize) -> Result<usize, Failure> {
+    pub fn wait_for_promotion(&self, former: usize) -> Result<usize, Failure> {
         let mut primary = former;
         wait_until("a fail-over", || {
             primary = self.primary().unwrap_or(former);
@@ -118,7 +118,7 @@ impl SentinelGroup {
 
     /// Makes `server` a replica of `primary`, as the Sentinels would after about ten seconds. If they have promoted
     /// `server` again, the roles are swapped.
-    pub(crate) fn demote(&self, server: usize, primary: usize) -> Result<(), Failure> {
+    pub fn demote(&self, server: usize, primary: usize) -> Result<(), Failure> {
         let has_changed = self.primary().is_ok_and(|now| now == server);
         let (server, primary) = if has_changed { (primary, server) } else { (server, primary) };
         let port = self.servers[primary].endpoint.port.to_string();

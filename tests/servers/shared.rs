@@ -17,10 +17,7 @@ const PORT_FILE: &str = "port";
 impl Server {
     /// A server that all tests of this run and their child processes share. The first of them starts it, and it exits
     /// with the run.
-    pub(crate) fn shared(
-        name: &str,
-        program: impl FnOnce() -> Box<dyn Program>,
-    ) -> Result<Endpoint, Failure> {
+    pub fn shared(name: &str, program: impl FnOnce() -> Box<dyn Program>) -> Result<Endpoint, Failure> {
         let (owner, runs) = match std::env::var("NEXTEST_RUN_ID") {
             // Shortened, because the path of a Unix socket is limited.
             Ok(run) => (parent_id(), vec![run.chars().take(8).collect()]),
@@ -44,7 +41,7 @@ impl Server {
 }
 
 /// A mutex across the threads and processes of this user.
-pub(crate) struct FileLock(File);
+pub struct FileLock(File);
 
 impl Drop for FileLock {
     fn drop(&mut self) {
@@ -61,7 +58,7 @@ pub(super) fn user_directory() -> io::Result<PathBuf> {
     Ok(directory)
 }
 
-pub(crate) fn lock(name: &str) -> io::Result<FileLock> {
+pub fn lock(name: &str) -> io::Result<FileLock> {
     let directory = user_directory()?;
     let file =
         File::options().read(true).write(true).create(true).truncate(false).open(directory.join(name))?;
@@ -71,7 +68,7 @@ pub(crate) fn lock(name: &str) -> io::Result<FileLock> {
 
 /// An unused port. It is below the system's ephemeral range, and all tests draw from one counter, so a server that was
 /// killed finds its port free again.
-pub(crate) fn free_port() -> io::Result<u16> {
+pub fn free_port() -> io::Result<u16> {
     let counter = lock("ports")?;
     // A new, empty file leaves this starting point, which keeps runs with separate temporary directories apart.
     let mut bytes = std::process::id().wrapping_mul(199).to_le_bytes();

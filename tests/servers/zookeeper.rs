@@ -18,7 +18,7 @@ const JAR_DIRECTORY: &str = "/usr/share/java";
 
 /// A ZooKeeper server. It serves clients on the port of its [`Endpoint`].
 #[derive(Clone, Debug)]
-pub(crate) struct ZooKeeper {
+pub struct ZooKeeper {
     number: usize,
     /// The configuration lines that list the ensemble's members. Empty for a standalone server.
     members: String,
@@ -28,12 +28,12 @@ pub(crate) struct ZooKeeper {
 
 impl ZooKeeper {
     /// Sessions may be as long as any lease.
-    pub(crate) fn standalone() -> Self {
+    pub fn standalone() -> Self {
         Self { number: 1, members: String::new(), settings: "maxSessionTimeout=700000\n".to_owned() }
     }
 
     /// The members of one ensemble. They serve requests only while a majority runs.
-    pub(crate) fn ensemble(members: usize) -> Result<Vec<Self>, Failure> {
+    pub fn ensemble(members: usize) -> Result<Vec<Self>, Failure> {
         let mut lines = String::from("initLimit=20\nsyncLimit=5\n");
         for number in 1..=members {
             let (peers, election) = (free_port()?, free_port()?);
@@ -44,7 +44,7 @@ impl ZooKeeper {
     }
 
     /// Adds a line to its configuration.
-    pub(crate) fn setting(mut self, setting: &str) -> Self {
+    pub fn setting(mut self, setting: &str) -> Self {
         self.settings.push_str(setting);
         self.settings.push('\n');
         self
@@ -52,7 +52,7 @@ impl ZooKeeper {
 }
 
 /// The output of the `srvr` command.
-pub(crate) fn describe(address: SocketAddr) -> Result<String, Failure> {
+pub fn describe(address: SocketAddr) -> Result<String, Failure> {
     let mut server = TcpStream::connect(address)?;
     server.set_read_timeout(Some(Duration::from_secs(5)))?;
     server.write_all(b"srvr")?;

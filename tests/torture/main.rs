@@ -41,8 +41,6 @@ mod random;
 mod register;
 mod rows;
 mod run;
-#[path = "../servers/mod.rs"]
-mod servers;
 mod stall;
 mod stores;
 mod table;
@@ -50,6 +48,7 @@ mod validity;
 
 use std::process::ExitCode;
 
+use lockattr_servers as servers;
 use options::Options;
 
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;

@@ -11,8 +11,6 @@ mod on_demand;
 mod race;
 mod records;
 mod redis_ttl;
-#[path = "../servers/mod.rs"]
-mod servers;
 mod shared_state;
 mod sharing;
 mod worker;
@@ -21,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use lockattr_servers as servers;
 use servers::etcd::Etcd;
 use servers::kubernetes::Kubernetes;
 use servers::mariadb::MariaDb;

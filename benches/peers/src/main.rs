@@ -12,8 +12,6 @@ mod network;
 mod report;
 mod results;
 mod runner;
-#[path = "../../../tests/servers/mod.rs"]
-mod servers;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -24,6 +22,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use lockattr_peers::Failure;
+use lockattr_servers as servers;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::compare::Comparison;

@@ -1,11 +1,9 @@
 //! Runs replicas of the operator against a real API server.
 
-#[path = "../../../tests/servers/mod.rs"]
-mod servers;
-
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
+use lockattr_servers as servers;
 use rustix::process::{Pid, Signal, kill_process};
 use servers::Server;
 use servers::kubernetes::{Kubernetes, kubectl, url};

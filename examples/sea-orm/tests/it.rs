@@ -4,14 +4,12 @@
 //! locker.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../../../tests/servers/mod.rs"]
-mod servers;
-
 use std::time::Duration;
 
 use lockattr::{Locker, unit};
 use lockattr_sea_orm::account::{self, ActiveModel, Entity, Model, key};
 use lockattr_sea_orm::{Bank, Error, Outcome, business, hooks, open};
+use lockattr_servers as servers;
 use sea_orm::ActiveValue::Unchanged;
 use sea_orm::{
     ActiveModelTrait as _, ConnectionTrait as _, DbErr, EntityTrait as _, IntoActiveModel as _, Set,

@@ -3,8 +3,6 @@
 
 #[path = "../../../tests/it/stores/certificate.rs"]
 mod certificate;
-#[path = "../../../tests/servers/mod.rs"]
-mod servers;
 
 mod children;
 mod connecting;
@@ -36,3 +34,5 @@ mod terminal;
 mod tickets;
 mod tls;
 mod warnings;
+
+use lockattr_servers as servers;

@@ -5,8 +5,6 @@
 mod certificate;
 #[path = "../../it/stores/latency.rs"]
 mod latency;
-#[path = "../../servers/mod.rs"]
-mod servers;
 #[path = "../workload.rs"]
 mod workload;
 
@@ -16,6 +14,7 @@ use std::process::Command;
 use lockattr::Locker;
 use lockattr::redis::{Client, TlsCertificates};
 use lockattr::store::{RedisStore, ZooKeeperOptions};
+use lockattr_servers as servers;
 use servers::{Failure, Server, etcd::Etcd, free_port, mariadb::MariaDb, mongodb::MongoDb};
 use servers::{postgres::Postgres, redis::Redis, zookeeper::ZooKeeper};
 

@@ -1,11 +1,10 @@
 //! An application that uses MongoDB with bson 2.
 
-#[path = "../../servers/mod.rs"]
-mod servers;
 #[path = "../workload.rs"]
 mod workload;
 
 use lockattr::Locker;
+use lockattr_servers as servers;
 use servers::mongodb::MongoDb;
 use servers::{Failure, Server};
 

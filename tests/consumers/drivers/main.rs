@@ -3,8 +3,6 @@
 #[path = "../../it/stores/certificate.rs"]
 mod certificate;
 mod connect;
-#[path = "../../servers/mod.rs"]
-mod servers;
 mod with_deadpool;
 mod with_diesel;
 mod with_sea_orm;
@@ -15,6 +13,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 
 use deadpool_postgres::tokio_postgres::NoTls;
 use diesel_async::{AsyncConnection as _, AsyncPgConnection};
+use lockattr_servers as servers;
 use servers::postgres::{Postgres, execute};
 use servers::{Failure, Server};
 
@@ -37,11 +36,16 @@ fn start_server() -> Result<(Server, Vec<u8>), Failure> {
     Ok((server, fs::read(&authority.ca)?))
 }
 
-async fn check(name: &str, pool: &sqlx::PgPool, mut close: impl AsyncFnMut(i64) -> anyhow::Result<()>) -> Result<(), Failure> {
+async fn check(
+    name: &str,
+    pool: &sqlx::PgPool,
+    mut close: impl AsyncFnMut(i64) -> anyhow::Result<()>,
+) -> Result<(), Failure> {
     sqlx::query("insert into account values (1), (2)").execute(pool).await?;
     close(1).await?;
     let error = close(2).await.err().ok_or("a stale transaction has committed")?;
-    let left: Vec<i64> = sqlx::query_scalar("delete from account where id < 2 returning id").fetch_all(pool).await?;
+    let left: Vec<i64> =
+        sqlx::query_scalar("delete from account where id < 2 returning id").fetch_all(pool).await?;
     let kept: i64 = sqlx::query_scalar("select count(*) from account").fetch_one(pool).await?;
     assert_eq!((left.len(), kept), (0, 1), "{name}: {error:#}");
     sqlx::query("truncate account").execute(pool).await?;

@@ -1,11 +1,10 @@
 //! A Redis application with the oldest compiler and the lowest version of every dependency.
 
-#[path = "../../servers/mod.rs"]
-mod servers;
 #[path = "../workload.rs"]
 mod workload;
 
 use lockattr::Locker;
+use lockattr_servers as servers;
 use rustls::crypto::CryptoProvider;
 use servers::redis::Redis;
 use servers::{Failure, Server};

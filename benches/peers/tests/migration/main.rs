@@ -7,8 +7,8 @@ mod new_lock;
 mod old_lock;
 #[path = "../../../../tests/it/migration/rollout.rs"]
 mod rollout;
-#[path = "../../../../tests/servers/mod.rs"]
-mod servers;
+
+use lockattr_servers as servers;
 
 use self::rollout::Work;
 

@@ -1,35 +1,33 @@
 //! Real servers on the loopback interface, each with a dedicated directory, for tests, torture and benches.
 //!
 //! Invariant: a server exits with the process that started it, or a shared one with its test run, even after a crash.
-#![allow(dead_code, reason = "each binary that includes this module uses a part of it")]
+#![cfg(unix)]
+#![allow(missing_docs, missing_debug_implementations, reason = "only tests use this API")]
+#![allow(
+    clippy::missing_errors_doc,
+    clippy::missing_panics_doc,
+    clippy::must_use_candidate,
+    reason = "likewise"
+)]
 
-pub(crate) mod clock;
-#[cfg(feature = "redis")]
-pub(crate) mod cluster;
-pub(crate) mod etcd;
-pub(crate) mod kubernetes;
-#[cfg(feature = "redis")]
-pub(crate) mod kvrocks;
-#[cfg(feature = "mysql")]
-pub(crate) mod mariadb;
+pub mod clock;
+pub mod cluster;
+pub mod etcd;
+pub mod kubernetes;
+pub mod kvrocks;
+pub mod mariadb;
 #[cfg(feature = "mongodb")]
-pub(crate) mod mongodb;
-#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub mod mongodb;
 mod nobody;
-#[cfg(feature = "postgres")]
-pub(crate) mod postgres;
+pub mod postgres;
 mod process;
-pub(crate) mod proxy;
-
-#[cfg(feature = "redis")]
-pub(crate) mod redis;
-pub(crate) mod s3;
-#[cfg(feature = "redis")]
-pub(crate) mod sentinel;
-pub(crate) mod shared;
-#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub mod proxy;
+pub mod redis;
+pub mod s3;
+pub mod sentinel;
+pub mod shared;
 mod template;
-pub(crate) mod zookeeper;
+pub mod zookeeper;
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -40,9 +38,9 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use self::process::ServerProcess;
-pub(crate) use self::shared::free_port;
+pub use self::shared::free_port;
 
-pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
+pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// A fresh database starts in a second or two, but a loaded machine may need much longer.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,7 +48,7 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_START_ATTEMPTS: usize = 5;
 
 /// A server's program, and how to use it.
-pub(crate) trait Program: Send {
+pub trait Program: Send {
     /// The command that starts the server. If the binary is missing, the error names the package to install.
     fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure>;
 
@@ -86,34 +84,34 @@ impl Program for Box<dyn Program> {
 
 /// A server's directory and port.
 #[derive(Clone, Debug)]
-pub(crate) struct Endpoint {
-    pub(crate) directory: PathBuf,
+pub struct Endpoint {
+    pub directory: PathBuf,
     /// A port of the loopback interface; 0 if the server only has a socket in its directory.
-    pub(crate) port: u16,
+    pub port: u16,
 }
 
 impl Endpoint {
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.port))
     }
 }
 
 /// A running server. Its directory is deleted with it, unless the caller chose the directory.
-pub(crate) struct Server {
+pub struct Server {
     program: Box<dyn Program>,
     process: Option<ServerProcess>,
-    pub(crate) endpoint: Endpoint,
+    pub endpoint: Endpoint,
     owns_directory: bool,
 }
 
 impl Server {
     /// Starts a server in a temporary directory, on a free port.
-    pub(crate) fn start(program: impl Program + 'static) -> Result<Self, Failure> {
+    pub fn start(program: impl Program + 'static) -> Result<Self, Failure> {
         Self::in_temporary_directory(|directory| Self::start_in(program, directory))
     }
 
     /// Like `start`, but the server only listens on a Unix socket in its directory.
-    pub(crate) fn start_without_port(program: impl Program + 'static) -> Result<Self, Failure> {
+    pub fn start_without_port(program: impl Program + 'static) -> Result<Self, Failure> {
         Self::in_temporary_directory(|directory| {
             let endpoint = Endpoint { directory: directory.to_owned(), port: 0 };
             program.prepare(&endpoint)?;
@@ -138,7 +136,7 @@ impl Server {
     }
 
     /// Like `start`, but in a directory that is not deleted with the server.
-    pub(crate) fn start_in(program: impl Program + 'static, directory: &Path) -> Result<Self, Failure> {
+    pub fn start_in(program: impl Program + 'static, directory: &Path) -> Result<Self, Failure> {
         Self::start_boxed(Box::new(program), directory)
     }
 
@@ -159,31 +157,31 @@ impl Server {
         Err(failure.unwrap_or_else(|| "the server was not started".into()))
     }
 
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         self.url_at(self.endpoint.address())
     }
 
     /// The URL for a proxy in front of the server.
-    pub(crate) fn url_at(&self, address: SocketAddr) -> String {
+    pub fn url_at(&self, address: SocketAddr) -> String {
         self.program.url(address)
     }
 
     /// Sends SIGSTOP, and returns once the server has stopped.
-    pub(crate) fn pause(&self) -> Result<(), Failure> {
+    pub fn pause(&self) -> Result<(), Failure> {
         self.process.as_ref().map_or(Ok(()), ServerProcess::pause)
     }
 
-    pub(crate) fn resume(&self) -> Result<(), Failure> {
+    pub fn resume(&self) -> Result<(), Failure> {
         self.process.as_ref().map_or(Ok(()), |running| running.signal(Signal::CONT))
     }
 
     /// Sends SIGKILL, and waits for the server to exit.
-    pub(crate) fn kill(&mut self) -> Result<(), Failure> {
+    pub fn kill(&mut self) -> Result<(), Failure> {
         self.process.take().map_or(Ok(()), ServerProcess::kill)
     }
 
     /// Restarts a killed server on its existing data.
-    pub(crate) fn restart(&mut self) -> Result<(), Failure> {
+    pub fn restart(&mut self) -> Result<(), Failure> {
         self.process = Some(start_and_wait(self.program.as_ref(), &self.endpoint)?);
         Ok(())
     }
@@ -221,7 +219,7 @@ fn start_and_wait(program: &dyn Program, endpoint: &Endpoint) -> Result<ServerPr
 }
 
 /// The first of `programs` that runs. The error names the package to install.
-pub(crate) fn find_binary(programs: &[PathBuf], package: &str) -> Result<PathBuf, Failure> {
+pub fn find_binary(programs: &[PathBuf], package: &str) -> Result<PathBuf, Failure> {
     let starts = |program: &&PathBuf| {
         let mut version = Command::new(program);
         version.arg("--version").stdout(Stdio::null()).stderr(Stdio::null());
