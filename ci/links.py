@@ -7,6 +7,8 @@ from html import unescape
 from pathlib import Path
 from urllib.parse import unquote
 
+ROOT = Path(sys.argv[1]).resolve()
+
 
 @cache
 def anchors(page: Path) -> set[str]:
@@ -14,6 +16,8 @@ def anchors(page: Path) -> set[str]:
 
 
 def is_dead(page: Path, link: str) -> bool:
+    # The README and the manual link to our published pages, which are built from these.
+    link = link.replace("https://docs.rs/lockattr/latest/lockattr/", f"{ROOT}/")
     if re.match(r"https?://|data:", link):
         return False
     path, _, anchor = unquote(link).partition("#")
@@ -32,7 +36,7 @@ def dead_links(page: Path) -> list[str]:
 
 
 def main() -> None:
-    pages = sorted(Path(sys.argv[1]).rglob("*.html"))
+    pages = sorted(ROOT.rglob("*.html"))
     dead = [f"{page}: {link}" for page in pages for link in dead_links(page)]
     print(*dead, f"{len(dead)} dead links in {len(pages)} pages", sep="\n")
     sys.exit(bool(dead) or not pages)
