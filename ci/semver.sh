@@ -40,7 +40,7 @@ describe() (
             | $crate.index[.inner.module.items[] | tostring] | select(.visibility == "public")
             | "\($path)::\(.inner.use.name // .name)"' "$target/doc/lockattr.json" | grep -v '::__\|::guide::'
         cargo metadata --format-version 1 --no-deps |
-            jq -r '.packages[] | select(.publish != []) | "\(.name), feature \(.features | keys[])"'
+            jq -r '.packages[] | select(.publish != []) | "\(.name), feature \(.features | keys[] | select(startswith("_") | not))"'
     } | sort -u >"$work/$2.txt"
 )
 describe "$work/release" old
