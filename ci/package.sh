@@ -18,9 +18,11 @@ for crate in "${crates[@]}"; do
     mkdir "$project/crates/$crate"
     # Packaged files have a fixed date, with which Cargo would reuse an earlier build.
     tar -xmzf "$project/packed/package/$crate"-[0-9]*.crate -C "$project/crates/$crate" --strip-components 1
-    readme=$(sed -n 's/^readme = "\(.*\)"/\1/p' "$project/crates/$crate/Cargo.toml")
+    # The other two have none, so that they do not look like the crate to install.
+    readme=
+    if [[ $crate == lockattr || $crate == lockattr-cli ]]; then readme=README.md; fi
     # crates.io resolves a README's relative links against the crate's folder in the repository.
-    if [ "$crate" != lockattr ] && [ -n "$readme" ] && grep -P '\](\(|: )(?!https://)' "$project/crates/$crate/$readme"; then
+    if [ "$crate" = lockattr-cli ] && grep -P '\](\(|: )(?!https://)' "$project/crates/$crate/$readme"; then
         echo "the README of $crate has a relative link"
         exit 1
     fi
@@ -61,10 +63,10 @@ export CARGO_TARGET_DIR=$target
 cargo run --offline --package search | tee output
 grep --quiet 'done$' output
 cargo build --offline --workspace --all-features
+# That build unifies the features of dependencies, which hides any that a package fails to request.
+for crate in lockattr lockattr-macros lockattr-runtime; do cargo check --offline --package "$crate" --all-features; done
 # The CLI's tests import files of the repository, so its package must leave them out.
 cargo check --offline --package lockattr-cli --all-features --all-targets
-# That build unifies the features of dependencies, which hides any that a package fails to request.
-for crate in "${crates[@]}"; do cargo check --offline --package "$crate" --all-features; done
 # The compiler reads the pages of the documentation only with `--cfg doc`. A wrapper adds that to the project's own crates,
 # so that the dependencies are not compiled again.
 printf '#!/bin/sh\nexec "$@" --cfg doc\n' >documented
