@@ -42,12 +42,14 @@ impl Etcd {
     }
 
     /// Serves clients over TLS.
+    #[must_use]
     pub fn with_tls(mut self, certificate: &str, key: &str) -> Self {
         self.uses_tls = true;
         self.args(&["--cert-file", certificate, "--key-file", key])
     }
 
     /// Adds command-line arguments.
+    #[must_use]
     pub fn args(mut self, arguments: &[&str]) -> Self {
         self.arguments.extend(arguments.iter().map(ToString::to_string));
         self

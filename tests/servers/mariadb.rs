@@ -31,6 +31,7 @@ impl MariaDb {
     }
 
     /// Lets lockers create the table.
+    #[must_use]
     pub fn migrating(self) -> Self {
         Self { url_options: "&lockattr_migrate=true", ..self }
     }

@@ -34,6 +34,7 @@ impl Postgres {
     }
 
     /// Lets lockers create the table.
+    #[must_use]
     pub fn migrating(self) -> Self {
         Self { url_options: "&lockattr_migrate=true", ..self }
     }

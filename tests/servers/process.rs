@@ -21,7 +21,7 @@ const SUPERVISOR_SCRIPT: &str = r#"cd "$1" || exit 1; own=$2; shift 2; "$@" >>lo
     kill -9 $! $(cat /proc/$!/task/$!/children); wait $!; if [ "$own" ]; then rm -rf "$PWD"; fi"#;
 
 #[derive(Debug)]
-pub struct ServerProcess {
+pub(crate) struct ServerProcess {
     supervisor: Child,
     pid: Pid,
     directory: PathBuf,
@@ -29,7 +29,7 @@ pub struct ServerProcess {
 
 impl ServerProcess {
     /// The server's output goes to the file `log` in the directory.
-    pub fn start(command: &Command, directory: &Path) -> Result<Self, Failure> {
+    pub(crate) fn start(command: &Command, directory: &Path) -> Result<Self, Failure> {
         let is_temporary = directory.starts_with(std::env::temp_dir());
         let mut supervisor = Command::new("sh");
         supervisor.args(["-c", SUPERVISOR_SCRIPT, "sh"]).arg(directory).arg(if is_temporary {
@@ -59,7 +59,7 @@ impl ServerProcess {
     }
 
     /// Sends the signal to the server, and to the processes that the server has started.
-    pub fn signal(&self, signal: Signal) -> Result<(), Failure> {
+    pub(crate) fn signal(&self, signal: Signal) -> Result<(), Failure> {
         kill_process(self.pid, signal)?;
         for child in descendants(self.pid) {
             // The process may have ended meanwhile.
@@ -69,7 +69,7 @@ impl ServerProcess {
     }
 
     /// SIGSTOP is asynchronous: until every thread has stopped, the server may still serve a request.
-    pub fn pause(&self) -> Result<(), Failure> {
+    pub(crate) fn pause(&self) -> Result<(), Failure> {
         let started = Instant::now();
         while started.elapsed() < SERVER_TIMEOUT {
             // Repeated, since the server may have forked meanwhile.
@@ -83,13 +83,13 @@ impl ServerProcess {
     }
 
     /// Keeps the server running until the process `owner` exits.
-    pub fn detach_until_exit_of(mut self, owner: u32) -> Result<(), Failure> {
+    pub(crate) fn detach_until_exit_of(mut self, owner: u32) -> Result<(), Failure> {
         writeln!(self.supervisor.stdin.take().ok_or("no input")?, "{owner}")?;
         std::mem::forget(self);
         Ok(())
     }
 
-    pub fn has_exited(&self) -> bool {
+    pub(crate) fn has_exited(&self) -> bool {
         // The supervisor reaps the process only on request, so its id cannot have been reused.
         let state = fs::read_to_string(format!("/proc/{}/stat", self.pid.as_raw_nonzero()));
         match state {
@@ -98,12 +98,12 @@ impl ServerProcess {
         }
     }
 
-    pub fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.directory.join("log")).unwrap_or_default()
     }
 
     /// Sends SIGKILL, and waits for the server to exit.
-    pub fn kill(mut self) -> Result<(), Failure> {
+    pub(crate) fn kill(mut self) -> Result<(), Failure> {
         // If the server has already ended, there is nothing to kill.
         self.signal(Signal::KILL).ok();
         if let Some(mut supervisor) = self.supervisor.stdin.take() {

@@ -40,6 +40,7 @@ impl Redis {
     }
 
     /// Adds command-line arguments.
+    #[must_use]
     pub fn args(mut self, arguments: &[&str]) -> Self {
         self.arguments.extend(arguments.iter().map(ToString::to_string));
         self

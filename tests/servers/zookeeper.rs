@@ -44,6 +44,7 @@ impl ZooKeeper {
     }
 
     /// Adds a line to its configuration.
+    #[must_use]
     pub fn setting(mut self, setting: &str) -> Self {
         self.settings.push_str(setting);
         self.settings.push('\n');
