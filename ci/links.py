@@ -16,7 +16,7 @@ def anchors(page: Path) -> set[str]:
 
 
 def is_dead(page: Path, link: str) -> bool:
-    # The README and the manual link to our published pages, which are built from these.
+    # The runtime cannot name the facade's items, so it links to the published copies of these pages.
     link = link.replace("https://docs.rs/lockattr/latest/lockattr/", f"{ROOT}/")
     if re.match(r"https?://|data:", link):
         return False
