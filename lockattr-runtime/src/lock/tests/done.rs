@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 use super::log::Log;
 use super::*;
 use crate::LockBuilder;
-use crate::store::{Fault, FaultStore, Verb};
+use crate::store::{Fault, Verb};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -65,8 +65,7 @@ async fn a_call_that_times_out_behind_another_job_is_busy_but_not_done() {
 
 #[tokio::test(start_paused = true)]
 async fn work_is_not_done_if_another_key_cannot_be_read() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     let request = || locker.lock_many(["a", "b"]).min_hold(60 * SECOND).stop_if_done(true);
     request().run(async |_| ()).await.expect("it is free");
     store.faults().times(Verb::Inspect, 2, Fault::LoseRequest);

@@ -6,8 +6,7 @@ use crate::store::{Fault, FaultStore, Verb};
 
 #[tokio::test(start_paused = true)]
 async fn a_locker_collects_at_most_once_an_hour() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     for minute in 0..180_u32 {
         drop(locker.lock("k").acquire().await.expect("it is free"));
         tokio::time::sleep(60 * SECOND).await;
@@ -45,8 +44,7 @@ async fn records_are_kept_for_the_configured_retention() {
 
 #[tokio::test(start_paused = true)]
 async fn one_off_keys_are_collected_in_bounded_batches() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     for number in 0..2_500 {
         locker
             .lock(format!("order:{number}"))

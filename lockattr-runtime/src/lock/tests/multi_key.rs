@@ -86,8 +86,7 @@ async fn the_keys_of_one_lock_are_renewed_concurrently() {
 #[tokio::test(start_paused = true)]
 async fn a_call_with_a_lost_response_retries_even_behind_another_waiter() {
     for permits in [None, Some(1)] {
-        let store = FaultStore::new(store());
-        let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+        let (locker, store) = faulty_locker();
         let holder = locker.lock("a").acquire().await.expect("it is free");
         let both = tokio::spawn(locker.lock_many(["a", "b"]).wait(Wait::Forever).run(async |_| ()));
         tokio::time::sleep(SECOND * 5).await;

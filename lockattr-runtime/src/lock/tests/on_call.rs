@@ -97,8 +97,7 @@ async fn slow_calls_and_a_few_timeouts_name_their_key_on_request() {
 
 #[tokio::test(start_paused = true)]
 async fn a_handoff_leaves_no_other_calls_label() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     let first = locker.lock("k").acquire().await.unwrap();
     let mut calls = tokio::task::JoinSet::new();
     for label in ["a", "a", "a", "b", "k", "k", "c"] {
@@ -132,8 +131,7 @@ async fn a_readiness_check_warns_once_of_invalid_defaults() {
 
 #[tokio::test(start_paused = true)]
 async fn calls_without_a_label_hand_off_whatever_their_templates() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     let first = locker.lock("k").acquire().await.unwrap();
     let call = |template| {
         crate::LockBuilder::new(locker.clone(), vec![Locked::new(template, "k")]).wait(Wait::Forever)

@@ -6,8 +6,7 @@ use crate::store::{Fault, FaultStore, Verb};
 
 /// Makes the call that sends `verb`. Returns whether it succeeds, and how many requests of that kind it sends.
 async fn call(verb: Verb, faults: &[Fault]) -> (bool, usize) {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     for fault in faults {
         store.faults().once(verb, *fault);
     }

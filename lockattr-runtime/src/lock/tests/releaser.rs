@@ -3,7 +3,7 @@
 use super::*;
 use crate::lock::engine::release::{PendingRelease, release_in_background};
 use crate::rt::abandoned::is_abandoned;
-use crate::store::{Fault, FaultStore, Store, Verb};
+use crate::store::{Fault, Store, Verb};
 
 /// Grants a key at once, but never responds.
 struct Unresponsive {
@@ -61,8 +61,7 @@ async fn a_cancelled_attempt_that_panics_is_released() {
 #[tokio::test(start_paused = true)]
 async fn a_release_that_the_keeper_repeats_reports_a_loss_only_if_there_was_one() {
     for is_forced in [false, true] {
-        let store = FaultStore::new(store());
-        let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+        let (locker, store) = faulty_locker();
         let guard = locker.lock("k").acquire().await.expect("it is free");
         if is_forced {
             locker.force_release("k", guard.token()).await.expect("it is held");

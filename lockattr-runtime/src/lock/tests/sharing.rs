@@ -214,8 +214,7 @@ async fn permits_and_a_minimum_hold_limit_a_rate() {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_sharing_options_are_rejected_without_a_request() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     for wrong in [
         locker.lock("k").permits(0),
         locker.lock("k").permits(2).read(true),
@@ -248,8 +247,7 @@ async fn a_permit_that_this_process_is_releasing_is_not_busy() {
 
 #[tokio::test(start_paused = true)]
 async fn only_one_of_many_readers_retries_during_an_outage() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     store.faults().cut_with(Fault::Hang);
     let read = |_| locker.lock("k").read(true).wait(Wait::Forever).run(async |_| ());
     let readers: tokio::task::JoinSet<_> = (0..100).map(read).collect();

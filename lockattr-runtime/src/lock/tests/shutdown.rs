@@ -20,8 +20,7 @@ async fn waiters_fail_even_if_the_lock_is_released_during_shutdown() {
 
 #[tokio::test(start_paused = true)]
 async fn a_late_grant_is_released_before_shutdown_returns() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     store.faults().once(Verb::Acquire, Fault::LateAnswer(SECOND));
     let acquiring = tokio::spawn(locker.lock("k").wait(Wait::Forever).acquire());
     tokio::time::sleep(SECOND / 2).await;
@@ -33,8 +32,7 @@ async fn a_late_grant_is_released_before_shutdown_returns() {
 
 #[tokio::test(start_paused = true)]
 async fn a_grant_that_arrives_during_shutdown_has_no_minimum_hold() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     store.faults().once(Verb::Acquire, Fault::LateAnswer(SECOND));
     let acquiring = tokio::spawn(locker.lock("k").min_hold(3_600 * SECOND).acquire());
     tokio::time::sleep(SECOND / 2).await;
@@ -45,8 +43,7 @@ async fn a_grant_that_arrives_during_shutdown_has_no_minimum_hold() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_a_bounded_time_for_releases() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     let guards = [locker.lock("a").acquire().await, locker.lock("b").acquire().await];
     store.faults().once(Verb::Release, Fault::LateRequest(SECOND));
     store.faults().once(Verb::Release, Fault::Hang);
@@ -60,8 +57,7 @@ async fn shutdown_waits_a_bounded_time_for_releases() {
 
 #[tokio::test(start_paused = true)]
 async fn releases_are_retried_throughout_the_grace_period() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     let guard = locker.lock("k").acquire().await.expect("it is free");
     store.faults().always(Verb::Release, Fault::Refuse);
     drop(guard);

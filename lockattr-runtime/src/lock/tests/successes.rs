@@ -24,8 +24,7 @@ fn attempt(job: Job, locker: &Locker) -> LockBuilder {
 
 /// Acquires `job` and marks its success. Also returns the store whose faults it sees, and a locker that sees none.
 async fn succeed(job: Job) -> (Guard, FaultStore<MemoryStore>, Locker, Locker) {
-    let store = FaultStore::new(store());
-    let faulty = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (faulty, store) = faulty_locker();
     let healthy = Locker::simulated(store.inner().clone(), &SimMachine::new(2));
     let guard = attempt(job, &faulty).acquire().await.expect("it is free");
     guard.mark_success();

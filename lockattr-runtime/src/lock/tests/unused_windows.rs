@@ -11,8 +11,7 @@ fn hourly(locker: &Locker) -> crate::LockBuilder {
 
 /// A store, a locker that sees its faults, and one that does not.
 fn lockers() -> (FaultStore<MemoryStore>, Locker, Locker) {
-    let store = FaultStore::new(store());
-    let faulty = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (faulty, store) = faulty_locker();
     let healthy = Locker::simulated(store.inner().clone(), &SimMachine::new(2));
     (store, faulty, healthy)
 }

@@ -3,11 +3,6 @@
 use super::*;
 use crate::store::{Fault, FaultStore, Store as _, Verb};
 
-fn counting_locker() -> (Locker, FaultStore<MemoryStore>) {
-    let store = FaultStore::new(store());
-    (Locker::simulated(store.clone(), &SimMachine::new(1)), store)
-}
-
 fn spawn_waiter(locker: &Locker, key: &str) -> tokio::task::JoinHandle<Result<crate::Guard, LockError>> {
     tokio::spawn(locker.lock(key).wait(Wait::Forever).acquire())
 }
@@ -21,7 +16,7 @@ async fn acquires_in_a_minute(store: &FaultStore<MemoryStore>) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn a_thousand_waiters_poll_no_more_than_one() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = faulty_locker();
     let guard = locker.lock("k").acquire().await.expect("it is free");
     let mut waiters = vec![spawn_waiter(&locker, "k")];
     let alone = acquires_in_a_minute(&store).await;
@@ -37,7 +32,7 @@ async fn a_thousand_waiters_poll_no_more_than_one() {
 /// The waiter polls more often at first, in case the key is released soon.
 #[tokio::test(start_paused = true)]
 async fn a_waiter_with_wakeups_polls_once_a_second() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = faulty_locker();
     store.faults().hide(Feature::Queue);
     let _guard = locker.lock("k").acquire().await.expect("it is free");
     let waiter = spawn_waiter(&locker, "k");
@@ -77,7 +72,7 @@ async fn a_busy_process_does_not_starve_another() {
 
 #[tokio::test(start_paused = true)]
 async fn max_waiters_rejects_only_calls_that_would_wait() {
-    let (locker, _) = counting_locker();
+    let (locker, _) = faulty_locker();
     let locker = locker.max_waiters(2);
     let _guard = locker.lock("k").acquire().await.expect("it is free");
     let waiters = [spawn_waiter(&locker, "k"), spawn_waiter(&locker, "k")];
@@ -93,7 +88,7 @@ async fn max_waiters_rejects_only_calls_that_would_wait() {
 
 #[tokio::test(start_paused = true)]
 async fn a_multi_key_waiter_is_not_woken_by_its_own_rollback() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = faulty_locker();
     store.faults().hide(Feature::AtomicMany);
     let _guard = locker.lock("b").acquire().await.expect("it is free");
     let both = tokio::spawn(locker.lock_many(["a", "b"]).wait(Wait::Forever).acquire());
@@ -106,7 +101,7 @@ async fn a_multi_key_waiter_is_not_woken_by_its_own_rollback() {
 
 #[tokio::test(start_paused = true)]
 async fn a_waiter_is_not_woken_by_releasing_its_own_late_grants() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = faulty_locker();
     store.faults().always(Verb::Acquire, Fault::LateAnswer(Duration::from_millis(60)));
     let waiter =
         tokio::spawn(locker.lock("k").expires(Duration::from_millis(100)).wait(Wait::Forever).acquire());
@@ -118,7 +113,7 @@ async fn a_waiter_is_not_woken_by_releasing_its_own_late_grants() {
 
 #[tokio::test(start_paused = true)]
 async fn queued_waiters_report_which_key_is_held() {
-    let (locker, _) = counting_locker();
+    let (locker, _) = faulty_locker();
     let _guard = locker.lock("b").acquire().await.expect("it is free");
     let both = || locker.lock_many(["a", "b"]);
     let (head, behind) = tokio::join!(both().wait(5 * SECOND).acquire(), both().wait(2 * SECOND).acquire());
@@ -129,7 +124,7 @@ async fn queued_waiters_report_which_key_is_held() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_front_waiter_wakes_the_next() {
-    let (locker, _) = counting_locker();
+    let (locker, _) = faulty_locker();
     let guard = locker.lock("k").acquire().await.expect("it is free");
     let (head, next) = (spawn_waiter(&locker, "k"), spawn_waiter(&locker, "k"));
     tokio::time::sleep(SECOND).await;
@@ -142,7 +137,7 @@ async fn a_cancelled_front_waiter_wakes_the_next() {
 
 #[tokio::test(start_paused = true)]
 async fn try_acquire_sends_one_request_and_store_failures_are_never_busy() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = faulty_locker();
     let guard = locker.lock("k").acquire().await.expect("it is free");
     assert!(locker.lock("k").try_acquire().await.expect("the store answers").is_none());
     assert_eq!(store.faults().calls(Verb::Acquire), 2);
@@ -157,7 +152,7 @@ async fn try_acquire_sends_one_request_and_store_failures_are_never_busy() {
 
 #[tokio::test(start_paused = true)]
 async fn a_timeout_error_reports_the_total_time_without_a_response() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = faulty_locker();
     store.faults().cut_with(Fault::Hang);
     // Each request times out after a second, and the last one may start at the deadline.
     for (wait, expected) in [(Duration::ZERO, 2..=2), (9 * SECOND, 9..=10)] {
@@ -187,7 +182,7 @@ async fn a_waiter_behind_a_hanging_request_reports_a_store_error_rather_than_bus
 
 #[tokio::test(start_paused = true)]
 async fn finished_waiters_leak_no_tasks_or_queue_entries() {
-    let (locker, store) = counting_locker();
+    let (locker, store) = faulty_locker();
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     // A locker that has been used has one task left, for its renewals.
     drop(locker.lock("k").acquire().await.expect("it is free"));

@@ -71,8 +71,7 @@ async fn a_wait_too_short_for_the_next_window_fails_without_queueing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_window_that_a_lost_grant_has_used_up_is_not_busy() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     store.faults().once(Verb::Acquire, Fault::LoseAnswer);
     store.faults().always(Verb::Acquire, Fault::Refuse);
     let acquiring = locker.lock("k").once_per(HOUR).expires(10 * SECOND).wait(60 * SECOND).acquire();
@@ -86,8 +85,7 @@ async fn a_window_that_a_lost_grant_has_used_up_is_not_busy() {
 
 #[tokio::test(start_paused = true)]
 async fn after_a_lost_grant_a_waiter_still_gets_the_next_window() {
-    let store = FaultStore::new(store());
-    let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
+    let (locker, store) = faulty_locker();
     store.faults().once(Verb::Acquire, Fault::LoseAnswer);
     store.faults().always(Verb::Acquire, Fault::Refuse);
     let acquiring = locker.lock("k").once_per(HOUR).expires(10 * SECOND).wait(Wait::Forever).acquire();
