@@ -120,6 +120,16 @@ const V0_1_4: &[Row] = &[
 const V0_1_5: &[Row] = &[
     ("lockattr run -k a --wait-for-children --json -- true", 0, "children_terminated:bool"),
     ("lockattr run -k a -s --nb --command true && lockattr run -k a -x -- true", 0, ""),
+    ("lockattr run -k a --shared -- true && lockattr run -k a --exclusive -- true", 0, ""),
+];
+
+const V0_1_7: &[Row] = &[
+    (
+        "lockattr list --waiting && lockattr show held --json",
+        0,
+        "waiting:number waiting_is_lower_bound:bool waiters:array holders/0/held_ms:number holders/0/token:number",
+    ),
+    ("lockattr run -k a --permits 2 -c 'lockattr break a --holder $LOCKATTR_TOKEN'", 75, ""),
 ];
 
 fn type_of(value: Option<&Value>) -> &'static str {
@@ -172,4 +182,9 @@ fn v0_1_4_commands_still_work() {
 #[test]
 fn v0_1_5_commands_still_work() {
     assert_still_works(V0_1_5);
+}
+
+#[test]
+fn v0_1_7_commands_still_work() {
+    assert_still_works(V0_1_7);
 }
