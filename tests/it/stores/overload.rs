@@ -71,8 +71,7 @@ async fn assert_overload_loses_no_held_lock(url: &str, expires: Duration) {
             guards
         });
     }
-    // A server that is short of CPU time takes minutes to grant enough locks for their renewals to queue.
-    let results = timeout(4 * TTL, tasks.join_all()).await.expect("no acquisition was rejected");
+    let results = timeout(TTL, tasks.join_all()).await.expect("no acquisition was rejected");
     sleep(expires).await;
     let guards: Vec<_> = results.into_iter().flatten().collect();
     assert!(guards.len() > 16, "only {} locks were admitted", guards.len());
