@@ -31,7 +31,7 @@ pub(crate) enum Enlist {
 }
 
 /// Identifies a waitlist entry. Its low four bytes come from the waiter's owner, so that others can detect when it has
-/// been granted the key. A separate field would not work: earlier releases drop unknown fields when they rewrite a
+/// been granted the key. A separate field would not work: earlier versions drop unknown fields when they rewrite a
 /// waitlist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WaiterId(pub(crate) u64);

@@ -22,7 +22,7 @@ pub(crate) struct Snapshot<V> {
 }
 
 impl<V> Snapshot<V> {
-    /// Beside processes of earlier releases, which retry at once, one that paused would rarely get a turn.
+    /// Beside processes of earlier versions, which retry at once, one that paused would rarely get a turn.
     pub(crate) fn do_all_members_pause(&self) -> bool {
         !group::owners(&self.record, self.at.now).into_iter().any(Owner::never_pauses)
     }

@@ -162,7 +162,7 @@ impl Group {
             "a join has found no free permit"
         );
         self.members = staying;
-        // Earlier releases refuse to join a group with another permit count, so it changes only when the group empties.
+        // Earlier versions refuse to join a group with another permit count, so it changes only when the group empties.
         if self.members.is_empty() {
             self.mode = lease.mode;
         }
