@@ -12,7 +12,7 @@ pub(crate) enum WaiterStatus {
         /// Whether the call may have missed a queue grant.
         is_woken: bool,
         /// The call can make its first attempt out of turn: the store would reject it anyway, or the front leaves the key
-        /// unused.
+        /// unused or has another permit count.
         may_attempt_once: bool,
         /// This call and the front are both readers, so a grant to this call cannot block the front.
         reads_with_front: bool,
