@@ -23,6 +23,7 @@ pub(crate) fn check() -> Result<(), String> {
     check_listings()?;
     check_killed_waiters()?;
     check_token_blocks()?;
+    check_late_grants()?;
     check_restarts()
 }
 
@@ -36,6 +37,18 @@ fn check_token_blocks() -> Result<(), String> {
         ("a token beyond that block", long_hold(65_536), true),
     ];
     expect("etcd server-restart", Rule::Orphan, cases)
+}
+
+fn check_late_grants() -> Result<(), String> {
+    let asked = || Case::default().asks(HOLDER, &[KEY]);
+    let listed =
+        |case: Case, last| case.killed(HOLDER, 1000).listed(HOLDER, KEY, 1700).listed(HOLDER, KEY, last);
+    let cases = [
+        ("a grant after the death, for one lease", listed(asked(), 4100), false),
+        ("a grant after the death, for longer", listed(asked(), 4300), true),
+        ("a grant that the holder had received", listed(asked().gets(HOLDER, 100), 4100), true),
+    ];
+    expect("etcd kill", Rule::Orphan, cases)
 }
 
 fn check_listings() -> Result<(), String> {

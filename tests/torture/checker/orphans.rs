@@ -57,6 +57,8 @@ pub(super) fn check(timeline: &Timeline, report: &mut Report, ttl: Duration) {
         let call = owner.map(|owner| &timeline.calls[&owner.call]);
         let since = match (call.and_then(|call| call.ended_at), killed) {
             (Some(ended), _) => ended,
+            // A request can reach the store after its sender's death, and its lease only starts then.
+            (None, Some((_, gone))) if owner.is_none() => seen.first.max(*gone),
             (None, Some((_, gone))) => *gone,
             // No client ever learned of this grant.
             (None, None) => seen.first,
