@@ -45,7 +45,7 @@ pub(super) fn reason_to_reject(name: &str, config: &Value) -> Option<String> {
 
 pub(super) fn findings(config: &Value, syncs_always: bool, is_cluster: bool) -> Vec<Finding> {
     let is_in_memory = config["storage"] != "file";
-    let all = [
+    let durability = [
         (
             is_in_memory,
             Level::None,
@@ -68,27 +68,25 @@ pub(super) fn findings(config: &Value, syncs_always: bool, is_cluster: bool) -> 
             Level::None,
             "the bucket has `persist_mode: async`, so even a crash of the server can lose held locks; use one without it",
         ),
+    ];
+    let advice = [
         (
             is_cluster && config["num_replicas"].as_u64() < Some(3),
-            Level::P2,
             "the bucket has fewer than three replicas, so locking stops while one of its servers is down; raise them with \
              `nats kv edit --replicas 3`",
         ),
         (
             has_size_limit(config),
-            Level::P2,
             "the bucket has a size limit, at which even renewals fail and held locks are lost; remove the limit, or watch it",
         ),
         (
             config["deny_purge"] == true,
-            Level::P2,
             "the bucket has `deny_purge`, so old records are never removed; use one without it",
         ),
     ];
-    all.into_iter()
-        .filter(|(applies, ..)| *applies)
-        .map(|(_, level, text)| Finding::new(level, text))
-        .collect()
+    let durability = durability.map(|(applies, level, text)| applies.then(|| Finding::new(level, text)));
+    let advice = advice.map(|(applies, text)| applies.then(|| Finding::new(Level::P2, text).for_setup()));
+    durability.into_iter().chain(advice).flatten().collect()
 }
 
 fn has_size_limit(config: &Value) -> bool {

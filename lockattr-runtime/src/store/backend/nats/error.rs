@@ -42,6 +42,9 @@ pub(super) fn check(response: Value) -> Result<Value, StoreError> {
         }
         10002 => StoreError::refused(message("; raise the account's JetStream limits")),
         10167 => StoreError::refused(message("")).with_retry_after(std::time::Duration::from_millis(100)),
+        10005 => {
+            StoreError::unknown(message("; check that the cluster has as many servers up as `replicas=`"))
+        }
         10023 | 10077 => StoreError::unknown(message("; check the bucket's limits and the servers' disks")),
         _ => StoreError::unknown(message("")),
     })
