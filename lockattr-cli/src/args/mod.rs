@@ -199,7 +199,7 @@ pub(crate) enum Command {
     },
     /// Check the store's connectivity, latency and safety settings
     Doctor,
-    /// Create the lock table in PostgreSQL or MySQL
+    /// Create the lock table in PostgreSQL or MySQL, or the bucket in NATS
     Migrate {
         /// Print the SQL statement instead of running it
         #[arg(long)]

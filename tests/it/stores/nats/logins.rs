@@ -216,3 +216,9 @@ async fn no_login_appears_in_a_log() {
         assert!(!log.contains(secret), "{log}");
     }
 }
+
+#[tokio::test]
+async fn the_scheme_of_nats_clients_for_tls_leads_to_ours() {
+    let error = lockattr::Locker::connect("tls://127.0.0.1/locks").await.unwrap_err().to_string();
+    assert!(error.contains("`nats+tls:`"), "{error}");
+}
