@@ -34,10 +34,12 @@ async fn connect_waits_while_a_new_bucket_is_missing_or_silent() {
     let info = Some(stream_info(real.endpoint.address()).to_string());
     let missing = Some(r#"{"error":{"err_code":10059}}"#.to_owned());
     let created = info.clone();
+    let rejected = Some(r#"{"error":{"err_code":10058}}"#.to_owned());
     let scripts = [
-        vec![missing.clone(), created.clone(), missing.clone(), created.clone(), info.clone()],
-        vec![missing, created, None, info.clone()],
-        vec![None, info],
+        vec![missing.clone(), created.clone(), missing.clone(), created.clone(), info.clone(), info.clone()],
+        vec![missing.clone(), created, None, info.clone(), info.clone()],
+        vec![None, info.clone(), info.clone()],
+        vec![missing, rejected, info],
     ];
     join_all(scripts.map(async |responses| {
         let server = Server::start(Nats::default().without_jetstream()).unwrap();

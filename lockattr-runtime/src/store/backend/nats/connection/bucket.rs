@@ -16,8 +16,8 @@ use crate::time::Moment;
 
 /// How far the servers' clocks may differ. One server dates a message, and another may report the time.
 pub(crate) const MAX_SKEW: Duration = Duration::from_secs(1);
-/// It outlasts two requests that time out.
-const CREATION_WAIT: Duration = Duration::from_secs(7);
+/// It outlasts a request that times out.
+const CREATION_WAIT: Duration = Duration::from_secs(5);
 const CREATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Bucket {
@@ -90,39 +90,31 @@ impl Bucket {
             last_reading: Mutex::default(),
             refreshing: tokio::sync::Mutex::default(),
         };
-        if options.migrate {
-            bucket.wait_until_created(options.replicas).await?;
-        } else {
-            bucket.info().await?;
-        }
+        let created = if options.migrate { bucket.create_if_missing(options.replicas).await } else { Ok(()) };
+        // If two processes create the bucket at once, one may fail although it now exists.
+        bucket.info().await.map_err(|error| created.err().unwrap_or(error))?;
         Ok(bucket)
     }
 
-    /// While a cluster creates a bucket, also for another process, it may ignore requests or report that none exists.
-    async fn wait_until_created(&self, replicas: u32) -> Result<(), StoreError> {
+    /// Also waits for the bucket. While a cluster creates one, even for another process, it may ignore requests or
+    /// report that none exists.
+    async fn create_if_missing(&self, replicas: u32) -> Result<(), StoreError> {
+        let config = audit::for_new_bucket(&self.name, replicas);
         let started = Moment::now();
-        loop {
-            let error = match self.check_or_create(replicas).await {
-                Ok(true) => return Ok(()),
-                Ok(false) => StoreError::unknown("NATS has created the bucket, but does not find it yet"),
-                Err(error) => error,
+        while Moment::now().since(started) < CREATION_WAIT {
+            // Look first, so that a user who may not create buckets can use an existing one.
+            let response = match self.call("STREAM.INFO", "", &json!({})).await {
+                Ok(info) if error::code(&info) != Some(error::NO_STREAM) => break,
+                Ok(_) => self.call("STREAM.CREATE", "", &config).await,
+                failed => failed,
             };
-            if !error.is_unknown() || !error.is_retryable() || Moment::now().since(started) > CREATION_WAIT {
-                return Err(error);
+            match response {
+                Err(error) if error.is_unknown() && error.is_retryable() => {}
+                response => drop(error::check(response?)?),
             }
             tokio::time::sleep(CREATION_POLL_INTERVAL).await;
         }
-    }
-
-    /// Returns whether the bucket existed. It looks first, so that a user who may not create buckets can use one.
-    async fn check_or_create(&self, replicas: u32) -> Result<bool, StoreError> {
-        let sent = SystemTime::now();
-        let response = self.call("STREAM.INFO", "", &json!({})).await?;
-        if error::code(&response) != Some(error::NO_STREAM) {
-            return self.accept_info(sent, response).map(|_| true);
-        }
-        let config = audit::for_new_bucket(&self.name, replicas);
-        error::check(self.call("STREAM.CREATE", "", &config).await?).map(|_| false)
+        Ok(())
     }
 
     pub(crate) fn subject(&self, key: &str) -> String {
@@ -157,11 +149,7 @@ impl Bucket {
     /// Reads the server's time and the stream's state. Fails if the stream is unfit for locks.
     pub(crate) async fn info(&self) -> Result<Info, StoreError> {
         let sent = SystemTime::now();
-        self.accept_info(sent, self.call("STREAM.INFO", "", &json!({})).await?)
-    }
-
-    fn accept_info(&self, sent: SystemTime, response: Value) -> Result<Info, StoreError> {
-        let response = self.check(response)?;
+        let response = self.check(self.call("STREAM.INFO", "", &json!({})).await?)?;
         // The server that has answered need not be the one whose version the connection has checked.
         let date = codec::parse_date(&response["ts"])
             .ok_or_else(|| StoreError::refused(error::too_old("2.9")).lasting())?;
