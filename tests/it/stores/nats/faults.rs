@@ -163,6 +163,21 @@ async fn a_write_without_a_response_is_unknown_and_one_that_was_not_sent_is_not(
 }
 
 #[tokio::test]
+async fn a_new_process_allows_a_second_for_skew() {
+    let server = start();
+    let holder = connect(&server).await;
+    let rival = connect(&server).await;
+    let mut crashed = lease("job");
+    crashed.ttl = Duration::from_millis(100);
+    let started = std::time::Instant::now();
+    must_acquire(&holder, &crashed).await;
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    let response = rival.acquire(&lease("job")).await.unwrap();
+    let is_within_allowance = started.elapsed() < Duration::from_millis(1100);
+    assert!(!is_within_allowance || matches!(response, Acquired::Taken { .. }), "{response:?}");
+}
+
+#[tokio::test]
 async fn a_new_process_takes_over_an_expired_lease_at_once() {
     let server = start();
     let early = connect(&server).await;
