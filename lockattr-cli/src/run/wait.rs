@@ -198,15 +198,19 @@ async fn find_busy_key_and_reason<'a>(
     let mut guess = (&*options.keys[0], "but the store is slow to respond".to_owned());
     for key in &options.keys {
         let record = match locker.inspect(key).await {
-            // Skip a key that this process holds: the store has granted it, but the response has not arrived yet.
-            Ok(Some(record)) if !is_held_by_this_run(&record, started) => record,
-            Ok(_) => continue,
+            Ok(Some(record)) => record,
+            Ok(None) => continue,
             Err(error) => {
                 return (key, format!("but the store is failing: {}", error.to_string().replace('\n', " ")));
             }
         };
         if let Some(taken) = describe_state_unless_free(&record, key) {
-            return (key, taken);
+            if !may_be_held_by_this_run(&record, started) {
+                return (key, taken);
+            }
+            // The response to this run's grant may still be on its way, so another key may be the busy one.
+            guess = (key, format!("{taken}, which is this run or an earlier one with the same process ID"));
+            continue;
         }
         if let (Some(OncePer::Window(window)), Some(_)) = (&options.once_per, record.window_remaining) {
             return (
@@ -228,7 +232,8 @@ async fn find_busy_key_and_reason<'a>(
 }
 
 /// A restarted container has its predecessor's host name and process ID, but that one's grant is older than this run.
-fn is_held_by_this_run(record: &Record, started: Moment) -> bool {
+/// Some stores understate the age: etcd and ZooKeeper miss the time since the last renewal.
+fn may_be_held_by_this_run(record: &Record, started: Moment) -> bool {
     holders_with_shares(record).any(|(holder, share)| {
         holder.pid == std::process::id()
             && *holder.host == *rustix::system::uname().nodename().to_string_lossy()

@@ -6,6 +6,8 @@ use std::net::TcpListener;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use lockattr::lease::{Holder, Lease, Owner};
+use lockattr::store::{RedisStore, Store};
 use rustix::process::Signal;
 
 use crate::servers::redis::Redis;
@@ -158,10 +160,22 @@ async fn a_slow_store_is_not_blamed_on_another_holder() {
 
 #[tokio::test]
 async fn a_predecessor_with_the_same_host_and_process_id_is_named() {
-    use lockattr::lease::{Holder, Lease, Owner};
-    use lockattr::store::{RedisStore, Store as _};
-
     let server = Server::start(Redis::default()).unwrap();
+    let line = wait_for_predecessor(&server, RedisStore::connect(&server.url()).await.unwrap()).await;
+    assert!(!line.contains("this run"), "{line}");
+}
+
+#[cfg(feature = "etcd")]
+#[tokio::test]
+async fn a_predecessor_is_named_by_a_store_without_a_clock() {
+    let server = Server::start(servers::etcd::Etcd::standalone().unwrap()).unwrap();
+    let store = lockattr::store::EtcdStore::connect(&server.url()).await.unwrap();
+    let line = wait_for_predecessor(&server, store).await;
+    assert!(!line.contains("slow"), "{line}");
+}
+
+/// Returns the progress line of a run whose key is held under its own host name and process ID.
+async fn wait_for_predecessor(server: &Server, store: impl Store) -> String {
     let user = User::with_url(&server.url());
     // The shell waits for its input to end, and passes its process ID on.
     let script = "read line; exec lockattr run -k k -w 60 --no-takeover -- true";
@@ -169,7 +183,6 @@ async fn a_predecessor_with_the_same_host_and_process_id_is_named() {
         user.command("sh").args(["-c", script]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lease = Lease::new("lockattr:k", Owner::random(), Duration::from_secs(60));
     lease.holder = Holder::new(rustix::system::uname().nodename().to_string_lossy(), run.id(), "").into();
-    let store = RedisStore::connect(&server.url()).await.unwrap();
     store.acquire(&lease).await.unwrap();
     // Redis counts in milliseconds.
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -178,4 +191,5 @@ async fn a_predecessor_with_the_same_host_and_process_id_is_named() {
     store.release(&lease, None).await.unwrap();
     assert_eq!(exit_code(run.wait().unwrap()), 0);
     assert!(line.contains(&format!("process {}", lease.holder.pid)), "{line}");
+    line
 }
