@@ -105,5 +105,5 @@ async fn a_key_with_two_rows_names_the_missing_primary_key() {
         "alter table lockattr_lock drop primary key; insert into lockattr_lock select * from lockattr_lock";
     server.execute(duplicate).await;
     let error = locker.lock("job").await.unwrap_err().to_string();
-    assert!(error.contains("lacks its primary key"), "{error}");
+    assert!(error.contains("lacks its primary key") && error.contains("any other primary key"), "{error}");
 }

@@ -256,6 +256,6 @@ async fn a_table_without_its_primary_key_is_not_called_foreign() {
     server.execute("alter table lockattr_lock drop constraint lockattr_lock_pkey").await;
     let error = locker.lock("job").await.unwrap_err().to_string();
     assert!(error.contains("lacks its primary key") && !error.contains("another name"), "{error}");
-    server.execute(error.split_once("run `").unwrap().1.split('`').next().unwrap()).await;
+    server.execute(error.split_once("run: ").unwrap().1).await;
     drop(locker.lock("job").await.unwrap());
 }

@@ -43,12 +43,7 @@ pub(crate) fn schema_findings(table: &TableName, widen: Option<&str>, lacks_key:
              {clauses}"
         )
     });
-    let key = lacks_key.then(|| {
-        format!(
-            "the lock table's `lock_key` is not unique, so calls can fail; remove any duplicate rows and any other \
-             primary key, and run: alter table {name} add primary key (lock_key)"
-        )
-    });
+    let key = lacks_key.then(|| table.missing_key_message());
     rounds.into_iter().chain(key).map(|text| Finding::new(Level::P2, text).for_setup()).collect()
 }
 

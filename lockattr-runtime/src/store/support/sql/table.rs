@@ -97,9 +97,9 @@ impl TableName {
 
     pub(crate) fn missing_key_message(&self) -> String {
         format!(
-            "`{0}` lacks its primary key; wait if a restore is running, or else delete any duplicate rows and run `alter \
-             table {0} add primary key (lock_key)`",
-            self.unquoted
+            "`{}` lacks its primary key, so `lock_key` is not unique; wait if a restore is running, or else remove any \
+             duplicate rows and any other primary key, and run: alter table {} add primary key (lock_key)",
+            self.unquoted, self.quoted
         )
     }
 
