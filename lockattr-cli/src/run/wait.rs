@@ -196,6 +196,7 @@ async fn find_busy_key_and_reason<'a>(
     started: Moment,
 ) -> (&'a str, String) {
     let mut guess = (&*options.keys[0], "but the store is slow to respond".to_owned());
+    let mut own: Option<(&str, String)> = None;
     for key in &options.keys {
         let record = match locker.inspect(key).await {
             Ok(Some(record)) => record,
@@ -209,7 +210,7 @@ async fn find_busy_key_and_reason<'a>(
                 return (key, taken);
             }
             // The response to this run's grant may still be on its way, so another key may be the busy one.
-            guess = (key, format!("{taken}, which is this run or an earlier one with the same process ID"));
+            own = Some((key, format!("{taken}, which is this run or an earlier one with its process ID")));
             continue;
         }
         if let (Some(OncePer::Window(window)), Some(_)) = (&options.once_per, record.window_remaining) {
@@ -228,7 +229,7 @@ async fn find_busy_key_and_reason<'a>(
         };
         guess = (key, why);
     }
-    guess
+    own.unwrap_or(guess)
 }
 
 /// A restarted container has its predecessor's host name and process ID, but that one's grant is older than this run.

@@ -171,14 +171,16 @@ async fn a_predecessor_is_named_by_a_store_without_a_clock() {
     let server = Server::start(servers::etcd::Etcd::standalone().unwrap()).unwrap();
     let store = lockattr::store::EtcdStore::connect(&server.url()).await.unwrap();
     let line = wait_for_predecessor(&server, store).await;
-    assert!(!line.contains("slow"), "{line}");
+    assert!(line.contains("this run or an earlier one"), "{line}");
 }
 
 /// Returns the progress line of a run whose key is held under its own host name and process ID.
 async fn wait_for_predecessor(server: &Server, store: impl Store) -> String {
     let user = User::with_url(&server.url());
+    // A free key must not hide the held one.
+    assert!(user.lockattr("run -k other -- true").output().unwrap().status.success());
     // The shell waits for its input to end, and passes its process ID on.
-    let script = "read line; exec lockattr run -k k -w 60 --no-takeover -- true";
+    let script = "read line; exec lockattr run -k k -k other -w 60 --no-takeover -- true";
     let mut run =
         user.command("sh").args(["-c", script]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lease = Lease::new("lockattr:k", Owner::random(), Duration::from_secs(60));
