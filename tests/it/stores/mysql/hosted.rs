@@ -82,7 +82,7 @@ async fn a_changed_schema_is_reported_with_its_repair() {
     let before = store.audit().await.unwrap();
     for (change, words) in [
         ("modify granted_at datetime(3) not null, modify expires_at datetime", "microseconds"),
-        ("drop primary key, add id bigint auto_increment primary key, add index (lock_key)", "not unique"),
+        ("drop primary key, add id bigint auto_increment primary key, add index (lock_key)", "lacks its"),
     ] {
         server.execute(&format!("alter table lockattr_lock {change}")).await;
         let audit = store.audit().await.unwrap();

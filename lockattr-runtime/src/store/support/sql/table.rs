@@ -97,8 +97,8 @@ impl TableName {
 
     pub(crate) fn missing_key_message(&self) -> String {
         format!(
-            "`{}` lacks its primary key, so `lock_key` is not unique; wait if a restore is running, or else remove any \
-             duplicate rows and any other primary key, and run: alter table {} add primary key (lock_key)",
+            "`{}` lacks its primary key on `lock_key`, so calls can fail; wait if a restore is running, or else remove \
+             any duplicate rows and any other primary key, and run: alter table {} add primary key (lock_key)",
             self.unquoted, self.quoted
         )
     }
