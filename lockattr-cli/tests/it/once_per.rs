@@ -141,11 +141,16 @@ fn reopen_says_when_it_erases_a_success() {
     assert_eq!(code_and_output(&user, "run -k done --once-per 366d --rerun-failed -- true").0, 0);
     assert_eq!(code_and_output(&user, "run -k failed --once-per 366d -- false").0, 1);
     for (key, is_erased) in [("done", true), ("failed", false)] {
+        // The recipe for a run by hand reopens only if `show` has no success.
+        assert_eq!(code_and_output(&user, &format!("show {key}")).1.contains("succeeded"), is_erased);
+        let by_hand = format!("run -k {key} --once-per 366d --rerun-failed -n -- true");
+        assert_eq!(code_and_output(&user, &by_hand).0, 1, "{key}");
         let output = reopen(key);
         assert!(output.status.success());
         let printed: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(printed, json!({ "reopened": true, "reason": null }));
         assert_eq!(output_text(&output).contains("the last run had succeeded"), is_erased, "{key}");
+        assert!(!output_text(&reopen(key)).contains("succeeded"));
+        assert_eq!(code_and_output(&user, &by_hand).0, 0, "{key}");
     }
-    assert!(!output_text(&reopen("done")).contains("succeeded"));
 }
