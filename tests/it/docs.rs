@@ -362,13 +362,13 @@ fn every_recipe_that_handles_sigterm_handles_ctrl_c() {
     }
 }
 
-/// The numbers of three or more digits in a page's section.
+/// The numbers of two or more digits in a page's section.
 fn figures(page: &str, heading: &str) -> Vec<String> {
     let text = read(&root().join(page));
     let section = text.split("\n## ").find(|section| section.starts_with(heading)).expect("the section");
     let words = section.split_whitespace().map(|word| word.trim_end_matches(['.', ',']));
     words
-        .filter(|word| word.len() > 2 && word.starts_with(|c: char| c.is_ascii_digit()))
+        .filter(|word| word.len() > 1 && word.starts_with(|c: char| c.is_ascii_digit()))
         .map(str::to_owned)
         .collect()
 }
