@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use lockattr::store::{MemoryStore, QuorumOptions, SqliteStore};
+use lockattr::store::{MemoryStore, Quorum, SqliteStore};
 use lockattr::{LockError, Locker};
 
 use crate::broken::{BrokenStore, Fault};
-
-const NODE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Opens `count` independent lockers on one store.
 pub(crate) async fn open_lockers(
@@ -37,11 +35,7 @@ async fn connect(store: &str, count: usize) -> Result<Vec<Locker>, LockError> {
     let mut lockers = Vec::new();
     for _ in 0..count {
         lockers.push(match store.strip_prefix("quorum:") {
-            // A loaded machine may need longer than the default, which is a twentieth of a short lease.
-            Some(nodes) => {
-                let quorum = QuorumOptions::new().node_timeout(NODE_TIMEOUT);
-                Locker::new(quorum.connect(nodes.split(' ')).await?)
-            }
+            Some(nodes) => Locker::new(Quorum::connect(nodes.split(' ')).await?),
             None => Locker::connect(store).await?,
         });
     }
