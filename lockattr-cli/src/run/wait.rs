@@ -210,7 +210,8 @@ async fn find_busy_key_and_reason<'a>(
                 return (key, taken);
             }
             // The response to this run's grant may still be on its way, so another key may be the busy one.
-            own = Some((key, format!("{taken}, which is this run or an earlier one with its process ID")));
+            let why = format!("{taken}, which is this run or an earlier one with its process ID");
+            own.get_or_insert((key, why));
             continue;
         }
         if let (Some(OncePer::Window(window)), Some(_)) = (&options.once_per, record.window_remaining) {
