@@ -39,8 +39,8 @@ pub(crate) fn schema_findings(table: &TableName, widen: Option<&str>, lacks_key:
     let name = table.quoted();
     let rounds = widen.map(|clauses| {
         format!(
-            "the lock table does not keep microseconds, so a job's outcome can be misread; run: alter table {name} \
-             {clauses}"
+            "the lock table does not keep microseconds, so leases can end early and a job's outcome can be misread; \
+             run: alter table {name} {clauses}"
         )
     });
     let key = lacks_key.then(|| table.missing_key_message());
