@@ -287,6 +287,15 @@ fn only_a_join_is_answered_while_the_record_is_pinned() {
     assert_eq!([MemberStep::Renew, MemberStep::Leave(None)].map(response), [None, None]);
 }
 
+#[test]
+fn a_locked_row_of_a_group_is_busy_only_for_a_writer() {
+    for mode in [reader, permit] {
+        let record = held_by(&[&mode()]);
+        assert_eq!(Acquire(&mode()).response_while_pinned(&record), None);
+        assert!(matches!(Acquire(&lease()).response_while_pinned(&record), Some(Acquired::Taken { .. })));
+    }
+}
+
 /// Its lost races are counted there.
 #[test]
 fn a_leave_names_its_lease() {
