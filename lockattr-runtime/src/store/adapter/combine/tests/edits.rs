@@ -128,14 +128,17 @@ async fn a_full_semaphore_rejects_its_callers_in_the_round_that_frees_a_permit()
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_join_in_an_edit_gets_its_members_token() {
-    let server = server(Edits::Always);
-    let member = reader();
-    let (token, _) = granted(server.spawn(MemberStep::Join, &member)).await;
-    let joiner = reader();
-    let joins = [&joiner, &joiner, &member].map(|lease| server.spawn(MemberStep::Join, lease));
-    let rival = during_write(&server, MemberStep::Join, &reader()).await;
-    for (task, expected) in joins.into_iter().zip([rival + 1, rival + 1, token]) {
-        assert_eq!(granted(task).await.0, expected);
+    for rewrites_grants in [true, false] {
+        let server = server(Edits::Always);
+        *server.rewrites_grants.lock() = rewrites_grants;
+        let member = reader();
+        let (token, _) = granted(server.spawn(MemberStep::Join, &member)).await;
+        let joiner = reader();
+        let joins = [&joiner, &joiner, &member].map(|lease| server.spawn(MemberStep::Join, lease));
+        let rival = during_write(&server, MemberStep::Join, &reader()).await;
+        for (task, expected) in joins.into_iter().zip([rival + 1, rival + 1, token]) {
+            assert_eq!(granted(task).await.0, expected);
+        }
     }
 }
 

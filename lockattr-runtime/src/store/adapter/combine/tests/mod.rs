@@ -51,6 +51,8 @@ struct Server {
     requests: Mutex<Vec<String>>,
     /// How often the whole group was decoded to decide on a pause.
     pause_checks: Mutex<usize>,
+    /// Whether a repeated grant is written again, as on SQL, but not on Redis without replicas.
+    rewrites_grants: Mutex<bool>,
 }
 
 fn server(edits: Edits) -> Arc<Server> {
@@ -67,6 +69,7 @@ fn server_on(machine: &SimMachine, edits: Edits) -> Arc<Server> {
         faults: Mutex::default(),
         requests: Mutex::default(),
         pause_checks: Mutex::default(),
+        rewrites_grants: Mutex::new(true),
     })
 }
 
@@ -156,7 +159,7 @@ impl CasBackend for Server {
     }
 
     fn must_write_unchanged_record(&self, _: &str, _: &Snapshot<()>, depends_on: ResponseDependsOn) -> bool {
-        depends_on == ResponseDependsOn::Clock
+        depends_on == ResponseDependsOn::Clock && *self.rewrites_grants.lock()
     }
 
     async fn read(&self, _: &str) -> Result<Snapshot<()>, StoreError> {
