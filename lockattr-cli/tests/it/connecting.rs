@@ -178,12 +178,12 @@ async fn a_predecessor_is_named_by_a_store_without_a_clock() {
 async fn wait_for_predecessor(server: &Server, store: impl Store) -> String {
     let user = User::with_url(&server.url());
     // A free key must not hide the held one.
-    assert!(user.lockattr("run -k other -- true").output().unwrap().status.success());
+    assert!(user.lockattr("run --prefix app: -k other -- true").output().unwrap().status.success());
     // The shell waits for its input to end, and passes its process ID on.
-    let script = "read line; exec lockattr run -k k -k other -w 60 --no-takeover -- true";
+    let script = "read line; exec lockattr run --prefix app: -k k -k other -w 60 --no-takeover -- true";
     let mut run =
         user.command("sh").args(["-c", script]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut lease = Lease::new("lockattr:k", Owner::random(), Duration::from_secs(60));
+    let mut lease = Lease::new("app:k", Owner::random(), Duration::from_secs(60));
     lease.holder = Holder::new(rustix::system::uname().nodename().to_string_lossy(), run.id(), "").into();
     store.acquire(&lease).await.unwrap();
     // Redis counts in milliseconds.
