@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::lease::Holder;
-use crate::store::rules::group::aging;
+use crate::store::rules::group::{aging, encoding};
 
 fn reader() -> Lease {
     Lease { mode: Mode::Shared, holder: Arc::new(Holder::new("host", 7, "reader")), ..lease() }
@@ -41,6 +41,15 @@ fn each_member_has_its_own_lease() {
         record.state(at(10).now),
         RecordState::Shared { remaining: TTL / 2, mode: Mode::Shared, holders }
     );
+}
+
+/// PostgreSQL's batches start a group from this line, without applying the rule.
+#[test]
+fn a_new_head_is_the_one_that_the_first_join_writes() {
+    for member in [reader(), permit()] {
+        let record = held_by(&[&member]);
+        assert_eq!(record.holder.label.lines().next(), Some(&*encoding::encode_new_head(&member)));
+    }
 }
 
 #[test]
