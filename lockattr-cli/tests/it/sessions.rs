@@ -27,7 +27,8 @@ fn assert_sessions_are_ended(server: &Server, complaint: &str) {
 
 #[test]
 fn no_session_is_aborted_on_mariadb() {
-    assert_sessions_are_ended(&Server::start(MariaDb::default()).unwrap(), "Aborted connection");
+    // The readiness probes are aborted connections too, and may be logged late. They have selected no database.
+    assert_sessions_are_ended(&Server::start(MariaDb::default()).unwrap(), "to db: 'app'");
 }
 
 #[test]
