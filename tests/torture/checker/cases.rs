@@ -17,11 +17,13 @@ const HOLDER: u32 = 1;
 const WAITER: u32 = 2;
 const THIRD: u32 = 3;
 const FOURTH: u32 = 4;
+const FIFTH: u32 = 5;
 
 /// Fails with the name of the first case that the checker misjudges.
 pub(crate) fn check() -> Result<(), String> {
     check_listings()?;
     check_killed_waiters()?;
+    check_second_evictions()?;
     check_token_blocks()?;
     check_late_grants()?;
     check_restarts()
@@ -97,6 +99,30 @@ fn check_killed_waiters() -> Result<(), String> {
     expect("etcd kill-takeover", Rule::LateTakeover, cases)
 }
 
+fn check_second_evictions() -> Result<(), String> {
+    let two_dead = |granted| {
+        let one_dead = Case::takeover(granted).asks_at(THIRD, &[KEY], 200).killed(THIRD, 2000);
+        one_dead.asks_at(FIFTH, &[KEY], 400).killed(FIFTH, 2000)
+    };
+    let gives_up = |granted, key, asked, ended| {
+        two_dead(granted).asks_at(FOURTH, &[key], asked).ends(FOURTH, ended, Outcome::Busy)
+    };
+    let stays =
+        |keys| two_dead(6100).asks_at(FOURTH, keys, 300).gets(FOURTH, 7000).ends(FOURTH, 7010, Outcome::Done);
+    let cases = [
+        ("two killed waiters in a row", two_dead(5100), true),
+        ("a waiter for several keys between them", stays(&[KEY, OTHER_KEY]), false),
+        ("a waiter for this key alone between them", stays(&[KEY]), true),
+        ("a waiter between them that gives up", gives_up(6100, KEY, 300, 4000), false),
+        ("a grant long after both evictions", gives_up(6300, KEY, 300, 4000), true),
+        ("a waiter that gives up before the expiry", gives_up(5100, KEY, 300, 2900), true),
+        ("a waiter ahead of both", gives_up(5100, KEY, 100, 4000), true),
+        ("a waiter behind both", gives_up(5100, KEY, 500, 4000), true),
+        ("a waiter for another key", gives_up(5100, OTHER_KEY, 300, 4000), true),
+    ];
+    expect("etcd kill", Rule::LateTakeover, cases)
+}
+
 fn check_restarts() -> Result<(), String> {
     let interrupted = || Case::orphan(9000).down(3000, 4000).down(6000, 7000);
     let cases = [
@@ -146,8 +172,13 @@ impl Case {
     }
 
     fn asks(self, pid: u32, keys: &[&str]) -> Self {
+        self.asks_at(pid, keys, 0)
+    }
+
+    fn asks_at(self, pid: u32, keys: &[&str], at: u64) -> Self {
+        let at = at * MILLISECOND;
         let keys = keys.iter().map(|key| (*key).to_owned()).collect();
-        self.client(pid, Event::Ask { op: 0, at: 0, keys, way: String::new(), share: LockMode::Alone })
+        self.client(pid, Event::Ask { op: 0, at, keys, way: String::new(), share: LockMode::Alone })
     }
 
     fn gets(self, pid: u32, at: u64) -> Self {

@@ -108,12 +108,13 @@ fn find_late_waiter(
     row: Row,
 ) -> Option<String> {
     // `MAX_RECOVERY_TIME` already allows for a second kill.
-    let kills =
-        if row.nemesis == Nemesis::KillTakeover { Vec::new() } else { waiter_kills(timeline, &dead.key) };
+    let killed =
+        if row.nemesis == Nemesis::KillTakeover { Vec::new() } else { killed_waiters(timeline, &dead.key) };
+    let evicts_twice = has_leaver_between(timeline, &dead.key, &killed, gone + nanos(free_after));
     let waiting = timeline.calls.values().find(|call| {
         // On ZooKeeper a later call times the lease itself, because the holder's session outlasts it by seconds.
         let since = if row.kind == StoreKind::ZooKeeper { gone.max(call.requested_at) } else { gone };
-        let bound = takeover_bound(since + nanos(free_after), &kills, row.kind);
+        let bound = takeover_bound(since + nanos(free_after), &killed, evicts_twice, row.kind);
         call.keys == [dead.key.as_str()]
             && next.is_none_or(|next| next > bound)
             && call.requested_at <= gone + nanos(free_after)
@@ -124,28 +125,55 @@ fn find_late_waiter(
     waiting.map(Call::describe)
 }
 
-/// When processes were killed while they waited for `key`.
-fn waiter_kills(timeline: &Timeline, key: &str) -> Vec<u64> {
+/// A call whose process was killed while it waited.
+struct KilledWaiter {
+    requested_at: u64,
+    gone: u64,
+}
+
+fn killed_waiters(timeline: &Timeline, key: &str) -> Vec<KilledWaiter> {
     timeline
         .calls
         .values()
         .filter(|call| call.acquired_at.is_none() && call.ended_at.is_none())
         .filter(|call| call.keys.iter().any(|wanted| wanted == key))
-        .filter_map(|call| timeline.killed.get(&call.pid).map(|(_, gone)| *gone))
+        .filter_map(|call| {
+            let (_, gone) = *timeline.killed.get(&call.pid)?;
+            Some(KilledWaiter { requested_at: call.requested_at, gone })
+        })
         .collect()
+}
+
+/// Whether a call between two killed waiters was still waiting at `free_at`, and may have left without `key`, by giving
+/// up or for another of its keys. It evicts only those ahead of it, so a second eviction starts once it has left.
+fn has_leaver_between(timeline: &Timeline, key: &str, killed: &[KilledWaiter], free_at: u64) -> bool {
+    let arrivals = || killed.iter().filter(|it| it.gone <= usual_bound(free_at)).map(|it| it.requested_at);
+    timeline.calls.values().any(|call| {
+        call.keys.iter().any(|wanted| wanted == key)
+            && (call.keys.len() > 1 || call.acquired_at.is_none())
+            && call.ended_at.is_some_and(|ended| ended > free_at)
+            && arrivals().any(|at| at < call.requested_at)
+            && arrivals().any(|at| at > call.requested_at)
+    })
+}
+
+fn usual_bound(free_at: u64) -> u64 {
+    free_at + nanos(MAX_POLL_INTERVAL + SCHEDULING_SLACK)
 }
 
 /// By when a key that is free at `free_at` must be taken over. Waiters that were killed before the usual bound extend
 /// it by their eviction, which cannot start while the key is held. Kills during that time extend nothing: waiters are
 /// killed so often that no takeover would ever be late.
-fn takeover_bound(free_at: u64, kills: &[u64], kind: StoreKind) -> u64 {
-    let usual = free_at + nanos(MAX_POLL_INTERVAL + SCHEDULING_SLACK);
+fn takeover_bound(free_at: u64, killed: &[KilledWaiter], evicts_twice: bool, kind: StoreKind) -> u64 {
+    let usual = usual_bound(free_at);
     let is_on_demand = matches!(kind, StoreKind::Etcd | StoreKind::ZooKeeper);
     let eviction = nanos(if is_on_demand { ON_DEMAND_EVICTION_TIME } else { EVICTION_TIME });
-    kills
+    killed
         .iter()
-        .filter(|kill| **kill <= usual)
-        .map(|kill| free_at.max(*kill) + eviction)
+        .filter(|waiter| waiter.gone <= usual)
+        .map(|waiter| free_at.max(waiter.gone) + eviction)
+        // By the second eviction, every waiter has seen the key free and polls often.
+        .chain(evicts_twice.then(|| free_at + eviction + nanos(EVICTION_TIME)))
         .fold(usual, u64::max)
 }
 
