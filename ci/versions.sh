@@ -15,20 +15,22 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source ci/tools.sh
 
 before_s3="sqlite redis postgres mysql mongodb etcd zookeeper kubernetes"
-all_stores="$before_s3 s3"
-# The commit of each release (0.1.0 to 0.1.10), and its stores.
+before_nats="$before_s3 s3"
+all_stores="$before_nats nats"
+# The commit of each release (0.1.0 to 0.1.11), and its stores.
 releases=(
     "d75f702 sqlite redis postgres mysql mongodb"
     "c73f257 sqlite redis postgres mysql mongodb etcd zookeeper"
     "1abb116 $before_s3"
     "635c1db $before_s3"
-    "6f87945f $all_stores"
-    "daac31a1 $all_stores"
-    "9dc53c5e $all_stores"
-    "4ee126de $all_stores"
-    "23feb2d1 $all_stores"
-    "27660065 $all_stores"
-    "2534c702 $all_stores"
+    "6f87945f $before_nats"
+    "daac31a1 $before_nats"
+    "9dc53c5e $before_nats"
+    "4ee126de $before_nats"
+    "23feb2d1 $before_nats"
+    "27660065 $before_nats"
+    "2534c702 $before_nats"
+    "e01868d7 $all_stores"
 )
 # These have neither tickets nor waitlists.
 early="d75f702 c73f257"

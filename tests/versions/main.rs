@@ -25,6 +25,7 @@ use servers::etcd::Etcd;
 use servers::kubernetes::Kubernetes;
 use servers::mariadb::MariaDb;
 use servers::mongodb::MongoDb;
+use servers::nats::Nats;
 use servers::postgres::Postgres;
 use servers::redis::Redis;
 use servers::s3::S3;
@@ -59,6 +60,7 @@ fn start_store(store: &str, folder: &Path) -> Result<(Option<Server>, String), F
         "etcd" => Server::start(Etcd::standalone()?),
         "zookeeper" => Server::start(ZooKeeper::standalone()),
         "kubernetes" => Server::start(Kubernetes::default()),
+        "nats" => Server::start(Nats::default()),
         "s3" => Server::start(S3::Minio),
         other => return Err(format!("unknown store `{other}`").into()),
     }?;
