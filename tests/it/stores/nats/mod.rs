@@ -5,6 +5,7 @@ mod creation;
 mod faults;
 mod logins;
 mod permissions;
+mod replicas;
 mod topologies;
 
 use std::net::SocketAddr;

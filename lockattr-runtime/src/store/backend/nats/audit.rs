@@ -2,7 +2,12 @@
 
 use serde_json::{Value, json};
 
+use super::codec;
 use crate::store::contract::{Finding, Level};
+
+/// Earlier releases have known ways for replicas to diverge, the last of which nats-server#8370 and #8404 mend. The
+/// finding's text repeats this version.
+const MIN_REPLICATING_VERSION: [u32; 3] = [2, 14, 4];
 
 /// The stream that `nats kv add` would create.
 pub(super) fn for_new_bucket(name: &str, replicas: u32) -> Value {
@@ -45,7 +50,15 @@ pub(super) fn reason_to_reject(name: &str, config: &Value) -> Option<String> {
 
 pub(super) fn findings(config: &Value, syncs_always: bool, is_cluster: bool) -> Vec<Finding> {
     let is_in_memory = config["storage"] != "file";
+    // The stream's leader reports its own version here, since 2.11. The connected server may be only a leaf node.
+    let version = config["metadata"]["_nats.ver"].as_str().and_then(codec::parse_version);
     let durability = [
+        (
+            config["num_replicas"].as_u64() > Some(1) && version < Some(MIN_REPLICATING_VERSION),
+            Level::None,
+            "the bucket's replicas can diverge when its servers restart, which gives a lock two holders; upgrade every server \
+             to nats-server 2.14.4 or later",
+        ),
         (
             is_in_memory,
             Level::None,
@@ -96,4 +109,33 @@ fn has_size_limit(config: &Value) -> bool {
 /// The server writes zero or -1 for no limit.
 fn is_positive(limit: &Value) -> bool {
     limit.as_i64() > Some(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::contract::Audit;
+
+    #[test]
+    fn only_replicas_on_an_old_server_lose_the_guarantee() {
+        let [major, minor, patch] = MIN_REPLICATING_VERSION;
+        let oldest = format!("{major}.{minor}.{patch}");
+        for (replicas, version, level) in [
+            (1, None, Level::P2),
+            (2, None, Level::None),
+            (3, Some("2.14.3"), Level::None),
+            (3, Some(&*oldest), Level::P2),
+            (3, Some("3.0.0-RC.1"), Level::P2),
+        ] {
+            let mut config = for_new_bucket("locks", replicas);
+            config["metadata"] = json!({ "_nats.ver": version });
+
+            let audit = Audit::from_findings(findings(&config, true, true));
+            assert_eq!(audit.level, level, "{replicas} on {version:?}");
+            assert_eq!(
+                audit.findings.iter().any(|finding| finding.text.contains(&oldest)),
+                level == Level::None
+            );
+        }
+    }
 }

@@ -59,7 +59,7 @@ pub(super) fn unexpected_response() -> StoreError {
 pub(super) fn too_old(version: &str) -> String {
     format!(
         "nats-server {} is too old: a cluster of 2.9 accepts several writes for one revision, which gives a lock two \
-         holders, and later releases mended more; upgrade every server to 2.10.27 or later",
+         holders, and later releases mended more; upgrade a cluster to 2.14.4 or later, or a single server to 2.10.27",
         version.escape_debug()
     )
 }

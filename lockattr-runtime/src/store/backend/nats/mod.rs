@@ -27,7 +27,7 @@ use crate::store::contract::{Audit, Usage, Watch};
 use crate::store::rules::server_clock::ServerClock;
 use crate::store::support::listener::Listener;
 
-/// Stores locks in a key-value bucket of NATS JetStream, on nats-server 2.10.27 or later.
+/// Stores locks in a key-value bucket of NATS JetStream, on nats-server 2.14.4 or later, or 2.10.27 without a cluster.
 ///
 /// ```no_run
 /// # extern crate lockattr_runtime as lockattr;

@@ -1,0 +1,23 @@
+//! What the audit says of a replicated bucket.
+
+use lockattr::Locker;
+use lockattr::store::{Level, NatsStore, Store as _};
+
+use super::stream_info;
+use crate::servers::nats::NatsCluster;
+use crate::stores::common::{lease, must_acquire};
+
+/// `ci/full.sh` repeats this on the newest server, which gets the guarantee.
+#[tokio::test]
+async fn an_old_cluster_locks_but_gets_no_guarantee() {
+    let cluster = tokio::task::spawn_blocking(|| NatsCluster::start().unwrap()).await.unwrap();
+    let is_old = stream_info(cluster.nodes[0].endpoint.address())["config"]["metadata"].is_null();
+    let url = format!("{}?sync_interval=always", cluster.url());
+    let store = NatsStore::connect(&url).await.unwrap();
+    must_acquire(&store, &lease("job")).await;
+
+    let audit = store.audit().await.unwrap();
+    assert_eq!(audit.level, if is_old { Level::None } else { Level::P2 }, "{audit:?}");
+    assert_eq!(audit.findings.iter().any(|finding| finding.text.contains("upgrade every server")), is_old);
+    assert_eq!(Locker::connect(&url).await.unwrap().require(Level::P1).await.is_err(), is_old);
+}
