@@ -192,12 +192,21 @@ newer_etcd() {
     waiting --ignored etcd::a_fail_over
 }
 
-newer_nats() {
+unpack_newest_nats() {
     # Not in the cache folder, where it would replace the oldest supported version.
     XDG_CACHE_HOME=$temporary ci/unpack.sh nats-server nats-server
-    export LOCKATTR_TEST_NATS=$temporary/lockattr/nats-server/bin/nats-server
-    "$LOCKATTR_TEST_NATS" --version
-    nextest --test it --ignore-default-filter nats::
+    export LOCKATTR_TEST_NEWEST_NATS=$temporary/lockattr/nats-server/bin/nats-server
+    "$LOCKATTR_TEST_NEWEST_NATS" --version
+}
+
+newer_nats() {
+    unpack_newest_nats
+    LOCKATTR_TEST_NATS=$LOCKATTR_TEST_NEWEST_NATS nextest --test it --ignore-default-filter nats::
+}
+
+all_faults() {
+    unpack_newest_nats
+    cargo test "${all[@]}" --test torture -- "${torture[@]}"
 }
 
 newer_postgres() {
@@ -243,7 +252,7 @@ foreground_steps() {
     check "newest PostgreSQL" 1800 newer_postgres
     check "SeaweedFS" 1800 seaweedfs
     check "Ceph" 1800 ceph_gateway
-    check "torture${TORTURE_SECONDS:+, $TORTURE_SECONDS seconds a row}" 72000 cargo test "${all[@]}" --test torture -- "${torture[@]}"
+    check "torture${TORTURE_SECONDS:+, $TORTURE_SECONDS seconds a row}" 72000 all_faults
     check "contention, ROUNDS=$rounds" 3600 contention
     check "stores and processes, ROUNDS=$rounds" 72000 again
     check "earlier releases" 3600 ci/versions.sh

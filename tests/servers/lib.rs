@@ -181,6 +181,15 @@ impl Server {
         self.process.take().map_or(Ok(()), ServerProcess::kill)
     }
 
+    /// Sends SIGTERM, and waits for the server to exit.
+    pub fn terminate(&mut self) -> Result<(), Failure> {
+        if let Some(process) = &self.process {
+            process.signal(Signal::TERM)?;
+            sentinel::wait_until("a graceful shutdown", || Ok(process.has_exited()))?;
+        }
+        self.kill()
+    }
+
     /// Restarts a killed server on its existing data.
     pub fn restart(&mut self) -> Result<(), Failure> {
         self.process = Some(start_and_wait(self.program.as_ref(), &self.endpoint)?);

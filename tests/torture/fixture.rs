@@ -82,7 +82,7 @@ impl Fixture {
             StoreKind::S3 => vec![Box::new(S3::selected())],
             StoreKind::Nats => vec![Box::new(Nats::default())],
             StoreKind::NatsCluster => {
-                let nats = ProxiedCluster::start()?;
+                let nats = ProxiedCluster::start(row.nemesis)?;
                 let direct_url = nats.cluster.url();
                 let store_url =
                     if row.nemesis.needs_proxy() { nats.proxied_url() } else { direct_url.clone() };

@@ -8,7 +8,7 @@ use crate::nemesis::Nemesis;
 use crate::proxy::Proxy;
 use crate::random::Random;
 use crate::servers::Server;
-use crate::servers::nats::NatsCluster;
+use crate::servers::nats::{Nats, NatsCluster};
 
 pub(crate) struct ProxiedCluster {
     pub(crate) cluster: NatsCluster,
@@ -17,8 +17,10 @@ pub(crate) struct ProxiedCluster {
 }
 
 impl ProxiedCluster {
-    pub(crate) fn start() -> Result<Self, Failure> {
-        let cluster = NatsCluster::start()?;
+    pub(crate) fn start(nemesis: Nemesis) -> Result<Self, Failure> {
+        // The replicas of the oldest supported version do not survive this fault.
+        let server = if nemesis == Nemesis::RollingRestart { Nats::newest() } else { Nats::default() };
+        let cluster = NatsCluster::start_with(&server)?;
         let proxies = cluster
             .nodes
             .iter()
@@ -66,6 +68,16 @@ impl ProxiedCluster {
             Nemesis::ClusterRestart => {
                 cluster.nodes.iter_mut().try_for_each(Server::kill)?;
                 cluster.nodes.iter_mut().try_for_each(Server::restart)?;
+            }
+            Nemesis::RollingRestart => {
+                for node in 0..cluster.nodes.len() {
+                    cluster.nodes[node].terminate()?;
+                    std::thread::sleep(absence);
+                    cluster.nodes[node].restart()?;
+                    // Each replica also gets to lead after its restart.
+                    cluster.step_down()?;
+                    cluster.leader()?;
+                }
             }
             _ => return Err(format!("{} is no fault of a cluster", nemesis.name()).into()),
         }

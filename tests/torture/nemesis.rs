@@ -32,6 +32,8 @@ pub(crate) enum Nemesis {
     AsyncCommitCrash,
     /// All servers of a cluster are killed, and started again with their data.
     ClusterRestart,
+    /// The servers of a cluster are shut down gracefully and started again, one after another.
+    RollingRestart,
     /// The leader is cut off from its cluster, while clients still reach it.
     Partition,
     /// The server is killed, and started again without data.
@@ -61,7 +63,7 @@ pub(crate) enum Nemesis {
 }
 
 impl Nemesis {
-    pub(crate) const ALL: [(Self, &str); 28] = [
+    pub(crate) const ALL: [(Self, &str); 29] = [
         (Self::Calm, "calm"),
         (Self::Kill, "kill"),
         (Self::KillTakeover, "kill-takeover"),
@@ -77,6 +79,7 @@ impl Nemesis {
         (Self::ServerRestart, "server-restart"),
         (Self::AsyncCommitCrash, "async-commit-crash"),
         (Self::ClusterRestart, "cluster-restart"),
+        (Self::RollingRestart, "rolling-restart"),
         (Self::Partition, "partition"),
         (Self::ServerForgets, "server-forgets"),
         (Self::ServerEvicts, "server-evicts"),
@@ -114,6 +117,7 @@ impl Nemesis {
             Self::ServerRestart => "the server crashes and keeps its data",
             Self::AsyncCommitCrash => "the server crashes, and `synchronous_commit` is off",
             Self::ClusterRestart => "all servers crash and keep their data",
+            Self::RollingRestart => "the servers are restarted one after another",
             Self::Partition => "the leader is cut off from its cluster, but not from its clients",
             Self::ServerForgets => "the server crashes and loses its data",
             Self::ServerEvicts => "the server evicts records",
@@ -137,7 +141,10 @@ impl Nemesis {
     /// Whether it needs a server.
     pub(crate) fn needs_server(self) -> bool {
         matches!(self, Self::ServerPause | Self::ServerRestart | Self::ServerForgets | Self::ServerEvicts)
-            || matches!(self, Self::AsyncCommitCrash | Self::ClusterRestart | Self::Partition)
+            || matches!(
+                self,
+                Self::AsyncCommitCrash | Self::ClusterRestart | Self::RollingRestart | Self::Partition
+            )
             || self.needs_clock()
             || self.needs_proxy()
     }

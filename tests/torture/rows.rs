@@ -338,7 +338,9 @@ fn nats_cluster_rows() -> impl Iterator<Item = Row> {
     let partition = of_cluster(Partition);
     let elections = [ServerPause, ServerRestart, ClusterRestart, Partition].map(of_cluster);
     let network = [Calm, BlackHole, ReplyLost, Late].map(|nemesis| row(StoreKind::NatsCluster, nemesis, 6));
-    elections.into_iter().chain(network).chain([Row { is_shared: true, ..partition }])
+    let others =
+        [Row { is_shared: true, ..partition }, row(StoreKind::NatsCluster, Nemesis::RollingRestart, 40)];
+    elections.into_iter().chain(network).chain(others)
 }
 
 /// Runs in which clients run jobs. Each implementation of the release gets an outage that outlasts the lease.

@@ -20,6 +20,10 @@ pub struct NatsCluster {
 
 impl NatsCluster {
     pub fn start() -> Result<Self, Failure> {
+        Self::start_with(&Nats::default())
+    }
+
+    pub fn start_with(server: &Nats) -> Result<Self, Failure> {
         let ports = (0..SIZE).map(|_| free_port()).collect::<Result<Vec<u16>, _>>()?;
         let isolated = watch::Sender::new(None);
         let routes = start_proxies(&ports, isolated.subscribe())?;
@@ -28,12 +32,13 @@ impl NatsCluster {
         let start = |node: usize| {
             let routes: Vec<String> =
                 routes[node].iter().map(|route| format!("\"nats://{route}\"")).collect();
-            Server::start(Nats::with(&format!(
+            let settings = format!(
                 "server_name: n{node}\ncluster {{\nname: locks\nlisten: 127.0.0.1:{}\nadvertise: \"127.0.0.1:{closed_port}\"\n\
                  no_advertise: true\nroutes: [{}]\n}}",
                 ports[node],
                 routes.join(", ")
-            )))
+            );
+            Server::start(Nats { settings, ..server.clone() })
         };
         let cluster = Self { nodes: (0..SIZE).map(start).collect::<Result<_, _>>()?, isolated };
         let first = cluster.nodes[0].endpoint.address();
@@ -73,6 +78,12 @@ impl NatsCluster {
                 .and_then(|info| leader_in(&info))
                 .is_some_and(|leader| leader != former))
         })
+    }
+
+    /// Makes the bucket's leader hand over to another replica.
+    pub fn step_down(&self) -> Result<(), Failure> {
+        let leader = self.nodes[self.leader()?].endpoint.address();
+        request(leader, "$JS.API.STREAM.LEADER.STEPDOWN.KV_locks", "", "").map(drop)
     }
 
     fn info(&self, node: usize) -> Option<String> {

@@ -16,6 +16,7 @@ pub struct Nats {
     settings: String,
     jetstream_settings: String,
     is_old: bool,
+    is_newest: bool,
     lacks_jetstream: bool,
 }
 
@@ -41,9 +42,16 @@ impl Nats {
         Self { is_old: true, ..Self::default() }
     }
 
+    /// The server that `LOCKATTR_TEST_NEWEST_NATS` names, if that is set.
+    pub fn newest() -> Self {
+        Self { is_newest: true, ..Self::default() }
+    }
+
     /// `LOCKATTR_TEST_NATS` selects another server than that of `ci/nats.sh`.
     fn binary(&self) -> Result<PathBuf, Failure> {
-        let named = std::env::var_os("LOCKATTR_TEST_NATS").filter(|_| !self.is_old).map(PathBuf::from);
+        let newest = std::env::var_os("LOCKATTR_TEST_NEWEST_NATS").filter(|_| self.is_newest);
+        let named =
+            newest.or(std::env::var_os("LOCKATTR_TEST_NATS")).filter(|_| !self.is_old).map(PathBuf::from);
         let name = if self.is_old { "nats-server-2.9" } else { "nats-server" };
         find_binary(&[named.unwrap_or_else(|| conda_binary(name, name))], "`ci/nats.sh`")
     }
