@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use lockattr::lease::Owner;
 use lockattr::store::MemoryStore;
+use lockattr::uuid::Uuid;
 use lockattr::{LockError, Locker};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -106,4 +108,23 @@ async fn a_body_does_not_continue_in_a_child() {
     });
     assert_eq!(code, Some(0));
     assert_eq!(running.await.unwrap(), 1);
+}
+
+/// The tests enable uuid's `fast-rng`, as any crate of an application may.
+#[test]
+fn children_get_different_owners_although_uuids_repeat() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("ids");
+    let _seeds_the_generator = Uuid::new_v4();
+
+    let [first, second] = [(); 2].map(|()| {
+        let write = || std::fs::write(&file, format!("{} {}", Uuid::new_v4(), Owner::random().as_uuid()));
+        assert_eq!(run_in_fork(|| write().is_err().into()), Some(0));
+        let ids = std::fs::read_to_string(&file).unwrap();
+        ids.split(' ').map(|id| id.parse().unwrap()).collect::<Vec<Uuid>>()
+    });
+
+    assert_eq!(first[0], second[0], "`fast-rng` is off, so this test shows nothing");
+    assert_ne!(first[1], second[1]);
+    assert_eq!(first[1].get_version_num(), 4);
 }

@@ -1,5 +1,6 @@
 //! Tests of the whole library, through its public interface. They are one binary, so that it is linked only once.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::disallowed_methods, reason = "only the library's own IDs must survive a fork")]
 
 mod attribute;
 #[cfg(all(unix, feature = "testing"))]

@@ -9,7 +9,8 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, Dir, Mode, OFlags};
-use uuid::Uuid;
+
+use crate::lease::random_uuid;
 
 const DIRECTORY_MODE: u32 = 0o700;
 const WRITABLE_BY_OTHERS: u32 = 0o022;
@@ -137,7 +138,7 @@ impl Subdirectory {
 }
 
 pub(super) fn random_file_name() -> String {
-    Uuid::new_v4().simple().to_string()
+    random_uuid().simple().to_string()
 }
 
 fn check_private(metadata: &fs::Metadata, uid: u32, mode: u32) -> io::Result<()> {

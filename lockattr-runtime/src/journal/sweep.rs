@@ -9,10 +9,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use uuid::Uuid;
-
 use super::directory::Directory;
 use super::identity::{self, Identity};
+use crate::lease::random_uuid;
 
 pub(super) const RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 /// The most subdirectories, and the most files, that one sweep opens.
@@ -64,7 +63,7 @@ fn check_stale(file: &File, identity: &Identity, now: SystemTime) -> io::Result<
 /// Starting at random lets successive sweeps get past the entries that stay.
 fn take_from_random_point<T>(mut items: Vec<T>, count: usize) -> Vec<T> {
     if items.len() > count {
-        let start = usize::try_from(Uuid::new_v4().as_fields().0).unwrap_or_default() % items.len();
+        let start = usize::try_from(random_uuid().as_fields().0).unwrap_or_default() % items.len();
         items.rotate_left(start);
         items.truncate(count);
     }

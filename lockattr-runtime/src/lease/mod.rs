@@ -25,6 +25,14 @@ pub(crate) use sanitize::Sanitized;
 pub use token::{FencingToken, InvalidToken};
 pub use waiting::{Turn, Waiting};
 
+/// A version 4 UUID from the operating system. `Uuid::new_v4` is not that: any crate can enable uuid's `fast-rng`, whose
+/// state a fork or a snapshot copies.
+pub(crate) fn random_uuid() -> Uuid {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).expect("every supported system has a random source");
+    uuid::Builder::from_random_bytes(bytes).into_uuid()
+}
+
 /// A random 128-bit ID that identifies one acquisition and is never reused.
 ///
 /// Anyone who knows the owner can renew or release its lease, so `Debug` redacts the value.
@@ -35,7 +43,7 @@ impl Owner {
     /// Generates an owner from the operating system's random source.
     #[must_use]
     pub fn random() -> Self {
-        Self::tagged(Uuid::new_v4())
+        Self::tagged(random_uuid())
     }
 
     pub(crate) fn tagged(random: Uuid) -> Self {

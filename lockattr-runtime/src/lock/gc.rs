@@ -87,7 +87,7 @@ impl Locker {
         }
         if last != 0 {
             takeover::sweep_in_background(inner);
-        } else if !inner.env.random().is_multiple_of(GC_AT_STARTUP_ONE_IN_N_LOCKERS) {
+        } else if !inner.env.fresh_random().is_multiple_of(GC_AT_STARTUP_ONE_IN_N_LOCKERS) {
             return;
         }
         // `lock_delay` may have been set after `retention` was validated.

@@ -10,7 +10,7 @@ use super::fork::ForkGuard;
 use super::future::BoxFuture;
 use super::keeper::{self, Keeper};
 use super::random;
-use crate::lease::Owner;
+use crate::lease::{Owner, random_uuid};
 use crate::time::Moment;
 
 /// The clock, executor and random numbers of a locker.
@@ -23,6 +23,10 @@ pub(crate) trait Environment: Send + Sync + fmt::Debug {
     /// Ready once the clock has reached `at`.
     fn sleep_until(&self, at: Moment) -> BoxFuture<'static, ()>;
     fn random(&self) -> u64;
+    /// Unlike [`random`](Self::random), it differs between processes that are restored from one snapshot.
+    fn fresh_random(&self) -> u64 {
+        self.random()
+    }
     fn generate_owner(&self) -> Owner;
     fn is_forked(&self) -> bool;
     /// Returns `Ok` if the current thread may block on work that it [spawns](Self::spawn), and otherwise the reason why
@@ -42,7 +46,7 @@ pub(crate) struct SystemEnv {
 
 impl SystemEnv {
     pub(crate) fn new() -> Self {
-        let seed = Owner::random().as_uuid().as_u64_pair().1;
+        let seed = random_uuid().as_u64_pair().1;
         Self { keeper: OnceLock::new(), fork_guard: ForkGuard::new(), rng_state: AtomicU64::new(seed) }
     }
 
@@ -85,6 +89,10 @@ impl Environment for SystemEnv {
     /// Returns a pseudorandom number. It is only used for jitter, so it may be predictable and needs no system call.
     fn random(&self) -> u64 {
         random::next(&mut self.rng_state.fetch_add(random::SPLITMIX_INCREMENT, Ordering::Relaxed))
+    }
+
+    fn fresh_random(&self) -> u64 {
+        random_uuid().as_u64_pair().1
     }
 
     fn generate_owner(&self) -> Owner {

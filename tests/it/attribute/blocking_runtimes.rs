@@ -80,8 +80,7 @@ async fn mix_blocking_and_async_calls(locks: Locker, key: &'static str) {
 }
 
 fn single_threaded_runtimes_do_not_deadlock(url: &str) {
-    let locks =
-        Locker::connect_blocking(url).unwrap().prefix(&lockattr::uuid::Uuid::new_v4().to_string()).unwrap();
+    let locks = Locker::connect_blocking(url).unwrap().prefix(&uuid::Uuid::new_v4().to_string()).unwrap();
     let one_worker = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let spawned = one_worker.spawn(mix_blocking_and_async_calls(locks.clone(), "worker"));
     run(mix_blocking_and_async_calls(locks, "current"));

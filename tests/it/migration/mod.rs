@@ -6,6 +6,7 @@ mod mysql;
 mod new_lock;
 mod postgres;
 mod rollout;
+#[expect(unused_qualifications, reason = "the guide's readers may not depend on uuid")]
 mod set_nx;
 
 use lockattr::Locker;

@@ -176,7 +176,7 @@ mod tests {
     #[tokio::test]
     async fn users_that_are_created_for_each_call_do_not_replace_each_other() {
         let provider = CredentialsProvider::new(|| async {
-            Ok::<_, String>(Credentials::new(uuid::Uuid::new_v4().to_string(), "secret"))
+            Ok::<_, String>(Credentials::new(crate::lease::random_uuid().to_string(), "secret"))
         });
         assert!(provider.has_replaced(Some("revoked")).await);
         let first = provider.fetch().await.unwrap();

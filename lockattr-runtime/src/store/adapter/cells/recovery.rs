@@ -11,6 +11,7 @@ use super::cache::PendingWrite;
 use super::records::CellStoreInner;
 use super::{Cell, Cells, Change, format};
 use crate::error::StoreError;
+use crate::lease::random_uuid;
 use crate::rt::keeper::Keeper;
 use crate::time::Moment;
 
@@ -100,7 +101,7 @@ impl<C: Cells> CellStoreInner<C> {
             .lasting());
         }
         if count >= MAX_UNEXPLAINED_CONFLICTS / 2 {
-            sleep_until(Moment::now() + Duration::from_micros(Uuid::new_v4().as_u64_pair().1 % 30_000))
+            sleep_until(Moment::now() + Duration::from_micros(random_uuid().as_u64_pair().1 % 30_000))
                 .await?;
         }
         Ok(())

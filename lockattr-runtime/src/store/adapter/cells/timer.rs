@@ -21,7 +21,7 @@ use super::records::{CellStoreInner, RecordVersion};
 use super::{Cell, Cells, Change};
 use crate::error::StoreError;
 use crate::key::truncate;
-use crate::lease::Holder;
+use crate::lease::{Holder, random_uuid};
 use crate::store::adapter::cas::{CasBackend as _, CasResult, Snapshot};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::aging::{self, HolderRenewalTimes};
@@ -44,7 +44,7 @@ fn stamp_series(stamp: Uuid) -> u64 {
 }
 
 fn new_stamp_in_same_series(stamp: Uuid) -> Uuid {
-    Uuid::from_u64_pair(stamp_series(stamp), Uuid::new_v4().as_u64_pair().1)
+    Uuid::from_u64_pair(stamp_series(stamp), random_uuid().as_u64_pair().1)
 }
 
 /// Chooses the stamp (unique ID) for the write that replaces `snapshot` with `after`, and the time on the record's
@@ -55,12 +55,12 @@ pub(super) fn stamp_and_time_for_write<V>(
 ) -> (Uuid, Moment) {
     let now = snapshot.at.now;
     if aging::holder_renewal_times(after, now).is_none() {
-        return (Uuid::new_v4(), now);
+        return (random_uuid(), now);
     }
     // Continue the stamp series only if the group changed. A write that leaves the group as it is may confirm a
     // member's lease without recording whose, so it must invalidate the timer.
     let continues = !snapshot.version.stamp.is_nil() && after.holder != snapshot.record.holder;
-    let stamp = if continues { new_stamp_in_same_series(snapshot.version.stamp) } else { Uuid::new_v4() };
+    let stamp = if continues { new_stamp_in_same_series(snapshot.version.stamp) } else { random_uuid() };
     // Add a nanosecond, so that the renewals in this write are strictly earlier than those in any later write.
     (stamp, now + Duration::from_nanos(1))
 }

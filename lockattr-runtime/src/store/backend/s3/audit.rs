@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-use uuid::Uuid;
-
 use super::connection::Connection;
 use super::url::Url;
 use crate::error::StoreError;
+use crate::lease::random_uuid;
 use crate::store::contract::{Finding, Level};
 use crate::store::support::dns;
 
@@ -51,7 +50,7 @@ pub(super) async fn require_conditional_writes(connection: &mut Connection) -> R
             .lasting());
         }
         (name, max_retries) =
-            (format!("{PROBE_NAME}-{}", Uuid::new_v4().as_bytes()[0]), MAX_THROTTLED_RETRIES);
+            (format!("{PROBE_NAME}-{}", random_uuid().as_bytes()[0]), MAX_THROTTLED_RETRIES);
     }
     Err(StoreError::refused("too many clients are testing the bucket's conditional writes at once; retry"))
 }

@@ -1,9 +1,8 @@
 //! Leases expire even if every process is short-lived, and never earlier than their holders expect.
 
-use uuid::Uuid;
-
 use super::mock_cells::Timing;
 use super::*;
+use crate::lease::random_uuid;
 use crate::store::adapter::cells::format;
 use crate::store::{Cells as _, Change};
 
@@ -112,7 +111,7 @@ async fn a_renewal_by_a_version_without_timers_invalidates_the_timer() {
             time.advance(4);
             let cell = cells.read("k").await.unwrap();
             let bytes = format::encode(&format::StoredRecord {
-                stamp: Uuid::new_v4(),
+                stamp: random_uuid(),
                 ..format::decode(&cell.bytes).unwrap()
             });
             cells.replace("k", &cell.version, Change::new(&bytes, Some(TTL), false)).await.unwrap();

@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use serde_json::json;
 use tokio::time::timeout;
-use uuid::Uuid;
 
 use crate::error::StoreError;
+use crate::lease::random_uuid;
 use crate::rt::future::run_until_interrupted;
 use crate::store::adapter::cells::ScanPage;
 use crate::store::backend::nats::codec::{Delivery, Entry};
@@ -88,7 +88,7 @@ pub(in crate::store::backend::nats) async fn old_keys_and_purge_tombstones(
 
 /// Passes each message to `visit`, until that breaks or none is left.
 async fn consume(bucket: &Bucket, visit: impl FnMut(Entry) -> ControlFlow<()>) -> Result<(), StoreError> {
-    let name = format!("lockattr_{}", Uuid::new_v4().simple());
+    let name = format!("lockattr_{}", random_uuid().simple());
     let suffix = format!(".{name}");
     let config = json!({
         "name": name,

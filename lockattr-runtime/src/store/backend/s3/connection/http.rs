@@ -13,6 +13,7 @@ use object_store::client::{
     HttpService, ReqwestConnector,
 };
 
+use crate::lease::random_uuid;
 use crate::store::backend::s3::error::Rejection;
 use crate::store::backend::s3::url::is_plain_name;
 use crate::store::rules::server_clock::ServerClock;
@@ -47,7 +48,7 @@ impl DnsResolver for Resolver {
         Box::pin(async move {
             let mut addresses = dns::resolve(&host).await?.addresses;
             // Shuffled, as by the driver's resolver, so that a dead address is not always first.
-            addresses.sort_by_cached_key(|_| uuid::Uuid::new_v4());
+            addresses.sort_by_cached_key(|_| random_uuid());
             Ok(addresses.iter().map(std::net::SocketAddr::ip).collect())
         })
     }
