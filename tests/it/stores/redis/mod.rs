@@ -5,6 +5,7 @@ mod batches;
 pub(super) mod cluster;
 mod data;
 mod faults;
+mod grant_channel;
 mod hosted;
 mod logins;
 mod nodes;

@@ -296,12 +296,17 @@ async fn run_enqueue_script(
         append_key_count_and_keys(command, [&*lease.key]);
         node.append_retention_and_release_channel(command);
         codec::append_acquire_args(command, lease);
-        codec::append_enqueue_args(command, node.queue_grant_channel(), waiting);
+        codec::append_enqueue_args(command, &node.queue_grant_channel(), waiting);
     };
+
+    let channel = &connection.node.grant_channel;
+    channel.lock().on_request(lease.owner, waiting.stays, Moment::now());
     let response = connection
         .run_script_or_batch(std::slice::from_ref(lease), BatchOp::Acquire(Some(waiting)), &JOIN, fill)
         .await?;
     let queued = codec::was_owner_queued(&response.value);
+    channel.lock().on_response(lease.owner, queued);
+
     codec::into_single_key_result(
         confirm_grant_or_bar_joins(connection, &response, std::slice::from_ref(lease)).await?,
         queued,

@@ -6,6 +6,7 @@
 //! The driver's `ConnectionManager` is not used: it swaps connections invisibly, whereas `WAIT` must use the connection
 //! that wrote, and it may reconnect on the caller's runtime, which can be blocked.
 
+mod grant_channel;
 mod subscription;
 
 use std::io;
@@ -16,8 +17,8 @@ use std::time::Duration;
 
 use redis::{Cmd, RedisError};
 use tokio::sync::Notify;
-use uuid::Uuid;
 
+use self::grant_channel::GrantChannel;
 use self::subscription::handle_push_message;
 use super::config::{Config, MAX_RECORD_RETENTION};
 use super::connect_error::ConnectError;
@@ -57,7 +58,7 @@ pub(crate) struct Node {
     pub(crate) release_channel: String,
     /// This process's private channel. It carries queue grants for its waiters, and notifications that others are
     /// waiting.
-    queue_grant_channel: String,
+    pub(crate) grant_channel: Mutex<GrantChannel>,
     fork_guard: ForkGuard,
     keeper: OnceLock<Arc<Keeper>>,
     state: Mutex<ConnectionState>,
@@ -85,7 +86,6 @@ enum ConnectionState {
 impl Node {
     pub(crate) fn new(dialer: Dialer, config: &Config) -> Arc<Self> {
         let channel = format!("{DEFAULT_PREFIX}freed:{}", dialer.settings.redis_settings().db());
-        let grant_channel = format!("{DEFAULT_PREFIX}turn:{}", Uuid::new_v4().simple());
         Arc::new(Self {
             is_cluster: AtomicBool::new(dialer.discovery.accepts_any_cluster_node()),
             dialer: Arc::new(dialer),
@@ -93,7 +93,7 @@ impl Node {
             required_replica_acks: config.replicas,
             quiet_release: config.quiet_release,
             release_channel: channel,
-            queue_grant_channel: grant_channel,
+            grant_channel: Mutex::default(),
             fork_guard: ForkGuard::new(),
             keeper: OnceLock::new(),
             state: Mutex::new(ConnectionState::Idle),
@@ -187,6 +187,7 @@ impl Node {
         };
         let keeper = self.get_or_start_keeper().map_err(StoreError::refused)?;
         *state = ConnectionState::Connecting;
+        self.grant_channel.lock().rename_if_unused(Moment::now());
         keeper.spawn(Arc::clone(self).connect_and_update_state(failures));
         Ok(None)
     }
@@ -327,6 +328,7 @@ async fn recheck_eviction_and_subscription_loop(node: Weak<Node>, connection: We
     loop {
         tokio::time::sleep(SETTINGS_CHECK_INTERVAL).await;
         let Some((node, connection)) = node.upgrade().zip(connection.upgrade()) else { return };
+        node.grant_channel.lock().remove_expired(Moment::now());
         if let Ok(server) = ServerInfo::fetch(&connection).await {
             node.eviction.record_server_policy(&server);
         }

@@ -33,8 +33,8 @@ impl Node {
     }
 
     /// The channel on which this process receives queue grants.
-    pub(crate) fn queue_grant_channel(&self) -> &str {
-        &self.queue_grant_channel
+    pub(crate) fn queue_grant_channel(&self) -> Arc<str> {
+        Arc::clone(&self.grant_channel.lock().name)
     }
 
     /// Whether the server rejected the last attempt to subscribe, or subscribing is unsafe on it.
@@ -50,7 +50,7 @@ impl Node {
         if self.has_unreliable_pushes.load(Ordering::Relaxed) {
             return self.wakeups.notify_missed_wakeups();
         }
-        match connection.subscribe(&[&self.release_channel, &self.queue_grant_channel]).await {
+        match connection.subscribe(&[&self.release_channel, &self.queue_grant_channel()]).await {
             Ok(()) => self.is_subscription_rejected.store(false, Ordering::Relaxed),
             // Reconnects here, because the disconnection may have been reported before this became the node's current
             // connection, in which case it was ignored.
@@ -113,10 +113,14 @@ pub(super) fn handle_push_message(node: &Weak<Node>, link_id: u64, push: &PushIn
         (PushKind::Disconnection, _) => node.discard_connection_and_resubscribe(link_id),
         (PushKind::Message, [Value::BulkString(channel), Value::BulkString(message)]) => {
             let Ok(message) = std::str::from_utf8(message) else { return Ok(()) };
-            if *channel != node.queue_grant_channel.as_bytes() {
+            if *channel == node.release_channel.as_bytes() {
                 node.wakeups.notify_freed(&Arc::from(message));
             } else if let Some((watch, wake)) = codec::decode_watch_id_and_wakeup(message) {
-                node.deliver_wakeup_or_release_grant(watch, wake);
+                // Releasing the grant of a process that shares the channel would free a key that it holds.
+                if !matches!(&wake, Wake::Granted(turn) if !node.grant_channel.lock().on_dequeued(turn.owner))
+                {
+                    node.deliver_wakeup_or_release_grant(watch, wake);
+                }
             }
         }
         _ => {}
