@@ -94,6 +94,8 @@ mod settings;
 mod shelf;
 #[cfg(all(unix, feature = "mysql", feature = "postgres"))]
 mod slow_connections;
+#[cfg(all(target_os = "linux", target_env = "gnu", feature = "nats", feature = "redis"))]
+mod snapshots;
 #[cfg(all(unix, feature = "mysql", feature = "sqlite"))]
 mod sql_damage;
 #[cfg(feature = "sqlite")]

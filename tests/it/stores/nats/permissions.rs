@@ -8,6 +8,7 @@ use lockattr::store::{NatsStore, Store, StoreError, Wake};
 
 use super::{connect, documented_permissions, server_for};
 use crate::servers::Server;
+use crate::servers::nats::Nats;
 use crate::stores::common::{
     assert_waiter_polls, call_every_method, error_cause, lease, must_acquire, permanent_error, wait_for_wake,
 };
@@ -99,4 +100,15 @@ async fn a_missing_permission_is_named_when_connecting() {
     call_every_method(&NatsStore::connect(&format!("{url}&inbox_prefix=other._INBOX")).await.unwrap())
         .await
         .unwrap();
+}
+
+/// Hosted accounts have this limit, and the server closes a connection that exceeds it.
+#[tokio::test]
+async fn concurrent_requests_share_one_subscription() {
+    let server = Server::start(Nats::with("max_subscriptions: 2")).unwrap();
+    let store = connect(&server).await;
+
+    let leases: Vec<_> = (0..50).map(|n| lease(&format!("job{n}"))).collect();
+    futures_util::future::join_all(leases.iter().map(|lease| must_acquire(&store, lease))).await;
+    assert_eq!(store.list("", None, 100).await.unwrap().len(), 50);
 }

@@ -2,7 +2,8 @@
 //!
 //! Invariant: no message shows a secret or a key, so none repeats a subject that the server names.
 
-use async_nats::{ConnectError, ConnectErrorKind, RequestError, RequestErrorKind};
+use async_nats::client::PublishError;
+use async_nats::{ConnectError, ConnectErrorKind, Message};
 use serde_json::Value;
 
 use super::codec::NOTIFICATION_PREFIX;
@@ -64,15 +65,14 @@ pub(super) fn too_old(version: &str) -> String {
     )
 }
 
-pub(super) fn request_error(failed: &RequestError) -> StoreError {
-    match failed.kind() {
-        RequestErrorKind::NoResponders => StoreError::refused(
+/// `failed` is the server's notice that nobody responds, the driver's error, or `None` after a timeout.
+pub(super) fn request_error(failed: Option<Result<Message, PublishError>>) -> StoreError {
+    match failed {
+        Some(Ok(_)) => StoreError::refused(
             "JetStream does not respond; check that it is enabled, that `domain=` is right, and that the bucket exists and has a leader",
         ),
-        RequestErrorKind::TimedOut => {
-            StoreError::unknown("NATS did not respond; check that most of the bucket's servers are up")
-        }
-        _ => StoreError::unknown(format!("the NATS request failed: {failed}")),
+        None => StoreError::unknown("NATS did not respond; check that most of the bucket's servers are up"),
+        Some(Err(failed)) => StoreError::unknown(format!("the NATS request failed: {failed}")),
     }
 }
 

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use async_nats::{
-    Client, ConnectOptions, Event, HeaderMap, ReconnectToServer, Request, RequestErrorKind, ServerError,
-};
+use async_nats::client::PublishErrorKind;
+use async_nats::{Client, ConnectOptions, Event, HeaderMap, ReconnectToServer, ServerError, StatusCode};
 use serde_json::Value;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{OnceCell, broadcast, watch};
 use tokio::time::timeout;
 
+use self::inbox::Inbox;
 use super::codec::{self, NOTIFICATION_PREFIX};
 use super::error;
 use crate::error::StoreError;
@@ -36,6 +36,8 @@ const MAX_RECONNECT_DELAY_STEPS: u32 = 10;
 
 pub(super) struct Connection {
     pub(super) client: Client,
+    /// The first request subscribes, so that it sees a denial of the subscription.
+    inbox: OnceCell<Inbox>,
     /// Why the connection is down, or `None` while it is up.
     pub(super) outage: watch::Receiver<Option<String>>,
     /// The server's messages about missing permissions. A denied request gets no other response.
@@ -102,6 +104,7 @@ impl Connection {
             .map_err(|failed| error::connect_error(&failed, provider))?;
         let connection = Self {
             client,
+            inbox: OnceCell::new(),
             outage,
             denials,
             may_not_notify,
@@ -144,24 +147,26 @@ impl Connection {
             return Err(StoreError::refused(why));
         }
         let is_write = headers.is_some();
-        let request =
-            Request { headers, ..Request::new().payload(body.into()).timeout(Some(REQUEST_TIMEOUT)) };
         let sent = Moment::now();
         let denied = pin!(self.denial_of(name));
-        let response = pin!(self.client.send_request(format!("{prefix}{name}"), request));
-        let response = match run_until_interrupted(denied, response).await? {
-            Ok(message) => message,
-            Err(failed) if failed.kind() == RequestErrorKind::MaxPayloadExceeded => {
+        let inbox = self.inbox.get_or_try_init(|| Inbox::subscribe(&self.client)).await?;
+        let request =
+            inbox.request(&self.client, format!("{prefix}{name}"), headers.unwrap_or_default(), body);
+
+        let response = match run_until_interrupted(denied, pin!(timeout(REQUEST_TIMEOUT, request))).await? {
+            Ok(Ok(message)) if message.status != Some(StatusCode::NO_RESPONDERS) => message,
+            Ok(Err(failed)) if failed.kind() == PublishErrorKind::MaxPayloadExceeded => {
                 return Err(StoreError::refused(
                     "the record exceeds the server's `max_payload`; shorten the label",
                 )
                 .lasting());
             }
-            Err(failed) => {
+            failed => {
                 self.reconnect_unless_progress_since(sent).await;
-                return Err(error::request_error(&failed));
+                return Err(error::request_error(failed.ok()));
             }
         };
+
         // The driver keeps a request that it could not send, and sends it after the reconnect.
         self.check_version().map_err(StoreError::unknown)?;
         let response: Value =
@@ -222,6 +227,9 @@ impl Drop for Connection {
         // Dropping the last client would wake a task of the parent's keeper, whose locks may be held forever here.
         if self.is_forked() {
             std::mem::forget((self.client.clone(), self.outage.clone(), self.denials.clone()));
+            std::mem::forget(self.inbox.take());
+        } else if let Some(inbox) = self.inbox.get() {
+            inbox.task.abort();
         }
     }
 }

@@ -16,8 +16,8 @@ use crate::lease::random_uuid;
 use crate::rt::future::run_until_interrupted;
 use crate::store::adapter::cells::ScanPage;
 use crate::store::backend::nats::codec::{Delivery, Entry};
-use crate::store::backend::nats::connection::REQUEST_TIMEOUT;
 use crate::store::backend::nats::connection::bucket::{Bucket, MAX_SKEW};
+use crate::store::backend::nats::connection::{REQUEST_TIMEOUT, inbox};
 
 const BATCH_SIZE: u64 = 2000;
 /// When the server removes the consumer of a process that has gone.
@@ -120,7 +120,7 @@ async fn pull(
     let interrupted =
         || StoreError::refused("the listing was interrupted, as by a reconnect or a server's restart");
     let client = &bucket.connection.client;
-    let inbox = client.new_inbox();
+    let inbox = inbox::new_subject(client);
     let mut messages = client.subscribe(inbox.clone()).await.map_err(StoreError::refused)?;
     let request = json!({ "batch": BATCH_SIZE, "no_wait": true }).to_string();
     for number in 1_u64.. {
