@@ -219,6 +219,8 @@ impl Connection {
         }
         self.is_leaving.store(true, Ordering::Relaxed);
         self.client.force_reconnect().await.ok();
+        // Otherwise the driver may take the caller's next request along with this command, and lose it with the connection.
+        tokio::task::yield_now().await;
     }
 }
 
