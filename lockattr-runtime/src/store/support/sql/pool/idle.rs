@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 
@@ -22,16 +22,30 @@ pub(crate) struct ConnectionList<C>(Arc<Mutex<State<C>>>);
 
 struct State<C> {
     /// The idle connections, each with the time of its last use. The most recently used is last.
-    idle: Vec<(C, Moment)>,
+    idle: Vec<(C, LastUse)>,
     /// Idle connections that may be dead, because another connection failed or stopped responding. They are not handed
     /// out, and are closed when a new connection is added.
-    possibly_dead: Vec<(C, Moment)>,
+    possibly_dead: Vec<(C, LastUse)>,
     in_use_count: usize,
     /// Renewals and releases that are waiting for a connection. They are served before `other_waiters`.
     urgent_waiters: Waiters<C>,
     other_waiters: Waiters<C>,
     /// When to log in again, if the server was full at the last login and no connection has closed since.
     next_login: Option<Moment>,
+}
+
+/// A time by both clocks. A platform that freezes the process may stop its monotonic clock too, as users report of
+/// Lambda. A jump of the wall clock costs only a login.
+struct LastUse(Moment, SystemTime);
+
+impl LastUse {
+    fn now() -> Self {
+        Self(Moment::now(), SystemTime::now())
+    }
+
+    fn since(&self, earlier: &Self) -> Duration {
+        self.0.since(earlier.0).max(self.1.duration_since(earlier.1).unwrap_or_default())
+    }
 }
 
 type Waiters<C> = VecDeque<oneshot::Sender<PoolConnection<C>>>;
@@ -69,8 +83,8 @@ impl<C> ConnectionList<C> {
     pub(super) fn remove_idle_for_except(&self, time: Duration, kept: usize) -> Vec<C> {
         let State { idle, possibly_dead, .. } = &mut *self.state();
         let surplus = (idle.len() + possibly_dead.len()).saturating_sub(kept);
-        let now = Moment::now();
-        let is_old = |(_, used): &mut (C, Moment)| now.since(*used) >= time;
+        let now = LastUse::now();
+        let is_old = |(_, used): &mut (C, LastUse)| now.since(used) >= time;
         possibly_dead
             .extract_if(.., is_old)
             .chain(idle.extract_if(.., is_old))
@@ -193,7 +207,7 @@ impl<C> PoolConnection<C> {
             let mut state = list.state();
             let Some(next) = state.pop_waiter() else {
                 state.in_use_count -= 1;
-                state.idle.extend(self.connection.take().map(|connection| (connection, Moment::now())));
+                state.idle.extend(self.connection.take().map(|connection| (connection, LastUse::now())));
                 return;
             };
             drop(state);
@@ -299,13 +313,28 @@ mod tests {
         old.return_to_pool();
         new.return_to_pool();
         let age = |by: Duration| {
-            let used = &mut list.state().idle[0].1;
+            let used = &mut list.state().idle[0].1.0;
             *used = *used - by;
         };
         age(IDLE_TIMEOUT / 2);
         assert_eq!((list.try_checkout().as_deref(), list.state().idle.len()), (Some(&2), 1));
         age(IDLE_TIMEOUT / 2);
         assert!(list.try_checkout().is_none() && list.state().idle.is_empty());
+    }
+
+    #[test]
+    fn the_wall_clock_ages_a_connection_too_but_never_makes_it_younger() {
+        let is_reused = |change: fn(&mut LastUse)| {
+            let list = ConnectionList::default();
+            list.add_checked_out_and_close_possibly_dead(1).return_to_pool();
+            change(&mut list.state().idle[0].1);
+            list.try_checkout().is_some()
+        };
+
+        assert!(!is_reused(|used| used.1 -= IDLE_TIMEOUT));
+        assert!(is_reused(|used| used.1 -= IDLE_TIMEOUT / 2));
+        assert!(is_reused(|used| used.1 += IDLE_TIMEOUT));
+        assert!(!is_reused(|used| *used = LastUse(used.0 - IDLE_TIMEOUT, used.1 + IDLE_TIMEOUT)));
     }
 
     #[test]
