@@ -16,7 +16,7 @@ pub mod store;
 pub use lockattr_runtime::{
     Blocking, FenceGate, Guard, Held, Leader, Leadership, LockBuilder, LockError, LockOptions, Locked,
     Locker, LossCause, OnCancel, OnLost, Scope, StaleToken, Step, Ticket, UsedWindow, Wait, current,
-    disable_exit_hook, holds, install, installed, shutdown, shutdown_blocking, unit,
+    disable_exit_hook, flush, holds, install, installed, shutdown, shutdown_blocking, unit,
 };
 
 #[cfg(not(doc))]

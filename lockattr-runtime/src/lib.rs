@@ -37,7 +37,7 @@ pub use journal::fuzzing::fuzz_journal;
 pub use lock::ScheduledRun;
 pub use lock::{
     Blocking, Check, CheckOutcome, Guard, Leader, Leadership, LockBuilder, Locker, Scope, SelfTest, Ticket,
-    current, disable_exit_hook, holds, shutdown, shutdown_blocking, unit,
+    current, disable_exit_hook, flush, holds, shutdown, shutdown_blocking, unit,
 };
 #[doc(hidden)]
 pub use macro_support::private as __private;

@@ -290,6 +290,7 @@ fn the_guides_match_their_tested_code() {
     assert_page_contains_source("docs/fencing.md", "tests/it/recipes/fencing/guide.rs");
     assert_page_contains_source("docs/guides/duplicate-work.md", "tests/it/recipes/webhook/guide.rs");
     assert_page_contains_source("docs/guides/lock-types.md", "tests/it/recipes/strict_limit/guide.rs");
+    assert_page_contains_source("docs/operations.md", "tests/it/recipes/frozen/guide.rs");
     assert_page_contains_source("docs/guides/migration.md", "tests/it/migration/both_locks.rs");
     assert_page_contains_source("docs/guides/web-services.md", "tests/it/graceful_shutdown/guide.rs");
 }

@@ -6,6 +6,7 @@
 mod connect;
 
 mod builder;
+mod flush;
 mod shutdown;
 
 mod locker;
@@ -38,6 +39,7 @@ pub use blocking::{Blocking, shutdown_blocking};
 pub use builder::ScheduledRun;
 pub use builder::{Leader, Leadership, LockBuilder};
 pub use engine::exit::disable_exit_hook;
+pub use flush::flush;
 pub use guard::Guard;
 pub use locker::Locker;
 pub(crate) use on_busy::{is_busy_and_warn_if_unfinished, is_busy_and_warn_on_self_deadlock};

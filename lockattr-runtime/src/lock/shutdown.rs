@@ -163,7 +163,7 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
 }
 
 /// Waits until `done` is true for each locker's lease table, or that locker's deadline passes.
-async fn wait_for_lease_tables_until(
+pub(super) async fn wait_for_lease_tables_until(
     lockers: &[(&Arc<LockerInner>, Moment)],
     done: impl Fn(&LeaseTable) -> bool,
 ) {

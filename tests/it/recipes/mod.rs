@@ -2,6 +2,8 @@
 
 #[cfg(all(unix, feature = "postgres"))]
 mod fencing;
+#[cfg(all(unix, feature = "sqlite"))]
+mod frozen;
 #[cfg(feature = "cron")]
 mod missed_run;
 mod strict_limit;

@@ -21,6 +21,7 @@ mod contention;
 mod done;
 mod expire;
 mod finish;
+mod flush;
 mod forked;
 mod gc;
 mod handoff;
