@@ -221,6 +221,11 @@ async fn a_batch_is_named_in_pg_stat_activity_behind_pgbouncer() {
     assert_eq!(count_sessions("insert /* lockattr: acquire several keys */").await, 1);
     store.release_many(&leases, None).await.unwrap();
     assert_eq!(count_sessions("with /* lockattr: release several keys */").await, 1);
+
+    // The batch skips held keys, so a plain read follows.
+    store.acquire_many(&several_keys::request(&keys)).await.unwrap();
+    store.acquire_many(&several_keys::request(&keys)).await.unwrap();
+    assert_eq!(count_sessions("select /* lockattr: read */").await, 1);
 }
 
 #[tokio::test]

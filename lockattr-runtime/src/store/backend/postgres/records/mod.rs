@@ -322,12 +322,12 @@ fn is_join(before: &RecordData, after: &RecordData) -> bool {
 }
 
 /// Builds a query that returns a row for each key, with the server's time. If a key has no record, its row has only the
-/// time.
+/// time. It is tagged like a batch, because the table's name may lie beyond what `pg_stat_activity` shows.
 fn select_by_keys_sql(table: &TableName, keys: &[&str]) -> String {
     let rows: Vec<_> =
         queries::text_literals(keys).enumerate().map(|(n, key)| format!("({n}, {key})")).collect();
     format!(
-        "select {COLUMNS}, l.xmin::text as version from (values {}) a (n, asked) \
+        "select /* lockattr: read */ {COLUMNS}, l.xmin::text as version from (values {}) a (n, asked) \
          left join {} l on l.lock_key = a.asked order by a.n",
         rows.join(", "),
         table.quoted(),

@@ -1,6 +1,6 @@
 set transaction isolation level read committed;
 set local lock_timeout = 2000;
-select encode(convert_to(l.lock_key, 'UTF8'), 'hex') as lock_key,
+select /* lockattr: read */ encode(convert_to(l.lock_key, 'UTF8'), 'hex') as lock_key,
   encode(uuid_send(l.owner), 'hex') as owner,
   encode(uuid_send(l.last_owner), 'hex') as last_owner,
   l.token,
