@@ -84,7 +84,9 @@ fn suggest_correction(scheme: &str, rest: &str) -> Option<String> {
         return Some("unsupported JDBC URL; use `jdbc:postgresql://`, `jdbc:mysql://`, `jdbc:mariadb://` or `jdbc:sqlite:`".to_owned());
     }
     if scheme == "tls" {
-        return Some("unknown URL scheme `tls:`; for NATS, use `nats+tls:`".to_owned());
+        return Some(
+            "unknown URL scheme `tls:`; use `rediss:` for Redis, or `nats+tls:` for NATS".to_owned(),
+        );
     }
     (scheme == "file" || scheme.starts_with("sqlite+")).then(|| {
         "clients disagree on which file this URL names; use `sqlite:` followed by an absolute path".to_owned()

@@ -202,6 +202,12 @@ fn fake_server(respond: impl Fn(&[u8]) -> Vec<u8> + Send + Sync + Clone + 'stati
 
 /// Starts a fake MongoDB server that replies to the handshake with `hello`, and rejects everything else.
 fn fake_mongodb(hello: Document) -> SocketAddr {
+    let rejection =
+        doc! {"ok": 0.0, "code": 10107, "codeName": "NotWritablePrimary", "errmsg": "not primary"};
+    fake_mongodb_with(hello, rejection)
+}
+
+fn fake_mongodb_with(hello: Document, rejection: Document) -> SocketAddr {
     fake_server(move |request| {
         let int = |at: usize| i32::from_le_bytes(request[at..at + 4].try_into().unwrap());
         let (id, operation) = (int(4), int(12));
@@ -213,7 +219,7 @@ fn fake_mongodb(hello: Document) -> SocketAddr {
         {
             hello.clone()
         } else {
-            doc! {"ok": 0.0, "code": 10107, "codeName": "NotWritablePrimary", "errmsg": "not primary"}
+            rejection.clone()
         };
         let document = mongodb::bson::serialize_to_vec(&response).unwrap();
         // A legacy request gets a legacy reply, with flags, cursor, start and count before the document.
@@ -277,6 +283,43 @@ async fn a_secondary_an_old_server_and_another_service_get_distinct_errors() {
     let text = retryable_error(&format!("mongodb://ann:hunter2@{}/", silent.local_addr().unwrap())).await;
     assert!(text.contains("no MongoDB server is available"), "{text}");
     assert!(started.elapsed() < DRIVER_TIMEOUT, "{:?}", started.elapsed());
+}
+
+/// Atlas answers an unlisted address with the TLS alert `internal_error`.
+#[tokio::test]
+async fn a_rejected_handshake_points_to_the_ip_access_list() {
+    let atlas = fake_server(|_| vec![21, 3, 3, 0, 2, 2, 80]);
+    let text = retryable_error(&format!("mongodb://{atlas}/?tls=true&replicaSet=rs0")).await;
+    assert!(text.contains("IP access list") && !text.contains("directConnection"), "{text}");
+}
+
+/// The rejection is that of MongoDB 6.0 with `--nojournal`. Later versions always have a journal.
+#[tokio::test]
+async fn a_server_without_a_journal_is_named() {
+    let hello = doc! {
+        "ok": 1.0, "isWritablePrimary": true, "ismaster": true, "minWireVersion": 0, "maxWireVersion": 17,
+        "maxBsonObjectSize": 16_777_216, "maxMessageSizeBytes": 48_000_000, "maxWriteBatchSize": 100_000,
+    };
+    let message = "cannot use 'j' option when a host does not have journaling enabled";
+    let server =
+        fake_mongodb_with(hello, doc! {"ok": 0.0, "code": 2, "codeName": "BadValue", "errmsg": message});
+
+    let text = permanent_error(&format!("mongodb://{server}/?directConnection=true")).await;
+    assert!(text.contains("`--nojournal`"), "{text}");
+}
+
+#[tokio::test]
+async fn a_mistake_in_the_database_is_named() {
+    let server = server_with_users(&["find", "insert", "update", "remove"]).await;
+
+    for (user, source, database, words) in [
+        ("root", "admin", "/clinic.locks?", "has no dot"),
+        ("ann", "lockattr", "/admin?", "name the user's database"),
+    ] {
+        let url = url_as(&server, user, "hunter2", source).replace("/lockattr?", database);
+        let text = permanent_error(&url).await;
+        assert!(text.contains(words), "{text}");
+    }
 }
 
 #[tokio::test]

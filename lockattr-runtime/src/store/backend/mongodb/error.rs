@@ -17,8 +17,10 @@ const WRITE_CONFLICT: i32 = 112;
 const INGRESS_RATE_LIMIT_EXCEEDED: i32 = 462;
 /// Marks every kind of load shedding. An error for one document of a command has no labels.
 const OVERLOADED_LABEL: &str = "SystemOverloadedError";
+const BAD_VALUE: i32 = 2;
 const UNAUTHORIZED: i32 = 13;
 const NAMESPACE_NOT_FOUND: i32 = 26;
+const INVALID_NAMESPACE: i32 = 73;
 /// Atlas forbids some commands on its shared tiers with this code.
 const ATLAS_ERROR: i32 = 8000;
 const NOT_SUPPORTED_ON_VIEW: i32 = 166;
@@ -50,7 +52,10 @@ pub(super) enum AuthFailure {
     )]
     LoggedOut,
     /// The user lacks a privilege, perhaps because a secrets manager has replaced it.
-    #[error("MongoDB denied permission; connect as a user with {REQUIRED_PRIVILEGES}")]
+    #[error(
+        "MongoDB denied permission; name the user's database in the URL, as in `/shop?authSource=admin`, or connect as a \
+         user with {REQUIRED_PRIVILEGES}"
+    )]
     Denied,
 }
 
@@ -103,6 +108,14 @@ pub(super) fn request_error(error: &Error) -> StoreError {
         && command.code == ATLAS_ERROR
     {
         return atlas_error(&command.message);
+    }
+    if matches!(&*error.kind, ErrorKind::Command(command) if command.code == BAD_VALUE && command.message.contains("journal"))
+    {
+        return StoreError::refused(
+            "the MongoDB server has no journal, so a crash would lose held locks; start it without `--nojournal`, on the \
+             storage engine WiredTiger",
+        )
+        .not_retryable();
     }
     // The driver also labels a failed handshake, which may be an outage.
     if matches!(*error.kind, ErrorKind::Command(_)) && error.contains_label(OVERLOADED_LABEL) {
@@ -239,6 +252,11 @@ fn server_error(code: i32, code_name: &str) -> StoreError {
             ))
             .not_retryable()
         }
+        INVALID_NAMESPACE => StoreError::refused(
+            "MongoDB rejects the name of the database or collection; a database's name has no dot or space, and \
+             `lockattr_collection=` names the collection",
+        )
+        .not_retryable(),
         INGRESS_RATE_LIMIT_EXCEEDED => throttled_error(),
         DUPLICATE_KEY | WRITE_CONFLICT => StoreError::refused(
             "every attempt hit a write conflict; if this persists, remove any collation or unique index \
@@ -265,9 +283,9 @@ fn server_selection_error(message: &str) -> StoreError {
     if text.contains("authentication failed") || text.contains("authenticationfailed") {
         StoreError::refused(AuthFailure::Rejected).not_retryable()
     } else if indicates_election(message) {
-        StoreError::refused(PossibleElectionError(
-            "the MongoDB replica set has no primary at the moment".to_owned(),
-        ))
+        let why =
+            stale_primary_message(message).unwrap_or("the MongoDB replica set has no primary at the moment");
+        StoreError::refused(PossibleElectionError(why.to_owned()))
     } else if server_descriptions(message)
         .any(|server| server.contains("Type: Unknown") && !server.contains("Error"))
     {
@@ -305,9 +323,25 @@ fn indicates_election(message: &str) -> bool {
     message.contains("Type: ReplicaSet") && message.contains("Type: RsSecondary")
 }
 
+/// The driver rejects a primary that is older than one it has seen. An ordinary election can cause that briefly too.
+fn stale_primary_message(message: &str) -> Option<&'static str> {
+    message.contains("stale due to electionId").then_some(
+        "the MongoDB primary is older than one that this process has seen; if that outlasts an election, the replica set \
+         was restored or recreated, so restart this process",
+    )
+}
+
 /// Builds a short explanation from the driver's server selection message, which has no secrets but is too long to show.
 fn unreachable_message(message: &str) -> String {
     let mentions = |words: &str| message.contains(words);
+    if let Some(why) = stale_primary_message(message) {
+        return why.to_owned();
+    }
+    // The advice on `directConnection` below would make Atlas's URL invalid.
+    if mentions("fatal alert: InternalError") {
+        return "the MongoDB server rejected the TLS handshake; on Atlas, add this host to the IP access list".to_owned();
+    }
+
     let why = if mentions("Connection refused") || mentions("ConnectionRefused") {
         "connection refused"
     } else if mentions("failed to lookup address") || mentions("Name or service") {
@@ -326,7 +360,7 @@ fn unreachable_message(message: &str) -> String {
         "the replica set has no primary at the moment"
     } else {
         "no writable server responded; check the address, and whether the server requires `tls=true` or a \
-         client certificate in `tlsCertificateKeyFile=`"
+         client certificate in `tlsCertificateKeyFile=`. If yours has expired, renew it, and restart this process"
     };
     if mentions("Type: ReplicaSet") && mentions("Address: ") && !mentions("Type: Rs") {
         let members: Vec<_> =
@@ -400,6 +434,19 @@ mod tests {
             assert_eq!(auth_failure(&error_for(refusal)), Some(AuthFailure::Rejected), "{refusal}");
         }
         assert!(is_caused_by_election(&error_for("I/O error: connection refused")));
+    }
+
+    #[test]
+    fn a_stale_primary_is_named_and_still_retried() {
+        for (others, is_election) in [("", false), (", { Address: b:27017, Type: RsSecondary }", true)] {
+            let error = server_selection_error(&format!(
+                "Topology: {{ Type: ReplicaSetNoPrimary, Set Name: rs0, Servers: [ {{ Address: a:27017, Type: Unknown, \
+                 Error: Kind: primary marked stale due to electionId/setVersion mismatch }}{others} ] }}"
+            ));
+
+            assert!(error.cause_message().contains("restart this process"), "{error:?}");
+            assert!(error.is_retryable() && is_caused_by_election(&error) == is_election, "{error:?}");
+        }
     }
 
     #[test]
