@@ -108,13 +108,14 @@ pub fn s3_object_name(text: &str) {
     assert_eq!(key_of_object(&object_name(text)).as_deref(), Some(text));
 }
 
-/// Parses `text` as each thing that a NATS server sends. As a key, it can be recovered from its own name.
+/// Parses `text` as each thing that a NATS server sends, and as a `.creds` file. As a key, it can be recovered from its own name.
 pub fn nats_message(text: &str) {
     use nats::codec::{Delivery, Entry, key_of_name, name_of_key, parse_version};
     key_of_name(text);
     assert_eq!(key_of_name(&name_of_key(text)).as_deref(), Some(text));
     Delivery::parse(text);
     parse_version(text);
+    nats::connection::creds::parse(text);
     serde_json::from_str(text).ok().as_ref().and_then(Entry::from_response);
 }
 

@@ -41,6 +41,16 @@ impl Authority {
         self.issue_with(names, |_| ())
     }
 
+    /// Overwrites the files of a server at `127.0.0.1` with this CA, and a certificate from it.
+    pub(super) fn replace_files(&self, authority: &Self, identity: &Identity) {
+        std::fs::copy(&self.ca, &authority.ca).unwrap();
+        std::fs::copy(self.issue(&["127.0.0.1"]).both, &identity.both).unwrap();
+    }
+
+    pub(super) fn issue_expired(&self, name: &str) -> Identity {
+        self.issue_with(&[name], |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1))
+    }
+
     pub(super) fn issue_with(&self, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Identity {
         let mut params =
             CertificateParams::new(names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>()).unwrap();

@@ -82,6 +82,8 @@ mod philosophers;
 pub(crate) mod postgres;
 #[cfg(all(unix, feature = "redis"))]
 pub(crate) mod redis;
+#[cfg(all(unix, any(feature = "mysql-tls", feature = "postgres-tls", feature = "redis-tls")))]
+mod renewal;
 #[cfg(all(unix, any(feature = "etcd", feature = "kubernetes", feature = "zookeeper")))]
 mod restored;
 #[cfg(all(unix, feature = "mongodb", feature = "mysql", feature = "postgres", feature = "redis"))]

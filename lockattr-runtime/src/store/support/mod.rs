@@ -7,6 +7,7 @@ pub(crate) mod credentials;
 pub(crate) mod dns;
 pub(crate) mod listener;
 pub(crate) mod password_file;
+pub(crate) mod renewed_files;
 pub(crate) mod scheme;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod sql;

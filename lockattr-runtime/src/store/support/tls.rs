@@ -16,6 +16,7 @@ pub(crate) struct TlsUrlSettings {
 }
 
 /// The contents of the PEM files.
+#[derive(PartialEq, Eq)]
 pub(crate) struct PemContents {
     pub(crate) ca: Option<Vec<u8>>,
     /// The client's certificate and private key.
@@ -103,7 +104,8 @@ fn read_pem(name: &str, path: &str, label: &str) -> Result<Vec<u8>, String> {
     if !String::from_utf8_lossy(&pem).contains(&format!("{label}-----")) {
         return Err(format!("the file in `{name}=` contains no PEM {}", label.to_ascii_lowercase()));
     }
-    Ok(pem)
+    // Editors on Windows add a byte order mark, behind which the parser misses the first section.
+    Ok(pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem).to_vec())
 }
 
 /// Logs that verification is disabled. Call it once per store.
@@ -125,12 +127,21 @@ pub(crate) fn is_name_mismatch(error: &str) -> bool {
     error.contains("NotValidForName") || error.contains("not valid for name")
 }
 
+/// [`explain_certificate_error`] for a store that reads renewed files.
+pub(crate) fn explain_without_restart(error: &str) -> Option<&'static str> {
+    explain_certificate_error(error).map(|why| why.trim_end_matches(", and restart this process"))
+}
+
 /// Returns the cause and remedy if `error` describes a certificate error. Drivers only expose rustls's errors as text.
 pub(crate) fn explain_certificate_error(error: &str) -> Option<&'static str> {
     let has = |words: &[&str]| words.iter().any(|word| error.contains(word));
     if has(&["fatal alert", "AlertReceived"]) {
+        if has(&["CertificateExpired"]) {
+            return Some("the client certificate has expired; renew it, and restart this process");
+        }
         return has(&["Certificate", "UnknownCA", "DecryptError"]).then_some(
-            "the server requires a client certificate that it trusts; pass one with `cert=` and `key=` in the URL",
+            "the server requires a client certificate that it trusts; pass one with `cert=` and `key=` in the URL. If \
+             yours has expired, renew it, and restart this process",
         );
     }
     if !is_invalid_certificate(error) {

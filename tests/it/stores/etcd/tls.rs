@@ -47,6 +47,11 @@ async fn tls_is_configured_by_the_url() {
         assert!(error.to_string().contains(cause), "{error}");
     }
     retryable_error(EtcdStore::connect(&format!("etcd://{address}")).await);
+
+    let expired = authority.issue_expired("app");
+    let error =
+        EtcdStore::connect(&format!("etcds://{address}?ca={ca}&cert={}", expired.both.display())).await;
+    assert!(error.as_ref().unwrap_err().to_string().contains("renew it, and restart"), "{error:?}");
 }
 
 #[tokio::test]

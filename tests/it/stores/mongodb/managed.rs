@@ -51,6 +51,16 @@ async fn tls_is_configured_by_the_url() {
 }
 
 #[tokio::test]
+async fn an_expired_client_certificate_asks_for_a_renewal_and_a_restart() {
+    let (server, authority, _identity) = start_tls_server();
+    let expired = authority.issue_expired("app");
+
+    let url = format!("{}&ca={}&cert={}", server.url(), authority.ca.display(), expired.both.display());
+    let text = MongoDbStore::connect(&url).await.unwrap_err().to_string();
+    assert!(text.contains("renew it, and restart"), "{text}");
+}
+
+#[tokio::test]
 async fn url_parameters_of_other_drivers_work_or_are_named_in_the_error() {
     let url = shared_url();
     let options = "socketTimeoutMS=30000&authMechanism=DEFAULT&uuidRepresentation=standard&compressors=zlib\

@@ -7,12 +7,16 @@ use lockattr::store::{MySqlStore, Store};
 
 use super::server::Server;
 use crate::servers::proxy::with_latency;
-use crate::stores::certificate::Authority;
+use crate::stores::certificate::{Authority, Identity};
 use crate::stores::common::{call_every_method, permanent_error};
+use crate::stores::renewal;
 
 /// A server for `127.0.0.1` that requires TLS of `ann`, and a client certificate of `bob`.
 async fn start(authority: &Authority) -> Server {
-    let identity = authority.issue(&["127.0.0.1"]);
+    start_as(authority, &authority.issue(&["127.0.0.1"])).await
+}
+
+async fn start_as(authority: &Authority, identity: &Identity) -> Server {
     let (ca, both) = (authority.ca.display(), identity.both.display());
     let server =
         Server::start(&[&format!("ssl-ca={ca}"), &format!("ssl-cert={both}"), &format!("ssl-key={both}")]);
@@ -22,6 +26,23 @@ async fn start(authority: &Authority) -> Server {
         server.execute(&format!("grant all on app.* to {user}")).await;
     }
     server
+}
+
+#[tokio::test]
+async fn renewed_files_are_adopted() {
+    let authority = Authority::new();
+    let identity = authority.issue(&["127.0.0.1"]);
+    let mut server = start_as(&authority, &identity).await;
+    let address = server.0.endpoint.address();
+
+    let connect =
+        async |address, tls| MySqlStore::connect(&format!("mysql://bob:hunter2@{address}/app?{tls}")).await;
+    let restart = |new: &Authority| {
+        new.replace_files(&authority, &identity);
+        server.0.kill().unwrap();
+        server.0.restart().unwrap();
+    };
+    renewal::renewed_files_are_adopted(address, &authority, connect, restart).await;
 }
 
 #[tokio::test]

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use crate::children::ChildProcess;
 use crate::servers::nats::Nats;
 use crate::servers::{Server, free_port};
-use crate::stores::certificate::Authority;
-use crate::stores::common::{call_every_method, eventually, lease, permanent_error};
+use crate::stores::certificate::{Authority, Identity};
+use crate::stores::common::{call_every_method, error_cause, eventually, lease, permanent_error};
 
 fn url(server: &Server, scheme_and_login: &str, parameters: &str) -> String {
     format!("{scheme_and_login}{}/locks?lockattr_migrate=true&{parameters}", server.endpoint.address())
@@ -69,27 +69,118 @@ fn jwt(issuer: &KeyPair, subject: &KeyPair, claims: &Value) -> String {
     format!("{signed}.{}", BASE64URL_NOPAD.encode(&issuer.sign(signed.as_bytes()).unwrap()))
 }
 
-/// A server that trusts an operator, and the `.creds` file of a user of one of its accounts.
-fn server_with_operator() -> (Server, tempfile::NamedTempFile) {
+/// The settings of a server that trusts a new operator, and the `.creds` text of a user of one of its accounts. The
+/// account stays, since the server files its streams under it.
+fn operator_and_creds(account: &KeyPair) -> (String, String) {
     let operator = KeyPair::new_operator();
-    let [system, account] = [(); 2].map(|()| KeyPair::new_account());
+    let system = KeyPair::new_account();
+    let signer = KeyPair::new_account();
     let user = KeyPair::new_user();
     let limits = json!({ "subs": -1, "data": -1, "payload": -1, "conn": -1, "disk_storage": -1, "streams": -1, "consumer": -1 });
+    let claims =
+        json!({ "type": "account", "version": 2, "limits": limits, "signing_keys": [signer.public_key()] });
     let settings = format!(
         "operator: {}\nsystem_account: {system_key}\nresolver: MEMORY\nresolver_preload {{\n{system_key}: {}\n{}: {}\n}}",
         jwt(&operator, &operator, &json!({ "type": "operator", "version": 2 })),
         jwt(&operator, &system, &json!({ "type": "account", "version": 2 })),
         account.public_key(),
-        jwt(&operator, &account, &json!({ "type": "account", "version": 2, "limits": limits })),
+        jwt(&operator, account, &claims),
         system_key = system.public_key(),
     );
-    let token =
-        jwt(&account, &user, &json!({ "type": "user", "version": 2, "subs": -1, "data": -1, "payload": -1 }));
-    let mut file = tempfile::NamedTempFile::new().unwrap();
-    for (name, text) in [("NATS USER JWT", token), ("USER NKEY SEED", user.seed().unwrap())] {
-        writeln!(file, "-----BEGIN {name}-----\n{text}\n------END {name}------\n").unwrap();
-    }
+
+    let claims = json!({ "type": "user", "version": 2, "subs": -1, "data": -1, "payload": -1, "issuer_account": account.public_key() });
+    let sections =
+        [("NATS USER JWT", jwt(&signer, &user, &claims)), ("USER NKEY SEED", user.seed().unwrap())];
+    let creds =
+        sections.map(|(name, text)| format!("-----BEGIN {name}-----\n{text}\n------END {name}------\n\n"));
+    (settings, creds.concat())
+}
+
+fn server_with_operator() -> (Server, tempfile::NamedTempFile) {
+    let (settings, creds) = operator_and_creds(&KeyPair::new_account());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, creds).unwrap();
     (Server::start(Nats::with(&settings)).unwrap(), file)
+}
+
+#[tokio::test]
+async fn a_creds_file_is_read_as_editors_save_it() {
+    let (server, file) = server_with_operator();
+    let creds = std::fs::read_to_string(&file).unwrap();
+    let url = url(&server, "nats://", &format!("creds={}", file.path().display()));
+
+    for text in
+        [creds.trim_end(), &creds.replace('\n', "\n\n"), &format!("\u{feff}{}", creds.replace('\n', " \r\n"))]
+    {
+        std::fs::write(&file, text).unwrap();
+        NatsStore::connect(&url).await.expect(text);
+    }
+}
+
+#[tokio::test]
+async fn a_lone_nkey_seed_logs_in() {
+    let user = KeyPair::new_user();
+    let settings = format!("authorization {{ users: [{{ nkey: {} }}] }}", user.public_key());
+    let server = Server::start(Nats::with(&settings)).unwrap();
+    let file = server.endpoint.directory.join("user.nk");
+    std::fs::write(&file, user.seed().unwrap()).unwrap();
+
+    assert_works(&url(&server, "nats://", &format!("creds={}", file.display()))).await;
+}
+
+#[tokio::test]
+async fn a_renewed_creds_file_is_read_and_a_half_written_one_is_not() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("app.creds");
+    let account = KeyPair::new_account();
+    let renew = || {
+        let (settings, creds) = operator_and_creds(&account);
+        std::fs::write(directory.path().join("operator.conf"), settings).unwrap();
+        std::fs::write(&file, &creds).unwrap();
+        creds
+    };
+    renew();
+    let mut server = Server::start_in(Nats::with("include operator.conf"), directory.path()).unwrap();
+    let store =
+        NatsStore::connect(&url(&server, "nats://", &format!("creds={}", file.display()))).await.unwrap();
+
+    server.kill().unwrap();
+    let creds = renew();
+    server.restart().unwrap();
+    eventually(async || store.acquire(&lease("renewed")).await).await;
+
+    server.kill().unwrap();
+    std::fs::write(&file, &creds[..creds.find("\nSU").unwrap() + 20]).unwrap();
+    server.restart().unwrap();
+    eventually(async || store.acquire(&lease("half-written")).await).await;
+}
+
+#[tokio::test]
+async fn a_rejected_client_certificate_asks_for_a_renewal_and_a_restart() {
+    let authority = Authority::new();
+    let own = authority.issue(&["127.0.0.1"]);
+    let [ca, cert, key] = [&authority.ca, &own.cert, &own.key].map(|path| path.display());
+    let clients = Authority::new();
+    let files = format!("cert_file: \"{cert}\", key_file: \"{key}\", ca_file: \"{}\"", clients.ca.display());
+    let mut server =
+        Server::start(Nats::with(&format!("tls {{ {files}, timeout: 30, verify: true }}"))).unwrap();
+    let connect = async |client: Identity| {
+        NatsStore::connect(&url(&server, "nats+tls://", &format!("ca={ca}&cert={}", client.both.display())))
+            .await
+    };
+
+    let text = connect(clients.issue_expired("app")).await.unwrap_err().to_string();
+    assert!(text.contains("renew it, and restart"), "{text}");
+
+    let store = connect(clients.issue(&["app"])).await.unwrap();
+    server.kill().unwrap();
+    std::fs::copy(&authority.ca, &clients.ca).unwrap();
+    server.restart().unwrap();
+    eventually(async || {
+        let error = store.acquire(&lease("job")).await.unwrap_err();
+        if error_cause(&error).contains("renew it, and restart") { Ok(()) } else { Err(error) }
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -220,5 +311,5 @@ async fn no_login_appears_in_a_log() {
 #[tokio::test]
 async fn the_scheme_of_nats_clients_for_tls_leads_to_ours() {
     let error = lockattr::Locker::connect("tls://127.0.0.1/locks").await.unwrap_err().to_string();
-    assert!(error.contains("`nats+tls:`"), "{error}");
+    assert!(error.contains("`nats+tls:`") && error.contains("`rediss:`"), "{error}");
 }

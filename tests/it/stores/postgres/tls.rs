@@ -11,11 +11,11 @@ use super::server::Server;
 use crate::servers::proxy::with_latency;
 use crate::stores::certificate::Authority;
 use crate::stores::common::{call_every_method, permanent_error};
+use crate::stores::renewal;
 
 /// A server for `127.0.0.1` that requires TLS of `ann`, and a client certificate of `bob`.
 async fn start(authority: &Authority) -> Server {
-    let identity = authority.issue(&["127.0.0.1"]);
-    let mut server = Server::start(&["fsync=off", &format!("ssl_ca_file={}", authority.ca.display())]);
+    let mut server = Server::start(&["fsync=off", "ssl_ca_file=root.crt"]);
     server.store().await;
     server
         .execute(
@@ -26,6 +26,14 @@ async fn start(authority: &Authority) -> Server {
     let data = server.0.endpoint.directory.join("data");
     fs::write(data.join("pg_hba.conf"), "hostssl all ann all scram-sha-256\nhostssl all bob all cert\n")
         .unwrap();
+    restart(&mut server, authority);
+    server
+}
+
+fn restart(server: &mut Server, authority: &Authority) {
+    let identity = authority.issue(&["127.0.0.1"]);
+    let data = server.0.endpoint.directory.join("data");
+    fs::copy(&authority.ca, data.join("root.crt")).unwrap();
     for file in ["server.crt", "server.key"].map(|name| data.join(name)) {
         fs::copy(&identity.both, &file).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
@@ -33,7 +41,18 @@ async fn start(authority: &Authority) -> Server {
     }
     server.0.kill().unwrap();
     server.0.restart().unwrap();
-    server
+}
+
+#[tokio::test]
+async fn renewed_files_are_adopted() {
+    let authority = Authority::new();
+    let mut server = start(&authority).await;
+    let connect = async |address, tls| {
+        PostgresStore::connect(&format!("postgres://bob@{address}/postgres?{tls}")).await
+    };
+
+    let address = server.0.endpoint.address();
+    renewal::renewed_files_are_adopted(address, &authority, connect, |new| restart(&mut server, new)).await;
 }
 
 #[tokio::test]

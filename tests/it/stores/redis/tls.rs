@@ -14,6 +14,7 @@ use crate::servers::free_port;
 use crate::servers::sentinel::Sentinel;
 use crate::stores::certificate::{Authority, Identity, certificate};
 use crate::stores::common::{self, call_every_method};
+use crate::stores::renewal;
 
 /// The options of a server that uses TLS on `port`.
 fn options(certificate: &Path, port: u16) -> Vec<String> {
@@ -128,6 +129,47 @@ async fn the_url_takes_a_ca_and_a_client_certificate() {
     }
     let error = RedisStore::connect(&format!("rediss://localhost:{port}?ca={ca}")).await.unwrap_err();
     assert!(error.to_string().contains("`cert=` and `key=`"), "{error}");
+}
+
+#[tokio::test]
+async fn renewed_files_are_adopted() {
+    let authority = Authority::new();
+    let identity = authority.issue(&["127.0.0.1"]);
+    let port = free_port().unwrap();
+    let options = ca_signed_options(&authority, &identity, port);
+    let mut server = Server::start(&[as_strs(&options), vec!["--tls-auth-clients", "yes"]].concat());
+
+    let connect = async |address, tls| RedisStore::connect(&format!("rediss://{address}?{tls}")).await;
+    let restart = |new: &Authority| {
+        new.replace_files(&authority, &identity);
+        server.kill();
+        server.start_again();
+    };
+    renewal::renewed_files_are_adopted(([127, 0, 0, 1], port).into(), &authority, connect, restart).await;
+}
+
+#[tokio::test]
+async fn sentinels_are_queried_with_renewed_files() {
+    let authority = Authority::new();
+    let identity = authority.issue(&["127.0.0.1"]);
+    let [primary, port] = [(); 2].map(|()| free_port().unwrap());
+    let options = |port| {
+        let verify = ["--tls-auth-clients", "yes"].map(str::to_owned);
+        [ca_signed_options(&authority, &identity, port), verify.into()].concat()
+    };
+    let mut server = Server::start(&as_strs(&options(primary)));
+    let mut sentinel =
+        crate::servers::Server::start(Sentinel { primary, quorum: 1, options: options(port) }).unwrap();
+    let tls = format!("ca={}&cert={}", authority.ca.display(), identity.both.display());
+    let store =
+        RedisStore::connect(&format!("rediss+sentinel://127.0.0.1:{port}/locks?{tls}")).await.unwrap();
+
+    server.kill();
+    sentinel.kill().unwrap();
+    Authority::new().replace_files(&authority, &identity);
+    server.start_again();
+    sentinel.restart().unwrap();
+    common::eventually(async || store.inspect("job").await).await;
 }
 
 #[tokio::test]

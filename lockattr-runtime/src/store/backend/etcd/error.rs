@@ -149,6 +149,7 @@ pub(super) fn add_tls_hint_if_connection_closed(error: StoreError) -> StoreError
         return error;
     }
     StoreError::refused(format!(
-        "{why}; check that this is the TLS port, and whether it requires a client certificate in `cert=` and `key=`"
+        "{why}; check that this is the TLS port, and whether it requires a client certificate in `cert=` and `key=`. If \
+         yours has expired, renew it, and restart this process"
     ))
 }

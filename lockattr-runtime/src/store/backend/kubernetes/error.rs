@@ -37,7 +37,7 @@ pub(super) fn status_error(status: u16, message: &str) -> StoreError {
     let text = format!("the API server returned {status}: {message}");
     match status {
         // Suggest a retry delay, because the server also returns 401 while its authenticator is unavailable.
-        401 => StoreError::refused(format!("{text}; check the token or client certificate"))
+        401 => StoreError::refused(format!("{text}; check the token or client certificate; if one inside the kubeconfig has expired, renew it, and restart this process"))
             .not_retryable()
             .with_retry_after(DEFAULT_RETRY_AFTER),
         403 => StoreError::refused(format!("{text}; check the namespace's Role and quota")).lasting(),

@@ -10,6 +10,7 @@ use super::error::{
 use super::queries;
 use crate::rt::future::BoxFuture;
 use crate::store::support::sql::SqlDriver;
+use crate::store::support::tls::PemContents;
 
 impl SqlDriver for MySql {
     type BackendState = super::MySqlState;
@@ -73,6 +74,20 @@ impl SqlDriver for MySql {
 
     fn skips_hostname_check(options: &MySqlConnectOptions) -> bool {
         matches!(options.get_ssl_mode(), MySqlSslMode::VerifyCa)
+    }
+
+    fn anonymized(options: &MySqlConnectOptions) -> MySqlConnectOptions {
+        options.clone().host("host").username("user")
+    }
+
+    fn with_pem(mut options: MySqlConnectOptions, pem: &PemContents) -> MySqlConnectOptions {
+        if let Some(ca) = &pem.ca {
+            options = options.ssl_ca_from_pem(ca.clone());
+        }
+        match &pem.identity {
+            Some((cert, key)) => options.ssl_client_cert_from_pem(cert).ssl_client_key_from_pem(key),
+            None => options,
+        }
     }
 
     fn override_driver_options(options: MySqlConnectOptions) -> MySqlConnectOptions {

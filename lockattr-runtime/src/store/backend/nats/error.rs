@@ -103,7 +103,7 @@ pub(super) fn denial_error(message: &str, ending: &str) -> Option<StoreError> {
 pub(super) fn connect_error(failed: &ConnectError, provider: Option<&CredentialsProvider>) -> StoreError {
     let text = failed.to_string();
     if let Some(why) = explain_certificate_error(&text) {
-        return StoreError::refused(format!("{why}, with the scheme `nats+tls:`")).not_retryable();
+        return StoreError::refused(why.replace("in the URL", "in a `nats+tls:` URL")).not_retryable();
     }
     match failed.kind() {
         ConnectErrorKind::AuthorizationViolation => {

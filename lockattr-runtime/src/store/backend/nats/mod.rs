@@ -7,7 +7,7 @@
 
 mod audit;
 pub(crate) mod codec;
-mod connection;
+pub(crate) mod connection;
 mod error;
 mod options;
 mod records;

@@ -86,7 +86,7 @@ impl NatsOptions {
         let driver_options = login::driver_options(&url, self.credentials.clone()).map_err(setup)?;
         let location = url.location();
         let open = async move {
-            let connection = Connection::open(&url.hosts, driver_options, self.credentials.as_ref()).await?;
+            let connection = Connection::open(&url, driver_options, self.credentials.as_ref()).await?;
             Bucket::open(connection, url, &self).await
         };
         let failed = |error| LockError::store_error(&location, Step::Connect, "nats", error);

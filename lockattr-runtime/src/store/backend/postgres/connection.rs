@@ -10,6 +10,7 @@ use super::error::{
 use super::url::pgpass;
 use crate::rt::future::BoxFuture;
 use crate::store::support::sql::{Reread, SqlDriver};
+use crate::store::support::tls::PemContents;
 
 impl SqlDriver for Postgres {
     type BackendState = super::PostgresState;
@@ -40,8 +41,8 @@ impl SqlDriver for Postgres {
         if options.get_socket().is_some() || options.get_host().starts_with('/') {
             return None;
         }
-        // `hostaddr` has no getter. The driver panics if the host or user does not fit into a URL.
-        let url = sqlx::ConnectOptions::to_url_lossy(&options.clone().host("host").username("user"));
+        // `hostaddr` has no getter.
+        let url = sqlx::ConnectOptions::to_url_lossy(&Self::anonymized(options));
         url.query_pairs().all(|(name, _)| name != "hostaddr").then(|| options.get_host())
     }
 
@@ -94,6 +95,20 @@ impl SqlDriver for Postgres {
 
     fn skips_hostname_check(options: &PgConnectOptions) -> bool {
         matches!(options.get_ssl_mode(), PgSslMode::VerifyCa)
+    }
+
+    fn anonymized(options: &PgConnectOptions) -> PgConnectOptions {
+        options.clone().host("host").username("user")
+    }
+
+    fn with_pem(mut options: PgConnectOptions, pem: &PemContents) -> PgConnectOptions {
+        if let Some(ca) = &pem.ca {
+            options = options.ssl_root_cert_from_pem(ca.clone());
+        }
+        match &pem.identity {
+            Some((cert, key)) => options.ssl_client_cert_from_pem(cert).ssl_client_key_from_pem(key),
+            None => options,
+        }
     }
 
     fn override_driver_options(options: PgConnectOptions) -> PgConnectOptions {

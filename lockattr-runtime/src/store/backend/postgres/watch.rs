@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::queries;
 use crate::error::StoreError;
 use crate::store::support::broadcast::Broadcast;
-use crate::store::support::sql::{Pool, SqlDriver, TableName};
+use crate::store::support::sql::{Pool, SqlDriver, TableName, renewal};
 
 /// The timeout for connecting, and for each request on the listening connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,7 +35,12 @@ pub(super) async fn listen_until_error(
         Err(why) => return StoreError::refused(why),
     };
     let address = Postgres::address(&options);
-    StoreError::refused(match connect_and_forward_notifications(options, &table, &wakes).await {
+    let result = match renewal::log_in::<Postgres, _, _>(&pool.connector.tls_files, &options, connect).await {
+        Ok(listener) => forward_notifications(listener, &table, &wakes).await,
+        Err(error) => Err(error.unwrap_or_else(timeout_error)),
+    };
+
+    StoreError::refused(match result {
         Ok(()) => "the `LISTEN` connection was lost".to_owned(),
         // The connection goes through a pooler, so reconnecting would not help. Never return, which prevents retries.
         Err(error) if error.to_string().contains(POOLER_ERROR) => {
@@ -46,11 +51,7 @@ pub(super) async fn listen_until_error(
     })
 }
 
-async fn connect_and_forward_notifications(
-    options: PgConnectOptions,
-    table: &TableName,
-    wakes: &Broadcast,
-) -> Result<(), Error> {
+async fn connect(options: PgConnectOptions) -> Result<PgListener, Option<Error>> {
     // The driver's listener accepts only a connection from a pool.
     let pool = PgPoolOptions::new()
         .max_connections(1)
@@ -58,7 +59,14 @@ async fn connect_and_forward_notifications(
         .idle_timeout(None)
         .max_lifetime(None)
         .connect_lazy_with(options.options([(queries::LISTENER_SETTING, "on")]));
-    let mut listener = PgListener::connect_with(&pool).await?;
+    Ok(PgListener::connect_with(&pool).await?)
+}
+
+async fn forward_notifications(
+    mut listener: PgListener,
+    table: &TableName,
+    wakes: &Broadcast,
+) -> Result<(), Error> {
     listener.eager_reconnect(false);
     let mut subscribed = String::new();
     loop {

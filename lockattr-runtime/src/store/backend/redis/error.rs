@@ -150,7 +150,7 @@ pub(super) fn is_connection_closed(error: &RedisError) -> bool {
 /// Why connecting failed.
 pub(super) fn connect_error_message(error: &RedisError) -> String {
     let text = error.to_string();
-    if let Some(why) = tls::explain_certificate_error(&text) {
+    if let Some(why) = tls::explain_without_restart(&text) {
         let opt_out = if text.contains("invalid peer certificate") {
             ". As a last resort, `insecure=true` skips verification"
         } else {

@@ -151,7 +151,7 @@ impl RedisOptions {
         primary: &str,
         sentinels: impl IntoIterator<Item = redis::Client>,
     ) -> RedisStore {
-        let sentinels = Sentinels::new(primary.to_owned(), sentinels.into_iter().collect());
+        let sentinels = Sentinels::new(primary.to_owned(), sentinels.into_iter().collect(), &self.config);
         RedisStore(StoreConnection::new(Endpoint::sentinel(client, sentinels), self.config))
     }
 
@@ -216,6 +216,7 @@ impl fmt::Debug for RedisOptions {
             fast_sharing,
             quiet_release,
             credentials_provider: giver,
+            ..
         } = &self.config;
         f.debug_struct("RedisOptions")
             .field("allow_eviction", allow_eviction)

@@ -9,7 +9,7 @@ use sqlx::error::DatabaseError;
 use crate::error::StoreError;
 use crate::rt::future::BoxFuture;
 use crate::store::support::batch::BatchResult;
-use crate::store::support::tls;
+use crate::store::support::tls::{self, PemContents};
 
 pub(crate) type Options<DB> = <<DB as Database>::Connection as sqlx::Connection>::Options;
 
@@ -53,6 +53,12 @@ pub(crate) trait SqlDriver: Database + Sized {
 
     /// Whether the TLS mode is `verify-ca`, which checks the certificate's issuer but not its hostname.
     fn skips_hostname_check(options: &Options<Self>) -> bool;
+
+    /// Replaces the host and user, since the driver panics if they do not fit into a URL.
+    fn anonymized(options: &Options<Self>) -> Options<Self>;
+
+    /// Replaces the TLS files with their contents. The TLS mode stays.
+    fn with_pem(options: Options<Self>, pem: &PemContents) -> Options<Self>;
 
     /// Overrides driver settings that the store must not use.
     fn override_driver_options(options: Options<Self>) -> Options<Self>;
@@ -152,10 +158,7 @@ fn io_error_reason_and_is_permanent(error: &std::io::Error, product: &str, addre
         // rustls reports a failed TLS handshake as `InvalidData`.
         ErrorKind::InvalidData => {
             return (
-                format!(
-                    "the TLS handshake failed: {}",
-                    tls::explain_certificate_error(&text).unwrap_or(&text)
-                ),
+                format!("the TLS handshake failed: {}", tls::explain_without_restart(&text).unwrap_or(&text)),
                 true,
             );
         }

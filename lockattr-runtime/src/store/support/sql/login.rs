@@ -6,16 +6,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use sqlx::error::DatabaseError;
 use sqlx::{ConnectOptions as _, Database, Pool};
 use tokio::time::timeout;
 
 use super::dial::{self, CONNECT_TIMEOUT};
 use super::driver::{Options, QueryError, Reread, SqlDriver};
+use super::renewal;
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::contract::{Audit, Finding, Level};
 use crate::store::support::credentials::CredentialsProvider;
+use crate::store::support::renewed_files::TlsFiles;
 use crate::store::support::{dns, tls};
 
 const ANY_PUBLIC_CERTIFICATE_WARNING: &str = "the TLS mode is `verify-ca`, or `require` with a CA, and the driver also trusts the \
@@ -53,6 +54,7 @@ pub(crate) struct ParsedUrl<O> {
 pub(crate) struct Connector<DB: Database> {
     settings: SettingsSource<DB>,
     credentials_provider: Option<CredentialsProvider>,
+    pub(crate) tls_files: TlsFiles,
     /// The index of the last known primary.
     primary_index: AtomicUsize,
     /// By the host's index, the password that the driver's file had after a rejected login.
@@ -80,10 +82,18 @@ impl From<String> for ConnectError {
 }
 
 impl<DB: SqlDriver> Connector<DB> {
-    pub(crate) fn new(settings: SettingsSource<DB>, provider: Option<CredentialsProvider>) -> Self {
+    pub(crate) fn new(mut settings: SettingsSource<DB>, provider: Option<CredentialsProvider>) -> Self {
+        let tls_files = match &mut settings {
+            SettingsSource::Explicit(options) => renewal::read_tls_files::<DB>(std::slice::from_mut(options)),
+            SettingsSource::Url(url) => renewal::read_tls_files::<DB>(&mut url.host_options),
+            // The application may replace these files in its pool's settings.
+            SettingsSource::Pool(_) => TlsFiles::default(),
+        };
+
         let login = Self {
             settings,
             credentials_provider: provider,
+            tls_files,
             primary_index: AtomicUsize::new(0),
             reread_passwords: Mutex::default(),
         };
@@ -219,22 +229,28 @@ impl<DB: SqlDriver> Connector<DB> {
                 break;
             }
             let address = DB::address(&hosts[index]);
-            let login = dial::connect::<DB>(&hosts[index], hosts.len() > 1, limit);
-            let login =
-                if is_brief { timeout(CONNECT_TIMEOUT, login).await.ok().flatten() } else { login.await };
-            has_response |= login.is_some();
+            let must_be_writable = hosts.len() > 1;
+            let dial = |options| async move {
+                let login = dial::connect::<DB>(&options, must_be_writable, limit);
+                let login =
+                    if is_brief { timeout(CONNECT_TIMEOUT, login).await.ok().flatten() } else { login.await };
+                login.ok_or(None)?.map_err(Some)
+            };
+            let login = renewal::log_in::<DB, _, _>(&self.tls_files, &hosts[index], dial).await;
+            has_response |= !matches!(login, Err(None));
+
             let reason = match login {
-                Some(Ok(Some(connection))) => {
+                Ok(Some(connection)) => {
                     if self.primary_index.swap(index, Ordering::Relaxed) != index {
                         on_failover();
                     }
                     return Ok(Session { connection, user: DB::user(&hosts[index]).to_owned() });
                 }
-                Some(Ok(None)) => {
+                Ok(None) => {
                     has_logged_in = true;
                     "read-only".to_owned()
                 }
-                Some(Err(error)) => {
+                Err(Some(error)) => {
                     let (mut reason, is_permanent) =
                         DB::connect_error_reason_and_is_permanent(&error, &address);
                     match self
@@ -250,12 +266,7 @@ impl<DB: SqlDriver> Connector<DB> {
                         Some(Reread::Unchanged(note)) => reason = format!("{reason}; {note}"),
                         None => {}
                     }
-                    // The class of SQLSTATE codes for an invalid authorization.
-                    if error
-                        .as_database_error()
-                        .and_then(DatabaseError::code)
-                        .is_some_and(|code| code.starts_with("28"))
-                    {
+                    if renewal::is_rejected_login(&error) {
                         reason = CredentialsProvider::explain_rejection(
                             self.credentials_provider.as_ref(),
                             reason,
@@ -268,7 +279,7 @@ impl<DB: SqlDriver> Connector<DB> {
                         index == first && error.as_database_error().is_some_and(DB::is_connection_limit);
                     reason
                 }
-                None => {
+                Err(None) => {
                     if is_brief && (limit > CONNECT_TIMEOUT || dns::is_any_lookup_slow()) {
                         turns.push_back((index, false));
                     }

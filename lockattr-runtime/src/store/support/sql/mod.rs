@@ -14,6 +14,7 @@ mod login;
 mod options;
 mod pool;
 mod records;
+pub(crate) mod renewal;
 mod rows;
 mod scan;
 mod store;

@@ -8,6 +8,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
+use super::creds;
 use crate::store::backend::nats::url::Url;
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::tls::TlsUrlSettings;
@@ -18,12 +19,7 @@ pub(crate) fn driver_options(
     provider: Option<CredentialsProvider>,
 ) -> Result<ConnectOptions, String> {
     let mut options = match (&url.creds, provider, url.login.as_ref().map(Credentials::user_and_password)) {
-        (Some(path), ..) => {
-            let creds = std::fs::read_to_string(path)
-                .map_err(|error| format!("cannot read the file in `creds=`: {error}"))?;
-            ConnectOptions::with_credentials(&creds)
-                .map_err(|_| "the file in `creds=` lacks a user's JWT and NKey seed")?
-        }
+        (Some(path), ..) => creds::driver_options(path)?,
         // The provider supplies the secret, so a lone word in the URL is the user.
         (_, Some(provider), login) => {
             with_provider(provider, login.map(|(user, word)| user.unwrap_or(word).to_owned()))

@@ -3,6 +3,8 @@
 //! Invariants: this module sends no request twice. No response counts if it came through a server that is too old.
 
 pub(super) mod bucket;
+pub(crate) mod creds;
+pub(super) mod inbox;
 pub(super) mod login;
 
 use std::pin::pin;
@@ -19,6 +21,7 @@ use tokio::time::timeout;
 use self::inbox::Inbox;
 use super::codec::{self, NOTIFICATION_PREFIX};
 use super::error;
+use super::url::Url;
 use crate::error::StoreError;
 use crate::rt::fork::ForkGuard;
 use crate::rt::future::run_until_interrupted;
@@ -53,7 +56,7 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) async fn open(
-        hosts: &[String],
+        url: &Url,
         options: ConnectOptions,
         provider: Option<&CredentialsProvider>,
     ) -> Result<Self, StoreError> {
@@ -62,6 +65,13 @@ impl Connection {
         let report_denial = denials.clone();
         let may_not_notify = Arc::<AtomicBool>::default();
         let is_denied = Arc::clone(&may_not_notify);
+        // After a failed reconnect, the driver reports only the kind of the error.
+        let has_client_cert = url.tls.as_ref().is_some_and(|tls| tls.cert.is_some());
+        let hint = if has_client_cert {
+            "; if the client certificate has expired, renew it, and restart this process"
+        } else {
+            ""
+        };
         let on_event = move |event| {
             match event {
                 Event::Connected => {
@@ -69,7 +79,7 @@ impl Connection {
                     set_outage.send_replace(None);
                 }
                 Event::Disconnected => _ = set_outage.send(Some("the connection was lost".to_owned())),
-                Event::ClientError(why) => _ = set_outage.send(Some(why.to_string())),
+                Event::ClientError(why) => _ = set_outage.send(Some(format!("{why}{hint}"))),
                 Event::ServerError(ServerError::Other(message)) => {
                     is_denied.fetch_or(
                         message.contains(&format!("Publish to \"{NOTIFICATION_PREFIX}")),
@@ -99,7 +109,7 @@ impl Connection {
         let client = options
             .reconnect_to_server_callback(next_server)
             .event_callback(on_event)
-            .connect(hosts)
+            .connect(&url.hosts)
             .await
             .map_err(|failed| error::connect_error(&failed, provider))?;
         let connection = Self {

@@ -5,12 +5,12 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use sqlx::ConnectOptions as _;
-use sqlx::postgres::PgConnectOptions;
+use sqlx::postgres::{PgConnectOptions, Postgres};
 use tracing::dispatcher::{self, Dispatch};
 
 use crate::rt::sync::Mutex;
-use crate::store::support::sql::Reread;
 use crate::store::support::sql::url::{query_pairs, split_at_hosts};
+use crate::store::support::sql::{Reread, SqlDriver as _};
 use crate::store::support::url::percent_decode;
 
 pub(super) fn is_used_by(url: &str) -> bool {
@@ -35,8 +35,8 @@ pub(crate) fn reread(url: &str, rejected: &PgConnectOptions) -> Reread {
 }
 
 fn password(options: &PgConnectOptions) -> Option<String> {
-    // It has no getter. The driver panics if the host or user does not fit into a URL.
-    percent_decode(options.clone().host("host").username("user").to_url_lossy().password()?)
+    // It has no getter.
+    percent_decode(Postgres::anonymized(options).to_url_lossy().password()?)
 }
 
 fn path() -> PathBuf {

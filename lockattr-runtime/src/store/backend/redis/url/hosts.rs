@@ -4,6 +4,7 @@ use super::parameters::QueryParameters;
 use super::{CLUSTER_URL_EXAMPLE, SENTINEL_URL_EXAMPLE, client_from_url};
 use crate::store::backend::redis::connection::topology::endpoint::Endpoint;
 use crate::store::backend::redis::connection::topology::sentinel::Sentinels;
+use crate::store::backend::redis::connection::transport::config::Config;
 use crate::store::support::url::split;
 
 /// Parses a Sentinel URL. The primary's name follows the hosts or, as in other clients' URLs, is in the query or
@@ -13,6 +14,7 @@ pub(super) fn parse_sentinel(
     location: &str,
     fragment: &str,
     others: &QueryParameters,
+    config: &Config,
 ) -> Result<Endpoint, String> {
     let form = || format!("invalid Sentinel URL; use {SENTINEL_URL_EXAMPLE}");
     let (login, mut hosts, path) =
@@ -47,7 +49,7 @@ pub(super) fn parse_sentinel(
     let (login, sentinel_login) = if others.has_master_name { ("", login) } else { (login, "") };
     let sentinels = hosts.clone().chain(others.extra_hosts.iter().map(String::as_str));
     let sentinels = sentinels.map(|host| open_host(sentinel_login, host, 0, &others.sentinel_login));
-    let sentinels = Sentinels::new(name.to_owned(), sentinels.collect::<Result<_, _>>()?);
+    let sentinels = Sentinels::new(name.to_owned(), sentinels.collect::<Result<_, _>>()?, config);
     Ok(Endpoint::sentinel(
         &open_host(login, hosts.next().unwrap_or_default(), database, &others.login)?,
         sentinels,

@@ -11,6 +11,7 @@ use self::parameters::{QueryParameters, UrlCredentials};
 use super::connection::topology::endpoint::Endpoint;
 use super::connection::transport::config::Config;
 use super::connection::transport::tls;
+use crate::store::support::renewed_files::TlsFiles;
 use crate::store::support::tls::TlsUrlSettings;
 use crate::store::support::url::{
     reject_unencoded_credentials, split, strip_and_warn_about_parameters, warn_about_second_query,
@@ -61,18 +62,20 @@ pub(super) fn parse_endpoint_and_apply_options(url: &str, options: &mut Config) 
              `redis-tls-no-provider` if your application uses aws-lc-rs"
         ));
     }
+    options.tls_files = TlsFiles::new(parameters.tls.clone());
+
     let server = if has_tls { "rediss" } else { server };
     let url = match kind {
         "sentinel" => {
             // go-redis has no Sentinel scheme, so its convention for `master_name=` does not apply: the credentials
             // before the host are for the primary, not for the Sentinels.
             parameters.has_master_name = false;
-            return hosts::parse_sentinel(server, location, fragment, &parameters);
+            return hosts::parse_sentinel(server, location, fragment, &parameters, options);
         }
         "" if parameters.has_master_name
             || parameters.primary_name.is_some() && !parameters.extra_hosts.is_empty() =>
         {
-            return hosts::parse_sentinel(server, location, fragment, &parameters);
+            return hosts::parse_sentinel(server, location, fragment, &parameters, options);
         }
         _ if parameters.has_master_name => {
             return Err(format!("`master_name=` contradicts the scheme `{scheme}:`"));

@@ -269,7 +269,8 @@ impl Connection {
     /// The error for when no server responded. It lists the likely causes, because the driver does not report the real
     /// one.
     fn no_response_error(&self) -> StoreError {
-        let tls = " that its certificate matches `ca=` and the hostname, that it accepts `cert=`,";
+        let tls = " that its certificate matches `ca=` and the hostname, that it accepts `cert=` (if that has \
+                   expired, renew it, and restart this process),";
         StoreError::refused(format!(
             "no server of {} responded; check that the ensemble has a leader,{} and that this host has not \
              reached `maxClientCnxns`",

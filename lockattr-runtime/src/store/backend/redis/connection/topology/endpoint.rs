@@ -78,6 +78,7 @@ impl Endpoint {
                 settings,
                 discovery,
                 credentials_provider: config.credentials_provider.clone(),
+                tls_files: config.tls_files.clone(),
                 is_sharded: Arc::default(),
             },
             config,

@@ -15,10 +15,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::address::{join_for_display, tls_hostnames, with_host_and_port};
 use crate::rt::future::BoxFuture;
+use crate::store::backend::redis::connection::transport::config::Config;
 use crate::store::backend::redis::connection::transport::connect_error::ConnectError;
 use crate::store::backend::redis::connection::transport::discovery::{ConnectResult, ServerDiscovery};
 use crate::store::backend::redis::connection::transport::{dial, tls};
 use crate::store::backend::redis::error;
+use crate::store::support::renewed_files::TlsFiles;
 
 /// After the first Sentinel has responded, the others are given twice as long as the first one took, but at least this
 /// long.
@@ -29,11 +31,12 @@ pub(crate) struct Sentinels {
     /// The name under which the Sentinels monitor the primary, such as `mymaster`.
     pub(super) primary_name: String,
     clients: Vec<Client>,
+    tls_files: TlsFiles,
 }
 
 impl Sentinels {
-    pub(crate) fn new(name: String, clients: Vec<Client>) -> Self {
-        Self { primary_name: name, clients }
+    pub(crate) fn new(name: String, clients: Vec<Client>, config: &Config) -> Self {
+        Self { primary_name: name, clients, tls_files: config.tls_files.clone() }
     }
 
     pub(super) fn sentinel_addresses(&self) -> impl Iterator<Item = &ConnectionAddr> {
@@ -79,32 +82,18 @@ impl Sentinels {
     ) -> Result<(T, usize), ConnectError> {
         let mut queries = JoinSet::new();
         for client in &self.clients {
-            let (client, name) = (client.clone(), self.primary_name.clone());
+            let client = client.clone();
+            let name = self.primary_name.clone();
+            let tls_files = self.tls_files.clone();
             queries.spawn(async move {
                 let context = format!("the Sentinel at {}", client.get_connection_info().addr());
-                let config =
-                    AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-                let config =
-                    tls::with_resolved_host(&client, config).await.map_err(|why| why.context(&context))?;
                 let response =
-                    timeout(dial::CONNECT_TIMEOUT, query_sentinel(&client, subcommand, &name, &config)).await;
-                let why = match response {
-                    Ok(Ok(response)) => match read(response) {
-                        Some(response) => return Ok(response),
-                        None => ConnectError::permanent(format!("it monitors no primary named `{name}`")),
-                    },
-                    Ok(Err(error)) if error.is_io_error() => {
-                        ConnectError::from_driver_error(client.get_connection_info().addr(), error)
-                    }
-                    Ok(Err(error)) => ConnectError {
-                        reason: sentinel_error_message(&error),
-                        is_permanent: error::is_permanent_connect_error(&error),
-                    },
-                    Err(_) => {
-                        ConnectError::timeout(dial::CONNECT_TIMEOUT, client.get_connection_info().addr())
-                    }
-                };
-                Err(why.context(&context))
+                    tls::log_in(&tls_files, &client, |client| query_sentinel(client, subcommand, &name));
+                let unknown = || ConnectError::permanent(format!("it monitors no primary named `{name}`"));
+                response
+                    .await
+                    .and_then(|response| read(response).ok_or_else(unknown))
+                    .map_err(|why| why.context(&context))
             });
         }
         let (mut votes, mut failure) = (Vec::<(T, usize)>::new(), None);
@@ -181,14 +170,27 @@ impl ServerDiscovery for Sentinels {
     }
 }
 
-async fn query_sentinel(
-    client: &Client,
-    subcommand: &str,
-    name: &str,
-    config: &AsyncConnectionConfig,
-) -> Result<Value, RedisError> {
-    let mut connection = tls::connect_with_fallback_tls_hostnames(client, config, &[]).await?;
-    connection.send_packed_command(redis::cmd("SENTINEL").arg(subcommand).arg(name)).await?.extract_error()
+async fn query_sentinel(client: Client, subcommand: &str, name: &str) -> Result<Value, ConnectError> {
+    let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+    let config = tls::with_resolved_host(&client, config).await?;
+    let query = async {
+        let mut connection = tls::connect_with_fallback_tls_hostnames(&client, &config, &[]).await?;
+        connection
+            .send_packed_command(redis::cmd("SENTINEL").arg(subcommand).arg(name))
+            .await?
+            .extract_error()
+    };
+
+    let address = client.get_connection_info().addr();
+    match timeout(dial::CONNECT_TIMEOUT, query).await {
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(error)) if error.is_io_error() => Err(ConnectError::from_driver_error(address, error)),
+        Ok(Err(error)) => Err(ConnectError {
+            reason: sentinel_error_message(&error),
+            is_permanent: error::is_permanent_connect_error(&error),
+        }),
+        Err(_) => Err(ConnectError::timeout(dial::CONNECT_TIMEOUT, address)),
+    }
 }
 
 fn sentinel_error_message(error: &RedisError) -> String {

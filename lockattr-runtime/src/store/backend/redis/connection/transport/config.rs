@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::store::support::credentials::CredentialsProvider;
+use crate::store::support::renewed_files::TlsFiles;
 
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 /// The default and maximum time for which an unused record is kept.
@@ -16,6 +17,7 @@ pub(crate) struct Config {
     pub(crate) fast_sharing: bool,
     pub(crate) quiet_release: bool,
     pub(crate) credentials_provider: Option<CredentialsProvider>,
+    pub(crate) tls_files: TlsFiles,
 }
 
 impl Default for Config {
@@ -27,6 +29,7 @@ impl Default for Config {
             fast_sharing: true,
             quiet_release: false,
             credentials_provider: None,
+            tls_files: TlsFiles::default(),
         }
     }
 }

@@ -39,7 +39,7 @@ impl ConnectError {
         if matches!(address, ConnectionAddr::TcpTls { .. }) && error::is_connection_closed(&error) {
             return Self::transient(
                 "the server closed the connection during the handshake; if it requires a client certificate, pass one \
-                 that it trusts with `cert=` and `key=`. Also check that the port supports TLS and RESP3",
+                 that it trusts and that has not expired with `cert=` and `key=`. Also check that the port supports TLS and RESP3",
             );
         }
         error.into()

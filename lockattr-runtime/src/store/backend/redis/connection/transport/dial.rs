@@ -14,6 +14,7 @@ use super::link::NodeConnection;
 use super::staggered::StaggeredAttempts;
 use super::tls;
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
+use crate::store::support::renewed_files::TlsFiles;
 
 /// How many requests fit into the queue of a connection. Further senders wait.
 const PIPELINE_CAPACITY: usize = 1024;
@@ -30,6 +31,7 @@ pub(crate) struct Dialer {
     pub(crate) settings: ConnectionInfo,
     pub(crate) discovery: Arc<dyn ServerDiscovery>,
     pub(crate) credentials_provider: Option<CredentialsProvider>,
+    pub(crate) tls_files: TlsFiles,
     /// The server may be a sharding proxy, or has rejected a multi-key script with `CROSSSLOT`. Redis Enterprise does
     /// that even though its `INFO` reports no cluster.
     pub(crate) is_sharded: Arc<AtomicBool>,
@@ -59,11 +61,12 @@ impl Dialer {
         clients.rotate_left(first);
         let (mut attempts, mut failure) = (StaggeredAttempts::new(CONNECT_STAGGER_DELAY), None);
         for client in &clients {
-            attempts.push(async {
-                let config = tls::with_resolved_host(client, config.clone()).await?;
-                let opened = timeout(CONNECT_TIMEOUT, self.connect_to(client, &config, link_id)).await;
+            let config = &config;
+            attempts.push(tls::log_in(&self.tls_files, client, move |client| async move {
+                let config = tls::with_resolved_host(&client, config.clone()).await?;
+                let opened = timeout(CONNECT_TIMEOUT, self.connect_to(&client, &config, link_id)).await;
                 opened.map_err(|_| ConnectError::timeout(CONNECT_TIMEOUT, self.settings.addr()))?
-            });
+            }));
         }
         while let Some(opened) = attempts.start_more_and_await_next_output(true).await {
             match opened {

@@ -2,6 +2,7 @@
 
 use std::future::ready;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use redis::aio::MultiplexedConnection;
 use redis::io::AsyncDNSResolver;
@@ -9,7 +10,8 @@ use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, Redis
 
 use super::connect_error::ConnectError;
 use crate::store::support::dns;
-use crate::store::support::tls::{TlsUrlSettings, is_name_mismatch};
+use crate::store::support::renewed_files::TlsFiles;
+use crate::store::support::tls::{PemContents, TlsUrlSettings, is_name_mismatch};
 
 pub(crate) fn client_with_tls_settings(info: ConnectionInfo, tls: &TlsUrlSettings) -> Result<Client, String> {
     let mut address = info.addr().clone();
@@ -20,15 +22,36 @@ pub(crate) fn client_with_tls_settings(info: ConnectionInfo, tls: &TlsUrlSetting
         *insecure |= tls.skips_verification();
     }
     let info = info.set_addr(address);
+    let pem = if tls.is_empty() { None } else { Some(tls.read_files()?) };
+    client_with_pem(info, pem.as_ref())
+}
+
+#[cfg_attr(not(feature = "redis-tls-no-provider"), expect(unused_variables, reason = "the URL was rejected"))]
+fn client_with_pem(info: ConnectionInfo, pem: Option<&PemContents>) -> Result<Client, String> {
     #[cfg(feature = "redis-tls-no-provider")]
-    if !tls.is_empty() {
-        let pem = tls.read_files()?;
-        let client_tls =
-            pem.identity.map(|(client_cert, client_key)| redis::ClientTlsConfig { client_cert, client_key });
-        return Client::build_with_tls(info, redis::TlsCertificates { client_tls, root_cert: pem.ca })
+    if let Some(PemContents { ca, identity }) = pem {
+        let client_tls = identity
+            .clone()
+            .map(|(client_cert, client_key)| redis::ClientTlsConfig { client_cert, client_key });
+        return Client::build_with_tls(info, redis::TlsCertificates { client_tls, root_cert: ca.clone() })
             .map_err(|_| "cannot parse a file in `ca=`, `cert=` or `key=`; use unencrypted PEM".to_owned());
     }
     Client::open(info).map_err(|error| error.to_string())
+}
+
+/// Runs `log_in` with `client` and the current TLS files.
+pub(crate) async fn log_in<T, F: Future<Output = Result<T, ConnectError>>>(
+    files: &TlsFiles,
+    client: &Client,
+    log_in: impl Fn(Client) -> F,
+) -> Result<T, ConnectError> {
+    let with_pem = |pem: Option<Arc<PemContents>>| {
+        let attempt = client_with_pem(client.get_connection_info().clone(), pem.as_deref()).map(&log_in);
+        // The files may be in the middle of being rewritten.
+        async { attempt.map_err(ConnectError::transient)?.await }
+    };
+    // Every explanation of a failed handshake has this word.
+    files.log_in(with_pem, |error| error.reason.contains("certificate")).await
 }
 
 /// Looks up the client's host, so that the driver need not do so within the connect timeout.
