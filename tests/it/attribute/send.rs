@@ -89,3 +89,25 @@ fn eight_nested_calls_stay_within_the_recursion_limit() {
     chain!(a b b c c d d e e f f g g h h end);
     run(async { assert_eq!(tokio::spawn(a(String::new())).await.unwrap().unwrap().len(), 8) });
 }
+
+#[test]
+fn a_key_may_be_built_in_the_statement_that_awaits_its_lock() {
+    async fn lock(id: u64) -> Result<(), LockError> {
+        crate::support::locker().lock(lockattr::key!("send-key:{id}")).await?.release().await
+    }
+
+    run(assert_send(lock(7))).unwrap();
+}
+
+/// The compiler limits how deeply futures nest, and a leader's work over sqlx is already deep.
+#[test]
+fn the_work_of_a_leader_is_not_part_of_its_future() {
+    let leader = crate::support::locker().lock("send-leader").lead(async |_| {
+        let big = [1_u8; 1 << 16];
+        tokio::task::yield_now().await;
+        big[7]
+    });
+
+    assert!(size_of_val(&leader) < 1 << 16);
+    assert_eq!(run(Box::pin(leader)).unwrap(), Some(1));
+}
