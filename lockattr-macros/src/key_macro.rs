@@ -55,8 +55,12 @@ fn expand_template(name: &str, input: TokenStream) -> Result<ExpandedTemplate, T
         (None, Some((private, (literal, ResolvedTemplate { separators, texts, values })))) => {
             let path = private.to_token_stream();
             let values = values.iter().map(|placeholder| placeholder_format_args(&path, placeholder));
+            // The `let` drops the `fmt::Arguments`, which are not `Send`, before an `.await` in the caller's statement.
             let rendered = quote_spanned! {Span::mixed_site()=>
-                #path::rendered(#separators, &[#(#texts),*], &[#(#values),*])
+                #path::key({
+                    let __lockattr_key = #path::rendered(#separators, &[#(#texts),*], &[#(#values),*]);
+                    __lockattr_key
+                })
             };
             Ok(ExpandedTemplate { private_path: private, literal, rendered })
         }

@@ -14,4 +14,6 @@ async fn unused() -> Result<u8, LockError> { // dead_code
     Ok(n)
 }
 
-fn main() {}
+fn main() {
+    lockattr::key!("a"); // unused_must_use
+}

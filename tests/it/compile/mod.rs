@@ -43,7 +43,7 @@ fn the_expansion_compiles_where_lints_are_forbidden() {
 fn lints_on_the_users_code_still_fire() {
     let output = TestProgram::new("loud_lints", "2024").clippy();
     let errors = stderr(&output);
-    for lint in ["missing_errors_doc", "clone_on_copy", "unused_mut", "dead_code"] {
+    for lint in ["missing_errors_doc", "clone_on_copy", "unused_mut", "dead_code", "unused_must_use"] {
         let at = format!("// {lint}");
         let source = include_str!("loud_lints.rs");
         let line = source.lines().position(|line| line.ends_with(&at)).unwrap() + 1;
