@@ -16,6 +16,7 @@ mod early_release;
 mod errors;
 mod flow;
 mod hygiene;
+mod impl_future;
 mod isolation;
 mod jobs;
 mod key_expressions;
