@@ -147,7 +147,7 @@ fn parse_duration_with_units(name: &str, text: &str) -> Result<Duration, String>
         };
         if number.is_empty() {
             return Err(format!(
-                "invalid duration `{text}`; add a number before the unit: `{name} = \"5{unit}\"`"
+                "invalid duration `{text}`; add a number before the unit: `{name} = \"1{unit}\"`"
             ));
         }
         let part = number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor));
@@ -162,7 +162,7 @@ fn parse_duration_with_units(name: &str, text: &str) -> Result<Duration, String>
 }
 
 /// Splits `text` after the longest prefix whose characters all satisfy `predicate`.
-fn split_while(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
+pub(crate) fn split_while(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !predicate(c)).unwrap_or(text.len()))
 }
 
@@ -214,7 +214,7 @@ mod tests {
             ("\"99999999999999999999d\"", "too large"),
             ("-1", "negative"),
             ("\"5\"", "invalid duration"),
-            ("\"ms\"", "add a number"),
+            ("\"day\"", "= \"1day\"`"),
             ("\"five\"", "invalid duration"),
             ("\"\"", "invalid duration"),
             ("\"1h 30\"", "invalid duration"),

@@ -8,7 +8,7 @@ use crate::attr::{Arg, Args, Value};
 use crate::diag::Errors;
 use crate::key::{PlaceholderField, PlaceholderRoot, Purpose, Template};
 use crate::names::ArgumentScope;
-use crate::value;
+use crate::value::{self, split_while};
 
 /// One key, or an expression that yields several.
 pub(crate) enum KeySource {
@@ -58,6 +58,20 @@ pub(crate) fn parse_keys(args: &Args, names: &ArgumentScope<'_>, errors: &mut Er
         _ => {}
     }
     Vec::new()
+}
+
+/// The runtime function that warns of a fixed key with another language's placeholder, such as `#id`, `$id` or `%s`.
+pub(super) fn warning(keys: &[KeySource], names: &ArgumentScope<'_>) -> Option<&'static str> {
+    let names_argument =
+        |rest: &str| names.get(split_while(rest, |c| c == '_' || c.is_alphanumeric()).0).is_some();
+    let is_suspect = |text: &str| {
+        text.split(['#', '$']).skip(1).any(names_argument)
+            || text.split("%s").skip(1).any(|rest| !rest.starts_with(char::is_alphabetic))
+    };
+
+    keys.iter()
+        .any(|key| matches!(key, KeySource::Template { rendered, .. } if rendered.values.is_empty() && is_suspect(&rendered.texts[0])))
+        .then_some("warn_of_foreign_placeholder")
 }
 
 fn parse_key_list(expr: &Expr, names: &ArgumentScope<'_>, errors: &mut Errors) -> Vec<KeySource> {

@@ -34,8 +34,8 @@ pub(crate) struct Plan {
     pub(crate) release: Release,
     /// Whether the body runs to its end if the call is dropped.
     pub(crate) finishes: bool,
-    /// The runtime function that warns that the work outlives the lock.
-    pub(crate) warning: Option<&'static str>,
+    /// The runtime functions that warn that the work outlives the lock, and that a key looks like a template.
+    pub(crate) warnings: [Option<&'static str>; 2],
     pub(crate) held_name: Option<Ident>,
     pub(crate) locker: Option<Expr>,
     /// The arguments of the function that the options read.
@@ -113,7 +113,7 @@ impl Plan {
         let mut used = names::arguments_used_by_keys_and_options(&names, &keys, &settings.calls);
         let values = [on_busy.fallback_value_expr(), on_error.handler_expr(), locker.as_ref()];
         values.into_iter().flatten().for_each(|expr| names::collect_used_arguments(&names, expr, &mut used));
-        let warning = release::warning(args, &item);
+        let warnings = [release::warning(args, &item), keys::warning(&keys, &names)];
         let plan = Self {
             item,
             krate,
@@ -123,7 +123,7 @@ impl Plan {
             on_error,
             release,
             finishes,
-            warning,
+            warnings,
             held_name,
             locker,
             used_arguments: used,

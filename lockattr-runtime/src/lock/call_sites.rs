@@ -16,6 +16,7 @@ pub(super) enum Warning {
     OtherPermits,
     RejectedJob,
     SelfDeadlock,
+    Template,
 }
 
 static WARNED: ProcessLocal<Mutex<BTreeSet<(&'static Location<'static>, Warning)>>> = ProcessLocal::new();

@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::fmt::{self, Write as _};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::{KeySource, LockError, Locked};
 use crate::key;
@@ -64,6 +65,23 @@ fn has_placeholder(key: &str, name: &str) -> bool {
     key.split('{').skip(1).any(|after| {
         after.strip_prefix(name).is_some_and(|rest| rest.starts_with(['}', '.', ':']) && rest.contains('}'))
     })
+}
+
+/// Warns once of a key such as `"order:#id"`. A compiler warning would break builds that deny them.
+pub fn warn_of_foreign_placeholder(has_warned: &AtomicBool, function: &str) {
+    if !has_warned.swap(true, Ordering::Relaxed) {
+        tracing::warn!(
+            function,
+            "the key has no placeholder, so all calls share one lock; write an argument as `{{id}}`, not as `#id`, `$id` \
+             or `%s`. If this is intended, put the key in a constant"
+        );
+    }
+}
+
+/// Makes the compiler warn of a `key!` whose result is unused.
+#[must_use]
+pub const fn key(key: String) -> String {
+    key
 }
 
 /// Adds the key rendered from a template. `values` go between `texts`, which has one more entry.

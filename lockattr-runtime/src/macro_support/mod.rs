@@ -28,7 +28,8 @@ pub mod private {
     };
     pub use super::early_release::{warn_of_open_transaction, warn_of_returned_stream};
     pub use super::keys::{
-        KeyList, KeyPlace, Keys, LockKey, LockValue, each, each_of, expression, rendered, shown, template,
+        KeyList, KeyPlace, Keys, LockKey, LockValue, each, each_of, expression, key, rendered, shown,
+        template, warn_of_foreign_placeholder,
     };
     pub use super::locker::{AsLocker, installed, locker};
     pub use super::options::{

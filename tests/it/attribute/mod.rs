@@ -22,6 +22,7 @@ mod jobs;
 mod key_expressions;
 mod keys;
 mod macro_rules;
+mod mistyped_keys;
 mod on_cancel;
 mod options;
 mod other_attributes;
