@@ -42,6 +42,7 @@ step "every test runs somewhere" 300 ci/coverage.sh
 step "alerting rules" 120 alerting_rules
 step "CPU-bound tests" 1200 nextest --profile cpu-bound "${fail_fast[@]}"
 step "doc tests" 600 cargo test "${all[@]}" --doc
+step "spawnable examples" 300 python3 ci/manual.py "${all[@]}"
 step "the tutorial's test" 300 pg_virtualenv -t env DATABASE_URL=postgres:// cargo test "${all[@]}" --example shop
 step "real-clock tests" 1800 nextest --profile real-clock "${fail_fast[@]}"
 joined

@@ -2,6 +2,7 @@
 //! `ADDRESS=127.0.0.1:0`.
 #![expect(clippy::unused_async, reason = "the jobs stand for real work")]
 
+use std::future::IntoFuture;
 use std::time::{Duration, SystemTime};
 
 use axum::{Router, routing::get};

@@ -1,6 +1,7 @@
 //! The tutorial's service. It and its test need a PostgreSQL database in `DATABASE_URL`.
 
 use std::env;
+use std::future::IntoFuture;
 use std::time::{Duration, SystemTime};
 
 use axum::extract::{Path, State};

@@ -1,5 +1,6 @@
 // The code of the web services guide.
 
+use std::future::IntoFuture;
 use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};

@@ -1,3 +1,5 @@
+use std::future::Future;
+
 use sqlx::{MySqlPool, query, query_scalar};
 
 pub async fn with_old_lock<T>(pool: &MySqlPool, work: impl Future<Output = T>) -> sqlx::Result<Option<T>> {

@@ -1,3 +1,5 @@
+use std::future::Future;
+
 use lockattr::{LockError, Locker, distributed_lock};
 
 #[distributed_lock(key = "report", locker = locker)]

@@ -1,3 +1,5 @@
+use std::future::Future;
+
 use sqlx::{PgPool, query_scalar};
 
 pub async fn with_old_lock<T>(pool: &PgPool, work: impl Future<Output = T>) -> sqlx::Result<Option<T>> {

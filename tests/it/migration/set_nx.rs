@@ -1,3 +1,5 @@
+use std::future::Future;
+
 use redis::{Client, RedisResult, cmd};
 
 const RELEASE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then redis.call('DEL', KEYS[1]) end";
