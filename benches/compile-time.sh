@@ -27,6 +27,8 @@ write() {
         for ((i = 0; i < functions; i++)); do
             [ -z "$1" ] || echo "$1"
             echo "pub async fn f$i(id: u64, name: &str) -> Result<u64, LockError> { Ok(id + name.len() as u64 + $i) }"
+            # The compiler generates a future's code only where it can be polled.
+            echo "pub fn boxed$i() -> Box<dyn Future<Output = Result<u64, LockError>>> { Box::new(f$i(1, \"a\")) }"
         done
     } > "$folder/src/lib.rs"
 }

@@ -118,13 +118,14 @@ impl Drop for EndOnDrop {
 /// `release = unit` until `work` returns, panics or is cancelled.
 ///
 /// Use it for code that cannot keep a guard, such as ORM hooks. A lock acquired in `before_save` must outlive
-/// the hook until the transaction commits or rolls back, so run the whole transaction inside the unit.
+/// the hook until the transaction commits or rolls back, so run the whole transaction inside the unit. Build a key
+/// from values with `lockattr::key!("account:{id}")`.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
 /// # use lockattr::{LockError, Locker, store::MemoryStore, unit};
-/// async fn before_save(locker: &Locker, id: u64) -> Result<(), LockError> {
-///     locker.lock(format!("account:{id}")).in_unit().await?;
+/// async fn before_save(locker: &Locker, key: &str) -> Result<(), LockError> {
+///     locker.lock(key).in_unit().await?;
 ///     Ok(())
 /// }
 ///
@@ -132,9 +133,9 @@ impl Drop for EndOnDrop {
 /// let locker = Locker::new(MemoryStore::new());
 /// unit(async {
 ///     // … begin a transaction …
-///     before_save(&locker, 7).await?;
-///     before_save(&locker, 8).await?;
-///     before_save(&locker, 7).await?; // already held
+///     before_save(&locker, "account:7").await?;
+///     before_save(&locker, "account:8").await?;
+///     before_save(&locker, "account:7").await?; // already held
 ///     assert!(locker.lock("account:8").try_acquire().await?.is_none());
 ///     // … and commit it …
 ///     Ok::<_, LockError>(())

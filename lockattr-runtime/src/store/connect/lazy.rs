@@ -80,7 +80,7 @@ impl LazyStore {
             last.take_if(|attempt| attempt.has_changed().is_err() && self.store.get().is_none());
             let start = || {
                 let (this, (outcome, attempt)) = (Arc::clone(self), watch::channel(None));
-                keeper.spawn(async move {
+                keeper.spawn_detached(async move {
                     outcome.send_replace(Some(this.open().await));
                     drop(this);
                     tokio::time::sleep(RECONNECT_DELAY).await;

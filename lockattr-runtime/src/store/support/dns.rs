@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::rt::blocking;
 use crate::rt::fork::ProcessLocal;
+use crate::rt::future::spawn_detached;
 use crate::rt::sync::Mutex;
 use crate::store::adapter::cells::OPERATOR_LOG_TARGET;
 use crate::time::Moment;
@@ -86,7 +87,7 @@ fn share_or_start_lookup(name: &str) -> watch::Receiver<Host> {
     if host.borrow().pending_since.is_none() {
         let was_slow = host.borrow().is_slow();
         host.send_modify(|host| host.pending_since = Some(Moment::now()));
-        tokio::spawn(look_up(name.to_owned(), host.clone(), was_slow));
+        spawn_detached(look_up(name.to_owned(), host.clone(), was_slow));
     }
     host.subscribe()
 }

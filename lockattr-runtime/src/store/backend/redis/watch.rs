@@ -31,7 +31,7 @@ pub(super) fn subscribe_to_wakeups(connection: &Arc<StoreConnection>) -> Option<
 impl UnclaimedGrantReleaser for StoreConnection {
     fn release_unclaimed(self: Arc<Self>, queue_grant: Turn) {
         let Ok(keeper) = self.node.get_or_start_keeper().cloned() else { return };
-        keeper.spawn(async move {
+        keeper.spawn_detached(async move {
             // If this fails, the lease ends when it expires.
             locks::release(&self, &queue_grant.into_lease_for_release(), None).await.ok();
         });

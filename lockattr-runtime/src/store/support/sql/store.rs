@@ -93,11 +93,11 @@ impl<D: Dialect> SqlStore<D> {
     }
 
     pub(crate) async fn query(&self, statements: String) -> Result<Vec<D::Row>, QueryError> {
-        self.pool.send_query(move || Some(statements.clone()), QueryKind::Plain).await
+        self.pool.send_query(Box::new(move || Some(statements.clone())), QueryKind::Plain).await
     }
 
     pub(crate) async fn query_read(&self, statements: String) -> Result<Vec<D::Row>, QueryError> {
-        self.pool.send_query(move || Some(statements.clone()), QueryKind::Read).await
+        self.pool.send_query(Box::new(move || Some(statements.clone())), QueryKind::Read).await
     }
 
     /// Like [`query_read`](Self::query_read), but converts any failure to a `StoreError`.
@@ -110,7 +110,7 @@ impl<D: Dialect> SqlStore<D> {
 
     /// Like [`query`](Self::query), for diagnostics. A denial neither closes connections nor fetches credentials.
     pub(crate) async fn query_probe(&self, statements: String) -> Result<Vec<D::Row>, QueryError> {
-        self.pool.send_query(move || Some(statements.clone()), QueryKind::Probe).await
+        self.pool.send_query(Box::new(move || Some(statements.clone())), QueryKind::Probe).await
     }
 
     /// Like [`query`](Self::query), but converts any failure to a `StoreError`.
@@ -151,7 +151,7 @@ impl<D: Dialect> SqlStore<D> {
             (!leases.is_empty()).then(|| statements(&store, batch.op.kind(), leases))
         };
         let kind = if D::BATCH_OPENS_TRANSACTION { QueryKind::Transaction } else { QueryKind::Plain };
-        self.pool.send_query(build_sql, kind).await
+        self.pool.send_query(Box::new(build_sql), kind).await
     }
 
     /// Reads the records of `keys`, and returns them in the same order.

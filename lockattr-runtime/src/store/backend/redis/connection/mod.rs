@@ -8,14 +8,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use redis::{Cmd, RedisError};
+use redis::RedisError;
 
 use self::topology::cluster::Cluster;
 use self::topology::endpoint::{Endpoint, FixedAddressDiscovery, Topology};
 use self::transport::batch_queue::BatchOp;
 use self::transport::config::Config;
 use self::transport::node::Node;
-use self::transport::request::{self, ScriptReply};
+use self::transport::request::{self, Fill, ScriptReply};
 use super::error;
 use super::queries::Script;
 use crate::error::StoreError;
@@ -73,7 +73,7 @@ impl StoreConnection {
         &self,
         key: &str,
         script: &Script,
-        fill: impl Fn(&mut Cmd, &Node) + Send + Sync,
+        fill: Fill<'_>,
     ) -> Result<ScriptReply, StoreError> {
         self.run_script_with_raw_error(key, script, fill)
             .await?
@@ -87,11 +87,11 @@ impl StoreConnection {
         leases: &[Lease],
         operation: BatchOp,
         script: &Script,
-        fill: impl Fn(&mut Cmd, &Node) + Send + Sync,
+        fill: Fill<'_>,
     ) -> Result<ScriptReply, StoreError> {
         if let ([lease], None) = (leases, &self.cluster)
             && let Some(response) =
-                request::send_in_batch_if_busy(&self.node, script, lease, operation, &fill).await?
+                request::send_in_batch_if_busy(&self.node, script, lease, operation, fill).await?
         {
             return Ok(response);
         }
@@ -104,11 +104,11 @@ impl StoreConnection {
         &self,
         key: &str,
         script: &Script,
-        fill: impl Fn(&mut Cmd, &Node) + Send + Sync,
+        fill: Fill<'_>,
     ) -> Result<Result<ScriptReply, RedisError>, StoreError> {
         match &self.cluster {
-            Some(cluster) => cluster.run_script_following_redirects(key, script, &fill).await,
-            None => request::send_script(&self.node, script, false, &fill).await,
+            Some(cluster) => cluster.run_script_following_redirects(key, script, fill).await,
+            None => request::send_script(&self.node, script, false, fill).await,
         }
     }
 

@@ -69,7 +69,7 @@ impl Sweep<'_> {
                     append_key_count_and_keys(command, keys.iter().map(|key| &**key));
                     command.arg(codec::micros_ceil(retention)).arg(u8::from(removes));
                 };
-                self.connection.run_script_with_raw_error(&chunk[0], &COLLECT, fill).await
+                self.connection.run_script_with_raw_error(&chunk[0], &COLLECT, &fill).await
             };
             let mut response = run(chunk).await?;
             if response.as_ref().is_err_and(error::is_key_access_denied) {

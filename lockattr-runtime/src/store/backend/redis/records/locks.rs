@@ -44,7 +44,7 @@ pub(crate) async fn acquire(
         // Checks the replicas with a read first. A grant that they fail to acknowledge would use up the `once_per`
         // window and have to be undone. From Redis 7.2, this check detects only disconnected replicas.
         let read_args = |command: &mut Cmd, _: &Node| append_key_count_and_keys(command, [&*lease.key]);
-        Box::pin(connection.run_script(&lease.key, &READ_RECORDS, read_args))
+        Box::pin(connection.run_script(&lease.key, &READ_RECORDS, &read_args))
             .await?
             .wait_for_replicas(lease.ttl)
             .await?;
@@ -117,7 +117,7 @@ pub(crate) async fn renew(connection: &Arc<StoreConnection>, lease: &Lease) -> R
             .arg(lease.tokens.max(1))
             .arg(lease.token_floor.unwrap_or_default());
     };
-    let response = connection.run_script(&lease.key, &RENEW, fill).await?;
+    let response = connection.run_script(&lease.key, &RENEW, &fill).await?;
     let renewed = codec::decode_renewed(&response.value)?;
     if renewed != Renewed::Lost {
         response.wait_for_replicas(lease.ttl).await?;
@@ -184,7 +184,7 @@ pub(crate) async fn force_release(
         node.append_retention_and_release_channel(command);
         command.arg(token.get());
     };
-    Ok(match codec::decode_count(&connection.run_script(key, &FORCE_RELEASE, fill).await?.value)? {
+    Ok(match codec::decode_count(&connection.run_script(key, &FORCE_RELEASE, &fill).await?.value)? {
         0 => Forced::Changed,
         1 => Forced::Released,
         _ => return Err(codec::unexpected_response_error()),
@@ -214,7 +214,7 @@ async fn run_acquire_script(
             codec::append_acquire_args(command, lease);
         }
     };
-    let response = connection.run_script_or_batch(leases, BatchOp::Acquire(None), &ACQUIRE, fill).await?;
+    let response = connection.run_script_or_batch(leases, BatchOp::Acquire(None), &ACQUIRE, &fill).await?;
     confirm_grant_or_bar_joins(connection, &response, leases).await
 }
 
@@ -270,7 +270,7 @@ async fn run_release_script(
         }
     };
     let operation = BatchOp::Release { keep, is_transient: connection.node.is_transient(&leases[0]) };
-    let response = connection.run_script_or_batch(leases, operation, &RELEASE, fill).await?;
+    let response = connection.run_script_or_batch(leases, operation, &RELEASE, &fill).await?;
     // If a failover loses a minimum hold or a success, the job runs again.
     if keep.is_some() || leases[0].is_success {
         response.wait_for_replicas(leases[0].ttl).await?;
@@ -302,7 +302,7 @@ async fn run_enqueue_script(
     let channel = &connection.node.grant_channel;
     channel.lock().on_request(lease.owner, waiting.stays, Moment::now());
     let response = connection
-        .run_script_or_batch(std::slice::from_ref(lease), BatchOp::Acquire(Some(waiting)), &JOIN, fill)
+        .run_script_or_batch(std::slice::from_ref(lease), BatchOp::Acquire(Some(waiting)), &JOIN, &fill)
         .await?;
     let queued = codec::was_owner_queued(&response.value);
     channel.lock().on_response(lease.owner, queued);
@@ -325,5 +325,5 @@ async fn suspend_queue_grants(connection: &Arc<StoreConnection>, key: &str, head
         command.arg(head_start.map_or(0, codec::saturating_micros));
     };
     // If this fails, the waiter's next attempt repeats it.
-    let _ = connection.run_script(key, &SUSPEND_QUEUE, fill).await;
+    let _ = connection.run_script(key, &SUSPEND_QUEUE, &fill).await;
 }

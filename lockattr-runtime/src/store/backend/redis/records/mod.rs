@@ -43,7 +43,7 @@ pub(super) async fn read_records(
         let fill =
             |command: &mut Cmd, _: &Node| append_key_count_and_keys(command, keys.iter().map(|key| &**key));
         let (entries, at) = decode_records_and_server_time(
-            &connection.run_script(&keys[0], &READ_RECORDS, fill).await?.value,
+            &connection.run_script(&keys[0], &READ_RECORDS, &fill).await?.value,
             keys.len(),
         )?;
         let entries = keys.iter().zip(entries);
@@ -216,7 +216,7 @@ impl CasBackend for Records<'_> {
     async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {
         let response = self
             .connection
-            .run_script(key, &READ_RECORDS, |command, _| append_key_count_and_keys(command, [key]))
+            .run_script(key, &READ_RECORDS, &|command, _| append_key_count_and_keys(command, [key]))
             .await?
             .value;
         let (mut records, at) = decode_records_and_server_time(&response, 1)?;
@@ -259,7 +259,7 @@ impl CasBackend for Records<'_> {
             }
         };
         let script = if edit.tokens > 0 { &EDIT_TO_GRANT } else { &EDIT };
-        let response = self.connection.run_script(key, script, fill).await?;
+        let response = self.connection.run_script(key, script, &fill).await?;
         let Value::Int(token) = response.value else { return Err(unexpected_response_error()) };
         if token > 0 && edit.needs_replicas() {
             response.wait_for_replicas(edit.after.ttl).await?;
@@ -304,7 +304,7 @@ impl CasBackend for Records<'_> {
         };
         let grants = after.token != seen.record.token && after.expires.is_some_and(|end| end > seen.at.now);
         let response =
-            self.connection.run_script(key, if grants { &REPLACE_TO_GRANT } else { &REPLACE }, fill).await?;
+            self.connection.run_script(key, if grants { &REPLACE_TO_GRANT } else { &REPLACE }, &fill).await?;
         match &response.value {
             Value::Int(1) => {
                 // A release does not wait for the replicas: if a failover loses it, the lease merely lasts until it

@@ -17,7 +17,7 @@ use crate::store::backend::redis::queries::READ_WAITERS;
 /// The waiters in the key's queue, or those in its on-demand waitlist if they are more.
 pub(crate) async fn read(connection: &Arc<StoreConnection>, key: &str) -> Result<Waiters, StoreError> {
     let fill = |command: &mut Cmd, _: &Node| append_key_count_and_keys(command, [key]);
-    let response = connection.run_script(key, &READ_WAITERS, fill).await?.value;
+    let response = connection.run_script(key, &READ_WAITERS, &fill).await?.value;
     let answer = as_array(&response)?;
     let processes = answer.iter().skip(1).map(|holder| as_str(holder).map(parse_holder));
     let mut waiters =

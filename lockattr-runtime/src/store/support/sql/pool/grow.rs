@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::idle::PoolConnection;
 use super::{Pool, SLOW_CONNECT_THRESHOLD};
-use crate::rt::future::run_until_interrupted;
+use crate::rt::future::{run_until_interrupted, spawn_detached};
 use crate::store::support::sql::driver::SqlDriver;
 use crate::store::support::sql::login::{ConnectError, Session};
 
@@ -37,7 +37,7 @@ impl<DB: SqlDriver> Pool<DB> {
         };
         let idle_list = self.connections.clone();
         let max_connections = self.max_connections;
-        tokio::spawn(async move {
+        spawn_detached(async move {
             if let Ok(connection) = connect.await
                 && idle_list.idle_and_in_use_count() < max_connections
             {

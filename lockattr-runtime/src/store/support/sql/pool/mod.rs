@@ -95,7 +95,7 @@ impl<DB: SqlDriver> Pool<DB> {
     /// Calls `build_sql` once there is a connection, sends its statements as one message, and returns all their rows.
     pub(crate) async fn send_query(
         self: &Arc<Self>,
-        build_sql: impl Fn() -> Option<String> + Send + Sync + 'static,
+        build_sql: Box<dyn Fn() -> Option<String> + Send + Sync>,
         kind: QueryKind,
     ) -> Result<Vec<DB::Row>, QueryError> {
         let this = Arc::clone(self);

@@ -12,6 +12,7 @@ use super::idle::IDLE_TIMEOUT;
 use super::{DEFAULT_CONNECTIONS, Pool, RESPONSE_TIMEOUT, UNRESPONSIVE_THRESHOLD};
 use crate::lease::{Lease, Owner};
 use crate::rt::closing;
+use crate::rt::future::spawn_detached;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::support::sql::driver::SqlDriver;
@@ -50,13 +51,13 @@ impl<DB: SqlDriver> Pool<DB> {
     pub(super) fn start_reaper_once(self: &Arc<Self>) {
         self.reaper.call_once(|| {
             let pool = Arc::downgrade(self);
-            tokio::spawn(async move {
+            spawn_detached(async move {
                 loop {
                     sleep(CHECK_INTERVAL).await;
                     let Some(pool) = pool.upgrade() else { return };
                     let kept = if pool.long_leases.is_any_held() { DEFAULT_CONNECTIONS } else { 0 };
                     let time = IDLE_TIMEOUT.saturating_sub(CHECK_INTERVAL);
-                    tokio::spawn(close_all(pool.connections.remove_idle_for_except(time, kept)));
+                    spawn_detached(close_all(pool.connections.remove_idle_for_except(time, kept)));
                 }
             });
         });
@@ -70,14 +71,14 @@ impl<DB: SqlDriver> Pool<DB> {
         let Ok(keeper) = Keeper::get_or_start() else { return };
         let (pool, idle) = (Arc::downgrade(self), self.connections.remove_idle_for(Duration::ZERO));
         let closing = closing::begin();
-        keeper.spawn(async move {
+        keeper.spawn_detached(async move {
             close_all(idle).await;
             drop(closing);
             let end = Instant::now() + RESPONSE_TIMEOUT;
             while Instant::now() < end {
                 sleep(IDLE_TIMEOUT_AFTER_SHUTDOWN).await;
                 let Some(pool) = pool.upgrade() else { return };
-                tokio::spawn(close_all(pool.connections.remove_idle_for(IDLE_TIMEOUT_AFTER_SHUTDOWN)));
+                spawn_detached(close_all(pool.connections.remove_idle_for(IDLE_TIMEOUT_AFTER_SHUTDOWN)));
             }
         });
     }

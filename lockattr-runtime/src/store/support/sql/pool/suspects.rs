@@ -10,6 +10,7 @@ use sqlx::Connection as _;
 use tokio::time::timeout;
 
 use super::Pool;
+use crate::rt::future::spawn_detached;
 use crate::store::support::sql::driver::SqlDriver;
 
 impl<DB: SqlDriver> Pool<DB> {
@@ -21,7 +22,7 @@ impl<DB: SqlDriver> Pool<DB> {
         for mut suspect in suspects {
             let idle_list = self.connections.clone();
             let max_connections = self.max_connections;
-            tokio::spawn(async move {
+            spawn_detached(async move {
                 let response = timeout(ping_timeout, suspect.connection.ping()).await;
                 if matches!(response, Ok(Ok(()))) && idle_list.idle_and_in_use_count() <= max_connections {
                     suspect.return_to_pool();

@@ -12,7 +12,7 @@ use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use redis::{Cmd, ConnectionAddr, ErrorKind, RedisError, ServerErrorKind};
+use redis::{ConnectionAddr, ErrorKind, RedisError, ServerErrorKind};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -104,7 +104,7 @@ impl Cluster {
         self: &Arc<Self>,
         key: &str,
         script: &Script,
-        fill: &(impl Fn(&mut Cmd, &Node) + Sync),
+        fill: request::Fill<'_>,
     ) -> Result<Result<ScriptReply, RedisError>, StoreError> {
         let slot = hash_slot(key);
         let (mut node, mut is_asking) = (self.node_for_slot(slot).await?, false);
@@ -192,7 +192,7 @@ impl Cluster {
         // The refresh runs on the keeper. Other callers wait for it, and would be blocked if it ran in a caller's
         // future that is no longer polled.
         let keeper = self.seed.get_or_start_keeper().map_err(StoreError::refused)?;
-        keeper.spawn(Arc::clone(self).refresh_unless_newer_generation(before, failed, caller));
+        keeper.spawn_detached(Arc::clone(self).refresh_unless_newer_generation(before, failed, caller));
         let response = run_until_abandoned(response).await.ok_or_else(cancelled_error)?;
         response.unwrap_or_else(|error| Err(StoreError::refused(error)))
     }

@@ -43,7 +43,7 @@ impl Dialer {
     pub(super) async fn connect(
         &self,
         link_id: u64,
-        on_push: impl Fn(PushInfo) -> Result<(), ()> + Send + Sync + 'static,
+        on_push: Box<dyn Fn(PushInfo) -> Result<(), ()> + Send + Sync>,
     ) -> ConnectResult {
         let config = AsyncConnectionConfig::new()
             .set_response_timeout(None)

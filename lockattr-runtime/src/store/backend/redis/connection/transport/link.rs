@@ -129,7 +129,7 @@ impl NodeConnection {
         &self,
         script: &Script,
         is_asking: bool,
-        command: &(impl Fn(&str, &str) -> Cmd + Sync),
+        command: &(dyn Fn(&str, &str) -> Cmd + Sync),
     ) -> Result<Value, RedisError> {
         let mut digits = itoa::Buffer::new();
         let id = digits.format(self.next_request_id.fetch_add(1, Ordering::Relaxed)).as_bytes();

@@ -22,13 +22,16 @@ use crate::time::Moment;
 /// about the replicas instead of timing out.
 const REPLICA_ACK_TIMEOUT: Duration = Duration::from_millis(800);
 
+/// Appends a script's keys and arguments to the command. As a generic, it would compile the whole path for each script.
+pub(crate) type Fill<'a> = &'a (dyn Fn(&mut Cmd, &Node) + Sync);
+
 /// Sends a script to `node`. `fill` appends the keys and arguments. `is_asking` sends `ASKING` first, for a key that is
 /// migrating to this server. The inner `Result` has the driver's unconverted error.
 pub(crate) async fn send_script(
     node: &Arc<Node>,
     script: &Script,
     is_asking: bool,
-    fill: &(impl Fn(&mut Cmd, &Node) + Sync),
+    fill: Fill<'_>,
 ) -> Result<Result<ScriptReply, RedisError>, StoreError> {
     let connection = node.get_or_connect().await?;
     node.eviction.reject_acquisition_if_evictable(script)?;
@@ -50,7 +53,7 @@ pub(crate) async fn send_in_batch_if_busy(
     script: &Script,
     lease: &Lease,
     operation: BatchOp,
-    fill: &(impl Fn(&mut Cmd, &Node) + Sync),
+    fill: Fill<'_>,
 ) -> Result<Option<ScriptReply>, StoreError> {
     node.check_not_forked()?;
     abandoned::fail_if_abandoned()?;

@@ -101,7 +101,7 @@ async fn is_responsive(connection: &NodeConnection, weak_dialer: &Weak<Dialer>, 
 
 async fn can_open_new_connection(weak_dialer: &Weak<Dialer>) -> bool {
     let Some(dialer) = weak_dialer.upgrade() else { return false };
-    dialer.connect(0, |_| Ok(())).await.is_ok()
+    dialer.connect(0, Box::new(|_| Ok(()))).await.is_ok()
 }
 
 async fn is_failing_server_replaced(connection: &NodeConnection, weak_dialer: &Weak<Dialer>) -> bool {

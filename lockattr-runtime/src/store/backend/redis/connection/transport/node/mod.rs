@@ -31,6 +31,7 @@ use crate::error::StoreError;
 use crate::lease::{Lease, RecordUse, Turn};
 use crate::rt::abandoned::{fail_if_abandoned, run_until_abandoned};
 use crate::rt::fork::ForkGuard;
+use crate::rt::future::spawn_detached;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::codec::DEFAULT_PREFIX;
@@ -188,7 +189,7 @@ impl Node {
         let keeper = self.get_or_start_keeper().map_err(StoreError::refused)?;
         *state = ConnectionState::Connecting;
         self.grant_channel.lock().rename_if_unused(Moment::now());
-        keeper.spawn(Arc::clone(self).connect_and_update_state(failures));
+        keeper.spawn_detached(Arc::clone(self).connect_and_update_state(failures));
         Ok(None)
     }
 
@@ -222,8 +223,10 @@ impl Node {
     async fn open_and_validate_connection(self: &Arc<Self>) -> Result<Arc<NodeConnection>, ConnectError> {
         let link_id = self.next_connection_id.fetch_add(1, Ordering::Relaxed);
         let weak = Arc::downgrade(self);
-        let (connection, server) =
-            self.dialer.connect(link_id, move |push| handle_push_message(&weak, link_id, &push)).await?;
+        let (connection, server) = self
+            .dialer
+            .connect(link_id, Box::new(move |push| handle_push_message(&weak, link_id, &push)))
+            .await?;
         if self.dialer.discovery.accepts_any_cluster_node() && !server.is_cluster() {
             return Err(ConnectError::permanent("the server is not a Redis Cluster node; use `redis:`"));
         }
@@ -242,7 +245,7 @@ impl Node {
         let connection = Arc::new(connection);
         let weak = Arc::downgrade(self);
         let dialer = Arc::downgrade(&self.dialer);
-        tokio::spawn(close_when_unresponsive_or_replaced(
+        spawn_detached(close_when_unresponsive_or_replaced(
             Arc::downgrade(&connection),
             dialer,
             move |connection| {
@@ -251,7 +254,7 @@ impl Node {
                 }
             },
         ));
-        tokio::spawn(recheck_eviction_and_subscription_loop(
+        spawn_detached(recheck_eviction_and_subscription_loop(
             Arc::downgrade(self),
             Arc::downgrade(&connection),
         ));
@@ -276,7 +279,7 @@ impl Node {
             let node = Arc::clone(self);
             let user = connection.user.clone();
             let link_id = connection.id;
-            keeper.spawn(async move {
+            keeper.spawn_detached(async move {
                 if provider.has_replaced(user.as_deref()).await {
                     node.discard_connection_and_resubscribe(link_id);
                 }

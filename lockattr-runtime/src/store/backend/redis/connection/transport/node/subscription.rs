@@ -19,7 +19,7 @@ impl Node {
         releaser: Weak<dyn UnclaimedGrantReleaser>,
     ) {
         if self.grant_releaser.set(releaser).is_ok() {
-            keeper.spawn(reconnect_and_subscribe(Arc::downgrade(self)));
+            keeper.spawn_detached(reconnect_and_subscribe(Arc::downgrade(self)));
         }
     }
 
@@ -79,7 +79,7 @@ impl Node {
         if self.grant_releaser.get().is_some()
             && let Ok(keeper) = self.get_or_start_keeper()
         {
-            keeper.spawn(reconnect_and_subscribe(Arc::downgrade(self)));
+            keeper.spawn_detached(reconnect_and_subscribe(Arc::downgrade(self)));
         }
     }
 
