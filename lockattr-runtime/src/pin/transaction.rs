@@ -2,8 +2,6 @@
 //!
 //! Invariant: a lock is pinned only by the kind of store that has its record.
 
-use std::future::Future;
-
 use crate::error::LockError;
 use crate::held::Held;
 use crate::store::contract::pin::PinStore;

@@ -4,7 +4,6 @@
 //! capability works again: a store that cannot grant leases may still release them.
 
 use std::fmt;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

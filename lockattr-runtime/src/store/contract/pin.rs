@@ -1,7 +1,5 @@
 //! Pinning leases inside the application's SQL transaction.
 
-use std::future::Future;
-
 use super::Store;
 use crate::error::StoreError;
 use crate::lease::Lease;

@@ -1,6 +1,5 @@
 //! The trait every store implements.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 

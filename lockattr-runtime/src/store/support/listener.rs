@@ -4,7 +4,6 @@
 
 use std::error::Error as _;
 use std::fmt;
-use std::future::Future;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;

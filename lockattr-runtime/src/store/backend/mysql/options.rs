@@ -1,7 +1,6 @@
 //! How a MySQL store is opened: URL and options.
 
 use std::fmt;
-use std::future::Future;
 
 use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlPool};
 

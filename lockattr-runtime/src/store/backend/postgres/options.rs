@@ -1,7 +1,6 @@
 //! How a PostgreSQL store is opened: URL and options.
 
 use std::fmt;
-use std::future::Future;
 
 use sqlx::postgres::{PgConnectOptions, PgPool, Postgres};
 

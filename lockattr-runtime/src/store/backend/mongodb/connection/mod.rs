@@ -8,7 +8,6 @@ mod recovery;
 mod seeds;
 
 use std::fmt;
-use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,7 +11,6 @@ mod tests;
 pub(super) mod tls;
 
 use std::collections::VecDeque;
-use std::future::Future;
 use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
