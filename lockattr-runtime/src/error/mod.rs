@@ -252,6 +252,10 @@ impl fmt::Debug for LockError {
     }
 }
 
+pub(crate) fn setup_error(reason: impl Into<String>) -> LockError {
+    LockError::Setup { reason: reason.into() }
+}
+
 impl LockError {
     /// Creates the error for a failed `step`. `target` is the key, address or prefix, and `store` is the store's name.
     pub(crate) fn store_error(target: &str, step: Step, store: &'static str, source: StoreError) -> Self {

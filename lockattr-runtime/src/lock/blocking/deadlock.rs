@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::error::LockError;
+use crate::error::{LockError, setup_error};
 use crate::held::validity::Status;
 use crate::lock::builder::LockBuilder;
 use crate::lock::engine::release::{PendingRelease, release_in_background};
@@ -82,12 +82,10 @@ pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Han
             holders.iter().map(|hold| hold.guards.last_polling_thread()).collect(),
         ) {
             let (name, place) = (request.first_key_name(), holders[0].call_site);
-            return LockError::Setup {
-                reason: format!(
-                    "blocking on {name} would deadlock: the async task that acquired it at {place} cannot run while \
-                     this thread is blocked; make this call in `spawn_blocking`, use an `async fn`, or set a finite `wait`"
-                ),
-            };
+            return setup_error(format!(
+                "blocking on {name} would deadlock: the async task that acquired it at {place} cannot run while \
+                 this thread is blocked; make this call in `spawn_blocking`, use an `async fn`, or set a finite `wait`"
+            ));
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::leader::wait_until_shutdown_begins;
 use super::{Leader, LockBuilder};
-use crate::error::LockError;
+use crate::error::{LockError, setup_error};
 use crate::held::Held;
 use crate::lease::FencingToken;
 use crate::lock::engine::renewal;
@@ -117,8 +117,7 @@ impl Leadership {
             if std::mem::replace(&mut self.last_reported_token, token) != token {
                 return Ok(token);
             }
-            let panicked =
-                || LockError::Setup { reason: "the campaign has panicked; check the log".to_owned() };
+            let panicked = || setup_error("the campaign has panicked; check the log");
             let now = self.env.now();
             match (self.error().or_else(|| (!is_running).then(panicked)), self.repeat_error_at) {
                 (None, _) => self.state.changed().await.unwrap_or_default(),

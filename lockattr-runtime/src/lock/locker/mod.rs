@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::engine::inner::LockerInner;
 use super::engine::one_shot::ADMIN_TIMEOUT;
-use crate::error::{LockError, Step};
+use crate::error::{LockError, Step, setup_error};
 use crate::held::Held;
 use crate::key;
 use crate::options::{LockOptions, Wait};
@@ -113,12 +113,13 @@ impl Locker {
     #[doc(alias = "namespace")]
     pub fn prefix(mut self, prefix: &str) -> Result<Self, LockError> {
         if prefix.len() > MAX_PREFIX_BYTES {
-            return Err(LockError::Setup {
-                reason: format!("the prefix is {} bytes long; the limit is {MAX_PREFIX_BYTES}", prefix.len()),
-            });
+            return Err(setup_error(format!(
+                "the prefix is {} bytes long; the limit is {MAX_PREFIX_BYTES}",
+                prefix.len()
+            )));
         }
         if prefix.chars().any(char::is_control) {
-            return Err(LockError::Setup { reason: "the prefix contains a control character".to_owned() });
+            return Err(setup_error("the prefix contains a control character"));
         }
         if let Some(finding) = audit_prefix_for_quotes_or_whitespace(prefix) {
             tracing::warn!(store = self.inner.store.name(), "{}", finding.text);
@@ -268,13 +269,11 @@ impl Locker {
         let store = self.inner.store.name();
         let findings: Vec<_> =
             audit.findings.into_iter().filter(|f| f.level < level).map(|f| f.text).collect();
-        Err(LockError::Setup {
-            reason: format!(
-                "{level:?} is required, but the {store} store only provides {:?}: {}",
-                audit.level,
-                findings.join("; ")
-            ),
-        })
+        Err(setup_error(format!(
+            "{level:?} is required, but the {store} store only provides {:?}: {}",
+            audit.level,
+            findings.join("; ")
+        )))
     }
 
     /// Returns `key` as it is stored: prefixed, and shortened if it is long.

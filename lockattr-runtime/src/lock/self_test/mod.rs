@@ -11,7 +11,7 @@ use std::fmt;
 
 use self::probe::{CheckError, KeyProbe};
 use super::locker::Locker;
-use crate::error::LockError;
+use crate::error::{LockError, setup_error};
 use crate::rt::future::join_all;
 
 /// The result of [`Locker::self_test`]. Its `Display` form has one line per check.
@@ -134,7 +134,7 @@ impl Locker {
         if self.inner.store_id() == other.inner.store_id() {
             let reason =
                 "the self-test needs two independent connections; connect a second locker instead of cloning";
-            return Err(LockError::Setup { reason: reason.to_owned() });
+            return Err(setup_error(reason));
         }
         super::engine::renewal::start_renewal_task(&self.inner)?;
         for locker in [self, other] {

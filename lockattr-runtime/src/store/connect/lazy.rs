@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::scheme::{split_known_scheme, store_entry_for_scheme, validate_url};
-use crate::error::{LockError, Step, StoreError, format_causes};
+use crate::error::{LockError, Step, StoreError, format_causes, setup_error};
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiters,
     Waiting,
@@ -101,9 +101,7 @@ impl LazyStore {
         let store = opened?;
         // Keys have been prefixed already. With another prefix, they would not exclude other processes.
         if store.default_prefix() != self.default_prefix {
-            return Err(LockError::Setup {
-                reason: "this store cannot connect lazily; use `Locker::connect`".to_owned(),
-            });
+            return Err(setup_error("this store cannot connect lazily; use `Locker::connect`"));
         }
         if let Some(on_open) = self.on_open.get() {
             on_open(&*store, Moment::now().since(started));

@@ -1,6 +1,6 @@
 //! Opens a quorum from URLs. This is here because no backend may depend on URL dispatch.
 
-use crate::error::LockError;
+use crate::error::{LockError, setup_error};
 use crate::store::backend::quorum::{Quorum, QuorumOptions};
 use crate::store::support::scheme::resolve_scheme_alias;
 
@@ -41,7 +41,7 @@ impl QuorumOptions {
                     "URL number {} of the quorum is a duplicate and would vote twice; use distinct stores",
                     index + 1
                 );
-                return Err(LockError::Setup { reason });
+                return Err(setup_error(reason));
             }
         }
         for url in urls {

@@ -1,7 +1,7 @@
 //! Parses URL schemes, and suggests corrections for URLs in the formats of other tools.
 
-use super::stores::{STORES, StoreEntry, StoreOpener, setup_error};
-use crate::error::LockError;
+use super::stores::{STORES, StoreEntry, StoreOpener};
+use crate::error::{LockError, setup_error};
 use crate::store::support::scheme::resolve_scheme_alias;
 
 const EXAMPLE_URLS_HINT: &str =

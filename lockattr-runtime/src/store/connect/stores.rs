@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::error::LockError;
+use crate::error::{LockError, setup_error};
 use crate::rt::future::BoxFuture;
 use crate::store::backend;
 use crate::store::contract::erased::{ErasedStore, erase};
@@ -111,10 +111,6 @@ const REDIS: StoreOpener = driver!(
     |url, _| backend::redis::RedisOptions::open_if_redis_url(url),
     backend::redis::RedisStore::connect(url).await
 );
-
-pub(super) fn setup_error(reason: impl Into<String>) -> LockError {
-    LockError::Setup { reason: reason.into() }
-}
 
 /// Opens a `memory:` URL. A `quorum:` URL reaches this only when nested in another quorum, which is an error.
 fn open_memory(url: &str, rest: &str) -> Result<backend::memory::MemoryStore, LockError> {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::inner::LockerInner;
 use super::release::{PendingRelease, RELEASE_TIMEOUT, release_in_background};
-use crate::error::{LockError, Locked, LossCause, StoreError};
+use crate::error::{LockError, Locked, LossCause, StoreError, setup_error};
 use crate::held::HeldState;
 use crate::held::validity::{self, Status};
 use crate::lease::{Lease, Mode, Renewed};
@@ -28,8 +28,10 @@ use crate::time::Moment;
 
 /// Starts the locker's renewal task, unless it is already running.
 pub(crate) fn start_renewal_task(inner: &Arc<LockerInner>) -> Result<(), LockError> {
-    inner.env.start_executor().map_err(|error| LockError::Setup {
-        reason: format!("failed to start the keeper thread: {error}; check the process's resource limits"),
+    inner.env.start_executor().map_err(|error| {
+        setup_error(format!(
+            "failed to start the keeper thread: {error}; check the process's resource limits"
+        ))
     })?;
     if !inner.is_renewal_running.swap(true, Ordering::AcqRel) {
         super::exit::enable_exit_hook();

@@ -5,7 +5,7 @@ use etcd_client::Client;
 use super::connection::{Connection, Connector};
 use super::error::add_tls_hint_if_connection_closed;
 use super::{Etcd, EtcdStore};
-use crate::error::{LockError, Step};
+use crate::error::{LockError, Step, setup_error};
 use crate::store::support::tls::TlsUrlSettings;
 
 /// Options for opening an [`EtcdStore`].
@@ -71,9 +71,8 @@ impl EtcdOptions {
     /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(mut self, url: &str) -> Result<EtcdStore, LockError> {
-        let setup = |reason| LockError::Setup { reason };
-        let (address, tls) = self.parse_url_and_apply_options(url).map_err(setup)?;
-        let connector = Connector::new(address.username_and_password, tls.as_ref()).map_err(setup)?;
+        let (address, tls) = self.parse_url_and_apply_options(url).map_err(setup_error)?;
+        let connector = Connector::new(address.username_and_password, tls.as_ref()).map_err(setup_error)?;
         let secure = if tls.is_some() { "s" } else { "" };
         let hosts = address.hosts.iter().map(|host| format!("http{secure}://{host}")).collect();
         let store = Etcd {

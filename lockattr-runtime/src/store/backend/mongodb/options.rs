@@ -11,7 +11,7 @@ use super::MongoDbStore;
 use super::connection::Connection;
 use super::connection::client::ClientCache;
 use super::url::{check_tls_files, resolve_client_options};
-use crate::error::{LockError, Step};
+use crate::error::{LockError, Step, setup_error};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::tls;
 
@@ -166,9 +166,9 @@ impl MongoDbOptions {
     /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(mut self, url: &str) -> Result<MongoDbStore, LockError> {
-        let url = self.apply_url_and_parse_for_driver(url).map_err(|reason| LockError::Setup { reason })?;
+        let url = self.apply_url_and_parse_for_driver(url).map_err(setup_error)?;
         let settings = resolve_client_options(url).await?;
-        check_tls_files(&settings).map_err(|reason| LockError::Setup { reason })?;
+        check_tls_files(&settings).map_err(setup_error)?;
         let store = self.open(settings);
         match store.check_permissions().await {
             Ok(()) => Ok(store),

@@ -5,7 +5,7 @@ use std::fmt;
 use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlPool};
 
 use super::{MySqlStore, queries, url};
-use crate::error::LockError;
+use crate::error::{LockError, setup_error};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::sql::{ParsedUrl, SettingsSource, SqlOptions, SqlStore};
 
@@ -51,7 +51,7 @@ impl MySqlOptions {
     /// [`LockError::Setup`] unless each part has 1 to 63 ASCII letters, digits or underscores, and does not start
     /// with a digit.
     pub fn table(mut self, name: &str) -> Result<Self, LockError> {
-        self.sql.set_table(name).map_err(|reason| LockError::Setup { reason })?;
+        self.sql.set_table(name).map_err(setup_error)?;
         Ok(self)
     }
 
@@ -71,7 +71,7 @@ impl MySqlOptions {
     ///
     /// [`LockError::Setup`] if `count` is out of range.
     pub fn connections(mut self, count: usize) -> Result<Self, LockError> {
-        self.sql.set_connections(count).map_err(|reason| LockError::Setup { reason })?;
+        self.sql.set_connections(count).map_err(setup_error)?;
         Ok(self)
     }
 
@@ -137,7 +137,7 @@ impl MySqlOptions {
     ///
     /// See [`MySqlStore::connect`], which also describes the URL.
     pub async fn connect(mut self, url: &str) -> Result<MySqlStore, LockError> {
-        let target = self.parse_url(url).map_err(|reason| LockError::Setup { reason })?;
+        let target = self.parse_url(url).map_err(setup_error)?;
         let (migrate, store) = (self.sql.migrate, self.open_with(SettingsSource::Url(target)));
         store
             .0

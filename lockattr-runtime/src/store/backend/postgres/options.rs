@@ -5,7 +5,7 @@ use std::fmt;
 use sqlx::postgres::{PgConnectOptions, PgPool, Postgres};
 
 use super::{PostgresState, PostgresStore, queries, url};
-use crate::error::{LockError, Step};
+use crate::error::{LockError, Step, setup_error};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::sql::{
     ParsedUrl, PostgresFlags, SettingsSource, SqlOptions, SqlStore, ignored_parameter_values,
@@ -54,7 +54,7 @@ impl PostgresOptions {
     /// [`LockError::Setup`] unless each part has 1 to 63 ASCII letters, digits or underscores, and does not start
     /// with a digit.
     pub fn table(mut self, name: &str) -> Result<Self, LockError> {
-        self.sql.set_table(name).map_err(|reason| LockError::Setup { reason })?;
+        self.sql.set_table(name).map_err(setup_error)?;
         Ok(self)
     }
 
@@ -74,7 +74,7 @@ impl PostgresOptions {
     ///
     /// [`LockError::Setup`] if `count` is out of range.
     pub fn connections(mut self, count: usize) -> Result<Self, LockError> {
-        self.sql.set_connections(count).map_err(|reason| LockError::Setup { reason })?;
+        self.sql.set_connections(count).map_err(setup_error)?;
         Ok(self)
     }
 
@@ -170,7 +170,7 @@ impl PostgresOptions {
     ///
     /// See [`PostgresStore::connect`], which also describes the URL.
     pub async fn connect(mut self, url: &str) -> Result<PostgresStore, LockError> {
-        let target = self.parse_url(url).map_err(|reason| LockError::Setup { reason })?;
+        let target = self.parse_url(url).map_err(setup_error)?;
         let migrate = self.sql.migrate;
         // If the table name includes a schema, the URL's schema parameters are irrelevant and need no check.
         let schemas: Vec<_> = if self.sql.table.unquoted().contains('.') {

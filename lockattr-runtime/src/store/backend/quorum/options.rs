@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Quorum;
 use super::round::{DynStore, RoundTimeouts};
-use crate::error::LockError;
+use crate::error::{LockError, setup_error};
 use crate::rt::env::SystemEnv;
 use crate::store::contract::erased::erase;
 use crate::store::contract::{Feature, Store, TtlRange};
@@ -67,7 +67,7 @@ impl QuorumOptions {
     ///
     /// [`LockError::Setup`], see [`Quorum::new`].
     pub fn open(self) -> Result<Quorum, LockError> {
-        validate_nodes(&self.nodes).map_err(|reason| LockError::Setup { reason })?;
+        validate_nodes(&self.nodes).map_err(setup_error)?;
         Ok(Quorum {
             nodes: self.nodes.into(),
             env: Arc::new(SystemEnv::new()),

@@ -8,7 +8,7 @@ use super::connection::topology::endpoint::Endpoint;
 use super::connection::topology::sentinel::Sentinels;
 use super::connection::transport::config::{Config, HOUR, MAX_RECORD_RETENTION};
 use super::{RedisStore, url};
-use crate::error::{LockError, Step};
+use crate::error::{LockError, Step, setup_error};
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 
 /// Options for a [`RedisStore`].
@@ -201,8 +201,7 @@ impl RedisOptions {
     }
 
     fn open_redis_url(mut self, url: &str) -> Result<RedisStore, LockError> {
-        let endpoint = url::parse_endpoint_and_apply_options(url, &mut self.config)
-            .map_err(|reason| LockError::Setup { reason })?;
+        let endpoint = url::parse_endpoint_and_apply_options(url, &mut self.config).map_err(setup_error)?;
         Ok(RedisStore(StoreConnection::new(endpoint, self.config)))
     }
 }

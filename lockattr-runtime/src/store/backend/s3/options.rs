@@ -5,7 +5,7 @@ use std::fmt;
 use super::connection::Connection;
 use super::url::Url;
 use super::{S3, S3Store, audit};
-use crate::error::{LockError, Step};
+use crate::error::{LockError, Step, setup_error};
 use crate::store::adapter::cells::run_in_background;
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 
@@ -51,10 +51,9 @@ impl S3Options {
     ///
     /// See [`S3Store::connect`].
     pub async fn connect(self, url: &str) -> Result<S3Store, LockError> {
-        let setup = |reason| LockError::Setup { reason };
-        let url = Url::parse(url).and_then(Url::with_defaults_from_environment).map_err(setup)?;
+        let url = Url::parse(url).and_then(Url::with_defaults_from_environment).map_err(setup_error)?;
         let (mut connection, location) =
-            (Connection::new(&url, self.credentials).map_err(setup)?, url.location());
+            (Connection::new(&url, self.credentials).map_err(setup_error)?, url.location());
         let verify =
             async move { audit::require_conditional_writes(&mut connection).await.map(|()| connection) };
         let failed = |error| LockError::store_error(&location, Step::Connect, "s3", error);

@@ -12,7 +12,7 @@ use super::codec::PathCodec;
 use super::connection::{Connection, TLS_PREFIX, tls};
 use super::records::ZooKeeperCells;
 use super::{ZooKeeper, ZooKeeperStore};
-use crate::error::{LockError, Step, StoreError};
+use crate::error::{LockError, Step, StoreError, setup_error};
 use crate::rt::fork::ForkGuard;
 use crate::store::dispatch::{Dispatcher, SlotLimits};
 use crate::store::support::listener::Listener;
@@ -92,13 +92,12 @@ impl ZooKeeperOptions {
     /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(mut self, url: &str) -> Result<ZooKeeperStore, LockError> {
-        let setup = |reason| LockError::Setup { reason };
         let (hosts, root, mut connector, tls) =
-            self.parse_url_into_hosts_root_and_connector(url).map_err(setup)?;
+            self.parse_url_into_hosts_root_and_connector(url).map_err(setup_error)?;
         if let Some(tls) = tls {
-            connector = tls::apply_tls_settings(connector, &tls).map_err(setup)?;
+            connector = tls::apply_tls_settings(connector, &tls).map_err(setup_error)?;
         }
-        let codec = PathCodec::new(&root).map_err(|reason| setup(reason.to_owned()))?;
+        let codec = PathCodec::new(&root).map_err(setup_error)?;
         let location = format!("{}, {}", hosts.join(","), codec.root());
         let dispatcher = Dispatcher::new(SlotLimits::MULTIPLEXED);
         match dispatcher.send_request_in_slot(connect_and_prepare_cells(connector, hosts, codec)).await {

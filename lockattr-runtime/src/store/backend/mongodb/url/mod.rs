@@ -7,7 +7,7 @@ use mongodb::options::{ClientOptions, ConnectionString, Tls};
 use self::parameters::translate_url_for_driver;
 use super::error;
 use super::options::MongoDbOptions;
-use crate::error::{LockError, Step, StoreError};
+use crate::error::{LockError, Step, StoreError, setup_error};
 use crate::rt::keeper::Keeper;
 use crate::store::support::password_file;
 use crate::store::support::url::{extract_lockattr_parameters, split, unknown_or_invalid_parameter_error};
@@ -78,7 +78,7 @@ pub(super) async fn resolve_client_options(url: ConnectionString) -> Result<Clie
         Err(error) if error::is_dns_failure(&error) => Err(failed(StoreError::refused(
             "the DNS lookup failed or found no MongoDB servers; check the host name",
         ))),
-        Err(_) => Err(LockError::Setup { reason: INVALID_URL_MESSAGE.to_owned() }),
+        Err(_) => Err(setup_error(INVALID_URL_MESSAGE)),
     }
 }
 
