@@ -157,7 +157,6 @@ macro_rules! open_and_forward {
 }
 
 impl ErasedStore for Arc<LazyStore> {
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn std::any::Any {
         self.store.get().map_or(self, |store| store.as_any())
     }

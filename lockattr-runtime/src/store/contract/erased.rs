@@ -1,7 +1,6 @@
 //! The `Store` trait as a trait object, so that a locker has one type for every store. It also tracks the store's
 //! health.
 
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 use std::any::Any;
 use std::pin::pin;
 use std::slice::from_ref;
@@ -19,7 +18,6 @@ use crate::rt::future::BoxFuture;
 
 pub(crate) trait ErasedStore: Send + Sync {
     /// The concrete store, for downcasting.
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any;
     /// The current attempt to open a lazy store, or `None` if the store is open. Its capabilities are unknown until then.
     fn open_if_lazy(&self) -> Option<BoxFuture<'_, Result<(), LockError>>> {
@@ -128,7 +126,6 @@ impl<S: Store> ErasedStore for Erased<S> {
             supports_rerun_failed keeps_late_success finishes_cancelled_requests retention has_waitlist watch
             takeover_info close_idle_connections);
 
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
     fn as_any(&self) -> &dyn Any {
         &self.store
     }

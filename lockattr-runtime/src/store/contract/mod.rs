@@ -7,7 +7,6 @@ mod feature;
 mod forward;
 pub(crate) mod health;
 mod listing;
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite-system"))]
 pub(crate) mod pin;
 pub(crate) mod store;
 mod takeover;

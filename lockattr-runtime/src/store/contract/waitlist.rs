@@ -108,7 +108,6 @@ pub struct WaitlistStatus(pub(crate) WaitlistResponse);
 pub(crate) enum WaitlistResponse {
     Standing(Standing),
     /// The last response still applies.
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL sends it"))]
     Unchanged,
 }
 

@@ -131,7 +131,6 @@ impl Dispatcher {
     }
 
     /// Records whether the server rejects new connections, so that an overload does not advise more of them.
-    #[cfg(any(test, feature = "mysql", feature = "postgres"))]
     pub(crate) fn set_server_full(&self, is_full: bool) {
         self.0.is_server_full.store(is_full, Ordering::Relaxed);
     }

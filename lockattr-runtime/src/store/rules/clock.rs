@@ -24,7 +24,6 @@ pub(crate) enum Clock {
     #[default]
     BootTime,
     /// Uses the wall clock for expiry too, on platforms where processes share no monotonic clock.
-    #[cfg(feature = "sqlite-system")]
     Wall,
     /// The boot-time clock, and a server's wall clock.
     Server(ServerClock),
@@ -37,7 +36,6 @@ impl Clock {
         let wall = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         match self {
             Self::BootTime => ClockReading { now: Moment::now(), wall: wall() },
-            #[cfg(feature = "sqlite-system")]
             Self::Wall => {
                 let wall = wall();
                 ClockReading { now: Moment::default() + wall, wall }

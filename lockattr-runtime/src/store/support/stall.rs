@@ -52,7 +52,6 @@ impl StallDetector {
     }
 
     /// How many requests have succeeded.
-    #[cfg(feature = "mongodb-core")]
     pub(crate) fn success_count(&self) -> u64 {
         self.success_count.load(Ordering::Relaxed)
     }

@@ -300,7 +300,6 @@ pub(crate) fn has_only_min_holds(record: &RecordData) -> bool {
 }
 
 /// Whether any member is in an unexpired minimum hold.
-#[cfg(any(test, feature = "redis"))]
 pub(crate) fn has_min_hold(record: &RecordData, now: Moment) -> bool {
     let is_min_hold = |member: &Member| member.owner.is_none() && member.expires > now;
     Group::from_record(record, now).is_some_and(|group| group.members.iter().any(is_min_hold))
@@ -312,13 +311,11 @@ pub(crate) fn permit_was_released(before: &Holder, after: &Holder) -> bool {
 }
 
 /// Whether a member left the group between `before` and `after`.
-#[cfg(any(test, feature = "redis"))]
 pub(crate) fn member_has_left(before: &Holder, after: &Holder) -> bool {
     group_if_member_left(before, after).is_some()
 }
 
 /// Whether `after` has a lease or a minimum hold that `before` lacks, or one that lasts longer.
-#[cfg(any(test, feature = "redis"))]
 pub(crate) fn has_new_member_line(before: &Holder, after: &Holder) -> bool {
     let known: std::collections::HashSet<_> = before.label.split('\n').collect();
     is_group(after) && after.label.split('\n').skip(1).any(|line| !known.contains(line))
@@ -331,7 +328,6 @@ fn group_if_member_left(before: &Holder, after: &Holder) -> Option<Group> {
 }
 
 /// Whether a caller whose count is `permits` can be granted one now.
-#[cfg(any(test, feature = "sqlite-system"))]
 pub(crate) fn has_free_permit(record: &RecordData, permits: u32, now: Moment) -> bool {
     Group::from_record(record, now).is_some_and(|group| {
         let in_use = group.members.iter().filter(|member| member.expires > now).count();

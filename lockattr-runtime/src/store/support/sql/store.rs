@@ -114,7 +114,6 @@ impl<D: Dialect> SqlStore<D> {
     }
 
     /// Like [`query`](Self::query), but converts any failure to a `StoreError`.
-    #[cfg(feature = "postgres")]
     pub(crate) async fn query_or_store_error(&self, statements: String) -> StoreResult<Vec<D::Row>> {
         match self.query(statements).await {
             Ok(rows) => Ok(rows),

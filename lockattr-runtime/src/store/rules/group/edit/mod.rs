@@ -131,7 +131,6 @@ impl<'a> Edit<'a> {
 
     /// Whether a failover that loses this edit could admit somebody too early. If it only removes members, their leases
     /// would merely last until they expire.
-    #[cfg(any(test, feature = "redis"))]
     pub(crate) fn needs_replicas(&self) -> bool {
         !self.joiners.is_empty() || !self.added.is_empty() || self.removed.is_empty()
     }
