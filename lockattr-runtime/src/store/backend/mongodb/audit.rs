@@ -104,11 +104,11 @@ impl ServerSettings {
 
     pub(super) fn audit(&self) -> Audit {
         let mut findings = Vec::new();
-        let mut add_finding = |level, text: String| findings.push(Finding::new(level, text));
+        let mut add_finding = |level, text: &str| findings.push(Finding::new(level, text));
         if let Some(other) = self.emulator_name() {
             add_finding(
                 Level::None,
-                format!(
+                &format!(
                     "this is {other}, not MongoDB, and is not known to keep locks across a crash or \
                      failover"
                 ),
@@ -119,7 +119,7 @@ impl ServerSettings {
                 "the response to `{command}` has an unknown format, so the collection may remove held locks; check that it \
                  is not capped and has no TTL index"
             );
-            add_finding(Level::None, text);
+            add_finding(Level::None, &text);
         }
         // The documented minimum permissions do not include these commands, so being denied one does not lower the
         // audit's level.
@@ -135,7 +135,7 @@ impl ServerSettings {
             if is_forbidden {
                 add_finding(
                     Level::P2,
-                    format!(
+                    &format!(
                         "not checked whether {question}: `{command}` is forbidden or unsupported; allow it"
                     ),
                 );
@@ -144,7 +144,7 @@ impl ServerSettings {
         for field in self.ttl_index_fields.iter().flatten() {
             add_finding(
                 Level::None,
-                format!(
+                &format!(
                     "the TTL index on `{field}` can delete held locks and fencing tokens; drop it, since \
                      lockattr deletes old records itself"
                 ),
@@ -154,15 +154,13 @@ impl ServerSettings {
         if !matches!(options.get("capped"), None | Some(Bson::Boolean(false))) {
             add_finding(
                 Level::None,
-                "the collection is capped, so it deletes held locks when full; use a dedicated collection"
-                    .to_owned(),
+                "the collection is capped, so it deletes held locks when full; use a dedicated collection",
             );
         }
         if options.contains_key("collation") {
             add_finding(
                 Level::None,
-                "the collection has a collation, which merges distinct keys; use a dedicated collection"
-                    .to_owned(),
+                "the collection has a collation, which merges distinct keys; use a dedicated collection",
             );
         }
         if self.hello_response.get_str("msg").is_ok_and(|message| message == "isdbgrid") {
@@ -170,31 +168,27 @@ impl ServerSettings {
                 Level::P1,
                 "the cluster is sharded, so each router's clock decides expiry; set `lock_delay` above \
                  their clock skew, about one second. Shard the collection by `_id` or not at all, or two \
-                 shards can both grant a new key"
-                    .to_owned(),
+                 shards can both grant a new key",
             );
         } else if self.hello_response.is_empty() {
-            add_finding(Level::P1, "not checked whether the cluster is sharded; allow `hello`".to_owned());
+            add_finding(Level::P1, "not checked whether the cluster is sharded; allow `hello`");
         } else if self.hello_response.get_array("arbiters").is_ok_and(|arbiters| !arbiters.is_empty()) {
             add_finding(
                 Level::P2,
                 "the replica set has an arbiter, which cannot acknowledge writes, so losing one data-bearing \
-                 member can stop all locking; replace the arbiter with a secondary"
-                    .to_owned(),
+                 member can stop all locking; replace the arbiter with a secondary",
             );
         } else if !self.hello_response.contains_key("setName") {
             add_finding(
                 Level::P2,
                 "the server is standalone, so locking stops while it is down and all locks are lost with \
-                 its disk; use a replica set"
-                    .to_owned(),
+                 its disk; use a replica set",
             );
         }
         add_finding(
             Level::P2,
             "leases expire early if the primary's clock jumps forward or a new primary's clock is ahead; \
-             set `lock_delay` above the clock skew"
-                .to_owned(),
+             set `lock_delay` above the clock skew",
         );
         Audit::from_findings(findings)
     }

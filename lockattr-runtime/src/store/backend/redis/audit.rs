@@ -90,7 +90,7 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
                     it was started with `--lua-transaction-mode`";
         findings.push(Finding::new(Level::None, text).urgent());
     }
-    let mut add_finding = |level, text: String| findings.push(Finding::new(level, text));
+    let mut add_finding = |level, text: &str| findings.push(Finding::new(level, text));
     if server.is_from_hello() {
         let text = "`INFO` is forbidden or disabled, so it is unknown whether the server keeps held locks; enable it, \
              and grant the user `+info`";
@@ -100,52 +100,46 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
         let text = format!(
             "`INFO` has no valid `{field}`, so it is unknown whether {question}; check the server's settings"
         );
-        add_finding(Level::None, text);
+        add_finding(Level::None, &text);
     }
     if let Some(why) = server.eviction_risk() {
-        add_finding(Level::None, why);
+        add_finding(Level::None, &why);
     }
     if is_memorydb {
         add_finding(
             Level::P2,
-            "Amazon MemoryDB commits each write in several availability zones, so a failover loses no locks"
-                .to_owned(),
+            "Amazon MemoryDB commits each write in several availability zones, so a failover loses no locks",
         );
     } else if server.field_or_empty("aof_enabled") == "0" {
         add_finding(
             Level::None,
-            "the append-only file is off, so a restart loses held locks; set `appendonly yes`".to_owned(),
+            "the append-only file is off, so a restart loses held locks; set `appendonly yes`",
         );
     } else if server.field_or_empty("aof_last_write_status") == "err" {
         add_finding(
             Level::None,
-            "the server cannot write its append-only file, so a restart loses held locks; check its disk"
-                .to_owned(),
+            "the server cannot write its append-only file, so a restart loses held locks; check its disk",
         );
     } else {
         add_finding(
             Level::P2,
             "with `appendfsync everysec`, the default, a crash of the server or a power failure may undo the \
-             grants and releases of the last seconds; set `appendfsync always`"
-                .to_owned(),
+             grants and releases of the last seconds; set `appendfsync always`",
         );
     }
     if server.is_cluster() && !context.uses_whole_cluster {
         let text = "the server is a Redis Cluster node and rejects other nodes' keys; use `redis+cluster:`";
-        add_finding(if is_memorydb { Level::P2 } else { Level::None }, text.to_owned());
+        add_finding(if is_memorydb { Level::P2 } else { Level::None }, text);
     } else if !is_memorydb && let Some((level, text)) = failover_risk_finding(server, context) {
-        add_finding(level, text);
+        add_finding(level, &text);
     }
     if context.uses_whole_cluster && context.required_replicas > 0 && !is_memorydb {
         let text = "`replicas` does not cover a failover during resharding: Redis does not replicate a slot's migration \
              state, so a promoted replica may grant a key that has moved and is still held; reshard while no locks are \
              held, and finish an interrupted resharding with `redis-cli --cluster fix`";
-        add_finding(Level::P2, text.to_owned());
+        add_finding(Level::P2, text);
     }
-    add_finding(
-        Level::P2,
-        "leases expire by the server's wall clock, so setting it forward ends them early".to_owned(),
-    );
+    add_finding(Level::P2, "leases expire by the server's wall clock, so setting it forward ends them early");
     Audit::from_findings(findings)
 }
 

@@ -87,26 +87,19 @@ pub(super) fn to_store_error(error: &RedisError, script: Option<&Script>) -> Sto
         "OOM" => {
             "the Redis server's memory is full, so it can only renew and release locks; free memory or raise \
              `maxmemory`, and if `lockattr doctor` shows many records of minimum holds or jobs, set `retention=1`"
-                .to_owned()
         }
-        "READONLY" => "the Redis server is a read-only replica; connect to its primary".to_owned(),
-        "LOADING" => "the Redis server is still loading its data".to_owned(),
-        "MASTERDOWN" => "the Redis server is a replica that has lost its primary".to_owned(),
-        "NOREPLICAS" => {
-            "the Redis server has fewer healthy replicas than `min-replicas-to-write` requires".to_owned()
-        }
-        "MISCONF" => "the Redis server rejects writes because it cannot save to disk".to_owned(),
-        "BUSY" => "the Redis server is busy with a long-running script".to_owned(),
-        "WRONGTYPE" => NON_LOCK_DATA_MESSAGE.to_owned(),
-        "MOVED" | "ASK" => {
-            "the key belongs to another node of the Redis Cluster; use `redis+cluster:`".to_owned()
-        }
-        "CLUSTERDOWN" => {
-            "the Redis Cluster is down until its failed nodes recover or are replaced".to_owned()
-        }
-        "CROSSSLOT" => "the keys hash to different Redis Cluster slots".to_owned(),
-        "NOAUTH" | "WRONGPASS" => AUTH_FAILED_MESSAGE.to_owned(),
-        _ => format!("Redis returned an error: {code} {}", strip_script_location(&detail)),
+        "READONLY" => "the Redis server is a read-only replica; connect to its primary",
+        "LOADING" => "the Redis server is still loading its data",
+        "MASTERDOWN" => "the Redis server is a replica that has lost its primary",
+        "NOREPLICAS" => "the Redis server has fewer healthy replicas than `min-replicas-to-write` requires",
+        "MISCONF" => "the Redis server rejects writes because it cannot save to disk",
+        "BUSY" => "the Redis server is busy with a long-running script",
+        "WRONGTYPE" => NON_LOCK_DATA_MESSAGE,
+        "MOVED" | "ASK" => "the key belongs to another node of the Redis Cluster; use `redis+cluster:`",
+        "CLUSTERDOWN" => "the Redis Cluster is down until its failed nodes recover or are replaced",
+        "CROSSSLOT" => "the keys hash to different Redis Cluster slots",
+        "NOAUTH" | "WRONGPASS" => AUTH_FAILED_MESSAGE,
+        _ => &format!("Redis returned an error: {code} {}", strip_script_location(&detail)),
     };
     let is_permanent =
         matches!(&*code, "CROSSSLOT" | "DENIED" | "NOAUTH" | "NOPROTO" | "WRONGPASS" | "WRONGTYPE")
