@@ -10,7 +10,7 @@ use std::time::Duration;
 use self::pin::PinState;
 pub(crate) use super::cleanup::Outstanding;
 use crate::error::LossCause;
-use crate::time::{Moment, lease_deadline_with_drift_margin};
+use crate::time::{Moment, lease_deadline_with_drift_margin, saturating_nanos};
 
 /// The body is stopped at least this long before the lease expires in the store, so that it has ended when the next
 /// holder starts.
@@ -288,7 +288,7 @@ impl Validity {
 }
 
 fn percent_of(whole: Duration, percent: u64) -> Duration {
-    Duration::from_nanos(u64::try_from(whole.as_nanos()).unwrap_or(u64::MAX).saturating_mul(percent) / 100)
+    Duration::from_nanos(saturating_nanos(whole).saturating_mul(percent) / 100)
 }
 
 #[cfg(test)]

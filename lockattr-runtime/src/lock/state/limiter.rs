@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use crate::lease::Lease;
 use crate::rt::env::Env;
 use crate::rt::sync::Mutex;
-use crate::time::Moment;
+use crate::time::{Moment, saturating_micros};
 
 /// The lowest concurrency limit, in keys. A locker that holds no more than this never queues a renewal.
 pub(crate) const MIN_CONCURRENCY_LIMIT: u64 = 16;
@@ -35,7 +35,7 @@ pub(crate) type RatePerHour = u64;
 
 /// The rate of `count` renewals in each `period`.
 fn rate_per_hour(count: u64, period: Duration) -> RatePerHour {
-    count.saturating_mul(3_600_000_000) / u64::try_from(period.as_micros()).unwrap_or(u64::MAX).max(1)
+    count.saturating_mul(3_600_000_000) / saturating_micros(period).max(1)
 }
 
 /// How often the leases of one lock need renewing in total: each is renewed three times per TTL.

@@ -23,6 +23,7 @@ use super::Ticket;
 use crate::error::LockError;
 use crate::key;
 use crate::lease::{FencingToken, Mode, Owner};
+use crate::time::saturating_nanos;
 
 const MAX_TICKET_BYTES: usize = 600;
 
@@ -39,7 +40,7 @@ impl Ticket {
         let mut bytes = self.owner.as_uuid().as_bytes().to_vec();
         bytes.extend(self.token.get().to_be_bytes());
         bytes.extend(self.token_ceiling.map_or(0, FencingToken::get).to_be_bytes());
-        bytes.extend(u64::try_from(self.ttl.as_nanos()).unwrap_or(u64::MAX).to_be_bytes());
+        bytes.extend(saturating_nanos(self.ttl).to_be_bytes());
         bytes.push(mode);
         bytes.extend(permits.to_be_bytes());
         bytes.extend(format!("{}\n{}", self.prefix, self.key).bytes());

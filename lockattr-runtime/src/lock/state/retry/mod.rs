@@ -19,7 +19,7 @@ use crate::error::StoreError;
 use crate::held::validity::{LeasePolicy, Validity};
 use crate::options::Wait;
 use crate::rt::queue_timeout;
-use crate::time::Moment;
+use crate::time::{Moment, saturating_nanos};
 
 /// The upper bound of the first random delay. It doubles with each attempt.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(25);
@@ -419,6 +419,6 @@ pub(crate) fn jittered_backoff(attempt: u32, random: u64) -> Duration {
 
 /// A uniformly random duration from zero to `max`.
 pub(crate) fn random_duration_up_to(max: Duration, random: u64) -> Duration {
-    let nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
+    let nanos = saturating_nanos(max);
     Duration::from_nanos(random % nanos.saturating_add(1).max(1))
 }

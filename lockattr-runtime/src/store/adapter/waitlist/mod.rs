@@ -25,7 +25,7 @@ use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::ops::{self, Acquire};
 use crate::store::rules::record_data::RecordData;
-use crate::time::Moment;
+use crate::time::{Moment, saturating_micros};
 
 /// The maximum length of a waitlist. Further waiters get an entry once there is room, still in arrival order.
 pub(crate) const MAX_WAITLIST_ENTRIES: usize = 128;
@@ -201,10 +201,6 @@ pub(crate) fn waiters(list: &RecordData, now: Duration) -> Waiters {
         is_lower_bound: entries.len() == MAX_WAITLIST_ENTRIES,
         processes: Vec::new(),
     }
-}
-
-fn saturating_micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 fn saturating_u32(entries: usize) -> u32 {

@@ -13,6 +13,7 @@ use crate::lease::{
 use crate::store::contract::Wake;
 use crate::store::rules::group;
 use crate::time::Moment;
+pub(super) use crate::time::saturating_micros;
 
 pub(super) const DEFAULT_PREFIX: &str = "lockattr:";
 
@@ -61,10 +62,6 @@ pub(super) fn append_lease_options(
     } else {
         command.write_arg_fmt(format_args!("{delay} {tokens} {floor} {window} {offset}"));
     }
-}
-
-pub(super) fn saturating_micros(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Converts to microseconds, rounding up. Used for durations that keep other holders out, such as a lock delay, which

@@ -29,6 +29,7 @@ use super::group;
 use super::record_data::{MAX_TOKEN, RecordData};
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode, Released, Remark, Renewed, Turn};
+use crate::time::saturating_micros;
 
 /// An event that the store publishes to its watches after writing the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -200,7 +201,7 @@ pub(crate) fn first_and_last_token_of_next_block(
     lease: &Lease,
     at: ClockReading,
 ) -> Result<(u64, u64), StoreError> {
-    let micros = u64::try_from(at.wall.as_micros()).unwrap_or(u64::MAX);
+    let micros = saturating_micros(at.wall);
     let first = record.token.saturating_add(1).max(micros).max(lease.token_floor.unwrap_or_default());
     let last = last_token_of_block(first, lease);
     if last > MAX_TOKEN {
