@@ -3,6 +3,7 @@
 use super::stores::{STORES, StoreEntry, StoreOpener};
 use crate::error::{LockError, setup_error};
 use crate::store::support::scheme::resolve_scheme_alias;
+use crate::store::support::url::is_alphanumeric_or;
 
 const EXAMPLE_URLS_HINT: &str =
     "use a URL such as `postgres://USER:PASSWORD@HOST/DB`, `redis://HOST:6379` or `sqlite:locks.db`";
@@ -76,7 +77,7 @@ pub(super) fn store_entry_for_scheme(scheme: &str) -> Option<&'static StoreEntry
 fn suggest_correction(scheme: &str, rest: &str) -> Option<String> {
     let port = rest.split(['/', ',']).next().unwrap_or_default();
     if let Some((port, missing)) = DEFAULT_PORTS.iter().find(|(known, _)| *known == port)
-        && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
+        && is_alphanumeric_or(scheme, b"-.")
     {
         return Some(format!("the URL has no scheme; use `{missing}://{scheme}:{port}`"));
     }
@@ -99,7 +100,7 @@ pub(super) fn unknown_or_disabled_scheme_error(scheme: &str) -> LockError {
             format!("`{scheme}:` needs the Cargo feature `{feature}`; enable it on the lockattr dependency")
         }
         // A mistyped URL may have anything before its first colon, so that part is not shown.
-        _ if !scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte)) => {
+        _ if !is_alphanumeric_or(scheme, b"+-.") => {
             return missing_scheme_error();
         }
         _ => format!("unknown URL scheme `{scheme}:`; {EXAMPLE_URLS_HINT}"),

@@ -5,7 +5,9 @@
 use object_store::path::Path;
 
 use crate::store::support::credentials::Credentials;
-use crate::store::support::url::{percent_decode, split, unknown_or_invalid_parameter_error};
+use crate::store::support::url::{
+    is_alphanumeric_or, percent_decode, split, unknown_or_invalid_parameter_error,
+};
 
 /// Together with the longest key, it must fit into the 1,024 bytes of an object's name.
 const MAX_PREFIX_BYTES: usize = 256;
@@ -118,7 +120,7 @@ pub(super) fn variable(name: &str) -> Option<String> {
 pub(super) fn is_plain_name(name: &str, punctuation: &[u8]) -> bool {
     name.len() <= 255
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || punctuation.contains(&byte))
+        && is_alphanumeric_or(name, punctuation)
 }
 
 fn validate_region(region: String) -> Result<String, String> {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: no message repeats any part of a URL, since any part may be the password.
 
-use super::{percent_decode, split};
+use super::{is_alphanumeric_or, percent_decode, split};
 use crate::store::support::tls::{TlsUrlSettings, parse_flag};
 
 /// The percent-decoded parts of a cluster's URL.
@@ -90,8 +90,7 @@ fn with_default_port(host: &str, port: &str) -> Option<String> {
         _ => (host, port),
     };
     let is_address = name.starts_with('[') && name.ends_with(']');
-    let is_name =
-        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+    let is_name = !name.is_empty() && is_alphanumeric_or(name, b"-._");
     (port.parse::<u16>().is_ok() && (is_address || is_name)).then(|| format!("{name}:{port}"))
 }
 

@@ -19,6 +19,11 @@ use crate::rt::fork::ProcessLocal;
 use crate::rt::sync::Mutex;
 use crate::store::adapter::cells::OPERATOR_LOG_TARGET;
 
+/// Whether `text` has only ASCII letters, digits and the bytes in `punctuation`.
+pub(crate) fn is_alphanumeric_or(text: &str, punctuation: &[u8]) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_alphanumeric() || punctuation.contains(&byte))
+}
+
 /// Returns the URL without the parameters whose names begin with `lockattr`, and those parameters.
 ///
 /// The driver ignores unknown parameters, so a misspelt lockattr parameter must not reach it.

@@ -10,7 +10,9 @@ use super::options::MongoDbOptions;
 use crate::error::{LockError, Step, StoreError, setup_error};
 use crate::rt::keeper::Keeper;
 use crate::store::support::password_file;
-use crate::store::support::url::{extract_lockattr_parameters, split, unknown_or_invalid_parameter_error};
+use crate::store::support::url::{
+    extract_lockattr_parameters, is_alphanumeric_or, split, unknown_or_invalid_parameter_error,
+};
 
 impl MongoDbOptions {
     /// Applies the URL's `lockattr_` parameters to these options, and parses the rest for the driver. Errors must not
@@ -97,7 +99,7 @@ pub(super) fn check_tls_files(settings: &ClientOptions) -> Result<(), String> {
 }
 
 fn is_valid_collection_name(name: &str) -> bool {
-    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+    !name.is_empty() && is_alphanumeric_or(name, b"_")
 }
 
 #[cfg(test)]

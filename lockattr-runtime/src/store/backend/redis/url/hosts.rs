@@ -5,7 +5,7 @@ use super::{CLUSTER_URL_EXAMPLE, SENTINEL_URL_EXAMPLE, client_from_url};
 use crate::store::backend::redis::connection::topology::endpoint::Endpoint;
 use crate::store::backend::redis::connection::topology::sentinel::Sentinels;
 use crate::store::backend::redis::connection::transport::config::Config;
-use crate::store::support::url::split;
+use crate::store::support::url::{is_alphanumeric_or, split};
 
 /// Parses a Sentinel URL. The primary's name follows the hosts or, as in other clients' URLs, is in the query or
 /// fragment.
@@ -30,7 +30,7 @@ pub(super) fn parse_sentinel(
     };
     let database: i64 = if database.is_empty() { 0 } else { database.parse().map_err(|_| form())? };
     // Sentinel allows only letters, digits, `.`, `-` and `_` in a primary's name.
-    if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
+    if !is_alphanumeric_or(name, b".-_") {
         return Err(form());
     }
     let open_host = |login: &str, host: &str, database, from_query| {
