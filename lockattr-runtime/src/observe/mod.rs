@@ -6,7 +6,6 @@
 
 pub(crate) mod cancel;
 mod counters;
-#[cfg(any(feature = "metrics", feature = "metrics-0-25"))]
 mod holds;
 pub(crate) mod jobs;
 #[cfg(feature = "cron")]
