@@ -2,7 +2,6 @@
 //!
 //! Invariant: the update that ends a lock's validity notifies every task that waits for its end.
 
-use std::fmt;
 use std::panic::Location;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, MutexGuard};
@@ -416,11 +415,5 @@ impl Drop for NotifyHoldEndedOnDrop<'_> {
     fn drop(&mut self) {
         self.0.ended.notify_waiters();
         self.0.guards.wake_bodies();
-    }
-}
-
-impl fmt::Debug for HeldState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HeldState").field("locked", self.first_key_name()).finish_non_exhaustive()
     }
 }

@@ -29,13 +29,6 @@ struct KeyMutex {
     handoffs: u64,
 }
 
-impl std::fmt::Debug for KeyMutexes {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Keys may be personal data.
-        f.debug_struct("KeyMutexes").finish_non_exhaustive()
-    }
-}
-
 impl KeyMutexes {
     /// Locks the mutex for `key`. Returns `None` instead of waiting if the keeper cannot provide a timer, because the
     /// wait might then never end.

@@ -3,9 +3,9 @@
 //! Invariant: a follower gets a reply, withdraws, or has been taken by a combiner. Only in the last case can it have an effect.
 
 use std::collections::HashMap;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, mem};
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -71,13 +71,6 @@ struct Lane {
 
 #[derive(Default)]
 pub(crate) struct Lanes(Mutex<HashMap<LaneKey, Lane>>);
-
-impl fmt::Debug for Lanes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Keys may be personal data.
-        f.debug_struct("Lanes").finish_non_exhaustive()
-    }
-}
 
 impl Lanes {
     /// Makes `entry` its lane's combiner, or else a follower. It combines once its pause has ended at

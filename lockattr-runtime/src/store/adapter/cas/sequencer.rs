@@ -13,7 +13,6 @@ use crate::time::Moment;
 /// Short enough for many tries within the shortest timeout of a request.
 const MAX_CONFLICT_BACKOFF: Duration = Duration::from_millis(100);
 
-#[derive(Debug)]
 pub(crate) struct Sequencer {
     pub(crate) lanes: Lanes,
     join_mutexes: KeyMutexes,

@@ -12,7 +12,6 @@ pub(crate) mod idle;
 mod reaper;
 mod suspects;
 
-use std::fmt;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
@@ -274,13 +273,6 @@ fn return_to_pool_if_cancelled<C>(connection: PoolConnection<C>) -> Result<PoolC
     Ok(connection)
 }
 
-impl<DB: SqlDriver> fmt::Debug for Pool<DB> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Omit the fields, because the driver's options contain the password.
-        f.debug_struct("Pool").field("server", &DB::PRODUCT_NAME).finish_non_exhaustive()
-    }
-}
-
 impl<DB: SqlDriver> Drop for Pool<DB> {
     fn drop(&mut self) {
         if self.dispatcher.is_forked() {
@@ -304,7 +296,7 @@ mod tests {
 
     fn log_settings<DB: SqlDriver>(options: Options<DB>) -> String
     where
-        Options<DB>: fmt::Debug,
+        Options<DB>: std::fmt::Debug,
     {
         let connector = Connector::<DB>::new(SettingsSource::Explicit(options), None);
         let options = format!("{:?}", connector.host_options());
