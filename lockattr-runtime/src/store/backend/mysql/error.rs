@@ -8,7 +8,7 @@ use sqlx::mysql::{MySql, MySqlDatabaseError};
 
 use super::queries;
 use crate::error::StoreError;
-use crate::store::support::sql::{QueryError, TableName};
+use crate::store::support::sql::{QueryError, SqlDriver as _, TableName};
 
 pub(super) const READ_ONLY_MESSAGE: &str =
     "the MySQL server is read-only; connect to the primary, or check whether its disk is nearly full";
@@ -90,13 +90,13 @@ pub(super) fn query_error_to_store_error(failed: QueryError, table: &TableName) 
 
 /// Explains why the table was not created.
 pub(super) fn create_table_error(failed: QueryError, table: &TableName) -> StoreError {
-    let db_error = failed.database_error().filter(|db_error| is_permission_denied(error_number(*db_error)));
-    let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else {
+    let Some(denial) = failed.database_error().filter(|error| MySql::is_denied(*error)) else {
         return query_error_to_store_error(failed, table);
     };
     StoreError::refused(format!(
-        "the MySQL user may not create the table `{}`: {message}; {}",
+        "the MySQL user may not create the table `{}`: {}; {}",
         table.unquoted(),
+        denial.message(),
         table.create_denied_advice(queries::create_table_sql)
     ))
     .lasting()
@@ -231,7 +231,6 @@ pub(super) fn connect_error_message(error: &sqlx::Error) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::support::sql::SqlDriver as _;
 
     #[test]
     fn the_error_for_authentication_that_needs_tls_suggests_tls() {

@@ -8,7 +8,7 @@ use sqlx::postgres::Postgres;
 
 use super::queries;
 use crate::error::StoreError;
-use crate::store::support::sql::{QueryError, TableName};
+use crate::store::support::sql::{QueryError, SqlDriver as _, TableName};
 
 pub(super) const INSUFFICIENT_PRIVILEGE: &str = "42501";
 pub(super) const UNDEFINED_TABLE: &str = "42P01";
@@ -21,10 +21,14 @@ pub(super) const TRANSACTION_TIMEOUT_CODES: [&str; 2] = ["25P03", "25P04"];
 const MULTI_KEY_CONFLICT: &str = "22P02";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
+fn has_code(failed: &QueryError, wanted: &str) -> bool {
+    failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == wanted)
+}
+
 /// Whether a multi-key write failed because another caller changed one of the records first. The SQL of
 /// `apply_rule_atomically` signals such a conflict with an invalid cast.
 pub(super) fn is_multi_key_write_conflict(failed: &QueryError) -> bool {
-    failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == MULTI_KEY_CONFLICT)
+    has_code(failed, MULTI_KEY_CONFLICT)
 }
 
 /// The server's message if the role may not run the statement, or the server lacks a view, column, function or setting in
@@ -45,7 +49,7 @@ pub(super) fn row_security_message(table: &TableName) -> String {
 
 /// Whether the server or the role is read-only.
 pub(super) fn is_read_only(failed: &QueryError) -> bool {
-    failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == READ_ONLY)
+    has_code(failed, READ_ONLY)
 }
 
 /// The error for a read-only role on a writable server.
@@ -66,7 +70,7 @@ pub(super) fn read_only_primary_error() -> StoreError {
 
 /// Whether another transaction has a record locked.
 pub(super) fn is_row_lock_error(failed: &QueryError) -> bool {
-    failed.database_error().and_then(DatabaseError::code).is_some_and(|code| code == LOCK_NOT_AVAILABLE)
+    has_code(failed, LOCK_NOT_AVAILABLE)
 }
 
 /// Whether `code` means that the session may have ended, leaving it unknown whether the transaction committed. These
@@ -92,15 +96,13 @@ pub(super) fn query_error_to_store_error(failed: QueryError, table: &TableName) 
 
 /// Explains why the table was not created.
 pub(super) fn create_table_error(failed: QueryError, table: &TableName) -> StoreError {
-    let db_error = failed
-        .database_error()
-        .filter(|db_error| db_error.code().is_some_and(|code| code == INSUFFICIENT_PRIVILEGE));
-    let Some(message) = db_error.map(|db_error| db_error.message().to_owned()) else {
+    let Some(denial) = failed.database_error().filter(|error| Postgres::is_denied(*error)) else {
         return query_error_to_store_error(failed, table);
     };
     StoreError::refused(format!(
-        "the PostgreSQL user may not create the table `{}`: {message}; {}",
+        "the PostgreSQL user may not create the table `{}`: {}; {}",
         table.unquoted(),
+        denial.message(),
         table.create_denied_advice(queries::create_table_sql)
     ))
     .lasting()
