@@ -16,6 +16,8 @@ use crate::lease::{
 };
 use crate::rt::future::BoxFuture;
 
+type Request<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
+
 pub(crate) trait ErasedStore: Send + Sync {
     /// The concrete store, for downcasting.
     fn as_any(&self) -> &dyn Any;
@@ -40,58 +42,31 @@ pub(crate) trait ErasedStore: Send + Sync {
     fn finishes_cancelled_requests(&self) -> bool;
     fn retention(&self) -> Duration;
     fn close_idle_connections(&self);
-    fn acquire<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Acquired, StoreError>>;
-    fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> BoxFuture<'a, Result<Acquired, StoreError>>;
+    fn acquire<'a>(&'a self, lease: &'a Lease) -> Request<'a, Acquired>;
+    fn join<'a>(&'a self, lease: &'a Lease, waiting: Waiting) -> Request<'a, Acquired>;
     fn has_waitlist(&self) -> bool;
-    fn waitlist<'a>(
-        &'a self,
-        lease: &'a Lease,
-        request: WaitlistRequest,
-    ) -> BoxFuture<'a, Result<WaitlistStatus, StoreError>>;
-    fn renew<'a>(&'a self, lease: &'a Lease) -> BoxFuture<'a, Result<Renewed, StoreError>>;
-    fn release<'a>(
-        &'a self,
-        lease: &'a Lease,
-        keep: Option<Duration>,
-    ) -> BoxFuture<'a, Result<Released, StoreError>>;
-    fn acquire_many<'a>(&'a self, leases: &'a [Lease]) -> BoxFuture<'a, Result<AcquiredMany, StoreError>>;
-    fn release_many<'a>(
-        &'a self,
-        leases: &'a [Lease],
-        keep: Option<Duration>,
-    ) -> BoxFuture<'a, Result<Vec<Released>, StoreError>>;
-    fn inspect<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Record>, StoreError>>;
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        after: Option<&'a str>,
-        limit: usize,
-    ) -> BoxFuture<'a, Result<Vec<Record>, StoreError>>;
+    fn waitlist<'a>(&'a self, lease: &'a Lease, request: WaitlistRequest) -> Request<'a, WaitlistStatus>;
+    fn renew<'a>(&'a self, lease: &'a Lease) -> Request<'a, Renewed>;
+    fn release<'a>(&'a self, lease: &'a Lease, keep: Option<Duration>) -> Request<'a, Released>;
+    fn acquire_many<'a>(&'a self, leases: &'a [Lease]) -> Request<'a, AcquiredMany>;
+    fn release_many<'a>(&'a self, leases: &'a [Lease], keep: Option<Duration>) -> Request<'a, Vec<Released>>;
+    fn inspect<'a>(&'a self, key: &'a str) -> Request<'a, Option<Record>>;
+    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Request<'a, Vec<Record>>;
     fn list_with_recent_runs<'a>(
         &'a self,
         prefix: &'a str,
         after: Option<&'a str>,
         limit: usize,
         within: Duration,
-    ) -> BoxFuture<'a, Result<Option<Vec<Record>>, StoreError>>;
-    fn force_release<'a>(
-        &'a self,
-        key: &'a str,
-        token: FencingToken,
-    ) -> BoxFuture<'a, Result<Forced, StoreError>>;
-    fn reopen<'a>(&'a self, key: &'a str, token: FencingToken)
-    -> BoxFuture<'a, Result<Reopened, StoreError>>;
-    fn waiters<'a>(&'a self, keys: &'a [Arc<str>])
-    -> BoxFuture<'a, Result<Option<Vec<Waiters>>, StoreError>>;
-    fn force_release_holder<'a>(
-        &'a self,
-        key: &'a str,
-        token: FencingToken,
-    ) -> BoxFuture<'a, Result<Option<Forced>, StoreError>>;
-    fn collect(&self, retention: Duration, limit: usize) -> BoxFuture<'_, Result<usize, StoreError>>;
-    fn estimate_usage<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Option<Usage>, StoreError>>;
+    ) -> Request<'a, Option<Vec<Record>>>;
+    fn force_release<'a>(&'a self, key: &'a str, token: FencingToken) -> Request<'a, Forced>;
+    fn reopen<'a>(&'a self, key: &'a str, token: FencingToken) -> Request<'a, Reopened>;
+    fn waiters<'a>(&'a self, keys: &'a [Arc<str>]) -> Request<'a, Option<Vec<Waiters>>>;
+    fn force_release_holder<'a>(&'a self, key: &'a str, token: FencingToken) -> Request<'a, Option<Forced>>;
+    fn collect(&self, retention: Duration, limit: usize) -> Request<'_, usize>;
+    fn estimate_usage<'a>(&'a self, prefix: &'a str) -> Request<'a, Option<Usage>>;
     fn watch(&self) -> Option<Watch>;
-    fn audit(&self) -> BoxFuture<'_, Result<Audit, StoreError>>;
+    fn audit(&self) -> Request<'_, Audit>;
 }
 
 /// Erases the type of `store`.
@@ -115,7 +90,7 @@ macro_rules! box_and_forward {
     (@ $this:ident $request:expr) => { $request };
     ($($method:ident($($name:ident: $type:ty),*) -> $output:ty $(, $leases:expr)?;)+) => {$(
         #[allow(clippy::elidable_lifetime_names, reason = "most methods borrow their arguments")]
-        fn $method<'a>(&'a self, $($name: $type),*) -> BoxFuture<'a, Result<$output, StoreError>> {
+        fn $method<'a>(&'a self, $($name: $type),*) -> Request<'a, $output> {
             Box::pin(box_and_forward!(@ self self.store.$method($($name),*) $(, $leases)?))
         }
     )+};
