@@ -129,7 +129,7 @@ async fn a_lone_nkey_seed_logs_in() {
 }
 
 #[tokio::test]
-async fn a_renewed_creds_file_is_read_and_a_half_written_one_is_not() {
+async fn a_renewed_creds_file_is_adopted_and_a_wrong_one_is_not() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("app.creds");
     let account = KeyPair::new_account();
@@ -149,10 +149,16 @@ async fn a_renewed_creds_file_is_read_and_a_half_written_one_is_not() {
     server.restart().unwrap();
     eventually(async || store.acquire(&lease("renewed")).await).await;
 
-    server.kill().unwrap();
-    std::fs::write(&file, &creds[..creds.find("\nSU").unwrap() + 20]).unwrap();
-    server.restart().unwrap();
-    eventually(async || store.acquire(&lease("half-written")).await).await;
+    let seed = creds.find("\nSU").unwrap();
+    let (_, foreign) = operator_and_creds(&account);
+    for (key, text) in
+        [("half-written", &creds[..seed + 20]), ("seed", &creds[seed..]), ("foreign", &foreign)]
+    {
+        server.kill().unwrap();
+        std::fs::write(&file, text).unwrap();
+        server.restart().unwrap();
+        eventually(async || store.acquire(&lease(key)).await).await;
+    }
 }
 
 #[tokio::test]

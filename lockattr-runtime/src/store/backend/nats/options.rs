@@ -7,7 +7,7 @@ use super::connection::bucket::Bucket;
 use super::connection::{Connection, login};
 use super::url::Url;
 use super::{Nats, NatsStore};
-use crate::error::{LockError, Step};
+use crate::error::{LockError, Step, setup_error};
 use crate::store::adapter::cells::run_in_background;
 use crate::store::support::credentials::{Credentials, CredentialsProvider};
 use crate::store::support::listener::Listener;
@@ -81,12 +81,15 @@ impl NatsOptions {
     ///
     /// See [`NatsStore::connect`].
     pub async fn connect(mut self, url: &str) -> Result<NatsStore, LockError> {
-        let setup = |reason| LockError::Setup { reason };
-        let url = Url::parse(url, &mut self).map_err(setup)?;
-        let driver_options = login::driver_options(&url, self.credentials.clone()).map_err(setup)?;
+        let url = Url::parse(url, &mut self).map_err(setup_error)?;
+        let has_connected = Arc::default();
+        let driver_options =
+            login::driver_options(&url, self.credentials.clone(), Arc::clone(&has_connected))
+                .map_err(setup_error)?;
         let location = url.location();
         let open = async move {
-            let connection = Connection::open(&url, driver_options, self.credentials.as_ref()).await?;
+            let connection =
+                Connection::open(&url, driver_options, self.credentials.as_ref(), has_connected).await?;
             Bucket::open(connection, url, &self).await
         };
         let failed = |error| LockError::store_error(&location, Step::Connect, "nats", error);

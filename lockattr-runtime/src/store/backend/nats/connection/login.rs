@@ -1,6 +1,7 @@
 //! The driver's options for logging in and for TLS.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use async_nats::{Auth, AuthError, ConnectOptions};
 use rustls::crypto::CryptoProvider;
@@ -17,9 +18,10 @@ use crate::store::support::tls::TlsUrlSettings;
 pub(crate) fn driver_options(
     url: &Url,
     provider: Option<CredentialsProvider>,
+    has_connected: Arc<AtomicBool>,
 ) -> Result<ConnectOptions, String> {
     let mut options = match (&url.creds, provider, url.login.as_ref().map(Credentials::user_and_password)) {
-        (Some(path), ..) => creds::driver_options(path)?,
+        (Some(path), ..) => creds::driver_options(path, has_connected)?,
         // The provider supplies the secret, so a lone word in the URL is the user.
         (_, Some(provider), login) => {
             with_provider(provider, login.map(|(user, word)| user.unwrap_or(word).to_owned()))

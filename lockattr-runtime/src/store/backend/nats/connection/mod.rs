@@ -59,6 +59,7 @@ impl Connection {
         url: &Url,
         options: ConnectOptions,
         provider: Option<&CredentialsProvider>,
+        has_connected: Arc<AtomicBool>,
     ) -> Result<Self, StoreError> {
         let (set_outage, outage) = watch::channel(None);
         let denials = broadcast::Sender::new(64);
@@ -75,6 +76,7 @@ impl Connection {
         let on_event = move |event| {
             match event {
                 Event::Connected => {
+                    has_connected.store(true, Ordering::Relaxed);
                     is_denied.store(false, Ordering::Relaxed);
                     set_outage.send_replace(None);
                 }
