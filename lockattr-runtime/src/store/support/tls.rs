@@ -144,6 +144,9 @@ pub(crate) fn explain_certificate_error(error: &str) -> Option<&'static str> {
              yours has expired, renew it, and restart this process",
         );
     }
+    if has(&["KeyMismatch"]) {
+        return Some("the client certificate does not match its key; renew both files");
+    }
     if !is_invalid_certificate(error) {
         return None;
     }

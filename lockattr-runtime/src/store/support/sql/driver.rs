@@ -149,8 +149,7 @@ pub(crate) trait SqlDriver: Database + Sized {
     fn should_close_connection(error: &dyn DatabaseError) -> bool;
 }
 
-const TLS_FILES_ADVICE: &str =
-    "check that the CA, the client certificate and its key are readable, unencrypted PEM files";
+const TLS_FILES_ADVICE: &str = "check that the CA, the client certificate and its key are readable, unencrypted PEM files, and that the last two belong together";
 
 fn io_error_reason_and_is_permanent(error: &std::io::Error, product: &str, address: &str) -> (String, bool) {
     let (text, is_socket) = (error.to_string(), address.contains('/'));
