@@ -19,7 +19,6 @@ mod timer;
 mod waitlist;
 
 use std::fmt;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -17,7 +17,6 @@ mod records;
 pub(crate) mod url;
 mod watch;
 
-use std::future::Future;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

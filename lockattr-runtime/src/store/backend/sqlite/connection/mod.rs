@@ -8,7 +8,6 @@ pub(crate) mod file;
 pub(crate) mod path;
 
 use std::fmt;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
