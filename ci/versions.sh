@@ -101,7 +101,8 @@ debug = false
 
 [workspace]
 TOML
-    local flags=(--check-cfg 'cfg(early_release, before_rerun_failed)')
+    local flags=(--check-cfg 'cfg(early_release, before_rerun_failed)' --check-cfg 'cfg(old_store, values(any()))') store
+    for store; do flags+=(--cfg "old_store=\"$store\""); done
     if [[ $early == *$commit* ]]; then flags+=(--cfg early_release); fi
     if [[ $before_rerun_failed == *$commit* ]]; then flags+=(--cfg before_rerun_failed); fi
     built=$(cargo rustc --profile "$profile" --manifest-path "$old/worker/Cargo.toml" --target-dir "$target" \

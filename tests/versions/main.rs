@@ -88,7 +88,7 @@ fn run() -> Result<(), Failure> {
             continue;
         }
         let is_early: bool = std::env::var(OLD_IS_EARLY_VAR)?.parse()?;
-        if ["postgres", "mysql"].contains(&store.as_str()) {
+        if ["sqlite", "postgres", "mysql", "kubernetes", "nats"].contains(&store.as_str()) {
             records::check_one_off_rows(store, &url, &old, &new)?;
         }
         if ["sqlite", "postgres", "mysql", "mongodb"].contains(&store.as_str()) {

@@ -262,6 +262,10 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let [url, key, scenario] = &arguments[..] else { return Err("a URL, a key and a way".into()) };
     match scenario.as_str() {
         "sweep sqlite" => return sweep(SqliteStore::open(url.trim_start_matches("sqlite:")).await?).await,
+        #[cfg(old_store = "kubernetes")]
+        "sweep kubernetes" => return sweep(lockattr::store::KubernetesStore::connect(url).await?).await,
+        #[cfg(old_store = "nats")]
+        "sweep nats" => return sweep(lockattr::store::NatsStore::connect(url).await?).await,
         "sweep postgres" => return sweep(PostgresStore::connect(url).await?).await,
         "sweep mysql" => return sweep(MySqlStore::connect(url).await?).await,
         "sweep mongodb" => return sweep(MongoDbStore::connect(url).await?).await,

@@ -160,14 +160,24 @@ pub(crate) const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600
 /// How long a record that is forgotten early is kept at least.
 pub(crate) const TRANSIENT_RETENTION: Duration = Duration::from_secs(3600);
 
-/// What a key's record is needed for after the lease. Redis, PostgreSQL and MySQL forget some records early, because
+/// How long a marked one-off record is kept. Any retention but the default applies to all records.
+///
+/// The release of a [one-off](RecordUse::OneOff) lease marks its record with a TTL of zero, if the lease is live and was
+/// the record's first grant, so that it has no `last_owner`. No version reads a free record's TTL, and each grant
+/// overwrites it. Collection also requires a `last_owner`, which placeholders and waitlists lack, and a token that is
+/// not ahead of the clock, since the next token comes from the clock.
+pub(crate) fn one_off_retention(retention: Duration) -> Duration {
+    if retention == DEFAULT_RETENTION { TRANSIENT_RETENTION } else { retention }
+}
+
+/// What a key's record is needed for after the lease. Several stores forget some records early, because
 /// those take the application's memory and cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordUse {
     /// The key may be used only once. Redis lets its record go soon after a release.
     Transient,
-    /// Like `Transient`, for an attribute's template with placeholders. If the lease was the row's first grant, the SQL
-    /// stores let it go too.
+    /// Like `Transient`, for an attribute's template with placeholders. If the lease was the record's first grant, the SQL
+    /// stores, NATS and Kubernetes let it go too.
     OneOff,
     /// Someone may look for the key's last run.
     History,
@@ -273,7 +283,6 @@ impl Lease {
         Self { is_unused: self.once_per.is_some(), ..self.clone() }
     }
 
-    #[cfg(any(feature = "mysql", feature = "postgres"))]
     pub(crate) fn is_one_off(&self) -> bool {
         self.record_use == RecordUse::OneOff
     }

@@ -36,9 +36,9 @@ impl Locker {
     /// Lower it if most keys are used only once. Each locker deletes old records about once an hour, so the
     /// shortest retention among a store's lockers applies.
     ///
-    /// By default, PostgreSQL and MySQL keep a key for only one hour if it comes from an attribute's template with
-    /// placeholders, and was locked once and released. With a setting above one hour, this locker's keys are kept like
-    /// all others.
+    /// By default, PostgreSQL, MySQL, SQLite, NATS and Kubernetes keep a key for only one hour if it comes from an
+    /// attribute's template with placeholders, and was locked once and released. With a setting above one hour, this
+    /// locker's keys are kept like all others.
     ///
     /// On Redis, `RedisOptions::retention` is cheaper: a value below seven days here makes the locker scan the entire
     /// database every hour. Either setting replaces the default of 110 minutes for released locks.

@@ -64,7 +64,7 @@ pub(crate) mod mysql;
 #[cfg(all(unix, feature = "nats"))]
 mod nats;
 mod on_call;
-#[cfg(all(unix, feature = "mysql", feature = "postgres"))]
+#[cfg(all(unix, feature = "kubernetes", feature = "mysql", feature = "nats", feature = "postgres"))]
 mod one_off_rows;
 #[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "redis"))]
 mod outages;

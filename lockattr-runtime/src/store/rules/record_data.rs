@@ -52,6 +52,11 @@ impl RecordData {
             && self.window_end <= at.wall
     }
 
+    /// Whether [`one_off_retention`](crate::lease::one_off_retention) applies at the wall-clock time `wall`.
+    pub(crate) fn is_one_off(&self, wall: Duration) -> bool {
+        self.ttl.is_zero() && self.last_owner.is_some() && (1..=wall.as_micros()).contains(&self.token.into())
+    }
+
     pub(crate) fn is_live_for(&self, owner: Owner, now: Moment) -> bool {
         self.owner == Some(owner) && !self.remaining(now).is_zero()
     }

@@ -1,6 +1,7 @@
 //! The NATS store: the conformance suite, and what is specific to it.
 
 mod buckets;
+pub(super) mod clock;
 mod creation;
 mod faults;
 mod logins;

@@ -106,6 +106,10 @@ pub trait Cells: Send + Sync + 'static {
         async { Ok(None) }
     }
 
+    /// Whether a collection forgets one-off keys early. Not part of the public API.
+    #[doc(hidden)]
+    const FORGETS_ONE_OFF_KEYS: bool = false;
+
     /// Returns `true` if a write conflicts only with writes to its own key. Defaults to `false`.
     ///
     /// Conflicts that leave a record unchanged then show a broken server, and become a permanent error after 12

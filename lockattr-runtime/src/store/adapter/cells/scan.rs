@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::records::CellStoreInner;
 use super::{Cell, Cells, Change, ScanPage, format};
 use crate::error::StoreError;
-use crate::lease::Record;
+use crate::lease::{Record, one_off_retention};
 use crate::store::adapter::cas::Snapshot;
 use crate::store::adapter::collector::{Candidates, Collectable};
 
@@ -93,6 +93,8 @@ impl<C: Cells> CellStoreInner<C> {
         }
         // Skip unrelated data that other applications keep in the same store.
         let snapshot = self.snapshot_from_scan(key, cell).ok()?;
+        let is_early = C::FORGETS_ONE_OFF_KEYS && snapshot.record.is_one_off(snapshot.at.wall);
+        let retention = if is_early { one_off_retention(retention) } else { retention };
         snapshot.record.is_collectable(retention, snapshot.at).then_some(snapshot.version.cell_version)
     }
 

@@ -86,6 +86,8 @@ impl fmt::Debug for Kubernetes {
 impl Cells for Kubernetes {
     type Version = Version;
 
+    const FORGETS_ONE_OFF_KEYS: bool = true;
+
     fn name(&self) -> &'static str {
         "kubernetes"
     }

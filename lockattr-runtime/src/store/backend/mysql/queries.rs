@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use crate::lease::{Lease, Owner};
+use crate::lease::{Lease, Owner, one_off_retention};
 use crate::store::rules::record_data::MAX_TOKEN;
-use crate::store::support::sql::{TableName, capped_micros, hex_encode, one_off_retention_micros};
+use crate::store::support::sql::{TableName, capped_micros, hex_encode};
 
 /// Runs on every new connection, since the pool or the server may have other session defaults. Without it, a grant
 /// could stay invisible in an open transaction, an overlong value could be truncated silently, requests that wait for a
@@ -179,7 +179,7 @@ pub(super) fn renew_sql(table: &TableName, lease: &Lease) -> String {
 }
 
 /// The assignments that release a row, except for `idle_since`. If the expression `is_one_off` holds, they may mark the
-/// row, as [`one_off_retention_micros`] describes.
+/// row, as [`one_off_retention`] describes.
 pub(super) fn release_assignments_sql(is_one_off: &str) -> String {
     format!(
         "ttl_us = if({is_one_off} and last_owner is null and expires_at > {CLOCK}, 0, ttl_us), \
@@ -332,7 +332,7 @@ fn unused_record_condition_sql(retention: Duration) -> String {
         "idle_since <= {CLOCK} - interval if(ttl_us = 0 and last_owner is not null and token between 1 and {}, {}, {}) \
          microsecond and (expires_at is null or expires_at <= {CLOCK}) and (window_until is null or window_until <= {CLOCK})",
         unix_micros_sql(CLOCK),
-        one_off_retention_micros(retention),
+        capped_micros(one_off_retention(retention)),
         capped_micros(retention)
     )
 }

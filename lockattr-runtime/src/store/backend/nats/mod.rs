@@ -90,6 +90,8 @@ impl Cells for Nats {
     /// The revision of the key's last message, or zero if it has none.
     type Version = u64;
 
+    const FORGETS_ONE_OFF_KEYS: bool = true;
+
     fn name(&self) -> &'static str {
         "nats"
     }

@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use crate::lease::{FencingToken, Lease, Owner};
+use crate::lease::{FencingToken, Lease, Owner, one_off_retention};
 use crate::store::rules::record_data::MAX_TOKEN;
-use crate::store::support::sql::{TableName, capped_micros, hex_encode, one_off_retention_micros};
+use crate::store::support::sql::{TableName, capped_micros, hex_encode};
 
 /// It also keeps a query on the primary behind Pgpool-II, which balances only single statements.
 pub(super) const BEGIN: &str =
@@ -191,7 +191,7 @@ pub(super) fn notify_clause(notifies: bool) -> String {
 }
 
 /// The assignments that release the row `l`. If the expression `is_one_off` holds, they may mark the row, as
-/// [`one_off_retention_micros`] describes.
+/// [`one_off_retention`] describes.
 pub(super) fn release_assignments_sql(is_one_off: &str) -> String {
     format!(
         "owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK}, \
@@ -333,7 +333,7 @@ fn unused_record_condition_sql(retention: Duration) -> String {
         "l.idle_since <= case when l.ttl_us = 0 and l.last_owner is not null and l.token between 1 and (select {NOW_US}) \
          then {} else {} end \
          and (l.expires_at is null or l.expires_at <= {CLOCK}) and (l.window_until is null or l.window_until <= {CLOCK})",
-        ago(one_off_retention_micros(retention)),
+        ago(capped_micros(one_off_retention(retention))),
         ago(capped_micros(retention)),
     )
 }

@@ -9,12 +9,15 @@ use super::SqliteStore;
 use super::error::{commit_error, pre_commit_error};
 use super::records::{saturating_i64, saturating_nanos};
 use crate::error::StoreError;
+use crate::lease::one_off_retention;
 use crate::store::adapter::collector::{Candidates, Collectable, RECORDS_PER_RANGE};
 use crate::store::contract::Usage;
 use crate::store::dispatch::Priority;
 
-const IS_UNUSED: &str =
-    "idle_since <= ? and window_end <= ? and (expires is null or boot <> ? or expires <= ?)";
+/// `RecordData::is_collectable`, with the retention that `RecordData::is_one_off` selects.
+const IS_UNUSED: &str = "\
+idle_since <= iif(ttl = 0 and last_owner is not null and token between 1 and ?3 / 1000, ?1, ?2)
+and window_end <= ?3 and (expires is null or boot <> ?4 or expires <= ?5)";
 
 impl SqliteStore {
     /// The file's size would not do, because it may be the application's database.
@@ -36,9 +39,11 @@ impl SqliteStore {
         self.run_on_keeper(Priority::Other, |connection| async move {
             let (mut slot, mut handle) = connection.take_or_reopen_database().await?;
             let clock = connection.read_boot_clock();
+            let ago = |span| clock.time.wall.checked_sub(span).map_or(-1, saturating_nanos);
             let query = sqlx::query(AssertSqlSafe(sql))
                 .persistent(false)
-                .bind(clock.time.wall.checked_sub(retention).map_or(-1, saturating_nanos))
+                .bind(ago(one_off_retention(retention)))
+                .bind(ago(retention))
                 .bind(saturating_nanos(clock.time.wall))
                 .bind(clock.boot_id)
                 .bind(saturating_i64(clock.time.now.as_nanos()));

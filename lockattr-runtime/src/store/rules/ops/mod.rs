@@ -330,6 +330,10 @@ fn release_exclusive(
     }
     let keep = keep.filter(|_| lease.is_success || record.is_live_for(lease.owner, at.now));
     let min_hold_left = keep.map_or(Duration::ZERO, |keep| at.now.until(record.granted + keep).min(keep));
+    if lease.is_one_off() && record.last_owner.is_none() && record.is_live_for(lease.owner, at.now) {
+        // The mark that `one_off_retention` describes. Only some stores' collections heed it.
+        record.ttl = Duration::ZERO;
+    }
     record.free(at);
     if lease.is_unused {
         reopen::reopen_window(record, lease);

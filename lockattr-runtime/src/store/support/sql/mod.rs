@@ -30,7 +30,7 @@ pub(crate) use self::driver::{QueryError, Reread, SqlDriver};
 pub(crate) use self::login::{ParsedUrl, SettingsSource};
 pub(crate) use self::options::{PostgresFlags, SqlOptions};
 pub(crate) use self::pool::Pool;
-pub(crate) use self::rows::{RecordRow, capped_micros, hex_encode, one_off_retention_micros, to_unix_micros};
+pub(crate) use self::rows::{RecordRow, capped_micros, hex_encode, to_unix_micros};
 pub(crate) use self::store::SqlStore;
 pub(crate) use self::table::TableName;
 pub(crate) use self::tls::{SslMode, TlsConfig, channel_binding_note};

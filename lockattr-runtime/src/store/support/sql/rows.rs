@@ -7,7 +7,7 @@ use sqlx::{ColumnIndex, Database, Decode, Type};
 use uuid::Uuid;
 
 use crate::error::StoreError;
-use crate::lease::{DEFAULT_RETENTION, Holder, Owner, Record, TRANSIENT_RETENTION};
+use crate::lease::{Holder, Owner, Record};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::queue::GrantQueue;
 use crate::store::rules::record_data::RecordData;
@@ -119,16 +119,6 @@ fn moment_from_micros(micros: i64) -> Moment {
 pub(crate) fn capped_micros(span: Duration) -> i64 {
     const MAX_MICROS: i64 = 1000 * 365 * 24 * 60 * 60 * 1_000_000;
     i64::try_from(span.as_micros()).unwrap_or(MAX_MICROS).min(MAX_MICROS)
-}
-
-/// How long a one-off row is kept, in microseconds. Any retention but the default applies to all rows.
-///
-/// The release of a [one-off](crate::lease::RecordUse::OneOff) lease marks its row with a `ttl_us` of zero, if the lease
-/// is live and was the row's first grant, so that it has no `last_owner`. No version reads a free row's `ttl_us`, and
-/// each grant overwrites it. Collection also requires a `last_owner`, which placeholders and waitlists lack, and a
-/// token that is not ahead of the clock, since the next token comes from the clock.
-pub(crate) fn one_off_retention_micros(retention: Duration) -> i64 {
-    capped_micros(if retention == DEFAULT_RETENTION { TRANSIENT_RETENTION } else { retention })
 }
 
 /// Converts to the server's microseconds since 1970, as in [`RecordRow`], rounding up.

@@ -5,21 +5,24 @@
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt as _;
 use serde_json::json;
 use tokio::time::timeout;
 
 use crate::error::StoreError;
-use crate::lease::random_uuid;
+use crate::lease::{one_off_retention, random_uuid};
 use crate::rt::future::run_until_interrupted;
-use crate::store::adapter::cells::ScanPage;
+use crate::store::adapter::cells::{ScanPage, format};
 use crate::store::backend::nats::codec::{Delivery, Entry};
 use crate::store::backend::nats::connection::bucket::{Bucket, MAX_SKEW};
 use crate::store::backend::nats::connection::{REQUEST_TIMEOUT, inbox};
 
 const BATCH_SIZE: u64 = 2000;
+/// How far back a collection looks for one-off keys, so that it does not read all others for a week. A key that is missed
+/// keeps its week.
+const ONE_OFF_LOOKBACK: Duration = Duration::from_secs(4 * 3600);
 /// When the server removes the consumer of a process that has gone.
 const CONSUMER_IDLE_NANOS: u64 = 15_000_000_000;
 
@@ -37,7 +40,7 @@ pub(in crate::store::backend::nats) async fn cells(
         revision
     };
     let mut seen = 0;
-    consume(bucket, |entry| {
+    consume(bucket, None, |entry| {
         seen = keep(entry);
         ControlFlow::Continue(())
     })
@@ -53,7 +56,7 @@ pub(in crate::store::backend::nats) async fn cells(
     Ok(present.map(|(key, entry)| (key, entry.into_cell(reading))).collect())
 }
 
-/// The keys with a message that is about `age` old or older. It reads no younger message.
+/// The keys with a message that is about `age` old or older, and the one-off keys that are due. It reads no younger message.
 ///
 /// A tombstone is no record, so the collector would never remove it.
 pub(in crate::store::backend::nats) async fn old_keys_and_purge_tombstones(
@@ -61,16 +64,30 @@ pub(in crate::store::backend::nats) async fn old_keys_and_purge_tombstones(
     age: Duration,
 ) -> Result<Vec<String>, StoreError> {
     let info = bucket.info().await?;
-    // The collector checks each record, so an age is rounded up here.
-    let is_old = |date| info.reading.age_of(date) + MAX_SKEW >= age;
+    let now = bucket.clock.now();
+    let is_one_off = |bytes: &[u8]| format::decode(bytes).is_ok_and(|stored| stored.record.is_one_off(now));
+    let mut passes = vec![(None, age)];
+    if one_off_retention(age) < age {
+        passes.push((
+            Some(SystemTime::UNIX_EPOCH + now.saturating_sub(ONE_OFF_LOOKBACK)),
+            one_off_retention(age),
+        ));
+    }
+
     let mut keys: Vec<String> = Vec::new();
     let mut tombstones: Vec<(String, u64)> = Vec::new();
-    if info.first_date().is_some_and(is_old) {
-        consume(bucket, |entry| {
+    for (since, age) in passes {
+        // The collector checks each record, so an age is rounded up here.
+        let is_old = |date| info.reading.age_of(date) + MAX_SKEW >= age;
+        if !info.first_date().is_some_and(is_old) {
+            continue;
+        }
+        consume(bucket, since, |entry| {
             if !is_old(entry.date) {
                 return ControlFlow::Break(());
             }
             match bucket.key_of_subject(&entry.subject) {
+                _ if since.is_some() && !is_one_off(&entry.bytes) => {}
                 Some(key) if entry.bytes.is_empty() => tombstones.push((key, entry.revision)),
                 key => keys.extend(key),
             }
@@ -78,6 +95,7 @@ pub(in crate::store::backend::nats) async fn old_keys_and_purge_tombstones(
         })
         .await?;
     }
+
     for (key, revision) in tombstones {
         bucket.purge(&key, revision).await?;
     }
@@ -86,23 +104,31 @@ pub(in crate::store::backend::nats) async fn old_keys_and_purge_tombstones(
     Ok(keys)
 }
 
-/// Passes each message to `visit`, until that breaks or none is left.
-async fn consume(bucket: &Bucket, visit: impl FnMut(Entry) -> ControlFlow<()>) -> Result<(), StoreError> {
+/// Passes each message, or each `since` a date, to `visit`, until that breaks or none is left.
+async fn consume(
+    bucket: &Bucket,
+    since: Option<SystemTime>,
+    visit: impl FnMut(Entry) -> ControlFlow<()>,
+) -> Result<(), StoreError> {
     let name = format!("lockattr_{}", random_uuid().simple());
     let suffix = format!(".{name}");
     let config = json!({
         "name": name,
-        "deliver_policy": "all",
+        "deliver_policy": if since.is_some() { "by_start_time" } else { "all" },
+        "opt_start_time": since.map(|date| humantime::format_rfc3339(date).to_string()),
         "ack_policy": "none",
         "mem_storage": true,
         "num_replicas": 1,
         "inactive_threshold": CONSUMER_IDLE_NANOS,
     });
     let request = json!({ "stream_name": format!("KV_{}", bucket.name), "config": config });
-    bucket.check(bucket.call("CONSUMER.CREATE", &suffix, &request).await?)?;
+    let created = bucket.check(bucket.call("CONSUMER.CREATE", &suffix, &request).await?)?;
+    // The server's `max_request_batch`.
+    let batch = created["config"]["max_batch"].as_u64().map_or(BATCH_SIZE, |most| most.clamp(1, BATCH_SIZE));
+
     let next = format!("CONSUMER.MSG.NEXT.KV_{}{suffix}", bucket.name);
     let denied = pin!(bucket.connection.denial_of(&next));
-    let result = run_until_interrupted(denied, pin!(pull(bucket, &next, visit))).await;
+    let result = run_until_interrupted(denied, pin!(pull(bucket, &next, batch, visit))).await;
     // The server only accepts this request without a body.
     bucket
         .connection
@@ -115,6 +141,7 @@ async fn consume(bucket: &Bucket, visit: impl FnMut(Entry) -> ControlFlow<()>) -
 async fn pull(
     bucket: &Bucket,
     next: &str,
+    batch: u64,
     mut visit: impl FnMut(Entry) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
     let interrupted =
@@ -122,9 +149,9 @@ async fn pull(
     let client = &bucket.connection.client;
     let inbox = inbox::new_subject(client);
     let mut messages = client.subscribe(inbox.clone()).await.map_err(StoreError::refused)?;
-    let request = json!({ "batch": BATCH_SIZE, "no_wait": true }).to_string();
+    let request = json!({ "batch": batch, "no_wait": true }).to_string();
     for number in 1_u64.. {
-        if number % BATCH_SIZE == 1 {
+        if (number - 1) % batch == 0 {
             let subject = format!("{}{next}", bucket.api_prefix);
             client
                 .publish_with_reply(subject, inbox.clone(), request.clone().into())
