@@ -33,6 +33,8 @@ pub struct StoreError {
     retry_after: Option<u16>,
     is_for_all_keys: bool,
     has_lost_races: bool,
+    /// Whether the store has no room, which a collection may make.
+    pub(crate) is_full: bool,
     source: Box<dyn Error + Send + Sync>,
 }
 
@@ -57,6 +59,7 @@ impl StoreError {
             retry_after: None,
             is_for_all_keys: false,
             has_lost_races: false,
+            is_full: false,
             source: source.into(),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::error::Error as _;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -72,30 +72,39 @@ impl Locker {
     /// after each grant.
     pub(crate) fn spawn_gc_if_due(&self, now: Moment) {
         let inner = &self.inner;
-        let last = inner.last_collected_at.load(Ordering::Relaxed);
-        if last != 0 && now.since(Moment::from_nanos(last)) < COLLECT_INTERVAL {
-            return;
-        }
-        let claimed = inner.last_collected_at.compare_exchange(
-            last,
-            now.as_nanos().max(1),
-            Ordering::Relaxed,
-            Ordering::Relaxed,
-        );
-        if claimed.is_err() {
-            return;
-        }
+        let Some(last) = claim_interval(&inner.last_collected_at, now) else { return };
         if last != 0 {
             takeover::sweep_in_background(inner);
         } else if !inner.env.fresh_random().is_multiple_of(GC_AT_STARTUP_ONE_IN_N_LOCKERS) {
             return;
         }
+        self.spawn_gc(now);
+    }
+
+    /// A full store grants no new key, so no grant would start the collection that makes room.
+    pub(crate) fn make_room_if_due(&self, now: Moment) {
+        if claim_interval(&self.inner.last_made_room_at, now).is_some() {
+            self.spawn_gc(now);
+        }
+    }
+
+    fn spawn_gc(&self, now: Moment) {
+        let inner = &self.inner;
         // `lock_delay` may have been set after `retention` was validated.
         let retention = self.retention.unwrap_or_else(|| inner.store.retention()).max(self.lock_delay);
         let collection =
             collect_until(Arc::downgrade(inner), Arc::clone(&inner.env), retention, now + COLLECT_INTERVAL);
         inner.env.spawn(Box::pin(collection));
     }
+}
+
+/// Sets `latest` to `now` if it is zero or `COLLECT_INTERVAL` ago, and then returns its former value.
+fn claim_interval(latest: &AtomicU64, now: Moment) -> Option<u64> {
+    let last = latest.load(Ordering::Relaxed);
+    if last != 0 && now.since(Moment::from_nanos(last)) < COLLECT_INTERVAL {
+        return None;
+    }
+    latest.compare_exchange(last, now.as_nanos().max(1), Ordering::Relaxed, Ordering::Relaxed).ok()
 }
 
 /// Runs one collection. If the next is due first, at `end`, that continues where this one has stopped.

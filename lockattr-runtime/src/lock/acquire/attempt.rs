@@ -100,6 +100,9 @@ impl Acquisition<'_> {
         let inner = &self.locker.inner;
         let has_timed_out = result.is_none();
         let now = inner.env.now();
+        if matches!(&result, Some(Err(error)) if error.is_full) {
+            self.locker.make_room_if_due(now);
+        }
         let (outcome, tokens) =
             self.history.record_result(inner, &self.request, claim.leases(), sent, result);
         if has_timed_out {

@@ -50,6 +50,8 @@ pub(crate) struct LockerInner {
     /// Set when a shutdown's grace period ends. Each elected leader stays subscribed until it has released its lease.
     pub(crate) grace_ended: watch::Sender<bool>,
     pub(crate) last_collected_at: AtomicU64,
+    /// Likewise, for the collections that a full store has started.
+    pub(crate) last_made_room_at: AtomicU64,
     /// How many attempts have received a successful response.
     pub(crate) successful_responses: AtomicU64,
     /// Whether the store is to be audited after its next response.
@@ -86,6 +88,7 @@ impl LockerInner {
             exiting: Notify::new(),
             grace_ended: watch::Sender::new(false),
             last_collected_at: AtomicU64::new(0),
+            last_made_room_at: AtomicU64::new(0),
             successful_responses: AtomicU64::new(0),
             is_audit_due: AtomicBool::new(false),
             findings: OnceLock::new(),

@@ -29,7 +29,8 @@ pub(super) fn check(response: Value) -> Result<Value, StoreError> {
     let Some(code) = code(&response) else { return Ok(response) };
     let description = response["error"]["description"].as_str().unwrap_or_default();
     let message = |remedy: &str| format!("NATS error {code}: {description}{remedy}");
-    Err(match code {
+
+    let mut error = match code {
         UNAVAILABLE => StoreError::refused(message(
             "; the cluster has no leader, so check that most of its servers are up",
         )),
@@ -37,6 +38,10 @@ pub(super) fn check(response: Value) -> Result<Value, StoreError> {
             StoreError::refused(message("; enable JetStream for the server and the account")).lasting()
         }
         10074 => StoreError::refused(message("; a single server needs `replicas=1`")).lasting(),
+        10047 | 10113 | 10122 => StoreError::refused(message(
+            "; set `max_bytes=` within the account's limits, and allow 350 bytes for each key",
+        ))
+        .lasting(),
         10110 => StoreError::refused(message("; turn off the stream's `deny_purge`")).lasting(),
         10054 | 10109 | 10169 => {
             StoreError::refused(message("; use a bucket with the default settings")).lasting()
@@ -48,7 +53,10 @@ pub(super) fn check(response: Value) -> Result<Value, StoreError> {
         }
         10023 | 10077 => StoreError::unknown(message("; check the bucket's limits and the servers' disks")),
         _ => StoreError::unknown(message("")),
-    })
+    };
+    // 10077 also stands for a failed disk.
+    error.is_full = matches!(code, 10002 | 10023) || code == 10077 && description.starts_with("maximum");
+    Err(error)
 }
 
 pub(super) fn unexpected_response() -> StoreError {
