@@ -76,6 +76,9 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         store += if store.contains('?') { "&" } else { "?" };
         store += "lockattr_fast_sharing=false";
     }
+    if store.starts_with("nats:") && std::env::var_os("LOCKATTR_TEST_UNFAIR_NATS").is_none() {
+        store += if store.contains('?') { "&fair=true" } else { "?fair=true" };
+    }
     let config = ClientConfig {
         directory: directory.path().to_owned(),
         name: String::new(),

@@ -79,6 +79,17 @@ async fn zookeeper() {
     nobody_starves(&format!("{}?fair=true", server.url())).await;
 }
 
+#[cfg(feature = "nats")]
+#[tokio::test]
+async fn nats() {
+    let server = Server::start(crate::servers::nats::Nats::default()).unwrap();
+    assert!(!lockattr::store::NatsStore::connect(&server.url()).await.unwrap().has_waitlist());
+    assert!(
+        lockattr::store::NatsOptions::new().fair(true).connect(&server.url()).await.unwrap().has_waitlist()
+    );
+    nobody_starves(&format!("{}&fair=true", server.url())).await;
+}
+
 #[tokio::test]
 async fn redis_cluster() {
     nobody_starves(&cluster::node().await.0.url()).await;

@@ -81,7 +81,10 @@ async fn the_audit_claims_only_what_it_sees_or_is_told() {
     connect(&server).await;
     create_bucket(server.endpoint.address(), "memory", r#","storage":"memory""#).unwrap();
     create_bucket(server.endpoint.address(), "limited", r#","max_bytes":100000"#).unwrap();
+    create_bucket(server.endpoint.address(), "unpurged", r#","deny_purge":true,"allow_rollup_hdrs":false"#)
+        .unwrap();
     for (rest, level, words) in [
+        ("unpurged?sync_interval=always", Level::P2, "`deny_purge`"),
         ("locks", Level::None, "set `sync_interval: always`"),
         ("locks?sync_interval=always", Level::P2, "a client cannot check"),
         ("memory?sync_interval=always", Level::None, "in memory"),
@@ -90,6 +93,18 @@ async fn the_audit_claims_only_what_it_sees_or_is_told() {
         let audit = NatsStore::connect(&url(&server, rest)).await.unwrap().audit().await.unwrap();
         assert_eq!(audit.level, level, "{rest}: {audit:?}");
         assert!(audit.findings.iter().any(|finding| finding.text.contains(words)), "{rest}: {audit:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_audit_warns_of_a_first_revision_which_a_new_bucket_lacks() {
+    let server = start();
+    create_bucket(server.endpoint.address(), "late", r#","first_seq":1000"#).unwrap();
+
+    for (rest, count) in [("late", 1), ("locks?lockattr_migrate=true", 0)] {
+        let audit = NatsStore::connect(&url(&server, rest)).await.unwrap().audit().await.unwrap();
+        let warnings = audit.findings.iter().filter(|finding| finding.text.contains("`first_seq`"));
+        assert_eq!(warnings.count(), count, "{rest}: {audit:?}");
     }
 }
 

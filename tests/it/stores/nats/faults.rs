@@ -27,6 +27,10 @@ struct Proxy {
 
 impl Proxy {
     async fn connect(server: &Server) -> (Arc<Self>, NatsStore) {
+        Self::connect_with(server, "").await
+    }
+
+    async fn connect_with(server: &Server, parameters: &str) -> (Arc<Self>, NatsStore) {
         let proxy = Arc::new(Self::default());
         let shared = Arc::clone(&proxy);
         let forward = async move |client: TcpStream, server: TcpStream| {
@@ -46,12 +50,30 @@ impl Proxy {
             responding.abort();
         };
         let address = servers::proxy::start(server.endpoint.address(), forward).await.unwrap();
-        (proxy, NatsStore::connect(&server.url_at(address)).await.unwrap())
+        (proxy, NatsStore::connect(&(server.url_at(address) + parameters)).await.unwrap())
     }
 }
 
 fn count_messages(server: SocketAddr) -> u64 {
     super::stream_info(server)["state"]["last_seq"].as_u64().unwrap()
+}
+
+#[tokio::test]
+async fn fairness_costs_no_request_without_contention() {
+    let server = start();
+    let (proxy, store) = Proxy::connect_with(&server, "&fair=true").await;
+    let locker = lockattr::Locker::new(store);
+    let call =
+        async |key: &str| locker.lock(key).wait(Duration::from_secs(30)).run(async |_| ()).await.unwrap();
+    call("first").await;
+    // A locker's first grant may start a collection.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    for requests in [3, 2] {
+        proxy.requests.store(0, SeqCst);
+        call("new").await;
+        assert_eq!(proxy.requests.load(SeqCst), requests);
+    }
 }
 
 #[tokio::test]

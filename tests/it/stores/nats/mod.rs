@@ -4,6 +4,8 @@ mod buckets;
 pub(super) mod clock;
 mod creation;
 mod faults;
+mod leaf;
+mod limits;
 mod logins;
 mod permissions;
 mod replicas;
@@ -53,7 +55,9 @@ async fn storage(name: String) -> NatsStore {
     let address = Server::shared("nats", || Box::new(server_for(&permissions))).unwrap().address();
     let location = format!("{address}/{}", bucket_name(&name));
     NatsStore::connect(&format!("nats://{location}?lockattr_migrate=true")).await.unwrap();
-    NatsStore::connect(&format!("nats://app:hunter2@{location}?sync_interval=always")).await.unwrap()
+    NatsStore::connect(&format!("nats://app:hunter2@{location}?sync_interval=always&fair=true"))
+        .await
+        .unwrap()
 }
 
 lockattr::conformance! {
@@ -73,7 +77,7 @@ lockattr::conformance! {
         any_executor: yes,
         processes: yes,
         fresh_clients: yes,
-        waitlist: "it has no waitlist",
+        waitlist: yes,
         recent_runs: yes,
     }
 }

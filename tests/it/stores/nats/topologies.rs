@@ -1,6 +1,6 @@
 //! The conformance suite on a cluster of three.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockattr::store::NatsStore;
 
@@ -25,12 +25,11 @@ async fn storage(name: String) -> NatsStore {
     });
     drop(starting);
     // A new cluster first has to elect its leader.
-    let is_created = (0..600).any(|_| {
-        create_bucket(addresses[0], &bucket, r#","num_replicas":3"#)
-            .inspect_err(|_| std::thread::sleep(Duration::from_millis(100)))
-            .is_ok()
-    });
-    assert!(is_created);
+    let started = Instant::now();
+    while let Err(error) = create_bucket(addresses[0], &bucket, r#","num_replicas":3"#) {
+        assert!(started.elapsed() < Duration::from_secs(120), "{error}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
     let hosts = addresses.map(|address| address.to_string()).join(",");
     NatsStore::connect(&format!("nats://{hosts}/{bucket}?sync_interval=always")).await.unwrap()
 }
@@ -52,7 +51,7 @@ lockattr::conformance! {
         any_executor: yes,
         processes: yes,
         fresh_clients: yes,
-        waitlist: "it has no waitlist",
+        waitlist: "the URL lacks `fair=true`",
         recent_runs: yes,
     }
 }

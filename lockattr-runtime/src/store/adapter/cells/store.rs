@@ -88,8 +88,8 @@ impl<C: Cells> CellStore<C> {
         Self::from_parts(cells, Clock::default(), Some(dispatcher), Arc::new(SystemEnv::new()))
     }
 
-    /// Orders the waiters of contended keys. The cells' watch must report the deletion of every marker.
-    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
+    /// Orders the waiters of contended keys. The cells' watch must report the deletion of every marker, or else, without
+    /// a dispatcher, every change that frees a key.
     pub(crate) fn with_waitlist(self, has_waitlist: bool) -> Self {
         Self { has_waitlist, ..self }
     }
@@ -233,9 +233,13 @@ impl<C: Cells> Store for CellStore<C> {
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
-        let Some(dispatcher) = self.dispatcher().filter(|_| self.has_waitlist) else {
+        if !self.has_waitlist {
             return Err(StoreError::refused("the store has no waitlist"));
+        }
+        let Some(dispatcher) = self.dispatcher() else {
+            return Box::pin(self.inner.update_waitlist(lease, request)).await;
         };
+
         let priority = waitlist::dispatch_priority(lease, request);
         let (inner, lease) = (Arc::clone(&self.inner), lease.clone());
         // Take the slot first. Otherwise the two concurrent reads would each wait for one, which could deadlock.

@@ -27,17 +27,20 @@ impl<C: Cells> CellStoreInner<C> {
         Ok(on_demand::waiters(&self.read_without_writing(&list_key(key)).await?))
     }
 
-    /// Sets the list's marker and deletes it, because a watch reports only such deletions.
+    /// Sets the list's marker and deletes it, because a watch reports only such deletions. NATS has no markers, and reports
+    /// a change that frees a key instead.
     async fn announce(&self, key: &str, ttl: Duration) -> Result<(), StoreError> {
         for _ in 0..3 {
             let cell = self.cells.read(key).await?;
             if cell.bytes.is_empty() {
                 break;
             }
-            let change = |mark| Change::new(&cell.bytes, mark, false);
-            if let Some(marked) = self.cells.replace(key, &cell.version, change(Some(ttl))).await? {
+            let change = |mark| Change::new(&cell.bytes, mark, self.is_custom());
+            match self.cells.replace(key, &cell.version, change(Some(ttl))).await? {
+                Some(_) if self.is_custom() => break,
                 // After a conflict, the other write has deleted the marker.
-                return self.cells.replace(key, &marked, change(None)).await.map(drop);
+                Some(marked) => return self.cells.replace(key, &marked, change(None)).await.map(drop),
+                None => {}
             }
         }
         Ok(())

@@ -3,18 +3,23 @@
 use serde_json::{Value, json};
 
 use super::codec;
+use super::options::NatsOptions;
 use crate::store::contract::{Finding, Level};
 
 /// Earlier releases have known ways for replicas to diverge, the last of which nats-server#8370 and #8404 mend. The
 /// finding's text repeats this version.
 const MIN_REPLICATING_VERSION: [u32; 3] = [2, 14, 4];
+/// The first release with nats-server#6753.
+const MIN_FIRST_SEQ_VERSION: [u32; 3] = [2, 11, 2];
 
-/// The stream that `nats kv add` would create.
-pub(super) fn for_new_bucket(name: &str, replicas: u32) -> Value {
+/// The stream that `nats kv add` would create. A `first_seq` would keep the revisions of a recreated bucket from repeating,
+/// but is unsafe; see its finding.
+pub(super) fn for_new_bucket(name: &str, options: &NatsOptions) -> Value {
     json!({
         "name": format!("KV_{name}"),
         "subjects": [format!("$KV.{name}.>")],
-        "num_replicas": replicas,
+        "num_replicas": options.replicas,
+        "max_bytes": options.max_bytes,
         "storage": "file",
         "retention": "limits",
         "discard": "new",
@@ -77,6 +82,11 @@ pub(super) fn findings(config: &Value, syncs_always: bool, is_cluster: bool) -> 
             "the URL or the options declare that every server has `sync_interval: always`, which a client cannot check",
         ),
         (
+            is_positive(&config["first_seq"]),
+            if version < Some(MIN_FIRST_SEQ_VERSION) { Level::None } else { Level::P2 },
+            "the bucket has `first_seq`, with which a server before 2.11.2 can lose held locks in a restart; use one without it",
+        ),
+        (
             config["persist_mode"] == "async",
             Level::None,
             "the bucket has `persist_mode: async`, so even a crash of the server can lose held locks; use one without it",
@@ -85,12 +95,13 @@ pub(super) fn findings(config: &Value, syncs_always: bool, is_cluster: bool) -> 
     let advice = [
         (
             is_cluster && config["num_replicas"].as_u64() < Some(3),
-            "the bucket has fewer than three replicas, so locking stops while one of its servers is down; raise them with \
-             `nats kv edit --replicas 3`",
+            "the bucket has fewer than three replicas, so locking stops while one of its servers is down; once every server runs 2.14.4 \
+             or later, raise them with `nats kv edit --replicas 3`",
         ),
         (
             has_size_limit(config),
-            "the bucket has a size limit, at which even renewals fail and held locks are lost; remove the limit, or watch it",
+            "the bucket has a size limit, at which even renewals fail and held locks are lost; watch its size, or remove the limit \
+             unless the account requires one",
         ),
         (
             config["deny_purge"] == true,

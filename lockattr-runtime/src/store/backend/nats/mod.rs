@@ -33,7 +33,7 @@ use crate::store::support::listener::Listener;
 /// # extern crate lockattr_runtime as lockattr;
 /// # use lockattr::{Locker, store::NatsStore};
 /// # async fn start() -> Result<(), lockattr::LockError> {
-/// let locker = Locker::new(NatsStore::connect("nats://n1,n2,n3/locks").await?);
+/// let locker = Locker::new(NatsStore::connect("nats://n1,n2,n3/locks?fair=true").await?);
 /// # Ok(()) }
 /// ```
 ///

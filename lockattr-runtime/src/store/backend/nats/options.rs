@@ -17,7 +17,7 @@ use crate::store::support::listener::Listener;
 /// ```no_run
 /// # extern crate lockattr_runtime as lockattr;
 /// # async fn start() -> Result<(), lockattr::LockError> {
-/// let options = lockattr::store::NatsOptions::new().migrate(true).replicas(3);
+/// let options = lockattr::store::NatsOptions::new().migrate(true).replicas(3).fair(true);
 /// let store = options.connect("nats://n1,n2,n3/locks").await?;
 /// # Ok(()) }
 /// ```
@@ -26,13 +26,22 @@ use crate::store::support::listener::Listener;
 pub struct NatsOptions {
     pub(super) migrate: bool,
     pub(super) replicas: u32,
+    pub(super) max_bytes: Option<u64>,
     pub(super) syncs_always: bool,
+    pub(super) is_fair: bool,
     pub(super) credentials: Option<CredentialsProvider>,
 }
 
 impl Default for NatsOptions {
     fn default() -> Self {
-        Self { migrate: false, replicas: 1, syncs_always: false, credentials: None }
+        Self {
+            migrate: false,
+            replicas: 1,
+            max_bytes: None,
+            syncs_always: false,
+            is_fair: false,
+            credentials: None,
+        }
     }
 }
 
@@ -51,6 +60,22 @@ impl NatsOptions {
     /// Sets the number of replicas, from 1 to 5, of a bucket that [`migrate`](Self::migrate) creates. Defaults to 1.
     pub fn replicas(mut self, replicas: u32) -> Self {
         self.replicas = replicas;
+        self
+    }
+
+    /// Sets the size limit, at least 1024, of a bucket that [`migrate`](Self::migrate) creates. By default, it has none.
+    ///
+    /// Set it only if the account requires one, and allow 350 bytes for each key. In a full bucket, even renewals fail.
+    pub fn max_bytes(mut self, max_bytes: u64) -> Self {
+        self.max_bytes = Some(max_bytes);
+        self
+    }
+
+    /// Sets whether a backlog of waiting processes is served in arrival order, like `fair=true` in the URL. Off by default.
+    ///
+    /// This prevents starvation, but lowers a busy key's throughput. Set it in all processes, since those without it overtake.
+    pub fn fair(mut self, enabled: bool) -> Self {
+        self.is_fair = enabled;
         self
     }
 
@@ -87,6 +112,7 @@ impl NatsOptions {
             login::driver_options(&url, self.credentials.clone(), Arc::clone(&has_connected))
                 .map_err(setup_error)?;
         let location = url.location();
+        let is_fair = self.is_fair;
         let open = async move {
             let connection =
                 Connection::open(&url, driver_options, self.credentials.as_ref(), has_connected).await?;
@@ -96,6 +122,6 @@ impl NatsOptions {
         let bucket = Arc::new(run_in_background(open).await.map_err(failed)?);
         let mut store = NatsStore::new(Nats { bucket, location, listener: Listener::default() });
         store.is_built_in = true;
-        Ok(store)
+        Ok(store.with_waitlist(is_fair))
     }
 }

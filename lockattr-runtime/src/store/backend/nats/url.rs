@@ -6,7 +6,7 @@ use super::options::NatsOptions;
 use crate::store::support::credentials::Credentials;
 use crate::store::support::password_file;
 use crate::store::support::tls::{TlsUrlSettings, parse_flag};
-use crate::store::support::url::{ClusterUrl, percent_decode, split};
+use crate::store::support::url::{ClusterUrl, is_alphanumeric_or, percent_decode, split};
 
 const DEFAULT_PORT: &str = "4222";
 const INVALID: &str = "invalid NATS URL; expected `nats://user:password@host1:4222,host2:4222/BUCKET`, with one login for all \
@@ -33,8 +33,15 @@ impl Url {
         let (scheme, rest) = url.split_once("://").ok_or(INVALID)?;
         let (location, query) = split::at_query(rest);
         let (login, ..) = split::into_login_hosts_and_path(location);
-        // Other NATS clients repeat the scheme before each host.
-        let rest = format!("{scheme}://{}?{query}", location[login.len()..].replace(",nats://", ","));
+        // Other NATS clients repeat the scheme and the login before each host. Any other login stays, and is rejected.
+        let mut hosts = location[login.len()..].trim_end_matches('/').replace(", ", ",");
+        for repeated in [scheme, "nats"] {
+            hosts = hosts
+                .replace(&format!(",{repeated}://{login}"), ",")
+                .replace(&format!(",{repeated}://"), ",");
+        }
+
+        let rest = format!("{scheme}://{hosts}?{query}");
         let cluster = ClusterUrl::parse(&rest, DEFAULT_PORT);
         let mut cluster = cluster.filter(|url| url.username_and_password.is_none()).ok_or(INVALID)?;
         let login = login.strip_suffix('@').map(|login| parse_login(login).ok_or(INVALID)).transpose()?;
@@ -67,6 +74,8 @@ impl Url {
             "tls_first" => self.tls_first = parse_flag(name, &value)?,
             "lockattr_migrate" => options.migrate = parse_flag(name, &value)?,
             "replicas" => options.replicas = value.parse().unwrap_or_default(),
+            "max_bytes" => options.max_bytes = Some(value.parse().unwrap_or_default()),
+            "fair" => options.is_fair = parse_flag(name, &value)?,
             "sync_interval" if value == "always" => options.syncs_always = true,
             "sync_interval" => {
                 return Err(
@@ -78,8 +87,8 @@ impl Url {
             }
             _ => {
                 return Err(format!(
-                    "{} is not supported; NATS accepts `lockattr_migrate=`, `replicas=`, `sync_interval=`, `domain=`, `creds=`, \
-                     `lockattr_password_file=`, `inbox_prefix=`, `ca=`, `cert=`, `key=` and `tls_first=`",
+                    "{} is not supported; NATS accepts `lockattr_migrate=`, `replicas=`, `max_bytes=`, `fair=`, `sync_interval=`, \
+                     `domain=`, `creds=`, `lockattr_password_file=`, `inbox_prefix=`, `ca=`, `cert=`, `key=` and `tls_first=`",
                     split::describe_parameter(query, name)
                 ));
             }
@@ -90,6 +99,8 @@ impl Url {
     fn check(&self, options: &NatsOptions) -> Result<(), &'static str> {
         if !(1..=5).contains(&options.replicas) {
             Err("`replicas` must be a number from 1 to 5")
+        } else if options.max_bytes.is_some_and(|bytes| !(1024..1 << 63).contains(&bytes)) {
+            Err("`max_bytes` must be a number of bytes, without a unit, from 1024 to 2^63 - 1")
         } else if self.creds.is_some() && (self.login.is_some() || options.credentials.is_some()) {
             Err("`creds=` replaces a password or token; remove one of them")
         } else if self.tls_first && self.tls.is_none() {
@@ -118,7 +129,7 @@ fn parse_login(login: &str) -> Option<Credentials> {
 
 /// Whether `name` is one literal token of a subject.
 fn is_token(name: &str) -> bool {
-    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    !name.is_empty() && is_alphanumeric_or(name, b"-_")
 }
 
 #[cfg(test)]
@@ -136,6 +147,13 @@ mod tests {
             ("nats://a:4222,nats://b:1/locks", None),
             ("nats://to%2Fken@a,b:1/locks", Some((None, "to/ken"))),
             ("nats+tls://ann:p@ss@a,nats://b:1/locks", Some((Some("ann"), "p@ss"))),
+            ("nats://ann:p@ss@a,nats://ann:p@ss@b:1/locks", Some((Some("ann"), "p@ss"))),
+            ("nats+tls://token@a, nats+tls://token@b:1/locks/?fair=true", Some((None, "token"))),
+            ("nats+tls://a,nats+tls://b:1/locks", None),
+            ("nats://a, b:1/locks", None),
+            ("nats://a,b:1/locks/", None),
+            // Without a second scheme, everything up to the last `@` is the login.
+            ("nats://ann:p@x, ann:p@a,b:1/locks", Some((Some("ann"), "p@x, ann:p"))),
         ] {
             let parsed = parse(url).unwrap();
             assert_eq!(parsed.location(), "nats://a:4222,b:1/locks");
@@ -150,7 +168,15 @@ mod tests {
             ("nats://hunter2@a/my.locks", "must end with a bucket"),
             ("nats://hunter2?@a/locks", "NATS"),
             ("nats://hunter2/x@a/locks", "percent-encoded"),
-            ("nats://u:hunter2@a,nats://u:hunter2@b/locks", "one login for all hosts"),
+            ("nats://u:hunter2@a,nats://v:hunter2@b/locks", "one login for all hosts"),
+            ("nats://u:hunter2@a,nats://u:hunter2@x@b/locks", "one login for all hosts"),
+            ("nats://hunter2@a,nats://hunter23@b/locks", "one login for all hosts"),
+            ("nats://a,nats://hunter2@b/locks", "one login for all hosts"),
+            ("nats://hunter2@a,nats+tls://b/locks", "invalid NATS URL"),
+            ("nats://hunter2@a/", "must end with a bucket"),
+            ("nats://hunter2@a/locks?max_bytes=1GB", "without a unit"),
+            ("nats://hunter2@a/locks?max_bytes=9223372036854775808", "from 1024"),
+            ("nats://hunter2@a/locks?fair=often", "`fair"),
             ("nats://hunter2@a/locks?replicas=7", "from 1 to 5"),
             ("nats://hunter2@a/locks?domain=a.>", "`domain=` may have only"),
             ("nats://hunter2@a/locks?sync_interval=2m", "only takes `always`"),

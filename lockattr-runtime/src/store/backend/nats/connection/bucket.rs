@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::Connection;
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
+use crate::store::adapter::cells::OPERATOR_LOG_TARGET;
 use crate::store::backend::nats::options::NatsOptions;
 use crate::store::backend::nats::url::Url;
 use crate::store::backend::nats::{audit, codec, error};
@@ -90,7 +91,7 @@ impl Bucket {
             last_reading: Mutex::default(),
             refreshing: tokio::sync::Mutex::default(),
         };
-        let created = if options.migrate { bucket.create_if_missing(options.replicas).await } else { Ok(()) };
+        let created = if options.migrate { bucket.create_if_missing(options).await } else { Ok(()) };
         // If two processes create the bucket at once, one may fail although it now exists.
         bucket.info().await.map_err(|error| created.err().unwrap_or(error))?;
         Ok(bucket)
@@ -98,14 +99,20 @@ impl Bucket {
 
     /// Also waits for the bucket. While a cluster creates one, even for another process, it may ignore requests or
     /// report that none exists.
-    async fn create_if_missing(&self, replicas: u32) -> Result<(), StoreError> {
-        let config = audit::for_new_bucket(&self.name, replicas);
+    async fn create_if_missing(&self, options: &NatsOptions) -> Result<(), StoreError> {
+        let config = audit::for_new_bucket(&self.name, options);
+        let mut hint = self.domain_hint();
         let started = Moment::now();
         while Moment::now().since(started) < CREATION_WAIT {
             // Look first, so that a user who may not create buckets can use an existing one.
             let response = match self.call("STREAM.INFO", "", &json!({})).await {
                 Ok(info) if error::code(&info) != Some(error::NO_STREAM) => break,
-                Ok(_) => self.call("STREAM.CREATE", "", &config).await,
+                Ok(_) => {
+                    if let Some(why) = hint.take() {
+                        tracing::warn!(target: OPERATOR_LOG_TARGET, store = "nats", "{why}. Creating the bucket here");
+                    }
+                    self.call("STREAM.CREATE", "", &config).await
+                }
                 failed => failed,
             };
             match response {
@@ -137,13 +144,30 @@ impl Bucket {
             return error::check(response);
         }
         let domain = self.domain.as_ref().map(|domain| format!(" --js-domain {domain}")).unwrap_or_default();
-        let replicas = if self.connection.client.server_info().cluster.is_some() { 3 } else { 1 };
+        let replicas = if self.is_cluster() { 3 } else { 1 };
+        let hint = self.domain_hint().map(|hint| hint + ". Otherwise, ").unwrap_or_default();
         Err(StoreError::refused(format!(
-            "the NATS bucket `{0}` does not exist; create it with `lockattr_migrate=true&replicas={replicas}` in the URL, or run: \
-             nats{domain} kv add {0} --replicas {replicas}",
+            "the NATS bucket `{0}` does not exist; {hint}create it with `lockattr_migrate=true&replicas={replicas}` in the URL \
+             (and `max_bytes=` if the account requires a limit), or run: nats{domain} kv add {0} --replicas {replicas}",
             self.name
         ))
         .lasting())
+    }
+
+    /// A leaf node with its own JetStream does not show the hub's bucket.
+    fn domain_hint(&self) -> Option<String> {
+        let domain = self.connection.client.server_info().domain.filter(|_| self.domain.is_none())?;
+        Some(format!(
+            "this server's JetStream domain is `{}`. If the bucket is in another, as on a leaf node's hub, name that with `domain=`, \
+             since a second bucket gives each lock two holders",
+            domain.escape_debug()
+        ))
+    }
+
+    fn is_cluster(&self) -> bool {
+        let server = self.connection.client.server_info();
+        // A lone leaf node reports its own name as its cluster's.
+        server.cluster.is_some_and(|cluster| cluster != server.server_name)
     }
 
     /// Reads the server's time and the stream's state. Fails if the stream is unfit for locks.
@@ -167,7 +191,10 @@ impl Bucket {
 
     pub(crate) async fn audit(&self) -> Result<Audit, StoreError> {
         let info = self.info().await?;
-        let is_cluster = self.connection.client.server_info().cluster.is_some();
-        Ok(Audit::from_findings(audit::findings(&info.response["config"], self.syncs_always, is_cluster)))
+        Ok(Audit::from_findings(audit::findings(
+            &info.response["config"],
+            self.syncs_always,
+            self.is_cluster(),
+        )))
     }
 }
