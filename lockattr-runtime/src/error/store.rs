@@ -123,7 +123,7 @@ impl StoreError {
     /// An error for a request that kept losing races for a record, on a healthy store. `is_unknown` if a try is pending.
     pub(crate) fn lost_races(is_unknown: bool) -> Self {
         let cause = "contention on the key: too many concurrent updates to its record; spread its readers or permits over \
-                     several keys, and remove any `lockattr_fast_sharing=false`";
+                     several keys";
         Self { unknown: is_unknown, has_lost_races: true, ..Self::unknown(cause) }
     }
 
