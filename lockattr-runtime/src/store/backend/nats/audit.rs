@@ -138,7 +138,7 @@ mod tests {
             (3, Some(&*oldest), Level::P2),
             (3, Some("3.0.0-RC.1"), Level::P2),
         ] {
-            let mut config = for_new_bucket("locks", replicas);
+            let mut config = for_new_bucket("locks", &NatsOptions::new().replicas(replicas));
             config["metadata"] = json!({ "_nats.ver": version });
 
             let audit = Audit::from_findings(findings(&config, true, true));
