@@ -24,9 +24,11 @@ pub(crate) fn provider(value: &str) -> Result<CredentialsProvider, String> {
         .and_then(|path| std::path::absolute(path).ok())
         .ok_or_else(|| format!("`{PARAMETER}=` must be a percent-encoded path"))?
         .into();
+
     let last = Arc::new(Mutex::new(None));
     let login_note = Arc::<Mutex<String>>::default();
     let note = Arc::clone(&login_note);
+
     let mut provider = CredentialsProvider::new(move || {
         let note = Arc::clone(&note);
         let path = Arc::clone(&path);
@@ -52,6 +54,7 @@ pub(crate) fn provider(value: &str) -> Result<CredentialsProvider, String> {
             }
         }
     });
+
     provider.login_note = login_note;
     Ok(provider)
 }

@@ -10,6 +10,7 @@ pub(crate) fn resolve_scheme_alias(url: &str) -> Cow<'_, str> {
     let Some((scheme, rest)) = inner.map_or(url, |(_, inner)| inner).split_once(':') else {
         return url.into();
     };
+
     let scheme = scheme.to_ascii_lowercase();
     let (family, driver) = scheme.split_once('+').unwrap_or((&scheme, ""));
     let own = match (family, driver) {
@@ -30,6 +31,7 @@ pub(crate) fn resolve_scheme_alias(url: &str) -> Cow<'_, str> {
         ("zk", "") => "zookeeper",
         _ => return url.into(),
     };
+
     format!("{own}:{rest}").into()
 }
 

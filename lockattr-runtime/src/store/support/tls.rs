@@ -29,6 +29,7 @@ impl TlsUrlSettings {
         let normalized = name.to_ascii_lowercase().replace(['-', '_'], "");
         let normalized =
             normalized.strip_prefix("ssl").or(normalized.strip_prefix("tls")).unwrap_or(&normalized);
+
         let is_consistent = match normalized {
             "ca" | "cacert" | "cacerts" | "cafile" | "rootcert" => {
                 set_and_check_consistent(&mut self.ca, value.to_owned())
@@ -49,9 +50,11 @@ impl TlsUrlSettings {
             }
             _ => return Ok(false),
         };
+
         if !is_consistent {
             return Err(format!("`{name}=` contradicts an earlier URL parameter; remove one of them"));
         }
+
         Ok(true)
     }
 
@@ -135,6 +138,7 @@ pub(crate) fn explain_without_restart(error: &str) -> Option<&'static str> {
 /// Returns the cause and remedy if `error` describes a certificate error. Drivers only expose rustls's errors as text.
 pub(crate) fn explain_certificate_error(error: &str) -> Option<&'static str> {
     let has = |words: &[&str]| words.iter().any(|word| error.contains(word));
+
     if has(&["fatal alert", "AlertReceived"]) {
         if has(&["CertificateExpired"]) {
             return Some("the client certificate has expired; renew it, and restart this process");
@@ -144,12 +148,14 @@ pub(crate) fn explain_certificate_error(error: &str) -> Option<&'static str> {
              yours has expired, renew it, and restart this process",
         );
     }
+
     if has(&["KeyMismatch"]) {
         return Some("the client certificate does not match its key; renew both files");
     }
     if !is_invalid_certificate(error) {
         return None;
     }
+
     Some(if has(&["CaUsedAsEndEntity"]) {
         "the server's certificate is a CA certificate, which cannot identify a server; reissue it with \
          `basicConstraints=CA:FALSE` and a `subjectAltName`, and pass it as `ca=` in the URL"

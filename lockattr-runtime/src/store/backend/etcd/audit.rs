@@ -24,11 +24,13 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
             }
             status => Some(status?.version().to_owned()),
         };
+
         // A user without permission to list the members still gets the other findings.
         let members = client.cluster_client().member_list().await.ok().map(|list| list.members().len());
         Ok((version, is_restricted, members))
     };
     let (version, is_restricted, members) = connection.send_idempotent(request).await?;
+
     let mut findings = Vec::new();
     if is_restricted {
         // The level is not lowered, because every release that restricts the `Status` call to root is newer than
@@ -41,6 +43,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
         let text = "the server does not report its version; check that it is etcd 3.4.31, 3.5.13 or later";
         findings.push(Finding::new(Level::P1, text));
     }
+
     if members.is_none() {
         findings.push(Finding::new(Level::P2, "the cluster's size was not checked: listing members failed"));
     }
@@ -54,6 +57,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
     if members.is_some_and(|members| members < 3) {
         findings.push(Finding::new(Level::P2, FEW_MEMBERS_FINDING));
     }
+
     Ok(Audit::from_findings(findings))
 }
 

@@ -52,12 +52,14 @@ impl EtcdCells {
             Some(span) => self.connection.create_etcd_lease_and_return_id(span).await?,
             None => 0,
         };
+
         // Waiters are woken only when a marker is deleted. So if a sharer releases the key while others still hold it,
         // move the marker to its other etcd key, which deletes the old one.
         let mark =
             if change.frees() && seen.has_marker { 1 - seen.marker_suffix } else { seen.marker_suffix };
         let (record, name) = (self.codec.record_etcd_key(key), |mark| self.codec.marker_etcd_key(key, mark));
         let is_seen = Compare::mod_revision(record.clone(), CompareOp::Equal, seen.record_written_in);
+
         let mut changes = vec![if change.bytes().is_empty() {
             TxnOp::delete(record, None)
         } else {
@@ -69,16 +71,19 @@ impl EtcdCells {
         if seen.has_marker && (lease == 0 || mark != seen.marker_suffix) {
             changes.push(TxnOp::delete(name(seen.marker_suffix), None));
         }
+
         let response =
             self.commit(Txn::new().when([is_seen]).and_then(changes)).await.inspect_err(|error| {
                 if !error.is_unknown() {
                     self.connection.revoke_lease_in_background(lease);
                 }
             })?;
+
         let is_done = response.succeeded();
         // Revoke the etcd lease that is left without a marker, since it would only burden the server: the old one if
         // the write succeeded, and otherwise the new one.
         self.connection.revoke_lease_in_background(if is_done { seen.marker_lease_id } else { lease });
+
         let revision = response.header().ok_or_else(unexpected_response)?.revision();
         let record = if change.bytes().is_empty() { 0 } else { revision };
         Ok(is_done.then_some(Revision {
@@ -130,6 +135,7 @@ impl EtcdCells {
         let [TxnOpResponse::Get(records), TxnOpResponse::Get(marks)] = &response.op_responses()[..] else {
             return Err(unexpected_response());
         };
+
         let is_truncated = marks.more();
         let marks: HashMap<_, _> = marks
             .kvs()
@@ -140,10 +146,12 @@ impl EtcdCells {
             })
             .collect();
         let last_marked = marks.keys().max().copied();
+
         let mut cells = Vec::new();
         for record in records.kvs() {
             let Some(key) = self.codec.parse_record_etcd_key(record.key()) else { continue };
             let is_marked = marks.contains_key(key);
+
             // A record that has a marker must not be empty, which would read as a free key. Substitute an undecodable
             // value, which causes an error for this key alone.
             let bytes = if is_marked && record.value().is_empty() { b"?" } else { record.value() };
@@ -158,10 +166,12 @@ impl EtcdCells {
                 },
             );
             let cell = if is_marked && lease == 0 { cell.with_server_timing_lost() } else { cell };
+
             // If the list of markers was truncated, it is unknown whether keys after the last listed marker have one.
             let is_known = !is_truncated || Some(key) <= last_marked;
             cells.push((key.to_owned(), if is_known { cell.marked(is_marked) } else { cell }));
         }
+
         Ok(cells)
     }
 

@@ -37,6 +37,7 @@ pub(super) async fn query_settings(
 ) -> Result<ServerSettings, Error> {
     let admin = collection.client().database("admin");
     let database = collection.client().database(&collection.namespace().db);
+
     let hello = match none_if_denied_or_unsupported(admin.run_command(doc! {"hello": 1}).await)? {
         Some(hello) => hello,
         None => {
@@ -44,11 +45,13 @@ pub(super) async fn query_settings(
         }
     };
     let build = none_if_denied_or_unsupported(admin.run_command(doc! {"buildInfo": 1}).await)?;
+
     let name = collection.name();
     let filter = doc! {"name": name};
     let found = none_if_denied_or_unsupported(
         database.run_command(doc! {"listCollections": 1, "filter": filter}).await,
     )?;
+
     let mut server = ServerSettings {
         hello_response: hello,
         build_info: build,
@@ -63,6 +66,7 @@ pub(super) async fn query_settings(
         response => none_if_denied_or_unsupported(response)?
             .map(|found| server.unwrap_or_record_unreadable("listIndexes", decode_ttl_index_fields(&found))),
     };
+
     Ok(server)
 }
 
@@ -105,6 +109,7 @@ impl ServerSettings {
     pub(super) fn audit(&self) -> Audit {
         let mut findings = Vec::new();
         let mut add_finding = |level, text: &str| findings.push(Finding::new(level, text));
+
         if let Some(other) = self.emulator_name() {
             add_finding(
                 Level::None,
@@ -114,6 +119,7 @@ impl ServerSettings {
                 ),
             );
         }
+
         for command in &self.unreadable_commands {
             let text = format!(
                 "the response to `{command}` has an unknown format, so the collection may remove held locks; check that it \
@@ -121,6 +127,7 @@ impl ServerSettings {
             );
             add_finding(Level::None, &text);
         }
+
         // The documented minimum permissions do not include these commands, so being denied one does not lower the
         // audit's level.
         for (is_forbidden, command, question) in [
@@ -141,6 +148,7 @@ impl ServerSettings {
                 );
             }
         }
+
         for field in self.ttl_index_fields.iter().flatten() {
             add_finding(
                 Level::None,
@@ -150,6 +158,7 @@ impl ServerSettings {
                 ),
             );
         }
+
         let options = self.collection_options.clone().unwrap_or_default();
         if !matches!(options.get("capped"), None | Some(Bson::Boolean(false))) {
             add_finding(
@@ -163,6 +172,7 @@ impl ServerSettings {
                 "the collection has a collation, which merges distinct keys; use a dedicated collection",
             );
         }
+
         if self.hello_response.get_str("msg").is_ok_and(|message| message == "isdbgrid") {
             add_finding(
                 Level::P1,
@@ -185,11 +195,13 @@ impl ServerSettings {
                  its disk; use a replica set",
             );
         }
+
         add_finding(
             Level::P2,
             "leases expire early if the primary's clock jumps forward or a new primary's clock is ahead; \
              set `lock_delay` above the clock skew",
         );
+
         Audit::from_findings(findings)
     }
 
@@ -201,6 +213,7 @@ impl ServerSettings {
                 return Some(name.to_owned());
             }
         }
+
         // In `gitVersion`, real MongoDB reports the commit from which it was built, or `nogitversion` if it was built
         // from an archive. Emulators have an extra field with their own version.
         let build = self.build_info.as_ref()?;
@@ -212,6 +225,7 @@ impl ServerSettings {
         if build.get_str("gitVersion").is_ok_and(|text| is_commit(text) || text == "nogitversion") {
             return None;
         }
+
         let product =
             build.keys().filter_map(|name| name.strip_suffix("Version")).find(|name| *name != "git");
         let is_word = |name: &&str| name.len() <= 32 && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
@@ -278,6 +292,7 @@ mod tests {
             hosts: vec!["c.cluster-x.eu-west-1.docdb.amazonaws.com:27017".to_owned()],
             ..replica_set_settings()
         };
+
         for (server, level, word) in [
             (
                 ServerSettings {

@@ -68,6 +68,7 @@ fn decode_fields(document: &Document) -> Option<LockDocument> {
         }
         None => changed,
     };
+
     let granted = decode_date(document.get("granted_at")?)??;
     let holder = document.get_document("holder").ok()?;
     let text = |name| holder.get_str(name).ok().map(str::to_owned);
@@ -88,6 +89,7 @@ fn decode_fields(document: &Document) -> Option<LockDocument> {
         )),
         queue: GrantQueue::default(),
     };
+
     Some(LockDocument {
         record: entry,
         server_time: ClockReading { now: moment_from_unix_time(now), wall: now },

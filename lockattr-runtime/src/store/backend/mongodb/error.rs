@@ -109,6 +109,7 @@ pub(super) fn request_error(error: &Error) -> StoreError {
     {
         return atlas_error(&command.message);
     }
+
     if matches!(&*error.kind, ErrorKind::Command(command) if command.code == BAD_VALUE && command.message.contains("journal"))
     {
         return StoreError::refused(
@@ -117,6 +118,7 @@ pub(super) fn request_error(error: &Error) -> StoreError {
         )
         .not_retryable();
     }
+
     // The driver also labels a failed handshake, which may be an outage.
     if matches!(*error.kind, ErrorKind::Command(_)) && error.contains_label(OVERLOADED_LABEL) {
         return throttled_error();
@@ -124,6 +126,7 @@ pub(super) fn request_error(error: &Error) -> StoreError {
     if let Some((code, code_name)) = error_code_and_name(error) {
         return server_error(code, code_name);
     }
+
     match &*error.kind {
         ErrorKind::Authentication { .. } => StoreError::refused(AuthFailure::Rejected).not_retryable(),
         ErrorKind::ServerSelection { message, .. } => server_selection_error(message),
@@ -241,6 +244,7 @@ fn server_error(code: i32, code_name: &str) -> StoreError {
                 .to_owned(),
         ));
     }
+
     match code {
         UNAUTHORIZED => StoreError::refused(AuthFailure::Denied).lasting(),
         AUTHENTICATION_FAILED => StoreError::refused(AuthFailure::Rejected).not_retryable(),

@@ -106,6 +106,7 @@ pub(super) async fn reject_vitess(store: &SqlStore<MySql>, failed: &QueryError) 
 pub(super) async fn audit(store: &SqlStore<MySql>) -> StoreResult<Audit> {
     let flaws = queries::select_schema_flaws_sql(&store.table);
     let all = store.query_probe(format!("{}; {flaws}; {}", check_sql(store), queries::AUDIT_QUERY)).await;
+
     let mut schema = Vec::new();
     let (checked, rows) = match all {
         Ok(mut rows) if rows.len() > 1 => {
@@ -119,6 +120,7 @@ pub(super) async fn audit(store: &SqlStore<MySql>) -> StoreResult<Audit> {
         }
         _ => (check_server_and_table(store).await, try_query(store, queries::AUDIT_QUERY.to_owned()).await?),
     };
+
     let mut findings = Vec::from_iter(finding_for_failed_check(checked)?);
     match rows {
         Some(rows) => findings.extend(ServerSettings::from_rows(&rows)?.audit().findings),
@@ -129,6 +131,7 @@ pub(super) async fn audit(store: &SqlStore<MySql>) -> StoreResult<Audit> {
         )),
     }
     findings.extend(schema);
+
     Ok(Audit::from_findings(findings))
 }
 
@@ -159,6 +162,7 @@ impl<'a> ServerSettings<'a> {
                  restore the replicas",
             ));
         }
+
         let timeout =
             self.semi_sync_variable("rpl_semi_sync_*_timeout").and_then(|millis| millis.parse().ok());
         let waits = ["rpl_semi_sync_*_wait_no_slave", "rpl_semi_sync_*_wait_no_replica"];
@@ -174,6 +178,7 @@ impl<'a> ServerSettings<'a> {
                 ),
             ));
         }
+
         if self.semi_sync_variable("rpl_semi_sync_*_wait_point") != Some("AFTER_SYNC") {
             findings.push(Finding::new(
                 Level::P2,
@@ -181,18 +186,21 @@ impl<'a> ServerSettings<'a> {
                  earlier can mistake for a grant; upgrade every client, or set the wait point to `AFTER_SYNC`",
             ));
         }
+
         findings
     }
 
     fn cluster_findings(&self) -> Vec<Finding> {
         let is_set = |name| self.settings.get(name).is_some_and(|value| !matches!(*value, "" | "none"));
         let mut findings = Vec::new();
+
         if is_set("wsrep_provider") {
             findings.push(Finding::new(
                 Level::P2,
                 "this is a Galera cluster; with writes on several nodes, every client needs lockattr 0.1.6 or later, \
                  `lock_delay` must cover the skew between the nodes' clocks, and `pin` does not fence",
             ));
+
             let sync_wait = self.settings.get("wsrep_sync_wait").and_then(|mask| mask.parse::<u8>().ok());
             let retries = self.settings.get("wsrep_retry_autocommit").is_some_and(|count| *count != "0");
             if retries || sync_wait.is_none_or(|mask| mask & 1 == 0) {
@@ -201,6 +209,7 @@ impl<'a> ServerSettings<'a> {
                 findings.push(Finding::new(Level::P2, text).urgent());
             }
         }
+
         if is_set("group_replication_group_name") {
             let consistency = self.settings.get("group_replication_consistency");
             let is_as_advised = self.settings.get("group_replication_single_primary_mode") == Some(&"ON")
@@ -216,6 +225,7 @@ impl<'a> ServerSettings<'a> {
                 Finding::new(Level::P2, text).urgent()
             });
         }
+
         findings
     }
 
@@ -223,9 +233,11 @@ impl<'a> ServerSettings<'a> {
         let is = |name: &str, value: &str| self.settings.get(name) == Some(&value);
         let may_log = !is("log_bin", "OFF");
         let is_semi_synchronous = self.semi_sync_variable("rpl_semi_sync_*_enabled") == Some("ON");
+
         let mut findings = Vec::new();
         let mut find =
             |found: bool, level, text: &str| findings.extend(found.then(|| Finding::new(level, text)));
+
         find(
             !is("innodb_flush_log_at_trx_commit", "1"),
             Level::None,
@@ -236,6 +248,7 @@ impl<'a> ServerSettings<'a> {
             Level::None,
             "`sync_binlog` is not 1, so a machine crash can lose locks; set it to 1",
         );
+
         find(
             self.replica_count.is_some_and(|count| count > 0) && !is_semi_synchronous,
             Level::None,
@@ -250,10 +263,12 @@ impl<'a> ServerSettings<'a> {
             "cannot check for asynchronous replicas, with which a failover may lose the last grants; run the \
              audit as a user with the `PROCESS` privilege",
         );
+
         if is_semi_synchronous {
             findings.extend(self.semi_sync_findings());
         }
         findings.extend(self.cluster_findings());
+
         // Many healthy setups log in as `root`, so this neither lowers the level nor warns on each run.
         if self.ignores_read_only && may_log {
             let text = "this user may write to a read-only server, so after a switchover it can keep renewing on the old \
@@ -261,6 +276,7 @@ impl<'a> ServerSettings<'a> {
                         delete` on the table";
             findings.push(Finding::new(Level::P2, text).for_setup());
         }
+
         Audit::from_findings(findings)
     }
 }
@@ -279,6 +295,7 @@ mod tests {
                 ("group_replication_consistency", consistency),
             ]
         };
+
         for (cluster, expected) in [
             (&[("wsrep_provider", "none"), ("group_replication_group_name", "")][..], None),
             (&[galera, ("wsrep_sync_wait", "7")], None),
@@ -297,6 +314,7 @@ mod tests {
                 ..ServerSettings::default()
             }
             .audit();
+
             let urgent = audit.findings.iter().find(|finding| finding.is_urgent);
             assert_eq!((audit.level, urgent.is_some()), (Level::P2, expected.is_some()), "{cluster:?}");
             assert!(urgent.zip(expected).is_none_or(|(finding, name)| finding.text.contains(name)));

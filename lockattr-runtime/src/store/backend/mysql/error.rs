@@ -192,6 +192,7 @@ pub(super) fn connect_error_message(error: &sqlx::Error) -> Option<String> {
     } else {
         "enable lockattr's Cargo feature `mysql-tls`"
     };
+
     if let Some(db_error) = error.as_database_error() {
         return Some(match error_number(db_error) {
             1044 | 1045 | 1698 => format!(
@@ -206,6 +207,7 @@ pub(super) fn connect_error_message(error: &sqlx::Error) -> Option<String> {
             number => other_message(number),
         });
     }
+
     Some(match error {
         sqlx::Error::Protocol(why) if why.contains("cleartext") => format!(
             "the server wants a token in clear text, as for an IAM or Entra login; to send it over verified TLS, add \

@@ -140,6 +140,7 @@ pub(super) fn acquire_if_released_or_new_sql(table: &TableName, lease: &Lease) -
     let (tokens, owner) = (u64::from(lease.tokens.max(1)), uuid_literal(lease.owner));
     let is_free =
         format!("expires_at is null and not (last_owner <=> {owner}) and token <= {}", MAX_TOKEN - tokens);
+
     format!(
         "set @lockattr_free = nullif(last_insert_id(0), 0); \
          select {columns} from {table} where lock_key = {key}; \

@@ -54,11 +54,13 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
         return Err("a MySQL URL cannot have several hosts; use the primary, or an address that follows it"
             .to_owned());
     }
+
     // The driver rejects a user before an empty host, so insert its default host.
     let lacks_host = host.is_empty() && before.ends_with('@');
     let url = if lacks_host { &format!("{before}localhost{after}") } else { url };
     let rewritten = rewrite_for_driver(&URL_PARAMETER_RULES, url)?;
     let mut options: MySqlConnectOptions = rewritten.url.parse().map_err(|_| INVALID_URL_MESSAGE)?;
+
     // Apply JDBC's `user=` and `password=` parameters here, because sqlx ignores them.
     for (name, value) in query_pairs(&rewritten.url) {
         let value = percent_decode(value).ok_or(INVALID_URL_MESSAGE);
@@ -73,6 +75,7 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
             _ => {}
         }
     }
+
     // Honour other clients' socket parameters, such as `unix_socket=`, only if the URL has no host. With a host,
     // lockattr 0.1.0 ignores them, so honouring them would move existing locks to another server.
     if lacks_host
@@ -82,6 +85,7 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
     {
         options = options.socket(socket);
     }
+
     let socket = options.get_socket().and_then(|socket| socket.to_str()).unwrap_or_default();
     let port = options.get_port().to_string();
     let used: [UrlComponentLabelValueAliases<'_>; 5] = [
@@ -97,6 +101,7 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<MySqlConne
     ];
     let form = "`mysql://user:password@host:3306/database?socket=/path&lockattr_table=name`";
     reject_contradicting_parameters(url, &["socket"], &used, form)?;
+
     let has_ca = rewritten.tls.files.ca.is_some();
     let is_unverified = (rewritten.tls.skips_verification || has_ca)
         && matches!(options.get_ssl_mode(), MySqlSslMode::Preferred | MySqlSslMode::Required);

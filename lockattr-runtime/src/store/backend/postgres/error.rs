@@ -195,6 +195,7 @@ pub(super) fn connect_error_message(error: &sqlx::Error) -> Option<String> {
             _ => format!("PostgreSQL error: {}", db_error.message()),
         });
     }
+
     Some(match error {
         sqlx::Error::Protocol(why) if why.contains("authentication") => {
             "unsupported authentication method, such as GSSAPI; use a role with `scram-sha-256` in \

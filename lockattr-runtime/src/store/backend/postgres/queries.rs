@@ -121,6 +121,7 @@ pub(super) fn acquire_if_released_or_new_sql(
         "l.expires_at is null and l.last_owner is distinct from {owner} and l.token <= {}",
         MAX_TOKEN - tokens
     );
+
     // Skip the insert if the existing row is not free. Otherwise its `on conflict` clause would lock the row even
     // though the attempt is rejected.
     let blocking_row = if returns_record {
@@ -141,6 +142,7 @@ pub(super) fn acquire_if_released_or_new_sql(
         pid = lease.holder.pid,
         label = text_literal(&lease.holder.label),
     );
+
     let begin = begin_with_lock_timeout_sql(ACQUIRE_LOCK_TIMEOUT);
     if !returns_record {
         return begin + &grant;

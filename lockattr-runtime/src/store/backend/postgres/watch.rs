@@ -69,6 +69,7 @@ async fn forward_notifications(
 ) -> Result<(), Error> {
     listener.eager_reconnect(false);
     let mut subscribed = String::new();
+
     loop {
         let query = sqlx::raw_sql(AssertSqlSafe(queries::select_notify_channel_sql(table)));
         let row =
@@ -76,6 +77,7 @@ async fn forward_notifications(
         if !row.try_get::<bool, _>("is_own")? {
             return Err(Error::Io(std::io::Error::other(POOLER_ERROR)));
         }
+
         let channel: String = row.try_get("channel")?;
         if channel != subscribed {
             let subscribe = async {
@@ -87,6 +89,7 @@ async fn forward_notifications(
             // Notifications sent before this subscription are lost, so make every waiter poll once.
             wakes.notify_missed_wakeups();
         }
+
         let next_check = Instant::now() + CONNECTION_CHECK_INTERVAL;
         while let Ok(received) = timeout_at(next_check, listener.try_recv()).await {
             let Some(notification) = received? else { return Ok(()) };

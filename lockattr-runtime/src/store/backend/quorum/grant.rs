@@ -21,6 +21,7 @@ impl Quorum {
                 .not_retryable());
         }
         fail_if_abandoned()?;
+
         let min_hold_count = Arc::new(AtomicUsize::new(0));
         let sent = self.env.now();
         let on_abandon = AbandonedRequestPolicy::FinishAndRelease {
@@ -28,6 +29,7 @@ impl Quorum {
             lease: lease.clone(),
             needs_release: votes::node_may_hold_lease,
         };
+
         let responses = self
             .send_to_all(self.timeouts_for_lease(lease.ttl), on_abandon, |node| {
                 // Each node has its own remark slot, so that its remarks never reach the caller. A node that missed the
@@ -43,6 +45,7 @@ impl Quorum {
                 })
             })
             .await?;
+
         let outcome = match votes::tally_acquire(&responses) {
             AcquireVerdict::Granted { token, remaining } => {
                 let remaining = remaining.saturating_sub(self.env.now().since(sent));
@@ -76,6 +79,7 @@ impl Quorum {
                 })
             }
         };
+
         let is_rolled_back = self.release_grants_and_confirm_none_remain(lease, &responses).await;
         // The rollback has spent the owner, which matters only to a caller that could retry.
         outcome.map_err(|error| if is_rolled_back && is_abandoned() { cancelled_error() } else { error })
@@ -97,6 +101,7 @@ impl Quorum {
         // expiry: an owner that repeats its acquisition must not gain time.
         let ttl = shortest.min().unwrap_or(lease.ttl) / 2;
         let raised = Lease { ttl, token_floor: Some(token.get()), ..lease.clone() };
+
         let sent = self.env.now();
         let mut round = RequestRound::new(&self.env, AbandonedRequestPolicy::Cancel);
         for (node, response) in self.nodes.iter().zip(responses) {
@@ -109,6 +114,7 @@ impl Quorum {
                 *one != Renewed::Lost
             })
             .await;
+
         let validity = votes::renewed_ttl_on_majority(&raised, self.majority_size());
         let left = validity.map(|validity| validity.saturating_sub(self.env.now().since(sent)));
         left.filter(|left| !left.is_zero()).ok_or_else(|| {

@@ -203,6 +203,7 @@ impl Store for Quorum {
         let (prefix, mut after): (Arc<str>, Option<Arc<str>>) = (prefix.into(), after.map(Arc::from));
         let (is_whole, mut unclear) = (after.is_none(), Vec::new());
         let mut records = Vec::new();
+
         while records.len() < limit {
             let responses = self
                 .send_to_all(RoundTimeouts::fixed(SCAN_TIMEOUT), AbandonedRequestPolicy::Cancel, |node| {
@@ -210,6 +211,7 @@ impl Store for Quorum {
                     Box::pin(async move { node.list(&prefix, after.as_deref(), limit).await })
                 })
                 .await?;
+
             let page = records::merge_list_pages_by_majority(
                 &self.successful_responses_if_majority(responses)?,
                 limit,
@@ -222,6 +224,7 @@ impl Store for Quorum {
             }
             after = page.next_page_after;
         }
+
         let mut unclear = unclear.into_iter();
         while is_whole
             && records.is_empty()
@@ -231,6 +234,7 @@ impl Store for Quorum {
             // tell. Inspecting it either finds its state or fails with an error.
             records.extend(self.inspect(&key).await?.filter(|record| record.state != RecordState::Free));
         }
+
         records.truncate(limit);
         Ok(records)
     }
@@ -244,6 +248,7 @@ impl Store for Quorum {
         if record.is_none_or(|record| record.token != token) {
             return Ok(Forced::Changed);
         }
+
         // Each node is sent the token from its own record, because a node frees the key only if the token matches. A
         // node that missed the write-back of the majority's token has a smaller one.
         let mut round = RequestRound::new(
@@ -264,6 +269,7 @@ impl Store for Quorum {
         }
         let responses =
             round.send_and_collect_responses(self.read_timeouts(), self.majority_size(), |_| true).await;
+
         let forced = responses.iter().filter(|response| matches!(response, Ok(Forced::Released))).count();
         if forced >= self.majority_size() {
             return Ok(Forced::Released);
@@ -271,6 +277,7 @@ impl Store for Quorum {
         if forced == 0 && responses.iter().all(Result::is_ok) {
             return Ok(Forced::Changed);
         }
+
         Err(StoreError::unknown(format!(
             "only {forced} of the {} stores released the lock, which is not a majority; inspect the key and \
              retry",
@@ -314,6 +321,7 @@ impl Store for Quorum {
                 Box::pin(async move { node.audit().await })
             })
             .await?;
+
         let mut findings = vec![Finding::new(
             Level::P1,
             format!(
@@ -323,6 +331,7 @@ impl Store for Quorum {
             ),
         )];
         let mut level = Level::P1;
+
         for (number, (node, response)) in (1..).zip(self.nodes.iter().zip(&responses)) {
             let label = format!("store {number} of the quorum ({})", node.name());
             match response {
@@ -341,6 +350,7 @@ impl Store for Quorum {
                 }
             }
         }
+
         self.successful_responses_if_majority(responses)?;
         findings.retain(|finding| finding.level >= level);
         Ok(Audit::new(level, findings))

@@ -90,6 +90,7 @@ fn validate_nodes(nodes: &[DynStore]) -> Result<(), String> {
     if count < MIN_NODES || count.is_multiple_of(2) {
         return Err(format!("a quorum needs an odd number of stores, at least {MIN_NODES}, but has {count}"));
     }
+
     for (number, node) in (1..).zip(nodes) {
         let lacks = [
             (
@@ -107,6 +108,7 @@ fn validate_nodes(nodes: &[DynStore]) -> Result<(), String> {
             }
         }
     }
+
     let range = common_ttl_range(nodes);
     if range.min > range.max {
         return Err(format!(
@@ -115,6 +117,7 @@ fn validate_nodes(nodes: &[DynStore]) -> Result<(), String> {
             range.min, range.max
         ));
     }
+
     Ok(())
 }
 

@@ -86,6 +86,7 @@ impl<T: Send + 'static> RequestRound<T> {
         let mut responses: Vec<_> = self.in_flight.iter().map(|_| None).collect();
         let (mut timer, started) = (None, self.env.now());
         let (mut counted, mut is_decided, mut timeout) = (0, false, timeouts.for_majority);
+
         poll_fn(|cx| {
             self.in_flight.retain_mut(|flight| match flight.request.as_mut().poll(cx) {
                 Poll::Ready(response) => {
@@ -98,15 +99,18 @@ impl<T: Send + 'static> RequestRound<T> {
             if self.in_flight.is_empty() {
                 return Poll::Ready(());
             }
+
             if !is_decided && (counted >= needed || counted + self.in_flight.len() < needed) {
                 // The outcome is decided. The remaining nodes still get 1.5 times as long as the decision took, so that
                 // nodes with a similar latency are not cut off.
                 timeout = timeout.min(timeouts.for_stragglers.max(self.env.now().since(started) * 3 / 2));
                 (is_decided, timer) = (true, None);
             }
+
             timer.get_or_insert_with(|| self.env.sleep_until(started + timeout)).as_mut().poll(cx)
         })
         .await;
+
         let missing = || Err(StoreError::unknown(format!("no response within {timeout:?}")));
         responses.into_iter().map(|response| response.unwrap_or_else(missing)).collect()
     }

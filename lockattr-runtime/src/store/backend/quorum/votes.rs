@@ -51,6 +51,7 @@ pub(crate) fn tally_acquire(responses: &NodeResponses<Acquired>) -> AcquireVerdi
             Acquired::Spent => spent += 1,
         }
     }
+
     if granted.len() >= majority {
         return verdict_for_majority_grant(&granted, majority);
     }
@@ -63,6 +64,7 @@ pub(crate) fn tally_acquire(responses: &NodeResponses<Acquired>) -> AcquireVerdi
     if taken.is_empty() {
         return AcquireVerdict::TooFewResponses;
     }
+
     let needed = majority - granted.len();
     let mut left: Vec<_> = taken.iter().map(|(remaining, _)| *remaining).collect();
     left.sort();

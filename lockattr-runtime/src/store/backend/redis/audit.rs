@@ -33,6 +33,7 @@ pub(super) async fn audit(connection: &StoreConnection) -> Result<Audit, StoreEr
     for (node, replicas) in connection.primaries_with_replica_counts().await? {
         let server = request::fetch_server_info(&node).await?;
         node.eviction.record_server_policy(&server);
+
         let known = match connection.endpoint.sentinels() {
             Some(sentinels) => query_sentinel_replica_count(&node, Arc::clone(sentinels)).await?,
             None => Ok(replicas),
@@ -45,6 +46,7 @@ pub(super) async fn audit(connection: &StoreConnection) -> Result<Audit, StoreEr
             all.findings.push(Finding::new(Level::None, text));
             0
         });
+
         let is_memorydb = connection.endpoint.is_memorydb();
         let is_node = matches!(connection.endpoint.topology, Topology::Cluster(_));
         let audit = audit_server(
@@ -56,6 +58,7 @@ pub(super) async fn audit(connection: &StoreConnection) -> Result<Audit, StoreEr
                 required_replicas: node.required_replica_acks(),
             },
         );
+
         all.level = all.level.min(audit.level);
         for finding in audit.findings {
             if !all.findings.contains(&finding) {
@@ -63,6 +66,7 @@ pub(super) async fn audit(connection: &StoreConnection) -> Result<Audit, StoreEr
             }
         }
     }
+
     if connection.endpoint.skips_tls_verification() {
         all.findings.push(tls::unverified_finding(Level::P2));
     }
@@ -85,17 +89,20 @@ async fn query_sentinel_replica_count(
 fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
     let is_memorydb = context.is_memorydb;
     let mut findings = Vec::new();
+
     if server.is_field_enabled("garnet_version") {
         let text = "Garnet does not run scripts atomically by default, so two processes can hold a lock; make sure that \
                     it was started with `--lua-transaction-mode`";
         findings.push(Finding::new(Level::None, text).urgent());
     }
+
     let mut add_finding = |level, text: &str| findings.push(Finding::new(level, text));
     if server.is_from_hello() {
         let text = "`INFO` is forbidden or disabled, so it is unknown whether the server keeps held locks; enable it, \
              and grant the user `+info`";
         return Audit::new(Level::None, vec![Finding::new(Level::None, text)]);
     }
+
     for (field, question) in invalid_info_fields_with_open_questions(server, is_memorydb) {
         let text = format!(
             "`INFO` has no valid `{field}`, so it is unknown whether {question}; check the server's settings"
@@ -105,6 +112,7 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
     if let Some(why) = server.eviction_risk() {
         add_finding(Level::None, &why);
     }
+
     if is_memorydb {
         add_finding(
             Level::P2,
@@ -127,6 +135,7 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
              grants and releases of the last seconds; set `appendfsync always`",
         );
     }
+
     if server.is_cluster() && !context.uses_whole_cluster {
         let text = "the server is a Redis Cluster node and rejects other nodes' keys; use `redis+cluster:`";
         add_finding(if is_memorydb { Level::P2 } else { Level::None }, text);
@@ -139,6 +148,7 @@ fn audit_server(server: &ServerInfo, context: AuditContext) -> Audit {
              held, and finish an interrupted resharding with `redis-cli --cluster fix`";
         add_finding(Level::P2, text);
     }
+
     add_finding(Level::P2, "leases expire by the server's wall clock, so setting it forward ends them early");
     Audit::from_findings(findings)
 }

@@ -98,6 +98,7 @@ pub(super) fn decode_acquired(response: &Value, leases: &[Lease]) -> Result<Acqu
             remaining: Duration::from_micros(saturating_micros(lease.ttl)),
         });
     }
+
     let items = as_array(response)?;
     let index = |items: &[Value]| {
         to_usize(u64_at(items, 1)?)?
@@ -105,6 +106,7 @@ pub(super) fn decode_acquired(response: &Value, leases: &[Lease]) -> Result<Acqu
             .filter(|index| *index < leases.len())
             .ok_or_else(unexpected_response_error)
     };
+
     match leading_status_code(items)? {
         1 => {
             let end = leases.len() + 2;

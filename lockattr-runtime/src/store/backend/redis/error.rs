@@ -64,6 +64,7 @@ pub(super) fn to_store_error(error: &RedisError, script: Option<&Script>) -> Sto
         };
         return StoreError::unknown(why);
     };
+
     let detail = detail_without_arguments(error);
     let command = script.and_then(|script| script.command_at_line(failed_script_line_number(&detail)?));
     if is_denied(error) {
@@ -75,6 +76,7 @@ pub(super) fn to_store_error(error: &RedisError, script: Option<&Script>) -> Sto
             "the Redis user lacks a permission: {what}; grant `{REQUIRED_ACL_PERMISSIONS}` (on Redis 6.0, omit `resetchannels \
              &lockattr:*`); with another key prefix, change `~lockattr:*` to match"
         );
+
         // `PERSIST` or `PEXPIRE` is the last command of a grant. If it was denied, the script's earlier writes have
         // already taken effect, so the error must not claim that nothing happened.
         let error = match command {
@@ -83,6 +85,7 @@ pub(super) fn to_store_error(error: &RedisError, script: Option<&Script>) -> Sto
         };
         return error.lasting();
     }
+
     let text = match code.as_str() {
         "OOM" => {
             "the Redis server's memory is full, so it can only renew and release locks; free memory or raise \
@@ -101,6 +104,7 @@ pub(super) fn to_store_error(error: &RedisError, script: Option<&Script>) -> Sto
         "NOAUTH" | "WRONGPASS" => AUTH_FAILED_MESSAGE,
         _ => &format!("Redis returned an error: {code} {}", strip_script_location(&detail)),
     };
+
     let is_permanent =
         matches!(&*code, "CROSSSLOT" | "DENIED" | "NOAUTH" | "NOPROTO" | "WRONGPASS" | "WRONGTYPE")
             || is_unsupported_command(error);
@@ -151,6 +155,7 @@ pub(super) fn connect_error_message(error: &RedisError) -> String {
         };
         return format!("{why} ({text}){opt_out}");
     }
+
     if let Some(kind) = io_kind(error) {
         return match kind {
             ErrorKind::ConnectionRefused => "connection refused; check the address and that the server is running".to_owned(),
@@ -164,6 +169,7 @@ ErrorKind::InvalidData => format!("the TLS handshake failed ({error}); check tha
             _ => text,
         };
     }
+
     if text.contains("refused to switch database") {
         return "cannot select the database; check its number and the user's `+select` permission".to_owned();
     }

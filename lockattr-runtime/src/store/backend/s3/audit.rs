@@ -61,6 +61,7 @@ async fn probe(connection: &mut Connection, name: &str, max_retries: u32) -> Res
     if was_missing && write(connection, name, None, max_retries).await?.is_some() {
         return Err(ignored_condition_error("If-None-Match"));
     }
+
     // Ceph needs the quotes removed, and others need them kept.
     for unquotes_etags in [false, true] {
         connection.unquotes_etags = unquotes_etags;
@@ -71,12 +72,14 @@ async fn probe(connection: &mut Connection, name: &str, max_retries: u32) -> Res
             Err(error) if unquotes_etags && !error.is_retryable() => break,
             rejected => rejected?,
         };
+
         let etag = match write(LIKELY_ETAG).await? {
             Some(etag) if etag == LIKELY_ETAG => return Ok(Probe::Passed),
             Some(etag) => Some(etag),
             None => connection.get(name).await?.map(|object| object.etag).filter(|etag| etag != LIKELY_ETAG),
         };
         let Some(etag) = etag else { continue };
+
         if write(&etag).await?.is_some() {
             return Ok(Probe::Passed);
         }
@@ -85,6 +88,7 @@ async fn probe(connection: &mut Connection, name: &str, max_retries: u32) -> Res
             return Ok(Probe::LostRace);
         }
     }
+
     Ok(Probe::Failed)
 }
 

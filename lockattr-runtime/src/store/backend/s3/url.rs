@@ -33,6 +33,7 @@ impl Url {
             .ok_or(URL_FORMAT)?;
         let (location, query) = split::at_query(rest);
         let mut url = Self::parse_location(location).ok_or(URL_FORMAT)?;
+
         let prefix = url.directory.trim_matches('/');
         if prefix.len() > MAX_PREFIX_BYTES || Path::parse(prefix).is_err() {
             return Err(format!(
@@ -41,6 +42,7 @@ impl Url {
         }
         url.directory =
             if prefix.is_empty() { "lockattr/".to_owned() } else { format!("{prefix}/lockattr/") };
+
         for (name, value) in split::parameters(query) {
             match (name, value.and_then(percent_decode)) {
                 ("region", Some(region)) if url.region.is_none() => {
@@ -59,6 +61,7 @@ impl Url {
                 }
             }
         }
+
         Ok(url)
     }
 

@@ -32,6 +32,7 @@ impl DatabasePath {
             .await
             .map_err(error::pre_commit_error)?;
         let synchronous = query_i64(sqlite, "pragma synchronous").await.map_err(error::pre_commit_error)?;
+
         let mut findings = vec![Finding::new(
             Level::P2,
             format!(
@@ -39,6 +40,7 @@ impl DatabasePath {
                 self.path.display()
             ),
         )];
+
         findings.extend(file_system_magic(&self.path).and_then(file_system_finding));
         if is_mount_point(&self.path) {
             findings.push(Finding::new(
@@ -53,6 +55,7 @@ impl DatabasePath {
                 "leases expire by the wall clock: setting it forward ends them early",
             ));
         }
+
         let version: String = sqlx::query_scalar("select sqlite_version()")
             .fetch_one(&mut *sqlite)
             .await
@@ -65,6 +68,7 @@ impl DatabasePath {
                 ),
             ));
         }
+
         if records::has_writes_from_other_kernel(sqlite, clock).await? {
             findings.push(Finding::new(
                 Level::P1,
@@ -79,6 +83,7 @@ impl DatabasePath {
                  mount its whole directory into containers",
             ));
         }
+
         let level = findings.iter().map(|finding| finding.level).min().unwrap_or(Level::None);
         Ok(Audit::new(level, findings))
     }

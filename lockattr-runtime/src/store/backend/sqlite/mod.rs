@@ -140,11 +140,13 @@ impl SqliteStore {
         self.run_on_keeper(Priority::Other, |connection| async move {
             let (mut slot, mut handle) = connection.take_or_reopen_database().await?;
             let mut records = Vec::new();
+
             while records.len() < limit {
                 let wanted = limit - records.len();
                 let since = recent.map(|recent| connection.clock.read().wall.saturating_sub(recent));
                 let rows =
                     records::list_page(&mut handle.sqlite, &prefix, after.as_deref(), since, wanted).await?;
+
                 let clock = connection.read_boot_clock();
                 let entries = rows.decode_records(&clock)?;
                 let was_last = entries.len() < wanted;
@@ -155,10 +157,12 @@ impl SqliteStore {
                         .map(|(key, entry)| entry.to_record(key, clock.time))
                         .filter(|record| record.is_listed(recent)),
                 );
+
                 if was_last {
                     break;
                 }
             }
+
             connection.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
             Ok(records)
         })

@@ -162,6 +162,7 @@ impl SqliteOptions {
             Some(boot) => boot,
             None => check_boot_clock_and_read_boot_id()?,
         };
+
         let keeper = Keeper::get_or_start()
             .map_err(|error| format!("failed to start the background thread: {error}"))?;
         let busy_timeout = self.busy_timeout;
@@ -172,6 +173,7 @@ impl SqliteOptions {
             .await
             .map_err(|error| format!("opening the database was interrupted: {error}"))??;
         warn_if_mount_point(&file.path);
+
         Ok(SqliteStore(Arc::new(SharedStoreState {
             takeover: takeover_info(&file.path, self.takeover),
             file,

@@ -121,11 +121,13 @@ async fn ensure_attached_and_get_schema_name(
         };
         Ok((name == ours || is_path()).then_some(name))
     };
+
     for row in sqlite.fetch_all("pragma database_list").await? {
         if let Some(name) = is_ours(&row)? {
             return Ok(name);
         }
     }
+
     // Use a URI, whose `mode=rw` prevents the file from being created.
     let mut uri = "file:".to_owned();
     for byte in path.as_os_str().as_encoded_bytes() {
@@ -137,6 +139,7 @@ async fn ensure_attached_and_get_schema_name(
         }
     }
     uri.push_str("?mode=rw");
+
     sqlite.execute(sqlx::query("attach ? as ?").persistent(false).bind(uri).bind(&ours)).await?;
     Ok(ours)
 }

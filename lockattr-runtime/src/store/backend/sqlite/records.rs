@@ -189,6 +189,7 @@ pub(super) async fn list_page(
 fn decode_row(row: &SqliteRow, clock: &BootClockReading<'_>) -> Result<(Arc<str>, RecordData), sqlx::Error> {
     let key: &[u8] = row.try_get("lock_key")?;
     let key = std::str::from_utf8(key).map_err(|error| sqlx::Error::Decode(error.into()))?;
+
     let mut entry = RecordData {
         owner: get_owner(row, "owner")?,
         last_owner: get_owner(row, "last_owner")?,
@@ -210,9 +211,11 @@ fn decode_row(row: &SqliteRow, clock: &BootClockReading<'_>) -> Result<(Arc<str>
         }),
         queue: GrantQueue::default(),
     };
+
     if row.try_get::<&str, _>("boot")? != clock.boot_id {
         convert_from_other_boot(&mut entry, get_duration_from_nanos(row, "written")?, clock.time);
     }
+
     Ok((Arc::from(key), entry))
 }
 

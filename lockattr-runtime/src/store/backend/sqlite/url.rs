@@ -29,6 +29,7 @@ pub(crate) fn parse_options_and_path(rest: &str) -> Result<(SqliteOptions, Strin
     if path.contains('#') {
         return Err("the `sqlite:` URL has a `#` in its path; encode it as `%23`".to_owned());
     }
+
     let path = match path.strip_prefix("//") {
         // A URL with credentials was meant for a server. Reject it here, because later errors quote the path, which
         // would reveal the password.
@@ -47,6 +48,7 @@ pub(crate) fn parse_options_and_path(rest: &str) -> Result<(SqliteOptions, Strin
                 .to_owned(),
         );
     }
+
     let mut options = SqliteOptions::new();
     for (name, value) in split::parameters(query) {
         let value = value.unwrap_or_default();
@@ -72,6 +74,7 @@ pub(crate) fn parse_options_and_path(rest: &str) -> Result<(SqliteOptions, Strin
             }
         };
     }
+
     let path = percent_decode(path)
         .ok_or("the `sqlite:` path is not correctly percent-encoded; write a literal `%` as `%25`")?;
     // In `sqlite:///C:/locks.db`, the third slash is not part of the path.

@@ -18,13 +18,16 @@ pub(super) async fn send_wakeups_until_error(records: Arc<ZooKeeperCells>, wakeu
         Ok(client) => client,
         Err(error) => return error,
     };
+
     let marks = records.codec.markers_path();
     let mut watch = match client.watch(&marks, AddWatchMode::PersistentRecursive).await {
         Ok(watch) => watch,
         Err(error) => return StoreError::refused(error),
     };
+
     // The watch does not report releases from before it was set, so make every waiter retry once.
     wakeups.notify_missed_wakeups();
+
     loop {
         let event = watch.changed().await;
         match event.event_type {

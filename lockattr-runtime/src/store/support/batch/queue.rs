@@ -178,6 +178,7 @@ impl Batch {
             let (mut state, mut replies) = (self.queue.0.lock(), self.responders.lock());
             let (capacity, mut by_key) = (capacity(&state), BTreeMap::new());
             let mut request_count = 0;
+
             while request_count < capacity
                 && by_key.len() < self.max_size
                 && let Some((_, (mut leases, caller, responder))) = state.requests.pop_first()
@@ -196,6 +197,7 @@ impl Batch {
                     self.filled_at.get_or_init(Instant::now);
                 }
             }
+
             self.filled_signal.notify_one();
             by_key.into_values().collect()
         })
@@ -203,10 +205,12 @@ impl Batch {
 
     async fn send_and_respond<B: BatchBackend>(self: Arc<Self>, store: B) {
         let response = self.priority().scope(store.send(Arc::clone(&self))).await.map(BTreeMap::from_iter);
+
         // If connecting failed, the batch has not taken any requests from the queue yet. Take them now, so that they
         // get the error.
         let leases = self.get_or_take_leases_up_to(|_| self.max_size);
         let responders = std::mem::take(&mut *self.responders.lock());
+
         if let Some(elapsed) = self.filled_at.get().map(Instant::elapsed) {
             let mut state = self.queue.0.lock();
             state.requests_in_flight -= responders.len();
@@ -216,6 +220,7 @@ impl Batch {
                 state.record_speed(self.op.kind(), sent.count(), elapsed);
             }
         }
+
         let applied = |key: &Arc<str>| {
             let index = leases.binary_search_by_key(&key, |lease| &lease.key).ok()?;
             response.as_ref().ok()?.get(&index).copied()

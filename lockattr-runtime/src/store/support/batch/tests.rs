@@ -85,10 +85,12 @@ impl SimulatedBackend {
     async fn run_lifecycle(self, lease: Lease) {
         let has_min_hold = lease.ttl.as_secs().is_multiple_of(2);
         let release = if has_min_hold { BatchKind::ReleaseWithMinHold } else { BatchKind::Release };
+
         for kind in [BatchKind::Acquire, BatchKind::Renew, release] {
             if kind == BatchKind::Renew && self.1.lock().cancelled.contains(&lease.owner) {
                 continue;
             }
+
             let limit =
                 if self.random_below(3) == 0 { self.random_delay(30) } else { Duration::from_secs(1) };
             let outcome = timeout(limit, self.submit(kind, &lease)).await;
@@ -104,6 +106,7 @@ impl SimulatedBackend {
                 mismatch => panic!("{mismatch:?}"),
             }
         }
+
         sleep(3 * STALL).await;
         assert!(
             matches!(
@@ -126,10 +129,12 @@ impl BatchBackend for SimulatedBackend {
         if !kind.is_release() && self.random_below(10) == 0 {
             return Err(StoreError::refused("no connection"));
         }
+
         let leases = batch.get_or_take_leases();
         self.record_violation_if(!leases.is_sorted_by(|a, b| a.key < b.key), "keys are repeated or unsorted");
         let largest = self.1.lock().largest_batch.max(leases.len());
         self.1.lock().largest_batch = largest;
+
         for lease in leases {
             let is_cancelled = self.1.lock().cancelled.contains(&lease.owner);
             self.record_violation_if(!kind.is_release() && is_cancelled, "sent without a caller");
@@ -142,6 +147,7 @@ impl BatchBackend for SimulatedBackend {
                 "sent twice",
             );
         }
+
         sleep(if self.random_below(10) == 0 { STALL } else { self.random_delay(40) }).await;
         let (is_lost, mut applied) = (self.random_below(10) == 0, Vec::new());
         for (index, lease) in leases.iter().enumerate() {
@@ -151,6 +157,7 @@ impl BatchBackend for SimulatedBackend {
                 (fate == RequestState::Applied).then_some((index, AppliedRequest::new(1, lease.ttl))),
             );
         }
+
         if is_lost { Err(StoreError::unknown("no response")) } else { Ok(applied) }
     }
 

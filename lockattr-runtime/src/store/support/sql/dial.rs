@@ -37,6 +37,7 @@ pub(super) async fn connect<DB: SqlDriver>(
     let Some(host) = DB::host_to_resolve(options) else {
         return timeout_at(started + limit, by_name).await.ok();
     };
+
     let resolve_after = |delay| {
         let host = host.to_owned();
         async move {
@@ -44,18 +45,22 @@ pub(super) async fn connect<DB: SqlDriver>(
             Event::Resolved(dns::resolve(&host).await)
         }
     };
+
     events.spawn(async { Event::ByName(by_name.await) });
     events.spawn(resolve_after(Duration::ZERO));
+
     // The first lookup has its own timeout.
     let mut deadline = None;
     // A better explanation than a timeout.
     let mut failure = None;
+
     loop {
         let event = match deadline {
             Some(deadline) => timeout_at(deadline, events.join_next()).await.ok().flatten(),
             None => events.join_next().await,
         };
         let Some(Ok(event)) = event else { return failure };
+
         match event {
             Event::ByName(login) | Event::ByAddress(login @ Ok(Some(_))) => return Some(login),
             Event::ByAddress(Err(Error::Io(error))) if error.kind() != io::ErrorKind::InvalidData => {}
@@ -77,6 +82,7 @@ pub(super) async fn connect<DB: SqlDriver>(
                         Event::ByAddress(log_in::<DB>(options, must_be_writable).await)
                     });
                 }
+
                 deadline.get_or_insert(started + limit + delay);
                 // A long `connect_timeout` must not delay a failover that changes the name's address.
                 events.spawn(resolve_after(CONNECT_TIMEOUT));

@@ -135,6 +135,7 @@ pub(crate) trait SqlDriver: Database + Sized {
                 matches!(error, sqlx::Error::Protocol(message) if message.contains("authentication") || message.contains("cleartext")),
             ),
         };
+
         (Self::server_specific_connect_error_message(error).unwrap_or(why), is_permanent)
     }
 

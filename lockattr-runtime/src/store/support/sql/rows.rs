@@ -53,6 +53,7 @@ impl RecordRow {
         };
         let span =
             |column: &str| number(column).map(|micros| duration_from_micros(micros.unwrap_or_default()));
+
         let key = text("lock_key")?;
         // Reject missing values in these columns, because defaulting them to zero would make a held lock look free. A
         // row without a key stands for a missing record, and has only the server's time.
@@ -62,6 +63,7 @@ impl RecordRow {
                 return Err(corrupt_record_error(format_args!("`{column}` is null or negative")));
             }
         }
+
         let entry = RecordData {
             owner: owner("owner")?,
             last_owner: owner("last_owner")?,
@@ -79,6 +81,7 @@ impl RecordRow {
             }),
             queue: GrantQueue::default(),
         };
+
         let at = number("at_us")?.unwrap_or_default();
         Ok(Self {
             key: key.into(),

@@ -19,13 +19,16 @@ impl<D: Dialect> SqlStore<D> {
         // The server only preselects recent runs, so a small `limit` must not cause a request per rejected row.
         let page_size = if recent.is_some() { limit.max(1000) } else { limit };
         let (mut records, mut next) = (BTreeMap::new(), Some(String::new()));
+
         while let Some(cursor) = next.filter(|_| records.len() < limit || !D::HAS_ORDERED_RANGES) {
             let range;
             (range, next) = D::next_range(self, &cursor, prefix, after).await?;
+
             let (mut found, mut after) = (0, after.map(Arc::<str>::from));
             while found < limit {
                 let query = D::LIST_QUERY(&self.table, &range, prefix, after.as_deref(), page_size, recent);
                 let rows = self.read_rows(query).await?;
+
                 for row in &rows {
                     let record = D::decode_record_row(row).map(RecordRow::into_record)?;
                     after = Some(Arc::clone(&record.key));
@@ -37,11 +40,13 @@ impl<D: Dialect> SqlStore<D> {
                         records.pop_last();
                     }
                 }
+
                 if rows.len() < page_size {
                     break;
                 }
             }
         }
+
         Ok(records.into_values().collect())
     }
 }

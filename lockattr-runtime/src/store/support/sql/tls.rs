@@ -88,6 +88,7 @@ impl TlsParameters {
         value: &str,
     ) -> Result<bool, String> {
         let is_on = || !matches!(value, "off" | "none") && parse_flag(name, value) != Ok(false);
+
         match (normalized, value) {
             ("sslmode", _) => {
                 self.mode = Some(self.parse_mode_and_record_skip_verify(value).ok_or_else(|| {
@@ -126,6 +127,7 @@ impl TlsParameters {
             ("trustservercertificate", _) => self.skips_verification |= parse_flag(name, value)?,
             _ => return self.apply_if_all_stores_tls_parameter(name, normalized, raw),
         }
+
         Ok(true)
     }
 
@@ -184,6 +186,7 @@ impl TlsParameters {
                 self.files.key.clone_from(&self.files.cert);
             }
         }
+
         let is_disabled = self.mode == Some(SslMode::Disable);
         let implied = if self.skips_verification { SslMode::Require } else { SslMode::VerifyFull };
         if let Some(name) = self.enabling_parameter.take().filter(|_| self.mode < Some(SslMode::Require)) {
@@ -197,6 +200,7 @@ impl TlsParameters {
             // certificate protects the password instead.
             self.raise_min_mode(SslMode::VerifyFull, "channel_binding");
         }
+
         // Reject a URL that both disables and requires TLS. The exception is `sslrootcert=system`, which overrides
         // every mode, because existing URLs depend on that.
         if let Some((_, name)) =
@@ -206,12 +210,14 @@ impl TlsParameters {
                 "`{name}=` requires TLS, but the URL's SSL mode disables it; remove the SSL mode"
             ));
         }
+
         let mode = self.mode.max(self.min_mode.map(|(mode, _)| mode));
         // The URL opts out of verification, so drop the CA. On PostgreSQL, a CA in `require` mode would turn
         // verification back on.
         if self.ca_enables_verification && self.skips_verification && mode == Some(SslMode::Require) {
             self.files.ca = None;
         }
+
         let Self {
             files,
             skips_verification: opts_out,

@@ -57,6 +57,7 @@ pub(crate) fn rewrite_for_driver(driver: &UrlParameterRules, url: &str) -> Resul
     let (visible, fragment) = url.split_once('#').unwrap_or((url, ""));
     let hidden = split::parameters_with_values(fragment.split_once(['?', '&']).unwrap_or_default().1);
     let (base, rest) = (split::at_query(visible).0, split::at_query(url).1);
+
     let (mut read, mut ignored, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
     let mut tls = tls::TlsParameters::default();
     for ((name, raw), is_visible) in query_pairs(visible).zip(repeat(true)).chain(hidden.zip(repeat(false))) {
@@ -65,6 +66,7 @@ pub(crate) fn rewrite_for_driver(driver: &UrlParameterRules, url: &str) -> Resul
         if tls.apply_if_tls_parameter((&name, raw), &normalized, &value)? {
             continue;
         }
+
         let mut others = driver.unsupported.iter().chain([&UNSUPPORTED_KEY_STORE_PARAMETERS]);
         if driver
             .supported
@@ -89,6 +91,7 @@ pub(crate) fn rewrite_for_driver(driver: &UrlParameterRules, url: &str) -> Resul
             ignored.push(name);
         }
     }
+
     let tls = tls.into_config(driver.private_key_env_var.and_then(std::env::var_os).is_some())?;
     for (name, other) in unsupported {
         if other.satisfied_by_ssl_mode.is_none() || tls.mode < other.satisfied_by_ssl_mode {
@@ -96,6 +99,7 @@ pub(crate) fn rewrite_for_driver(driver: &UrlParameterRules, url: &str) -> Resul
         }
     }
     warn_about_ignored_parameters(rest, ignored.iter().map(String::as_str));
+
     let files = [("ca", &tls.files.ca), ("cert", &tls.files.cert), ("key", &tls.files.key)];
     read.extend(tls.mode.map(|mode| format!("ssl-mode={}", driver.ssl_mode_names[mode as usize])));
     read.extend(files.iter().filter_map(|(name, path)| Some(format!("ssl-{name}={}", path.as_ref()?))));

@@ -174,6 +174,7 @@ impl Connection {
             let mut misconfigured = vec![false; members];
             for round in 0..2 * members {
                 dispatch::fail_if_caller_cancelled()?;
+
                 let (member, sent_at) = (this.current_member(), Instant::now());
                 // The first pass over the members uses a short timeout. If none responded, the second pass allows the
                 // full timeout.
@@ -187,6 +188,7 @@ impl Connection {
                         )
                         .await
                 };
+
                 match timeout(limit, response).await {
                     Ok(Ok(response)) => {
                         let latency = u64::try_from(sent_at.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -204,6 +206,7 @@ impl Connection {
                         why = format!("{}: no response within {limit:?}", this.members[member].address);
                     }
                 }
+
                 this.switch_to_next_member_if_current(member);
                 // In the second pass, give up after one member has failed slowly, but only if the cluster's latency is
                 // known. Otherwise the first pass may have been too short for every member.
@@ -212,8 +215,10 @@ impl Connection {
                     break;
                 }
             }
+
             Err(StoreError::refused(why).not_retryable_if(!misconfigured.contains(&false)))
         };
+
         self.dispatcher.send_request_in_slot(operation).await
     }
 
@@ -236,6 +241,7 @@ impl Connection {
                 let why = why.unwrap_or_else(|_| format!("no response within {hedge_delay:?}"));
                 return Err(StoreError::refused(format!("{}: {why}", this.members[member].address)));
             };
+
             dispatch::fail_if_caller_cancelled()?;
             let mut response =
                 Box::pin(this.members[member].send_with_login_retry(&this.connector, client, &request));
@@ -250,6 +256,7 @@ impl Connection {
                     |_| StoreError::unknown(format!("etcd did not respond within {RESPONSE_TIMEOUT:?}"));
                 timeout(RESPONSE_TIMEOUT, response).await.map_err(timed_out)?
             };
+
             response.map_err(|error| {
                 if classify(&error) != FailedRequestOutcome::Rejected {
                     this.switch_to_next_member_if_current(member);
@@ -257,6 +264,7 @@ impl Connection {
                 request_error(&error)
             })
         };
+
         self.dispatcher.send_request_in_slot(operation).await
     }
 

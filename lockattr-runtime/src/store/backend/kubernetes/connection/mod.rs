@@ -125,22 +125,27 @@ impl Connection {
         body: &str,
     ) -> Result<Response, StoreError> {
         dispatch::fail_if_caller_cancelled()?;
+
         let exchange = async {
             let sent = SystemTime::now();
             let (head, body) = client.send(method, path, body).await?.into_parts();
+
             let time = |name| DateTimeParser::new().parse_timestamp(head.headers.get(name)?).ok();
             let date = time(header::DATE);
             if let Some(date) = date {
                 self.clock.adjust_to_response_date(date.into(), sent, SystemTime::now());
             }
+
             let seconds =
                 head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
             let retry_after = seconds
                 .map(Duration::from_secs)
                 .or_else(|| time(header::RETRY_AFTER)?.duration_since(date?).try_into().ok());
+
             let body = serde_json::from_slice(&body.collect_bytes().await.map_err(StoreError::unknown)?);
             Ok(Response { status: head.status.as_u16(), body: body.unwrap_or_default(), date, retry_after })
         };
+
         let reconnect = || self.clients.spawn_pool_replacement(client);
         let response = tokio::time::timeout(
             RESPONSE_TIMEOUT,

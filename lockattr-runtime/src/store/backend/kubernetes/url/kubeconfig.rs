@@ -27,18 +27,22 @@ pub(super) fn load_kubeconfig_or_in_cluster_config(
         }
         None => read_and_merge_files(&default_paths())?,
     };
+
     file.current_context = context.map(str::to_owned).or(file.current_context);
     if file.contexts.iter().any(|context| context.name.is_empty()) {
         file.current_context.get_or_insert_default();
     }
+
     let entries = ClusterAndUserDescriptions::from_kubeconfig(&file);
     let clusters = file.clusters.iter().filter_map(|named| named.cluster.as_ref());
     let proxies: Vec<_> = clusters.filter_map(|each| each.proxy_url.as_ref()?.parse().ok()).collect();
     let mut config = Config::try_from(file).map_err(|error| kubeconfig_error_message(&error, &entries))?;
+
     // The driver panics if the server's URL has no scheme.
     if !matches!(config.cluster_url.scheme_str(), Some("http" | "https")) {
         return Err(format!("{}: `server` must start with `https://` or `http://`", entries.cluster));
     }
+
     // Keep a proxy only if the kubeconfig names it. The driver also takes one from `HTTPS_PROXY`, but ignores the
     // exceptions in `NO_PROXY`.
     config.proxy_url = config.proxy_url.filter(|proxy| proxies.contains(proxy));
@@ -47,6 +51,7 @@ pub(super) fn load_kubeconfig_or_in_cluster_config(
         // container image lacks.
         config.root_cert.get_or_insert_default();
     }
+
     Ok((config, entries))
 }
 

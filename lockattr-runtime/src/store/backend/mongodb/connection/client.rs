@@ -210,6 +210,7 @@ impl ClientCache {
                 return Ok(false);
             }
         }
+
         let mut fetched = self.last_credentials.lock().await;
         if self.current_client().is_some_and(|cached| !Arc::ptr_eq(&cached, rejected)) {
             return Ok(true);
@@ -217,10 +218,12 @@ impl ClientCache {
         if Moment::now().since(rejected.created_at) < MIN_CLIENT_AGE_TO_REPLACE {
             return Ok(false);
         }
+
         let credentials = self.fetch_credentials_unless_fetched_since(&mut fetched, sent).await?;
         if credentials == rejected.credentials && why == AuthFailure::Rejected {
             return Ok(false);
         }
+
         self.build_and_cache(credentials)?;
         Ok(true)
     }
@@ -255,6 +258,7 @@ impl ClientCache {
             *limit += dns::LOOKUP_TIMEOUT;
         }
         self.seeds.add_hosts_and_track_topology(&mut settings);
+
         if let Some(credentials) = &credentials {
             let credential = settings.credential.get_or_insert_with(Credential::default);
             let (user, password) = credentials.user_and_password();
@@ -268,6 +272,7 @@ impl ClientCache {
                 .not_retryable());
             }
         }
+
         let client = Client::with_options(settings).map_err(|error| error::request_error(&error))?;
         Ok(Arc::new(CachedClient {
             client,

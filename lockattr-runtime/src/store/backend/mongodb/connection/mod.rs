@@ -145,10 +145,12 @@ impl Connection {
                 Err(StoreError::unknown(format!("MongoDB did not respond within {RESPONSE_TIMEOUT:?}")))
             })
         };
+
         let (sent, cached, response) = loop {
             let sent = Moment::now();
             let cached = self.clients.get_or_create().await?;
             dispatch::fail_if_caller_cancelled()?;
+
             let response = {
                 let request = with_timeout(work.clone()(self.collection_of(&cached.client)));
                 let mut request = pin!(
@@ -169,9 +171,11 @@ impl Connection {
             };
             break (sent, cached, response);
         };
+
         if response.is_err() {
             self.spawn_dns_check(&cached);
         }
+
         match response.as_ref().err().and_then(error::auth_failure) {
             Some(why) if self.clients.try_replace_client_after_auth_failure(&cached, why, sent).await? => {
                 with_timeout(work(self.collection().await?)).await

@@ -62,9 +62,11 @@ impl Connection {
             return;
         }
         let Ok(mut last) = Arc::clone(&self.last_replaced_silence).try_lock_owned() else { return };
+
         let (this, stalled, silence) = (Arc::clone(self), Arc::clone(stalled), SilentPeriod::new(stalled));
         tokio::spawn(async move {
             tokio::spawn(ping_through_stall_detector(Arc::clone(&stalled)));
+
             // If the previously replaced client got a response after all, the server is slow. Give the ping more time
             // then, since it may be waiting for a connection from a full pool.
             let is_slow = last.as_ref().is_some_and(|last| {
@@ -72,12 +74,14 @@ impl Connection {
                     && silence.noticed_at.since(last.noticed_at) < ASSUME_SERVER_SLOW_FOR
             });
             sleep(if is_slow { COMMAND_TIMEOUT } else { PING_TIMEOUT }).await;
+
             let limit = RESPONSE_TIMEOUT + this.clients.measure_extra_time_for_dns().await;
             let Ok(Some(replacement)) =
                 timeout(limit, this.build_and_probe_replacement_client(&stalled, &silence)).await
             else {
                 return;
             };
+
             sleep(DELAY_BEFORE_REPLACING_CLIENT).await;
             if !silence.has_received_response() {
                 this.clients.replace_if_current(&stalled, replacement);

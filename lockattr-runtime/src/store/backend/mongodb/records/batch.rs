@@ -117,6 +117,7 @@ async fn release(records: &LockCollection, kind: BatchKind, leases: &[Lease]) ->
     // Use the `local` read concern, because a grant that has not yet reached a majority must be released too.
     let documents = read_documents(records, leases, ReadConcern::local()).await?;
     let found = decode_valid_records_with_lease_indexes(&documents, leases);
+
     // A cancelled call releases all of its keys, including those that it never got to request.
     let existing: HashSet<_> = documents.iter().filter_map(|document| document.get_str("_id").ok()).collect();
     let missing: Vec<_> =
@@ -124,6 +125,7 @@ async fn release(records: &LockCollection, kind: BatchKind, leases: &[Lease]) ->
     let (mut held, mut others): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|(index, found)| found.record.owner == Some(leases[*index].owner));
     others.retain(|(index, found)| found.record.last_owner != Some(leases[*index].owner));
+
     let releases: Vec<_> = held.iter().map(|(index, _)| leases[*index].clone()).collect();
     if !held.is_empty()
         && run_update_and_count_or_zero_if_rejected(
@@ -139,6 +141,7 @@ async fn release(records: &LockCollection, kind: BatchKind, leases: &[Lease]) ->
             .map_err(error::into_unknown_keeping_election_cause)?;
         held.retain(|(index, _)| still_held.iter().all(|(other, _)| other != index));
     }
+
     let not_held = others.into_iter().map(|(index, _)| index).chain(missing);
     let not_held = not_held.map(|index| (index, AppliedRequest::NOT_HELD));
     Ok(held.into_iter().map(|(index, _)| (index, AppliedRequest::default())).chain(not_held).collect())

@@ -26,6 +26,7 @@ impl MongoDbStore {
         // The server only preselects recent runs, so a small `limit` must not cause a request per rejected document.
         let page_size = if recent.is_some() { limit.max(1000) } else { limit };
         let (mut records, mut after) = (Vec::new(), after.map(str::to_owned));
+
         while records.len() < limit {
             let mut range = match after.as_deref() {
                 Some(after) if after >= prefix => doc! {"$gt": after},
@@ -35,6 +36,7 @@ impl MongoDbStore {
                 range.insert("$lt", end);
             }
             let range_end = self.limit_range(&mut range).await?;
+
             let pipeline = vec![
                 doc! {"$match": {"_id": range}},
                 doc! {"$sort": {"_id": 1}},
@@ -43,12 +45,14 @@ impl MongoDbStore {
                 queries::server_time_stage(),
             ];
             let found = self.aggregate(pipeline, page_size, ReadConcern::local()).await?;
+
             let page = found.iter().filter_map(|document| {
                 let key = document.get_str("_id").ok()?;
                 let found = LockDocument::decode(key, document).ok()?;
                 Some(found.record.to_record(key.into(), found.server_time))
             });
             records.extend(page.filter(|record| record.is_listed(recent)));
+
             after = found.last().and_then(|document| document.get_str("_id").ok()).map(str::to_owned);
             if found.len() < page_size {
                 after = range_end;
@@ -57,6 +61,7 @@ impl MongoDbStore {
                 break;
             }
         }
+
         records.truncate(limit);
         Ok(records)
     }

@@ -39,6 +39,7 @@ impl MongoDbOptions {
                 }
             }
         }
+
         let url = for_driver;
         // Test for SRV support by parsing a sample URL, which does not query DNS. Checking lockattr's feature is not
         // enough, since the application may have enabled the driver's `dns-resolver` itself.
@@ -49,11 +50,13 @@ impl MongoDbOptions {
                         `mongodb://host1:27017,host2:27017/database?replicaSet=name&tls=true`"
                 .to_owned());
         }
+
         let url = translate_url_for_driver(&url)?;
         let names_user = split::at_query(&url).0.contains('@');
         if self.credentials_provider.is_none() || names_user {
             return ConnectionString::parse(url).map_err(|_| INVALID_URL_MESSAGE.to_owned());
         }
+
         // The driver reads `authSource=` only if the URL has a user, so add a placeholder user. The credentials
         // provider supplies the real user.
         let url = url.replacen("://", "://user@", 1);

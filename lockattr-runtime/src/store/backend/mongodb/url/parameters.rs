@@ -30,6 +30,7 @@ pub(super) fn translate_url_for_driver(url: &str) -> Result<String, String> {
             )
         };
         let lowercase = value.to_ascii_lowercase();
+
         match &*key {
             "authmechanism" if lowercase == "default" => {}
             // The driver accepts these parameters only together with others, so `driver_accepts` cannot test them
@@ -72,6 +73,7 @@ pub(super) fn translate_url_for_driver(url: &str) -> Result<String, String> {
             _ => return Err(unsupported()),
         }
     }
+
     if tls.key.is_some() && tls.key != tls.cert {
         return Err(
             "the MongoDB driver does not support a separate `key=`; concatenate the client certificate \
@@ -79,9 +81,11 @@ pub(super) fn translate_url_for_driver(url: &str) -> Result<String, String> {
                 .to_owned(),
         );
     }
+
     kept.extend(tls.ca.map(|path| format!("tlscafile={path}")));
     kept.extend(tls.cert.map(|path| format!("tlscertificatekeyfile={path}")));
     kept.extend(tls.verify.map(|verify| format!("tlsinsecure={}", !verify)));
+
     warn_about_ignored_parameters(query, ignored.into_iter());
     Ok(if kept.is_empty() { base.to_owned() } else { format!("{base}?{}", kept.join("&")) })
 }

@@ -43,19 +43,23 @@ pub(super) async fn send(store: &SqlStore<MySql>, batch: &Arc<Batch>) -> BatchRe
             });
         }
     };
+
     let Some(row) = rows.last() else { return Ok(Vec::new()) };
     store.state.is_galera.store(last_row_i64(&rows, "is_galera")? == 1, Relaxed);
+
     let log: &str = row.try_get("applied").map_err(MySql::undecodable_response_error)?;
     // Session variables survive a rollback, so if the server retried the `update`, the log may list rows that were not
     // changed. Trust the log only if its length matches the count of changed rows.
     if usize::try_from(last_row_i64(&rows, "changed")?) != Ok(log.matches(',').count()) {
         return Err(StoreError::unknown("MySQL rolled back a part of the request after a conflict"));
     }
+
     let not_held: Option<&str> = row.try_get("not_held").map_err(MySql::undecodable_response_error)?;
     let entries = log.split_terminator(',').chain(not_held.unwrap_or_default().split_terminator(','));
     let existing: Option<&str> = row.try_get("existing").map_err(MySql::undecodable_response_error)?;
     let leases = batch.get_or_take_leases();
     let missing = existing.into_iter().flat_map(|existing| missing_indexes(existing, leases.len()));
+
     entries
         .map(|entry| {
             decode_index_and_applied_request(entry, leases).ok_or_else(MySql::unexpected_response_error)
@@ -87,6 +91,7 @@ fn batch_sql(store: &SqlStore<MySql>, kind: BatchKind, leases: &[Lease]) -> Stri
     let each_key = |between: &str, text: &dyn Fn(usize, &str) -> String| {
         keys.iter().zip(1..).map(|(key, n)| text(n, key)).collect::<Vec<_>>().join(between)
     };
+
     let (all, count) = (keys.join(","), keys.len());
     let position = format!("field(lock_key, {all})");
     let value = |of: fn(&Lease) -> String| {
@@ -100,6 +105,7 @@ fn batch_sql(store: &SqlStore<MySql>, kind: BatchKind, leases: &[Lease]) -> Stri
     let (owner, ttl) =
         (value(|lease| uuid_literal(lease.owner)), number(|lease| capped_micros(lease.ttl).to_string()));
     let end = format!("{CLOCK} + interval {ttl} microsecond");
+
     // The server locks every row that it reads, so a skipped key must be omitted from the index lookup itself.
     let rows = format!("{} force index (primary)", table.quoted());
     let (mut prepare, mut candidates) = (String::new(), all.clone());
@@ -118,6 +124,7 @@ fn batch_sql(store: &SqlStore<MySql>, kind: BatchKind, leases: &[Lease]) -> Stri
                 table = table.quoted(),
                 requested = each_key(" union all ", &|n, key| format!("select {n} n,{key} k")),
             );
+
             let tokens = number(|lease| lease.tokens.max(1).to_string());
             (
                 format!(
@@ -146,6 +153,7 @@ fn batch_sql(store: &SqlStore<MySql>, kind: BatchKind, leases: &[Lease]) -> Stri
             (format!("owner = {owner}"), min_hold_assignments_sql(&ttl, &is_success))
         }
     };
+
     let (not_held, existing) = if kind.is_release() {
         (
             format!("group_concat(if({owner} in (owner, last_owner), null, {position}))"),
@@ -157,11 +165,13 @@ fn batch_sql(store: &SqlStore<MySql>, kind: BatchKind, leases: &[Lease]) -> Stri
     } else {
         ("null".to_owned(), "null".to_owned())
     };
+
     // Once Galera has aborted the transaction, the `update` would commit alone, although the batch reports a conflict.
     // Elsewhere, reading a system variable would only make the statement unsafe for the binary log. So a batch that does
     // not expect Galera changes nothing there, and its requests are sent again one by one.
     let is_galera = store.state.is_galera.load(Relaxed);
     let guard = if is_galera { "@@in_transaction" } else { "@lockattr_galera is not true" };
+
     // `max(token)` is selected only to read a column outside the primary key. Otherwise MySQL scans a small table's
     // whole index and locks every row.
     format!(

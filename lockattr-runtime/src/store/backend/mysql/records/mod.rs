@@ -211,6 +211,7 @@ fn replace_if_unchanged_sql(
     let before = &snapshot.record;
     let owner = |owner: Option<Owner>| owner.map_or("null".to_owned(), uuid_literal);
     let time = |since: i64| format!("{EPOCH} + interval {since} microsecond");
+
     // An unchanged record is rewritten in order to wait for the replicas. MySQL does not replicate an `update` that
     // changes nothing, so move `idle_since` by a microsecond.
     let idle = if after == before {
@@ -218,11 +219,13 @@ fn replace_if_unchanged_sql(
     } else {
         time(capped_micros(after.idle_since))
     };
+
     let insert = if snapshot.version.is_some() {
         String::new()
     } else {
         insert_free_record_if_absent_sql(table, key, "")
     };
+
     format!(
         "{insert}update {table} set last_owner = {last_owner}, token = {new_token}, ttl_us = {ttl}, \
          granted_at = {granted}, window_until = {window}, idle_since = {idle}, host = {host}, pid = {pid}, label = {new_label}, \

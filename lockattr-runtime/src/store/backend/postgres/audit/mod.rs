@@ -22,6 +22,7 @@ impl SqlStore<Postgres> {
     /// Fails unless the server accepts writes, and has a lock table that the role can see.
     pub(super) async fn check(&self, facts: &Facts) -> StoreResult<()> {
         let reject = |why: String| Err(StoreError::refused(why).not_retryable());
+
         let product = facts.text("product").unwrap_or_default();
         if let Some((_, name)) = UNSUPPORTED_PRODUCTS.iter().find(|(word, _)| product.contains(word)) {
             return reject(format!("{name} is not supported; use another store"));
@@ -35,18 +36,22 @@ impl SqlStore<Postgres> {
         if facts.get("version").is_some_and(|version: i64| version < MIN_SERVER_VERSION) {
             return reject("the PostgreSQL server is too old; upgrade to version 11 or later".to_owned());
         }
+
         if facts.get::<i64>("checked").is_none() {
             self.query_or_store_error(queries::check_table_sql(&self.table)).await?;
         }
+
         // A role that may only read is an operator's. One that may insert but not update would find its locks lost.
         let allows =
             |command| facts.text("commands").is_none_or(|commands| commands.contains(['*', command]));
         if !allows('r') || facts.get("may_insert") == Some(true) && allows('a') && !allows('w') {
             return reject(error::row_security_message(&self.table));
         }
+
         if let Some(schema) = facts.get("schema").filter(|_| !self.table.unquoted().contains('.')) {
             self.state.schema.get_or_init(|| schema);
         }
+
         Ok(())
     }
 
@@ -98,13 +103,16 @@ fn durability_findings(facts: &Facts) -> Vec<Finding> {
                     `current_setting` and reading `pg_class`";
         return vec![Finding::new(Level::None, text)];
     };
+
     let skips_standbys = matches!(commit, "off" | "local");
     // Neon's commits are durable once its safekeepers have them.
     let is_on_neon =
         standbys == "walproposer" && facts.text("safekeepers").is_some_and(|list| !list.is_empty());
     let replicas: Option<i64> = facts.get("replicas");
+
     let mut findings = Vec::new();
     let mut find = |found: bool, level, text: &str| findings.extend(found.then(|| Finding::new(level, text)));
+
     find(
         facts.text("fsync") == Some("off") && (!is_on_neon || skips_standbys),
         Level::None,
@@ -122,6 +130,7 @@ fn durability_findings(facts: &Facts) -> Vec<Finding> {
         Level::None,
         "the table is unlogged, so a crash empties it; run `alter table … set logged`",
     );
+
     find(
         replicas > Some(0) && standbys.is_empty(),
         Level::None,
@@ -134,6 +143,7 @@ fn durability_findings(facts: &Facts) -> Vec<Finding> {
         "cannot check for asynchronous replicas, with which a failover may lose locks; grant `select` on \
          `pg_stat_replication` and `pg_replication_slots`",
     );
+
     find(
         commit == "off",
         Level::P2,
@@ -144,6 +154,7 @@ fn durability_findings(facts: &Facts) -> Vec<Finding> {
         Level::P2,
         "`default_transaction_read_only` is on, so this role can list locks but not acquire them",
     );
+
     findings
 }
 
@@ -151,6 +162,7 @@ fn durability_findings(facts: &Facts) -> Vec<Finding> {
 fn table_findings(facts: &Facts, is_new: bool) -> impl Iterator<Item = Finding> {
     let name = facts.text("name").unwrap_or_default();
     let advice = |text| Finding::new(Level::P2, text).for_setup();
+
     let other = facts.text("other_schema").map(|other| {
         let finding = advice(format!(
             "this role uses the table `{name}`, but schema `{other}` has a lock table too, and processes on different \
@@ -161,17 +173,20 @@ fn table_findings(facts: &Facts, is_new: bool) -> impl Iterator<Item = Finding> 
         // one is warned.
         if is_new || facts.get("is_other_usable") == Some(true) { finding.urgent() } else { finding }
     });
+
     let writers = facts.text("writers").map(|roles| {
         advice(format!(
             "`{name}` is writable by {roles}, so any such client can release a lock; grant access to your own roles, then \
              run `revoke all on {name} from {roles}`"
         ))
     });
+
     let publications = facts.text("publications").map(|publications| {
         advice(format!(
             "the publication {publications} includes `{name}`, so a subscriber that lacks the table stops at the first \
              lock; create the table there too, or leave it out of the publication"
         ))
     });
+
     [other, writers, publications].into_iter().flatten()
 }

@@ -62,6 +62,7 @@ pub(crate) fn for_audit(table: &TableName) -> Vec<String> {
     let from_table = format!("from pg_class t where t.oid = to_regclass('{}')", table.quoted());
     let is_unqualified = !table.unquoted().contains('.');
     let times = TableName::TIME_COLUMNS;
+
     let mut probes = for_check(table);
     probes.extend([
         SETTINGS.to_owned(),
@@ -97,6 +98,7 @@ pub(crate) fn for_audit(table: &TableName) -> Vec<String> {
              and indisunique and indnkeyatts = 1 and attname = 'lock_key') as lacks_key {from_table} and relkind <> 'v'"
         ),
     ]);
+
     probes
 }
 
@@ -120,6 +122,7 @@ impl SqlStore<Postgres> {
     pub(crate) async fn probe(&self, mut probes: Vec<String>) -> StoreResult<Facts> {
         // Last, so that an unusable table costs no other probe.
         probes.push(queries::check_table_sql(&self.table));
+
         while !probes.is_empty() {
             let failed = match self.query_probe(format!("{BEGIN}{}", probes.join("; "))).await {
                 Ok(rows) => return Ok(Facts(rows)),
@@ -128,11 +131,13 @@ impl SqlStore<Postgres> {
             let Some(message) = error::rejection_message(&failed) else {
                 return Err(Postgres::to_store_error(self, failed).await);
             };
+
             // The cast fails if the table is missing, so it is the second choice.
             if message.contains("to_regclass") && probes.iter().any(|probe| probe.contains("to_regclass")) {
                 probes = probes.iter().map(|probe| probe.replace("to_regclass", "regclass")).collect();
                 continue;
             }
+
             let words = message.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
             let names: Vec<_> = words
                 .filter(|word| word.contains('_') && !self.table.unquoted().contains(word))
@@ -142,6 +147,7 @@ impl SqlStore<Postgres> {
             probes.retain(|probe| !names.iter().any(|name| probe.contains(name)));
             probes.truncate(count - 1);
         }
+
         Ok(Facts(Vec::new()))
     }
 }

@@ -21,12 +21,14 @@ pub(super) fn edit_group_sql(table: &TableName, key: &str, edit: &Edit<'_>, noti
         // Otherwise the server decodes it again for each member.
         removed = format!("(select {removed})::text[]");
     }
+
     let mut added = text_array(&edit.added);
     let count = format!(
         "cardinality({MEMBERS}) - {} + {}",
         edit.removed.len(),
         edit.added.len() + edit.joiners.len()
     );
+
     let mut grant = String::new();
     let mut is_new = "true".to_owned();
     if edit.tokens > 0 {
@@ -39,6 +41,7 @@ pub(super) fn edit_group_sql(table: &TableName, key: &str, edit: &Edit<'_>, noti
         );
         is_new = format!("{are_unknown} and {last} <= {MAX_TOKEN}");
     }
+
     // In the order of the list in `Edit`.
     let conditions = [
         format!("l.owner = {}", uuid_literal(edit.owner)),
@@ -47,6 +50,7 @@ pub(super) fn edit_group_sql(table: &TableName, key: &str, edit: &Edit<'_>, noti
         is_new,
         format!("{count} between 1 and {limit}"),
     ];
+
     let formers =
         format!("right(substr({FIRST_LINE}, {} + 1) || '{former}', {MAX_FORMER_BYTES})", head.len());
     let kept = format!("array(select line from unnest({MEMBERS}) line where line <> all({removed}))");

@@ -58,6 +58,7 @@ impl SqlStore<Postgres> {
             let mut before: Vec<_> = snapshots.iter().map(|snapshot| snapshot.record.clone()).collect();
             let mut records = before.clone();
             let (response, events) = rule(&mut records, at)?;
+
             // Write a repeated grant again although its records are unchanged, because the first write may not have
             // reached the synchronous replicas. See `must_write_unchanged_record`.
             let writes_all = is_grant(&response);
@@ -66,6 +67,7 @@ impl SqlStore<Postgres> {
             if changed.is_empty() {
                 return Ok(response);
             }
+
             // Writing in key order prevents deadlocks between callers.
             changed.sort_by_key(|&n| keys[n]);
             let mut text = begin_write_sql(changed.iter().all(|&n| is_join(&before[n], &records[n])));
@@ -83,6 +85,7 @@ impl SqlStore<Postgres> {
                 };
                 text += &or_roll_back_sql(&write);
             }
+
             let written = self.write_durably(text).await;
             if let Ok(rows) = &written
                 && !joins.is_empty()
@@ -94,6 +97,7 @@ impl SqlStore<Postgres> {
                 }
                 return Ok(rule(&mut before, at)?.0);
             }
+
             match self.to_cas_result(written.map(|rows| !rows.is_empty())).await? {
                 CasResult::Written => return Ok(response),
                 CasResult::Conflict
@@ -105,6 +109,7 @@ impl SqlStore<Postgres> {
                 CasResult::Pinned(error) => return while_pinned(&snapshots).ok_or(error),
             }
         }
+
         // Nothing was written, so the locker need not undo a grant.
         Err(StoreError::lost_races(false).for_whole_acquire_many())
     }
@@ -127,6 +132,7 @@ impl SqlStore<Postgres> {
                 return Ok(AcquiredMany::Granted { tokens, remaining });
             }
         }
+
         let pinned = |snapshots: &[Snapshot<Version>]| {
             let rejections = leases
                 .iter()
@@ -139,9 +145,11 @@ impl SqlStore<Postgres> {
                 _ => None,
             })
         };
+
         let rule = |records: &mut [RecordData], at| ops::acquire_many(records, leases, at);
         let is_grant = |response: &AcquiredMany| matches!(response, AcquiredMany::Granted { .. });
         let response = self.apply_rule_atomically(leases, rule, is_grant, pinned).await?;
+
         if let AcquiredMany::Taken { index, .. } = response {
             held_keys.set(&leases[index].key, HELD_KEY_BYPASS);
         } else {
@@ -149,6 +157,7 @@ impl SqlStore<Postgres> {
                 held_keys.set(&lease.key, Duration::ZERO);
             }
         }
+
         Ok(response)
     }
 

@@ -346,6 +346,7 @@ fn replace_if_unchanged_sql(
     let owner = |owner: Option<Owner>| owner.map_or("null::uuid".to_owned(), uuid_literal);
     let time = |since: i64| format!("to_timestamp(0) + {since} * interval '1 microsecond'");
     let window = (!after.window_end.is_zero()).then(|| time(capped_micros(after.window_end)));
+
     let values = [
         ("owner", owner(after.owner)),
         ("last_owner", owner(after.last_owner)),
@@ -360,6 +361,7 @@ fn replace_if_unchanged_sql(
         ("label", text_literal(&after.holder.label)),
     ];
     let (table, key) = (table.quoted(), text_literal(key));
+
     let Some(version) = &snapshot.version else {
         let (names, values): (Vec<_>, Vec<_>) = values.into_iter().unzip();
         let (names, values) = (names.join(", "), values.join(", "));
@@ -368,6 +370,7 @@ fn replace_if_unchanged_sql(
              on conflict (lock_key) do nothing returning token"
         );
     };
+
     let values = values.map(|(name, value)| format!("{name} = {value}")).join(", ");
     format!(
         "update {table} l set {values} where l.lock_key = {key} and l.xmin = '{version}'::xid and l.token = {token} \

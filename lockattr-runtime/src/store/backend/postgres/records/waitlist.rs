@@ -28,6 +28,7 @@ pub(super) async fn update(
     if request.is_contended || request.arrival.is_some() {
         store.state.swap_is_probably_held(&lease.key, true);
     }
+
     if let Some(token) = request.known_token {
         // Without columns, the response has a twentieth of the size of the two records.
         let is_held = format!(
@@ -41,6 +42,7 @@ pub(super) async fn update(
             return Ok(WaitlistStatus(WaitlistResponse::Unchanged));
         }
     }
+
     let list = &waitlist::waitlist_record_key(&lease.key);
     let read = |is_first: bool| async move {
         let mut message = begin_sql_for_current_priority() + TRANSACTION_SETTINGS_SQL;
@@ -53,6 +55,7 @@ pub(super) async fn update(
         message += &select_by_keys_sql(&store.table, &[&lease.key, list]);
         store.query_or_store_error(message).await?.iter().map(SqlStore::<Postgres>::decode_snapshot).collect()
     };
+
     waitlist::apply_request_with_cas(store, lease, request, read).await
 }
 

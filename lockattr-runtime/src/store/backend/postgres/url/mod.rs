@@ -79,6 +79,7 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<PgConnectO
         _ => url,
     };
     let rewritten = rewrite_for_driver(&URL_PARAMETER_RULES, url)?;
+
     let mut hosts = Vec::new();
     let singles = split_into_single_host_urls(&rewritten.url)?;
     for single in &singles {
@@ -87,17 +88,20 @@ pub(super) fn parse(url: &str, table: &TableName) -> Result<ParsedUrl<PgConnectO
         reject_contradicting_location(url, &options, table)?;
         hosts.push(options);
     }
+
     let mut target = tls::apply_url_and_env_settings(&rewritten.tls, hosts)?;
     if pgpass::is_used_by(&rewritten.url) {
         target.password_file_urls = singles;
     }
     target.ignored_parameters = rewritten.ignored;
     target.connect_timeout = connect_timeout(url);
+
     // Only warn about repeated `host=` parameters, of which the last one wins. Treating them as a list would send
     // existing URLs to a different server.
     if query_pairs(url).filter(|(name, _)| *name == "host").count() > 1 {
         target.warnings.push(REPEATED_HOST_WARNING.to_owned());
     }
+
     Ok(target)
 }
 

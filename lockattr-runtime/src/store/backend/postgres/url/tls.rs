@@ -92,6 +92,7 @@ pub(super) fn apply_url_and_env_settings(
         Some(path) => (false, Some(PathBuf::from(path)).filter(|path| path.exists())),
         None => (false, existing_libpq_config_file("root.crt")),
     };
+
     // libpq ignores the TLS mode on a Unix socket, where PostgreSQL offers no TLS. A socket may be a tunnel, though, so
     // TLS is still used if the server offers it, and verification that the URL itself requests is never dropped.
     let mut socket_verifies =
@@ -100,6 +101,7 @@ pub(super) fn apply_url_and_env_settings(
     if mode >= SslMode::VerifyCa && url.mode < default {
         verification_notes.push(verification_enabled_note("PGSSLMODE"));
     }
+
     if url.requires_channel_binding.is_none()
         && env_var_has_value_other_than("PGCHANNELBINDING", &["disable", "prefer"])
     {
@@ -110,10 +112,12 @@ pub(super) fn apply_url_and_env_settings(
         (mode, socket_verifies) = (SslMode::VerifyFull, true);
         verification_notes.push(channel_binding_note("PGCHANNELBINDING"));
     }
+
     if uses_system_ca && mode < SslMode::VerifyFull {
         mode = SslMode::VerifyFull;
         verification_notes.push(verification_enabled_note("PGSSLROOTCERT=system"));
     }
+
     // A CA from the environment counts only from `require` on. In `prefer` mode libpq falls back to plain text, so such
     // a CA guarantees nothing.
     let has_ca = url.files.ca.is_some() || default_ca.is_some() && mode >= SslMode::Require;
@@ -126,6 +130,7 @@ pub(super) fn apply_url_and_env_settings(
     } else if let Some(path) = default_ca.as_ref().filter(|_| has_ca) {
         verification_notes.push(format!("The CA certificate comes from `{}`", describe_ca_source(path)));
     }
+
     let configure = |options: PgConnectOptions| {
         let mode = if is_socket(&options) && !socket_verifies { mode.min(SslMode::Prefer) } else { mode };
         let options = match &default_ca {
@@ -144,6 +149,7 @@ pub(super) fn apply_url_and_env_settings(
             SslMode::VerifyFull => PgSslMode::VerifyFull,
         })
     };
+
     let is_unverified =
         (url.skips_verification || has_ca) && matches!(mode, SslMode::Prefer | SslMode::Require);
     let has_ca = has_ca && (socket_verifies || !hosts.iter().all(is_socket));

@@ -134,6 +134,7 @@ impl Model for System {
             let choices = client.possible_response_sets(self.variant, &state.nodes);
             actions.extend(choices.into_iter().map(|with| Action::Proceed(client.index, with)));
         }
+
         for (index, node) in state.nodes.iter().enumerate() {
             // The end of a lease makes no difference until another request comes to the node.
             let others =
@@ -143,6 +144,7 @@ impl Model for System {
                     actions.push(Action::Deliver(index, *request));
                 }
             }
+
             if node.holder().is_some() && others > 0 {
                 actions.push(Action::ExpireLease(index));
             }
@@ -158,6 +160,7 @@ impl Model for System {
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut state = state.clone();
+
         match action {
             Action::Begin(index) => {
                 let floor = state.successes.iter().map(|success| success.token).max().unwrap_or_default();
@@ -181,6 +184,7 @@ impl Model for System {
                 state.has_lost_data = true;
             }
         }
+
         state.nodes.sort();
         Some(state)
     }

@@ -259,6 +259,7 @@ async fn run_release_script(
             codec::micros_ceil(keep.unwrap_or_default()),
             leases[0].is_success,
         );
+
         for lease in leases {
             codec::append_owner(command, lease.owner);
         }
@@ -269,8 +270,10 @@ async fn run_release_script(
             command.arg("1");
         }
     };
+
     let operation = BatchOp::Release { keep, is_transient: connection.node.is_transient(&leases[0]) };
     let response = connection.run_script_or_batch(leases, operation, &RELEASE, &fill).await?;
+
     // If a failover loses a minimum hold or a success, the job runs again.
     if keep.is_some() || leases[0].is_success {
         response.wait_for_replicas(leases[0].ttl).await?;

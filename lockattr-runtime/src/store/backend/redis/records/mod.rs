@@ -83,11 +83,13 @@ pub(crate) fn decode_record(fields: &[Value]) -> Result<RecordData, StoreError> 
     let [token, owner, previous, expires, ttl, granted, window, holder] = fields else {
         return Err(unexpected_response_error());
     };
+
     let owner = parse_optional_owner(owner)?;
     let expires = as_str(expires)?;
     let is_free = expires.starts_with('-');
     let end: u64 = expires.trim_start_matches('-').parse().map_err(|_| unexpected_response_error())?;
     let granted = parse_u64(granted)?;
+
     // A record that is neither free nor has a `holder` field is in its minimum hold: the key is unavailable, but nobody
     // owns it.
     let (owner, last_owner) = if is_free || *holder == Value::Nil {
@@ -95,6 +97,7 @@ pub(crate) fn decode_record(fields: &[Value]) -> Result<RecordData, StoreError> 
     } else {
         (owner, parse_optional_owner(previous)?)
     };
+
     Ok(RecordData {
         owner,
         last_owner,
@@ -245,6 +248,7 @@ impl CasBackend for Records<'_> {
             .map(|it| format!("\n{} {} {}", it.owner, it.offset, it.rest))
             .collect::<Vec<_>>()
             .concat();
+
         let fill = |command: &mut Cmd, node: &Node| {
             append_key_count_and_keys(command, [key]);
             node.append_retention_and_release_channel(command);
@@ -258,9 +262,11 @@ impl CasBackend for Records<'_> {
                 command.arg(format!("\n{line}"));
             }
         };
+
         let script = if edit.tokens > 0 { &EDIT_TO_GRANT } else { &EDIT };
         let response = self.connection.run_script(key, script, &fill).await?;
         let Value::Int(token) = response.value else { return Err(unexpected_response_error()) };
+
         if token > 0 && edit.needs_replicas() {
             response.wait_for_replicas(edit.after.ttl).await?;
         }
@@ -280,6 +286,7 @@ impl CasBackend for Records<'_> {
             for field in &seen.version {
                 command.arg(field);
             }
+
             command.arg(after.token);
             append_optional_owner(command, after.owner.or(after.last_owner));
             append_optional_owner(command, after.owner.and(after.last_owner));
@@ -291,6 +298,7 @@ impl CasBackend for Records<'_> {
             } else {
                 codec::append_holder(command, &after.holder);
             }
+
             // Forces a notification whenever the key or a permit may have become free, even if the record shows no
             // waiters. Processes that run lockattr's first version do not record that they wait for permits of several
             // keys.
@@ -302,9 +310,11 @@ impl CasBackend for Records<'_> {
                 && (self.connection.node.publishes_every_release() || may_be_free());
             command.arg(u8::from(should_notify)).arg(u8::from(self.is_transient));
         };
+
         let grants = after.token != seen.record.token && after.expires.is_some_and(|end| end > seen.at.now);
         let response =
             self.connection.run_script(key, if grants { &REPLACE_TO_GRANT } else { &REPLACE }, &fill).await?;
+
         match &response.value {
             Value::Int(1) => {
                 // A release does not wait for the replicas: if a failover loses it, the lease merely lasts until it
@@ -317,6 +327,7 @@ impl CasBackend for Records<'_> {
                     self.connection.node.required_replica_acks() > 0
                         && group::has_new_member_line(&before.holder, &after.holder)
                 };
+
                 // A waitlist has no token, and need not reach them either.
                 if (!is_release || adds_more()) && after.token > 0 {
                     response.wait_for_replicas(after.ttl).await?;

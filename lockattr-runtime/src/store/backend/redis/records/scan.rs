@@ -35,6 +35,7 @@ pub(crate) async fn list_records(
         let mut cursor = START_CURSOR.to_vec();
         loop {
             let (next, found) = scan_next_cursor_and_keys(&node, &cursor, prefix).await?;
+
             // `SCAN` has no order. Once the page is full, only a key before its last one can still be part of it.
             let end = records.keys().next_back().filter(|_| records.len() >= limit);
             keys.extend(found.into_iter().filter(|key| {
@@ -42,6 +43,7 @@ pub(crate) async fn list_records(
                     && after.is_none_or(|after| &**key > after)
                     && end.is_none_or(|end| key < end)
             }));
+
             let is_last = next == START_CURSOR;
             if is_last || keys.len() >= KEYS_PER_REQUEST {
                 for batch in keys.chunks(KEYS_PER_REQUEST) {
@@ -56,12 +58,14 @@ pub(crate) async fn list_records(
                 }
                 keys.clear();
             }
+
             if is_last {
                 break;
             }
             cursor = next;
         }
     }
+
     Ok(records.into_values().collect())
 }
 

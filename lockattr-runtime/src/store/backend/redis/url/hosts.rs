@@ -19,6 +19,7 @@ pub(super) fn parse_sentinel(
     let form = || format!("invalid Sentinel URL; use {SENTINEL_URL_EXAMPLE}");
     let (login, mut hosts, path) =
         split::into_login_hosts_and_path(location.strip_prefix("//").ok_or_else(form)?);
+
     let given = others.primary_name.as_deref().or(Some(fragment).filter(|name| !name.is_empty()));
     let parts: Vec<_> = given.into_iter().chain(path.split('/').filter(|part| !part.is_empty())).collect();
     let (name, database) = match parts[..] {
@@ -29,10 +30,12 @@ pub(super) fn parse_sentinel(
         _ => return Err(form()),
     };
     let database: i64 = if database.is_empty() { 0 } else { database.parse().map_err(|_| form())? };
+
     // Sentinel allows only letters, digits, `.`, `-` and `_` in a primary's name.
     if !is_alphanumeric_or(name, b".-_") {
         return Err(form());
     }
+
     let open_host = |login: &str, host: &str, database, from_query| {
         // In a bracketed IPv6 address, only what follows the brackets is a port.
         let has_port =
@@ -45,6 +48,7 @@ pub(super) fn parse_sentinel(
             &others.tls,
         )
     };
+
     // In a go-redis URL, the credentials before the host are the Sentinels'.
     let (login, sentinel_login) = if others.has_master_name { ("", login) } else { (login, "") };
     let sentinels = hosts.clone().chain(others.extra_hosts.iter().map(String::as_str));

@@ -300,6 +300,7 @@ mod tests {
                 "{why}"
             );
         }
+
         assert_eq!(parse_with_defaults("rediss://host").is_ok(), cfg!(feature = "redis-tls-no-provider"));
         assert_eq!(
             parse_with_defaults("rediss+sentinel://host/mymaster").is_ok(),

@@ -30,6 +30,7 @@ pub(super) struct QueryParameters {
 impl QueryParameters {
     pub(super) fn parse_and_apply_store_options(query: &str, options: &mut Config) -> Result<Self, String> {
         let mut all = Self::default();
+
         // Uses the driver's URL parser, so that values are decoded exactly as the driver decodes those of a Unix socket
         // URL.
         let url =
@@ -48,17 +49,20 @@ impl QueryParameters {
                 ));
             }
         }
+
         // The driver's parser would turn a `+` in the path into a space.
         if let Some((_, path)) = split::parameters(query).rfind(|(name, _)| *name == password_file::PARAMETER)
         {
             options.credentials_provider = Some(password_file::provider(path.unwrap_or_default())?);
         }
+
         Ok(all)
     }
 
     fn apply_if_recognized(&mut self, name: &str, value: &str, options: &mut Config) -> Result<bool, String> {
         // An empty username or password counts as absent, since it usually comes from an unset environment variable.
         let credential = || (!value.is_empty()).then(|| value.to_owned());
+
         match name {
             "allow_eviction" => options.allow_eviction = parse_flag(name, value)?,
             "lockattr_fast_sharing" => options.fast_sharing = parse_flag(name, value)?,
@@ -94,6 +98,7 @@ impl QueryParameters {
             "protocol" | "ssl_check_hostname" => {}
             _ => return self.tls.apply_if_tls_parameter(name, value),
         }
+
         Ok(true)
     }
 }

@@ -53,6 +53,7 @@ fn with_workload_identity(builder: AmazonS3Builder, url: &Url) -> Result<AmazonS
         if let Some(missing) = names.iter().find(|name| variable(name).is_none()) {
             return Err(format!("{} is set, but {missing} is not; set it too, or {ADVICE}", names[0]));
         }
+
         // The driver would panic when it puts such a token into a header.
         let token = variable(POD_TOKEN_VARIABLE).and_then(|path| std::fs::read(path).ok());
         if names.contains(&POD_TOKEN_VARIABLE)
@@ -62,11 +63,13 @@ fn with_workload_identity(builder: AmazonS3Builder, url: &Url) -> Result<AmazonS
                 "the token in {POD_TOKEN_VARIABLE} has a line break or control character; remove it"
             ));
         }
+
         return Ok(with_variables(
             builder,
             &[names, &["AWS_ROLE_SESSION_NAME", "AWS_ENDPOINT_URL_STS"]].concat(),
         ));
     }
+
     if variable("AWS_PROFILE").is_some() {
         return Err(format!("AWS_PROFILE is set, but profiles and SSO are not supported; {ADVICE}"));
     }
@@ -76,6 +79,7 @@ fn with_workload_identity(builder: AmazonS3Builder, url: &Url) -> Result<AmazonS
     {
         return Err(format!("no S3 credentials were found; {ADVICE}"));
     }
+
     Ok(match variable("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
         Some(endpoint) => builder.with_metadata_endpoint(endpoint.trim_end_matches('/')),
         None => builder,

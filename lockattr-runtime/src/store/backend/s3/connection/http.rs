@@ -65,8 +65,10 @@ impl HttpService for ObservingClient {
         let signature = header(request.headers(), "authorization").and_then(|value| value.rsplit('=').next());
         let secrets: String =
             signature.into_iter().chain(header(request.headers(), "x-amz-security-token")).collect();
+
         let sent = SystemTime::now();
         let (head, body) = self.0.execute(request).await?.into_parts();
+
         let time = |name| httpdate::parse_http_date(header(&head.headers, name)?).ok();
         // A server error may come from a proxy, with a clock of its own.
         if let Some(date) = time("date").filter(|_| !head.status.is_server_error()) {
@@ -75,9 +77,11 @@ impl HttpService for ObservingClient {
                 details.age.get_or_init(|| date.duration_since(written).unwrap_or_default());
             }
         }
+
         if head.status.is_success() {
             return Ok(HttpResponse::from_parts(head, body));
         }
+
         let body = Limited::new(body, MAX_ERROR_BODY_BYTES).collect().await;
         let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?.to_bytes();
         let rejection = details.rejection.get_or_init(|| {

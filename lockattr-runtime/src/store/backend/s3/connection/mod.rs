@@ -57,6 +57,7 @@ impl Connection {
         // The HTTP client panics if no crypto provider is installed.
         #[allow(deprecated, reason = "the provider that rustls prefers needs more tools to build")]
         rustls::crypto::ring::default_provider().install_default().ok();
+
         let builder = AmazonS3Builder::new()
             .with_bucket_name(&url.bucket)
             .with_region(url.region.as_deref().unwrap_or("us-east-1"))
@@ -70,6 +71,7 @@ impl Connection {
         };
         let builder =
             credentials::with_variables(builder, &["AWS_SERVER_SIDE_ENCRYPTION", "AWS_SSE_KMS_KEY_ID"]);
+
         let callback = callback.map(CachedCallback::new);
         let bucket = credentials::build_client(builder, url, callback.clone())?.map_err(|error| {
             format!(
@@ -77,6 +79,7 @@ impl Connection {
                 root_cause(&error)
             )
         })?;
+
         Ok(Self {
             bucket,
             directory: url.directory.clone(),
@@ -128,6 +131,7 @@ impl Connection {
             let etag = if self.unquotes_etags { etag.trim_matches('"') } else { etag };
             PutMode::Update(UpdateVersion { e_tag: Some(etag.to_owned()), version: None })
         });
+
         let response = self.send(|bucket, extensions| async move {
             bucket.put_opts(&path, payload, PutOptions { mode, extensions, ..PutOptions::default() }).await
         });
@@ -218,11 +222,13 @@ impl Connection {
                 "this process was forked after the store was opened; open it again in the child",
             ));
         }
+
         let details = Arc::new(ResponseDetails { clock: self.clock.clone(), ..ResponseDetails::default() });
         let mut extensions = Extensions::new();
         extensions.insert(Arc::clone(&details));
         let (provider, request) =
             (Arc::clone(self.bucket.credentials()), request(self.bucket.clone(), extensions));
+
         let (_caller, caller_gone) = oneshot::channel::<()>();
         let response = run_in_background(async move {
             // This fills the cache even if the caller gives up, and its failure is certain to have had no effect.
@@ -233,6 +239,7 @@ impl Connection {
                     credentials::ADVICE
                 ))
             })?;
+
             // Otherwise the connections of abandoned requests would pile up while the server hangs.
             match run_unless_interrupted(caller_gone, pin!(request)).await {
                 Err(_) => Err(StoreError::unknown("the request was cancelled")),
@@ -243,6 +250,7 @@ impl Connection {
             }
         })
         .await?;
+
         if let (Err(Rejection { status: 400..=403, .. }), Some(callback)) = (&response, &self.callback) {
             callback.expire();
         }

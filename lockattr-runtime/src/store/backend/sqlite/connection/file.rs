@@ -177,6 +177,7 @@ impl DatabasePath {
                 Some(..MIN_PAGE_SIZE) => return Err(self.not_a_database_message().into()),
                 Some(_) => self.check_header().await?,
             }
+
             let options =
                 connect_options(&self.path).create_if_missing(before.is_none()).busy_timeout(busy_timeout);
             let mut sqlite =
@@ -186,6 +187,7 @@ impl DatabasePath {
                 sqlite.close().await.ok();
                 return Err(self.classify_open_error("initialize", &error));
             }
+
             let after = self.check_usable_and_get_metadata()?;
             // The ID of the file that SQLite opened is only certain if it was the same before and after opening.
             if let (Some(before), Some(after)) = (before, after)
@@ -200,6 +202,7 @@ impl DatabasePath {
                 });
             }
         }
+
         Err(format!("{} was repeatedly replaced or deleted while being opened", self.path.display()).into())
     }
 
@@ -241,12 +244,14 @@ impl DatabasePath {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(format!("failed to access {path}: {error}")),
         };
+
         // The `-wal` file is created next to the target of a symbolic link, not next to the link.
         let real = canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let directory = real.parent().unwrap_or(&real);
         if !directory.is_dir() {
             return Err(format!("{} is not a directory; create it first", directory.display()));
         }
+
         // Check the `-wal` and `-shm` files too: they may belong to another user who has the database open.
         let beside = ["-wal", "-shm"].map(|suffix| {
             let mut path = real.clone().into_os_string();
@@ -260,6 +265,7 @@ impl DatabasePath {
                 unwritable.display()
             ));
         }
+
         match network_file_system_name(directory) {
             Some(kind) if !self.allow_network => Err(format!(
                 "{path} is on a network file system ({kind}), where two callers could hold the same lock; use a local \
@@ -323,6 +329,7 @@ impl DatabasePath {
                 "cannot write {path} because its disk is full; free some space or inodes"
             ));
         }
+
         OpenError::Unusable(match error::primary_code(error) {
             Some(READONLY) => {
                 format!(

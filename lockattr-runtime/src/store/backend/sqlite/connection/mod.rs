@@ -72,6 +72,7 @@ impl SharedStoreState {
     ) -> Result<T, StoreError> {
         let (mut slot, mut handle) = self.take_or_reopen_database().await?;
         handle.set_sync_on_commit(durable).await.map_err(error::pre_commit_error)?;
+
         let rows = match records::begin_immediate_and_read_rows(&mut handle.sqlite, keys).await {
             Ok(rows) => rows,
             Err(error) => {
@@ -81,20 +82,24 @@ impl SharedStoreState {
                 return Err(error::pre_commit_error(error));
             }
         };
+
         let clock = self.read_boot_clock();
         let known = rows.decode_records(&clock)?;
         let before: Vec<_> = keys.iter().map(|key| known.get(key).cloned().unwrap_or_default()).collect();
         let mut after = before.clone();
+
         // If the clock went back, an expiry may be more than one TTL away. Cap it, and store the result even if the
         // rule changes nothing else: if every read capped it again from the current time, the lease would never expire.
         for entry in &mut after {
             entry.clamp_expiry_to_one_ttl(clock.time.now);
         }
+
         let result = rule(&mut after, clock.time).map(|(response, events)| {
             (response, events.into_iter().any(|event| matches!(event, WatchEvent::Freed(_))))
         });
         let changes = keys.iter().zip(&after).zip(&before).filter(|((_, after), before)| after != before);
         let changes: Vec<_> = changes.map(|(change, _)| change).collect();
+
         if result.is_err() || changes.is_empty() {
             records::rollback(&mut handle.sqlite).await?;
         } else {
@@ -103,6 +108,7 @@ impl SharedStoreState {
                 notifier::notify_waiters_by_touching_file(handle.shm_path());
             }
         }
+
         self.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
         result.map(|(response, _)| response)
     }

@@ -92,17 +92,21 @@ pub(super) async fn send_wakeups_until_error(
             None => sleep(MISSING_FILE_POLL_INTERVAL).await,
         }
     };
+
     // Keys may have been released before the notifier was created, so make every waiter retry once.
     wakeups.notify_missed_wakeups();
+
     loop {
         let is_notified = timeout(PATH_CHECK_INTERVAL, notifier.notified()).await.is_ok();
         if !notifier.watches_current_file() {
             return StoreError::refused("the database file was replaced or deleted");
         }
+
         let watched = connection.watched_keys.keys_with_permits();
         if !is_notified || watched.is_empty() {
             continue;
         }
+
         let began = Instant::now();
         let free = match connection.filter_available_keys(watched).await {
             Ok(free) => free,
@@ -111,6 +115,7 @@ pub(super) async fn send_wakeups_until_error(
         if free.is_empty() {
             sleep(MIN_BACKOFF_AFTER_NO_FREE_KEY.max(began.elapsed() * 4)).await;
         }
+
         for key in free {
             connection.watched_keys.remove(&key);
             wakeups.notify_freed(&key);

@@ -129,13 +129,16 @@ impl Connection {
             max_session_timeout: DEFAULT_MIN_SESSION_TIMEOUT,
             pool,
         };
+
         let first = connection.connect(DEFAULT_MIN_SESSION_TIMEOUT, true).await?;
         connection.min_session_timeout = first.session_timeout();
         connection.remember_session_id(&first);
         let first = HeartbeatSession::start(first, connection.max_heartbeat_gap());
+
         // Open a second session only to learn the server's maximum timeout. Dropping its client closes it at once.
         connection.max_session_timeout =
             connection.connect(MAX_SESSION_TIMEOUT, false).await?.session_timeout();
+
         let now = Moment::now();
         let client = Arc::new(OnceCell::new_with(Some(first)));
         connection.pool().sessions.push(Session {
@@ -144,10 +147,12 @@ impl Connection {
             last_used: now,
             path_bytes: 0,
         });
+
         tokio::spawn(prune_sessions_periodically(
             Arc::downgrade(&connection.pool),
             connection.max_heartbeat_gap(),
         ));
+
         Ok(connection)
     }
 
@@ -322,10 +327,12 @@ impl Connection {
         let wanted = marker.map_or(self.min_session_timeout, |marker| self.session_timeout_for(marker.ttl));
         // The transaction that closes the session stores a four-byte length before each marker's path.
         let path_bytes = marker.map_or(0, |marker| marker.path_bytes + 4);
+
         let mut pool = self.pool();
         let SessionPool { sessions, recent_session_ids } = &mut *pool;
         let now = Moment::now();
         sessions.retain(|session| !session.should_leave_pool(now));
+
         let fits =
             |session: &&mut Session| session.timeout == wanted || marker.is_none() && session.is_connected();
         let order = |session: &&mut Session| (!session.is_connected(), session.timeout);
@@ -342,6 +349,7 @@ impl Connection {
             }
             return (Arc::clone(&session.client), session.timeout);
         }
+
         let client = Arc::default();
         sessions.push(Session { timeout: wanted, client: Arc::clone(&client), last_used: now, path_bytes });
         (client, wanted)

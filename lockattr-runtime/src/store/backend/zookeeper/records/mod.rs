@@ -103,8 +103,10 @@ impl ZooKeeperCells {
             markers: MarkerExpiryScheduler::default(),
             cursors: Mutex::default(),
         };
+
         records.create_path(records.codec.markers_path()).await?;
         records.create_path(records.codec.records_path()).await?;
+
         let acls = Acls::new(&records.acls);
         let check_permissions = |client: Client| {
             let paths = [records.codec.markers_path(), records.codec.records_path()];
@@ -118,6 +120,7 @@ impl ZooKeeperCells {
                         &CreateMode::Ephemeral.with_acls(acls),
                     )?;
                 }
+
                 // This version check always fails, so ZooKeeper checks the permissions for the creations above but does
                 // not apply them.
                 changes.add_check_version(&paths[0], i32::MAX)?;
@@ -127,6 +130,7 @@ impl ZooKeeperCells {
                 }
             }
         };
+
         records.connection.send_idempotent(check_permissions).await?;
         Ok(records)
     }
@@ -168,6 +172,7 @@ impl ZooKeeperCells {
                 "the key's record would exceed ZooKeeper's 1 MB limit; use fewer holders per key",
             ));
         }
+
         // A lease's TTL never exceeds `ttl_range().max`, so a longer marker TTL must be a minimum hold. No session is
         // guaranteed to last that long, so it gets a persistent marker.
         let is_persistent = write.marker_ttl.is_some_and(|span| span > self.connection.ttl_range().max);
@@ -181,6 +186,7 @@ impl ZooKeeperCells {
         let mark = write
             .marker_ttl
             .map(|_| if is_persistent { PERSISTENT_MARKER_SESSION } else { client.session_id().0 });
+
         for _ in 0..MAX_WRITE_ATTEMPTS {
             let mut changes = self
                 .build_transaction(&client, key, &seen, write, mark)
@@ -201,6 +207,7 @@ impl ZooKeeperCells {
                 Ok(Err(error)) => classify_conflict(error),
                 Err(error) => Err(error),
             };
+
             match response {
                 Ok(Conflict::DirectoryChanged) => {
                     let (_, now) = self.read(key).await?;
@@ -229,6 +236,7 @@ impl ZooKeeperCells {
                 }
             }
         }
+
         Ok(None)
     }
 
@@ -244,6 +252,7 @@ impl ZooKeeperCells {
         let (directory, record, path) =
             (self.codec.record_directory_path(key), self.codec.record_path(key), self.codec.marker_path(key));
         let mut changes = client.new_multi_writer();
+
         if write.bytes.is_empty() {
             changes.add_set_data(&directory, b"", Some(seen.directory_removals))?;
             if let Some(NodeVersion { version, .. }) = seen.record {
@@ -263,10 +272,12 @@ impl ZooKeeperCells {
             }
             changes.add_set_data(&record, &write.bytes, version)?;
         }
+
         if mark.is_some() && mark == seen.marker_session && !write.wakes_waiters {
             changes.add_check_version(&path, ANY_VERSION)?;
             return Ok(changes);
         }
+
         // Waiters are only notified when a marker is deleted. So if a write may let a waiter in but the key still needs
         // a marker, as when one of several permits is released, the marker is deleted and recreated.
         if seen.marker_session.is_some() {
@@ -280,6 +291,7 @@ impl ZooKeeperCells {
             };
             changes.add_create(&path, b"", &mode.with_acls(Acls::new(&self.acls)))?;
         }
+
         Ok(changes)
     }
 

@@ -71,6 +71,7 @@ impl ZooKeeperCells {
             keys.sort_unstable();
             keys.into_iter()
         };
+
         let mut page = Vec::new();
         // Some records may have been removed since their keys were listed, so keep reading until the page is full.
         while page.len() < limit && keys.len() > 0 {
@@ -81,6 +82,7 @@ impl ZooKeeperCells {
             };
             page.extend(self.connection.send_idempotent(request).await?);
         }
+
         if let Some((last, _)) = page.last() {
             self.save_cursor(ScanCursor {
                 prefix: prefix.to_owned(),
@@ -89,6 +91,7 @@ impl ZooKeeperCells {
                 created_at: Instant::now(),
             });
         }
+
         Ok(page)
     }
 
@@ -117,11 +120,13 @@ impl ZooKeeperCells {
                     Err(Error::NoNode) => Vec::new(),
                     directories => directories?,
                 };
+
                 // Send the requests for all directories before awaiting any, so that they are pipelined.
                 let lists: Vec<_> = directories
                     .iter()
                     .map(|directory| client.get_children(&format!("{records}/{directory}")))
                     .collect();
+
                 let mut keys = Vec::new();
                 for list in lists {
                     let (names, stat) = list.await?;
@@ -132,6 +137,7 @@ impl ZooKeeperCells {
                 Ok(keys)
             }
         };
+
         self.connection.send_idempotent(request).await
     }
 

@@ -19,6 +19,7 @@ impl<DB: SqlDriver> Pool<DB> {
     ) -> Result<PoolConnection<Session<DB>>, ConnectError> {
         let this = Arc::clone(self);
         let mut connect = Box::pin(async move { this.log_in().await });
+
         let reuse = pin!(async {
             tokio::time::sleep(SLOW_CONNECT_THRESHOLD).await;
             if let Ok(permit) = Arc::clone(&self.background_connect_permits).acquire_owned().await
@@ -28,6 +29,7 @@ impl<DB: SqlDriver> Pool<DB> {
             }
             pending().await
         });
+
         let (connection, permit) = match run_until_interrupted(&mut connect, reuse).await {
             Ok(reused) => reused,
             Err(connected) => {
@@ -35,6 +37,7 @@ impl<DB: SqlDriver> Pool<DB> {
                     .map(|connection| self.connections.add_checked_out_and_close_possibly_dead(connection));
             }
         };
+
         let idle_list = self.connections.clone();
         let max_connections = self.max_connections;
         spawn_detached(async move {
@@ -45,6 +48,7 @@ impl<DB: SqlDriver> Pool<DB> {
             }
             drop(permit);
         });
+
         Ok(connection)
     }
 

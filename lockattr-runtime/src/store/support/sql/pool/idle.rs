@@ -367,6 +367,7 @@ mod tests {
             poll(pin!(list.wait_for_connection(true))).and_then(Result::err),
             Some(CheckoutError::NoneInUse)
         );
+
         let (one, two) = (
             list.add_checked_out_and_close_possibly_dead(1),
             list.add_checked_out_and_close_possibly_dead(2),
@@ -377,13 +378,16 @@ mod tests {
             Box::pin(list.wait_for_connection(false)),
         ];
         assert!(waiting.iter_mut().all(|waiting| poll(waiting.as_mut()).is_none()));
+
         drop(one);
         let woken = waiting.each_mut().map(|waiting| poll(waiting.as_mut()).and_then(Result::err));
         assert_eq!(woken, [Some(CheckoutError::ConnectionClosed), None, None]);
+
         drop(two);
         for waiting in &mut waiting[1..] {
             assert_eq!(poll(waiting.as_mut()).and_then(Result::err), Some(CheckoutError::ConnectionClosed));
         }
+
         assert_eq!(
             poll(pin!(list.wait_for_connection(true))).and_then(Result::err),
             Some(CheckoutError::NoneInUse)

@@ -125,16 +125,19 @@ impl<DB: SqlDriver> Pool<DB> {
     ) -> Result<Vec<DB::Row>, QueryError> {
         let permit =
             dispatch::wait_unless_cancelled_or_timed_out(self.in_flight_permits.acquire()).await?.ok();
+
         let was_sent_promptly = AtomicBool::new(false);
         let mut request = pin!(self.checkout_and_execute(build_sql, kind, &was_sent_promptly));
         if let Ok(response) = timeout(UNRESPONSIVE_THRESHOLD, &mut request).await {
             return response;
         }
+
         // The response is late, so the idle connections may be dead. That does not follow if the request lost its time
         // waiting for a connection.
         if was_sent_promptly.load(Ordering::Relaxed) {
             self.connections.mark_idle_as_possibly_dead();
         }
+
         // Exchange the in-flight permit and the dispatcher slot for an "unresponsive" permit, so that this slow request
         // does not block others. If none is left, keep both.
         let _permit = match self.unresponsive_permits.try_acquire() {
@@ -145,6 +148,7 @@ impl<DB: SqlDriver> Pool<DB> {
             }
             Err(_) => permit,
         };
+
         // If a response does arrive, the server was merely slow, so ping the connections that were set aside in order
         // to reuse them.
         request.await.inspect(|_| _ = self.spawn_pings_if_any_possibly_dead(RESPONSE_TIMEOUT))
@@ -158,9 +162,11 @@ impl<DB: SqlDriver> Pool<DB> {
     ) -> Result<Vec<DB::Row>, QueryError> {
         let priority = Priority::current();
         let is_urgent = matches!(priority, Priority::Renewal | Priority::Release(_));
+
         let started = Instant::now();
         let mut connection = self.checkout(is_urgent).await?;
         was_sent_promptly.store(started.elapsed() < SLOW_CONNECT_THRESHOLD, Ordering::Relaxed);
+
         let rows = async {
             // Skip the check for operations with `Priority::Other`, so that operators can still inspect locks while
             // commits are stuck.
@@ -172,6 +178,7 @@ impl<DB: SqlDriver> Pool<DB> {
             {
                 return Ok(None);
             }
+
             let Some(sql) = build_sql() else { return Ok(Some(Vec::new())) };
             let is_read = matches!(kind, QueryKind::Read | QueryKind::Probe);
             let sql = if is_read && let Some(prefix) = DB::ROUTE_TO_PRIMARY {
@@ -181,6 +188,7 @@ impl<DB: SqlDriver> Pool<DB> {
             };
             DB::fetch(&mut connection.connection, sql).await.map(Some)
         };
+
         match timeout(RESPONSE_TIMEOUT, rows).await {
             Ok(Ok(rows)) => {
                 connection.return_to_pool();
@@ -198,6 +206,7 @@ impl<DB: SqlDriver> Pool<DB> {
                     connection.return_to_pool();
                     return Err(QueryError::Sqlx(error));
                 }
+
                 let user = connection.user.clone();
                 match error.as_database_error() {
                     // The error made the server skip the remaining statements, including the `commit`. Close the
@@ -233,6 +242,7 @@ impl<DB: SqlDriver> Pool<DB> {
             if let Some(idle) = self.connections.try_checkout() {
                 return Ok(idle);
             }
+
             if !self.connections.claim_login() {
                 self.spawn_pings_if_any_possibly_dead(UNRESPONSIVE_THRESHOLD);
                 // The wait fails at once if no connection is in use, or when one closes.
@@ -242,12 +252,14 @@ impl<DB: SqlDriver> Pool<DB> {
                     return return_to_pool_if_cancelled(connection);
                 }
             }
+
             self.start_reaper_once();
             let ConnectError { error: why, is_from_server, .. } =
                 match self.connect_or_reuse_if_connect_is_slow(is_urgent).await {
                     Ok(connection) => return return_to_pool_if_cancelled(connection),
                     Err(not_connected) => not_connected,
                 };
+
             // If the server has just rejected a connection, it is responsive. An existing connection that does not
             // answer a ping quickly is then dead, so a short timeout suffices.
             let ping_timeout = if is_from_server { UNRESPONSIVE_THRESHOLD } else { RESPONSE_TIMEOUT };
@@ -256,6 +268,7 @@ impl<DB: SqlDriver> Pool<DB> {
                 (true, false) => end.min(Instant::now() + UNRESPONSIVE_THRESHOLD),
                 (false, false) => return Err(why),
             };
+
             match timeout_at(deadline, self.connections.wait_for_connection(is_urgent)).await {
                 Ok(Ok(connection)) => return return_to_pool_if_cancelled(connection),
                 Ok(Err(CheckoutError::ConnectionClosed)) => {}

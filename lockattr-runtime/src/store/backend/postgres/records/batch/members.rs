@@ -47,16 +47,20 @@ pub(super) fn join(requests: Requests<'_>) -> Statement {
     let has_same_mode = format!("{PERMITS} = split_part(a.head, ' ', 4)");
     let has_no_barrier = format!("split_part({FIRST_LINE}, ' ', 5)::bigint <= a.now_us * 1000");
     let has_room = format!("({PERMITS} = '0' or cardinality({MEMBERS}) < {PERMITS}::bigint)");
+
     // `ops::rejection_or_existing_grant`, for a record without a group.
     let is_free = "l.expires_at is null and l.last_owner is distinct from a.owner";
+
     // `ops::first_and_last_token_of_next_block`
     let first = "greatest(l.token + 1, a.now_us)";
     let last = format!("{first} + a.tokens - 1");
+
     let condition = format!(
         "{last} <= {MAX_TOKEN} and case when {IS_GROUP} \
          then {is_no_member_or_former} and {has_same_mode} and {has_no_barrier} and {has_room} and {} else {is_free} end",
         has_ordinary_members_sql()
     );
+
     let group = format!("case when {IS_GROUP} then l.label else a.head end");
     let line = format!(
         "concat_ws(' ', {OWNER}, {first}, (a.now_us + a.ttl) * 1000, a.ttl * 1000, a.now_us * 1000, a.holder)"
@@ -67,6 +71,7 @@ pub(super) fn join(requests: Requests<'_>) -> Statement {
          expires_at = {end}, idle_since = {end}, ttl_us = greatest(a.ttl, case when l.owner is not null then l.ttl_us end), \
          granted_at = {EPOCH_PLUS_MICROS} a.now_us, host = a.host, pid = a.pid"
     );
+
     let rows = requests.select(&[
         requests.grant_columns(),
         requests.column("head", "text", encode_new_head),

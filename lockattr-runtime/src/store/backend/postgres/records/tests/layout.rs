@@ -12,12 +12,14 @@ pub(super) fn one_clause_per_line(sql: &str) -> String {
     let mut parentheses: Vec<bool> = Vec::new();
     let mut quote: Option<char> = None;
     let mut previous = "";
+
     for word in sql.split_whitespace() {
         let is_in_query = quote.is_none() && parentheses.last().is_none_or(|is_query| *is_query);
         let is_clause =
             is_in_query && CLAUSES.contains(&word) && !matches!(previous, "distinct" | "key" | "do");
         let is_query = quote.is_none() && opens_query(word);
         let is_item = is_in_query && (previous.ends_with(',') || matches!(word, "and" | "then" | "else"));
+
         if is_clause || is_query || is_item {
             text.push('\n');
             text.push_str(&"    ".repeat(parentheses.len()));
@@ -26,6 +28,7 @@ pub(super) fn one_clause_per_line(sql: &str) -> String {
             text.push(' ');
         }
         text.push_str(word);
+
         for (index, character) in word.char_indices() {
             match (quote, character) {
                 (None, '\'' | '"') => quote = Some(character),
@@ -37,6 +40,7 @@ pub(super) fn one_clause_per_line(sql: &str) -> String {
         }
         previous = word;
     }
+
     format!("{}\n", text.trim_start())
 }
 

@@ -108,6 +108,7 @@ impl Cluster {
     ) -> Result<Result<ScriptReply, RedisError>, StoreError> {
         let slot = hash_slot(key);
         let (mut node, mut is_asking) = (self.node_for_slot(slot).await?, false);
+
         for _ in 0..MAX_REDIRECT_HOPS {
             let error = match request::send_script(&node, script, is_asking, fill).await {
                 Ok(Err(error)) if error.kind() != ErrorKind::Server(ServerErrorKind::ClusterDown) => error,
@@ -123,12 +124,14 @@ impl Cluster {
                     continue;
                 }
             };
+
             let Some(next) = error
                 .redirect_node()
                 .and_then(|(to, _)| slots::parse_redirect_address(to, &node.connected_or_configured_host()))
             else {
                 return Ok(Err(error));
             };
+
             // `ASK` means that the slot is still migrating to that node.
             is_asking = error.kind() == ErrorKind::Server(ServerErrorKind::Ask);
             if !is_asking {
@@ -136,6 +139,7 @@ impl Cluster {
             }
             node = self.get_or_create_node(next);
         }
+
         Err(StoreError::refused(
             "too many redirects: the Redis Cluster nodes disagree on which one serves the key",
         ))
@@ -237,6 +241,7 @@ impl Cluster {
             Some((slot, _)) => slots.primary_for_slot(*slot).is_some_and(|owner| !has_failed(owner)),
             None => true,
         };
+
         let others = self.primary_addresses().into_iter().filter(|address| !has_failed(address));
         let others = others.map(|address| self.get_or_create_node(address));
         let (mut first, mut failure) = (None, None);
@@ -246,6 +251,7 @@ impl Cluster {
                 timeout(CONNECT_TIMEOUT + SLOT_MAP_STAGGER_DELAY, self.fetch_slot_map_from(&node)).await
             });
         }
+
         while let Some(response) = attempts.start_more_and_await_next_output(first.is_none()).await {
             match response {
                 Ok(Ok(Some(slots))) if is_fresh(&slots) => {
@@ -264,6 +270,7 @@ impl Cluster {
                 _ => {}
             }
         }
+
         let no_response = || StoreError::refused("no Redis Cluster node responded");
         self.replace_slot_map(first.ok_or_else(|| failure.unwrap_or_else(no_response))?);
         Ok(())

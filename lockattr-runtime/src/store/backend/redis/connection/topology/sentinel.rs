@@ -96,6 +96,7 @@ impl Sentinels {
                     .map_err(|why| why.context(&context))
             });
         }
+
         let (mut votes, mut failure) = (Vec::<(T, usize)>::new(), None);
         let started = Instant::now();
         let mut deadline = started + dial::CONNECT_TIMEOUT * 2;
@@ -103,6 +104,7 @@ impl Sentinels {
             match response.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string()))) {
                 Ok(response) => {
                     deadline = deadline.min(started + MIN_SENTINEL_TIMEOUT.max(started.elapsed() * 2));
+
                     let known = votes.iter().position(|(known, _)| *known == response);
                     let at = known.unwrap_or(votes.len());
                     if known.is_none() {
@@ -116,6 +118,7 @@ impl Sentinels {
                 Err(why) => failure = Some(why.merge_with_earlier_failure(failure)),
             }
         }
+
         let winner = votes.into_iter().max_by_key(|(_, count)| *count);
         winner.ok_or_else(|| {
             failure.unwrap_or_else(|| ConnectError {

@@ -152,22 +152,26 @@ mod tests {
         let range = |first, last, nodes: &[Value]| {
             Value::Array([&[Value::Int(first), Value::Int(last)], nodes].concat())
         };
+
         let response = Value::Array(vec![
             range(0, 99, &[node(b"", 7000), node(b"b", 7001)]),
             range(100, 16_383, &[node(b"c", 7002)]),
         ]);
         let mut slots = SlotMap::parse(&response, "a").unwrap();
+
         let address = |host: &str, port| (Arc::from(host), port);
         assert_eq!(
             (slots.primary_for_slot(99), slots.primaries[0].replica_count),
             (Some(&address("a", 7000)), 1)
         );
         assert_eq!(slots.primary_for_slot(100), Some(&address("c", 7002)));
+
         slots.set_primary_for_slot(100, address("d", 7003));
         assert_eq!(
             (slots.primary_for_slot(100), slots.primary_for_slot(101)),
             (Some(&address("d", 7003)), Some(&address("c", 7002)))
         );
+
         assert!(SlotMap::parse(&Value::Nil, "a").is_none());
         assert!(SlotMap::parse(&Value::Array(Vec::new()), "a").is_none());
     }

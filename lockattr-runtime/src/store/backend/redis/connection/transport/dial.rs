@@ -50,15 +50,18 @@ impl Dialer {
             .set_connection_timeout(None)
             .set_pipeline_buffer_size(PIPELINE_CAPACITY)
             .set_push_sender(on_push);
+
         let login = match &self.credentials_provider {
             Some(provider) => Some(provider.fetch().await.map_err(ConnectError::transient)?),
             None => None,
         };
         let mut clients = self.clients_for_candidate_addresses(login).await?;
+
         // Starts with a different address on each reconnection, because the previous connection may have led to a node
         // that is cut off from its cluster.
         let first = usize::try_from(link_id).unwrap_or_default() % clients.len().max(1);
         clients.rotate_left(first);
+
         let (mut attempts, mut failure) = (StaggeredAttempts::new(CONNECT_STAGGER_DELAY), None);
         for client in &clients {
             let config = &config;
@@ -68,12 +71,14 @@ impl Dialer {
                 opened.map_err(|_| ConnectError::timeout(CONNECT_TIMEOUT, self.settings.addr()))?
             }));
         }
+
         while let Some(opened) = attempts.start_more_and_await_next_output(true).await {
             match opened {
                 Ok(found) => return Ok(found),
                 Err(why) => failure = Some(why.merge_with_earlier_failure(failure)),
             }
         }
+
         Err(failure.unwrap_or_else(|| ConnectError::permanent("no server is configured")))
     }
 

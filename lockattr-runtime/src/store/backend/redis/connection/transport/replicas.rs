@@ -48,12 +48,14 @@ impl ReplicaAckTracker {
             if last.acked_up_to >= number {
                 return Ok(wanted);
             }
+
             let (last_covered, replicas) = last.last_wait;
             if last.acked_up_to < last_covered && Moment::now() >= end {
                 // The latest `WAIT` fell short and the deadline has passed. Another `WAIT` would only delay the
                 // caller's error.
                 return Ok(replicas);
             }
+
             // The next `WAIT` also covers other callers' writes that have completed by now, so they need none of their
             // own.
             let upto = self.write_count.load(Ordering::Acquire);
@@ -64,6 +66,7 @@ impl ReplicaAckTracker {
             let mut command = redis::cmd("WAIT");
             command.arg(wanted).arg(time);
             let response = send(command).await?;
+
             let replicas = redis::from_redis_value(response)?;
             last.last_wait = (upto, replicas);
             if replicas >= wanted {

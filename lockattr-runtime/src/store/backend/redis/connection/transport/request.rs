@@ -135,6 +135,7 @@ async fn require_replica_acks(
     let wanted = node.required_replica_acks();
     let connection = &*connection;
     let send_wait = |command| async move { connection.send(&command).await };
+
     match connection.replica_acks.wait_and_count_acked_replicas(send_wait, wanted, end).await {
         Ok(replicas) if replicas >= wanted => Ok(()),
         Ok(replicas) => {

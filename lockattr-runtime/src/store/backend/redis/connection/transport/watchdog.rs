@@ -41,15 +41,18 @@ pub(super) async fn close_when_unresponsive_or_replaced(
         sleep(CHECK_INTERVAL).await;
         let was_frozen = Moment::now().since(before) > PROCESS_PAUSE_THRESHOLD;
         let Some(connection) = connection.upgrade() else { return };
+
         // Checks for a failover even if the server responds, because a former primary that is cut off from the other
         // servers may continue to do so.
         let has_moved = connection.needs_failover_check.swap(false, Ordering::Relaxed)
             && is_failing_server_replaced(&connection, &weak_dialer).await
             || tick.is_multiple_of(TICKS_BETWEEN_FAILOVER_CHECKS)
                 && is_healthy_server_replaced(&connection, &weak_dialer).await;
+
         if !has_moved && !was_frozen && connection.has_no_pending_or_abandoned_requests() {
             continue;
         }
+
         if has_moved
             || !is_responsive(
                 &connection,
@@ -62,6 +65,7 @@ pub(super) async fn close_when_unresponsive_or_replaced(
             connection.close();
             return;
         }
+
         connection.has_abandoned_request.store(false, Ordering::Relaxed);
     }
 }
@@ -70,6 +74,7 @@ pub(super) async fn close_when_unresponsive_or_replaced(
 /// a failover is detected first, or if it stays silent for `delay` although a new connection to the server succeeds.
 async fn is_responsive(connection: &NodeConnection, weak_dialer: &Weak<Dialer>, mut delay: Duration) -> bool {
     let ping = pin!(async { !connection.ping().await.is_err_and(|error| error.is_io_error()) });
+
     let failover = pin!(async {
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -78,6 +83,7 @@ async fn is_responsive(connection: &NodeConnection, weak_dialer: &Weak<Dialer>, 
             }
         }
     });
+
     let overtaken = pin!(async {
         // Any response counts as a sign of life, because under load the `PING` may be at the end of a long queue.
         let is_silent = || !connection.has_responded.load(Ordering::Relaxed);
@@ -92,6 +98,7 @@ async fn is_responsive(connection: &NodeConnection, weak_dialer: &Weak<Dialer>, 
             }
         }
     });
+
     let mut checks: [Pin<&mut (dyn Future<Output = bool> + Send)>; 3] = [ping, failover, overtaken];
     let first = poll_fn(|cx| {
         checks.iter_mut().map(|check| check.as_mut().poll(cx)).find(Poll::is_ready).unwrap_or(Poll::Pending)

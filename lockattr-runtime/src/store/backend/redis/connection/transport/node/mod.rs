@@ -227,6 +227,7 @@ impl Node {
             .dialer
             .connect(link_id, Box::new(move |push| handle_push_message(&weak, link_id, &push)))
             .await?;
+
         if self.dialer.discovery.accepts_any_cluster_node() && !server.is_cluster() {
             return Err(ConnectError::permanent("the server is not a Redis Cluster node; use `redis:`"));
         }
@@ -240,8 +241,10 @@ impl Node {
                 .map_or(Ok(()), |why| Err(ConnectError { reason: why, is_permanent }))?;
             self.eviction.check_and_record_policy_on_connect(&server).map_err(ConnectError::permanent)?;
         }
+
         self.is_cluster.store(server.is_cluster(), Ordering::Relaxed);
         self.has_unreliable_pushes.fetch_or(server.lacks_push_messages(), Ordering::Relaxed);
+
         let connection = Arc::new(connection);
         let weak = Arc::downgrade(self);
         let dialer = Arc::downgrade(&self.dialer);
@@ -258,6 +261,7 @@ impl Node {
             Arc::downgrade(self),
             Arc::downgrade(&connection),
         ));
+
         Ok(connection)
     }
 

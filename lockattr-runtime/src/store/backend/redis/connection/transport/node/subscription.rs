@@ -50,6 +50,7 @@ impl Node {
         if self.has_unreliable_pushes.load(Ordering::Relaxed) {
             return self.wakeups.notify_missed_wakeups();
         }
+
         match connection.subscribe(&[&self.release_channel, &self.queue_grant_channel()]).await {
             Ok(()) => self.is_subscription_rejected.store(false, Ordering::Relaxed),
             // Reconnects here, because the disconnection may have been reported before this became the node's current
@@ -67,6 +68,7 @@ impl Node {
                 );
             }
         }
+
         // Notifications that were published before the subscription started are lost, so every waiter is woken to poll
         // once.
         self.wakeups.notify_missed_wakeups();
