@@ -65,12 +65,15 @@ async fn time_zones_and_the_journal_survive_the_descriptor_limit() {
             directory.path().to_str().unwrap(),
         );
     };
+
     // SAFETY: no other thread of this process reads the environment yet.
     unsafe { std::env::set_var("TZDIR", &directory) };
+
     let journals = format!("{directory}/journals");
     let locker = Locker::connect("memory:").await.unwrap();
     locker.lock("k").run(async |_| ()).await.unwrap();
     let locker = locker.takeover_dir(&journals);
+
     let berlin = || Schedule::with_time_zone("30 2 * * *", "Office");
     let has_journal = || {
         fs::read_dir(&journals)
@@ -79,12 +82,14 @@ async fn time_zones_and_the_journal_survive_the_descriptor_limit() {
             .flatten()
             .any(|entry| fs::read_dir(entry.path()).is_ok_and(|mut files| files.next().is_some()))
     };
+
     without(Resource::Nofile, async {
         assert!(File::open("/dev/null").is_err() && berlin().is_err());
         locker.lock("k").run(async |_| ()).await.unwrap();
     })
     .await;
     assert!(!has_journal());
+
     tokio::time::sleep(Duration::from_secs(1)).await;
     berlin().unwrap();
     assert!(locker.lock("k").run(async |_| has_journal()).await.unwrap());

@@ -47,9 +47,11 @@ mod connecting {
     #[tokio::test]
     async fn a_lazy_locker_starts_during_an_outage_and_then_excludes_others() {
         assert!(matches!(Locker::connect_lazy("redis://host:port"), Err(LockError::Setup { .. })));
+
         for server in [Server::start(Redis::default()), Server::start(Postgres::default().migrating())] {
             let mut server = server.unwrap();
             server.kill().unwrap();
+
             let [locker, closing] = [(); 2].map(|()| Locker::connect_lazy(&server.url()).unwrap());
             let requests = [
                 locker.lock_many(["a", "b"]),
@@ -59,11 +61,14 @@ mod connecting {
             let waiters: tokio::task::JoinSet<_> =
                 requests.into_iter().map(|request| request.wait(Wait::Forever).acquire()).collect();
             let interrupted = tokio::spawn(closing.lock("k").wait(Wait::Forever).acquire());
+
             assert!(locker.check_ready().await.unwrap_err().is_retryable());
             let error = with_defaults(&locker).await.unwrap_err();
             assert_eq!((error.http_status(), error.key()), (503, Some("k")), "{error}");
+
             closing.shutdown(Duration::ZERO).await;
             assert!(matches!(interrupted.await.unwrap(), Err(LockError::ShuttingDown { .. })));
+
             server.restart().unwrap();
             let eager = Locker::connect(&server.url()).await.unwrap();
             for guard in waiters.join_all().await.into_iter().map(Result::unwrap) {

@@ -36,12 +36,14 @@ pub fn join(nodes: &[SocketAddr], primaries: usize) -> Result<(), Failure> {
             let (from, to) = (SLOTS * number / primaries, SLOTS * (number + 1) / primaries - 1);
             send_checked(*node, &format!("CLUSTER ADDSLOTSRANGE {from} {to}"))?;
         }
+
         let bus = send_checked(*node, "CONFIG GET cluster-port")?;
         let bus = bus.trim_end().rsplit("\r\n").next().unwrap_or_default().to_owned();
         for known in &nodes[..number] {
             send_checked(*known, &format!("CLUSTER MEET 127.0.0.1 {} {bus}", node.port()))?;
         }
     }
+
     let all = |what: &str| {
         wait_until(what, || {
             let knows =
@@ -50,6 +52,7 @@ pub fn join(nodes: &[SocketAddr], primaries: usize) -> Result<(), Failure> {
         })
     };
     all(&format!("cluster_known_nodes:{}\r\n", nodes.len()))?;
+
     for (number, replica) in nodes.iter().enumerate().skip(primaries) {
         let id = send_checked(nodes[number - primaries], "CLUSTER MYID")?;
         let id = id.lines().nth(1).unwrap_or_default().to_owned();
@@ -60,6 +63,7 @@ pub fn join(nodes: &[SocketAddr], primaries: usize) -> Result<(), Failure> {
             Ok(send_checked(*replica, "INFO replication")?.contains("master_link_status:up"))
         })?;
     }
+
     all("cluster_state:ok")
 }
 

@@ -73,6 +73,7 @@ impl Program for MariaDb {
     fn prepare(&self, endpoint: &Endpoint) -> Result<(), Failure> {
         let root = if is_mysql() { MYSQL_ROOT_SQL } else { "" };
         fs::write(endpoint.directory.join("init.sql"), format!("{INIT_SQL}{root}"))?;
+
         let mut install = if let Some(program) = mysql_binary() {
             let mut install = mysql_command(&program, endpoint);
             install.arg("--initialize-insecure");
@@ -86,11 +87,13 @@ impl Program for MariaDb {
             install.arg("--auth-root-authentication-method=normal");
             install
         };
+
         install.arg(log_size_argument());
         // This must be a single argument. MariaDB's installer ignores any other form, and would use the system's
         // directory.
         install.arg(format!("--datadir={}", Self::data_directory(endpoint).display()));
         install.current_dir(&endpoint.directory);
+
         // MySQL stores the server's UUID in the directory, and a replica needs its own.
         if is_mysql() {
             run(&mut install)

@@ -37,10 +37,12 @@ impl ServerProcess {
         } else {
             ""
         });
+
         // A test that times out is killed with its process group, and the supervisor has to survive that to clean up.
         // A session also gets its own share of the CPU on Linux, without which MongoDB starves on a busy machine.
         // SAFETY: `setsid` is async-signal-safe, and the closure allocates nothing.
         unsafe { supervisor.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
+
         supervisor.arg(command.get_program()).args(command.get_args());
         // The scripts tune the compiler's allocator, which some servers use too.
         supervisor.env_remove("MALLOC_CONF");
@@ -50,6 +52,7 @@ impl ServerProcess {
                 None => supervisor.env_remove(name),
             };
         }
+
         let mut supervisor =
             supervisor.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let mut pid = String::new();

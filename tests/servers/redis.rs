@@ -112,6 +112,7 @@ impl Program for Redis {
             0 => ping(UnixStream::connect(Self::socket_path(&endpoint.directory))?)?,
             _ => ping(TcpStream::connect(endpoint.address())?)?,
         };
+
         let mut arguments = self.arguments.iter().skip_while(|argument| *argument != "--replicaof");
         if endpoint.port != 0
             && let Some(primary) = arguments.nth(2)
@@ -124,6 +125,7 @@ impl Program for Redis {
             if !state.contains(&format!("port={},state=online", endpoint.port)) {
                 return Err(state.into());
             }
+
             // A replica receives no writes before its first offset acknowledgement, which it sends once a second.
             let mut stream = TcpStream::connect(primary)?;
             write!(stream, "SET ready 1 PX 1\r\nWAIT {replicas} 1500\r\nQUIT\r\n")?;
@@ -131,6 +133,7 @@ impl Program for Redis {
             stream.read_to_string(&mut replies)?;
             return if replies.contains(&format!(":{replicas}\r\n")) { Ok(()) } else { Err(replies.into()) };
         }
+
         // A server that requires a password is ready, too.
         if reply.starts_with(b"+PONG") || reply.starts_with(b"-NOAU") {
             return Ok(());

@@ -54,6 +54,7 @@ impl Program for S3 {
     fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {
         let (address, data) = (endpoint.address().to_string(), endpoint.directory.join("data"));
         std::fs::create_dir_all(&data)?;
+
         let mut command;
         match self {
             Self::Minio => {
@@ -102,6 +103,7 @@ impl Program for S3 {
                 command.args(["serve", "s3", "--addr", &address]).arg(data);
             }
         }
+
         command.env("HOME", &endpoint.directory);
         Ok(command)
     }

@@ -71,6 +71,7 @@ pub(crate) async fn perform(context: &CallContext, call: &Call) -> Result<(), Lo
     if let Some(job) = call.job {
         return Box::pin(jobs::perform(context, call, job)).await;
     }
+
     match (call.api, call.keys.as_slice()) {
         (Api::Attribute, keys) => match (call.mode, keys) {
             (LockMode::Reads, _) => lock_for_reading(context, keys, call).await,
@@ -162,11 +163,13 @@ fn acquire_on_temporary_runtime(context: &CallContext, call: &Call) -> Result<Gu
 async fn critical_section(context: &CallContext, held: &Held, call: &Call) -> Result<(), LockError> {
     let (op, register) = (call.op, &context.register);
     let recording = HoldRecording::enter((&context.recorder, register), op, held, call.blocking);
+
     let mut read = Vec::new();
     for key in held.keys() {
         let token = held.token_of(key).map_or(0, lockattr::lease::FencingToken::get);
         read.push((key, token, register.read(op, key, token, call.blocking)));
     }
+
     if call.blocking {
         thread::sleep(call.work_time);
     } else {
@@ -179,15 +182,18 @@ async fn critical_section(context: &CallContext, held: &Held, call: &Call) -> Re
         }
         held.check()?;
     }
+
     if call.panics {
         std::panic::panic_any(InjectedPanic);
     }
+
     for (key, token, values) in read {
         match call.mode {
             LockMode::Alone => register.write(op, key, token, values),
             LockMode::Reads | LockMode::Permit(_) => register.check_unchanged(op, key, values),
         }
     }
+
     recording.finish();
     Ok(())
 }

@@ -139,12 +139,14 @@ impl<S: Store> Store for BrokenStore<S> {
             return Err(StoreError::refused("the store is broken"));
         }
         assert!(!self.should_inject(Fault::Panics, 50), "the store is broken");
+
         let drops_followers = self.fault == Fault::DropsFollowers && lease.mode != Mode::Exclusive;
         if drops_followers
             && let Some((_, token)) = self.swap_last_join(None).filter(|(key, _)| *key == lease.key)
         {
             return Ok(Acquired::granted(FencingToken::new(token.get() + 1), lease.ttl));
         }
+
         Ok(match self.inner.acquire(&self.altered_lease(lease)).await? {
             Acquired::Taken { .. } if self.grants_despite_holder(lease).await? => {
                 let token =

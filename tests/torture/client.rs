@@ -67,11 +67,13 @@ impl ClientConfig {
 /// The entry point of a client process.
 pub(crate) fn run(config: &str) -> Result<(), Failure> {
     let config: ClientConfig = serde_json::from_str(config)?;
+
     // Always die with the coordinator, even while this client is paused.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     if getppid().is_none_or(|parent| parent.as_raw_nonzero().get().unsigned_abs() != config.parent) {
         return Ok(());
     }
+
     silence_injected_panics();
     let mut lockers = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -81,12 +83,14 @@ pub(crate) fn run(config: &str) -> Result<(), Failure> {
         let directory = config.directory.join("takeover");
         lockers = lockers.into_iter().map(|locker| locker.takeover_dir(&directory)).collect();
     }
+
     // The coordinator injects no faults before this file exists.
     let recorder = Recorder::start(&config.directory.join(format!("client-{}.jsonl", config.name)))?;
     let monitored = monitor::is_in_process(&config.store).then(|| {
         let (locker, directory, ttl) = (lockers[0].clone(), config.directory.clone(), config.ttl);
         monitor::start(&directory, ttl, move || async move { Ok(locker) })
     });
+
     thread::scope(|scope| {
         for (number, locker) in lockers.iter().enumerate() {
             let (config, recorder) = (&config, &recorder);
@@ -97,6 +101,7 @@ pub(crate) fn run(config: &str) -> Result<(), Failure> {
             });
         }
     });
+
     if let Some(monitored) = monitored {
         monitored?.finish()?;
     }
@@ -113,6 +118,7 @@ fn run_locker(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let tasks = LocalSet::new();
     let mut random = Random::new(config.seed ^ (number + 1).wrapping_mul(0x5851_F42D_4C95_7F2D));
+
     for _ in 0..config.tasks {
         let context = CallContext {
             locker: locker.clone(),
@@ -127,6 +133,7 @@ fn run_locker(
             }
         });
     }
+
     runtime.block_on(async {
         tasks.await;
         let grace = if config.job_window_offset.is_some() {
@@ -182,6 +189,7 @@ impl Worker {
         if let Some(window_offset) = self.config.job_window_offset {
             return jobs::random_call(random, &self.config, op, window_offset);
         }
+
         let first = random.below(self.config.keys);
         let mut keys = vec![first];
         if random.percent(20) {
@@ -190,12 +198,14 @@ impl Worker {
         }
         let mode = if self.config.shares { LockMode::random(random, &keys) } else { LockMode::Alone };
         let keys = keys.iter().map(|key| format!("k{key}")).collect();
+
         let usual = [Api::Attribute, Api::Run, Api::Guard][random.below(3)];
         let api = match self.config.nemesis {
             Nemesis::NoRuntime => [Api::DroppedElsewhere, Api::OutlivesItsRuntime, usual][random.below(3)],
             Nemesis::Fork if random.percent(20) => Api::Forked,
             _ => usual,
         };
+
         let wait = match random.below(10) {
             // Do not wait long, because other calls of this client need this thread before they can end.
             _ if api == Api::OutlivesItsRuntime => random.micros(0..20_000),
@@ -203,6 +213,7 @@ impl Worker {
             2..4 => random.micros(0..500_000),
             _ => Duration::from_secs(5),
         };
+
         let (ttl, blocking) = (self.config.ttl, random.percent(50));
         let long_hold_percent = if self.config.store.starts_with("broken:") { 10 } else { 1 };
         let work_time = match self.config.nemesis {
@@ -229,6 +240,7 @@ impl Worker {
             _ if mode != LockMode::Alone => random.micros(10_000..60_000),
             _ => random.micros(0..8_000),
         };
+
         let panics = self.config.nemesis == Nemesis::Panic && random.percent(40);
         Call { op, keys, api, mode, wait, work_time, blocking, panics, job: None }
     }

@@ -67,6 +67,7 @@ async fn call_key(locker: Locker, key: String, window_offset: Duration) -> Resul
             }
             Err(error) => error,
         };
+
         let is_done = match error {
             LockError::Busy { used_window: Some(_), .. } => true,
             LockError::Busy { .. } => {
@@ -78,6 +79,7 @@ async fn call_key(locker: Locker, key: String, window_offset: Duration) -> Resul
         if is_done {
             return Ok(Event::FinalCall { key, was_granted: false });
         }
+
         if started.elapsed() > KEY_TIMEOUT {
             return Err(format!("the final pass still fails after {KEY_TIMEOUT:?}: {error}").into());
         }

@@ -98,6 +98,7 @@ impl Fixture {
             }
             StoreKind::Memory | StoreKind::Sqlite | StoreKind::Broken(_) => Vec::new(),
         };
+
         let store = match row.kind {
             _ if !programs.is_empty() => return Self::from_programs(programs, row.nemesis, directory),
             StoreKind::Memory => "memory:".to_owned(),
@@ -156,6 +157,7 @@ impl Fixture {
             history.write(&Event::Disturbed { how: nemesis.name().to_owned(), from, to: now() });
             return Ok(());
         }
+
         if let Some(group) = &mut self.failover_group {
             std::thread::sleep(random.fraction_of(ttl, 20..60));
             let from = now();
@@ -163,6 +165,7 @@ impl Fixture {
             history.write(&Event::Disturbed { how: nemesis.name().to_owned(), from, to: now() });
             return Ok(());
         }
+
         let server = self.servers.first_mut().ok_or_else(|| format!("{} needs a server", nemesis.name()))?;
         let pause = match nemesis {
             // Two steps of the clock before the holder has renewed its lease would act like one step of their sum.
@@ -171,6 +174,7 @@ impl Fixture {
             Nemesis::Outage => random.fraction_of(ttl, 100..120),
             _ => random.fraction_of(ttl, 20..60),
         };
+
         std::thread::sleep(pause);
         let from = now();
         server.inject_fault(nemesis, random, ttl)?;
@@ -193,16 +197,19 @@ impl FailoverGroup {
         } else {
             server.kill()?;
         }
+
         let primary = match self {
             Self::Sentinel(sentinel) => sentinel.wait_for_promotion(former)?,
             Self::Cluster(cluster) => cluster.wait_for_promotion(former)?,
         };
+
         let server = self.server(former);
         if pause {
             server.resume()?;
         } else {
             server.restart()?;
         }
+
         std::thread::sleep(overlap);
         match self {
             Self::Sentinel(sentinel) => sentinel.demote(former, primary),

@@ -35,6 +35,7 @@ pub(crate) fn fork_with_guard(context: &CallContext, guard: Guard, key: &str) ->
         // SAFETY: `_exit` does not return.
         unsafe { libc::_exit(code) }
     }
+
     match wait_for_child(child) {
         Some(EXIT_OK) => {}
         Some(EXIT_STILL_HELD) => {

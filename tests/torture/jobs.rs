@@ -76,12 +76,14 @@ pub(crate) fn random_call(
         let wait = if random.percent(50) { Duration::ZERO } else { random.micros(0..200_000) };
         (format!("{prefix}{number}"), wait)
     };
+
     let work_time = if config.nemesis == Nemesis::Outage && random.percent(3) {
         // Under a guard, such a body can succeed after its lock was lost.
         random.fraction_of(config.ttl, 100..130)
     } else {
         random.micros(10_000..150_000)
     };
+
     Call {
         op,
         keys: vec![key],

@@ -44,11 +44,13 @@ impl ProxiedCluster {
             disturb_network(&self.proxies, nemesis, random, ttl);
             return Ok(());
         }
+
         let cluster = &mut self.cluster;
         let leader = cluster.leader()?;
         let absence = random.fraction_of(ttl, 120..200);
         let replace_leader =
             |cluster: &NatsCluster| cluster.wait_for_successor(leader).map(|()| std::thread::sleep(absence));
+
         match nemesis {
             Nemesis::ServerPause => {
                 cluster.nodes[leader].pause()?;
@@ -81,6 +83,7 @@ impl ProxiedCluster {
             }
             _ => return Err(format!("{} is no fault of a cluster", nemesis.name()).into()),
         }
+
         cluster.leader().map(drop)
     }
 }

@@ -68,6 +68,7 @@ impl Options {
                 _ => return Err(format!("{name} is unknown; {USAGE}").into()),
             }
         }
+
         if options.jobs == 0 {
             // In the full matrix, the servers that are slowest to start would otherwise start together.
             options.jobs = match options.seconds {
@@ -104,12 +105,14 @@ impl Options {
         if rows.is_empty() {
             return Err("no row matches the options".into());
         }
+
         // Interleave the stores, because rows of the same store compete for the same resources.
         let rank = |index: &usize| rows[..*index].iter().filter(|row| row.kind == rows[*index].kind).count();
         let mut order: Vec<usize> = (0..rows.len()).collect();
         order.sort_by_key(rank);
         let (alone, order): (Vec<usize>, Vec<usize>) =
             order.into_iter().partition(|index| rows[*index].runs_alone());
+
         let next = AtomicUsize::new(0);
         let done = Mutex::new(Vec::new());
         thread::scope(|scope| {
@@ -129,6 +132,7 @@ impl Options {
         let mut done = done.into_inner().map_err(|_| "a row's thread panicked")?;
         done.extend(alone.into_iter().map(|index| (index, self.run_row(rows[index]))));
         done.sort_by_key(|(index, ..)| *index);
+
         let (mut reports, mut passed) = (Vec::new(), true);
         for (_, (mut report, mut seconds)) in done {
             if !report.failures().is_empty()
@@ -143,6 +147,7 @@ impl Options {
             passed &= report.failures().is_empty() && report.missing_evidence().is_empty();
             reports.push((report, seconds));
         }
+
         table::print(&reports);
         if let Some(file) = &self.output_file {
             table::write(&reports, file)?;
@@ -166,6 +171,7 @@ impl Options {
             report.stall = stall;
             report
         };
+
         let mut report = run(first);
         let mut total_seconds = seconds;
         for seed in 1..MAX_SEEDS {
@@ -175,6 +181,7 @@ impl Options {
             report.merge(run(first + seed));
             total_seconds += seconds;
         }
+
         let outcome = if report.failures().is_empty() && report.missing_evidence().is_empty() {
             "ok"
         } else {

@@ -103,6 +103,7 @@ async fn forward_requests(
                 continue;
             }
         };
+
         let now = *state.borrow_and_update();
         let pass = match now {
             NetworkState::BlackHole => {
@@ -127,6 +128,7 @@ async fn forward_requests(
             }
             _ => true,
         };
+
         // Once a byte is missing, no later one may pass.
         if let Some(server) = server.as_mut().filter(|_| pass)
             && server.write_all(&buffer[..count]).await.is_err()

@@ -451,6 +451,7 @@ pub(crate) fn all() -> Vec<Row> {
     ] {
         rows.push(row(StoreKind::Memory, nemesis, seconds));
     }
+
     for (nemesis, seconds) in [
         (Nemesis::Calm, 4),
         (Nemesis::Kill, 10),
@@ -466,11 +467,13 @@ pub(crate) fn all() -> Vec<Row> {
     ] {
         rows.push(row(StoreKind::Sqlite, nemesis, seconds));
     }
+
     for kind in [StoreKind::Redis, StoreKind::Postgres, StoreKind::Mysql, StoreKind::Mongodb] {
         for (nemesis, seconds) in SERVER_FAULTS {
             rows.push(row(kind, nemesis, seconds));
         }
     }
+
     // These servers' clocks cannot be set.
     for kind in [StoreKind::Etcd, StoreKind::ZooKeeper, StoreKind::Kubernetes, StoreKind::S3, StoreKind::Nats]
     {
@@ -478,12 +481,14 @@ pub(crate) fn all() -> Vec<Row> {
             rows.push(row(kind, nemesis, seconds * 3 / 2));
         }
     }
+
     for kind in [StoreKind::Sentinel, StoreKind::Cluster] {
         // One or two failovers each.
         rows.extend([Nemesis::ServerPause, Nemesis::ServerRestart].map(|nemesis| row(kind, nemesis, 10)));
         rows.push(row(kind, Nemesis::KillTakeover, 6));
     }
     rows.extend(nats_cluster_rows());
+
     for nemesis in [Nemesis::ServerForgets, Nemesis::ServerEvicts] {
         rows.push(row(StoreKind::Redis, nemesis, 6));
     }
@@ -494,9 +499,11 @@ pub(crate) fn all() -> Vec<Row> {
         Row { is_batched: true, ..crash },
         Row { runs_jobs: true, ..crash },
     ]);
+
     for (nemesis, seconds) in QUORUM_FAULTS {
         rows.push(row(StoreKind::Quorum, nemesis, seconds));
     }
+
     rows.extend(
         SHARED_KEY_ROWS
             .map(|(kind, nemesis, seconds)| Row { is_shared: true, ..row(kind, nemesis, seconds) }),
@@ -506,6 +513,7 @@ pub(crate) fn all() -> Vec<Row> {
         rows.extend(FAST_SHARING_FAULTS.map(|nemesis| fast(kind, nemesis, 6)));
     }
     rows.extend([StoreKind::Sentinel, StoreKind::Cluster].map(|kind| fast(kind, Nemesis::ServerRestart, 10)));
+
     for kind in [StoreKind::Redis, StoreKind::Postgres, StoreKind::Mysql, StoreKind::Mongodb] {
         rows.extend(BATCH_FAULTS.map(|nemesis| Row { is_batched: true, ..row(kind, nemesis, 4) }));
     }
@@ -519,9 +527,11 @@ pub(crate) fn all() -> Vec<Row> {
         rows.push(combined);
         rows.extend(kind.has_edits().then_some(Row { is_fast: true, ..combined }));
     }
+
     rows.extend(
         JOB_ROWS.map(|(kind, nemesis, seconds)| Row { runs_jobs: true, ..row(kind, nemesis, seconds) }),
     );
+
     for (fault, _) in Fault::ALL {
         let runs_jobs = matches!(fault, Fault::IgnoresWindows | Fault::NeverReopens | Fault::IgnoresMinHold);
         let (nemesis, seconds) = match fault {
@@ -540,5 +550,6 @@ pub(crate) fn all() -> Vec<Row> {
             ..row(StoreKind::Broken(fault), nemesis, seconds)
         });
     }
+
     rows
 }

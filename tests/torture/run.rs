@@ -48,6 +48,7 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
     let mut fixture = Fixture::start(row, directory.path())?;
     let register = Register::start()?;
     let history = History::create(&directory.path().join("coordinator.jsonl"))?;
+
     let in_process = monitor::is_in_process(&fixture.store_url);
     let monitored = if in_process {
         None
@@ -63,6 +64,7 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         })?;
         Some(monitor::start(directory.path(), row.ttl(), move || async move { Ok(locker[0].clone()) })?)
     };
+
     let (clients, tasks, keys) = match row.nemesis {
         _ if row.is_batched && row.is_shared && !row.has_tenants => COMBINED_LOAD,
         _ if row.is_batched => BATCHED_LOAD,
@@ -71,6 +73,7 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         _ => (CLIENTS, TASKS, KEYS),
     };
     let job_window_offset = row.runs_jobs.then(jobs::centered_window_offset).transpose()?;
+
     let mut store = fixture.store_url.clone();
     if row.is_shared && !row.is_fast && row.kind.has_edits() {
         store += if store.contains('?') { "&" } else { "?" };
@@ -79,6 +82,7 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
     if store.starts_with("nats:") && std::env::var_os("LOCKATTR_TEST_UNFAIR_NATS").is_none() {
         store += if store.contains('?') { "&fair=true" } else { "?fair=true" };
     }
+
     let config = ClientConfig {
         directory: directory.path().to_owned(),
         name: String::new(),
@@ -98,18 +102,21 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
         tasks,
         parent: std::process::id(),
     };
+
     let clients = if in_process { 1 } else { clients };
     let random = Random::new(random.next());
     let mut coordinator = Coordinator::new(config, &register, &history, &mut fixture, random);
     for _ in 0..clients {
         coordinator.start_client()?;
     }
+
     coordinator.inject_faults()?;
     std::fs::write(final_pass::healed_path(directory.path()), "")?;
     for text in coordinator.join_clients()? {
         history.write(&Event::Wrong { text });
     }
     drop(coordinator);
+
     if let Some(monitored) = monitored {
         monitored.finish()?;
     }
@@ -118,6 +125,7 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
     {
         history.write(&Event::Wrong { text: error.to_string() });
     }
+
     let report = checker::check_run(row, directory.path(), register.write_stats(), row.ttl())?;
     if keep || !report.failures().is_empty() {
         let kept = directory.keep();

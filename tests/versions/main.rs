@@ -75,6 +75,7 @@ fn run() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let (mode, stores) =
         arguments.split_first().filter(|(_, stores)| !stores.is_empty()).ok_or("name a mode and stores")?;
+
     for store in stores {
         let folder = tempfile::tempdir()?;
         let (server, url) = start_store(store, folder.path())?;
@@ -87,6 +88,7 @@ fn run() -> Result<(), Failure> {
             }
             continue;
         }
+
         let is_early: bool = std::env::var(OLD_IS_EARLY_VAR)?.parse()?;
         if ["sqlite", "postgres", "mysql", "kubernetes", "nats"].contains(&store.as_str()) {
             records::check_one_off_rows(store, &url, &old, &new)?;
@@ -113,6 +115,7 @@ fn run() -> Result<(), Failure> {
         if store == "redis" {
             redis_ttl::check(&old, &new)?;
         }
+
         records::check(store, &url, &old, &new)?;
         let workers = [old.as_path(), &new].repeat(PROCESSES / 2);
         let holds = race::race_exclusive(&workers, &url, "alone", Duration::from_secs(2))?;

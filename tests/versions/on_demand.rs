@@ -21,14 +21,17 @@ pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<()
         (None, "zookeeper") => format!("{url}?fair=true"),
         _ => return Ok(()),
     };
+
     let holds = race(&[old, new].repeat(PROCESSES / 2), &url, "backlog", "backlog", LENGTH)?;
     if let Some(pair) = holds.windows(2).find(|pair| pair[0].left > pair[1].entered) {
         return Err(format!("{store}: two had the key at once: {pair:?}").into());
     }
+
     let ordered_from = holds[0].entered + u64::try_from(OPENING_RACE.as_nanos())?;
     if holds.iter().all(|hold| hold.asked <= ordered_from) {
         return Err(format!("{store}: no call began after the opening race").into());
     }
+
     let turns = holds.iter().map(|hold| {
         let waited = hold.asked.max(ordered_from)..hold.entered;
         holds.iter().filter(|other| waited.contains(&other.entered)).count()
@@ -38,6 +41,7 @@ pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<()
     if longest > 3 * PROCESSES {
         return Err(format!("{store}: the versions did not take turns: {report}").into());
     }
+
     println!("{store:<9} mixed  on-demand waitlist: {report}");
     Ok(())
 }

@@ -21,6 +21,7 @@ pub(crate) fn check(old: &Path, new: &Path) -> Result<(), Failure> {
     let directory = tempfile::tempdir()?;
     let (program, clock) = Clocked::new(Redis::default(), directory.path())?;
     let server = Server::start(program)?;
+
     let run = |worker: &Path, scenario: &str| -> Result<(), Failure> {
         let status =
             Command::new(worker).args([&server.url(), "", scenario]).env(IS_WORKER_VAR, "").status()?;
@@ -32,6 +33,7 @@ pub(crate) fn check(old: &Path, new: &Path) -> Result<(), Failure> {
             seconds => Ok(Duration::from_secs(seconds.parse()?)),
         }
     };
+
     clock.freeze_at(PERIOD_START + Duration::from_millis(1))?;
     run(new, "release each")?;
     for (key, _) in unrenewed_leases() {
@@ -39,6 +41,7 @@ pub(crate) fn check(old: &Path, new: &Path) -> Result<(), Failure> {
             return Err(format!("the release of {key} did not shorten its TTL").into());
         }
     }
+
     clock.freeze_at(PERIOD_START + Duration::from_millis(999_999))?;
     run(old, "hold each")?;
     for (key, duration) in unrenewed_leases() {
@@ -47,6 +50,7 @@ pub(crate) fn check(old: &Path, new: &Path) -> Result<(), Failure> {
             return Err(format!("the record of {key} outlives its lease by only {margin:?}").into());
         }
     }
+
     println!("redis     mixed  shortened records outlive older holders by at least {LOCK_DELAY:?}");
     Ok(())
 }

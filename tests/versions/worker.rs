@@ -75,6 +75,7 @@ async fn write_or_check_records(
                 _ => request,
             }
         };
+
         match kind {
             _ if !writes => {}
             "exclusive" => std::mem::forget(request().acquire().await?),
@@ -83,6 +84,7 @@ async fn write_or_check_records(
             }
             _ => request().acquire().await?.release().await?,
         }
+
         let record = locker.inspect(&key).await?.ok_or("the record is missing")?;
         let state = match record.state {
             RecordState::Held { holder, .. } => format!("held by {holder:?}"),
@@ -91,6 +93,7 @@ async fn write_or_check_records(
             other => format!("{other:?}"),
         };
         println!("{key}: token {}, {state}", record.token);
+
         if !writes && request().try_acquire().await?.is_some() {
             return Err(format!("{key} was acquired a second time").into());
         }
@@ -137,6 +140,7 @@ async fn start_or_repeat_runs(locker: &Locker, prefix: &str, is_first: bool) -> 
                 "crashed" => (Duration::from_secs(2), LONG_TIMEOUT),
                 _ => (LONG_TIMEOUT, Duration::ZERO),
             };
+
             match request.expires(expires).wait(wait).acquire().await {
                 Ok(guard) if !is_first => {
                     println!("{limit}:{outcome}");
@@ -206,6 +210,7 @@ async fn arrive(
         _ => return Err("no such shape".into()),
     };
     let request = request.expires(EXPIRES).wait(Duration::from_millis(wait.parse()?));
+
     let mut arrivals = tokio::time::interval(Duration::from_secs(1) / ARRIVALS_PER_SECOND);
     let mut calls = tokio::task::JoinSet::new();
     while Moment::now() < end {
@@ -227,6 +232,7 @@ async fn arrive(
             format!("{outcome} {latency}\n")
         });
     }
+
     print!("{}", calls.join_all().await.concat());
     Ok(())
 }
@@ -271,6 +277,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         "sweep mongodb" => return sweep(MongoDbStore::connect(url).await?).await,
         _ => {}
     }
+
     let locker = Locker::connect(url).await?;
     match scenario.as_str() {
         #[cfg(not(early_release))]
@@ -305,18 +312,22 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         "wait once" => return wait_once(&locker, key).await,
         _ => {}
     }
+
     if scenario.ends_with(" records") {
         write_or_check_records(&locker, key, scenario == "write records").await?;
         // Like a crash, this closes no session.
         std::process::exit(0);
     }
+
     println!();
     let mut end = String::new();
     std::io::stdin().read_line(&mut end)?;
     let end = Moment::from_nanos(end.trim().parse()?);
+
     if let Some(workload) = scenario.strip_prefix("arrive:") {
         return arrive(&locker, key, workload, end).await;
     }
+
     let scenario =
         scenario.strip_suffix(UNDER_LOAD).inspect(|_| keep_store_busy(&locker)).unwrap_or(scenario);
     let opening_end = tokio::time::Instant::now() + OPENING_HOLD;
@@ -326,10 +337,12 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         if requested >= end && !holds.is_empty() {
             break;
         }
+
         let (request, max_holders) = request(&locker, key, scenario, holds.len()).ok_or("no such way")?;
         let guard = request.expires(EXPIRES).wait(LONG_TIMEOUT).acquire().await?;
         let entered = Moment::now();
         let token = guard.token();
+
         if scenario == "alone" {
             tokio::task::yield_now().await;
         } else {
@@ -342,10 +355,12 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
             // Long enough for others to acquire the key too, if it is shared.
             tokio::time::sleep(HOLD_TIME).await;
         }
+
         let left = Moment::now();
         guard.release().await?;
         holds.push((requested, entered, left, token, max_holders));
     }
+
     let mut report = std::io::stdout().lock();
     for (requested, entered, left, token, max_holders) in holds {
         writeln!(

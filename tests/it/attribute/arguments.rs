@@ -105,30 +105,36 @@ fn an_argument_used_only_in_the_key_is_not_reported_as_unused() {
 fn arguments_are_dropped_while_the_lock_is_held() {
     static INSIDE: AtomicU32 = AtomicU32::new(0);
     static OUTSIDE: AtomicU32 = AtomicU32::new(0);
+
     struct Permit;
     impl Drop for Permit {
         fn drop(&mut self) {
             if is_held("arguments-drop") { &INSIDE } else { &OUTSIDE }.fetch_add(1, Ordering::SeqCst);
         }
     }
+
     #[distributed_lock(key = "arguments-drop")]
     async fn unused(_permit: Permit) -> Result<(), LockError> {
         Ok(())
     }
+
     #[distributed_lock(key = "arguments-drop")]
     async fn partly(pair: (Permit, Permit)) -> Result<(), LockError> {
         let _ = &pair.0;
         Ok(())
     }
+
     #[distributed_lock(key = "arguments-drop")]
     async fn fails(_permit: Permit) -> Result<(), LockError> {
         Err(LockError::busy("k"))?;
         Ok(())
     }
+
     #[distributed_lock(key = "arguments-drop")]
     async fn never_ends(_permit: Permit) -> Result<(), LockError> {
         std::future::pending().await
     }
+
     run(async {
         unused(Permit).await.unwrap();
         partly((Permit, Permit)).await.unwrap();
@@ -147,17 +153,20 @@ fn drop_order_matches_a_plain_function() {
             self.1.borrow_mut().push(self.0);
         }
     }
+
     async fn plain(_a: Noted<'_>, b: Noted<'_>, (c, _d): (Noted<'_>, Noted<'_>)) -> Result<(), LockError> {
         let _local = Noted('l', b.1);
         drop(c);
         Ok(())
     }
+
     #[distributed_lock(key = "arguments-order")]
     async fn locked(_a: Noted<'_>, b: Noted<'_>, (c, _d): (Noted<'_>, Noted<'_>)) -> Result<(), LockError> {
         let _local = Noted('l', b.1);
         drop(c);
         Ok(())
     }
+
     let (as_plain, as_locked) = (RefCell::default(), RefCell::default());
     let noted = |c, log| Noted(c, log);
     run(plain(noted('a', &as_plain), noted('b', &as_plain), (noted('c', &as_plain), noted('d', &as_plain))))
@@ -168,6 +177,7 @@ fn drop_order_matches_a_plain_function() {
         (noted('c', &as_locked), noted('d', &as_locked)),
     ))
     .unwrap();
+
     assert_eq!(as_plain, as_locked);
 }
 
@@ -276,6 +286,7 @@ fn thirteen_arguments_of_mixed_types_reach_the_body() {
         let sum = f.0 + g[1] + *h + l(1) + u8::from(k) + u8::from(e.is_some());
         Ok(b.len() + c.len() + d.len() + usize::from(sum) + j.len_utf8() + usize::try_from(m).unwrap())
     }
+
     let mut i = 1;
     let sum =
         run(go(1, "b".into(), "c", vec![1], None, (1, 1), [1, 1], Box::new(1), &mut i, 'j', true, |x| x, 1));

@@ -98,10 +98,12 @@ fn a_call_blocked_by_its_enclosing_lock_warns_once() {
     async fn skips() -> Result<Option<u8>, LockError> {
         Ok(Some(1))
     }
+
     #[distributed_lock(key = "busy-nested", on_busy = value(Ok(0)))]
     async fn value() -> Result<u8, LockError> {
         Ok(1)
     }
+
     #[distributed_lock(key = "busy-nested")]
     async fn enclosing() -> Result<(), LockError> {
         for _ in 0..3 {
@@ -109,6 +111,7 @@ fn a_call_blocked_by_its_enclosing_lock_warns_once() {
         }
         Ok(())
     }
+
     let warnings = WarningCounter::default();
     let in_use = async {
         let guard = locker().lock("busy-nested").acquire().await.unwrap();
@@ -117,6 +120,7 @@ fn a_call_blocked_by_its_enclosing_lock_warns_once() {
     };
     tracing::subscriber::with_default(warnings.clone(), || run(in_use));
     assert_eq!(warnings.count(), 0);
+
     tracing::subscriber::with_default(warnings.clone(), || run(enclosing())).unwrap();
     assert_eq!(warnings.count(), 2);
 }

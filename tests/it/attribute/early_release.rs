@@ -68,28 +68,35 @@ async fn each_mistake_is_logged_once_unless_it_is_intended() {
     async fn borrows(_: &mut Transaction) -> Result<(), LockError> {
         Ok(())
     }
+
     #[distributed_lock(key = "k")]
     async fn defers() -> Result<impl Future<Output = ()>, LockError> {
         Ok(ready(()))
     }
+
     type PgTransaction<'a> = &'a Transaction;
     #[distributed_lock(key = "k")]
     async fn begins() -> Result<PgTransaction<'static>, LockError> {
         Ok(&Transaction(0))
     }
+
     #[distributed_lock(key = "k", release = awaited)]
     async fn intended(_: &mut Transaction) -> Result<(), LockError> {
         Ok(())
     }
+
     #[distributed_lock(key = "k")]
     async fn harmless(_payment: &Transaction, owned: Transaction) -> Result<Transaction, LockError> {
         Ok(owned)
     }
+
     let (_locks, warnings, mut transaction) = (isolate(), WarningCounter::default(), Transaction::default());
     let _subscriber = tracing::subscriber::set_default(warnings.clone());
+
     intended(&mut transaction).await.unwrap();
     harmless(&transaction, Transaction::default()).await.unwrap();
     assert_eq!(warnings.count(), 0);
+
     for _ in 0..2 {
         borrows(&mut transaction).await.unwrap();
         defers().await.unwrap().await;
@@ -107,6 +114,7 @@ async fn a_streaming_method_like_tonics_is_logged() {
         async fn events(&self) -> Result<Option<Self::EventsStream>, LockError>;
         async fn accept(&self) -> Result<Self::Stream, LockError>;
     }
+
     #[async_trait::async_trait]
     impl Service for () {
         type EventsStream = ();
@@ -115,13 +123,16 @@ async fn a_streaming_method_like_tonics_is_logged() {
         async fn events(&self) -> Result<Option<Self::EventsStream>, LockError> {
             Ok(None)
         }
+
         #[distributed_lock(key = "k")]
         async fn accept(&self) -> Result<Self::Stream, LockError> {
             Ok(())
         }
     }
+
     let (_locks, warnings) = (isolate(), WarningCounter::default());
     let _subscriber = tracing::subscriber::set_default(warnings.clone());
+
     ().accept().await.unwrap();
     assert_eq!(warnings.count(), 0);
     ().events().await.unwrap();

@@ -135,6 +135,7 @@ fn on_lost_continue_finishes_the_body_and_does_not_release_the_next_holder() {
     static FIRST_INSIDE: AtomicBool = AtomicBool::new(false);
     static OTHER_INSIDE: AtomicBool = AtomicBool::new(false);
     static FIRST_GONE: AtomicBool = AtomicBool::new(false);
+
     async fn until(flag: &AtomicBool) {
         let started = std::time::Instant::now();
         while !flag.load(Ordering::SeqCst) {
@@ -142,12 +143,14 @@ fn on_lost_continue_finishes_the_body_and_does_not_release_the_next_holder() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
+
     #[distributed_lock(key = "flow-continue", expires = "200ms", renew = false, on_lost = continue)]
     async fn first() -> Result<(), LockError> {
         FIRST_INSIDE.store(true, Ordering::SeqCst);
         until(&OTHER_INSIDE).await;
         Ok(())
     }
+
     #[distributed_lock(key = "flow-continue", expires = 60, wait = 20)]
     async fn other() -> Result<(), LockError> {
         OTHER_INSIDE.store(true, Ordering::SeqCst);
@@ -155,6 +158,7 @@ fn on_lost_continue_finishes_the_body_and_does_not_release_the_next_holder() {
         assert!(is_held("flow-continue"), "the first one's late release took the lock away");
         Ok(())
     }
+
     run(async {
         let second = tokio::spawn(async {
             until(&FIRST_INSIDE).await;
@@ -183,12 +187,14 @@ fn returns_breaks_and_select_work_in_the_body() {
             }
             2
         };
+
         let got = tokio::select! {
             value = two => value,
             () = tokio::time::sleep(Duration::from_secs(5)) => return Ok(9),
         };
         let (x, y) = tokio::join!(async { 1_u8 }, async { 2_u8 });
         let Some(z) = small(3) else { return Ok(0) };
+
         let found = 'outer: loop {
             for i in 0.. {
                 if i == 4 {
@@ -198,6 +204,7 @@ fn returns_breaks_and_select_work_in_the_body() {
         };
         Ok(got + x + y + z + found)
     }
+
     assert_eq!(run(go()).unwrap(), 12);
 }
 

@@ -33,6 +33,7 @@ fn arguments_and_locals_do_not_collide_with_generated_names() {
             + __lockattr_failed
             + options)
     }
+
     assert_eq!(run(go(1, 2, 3, 4, 5, 6, 7, 8)).unwrap(), 136);
 }
 

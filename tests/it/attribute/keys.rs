@@ -14,20 +14,25 @@ fn placeholders_support_fields_positions_and_format_specs() {
         pair: (u8, u8),
         r#type: u8,
     }
+
     struct User {
         id: u64,
     }
+
     struct Request<'a> {
         user: &'a User,
     }
+
     struct Tenant {
         inner: Arc<Box<Inner>>,
     }
+
     impl fmt::Display for Tenant {
         fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str("acme")
         }
     }
+
     impl Tenant {
         #[distributed_lock(
             key = "{{keys}}:{self}:{self.inner.name}:{self.inner.pair.1:03}:{self.inner.type}:{request.user.id}:{0.user.id:x}"
@@ -38,6 +43,7 @@ fn placeholders_support_fields_positions_and_format_specs() {
             Ok(())
         }
     }
+
     let inner = Inner { name: "n".into(), pair: (1, 2), r#type: 7 };
     let tenant = Tenant { inner: Arc::new(Box::new(inner)) };
     run(tenant.go(Request { user: &User { id: 40 } })).unwrap();

@@ -57,6 +57,7 @@ fn finish_takes_every_body_that_owns_its_data() {
     trait Pay {
         async fn pay(self: Arc<Self>, note: &'static str) -> Result<u64, LockError>;
     }
+
     #[async_trait::async_trait]
     impl Pay for u64 {
         #[distributed_lock(key = "on-cancel-{note}", on_cancel = finish, held = held)]
@@ -64,17 +65,21 @@ fn finish_takes_every_body_that_owns_its_data() {
             held.check().map(|()| *self)
         }
     }
+
     #[distributed_lock(key = "on-cancel-unsendable", on_cancel = finish, release = detached)]
     async fn unsendable(_: &str, parse: fn(&str) -> usize) -> Result<usize, Box<dyn Error>> {
         Ok(parse("text"))
     }
+
     #[distributed_lock(key = "on-cancel-generic", on_cancel = finish, on_error = panic)]
     async fn generic<T: Send + 'static>(value: T) -> T {
         value
     }
+
     fn shareable<F: Send + Sync>(future: F) -> F {
         future
     }
+
     assert_eq!(run(Arc::new(7).pay("method")).unwrap(), 7);
     assert_eq!(run(shareable(unsendable("", str::len))).unwrap(), 4);
     assert_eq!(run(generic('a')), 'a');

@@ -14,22 +14,27 @@ fn durations_accept_integer_and_string_literals() {
     async fn integer() -> Result<(), LockError> {
         Ok(())
     }
+
     #[distributed_lock(key = "options-literal", expires = "500ms", wait = "2s")]
     async fn text() -> Result<(), LockError> {
         Ok(())
     }
+
     #[distributed_lock(key = "options-literal", expires = "24h", wait = "0s")]
     async fn long() -> Result<(), LockError> {
         Ok(())
     }
+
     #[distributed_lock(key = "options-literal", expires = 1_000_u64, wait = 0x10)]
     async fn suffixed() -> Result<(), LockError> {
         Ok(())
     }
+
     #[distributed_lock(renew, wait = "forever", key = "options-literal", expires = (30),)]
     async fn any_order() -> Result<(), LockError> {
         Ok(())
     }
+
     run(async {
         integer()
             .await
@@ -45,6 +50,7 @@ fn durations_accept_integer_and_string_literals() {
 fn durations_accept_constants_arguments_and_fields() {
     const TTL: u64 = 30;
     const WAIT: Duration = Duration::from_millis(10);
+
     struct Config {
         ttl: Duration,
         wait: u32,
@@ -52,18 +58,22 @@ fn durations_accept_constants_arguments_and_fields() {
     struct Service {
         config: Config,
     }
+
     #[distributed_lock(key = "options-expression", expires = TTL, wait = WAIT)]
     async fn constants() -> Result<(), LockError> {
         Ok(())
     }
+
     #[distributed_lock(key = "options-expression", expires = seconds, wait = seconds * 2)]
     async fn arguments(seconds: u64) -> Result<(), LockError> {
         Ok(())
     }
+
     #[distributed_lock(key = "options-expression", expires = *seconds as i32, wait = of)]
     async fn references(seconds: &u64, of: &Duration) -> Result<(), LockError> {
         Ok(())
     }
+
     impl Service {
         #[distributed_lock(key = "options-expression", expires = self.config.ttl, wait = self.config.wait)]
         async fn fields(self) -> Result<u32, LockError> {
@@ -71,6 +81,7 @@ fn durations_accept_constants_arguments_and_fields() {
             Ok(service.config.wait)
         }
     }
+
     run(async {
         constants().await.and(arguments(3).await).and(references(&3, &WAIT).await).unwrap();
         let service = Service { config: Config { ttl: Duration::from_secs(1), wait: 2 } };
@@ -154,6 +165,7 @@ fn the_lease_and_held_options_bind_a_variable_in_the_body() {
 #[test]
 fn the_locker_option_borrows_fields_arcs_statics_and_call_results() {
     static LAZY: LazyLock<Locker> = LazyLock::new(|| Locker::new(MemoryStore::new()));
+
     struct Service {
         locks: Locker,
     }
@@ -163,18 +175,22 @@ fn the_locker_option_borrows_fields_arcs_statics_and_call_results() {
             Ok(self.locks.inspect("options-locker").await?.is_some())
         }
     }
+
     #[distributed_lock(key = "options-locker", locker = locks)]
     async fn shared(locks: Arc<Locker>) -> Result<bool, LockError> {
         Ok(locks.inspect("options-locker").await?.is_some())
     }
+
     #[distributed_lock(key = "options-locker", locker = LAZY)]
     async fn lazy() -> Result<bool, LockError> {
         Ok(LAZY.inspect("options-locker").await?.is_some())
     }
+
     #[distributed_lock(key = "options-locker", locker = locker())]
     async fn call() -> Result<bool, LockError> {
         Ok(is_held("options-locker"))
     }
+
     let own = || Locker::new(MemoryStore::new());
     assert!(run(Service { locks: own() }.field()).unwrap());
     assert!(run(shared(Arc::new(own()))).unwrap());
@@ -237,21 +253,26 @@ fn a_label_is_a_template_or_an_expression() {
     struct Order {
         id: u8,
     }
+
     async fn label(locks: &Locker) -> Result<String, LockError> {
         Ok(locks.leader("k").await?.expect("the key is held").label.clone())
     }
+
     #[distributed_lock(key = "k", label = "{{order}} {order.id:03} of {name}", locker = locks)]
     async fn template(locks: &Locker, order: Order, name: &str) -> Result<String, LockError> {
         label(locks).await
     }
+
     #[distributed_lock(key = "k", label = id + 1, locker = locks)]
     async fn expression(locks: &Locker, id: u8) -> Result<String, LockError> {
         label(locks).await
     }
+
     #[distributed_lock(key = "k", label = "import", locker = locks)]
     async fn fixed(locks: &Locker) -> Result<String, LockError> {
         label(locks).await
     }
+
     run(async {
         let locks = Locker::new(MemoryStore::new());
         let sent = tokio::spawn(async move {

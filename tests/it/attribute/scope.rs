@@ -44,24 +44,29 @@ fn assert_locked_checks_the_key() {
             assert_locked!("scope-account:{self.id}");
         }
     }
+
     #[distributed_lock(keys = ["scope-account:{from}", "scope-account:{to}"])]
     async fn transfer(from: u64, to: u64, other: u64) -> Result<(), LockError> {
         Account { id: from }.post();
         Account { id: to }.post();
         assert_locked!("scope-account:{to}",);
+
         let text = panic_message(|| Account { id: other }.post());
         assert_eq!(
             text,
             "`scope-account:{self.id}` is not locked here: the current scope holds `scope-account:{to}`, \
              `scope-account:{from}`"
         );
+
         let text = panic_message(|| assert_locked!("scope-account:{from}{{}}"));
         assert!(text.starts_with("`scope-account:{from}{{}}` is not locked here"), "{text}");
+
         let from = other;
         let text = panic_message(|| assert_locked!("scope-account:{from}"));
         assert!(text.ends_with("`scope-account:{from}` with other values"), "{text}");
         Ok(())
     }
+
     run(transfer(2, 1, 99)).unwrap();
     let text = panic_message(|| Account { id: 1 }.post());
     assert!(text.contains("the current scope holds no lock"), "{text}");
@@ -77,6 +82,7 @@ fn a_reentrant_call_reuses_the_enclosing_lock() {
         }
         lease.check()
     }
+
     #[distributed_lock(keys = ["scope-again:{from}", "scope-again:{to}"], wait = "forever")]
     async fn both(from: u8, to: u8) -> Result<bool, LockError> {
         let mut tokens = Vec::new();
@@ -86,15 +92,18 @@ fn a_reentrant_call_reuses_the_enclosing_lock() {
         assert_eq!(tokens.len(), 1);
         plain(from).await
     }
+
     #[distributed_lock(key = "scope-again:{id}", reentrant = false, on_busy = value(Ok(true)))]
     async fn plain(id: u8) -> Result<bool, LockError> {
         Ok(false)
     }
+
     let mut tokens = Vec::new();
     run(countdown(1, 3, &mut tokens)).unwrap();
     assert_eq!(tokens.len(), 4);
     assert!(tokens.windows(2).all(|pair| pair[0] == pair[1]), "{tokens:?}");
     assert!(!crate::support::is_held("scope-again:1"));
+
     assert!(run(both(1, 2)).unwrap());
 }
 

@@ -20,6 +20,7 @@ fn the_future_is_send_and_static_where_the_plain_one_is() {
         tokio::task::yield_now().await;
         Ok(name.len() + id)
     }
+
     #[distributed_lock(key = "send-borrowed:{id}", wait = 1)]
     async fn borrowed(
         id: &str,
@@ -30,11 +31,14 @@ fn the_future_is_send_and_static_where_the_plain_one_is() {
         list.push(f(1));
         Ok(id.len() + list.len())
     }
+
     run(async {
         assert_eq!(tokio::spawn(owned(1, "ab".into())).await.unwrap().unwrap(), 3);
         assert_eq!(assert_sync(owned(1, "ab".into())).await.unwrap(), 3);
+
         let mut list = vec![];
         assert_eq!(assert_send(borrowed("x", &mut list, &|x| x)).await.unwrap(), 2);
+
         let task = tokio::spawn(async move {
             let (id, mut list) = (String::from("q"), vec![]);
             borrowed(&id, &mut list, &|x| x).await

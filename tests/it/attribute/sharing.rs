@@ -43,11 +43,13 @@ fn no_more_calls_run_than_there_are_permits() {
             Ok(1)
         }
     }
+
     #[distributed_lock(key = "sharing-two", permits = 2, on_busy = value(Ok(0)))]
     async fn two(inside: &Barrier) -> Result<u8, LockError> {
         inside.wait().await;
         Ok(1)
     }
+
     /// The two admitted calls wait at the barrier until the third has been rejected.
     async fn counted(call: impl Future<Output = Result<u8, LockError>>, inside: &Barrier) -> u8 {
         let ran = call.await.unwrap();
@@ -56,15 +58,18 @@ fn no_more_calls_run_than_there_are_permits() {
         }
         ran
     }
+
     run(async {
         let inside = &Barrier::new(3);
         let service = Service { most: 2, inside };
         let call = || counted(service.call(), inside);
         let (one, other, third) = tokio::join!(call(), call(), call());
         assert_eq!(one + other + third, 2);
+
         let call = || counted(two(inside), inside);
         let (one, other, third) = tokio::join!(call(), call(), call());
         assert_eq!(one + other + third, 2);
+
         let none = Service { most: 0, inside }.call().await;
         assert!(matches!(none, Err(LockError::InvalidOptions { .. })), "{none:?}");
     });

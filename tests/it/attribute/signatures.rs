@@ -33,6 +33,7 @@ fn the_result_may_contain_impl_trait() {
         }
         Ok(move |x| x + by)
     }
+
     #[distributed_lock(key = "signatures-tuple:{id}")]
     async fn pair(id: u8) -> Result<(impl Debug, u8), LockError> {
         if id == 9 {
@@ -40,6 +41,7 @@ fn the_result_may_contain_impl_trait() {
         }
         Ok((vec![id], id))
     }
+
     struct Db {
         name: String,
     }
@@ -50,6 +52,7 @@ fn the_result_may_contain_impl_trait() {
             Ok(self.name.as_str())
         }
     }
+
     assert_eq!(run(adder(4)).unwrap()(3), 7);
     assert!(run(adder(0)).is_err());
     assert_eq!(run(pair(1)).unwrap().1, 1);
@@ -119,16 +122,19 @@ fn generic_functions_can_be_locked() {
         assert!(is_held("signatures-generic:9"));
         Ok(list.iter().sum::<u32>() + u32::try_from(N).unwrap())
     }
+
     #[distributed_lock(key = "signatures-impl:{id}")]
     async fn load(id: impl Display + Into<String>) -> Result<String, LockError> {
         assert!(is_held("signatures-impl:ann"));
         Ok(id.into())
     }
+
     #[distributed_lock(key = "signatures-dyn:{id}")]
     async fn shown(id: &dyn Display, f: &mut dyn FnMut()) -> Result<String, LockError> {
         f();
         Ok(id.to_string())
     }
+
     #[distributed_lock(key = "signatures-higher:{id}")]
     async fn apply<F>(id: u8, text: &str, f: F) -> Result<usize, LockError>
     where
@@ -136,10 +142,12 @@ fn generic_functions_can_be_locked() {
     {
         Ok(f(text).len() + usize::from(id))
     }
+
     #[distributed_lock(key = "signatures-cfg")]
     async fn configured<#[cfg(false)] Gone, #[cfg(true)] T: Copy>(t: T) -> Result<T, LockError> {
         Ok(t)
     }
+
     assert_eq!(run(total(9, [1, 2, 3])).unwrap(), 9);
     assert_eq!(run(load("ann")).unwrap(), "ann");
     assert_eq!(run(shown(&1, &mut || {})).unwrap(), "1");
@@ -170,27 +178,33 @@ fn on_error_panic_supports_functions_that_return_no_result() {
     async fn unit() {
         assert!(is_held("signatures-unit"));
     }
+
     #[distributed_lock(key = "signatures-option", on_error = panic)]
     async fn option(id: u8) -> Option<u8> {
         id.checked_add(1)
     }
+
     #[distributed_lock(key = "signatures-ready", on_error = panic)]
     async fn ready(id: u8) -> Ready<u8> {
         std::future::ready(id)
     }
+
     #[distributed_lock(key = "signatures-opaque", on_error = panic)]
     async fn opaque(id: u8) -> impl Display {
         id
     }
+
     #[distributed_lock(key = "signatures-unit", on_error = panic)]
     async fn outer() {
         unit().await;
     }
+
     run(unit());
     assert!(!is_held("signatures-unit"));
     assert_eq!(run(option(255)), None);
     assert_eq!(run(async { ready(2).await.await }), 2);
     assert_eq!(run(opaque(2)).to_string(), "2");
+
     let panic = std::panic::catch_unwind(|| run(outer())).unwrap_err();
     assert!(panic.downcast_ref::<String>().unwrap().contains("signatures-unit"));
 }

@@ -15,6 +15,7 @@ pub(super) fn parse(module: &str, text: &str) -> Vec<Import> {
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
     let code = lines.join("\n");
     let code = code.split("mod tests {").next().unwrap_or_default();
+
     let mut imports = Vec::new();
     for (at, _) in ["crate::", "super::", "self::"].into_iter().flat_map(|root| code.match_indices(root)) {
         let before = &code[..at];
@@ -22,6 +23,7 @@ pub(super) fn parse(module: &str, text: &str) -> Vec<Import> {
         {
             continue;
         }
+
         // rustfmt indents the body of an inline module, so the last line without indentation opens it.
         let item = code[..=at].lines().rfind(|line| line.starts_with(|c: char| !c.is_whitespace()));
         let inline = item.and_then(|item| item.split_once("mod ")?.1.strip_suffix(" {"));
@@ -31,6 +33,7 @@ pub(super) fn parse(module: &str, text: &str) -> Vec<Import> {
                 imports.push(Import { from: module.to_owned(), to: "store::contract::forward".to_owned() });
                 continue;
             }
+
             let mut to: Vec<&str> = module.split("::").chain(inline).collect();
             for segment in &path {
                 match segment.as_str() {
@@ -43,6 +46,7 @@ pub(super) fn parse(module: &str, text: &str) -> Vec<Import> {
             imports.push(Import { from: module.to_owned(), to: to.join("::") });
         }
     }
+
     imports
 }
 

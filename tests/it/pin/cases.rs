@@ -247,10 +247,12 @@ async fn a_pinned_lock_is_renewed_after_the_commit_and_delays_no_other() {
     let (pool, store) = open("renewal").await;
     let locker = Locker::new(store.clone());
     let free = locker.lock("free").expires(Duration::from_secs(2)).acquire().await.unwrap();
+
     let (mut pinned, mut transactions) = (Vec::new(), Vec::new());
     for _ in 0..12 {
         transactions.push(pool.begin().await.unwrap());
     }
+
     let since = Instant::now();
     for (n, transaction) in transactions.iter_mut().enumerate() {
         let guard =
@@ -258,15 +260,18 @@ async fn a_pinned_lock_is_renewed_after_the_commit_and_delays_no_other() {
         store.pin(&guard.held(), transaction).await.unwrap();
         pinned.push(guard);
     }
+
     // The renewals of pinned locks begin after two seconds, and have to wait for the transactions.
     while since.elapsed() < Duration::from_millis(3600) {
         sleep(TICK).await;
         assert!(free.is_held(), "renewals of pinned locks delayed the free one's, {:?}", since.elapsed());
     }
+
     for transaction in transactions {
         transaction.commit().await.unwrap();
     }
     sleep(Duration::from_secs(4)).await;
+
     for guard in pinned {
         assert!(guard.is_held());
         guard.release().await.unwrap();

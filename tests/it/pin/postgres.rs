@@ -102,12 +102,14 @@ async fn pinning_works_behind_pgbouncer() {
     server.store().await;
     server.execute("create table counter (n int); insert into counter values (0)").await;
     let proxy = servers::Server::start(PgBouncer { server: server.0.endpoint.address() }).unwrap();
+
     // PgBouncer supports no prepared statements, and not the setting that the driver sends with them.
     let options: PgConnectOptions = proxy.url().parse().unwrap();
     let options = options.statement_cache_capacity(0).extra_float_digits(None);
     let pool = PgPoolOptions::new().max_connections(8).connect_with(options).await.unwrap();
     let store = PostgresStore::from_pool(&pool);
     let lockers: Vec<_> = (0..4).map(|_| Locker::new(store.clone())).collect();
+
     let tasks = (0..12).map(|n| {
         let (pool, store, locker) = (pool.clone(), store.clone(), lockers[n % 4].clone());
         tokio::spawn(async move {
@@ -127,6 +129,7 @@ async fn pinning_works_behind_pgbouncer() {
     for task in tasks.collect::<Vec<_>>() {
         task.await.unwrap();
     }
+
     let n: i32 = sqlx::Row::get(&server.execute("select n from counter").await[0], "n");
     assert_eq!(n, 60);
 }

@@ -164,11 +164,13 @@ async fn run_scenario(kind: &str, stop: StopPoint) {
         ROLE_ENV,
         directory.join(format!("{stop:?}")),
     );
+
     wait_for_file(directory, "waits").await;
     child.signal(Signal::STOP);
     // One of its threads may run for another moment, and would see the file too soon. So wait until all have stopped.
     waitpid(Some(Pid::from_child(&child.0)), WaitOptions::UNTRACED).unwrap();
     write_file(directory, "go-on", "");
+
     let locker = database.locker();
     if stop == StopPoint::AfterPin {
         // The child's transaction keeps the lock beyond its lease.
@@ -176,6 +178,7 @@ async fn run_scenario(kind: &str, stop: StopPoint) {
         assert!(busy.is_retryable() && !busy.is_lost(), "{busy}");
         child.signal(Signal::CONT);
     }
+
     let guard = locker.lock("balance").expires(MINUTE).wait(MINUTE).acquire().await.unwrap();
     let cents = database.read().await;
     database.write(cents + 10, &guard, true, async || ()).await.unwrap();
@@ -184,6 +187,7 @@ async fn run_scenario(kind: &str, stop: StopPoint) {
         // The key is free again, so only the child's own pin can stop it.
         child.signal(Signal::CONT);
     }
+
     let outcome = wait_for_file(directory, "outcome").await;
     let cents = database.read().await;
     match stop {

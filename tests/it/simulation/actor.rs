@@ -67,6 +67,7 @@ async fn run_call(world: Arc<World>, op: u64, spec: CallSpec, mut rng: Rng) -> R
         CallStyle::Finish => {
             let machine = world.history.with_call(op, |op| op.machine).unwrap_or_default();
             let machine = world.with_host(machine, |host| host.machine.clone());
+
             // In a task of its own, the body must still pause and crash with its machine.
             let body = |held: Held| {
                 machine.run(async move {
@@ -95,6 +96,7 @@ async fn run_call(world: Arc<World>, op: u64, spec: CallSpec, mut rng: Rng) -> R
                         });
                     }
                 }
+
                 if spec.style == CallStyle::Reentrant {
                     let inner = rng.split();
                     let again = spec.share(locker.lock(held.key())).reentrant(true).run(async |again| {
@@ -113,6 +115,7 @@ async fn run_call(world: Arc<World>, op: u64, spec: CallSpec, mut rng: Rng) -> R
                         });
                     }
                 }
+
                 CheckedBody::new(&world, op, stops_on_loss, work(&world, op, &spec, held, rng)).await;
                 end_body(&world, op, &spec)
             };
@@ -153,6 +156,7 @@ async fn work(world: &Arc<World>, op: u64, spec: &CallSpec, held: Held, mut rng:
             // This skips the panic hook, which would print the panic.
             resume_unwind(Box::new(BodyPanics));
         }
+
         // A holder that shares a key does not write what the key protects.
         for key in held.keys().filter(|_| spec.sharing == Sharing::Exclusive) {
             let token = held.token_of(key).map_or(0, u64::from);
@@ -168,6 +172,7 @@ async fn work(world: &Arc<World>, op: u64, spec: &CallSpec, held: Held, mut rng:
                 });
             }
         }
+
         if step == spec.steps || (spec.style != CallStyle::ContinueOnLoss && held.check().is_err()) {
             return;
         }

@@ -63,6 +63,7 @@ impl CallSpec {
         let key_count =
             if scenario.short_sections || has_permits || rng.percent(70) { 1 } else { 2 + rng.below(2) };
         let keys = (0..key_count).map(|_| format!("key-{}", rng.below(scenario.keys))).collect();
+
         let expires = rng.pick(scenario.ttls);
         let wait = match rng.below(5) {
             _ if scenario.short_sections => Wait::Forever,
@@ -71,9 +72,11 @@ impl CallSpec {
             2 => Wait::AtMost(rng.duration_up_to(expires * 3)),
             _ => Wait::Forever,
         };
+
         let steps = if scenario.short_sections { 0 } else { rng.below(4) };
         let is_exclusive = scenario.sharing == Sharing::Exclusive || rng.percent(25);
         let min_hold = rng.percent(12).then(|| rng.duration_up_to(expires));
+
         let spec = Self {
             keys,
             expires,
@@ -108,6 +111,7 @@ impl CallSpec {
             fails: false,
             outage_after_body: None,
         };
+
         let mut spec = match scenario.job {
             Some(job) => spec.into_job(job, scenario, rng),
             None => spec,

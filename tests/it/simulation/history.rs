@@ -120,6 +120,7 @@ impl History {
         let started = self.clock.elapsed();
         let mut state = self.state();
         let op = u64::try_from(state.ops.len()).unwrap_or_default() + 1;
+
         let is_waiting = |other: &&CallState| other.machine == machine && other.wait_ended_at.is_none();
         let mut rivals =
             state.ops.values().filter(is_waiting).filter(|other| other.spec.keys.contains(&spec.keys[0]));
@@ -129,6 +130,7 @@ impl History {
         {
             state.situations.push(Situation::JoinedLoneCall);
         }
+
         let entry = CallState {
             machine,
             spec: spec.clone(),
@@ -146,6 +148,7 @@ impl History {
         };
         state.ops.insert(op, entry);
         drop(state);
+
         self.trace(|| format!("op {op} on machine {machine}: {spec:?}"));
         op
     }
@@ -195,11 +198,13 @@ impl History {
         if !self.scenario.is_fault_free() {
             return;
         }
+
         let mut max_idle = Duration::from_millis(1_100) + self.scenario.max_delay * 6;
         if self.scenario.sharing != Sharing::Exclusive {
             // An exclusive call that gave up still blocks readers and permit holders for this long.
             max_idle += Duration::from_millis(2_500);
         }
+
         let idle: Vec<_> = {
             let state = self.state();
             // A call for several keys may reserve this one, for slightly longer than it has already waited.
@@ -209,12 +214,14 @@ impl History {
                     since.max(op.started_at) + since.saturating_sub(op.started_at) + INITIAL_RESERVATION;
                 since.max(end.min(op.wait_ended_at.unwrap_or(now)))
             });
+
             // A `once_per` call waits for its window, even if the key is free.
             let waiting = state.ops.iter().filter(|(_, op)| {
                 op.wait_ended_at.is_none() && op.spec.waits_only_for(key) && op.spec.once_per.is_none()
             });
             waiting.map(|(op, entry)| (*op, now.saturating_sub(entry.started_at.max(since)))).collect()
         };
+
         for (op, idle) in idle {
             if idle > max_idle {
                 self.record_violation(Violation::IdleKey, || {

@@ -40,9 +40,11 @@ pub(super) async fn run_nemesis(world: Arc<World>, mut rng: Rng) {
     if let Some(flaw @ (InjectedBug::LosesRecords | InjectedBug::ClockJumpsForward)) = scenario.bug {
         faults.push(Fault::Flaw(flaw));
     }
+
     if faults.is_empty() {
         return;
     }
+
     loop {
         sleep(Duration::from_millis(20) + rng.duration_up_to(scenario.longest_ttl() / 2)).await;
         let (fault, machine) = (rng.pick(&faults), rng.below(scenario.machines));

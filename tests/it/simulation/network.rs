@@ -114,6 +114,7 @@ impl Network {
         let plan = self.plan_delivery();
         let (reply, response) = oneshot::channel();
         let network = self.clone();
+
         tokio::spawn(async move {
             let oracle = &*network.0.oracle;
             sleep(plan.request_delay).await;
@@ -123,6 +124,7 @@ impl Network {
                 }
                 let _ = reply.send(Err(StoreError::unknown("the connection broke")));
             };
+
             if let Some(late) = plan.late_by {
                 lost(reply);
                 sleep(late).await;
@@ -146,6 +148,7 @@ impl Network {
                 }
             }
         });
+
         match response.await {
             Ok(response) => response,
             Err(_) => std::future::pending().await,
@@ -259,6 +262,7 @@ impl Store for Network {
         let network = self.clone();
         let mut inner = self.0.oracle.store().watch().filter(|_| self.0.scenario.wakeups)?;
         let (mut queue_grants, watch_id) = self.0.oracle.subscribe();
+
         let watch = Watch::new(move |cx| {
             loop {
                 let mut next = queue_grants.poll_recv(cx);
@@ -271,6 +275,7 @@ impl Store for Network {
                 {
                     continue;
                 }
+
                 let is_fault_free = network.0.scenario.is_fault_free();
                 match network.with_state(|state| state.rng.below(10)) {
                     _ if network.0.scenario.exact_wakeups => return Poll::Ready(Some(wake)),
@@ -280,6 +285,7 @@ impl Store for Network {
                 }
             }
         });
+
         Some(watch.numbered(watch_id))
     }
 

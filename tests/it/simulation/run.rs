@@ -46,6 +46,7 @@ async fn run_workload(world: &Arc<World>, rng: &mut Rng) {
             actors.push((machine, tokio::spawn(sim_machine.run(actor_task))));
         }
     }
+
     let nemesis = tokio::spawn(run_nemesis(Arc::clone(world), rng.split()));
     let fault_phase = scenario.longest_ttl() * 4;
     let mut ends: Vec<_> = actors.iter().map(|_| None).collect();
@@ -55,9 +56,11 @@ async fn run_workload(world: &Arc<World>, rng: &mut Rng) {
         }
     })
     .await;
+
     nemesis.abort();
     heal_all(world);
     let healed_at = world.clock.oracle_time();
+
     let rounds = u32::try_from(actors.len() * scenario.rounds).unwrap_or(u32::MAX);
     let end = Instant::now() + (scenario.longest_ttl() * 4 + Duration::from_secs(20)) * rounds;
     for ((machine, actor), ended) in actors.into_iter().zip(ends) {
@@ -76,6 +79,7 @@ async fn run_workload(world: &Arc<World>, rng: &mut Rng) {
             }
         }
     }
+
     check_no_orphans(world).await;
     if let Some(job) = scenario.job {
         check_job(world, job, healed_at, rng).await;
@@ -118,6 +122,7 @@ async fn check_no_orphans(world: &World) {
             wait += scenario.max_lateness.mul_f64(growth - 1.0);
         }
     }
+
     sleep(wait).await;
     for (key, op) in world.oracle.held() {
         let machine = world.history.with_call(op, |op| op.machine).unwrap_or_default();

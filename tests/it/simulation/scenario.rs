@@ -133,6 +133,7 @@ impl Scenario {
         };
         let ttls = rng.pick(TTLS);
         let delays = [ms(0), ms(1), ms(5), ms(30), ms(400)];
+
         let mut scenario = Self {
             machines: 1 + rng.below(3),
             tasks: 1 + rng.below(4),
@@ -170,6 +171,7 @@ impl Scenario {
             job: None,
             bug: None,
         };
+
         scenario.limit_delay_if_fault_free();
         scenario
     }

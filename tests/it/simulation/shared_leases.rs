@@ -94,14 +94,17 @@ impl SharedLeases {
                 Err(format!("{op} got {token} for its own {before}"))
             };
         }
+
         let max = match lease.mode {
             Mode::Permits(max) => max.get() as usize,
             _ => usize::MAX,
         };
         let (occupied, last) = (self.occupying(&lease.key, now).count(), self.last_token(&lease.key));
+
         let free_at = until + lease.lock_delay;
         let share = SharedLease { op, token, granted_at: now, expires_at: until, end: None, free_at };
         self.0.entry(Arc::clone(&lease.key)).or_default().insert(lease.owner, share);
+
         if occupied >= max {
             return Err(format!("{op} got one of {max} permits of {}, and {occupied} were out", lease.key));
         }

@@ -53,6 +53,7 @@ impl World {
         let clock = StoreClock::new();
         let history = History::new(clock.clone(), scenario.clone(), is_traced);
         let oracle = Arc::new(Oracle::new(clock.clone(), Arc::clone(&history), scenario.bug));
+
         let hosts = (0..scenario.machines)
             .map(|_| {
                 let machine = SimMachine::new(rng.next_u64());
@@ -71,6 +72,7 @@ impl World {
                 }
             })
             .collect();
+
         Arc::new(Self {
             scenario: scenario.clone(),
             clock,
@@ -174,14 +176,17 @@ impl World {
             self.history.with_call(op, |op| op.view.as_mut().map(|view| view.ended = true));
             return false;
         }
+
         if view.ended {
             self.history.record_violation(Violation::HeldAfterEnd, || {
                 format!("{op} says it is held after it was lost")
             });
         }
+
         if self.may_be_unaware_of_forced_release(op) {
             return true;
         }
+
         for (key, token) in &view.tokens {
             if let Err(reason) = self.oracle.check_live(key, *token) {
                 self.history.record_violation(Violation::HeldWithoutLease, || {
@@ -189,6 +194,7 @@ impl World {
                 });
             }
         }
+
         let mut holders: Vec<_> = self.history.conflicting_guards(op);
         holders.retain(|(_, theirs)| theirs.is_held());
         let allowed_others = match self.history.with_call(op, |op| op.spec.sharing) {
@@ -241,11 +247,13 @@ impl World {
     pub(super) fn on_call_ended(&self, op: u64, generation: u64, outcome: &CallOutcome) {
         self.history.trace(|| format!("op {op} ends: {outcome:?}"));
         self.check_held(op);
+
         let now = self.clock.elapsed();
         let still_held = self.history.with_call(op, |op| {
             op.wait_ended_at.get_or_insert(now);
             op.view.as_ref().is_some_and(|view| view.held.is_held())
         });
+
         let is_dropped_midway = |style| {
             outcome.is_none() && self.history.with_call(op, |op| op.is_unfinished(style)) == Some(true)
         };
@@ -259,6 +267,7 @@ impl World {
                 format!("{op} released its lock, but its handle says held")
             });
         }
+
         let Some(Err(error)) = outcome else { return };
         let scenario = &self.scenario;
         let explained = match error {
@@ -277,6 +286,7 @@ impl World {
             }
             _ => Some(false),
         };
+
         if explained != Some(true) {
             self.history.record_violation(Violation::UnexpectedOutcome, || format!("{op}: {error}"));
         }

@@ -241,18 +241,22 @@ pub(super) async fn clock_steps_have_a_bounded_effect(store: &impl Store, clock:
     let lease = || Lease::new("job", Owner::random(), short);
     let (first, next) = (lease(), lease());
     let token = must_acquire(store, &first).await;
+
     clock.back(Duration::from_secs(3600)).unwrap();
     let Acquired::Taken { remaining, .. } = store.acquire(&next).await.unwrap() else {
         panic!("the key is held")
     };
     assert!(remaining <= short, "{remaining:?}");
+
     tokio::time::sleep(short + Duration::from_millis(50)).await;
     let later = must_acquire(store, &next).await;
     assert_eq!(later.get(), token.get() + 1, "the clock is behind the token");
+
     // The holder may renew its lease, but at most one TTL remains.
     clock.back(Duration::from_secs(600)).unwrap();
     let Renewed::Renewed { remaining } = store.renew(&next).await.unwrap() else { panic!("the key is held") };
     assert!(remaining <= short, "{remaining:?}");
+
     clock.forward(Duration::from_secs(7200)).unwrap();
     let record = match store.inspect("job").await {
         // MongoDB may treat the first request after the step as timed out.

@@ -13,6 +13,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 async fn assert_waiters_are_listed<S: Store>(connect: &impl AsyncFn() -> S, names_waiters: bool) {
     let locker = async || Locker::new(connect().await).prefix("app:").unwrap();
     let admin = locker().await;
+
     let mut guards = Vec::new();
     let mut calls = JoinSet::new();
     for (key, waiters) in [("calm", 0), ("a warm", 1), ("hot", 3)] {
@@ -21,6 +22,7 @@ async fn assert_waiters_are_listed<S: Store>(connect: &impl AsyncFn() -> S, name
             calls.spawn(locker().await.lock(key).label("a\tb 1 2").wait(MINUTE * 2).run(async |_| ()));
         }
     }
+
     let wait_for = async |expected: &[(&str, usize)]| {
         let listed = async {
             loop {
@@ -35,12 +37,15 @@ async fn assert_waiters_are_listed<S: Store>(connect: &impl AsyncFn() -> S, name
         };
         timeout(MINUTE, listed).await.unwrap_or_else(|_| panic!("never {expected:?}"))
     };
+
     let hot = wait_for(&[("hot", 3), ("a warm", 1)]).await.remove(0).waiters.unwrap();
     let labels: Vec<_> = hot.processes.iter().map(|waiter| &waiter.label).collect();
     assert_eq!(labels, ["a b 1 2"; 3][..3 * usize::from(names_waiters)].iter().collect::<Vec<_>>());
+
     let calm = admin.inspect("calm").await.unwrap().unwrap();
     assert_eq!(admin.waiters(&calm).await.unwrap().unwrap().count, 0);
     assert!(admin.list_waiting("calm").await.unwrap().is_empty());
+
     guards.clear();
     calls.join_all().await.into_iter().for_each(Result::unwrap);
     wait_for(&[]).await;
@@ -53,23 +58,27 @@ async fn assert_one_holder_ends(store: impl Store) {
         for _ in 0..3 {
             guards.push(request.clone().acquire().await.unwrap());
         }
+
         let key = guards[0].key().to_owned();
         let shares = async || locker.inspect(&key).await.unwrap().unwrap().shares;
         let before = shares().await;
         assert!(before.iter().map(|share| share.token).eq(guards.iter().map(lockattr::Guard::token)));
         assert!(before[0].age >= before[2].age, "{before:?}");
+
         let hung = guards.remove(1);
         for expected in [Forced::Released, Forced::Changed] {
             assert_eq!(locker.force_release_holder(&key, hung.token()).await.unwrap(), expected);
         }
         guards.push(request.acquire().await.unwrap());
         assert!(hung.release().await.unwrap_err().is_lost());
+
         let last = guards.pop().unwrap();
         for guard in guards {
             guard.release().await.unwrap();
         }
         assert_eq!(locker.force_release_holder(&key, last.token()).await.unwrap(), Forced::Released);
         assert_eq!(locker.inspect(&key).await.unwrap().unwrap().state, RecordState::Free);
+
         let writer = locker.lock(&key).acquire().await.unwrap();
         assert_eq!(locker.force_release_holder(&key, last.token()).await.unwrap(), Forced::Changed);
         assert_eq!(locker.force_release_holder(&key, writer.token()).await.unwrap(), Forced::Released);

@@ -146,6 +146,7 @@ async fn only_the_release_outlives_its_caller(
     must_acquire(store, &held).await;
     // Redis needs the caller to load a script that it does not know yet.
     store.release(&lease("other"), None).await.unwrap();
+
     stall(true).await;
     let leases: Vec<_> = (0..count).map(|n| lease(&format!("gone:{n}"))).collect();
     let mut acquisitions: Vec<_> = leases.iter().map(|lease| Box::pin(store.acquire(lease))).collect();
@@ -157,6 +158,7 @@ async fn only_the_release_outlives_its_caller(
     })
     .await;
     drop((acquisitions, release));
+
     stall(false).await;
     eventually(async || store.acquire(&lease("last")).await).await;
     let released = async {
@@ -165,6 +167,7 @@ async fn only_the_release_outlives_its_caller(
         }
     };
     timeout(TTL / 3, released).await.expect("the release was not sent");
+
     let (mut sent, sample) = (0, 50);
     for lease in leases.iter().step_by(count / sample) {
         sent += usize::from(store.inspect(&lease.key).await.unwrap().is_some());

@@ -112,6 +112,7 @@ fn run_tasks(sets: &[TaskPlan], one_by_one: bool) {
         }
         let lockers = [1, 2].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
         let table = Arc::new(Table::default());
+
         let tasks: Vec<_> = sets
             .iter()
             .cloned()
@@ -124,6 +125,7 @@ fn run_tasks(sets: &[TaskPlan], one_by_one: bool) {
                 })
             })
             .collect();
+
         for task in tasks {
             timeout(Duration::from_secs(5 * 60), task).await.expect("no task waits for ever").unwrap();
         }

@@ -71,19 +71,23 @@ async fn assert_lock_survives(url: &str, create: impl AsyncFn(u32), remove: impl
     let secret = Secret::new();
     let url = format!("{url}{}", secret.parameter());
     assert!(retryable_error(Locker::connect(&url).await).contains("lockattr_password_file"));
+
     create(0).await;
     fs::write(secret.0.path().join("login"), "u0\nhunter0 \n").unwrap();
     let error = Locker::connect(&url).await.unwrap_err().to_string();
     let hints = ["`lockattr_password_file`", "two lines", "ends in a space"];
     assert!(hints.iter().all(|hint| error.contains(hint)) && !error.contains("hunter"), "{error}");
+
     secret.set(0);
     let locker = Locker::connect(&url).await.unwrap();
     let guard = locker.lock("held").expires(EXPIRES).acquire().await.unwrap();
+
     for user in 1..=ROTATIONS {
         // Users that each last only for one login could all be gone before a renewal gets to use them.
         if guard.remaining() < EXPIRES * 3 / 5 {
             wait_for_renewal(&guard).await;
         }
+
         create(user).await;
         let removal = if user % 2 == 0 { Removal::Disconnect } else { Removal::Revoke };
         // The file lags behind the server in some rounds.
@@ -97,12 +101,14 @@ async fn assert_lock_survives(url: &str, create: impl AsyncFn(u32), remove: impl
             secret.set(user);
             remove(user - 1, removal).await;
         }
+
         let rotated = Instant::now();
         while let Err(error) = locker.lock(format!("new {user}")).run(async |_| ()).await {
             assert!(rotated.elapsed() < EXPIRES, "rotation {user}: {error}");
             sleep(Duration::from_millis(100)).await;
         }
     }
+
     wait_for_renewal(&guard).await;
     guard.release().await.unwrap();
     locker.lock("held").run(async |_| ()).await.unwrap();

@@ -203,6 +203,7 @@ async fn waiters_compete_again_once_the_first_gives_up() {
             sleep(WORK).await;
         }
     };
+
     let holder = WRITER(&Locker::new(store.clone())).acquire().await.unwrap();
     let (mut waiters, mut requests) = (Vec::new(), Vec::new());
     for count in 1..=3 {
@@ -211,15 +212,18 @@ async fn waiters_compete_again_once_the_first_gives_up() {
         waiters.push(tokio::spawn(WRITER(&Locker::new(store)).wait(TTL * 10).acquire()));
         wait_for_entries(count).await;
     }
+
     drop(holder);
     let holder = waiters.remove(0).await.unwrap().unwrap();
     // Only a waiter that has run out of patience counts as giving up.
     sleep(Duration::from_millis(1_250)).await;
+
     // By the start of its second poll, the next waiter has seen that it is first.
     let polls = requests[1].calls(Verb::Inspect);
     while requests[1].calls(Verb::Inspect) < polls + 2 {
         sleep(WORK).await;
     }
+
     waiters.remove(0).abort();
     wait_for_entries(0).await;
     drop(holder);

@@ -123,6 +123,7 @@ async fn a_restarted_process_gets_its_key_back() {
 async fn run_child(plan: &Plan) {
     let directory = plan.directory.as_path();
     tracing::subscriber::set_global_default(FileLogger::create(&directory.join("log"))).unwrap();
+
     #[cfg(feature = "postgres")]
     if matches!(plan.action, Action::Pin) {
         let store = lockattr::store::PostgresStore::connect(&plan.settings.url).await.unwrap();
@@ -130,6 +131,7 @@ async fn run_child(plan: &Plan) {
         write_file(directory, "statement", &store.pin_statement(&guards[0].held()).unwrap());
         return wait_to_be_killed(directory).await;
     }
+
     let locker = if matches!(plan.action, Action::ShareBeforeConnecting) {
         let locker = plan.settings.apply(Locker::connect_lazy(&plan.settings.url).unwrap());
         assert!(locker.share_takeover_lock().unwrap().is_some());
@@ -138,6 +140,7 @@ async fn run_child(plan: &Plan) {
         plan.settings.connect().await
     };
     let mut guards = acquire_all(&locker, plan).await;
+
     match plan.action {
         Action::Hold | Action::ShareBeforeConnecting => {}
         Action::Release | Action::ReleaseAndExit => {
@@ -176,6 +179,7 @@ async fn run_child(plan: &Plan) {
         #[cfg(feature = "postgres")]
         Action::Pin => unreachable!("it needs the store, and is handled above"),
     }
+
     wait_to_be_killed(directory).await;
 }
 

@@ -233,6 +233,7 @@ impl Timeline {
         // If holds cannot overlap, the body that starts later has the later grant. If they can, or if the key is
         // shared, only a later request proves a later grant.
         let may_overlap = report.row.allowed_violations().contains(&Rule::Overlap);
+
         let mut seen = BTreeMap::new();
         for grant in &self.grants {
             if let Some(other) = seen.insert((&grant.key, grant.token), grant) {
@@ -241,6 +242,7 @@ impl Timeline {
                 });
             }
         }
+
         let starts = |grant: &grants::Grant| {
             if may_overlap || self.mode_of(grant) != LockMode::Alone {
                 self.calls[&grant.call].requested_at
@@ -255,6 +257,7 @@ impl Timeline {
             by_start.sort_by_key(|grant| starts(grant));
             let mut by_end = grants;
             by_end.sort_by_key(|grant| grant.checked_to);
+
             let (mut earlier, mut largest) = (by_end.iter().peekable(), None::<&grants::Grant>);
             for grant in by_start {
                 while let Some(before) = earlier.next_if(|before| before.checked_to < starts(grant)) {
@@ -293,6 +296,7 @@ impl Timeline {
                 _ => {}
             }
         }
+
         for (pid, stops) in &self.pauses {
             for (from, continued) in stops {
                 let held = self.grants.iter().filter(|grant| grant.pid == *pid && !grant.blocking);

@@ -76,9 +76,11 @@ impl KeyChecker<'_> {
             outage_after_body: None,
             ..CallSpec::random(scenario, rng)
         };
+
         let machine = self.world.hosts().iter().position(|host| !host.crashed).expect("one machine survives");
         let outcome = run_checked_call(self.world, machine, &spec, rng.split()).await;
         let Some(Err(LockError::Busy { holder: None, used_window, .. })) = outcome else { return };
+
         let last = oracle.exclusive_lease(self.key).expect("a key that was never granted is not busy");
         if history.with_call(last.op, |call| call.counts_as_run()) == Some(true) {
             history.record_situation(match used_window {
@@ -87,6 +89,7 @@ impl KeyChecker<'_> {
             });
             return;
         }
+
         // With `rerun_failed`, a lease reopens its window by expiring. Otherwise only its own locker can.
         let cannot_reopen = !self.job.rerun_failed
             && (self.may_have_given_up(last.op) || !are_all_requests_expected(scenario));

@@ -160,6 +160,7 @@ impl Oracle {
         {
             self.free_ignoring_owner(&lease.key);
         }
+
         let mut request = lease.clone();
         if self.bug == Some(InjectedBug::AcquireIgnoresOwner) {
             request.owner = Owner::random();
@@ -167,6 +168,7 @@ impl Oracle {
         if self.bug == Some(InjectedBug::IgnoresWindows) {
             request.once_per = None;
         }
+
         let mut response = if self.should_falsify_response() {
             Ok(Acquired::Taken {
                 remaining: lease.ttl,
@@ -181,6 +183,7 @@ impl Oracle {
         {
             *token = FencingToken::new(self.request_count() % 7);
         }
+
         if let Ok(Acquired::Granted { token, remaining }) = response {
             self.record_grant(lease, token, remaining);
         }
@@ -237,10 +240,12 @@ impl Oracle {
         {
             self.history.check_release(exclusive.op, &lease.key, exclusive.token);
         }
+
         let share = self.model().shares.holder(lease);
         if let Some((op, token)) = share {
             self.history.check_release(op, &lease.key, token);
         }
+
         if self.bug == Some(InjectedBug::ReleaseIgnoresOwner) {
             self.free_ignoring_owner(&lease.key);
         }
@@ -252,6 +257,7 @@ impl Oracle {
             && self
                 .exclusive_lease(&lease.key)
                 .is_some_and(|last| last.expires_at <= self.clock.oracle_time());
+
         let response =
             if is_lost { Ok(Released::NotHeld) } else { expect_ready(self.store.release(&request, kept)) };
         match response {
@@ -262,6 +268,7 @@ impl Oracle {
             Ok(_) => self.history.record_lost_response(self.op_of(lease)),
             Err(_) => {}
         }
+
         self.record_request(|| {
             format!("release {} for {}, keep {keep:?}: {response:?}", lease.key, self.op_of(lease))
         });

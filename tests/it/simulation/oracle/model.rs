@@ -112,10 +112,12 @@ impl Oracle {
         if lease.mode != Mode::Exclusive {
             return self.record_shared_grant(lease, token, now, now + remaining, before.as_ref());
         }
+
         if let Some(share) = self.model().shares.occupying(&lease.key, now).next() {
             let text = format!("{} went to {op} alone, and {} shares it", lease.key, share.op);
             self.history.record_violation(Violation::TwoGrants, || text);
         }
+
         if let Some(exclusive) = &before {
             // If the store's clock was set back, the lease may last longer than the model expects.
             if exclusive.owner == lease.owner
@@ -130,6 +132,7 @@ impl Oracle {
                 self.extend(lease, now + remaining);
                 return;
             }
+
             if now < exclusive.free_at {
                 let violation =
                     if matches!(exclusive.end, Some(LeaseEnd::Released | LeaseEnd::ReleasedAfterExpiry)) {
@@ -148,17 +151,20 @@ impl Oracle {
                 exclusive.token,
                 now.saturating_sub(exclusive.granted_at),
             );
+
             if token.get() <= exclusive.token_range.1 {
                 self.history.record_violation(Violation::TokenOrder, || {
                     format!("{op} got {token} after {}", exclusive.token_range.1)
                 });
             }
         }
+
         let free_since = before.as_ref().map_or(Duration::ZERO, |exclusive| exclusive.free_at);
         let free_since = free_since.max(self.model().shares.supersede_all(&lease.key));
         let others_free_at = before.as_ref().map_or(Duration::ZERO, |exclusive| {
             if exclusive.op == op { exclusive.others_free_at } else { exclusive.free_at.min(now) }
         });
+
         let exclusive = ExclusiveLease {
             op,
             owner: lease.owner,
@@ -173,6 +179,7 @@ impl Oracle {
         };
         self.model().exclusive.insert(Arc::clone(&lease.key), exclusive);
         self.model().replaced.entry(Arc::clone(&lease.key)).or_default().extend(before);
+
         self.history.check_idle_time(&lease.key, free_since, now);
     }
 

@@ -66,6 +66,7 @@ async fn call(request: LockBuilder, grants: Arc<AtomicU32>) -> bool {
 async fn run_burst(mut database: SimDatabase, mut rng: Rng, rivals: &[Request], totals: &mut Totals) {
     let grants = Arc::new(AtomicU32::new(0));
     let started = Instant::now();
+
     let mut patient = JoinSet::new();
     for _ in 0..PATIENT_CALLERS {
         let arrival = sleep(MS * 150 + rng.duration_up_to(MS * 150));
@@ -75,6 +76,7 @@ async fn run_burst(mut database: SimDatabase, mut rng: Rng, rivals: &[Request], 
             call.await
         });
     }
+
     let mut others = JoinSet::new();
     for request in rivals.iter().cycle().take(RIVALS) {
         let request = request(&database.new_process().0);
@@ -87,6 +89,7 @@ async fn run_burst(mut database: SimDatabase, mut rng: Rng, rivals: &[Request], 
             }
         });
     }
+
     let served = patient.join_all().await;
     totals.patient_calls += PATIENT_CALLERS;
     totals.timeouts += served.into_iter().map(|is_served| u32::from(!is_served)).sum::<u32>();

@@ -140,6 +140,7 @@ async fn run_caller(
 async fn run_workload(seed: u64, store: StoreKind) -> (Vec<Call>, usize, Vec<&'static str>) {
     let mut rng = Rng::new(seed);
     let mut database = store.database(seed, &mut rng);
+
     // A dead waiter in a granting queue is a crashed holder, which costs `expires`.
     let dead = if store == StoreKind::Queue { 0 } else { rng.below(3) };
     let guard = database.new_process().0.lock_many(["a", "b"]).acquire().await.unwrap();
@@ -151,12 +152,14 @@ async fn run_workload(seed: u64, store: StoreKind) -> (Vec<Call>, usize, Vec<&'s
         sleep(MS * 300).await;
         network.set_partitioned(true);
     }
+
     let (processes, tasks) = (1 + rng.below(3), rng.pick(&[1, 3, 10]));
     let mix = if rng.percent(80) {
         rng.pick(&[CallMix::Readers, CallMix::ReadersAndPermits])
     } else {
         CallMix::OneExclusiveKey
     };
+
     let (log, start, mut running) = (Arc::default(), Instant::now(), JoinSet::new());
     for process in 0..processes {
         let (locker, _) = database.new_process();
@@ -164,8 +167,10 @@ async fn run_workload(seed: u64, store: StoreKind) -> (Vec<Call>, usize, Vec<&'s
             running.spawn(run_caller(locker.clone(), process, mix, rng.split(), Arc::clone(&log), start));
         }
     }
+
     guard.release().await.unwrap();
     running.join_all().await;
+
     let mut calls = std::mem::take(&mut *log.lock().unwrap());
     calls.sort_by_key(|call| call.wait_ended);
     (calls, processes * tasks, blocked)

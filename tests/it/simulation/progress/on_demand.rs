@@ -107,11 +107,13 @@ fn a_queued_job_starts_promptly_after_a_minimum_hold_a_window_or_a_crash() {
                 "window" => locker.lock("k").once_per(SECOND * 4),
                 _ => locker.lock("k").min_hold(MS).expires(SECOND * 3),
             };
+
             // The backlog has used this window, which began with the simulation.
             let run = if cause == "window" { first.lock("k") } else { job(&first) };
             let guard = run.acquire().await.unwrap();
             let mut jobs: JoinSet<_> = lockers.iter().map(|it| job(it).wait(LONG_WAIT).acquire()).collect();
             sleep(MS * 500).await;
+
             let free_in = if cause == "crash" {
                 network.set_partitioned(true);
                 SECOND * 5 / 2
@@ -124,6 +126,7 @@ fn a_queued_job_starts_promptly_after_a_minimum_hold_a_window_or_a_crash() {
                 }
             };
             let free_at = Instant::now() + free_in;
+
             drop(jobs.join_next().await.unwrap().unwrap().unwrap());
             let delay = free_at.elapsed();
             assert!(delay < MS * 50, "seed {seed}: {delay:?} after a {cause}");

@@ -132,12 +132,15 @@ async fn assert_minimum_holds_are_batched(store: &impl Store, proxy_state: &Prox
     let mut all = leases("kept", KEYS);
     let is_live = |n: usize| n.is_multiple_of(2);
     let keep = |n: usize| [Duration::from_millis(1), 10 * TTL, 100 * TTL][n % 3];
+
     for (n, lease) in all.iter_mut().enumerate() {
         lease.ttl = if is_live(n) { 2 * TTL } else { Duration::from_millis(50) };
     }
+
     // A lease this short may expire before its grant is reported.
     count_granted(store, &all).await;
     while store.list(&format!("{KEY_TAG}kept"), None, KEYS).await.unwrap().len() > KEYS / 2 {}
+
     for (n, lease) in all.iter_mut().enumerate() {
         lease.is_success = n % 4 < 2;
     }
@@ -146,9 +149,11 @@ async fn assert_minimum_holds_are_batched(store: &impl Store, proxy_state: &Prox
         let responses = run_concurrently(calls).await;
         responses.into_iter().map(Result::unwrap).filter(|response| *response == expected).count()
     };
+
     assert_eq!(proxy_state.assert_batched(count_with(&leases("kept", KEYS), Released::NotHeld)).await, KEYS);
     assert_eq!(proxy_state.assert_batched(count_with(&all, Released::Released)).await, KEYS);
     assert_eq!(count_with(&all[..20], Released::AlreadyReleased).await, 20);
+
     for (n, lease) in all.iter().enumerate() {
         let is_kept = keep(n) > TTL && (is_live(n) || lease.is_success);
         match store.inspect(&lease.key).await.unwrap().unwrap().state {

@@ -44,6 +44,7 @@ impl Gate {
                 let (mut requests, mut to_client) = client.into_split();
                 let (mut responses, mut to_server) = server.into_split();
                 tokio::spawn(async move { tokio::io::copy(&mut responses, &mut to_client).await });
+
                 let mut buffer = vec![0; 64 * 1024];
                 while let Ok(length @ 1..) = requests.read(&mut buffer).await {
                     let text = String::from_utf8_lossy(&buffer[..length]);
@@ -137,6 +138,7 @@ async fn compare_with_memory(gate: &Gate, delayed: &impl Store, direct: &impl St
     let mode = rng.pick(&[Mode::Shared, Mode::Permits(NonZeroU32::new(3).unwrap())]);
     let leases: Vec<_> =
         (0..7).map(|number| lease(&key, number, if number == 6 { Mode::Exclusive } else { mode })).collect();
+
     let memory = MemoryStore::new();
     let mut tokens = std::collections::BTreeMap::new();
     let mut check = async |request, lease: &Lease, (response, token): (String, Option<u64>)| {
@@ -157,16 +159,19 @@ async fn compare_with_memory(gate: &Gate, delayed: &impl Store, direct: &impl St
             );
         }
     };
+
     let mut crashed = lease(&key, 7, mode);
     crashed.ttl = CRASHED_TTL;
     check(Request::Acquire, &leases[0], send(direct, Request::Acquire, &leases[0]).await).await;
     send(direct, Request::Acquire, &crashed).await;
     send(&memory, Request::Acquire, &crashed).await;
     tokio::time::sleep(CRASHED_TTL * 3).await;
+
     let mut pick = |end: usize| {
         let requests = [Request::Renew, Request::Release(None), Request::Release(Some(HOUR))];
         (requests.get(rng.below(6)).copied().unwrap_or(Request::Acquire), &leases[rng.below(end)])
     };
+
     for round in 0..6 {
         let (request, lease) = pick(6);
         // A writer's reservation lasts only seconds, so it comes last.
@@ -198,14 +203,17 @@ async fn assert_no_conflicts(
         }
         highest
     };
+
     for key in ["a", "b"] {
         send(direct, Request::Acquire, &reader(key)).await;
     }
+
     let own = reader("a");
     for request in [Request::Acquire, Request::Renew, Request::Release(None)] {
         assert!(gate.delay(send(delayed, request, &own), churn()).await.1.is_some());
         assert_eq!(gate.writes.load(SeqCst), 1, "{request:?}");
     }
+
     let mut both = [reader("a"), reader("b")];
     both[1].owner = both[0].owner;
     let (AcquiredMany::Granted { tokens, .. }, Some(highest)) =
@@ -217,6 +225,7 @@ async fn assert_no_conflicts(
     for (lease, token) in both.iter().zip(tokens) {
         assert_eq!(send(direct, Request::Acquire, lease).await.1, Some(token.get()));
     }
+
     gate.delay(send(delayed, Request::Acquire, &lease("a", 2, Mode::Exclusive)), churn()).await;
     assert_eq!(send(direct, Request::Acquire, &reader("a")).await.0, "Taken");
 }

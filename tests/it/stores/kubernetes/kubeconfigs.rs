@@ -93,6 +93,7 @@ async fn kubeconfigs_that_kubectl_accepts_work() {
         &format!("{CA}\ncertificate-authority-data: ''\ntls-server-name: ''\nproxy-url: ''"),
         "token: ''\ntokenFile: token\nclient-certificate: ''\nclient-key: ''\nusername: ''\npassword: ''\nas: ''",
     );
+
     let forms: [(_, Vec<u8>); 16] = [
         ("relative exec", kubeconfig(CA, EXEC).into()),
         ("CA block", kubeconfig(&base64_yaml_block("certificate-authority-data", &ca), TOKEN).into()),
@@ -114,6 +115,7 @@ async fn kubeconfigs_that_kubectl_accepts_work() {
         ("JSON", json.to_string().into()),
         ("plain", plain.into()),
     ];
+
     let mut failures = Vec::new();
     for (name, config) in forms {
         let store = connect(&directory, &config).await;
@@ -126,6 +128,7 @@ async fn kubeconfigs_that_kubectl_accepts_work() {
             Err(error) => failures.push(format!("{name}: {error}")),
         }
     }
+
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
@@ -137,6 +140,7 @@ async fn an_unusable_entry_is_named_without_its_secret() {
     let output = json!({ "status": { "clientCertificateData": old, "clientKeyData": old_key } });
     let key_as_path = format!("{}\nclient-key: hunter2", base64_yaml_block("client-certificate-data", &cert));
     let truncated = [utf16("kind: Config", u16::to_le_bytes), vec![0]].concat();
+
     let cases: [(Vec<u8>, &[&str]); 17] = [
         (user(&client_certificate_fields(&old, &old_key)), &["`ann`", "client certificate", "version 3"]),
         (user(&format!("exec: {{ command: printf, args: ['%s', '{output}'] }}")), &["`ann`", "version 3"]),
@@ -165,6 +169,7 @@ async fn an_unusable_entry_is_named_without_its_secret() {
         ),
         (truncated, &["UTF-16"]),
     ];
+
     let mut failures = Vec::new();
     for (config, expected) in cases {
         let Err(error) = connect(&directory, &config).await else { panic!("accepted: {expected:?}") };
@@ -175,5 +180,6 @@ async fn an_unusable_entry_is_named_without_its_secret() {
             failures.push(format!("{expected:?}: {error}"));
         }
     }
+
     assert!(failures.is_empty(), "{failures:#?}");
 }

@@ -97,6 +97,7 @@ impl Model {
         self.last_group_id += 1;
         let number = self.last_group_id;
         let record = self.records.get(&request.key).cloned();
+
         if let Some(ModelRecord { group: Some(group), .. }) = &record {
             if let Some(slot) = group.slots.iter().find(|slot| slot.owner == Some(request.owner)) {
                 let remaining = ms(slot.expires_at.saturating_sub(now));
@@ -110,6 +111,7 @@ impl Model {
             if group.former_owners.contains(&request.owner) {
                 return Acquired::Spent;
             }
+
             let left: Vec<_> =
                 group.slots.iter().map(|slot| slot.free_at(request.lock_delay).saturating_sub(now)).collect();
             let occupied: Vec<_> = left.into_iter().filter(|left| *left > 0).collect();
@@ -129,6 +131,7 @@ impl Model {
         {
             return rejection;
         }
+
         let mut record = record.unwrap_or_default();
         let (first, last) = record.tokens(request, wall);
         let mut group = record.group.take().unwrap_or(Group {
@@ -138,6 +141,7 @@ impl Model {
             slots: Vec::new(),
             former_owners: BTreeSet::new(),
         });
+
         let (expired, mut staying): (Vec<_>, Vec<_>) =
             group.slots.into_iter().partition(|slot| slot.free_at(request.lock_delay) <= now);
         if staying.is_empty() {
@@ -151,6 +155,7 @@ impl Model {
             granted_at: now,
         });
         group.slots = staying;
+
         (record.group, record.token, record.granted_at) = (Some(group), last, now);
         record.sync_with_group(now, wall);
         self.records.insert(request.key, record);

@@ -43,6 +43,7 @@ fn any_request() -> impl Strategy<Value = Request> {
         1 => Just(Some((10_000, 9_500))),
         1 => Just(Some((300, 0))),
     ];
+
     (
         0..KEYS.len(),
         0..OWNERS,
@@ -110,6 +111,7 @@ async fn check<S: Store>(store: &S, passed: &AtomicU64, modes: Vec<Mode>, ops: &
         lease.waits = ms(request.waits);
         lease
     };
+
     let mut reference = Model { now: 0, records: BTreeMap::new(), last_group_id: 0, modes: modes.clone() };
     passed.store(0, Ordering::SeqCst);
     for op in ops {
@@ -141,6 +143,7 @@ async fn check<S: Store>(store: &S, passed: &AtomicU64, modes: Vec<Mode>, ops: &
                 passed.store(reference.now, Ordering::SeqCst);
             }
         }
+
         // The model's clock starts at zero, the store's at its boot.
         let mut listed = Vec::new();
         for (key, name) in KEYS.iter().enumerate() {

@@ -105,6 +105,7 @@ impl Model {
             // Only exclusive leases have windows.
             return self.acquire_shared(&Request { window: None, ..request.clone() }, mode);
         }
+
         let (now, wall) = (self.now, self.wall());
         if let Some(record) = self.records.get_mut(&request.key)
             && let Some(rejection) = record.existing_response(request, now)
@@ -115,6 +116,7 @@ impl Model {
             }
             return rejection;
         }
+
         let record = self.records.get(&request.key).cloned().unwrap_or_default();
         let (first, last) = record.tokens(request, wall);
         let window_end = window_end(request, wall).unwrap_or(record.window_end);

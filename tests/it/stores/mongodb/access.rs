@@ -83,25 +83,30 @@ async fn the_store_recovers_when_its_user_is_replaced_or_recreated() {
     let create = async |user: &str| {
         run_command(&app, doc! {"createUser": user, "pwd": "hunter2", "roles": ["locks"]}).await;
     };
+
     let current = Arc::new(Mutex::new("ann"));
     let provided = Arc::clone(&current);
     let options = MongoDbOptions::new().credentials(move || {
         let login = Credentials::new(*provided.lock().unwrap(), "hunter2");
         async { Ok::<_, String>(login) }
     });
+
     let url = url_as(&server, "ann", "hunter2", "lockattr");
     let (with_provider, with_url) =
         (options.connect(&url).await.unwrap(), MongoDbStore::connect(&url).await.unwrap());
     for (store, key) in [(&with_provider, "asks"), (&with_url, "knows")] {
         common::must_acquire(store, &lease(key)).await;
     }
+
     create("bob").await;
     *current.lock().unwrap() = "bob";
     run_command(&app, doc! {"dropUser": "ann"}).await;
     let response = common::eventually(async || with_provider.acquire(&lease("bob")).await).await;
     assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
+
     let error = with_url.acquire(&lease("ann")).await.unwrap_err();
     assert!(!error.is_unknown() && !error.is_lasting() && error_cause(&error).contains("user"), "{error:?}");
+
     create("ann").await;
     let response = common::eventually(async || with_url.acquire(&lease("ann")).await).await;
     assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
@@ -212,6 +217,7 @@ fn fake_mongodb_with(hello: Document, rejection: Document) -> SocketAddr {
         let int = |at: usize| i32::from_le_bytes(request[at..at + 4].try_into().unwrap());
         let (id, operation) = (int(4), int(12));
         let mentions = |name: &[u8]| request.windows(name.len()).any(|window| window == name);
+
         let response = if operation == 2004
             || mentions(b"hello\0")
             || mentions(b"isMaster\0")
@@ -222,12 +228,14 @@ fn fake_mongodb_with(hello: Document, rejection: Document) -> SocketAddr {
             rejection.clone()
         };
         let document = mongodb::bson::serialize_to_vec(&response).unwrap();
+
         // A legacy request gets a legacy reply, with flags, cursor, start and count before the document.
         let (code, head) = if operation == 2004 {
             (1, [8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0].to_vec())
         } else {
             (2013, [0; 5].to_vec())
         };
+
         let length = i32::try_from(16 + head.len() + document.len()).unwrap();
         let mut reply: Vec<u8> = [length, 1, id, code].iter().flat_map(|int| int.to_le_bytes()).collect();
         reply.extend(head);
@@ -349,6 +357,7 @@ async fn collections_that_cannot_keep_locks_are_reported() {
     for name in ["view", "series", "rules", "folded", "unique"] {
         database.collection::<Document>(name).drop().await.unwrap();
     }
+
     run_command(&database, doc! {"create": "view", "viewOn": "any", "pipeline": []}).await;
     run_command(&database, doc! {"create": "series", "timeseries": {"timeField": "at"}}).await;
     run_command(&database, doc! {"create": "rules", "validator": {"$jsonSchema": {"required": ["name"]}}})
@@ -357,6 +366,7 @@ async fn collections_that_cannot_keep_locks_are_reported() {
     let unique = IndexOptions::builder().unique(true).build();
     let index = IndexModel::builder().keys(doc! {"name": 1}).options(unique).build();
     database.collection::<Document>("unique").create_index(index).await.unwrap();
+
     for (name, word) in [
         ("view", "is a view"),
         ("series", "time series"),

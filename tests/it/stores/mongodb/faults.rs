@@ -57,6 +57,7 @@ async fn forward(client: TcpStream, server: TcpStream, mut dropping: watch::Rece
     let ((mut requests, mut client), (mut responses, mut server)) =
         (client.into_split(), server.into_split());
     let (is_muted, begun) = (AtomicBool::new(false), dropping.clone());
+
     let forward_requests = async {
         let mut bytes = [0; 4096];
         while let Ok(read @ 1..) = requests.read(&mut bytes).await {
@@ -66,6 +67,7 @@ async fn forward(client: TcpStream, server: TcpStream, mut dropping: watch::Rece
             server.write_all(&bytes[..read]).await.unwrap();
         }
     };
+
     let forward_responses = async {
         let mut bytes = [0; 4096];
         while let Ok(read @ 1..) = responses.read(&mut bytes).await {
@@ -74,6 +76,7 @@ async fn forward(client: TcpStream, server: TcpStream, mut dropping: watch::Rece
             }
         }
     };
+
     let end = async {
         while !is_muted.load(Ordering::SeqCst) || *dropping.borrow_and_update() {
             if dropping.changed().await.is_err() {
@@ -81,6 +84,7 @@ async fn forward(client: TcpStream, server: TcpStream, mut dropping: watch::Rece
             }
         }
     };
+
     tokio::select! { () = forward_requests => {}, () = forward_responses => {}, () = end => {} }
 }
 

@@ -24,6 +24,7 @@ async fn tls_is_configured_by_the_url() {
     let (server, authority, identity) = start_tls_server();
     let (ca, both) = (authority.ca.display(), identity.both.display());
     let connect = async |query: &str| MongoDbStore::connect(&format!("{}&{query}", server.url())).await;
+
     for (query, is_unverified) in [
         (format!("tls=true&tlsCAFile={ca}&tlsCertificateKeyFile={both}"), false),
         (format!("ssl=True&ssl_ca_certs={ca}&ssl_certfile={both}"), false),
@@ -37,6 +38,7 @@ async fn tls_is_configured_by_the_url() {
         let audit = format!("{:?}", store.audit().await.unwrap());
         assert_eq!(audit.contains("verification is disabled"), is_unverified, "{query}");
     }
+
     let (anonymous, to_plain) = (format!("ca={ca}"), format!("{}&tls=true", shared_url()));
     let (untrusted, plain, anonymous, to_plain) =
         tokio::join!(connect("tls=true"), connect(""), connect(&anonymous), MongoDbStore::connect(&to_plain));

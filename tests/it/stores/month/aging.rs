@@ -43,6 +43,7 @@ pub(crate) async fn run(store: &str, calls_per_day: usize) -> Result<Vec<Sample>
             Box::pin(age(<$store>::connect(&server.url()).await?, $clock, calls_per_day)).await
         }};
     }
+
     let directory = tempfile::tempdir()?;
     match store {
         "sqlite" => {
@@ -84,6 +85,7 @@ async fn age(
     let locker = Locker::new(store.clone());
     let day_length = if clock.is_some() { DAY } else { SHORT_DAY };
     let (mut mornings, mut samples) = (Vec::new(), Vec::new());
+
     for day in 1..=30 {
         mornings.push(Instant::now());
         let tasks = (0..TASKS).map(|task| {
@@ -96,6 +98,7 @@ async fn age(
             }
         });
         tasks.collect::<JoinSet<_>>().join_all().await.into_iter().collect::<Result<(), _>>()?;
+
         let retention = if let Some(clock) = &mut clock {
             clock.forward(DAY)?;
             store.retention()
@@ -105,6 +108,7 @@ async fn age(
         };
         let started = Instant::now();
         let collected = store.collect(retention, 100 * calls).await?;
+
         if day % 10 == 0 {
             let status = std::fs::read_to_string("/proc/self/status")?;
             let resident = status.split("RssAnon:").nth(1).and_then(|rest| rest.split_whitespace().next());
@@ -121,6 +125,7 @@ async fn age(
             });
         }
     }
+
     // A sample's listing takes memory that the allocator keeps, so the first is only a warm-up.
     Ok(samples.split_off(1))
 }

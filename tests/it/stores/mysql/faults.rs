@@ -107,6 +107,7 @@ async fn waiters_read_and_do_not_write() {
                       in ('innodb_rows_inserted', 'innodb_rows_updated', 'innodb_log_write_requests')";
         server.execute(status).await.iter().map(|row| row.get::<String, _>(1)).collect::<Vec<_>>()
     };
+
     // The server itself writes now and then, too.
     let mut rounds = 0;
     loop {
@@ -121,6 +122,7 @@ async fn waiters_read_and_do_not_write() {
         rounds += 1;
         assert!(rounds < 10, "{before:?} became {after:?}");
     }
+
     // Waiters can even read a row that is locked against writing.
     let mut other = server.connection().await;
     let mut transaction = other.begin().await.unwrap();

@@ -124,6 +124,7 @@ async fn every_kind_of_lock_excludes_across_nodes() {
         |locker, task| (locker.lock("data").read(task > 1), if task > 1 { 1 } else { PERMITS }),
         |locker, _| (locker.lock("pool").permits(2), PERMITS / 2),
     ];
+
     let (_servers, stores) = cluster().await;
     for kind in kinds {
         let (inside, last_token) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU64::new(0)));
@@ -135,11 +136,13 @@ async fn every_kind_of_lock_excludes_across_nodes() {
                 for _ in 0..25 {
                     let (request, share) = kind(&locker, task);
                     let guard = request.wait(Duration::from_secs(60)).acquire().await.unwrap();
+
                     assert!(inside.fetch_add(share, SeqCst) + share <= PERMITS, "too many holders");
                     let token = guard.held().token_of("shared").unwrap_or(guard.token()).get();
                     assert!(last_token.fetch_max(token, SeqCst) < token || share < PERMITS);
                     tokio::time::sleep(Duration::from_millis(2)).await;
                     inside.fetch_sub(share, SeqCst);
+
                     guard.release().await.unwrap();
                 }
             });

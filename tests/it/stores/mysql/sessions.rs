@@ -28,6 +28,7 @@ async fn locks_work_under_hostile_server_settings() {
     }
     let server = Server::start(&settings.each_ref().map(String::as_str));
     server.store().await;
+
     // The server skips `init-connect` for the superuser, so the test needs another user.
     server
         .execute(
@@ -36,21 +37,25 @@ async fn locks_work_under_hostile_server_settings() {
         .await;
     let url = server.url_as("ann", "hunter2");
     let (one, other) = (MySqlStore::connect(&url).await.unwrap(), MySqlStore::connect(&url).await.unwrap());
+
     let job = lease("job");
     let token = must_acquire(&one, &job).await;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_micros();
     let micros = u128::from(token.get());
     assert!(micros <= now && micros > now - 10_000_000, "{micros} is not the time, {now}");
     assert!(matches!(other.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+
     let longer = Lease::new("job", job.owner, TTL * 2);
     let Renewed::Renewed { remaining } = one.renew(&longer).await.unwrap() else { panic!("the key is held") };
     assert!(remaining > TTL && remaining <= TTL * 2, "{remaining:?}");
+
     // A shorter lease changes nothing, and the remaining time is still not mistaken for a step of the clock.
     one.renew(&job).await.unwrap();
     let Acquired::Taken { remaining, .. } = other.acquire(&lease("job")).await.unwrap() else {
         panic!("the key is held")
     };
     assert!(remaining > TTL, "{remaining:?}");
+
     assert_eq!(other.release(&job, None).await.unwrap(), Released::Released);
     assert_eq!(one.release(&job, None).await.unwrap(), Released::AlreadyReleased);
     assert!(matches!(one.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
@@ -93,6 +98,7 @@ async fn fresh_keys_have_one_winner_each_under_every_isolation() {
                 "set global transaction isolation level {isolation}; delete from lockattr_lock"
             ))
             .await;
+
         let mut tasks = Vec::new();
         for _ in 0..6 {
             let store = MySqlStore::connect(&server.url()).await.unwrap();
@@ -111,6 +117,7 @@ async fn fresh_keys_have_one_winner_each_under_every_isolation() {
                 granted
             }));
         }
+
         let mut granted = 0;
         for task in tasks {
             granted += task.await.unwrap();

@@ -51,6 +51,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
     let (server, bob) = (start(&authority).await, authority.issue(&["bob"]));
     let (ca, cert, key) = (authority.ca.display(), bob.cert.display(), bob.key.display());
     let url = format!("jdbc:mysql://{}/app?user=ann&password=hunter2", server.0.endpoint.address());
+
     for (query, is_unverified) in [
         (format!("tls=true&ssl-ca={ca}"), false),
         ("tls=skip-verify".to_owned(), true),
@@ -67,6 +68,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         let warns = findings.iter().any(|finding| finding.is_urgent && finding.text.contains("TLS"));
         assert_eq!(warns, is_unverified, "{query}");
     }
+
     for (url, words) in [
         (format!("{url}&sslaccept=strict"), "not trusted"),
         (format!("{url}&ssl-mode=required&channel_binding=require"), "`channel_binding=prefer`"),

@@ -170,16 +170,20 @@ async fn a_locked_table_is_not_reported_as_missing() {
 fn no_line_of_a_file_with_passwords_is_logged() {
     const CHILD: &str = "LOCKATTR_LOGS";
     const NAME: &str = "stores::postgres::access::no_line_of_a_file_with_passwords_is_logged";
+
     struct StderrLogger;
     impl log::Log for StderrLogger {
         fn enabled(&self, _: &log::Metadata<'_>) -> bool {
             true
         }
+
         fn log(&self, record: &log::Record<'_>) {
             eprintln!("{}", record.args());
         }
+
         fn flush(&self) {}
     }
+
     if std::env::var_os(CHILD).is_some() {
         log::set_logger(&StderrLogger).unwrap();
         log::set_max_level(log::LevelFilter::Warn);
@@ -187,9 +191,11 @@ fn no_line_of_a_file_with_passwords_is_logged() {
         log::warn!("{}", common::retryable_error(opened));
         return;
     }
+
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "*:*:*:hunter2\n").unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+
     let mut child = Command::new(std::env::current_exe().unwrap());
     let child = child.args(["--exact", NAME, "--nocapture"]).env(CHILD, "").env("PGPASSFILE", file.path());
     let output = child.output().unwrap();
@@ -306,6 +312,7 @@ async fn locks_work_behind_pgbouncer() {
     let server = Server::start(&["fsync=off"]);
     server.store().await;
     let proxy = servers::Server::start(PgBouncer { server: server.0.endpoint.address() }).unwrap();
+
     let lockers: Vec<_> = {
         let mut lockers = Vec::new();
         for n in 0..4 {
@@ -315,6 +322,7 @@ async fn locks_work_behind_pgbouncer() {
         }
         lockers
     };
+
     let inside = Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let mut tasks = Vec::new();
     for n in 0..16 {
@@ -332,6 +340,7 @@ async fn locks_work_behind_pgbouncer() {
     for task in tasks {
         task.await.unwrap();
     }
+
     assert_eq!(server.count_listeners().await, 0, "a listener's connection would serve other clients too");
     server.execute("delete from lockattr_lock").await;
     call_every_method(&PostgresStore::connect(&proxy.url()).await.unwrap())
@@ -362,6 +371,7 @@ async fn the_audit_reports_settings_that_can_lose_grants() {
 async fn the_audit_does_not_count_backups_or_change_capture_as_replicas() {
     let server = Server::start(&["wal_level=logical"]);
     let store = server.store().await;
+
     let (place, mut readers) = (&server.0.endpoint, Vec::new());
     for (program, name, options, level) in [
         ("pg_recvlogical", "capture", "--dbname=postgres --slot=s --create-slot --start --file=-", Level::P2),
@@ -374,6 +384,7 @@ async fn the_audit_does_not_count_backups_or_change_capture_as_replicas() {
         reader.arg(format!("--port={}", place.port)).env("PGAPPNAME", name).current_dir(directory.path());
         // Each of these processes exits when the server stops.
         readers.push((reader.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap(), directory));
+
         let reading = format!(
             "select 1 from pg_stat_replication where application_name = '{name}' and state = 'streaming'"
         );
@@ -382,9 +393,11 @@ async fn the_audit_does_not_count_backups_or_change_capture_as_replicas() {
             _ => Ok(()),
         })
         .await;
+
         let audit = store.audit().await.unwrap();
         assert_eq!(audit.level, level, "{name}: {audit:?}");
     }
+
     drop(server);
     for (mut reader, _) in readers {
         reader.wait().unwrap();

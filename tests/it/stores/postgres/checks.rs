@@ -91,6 +91,7 @@ async fn an_open_or_published_table_is_reported_for_the_setup_only() {
     server
         .execute("create role anon; create table orders (id int); create publication other for table orders")
         .await;
+
     for (statements, words) in [
         ("grant select on lockattr_lock to anon", None),
         ("grant delete on lockattr_lock to anon", Some("`revoke all on public.lockattr_lock from anon`")),

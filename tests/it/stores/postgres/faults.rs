@@ -203,6 +203,7 @@ async fn a_failed_acquire_many_leaves_no_key_held() {
     let server = Server::start(&["fsync=off"]);
     let mut tasks = Vec::new();
     server.store().await;
+
     for n in 0..4 {
         let store = PostgresStore::connect(&server.url()).await.unwrap();
         tasks.push(tokio::spawn(async move {
@@ -213,6 +214,7 @@ async fn a_failed_acquire_many_leaves_no_key_held() {
                     vec![format!("k{round}"), format!("k{}", round + 1), format!("only-{n}-{round}")];
                 keys.sort();
                 let leases: Vec<_> = keys.into_iter().map(|key| Lease::new(key, owner, TTL)).collect();
+
                 match store.acquire_many(&leases).await {
                     Ok(AcquiredMany::Granted { .. }) => {
                         for response in store.release_many(&leases, None).await.unwrap() {
@@ -228,6 +230,7 @@ async fn a_failed_acquire_many_leaves_no_key_held() {
     for task in tasks {
         task.await.unwrap();
     }
+
     let left = server.execute("select count(*) from lockattr_lock where owner is not null").await;
     assert_eq!(left[0].get::<i64, _>(0), 0);
 }
@@ -347,8 +350,10 @@ async fn a_list_does_not_fetch_free_records_through_the_index() {
              select md5(n::text), 1, 0, now(), now(), '', 0, '' from generate_series(1, 50000) n",
         )
         .await;
+
     let reader = PostgresStore::connect(&format!("{}&application_name=reader", server.url())).await.unwrap();
     assert_eq!(reader.list("", None, 10).await.unwrap().len(), 1);
+
     // A session reports its statistics when it ends.
     server
         .execute("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'reader'")
@@ -362,6 +367,7 @@ async fn a_list_does_not_fetch_free_records_through_the_index() {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
+
     // Inserting has touched a page for each record. An index scan would do so again.
     let pages: i64 = rows[0].get("pages");
     assert!(pages < 50_000 + 10_000, "{pages}");

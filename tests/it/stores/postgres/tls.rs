@@ -61,6 +61,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
     let (server, bob) = (start(&authority).await, authority.issue(&["bob"]));
     let (ca, cert, key) = (authority.ca.display(), bob.cert.display(), bob.key.display());
     let url = format!("jdbc:postgresql://{}/postgres?user=ann&password=hunter2", server.0.endpoint.address());
+
     for (query, is_unverified) in [
         (format!("sslmode=require&channel_binding=require&sslrootcert={ca}"), false),
         (format!("sslmode=require&sslrootcert={ca}"), true),
@@ -77,6 +78,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         let warns = findings.iter().any(|finding| finding.is_urgent && finding.text.contains("TLS"));
         assert_eq!(warns, is_unverified, "{query}");
     }
+
     for (url, words) in [
         (format!("{url}&sslmode=verify-full&channel_binding=require"), "not trusted"),
         (format!("{url}&sslmode=require&channel_binding=require"), "`channel_binding=prefer`"),

@@ -62,10 +62,12 @@ async fn a_missing_permission_is_named_in_the_error() {
     let server = Server::start(&["--maxmemory-policy", "volatile-lru"]);
     // These permissions are optional, as other tests show.
     let optional = ["+ping", "+hello", "+select", "+info", "+publish", "+subscribe", "+pubsub|numsub"];
+
     for missing in MIN_PERMISSIONS {
         if optional.contains(&missing) {
             continue;
         }
+
         let permissions: Vec<_> =
             MIN_PERMISSIONS.into_iter().filter(|permission| *permission != missing).collect();
         create_user(&server, "ann", &permissions);
@@ -73,6 +75,7 @@ async fn a_missing_permission_is_named_in_the_error() {
         for key in ["lockattr:a", "lockattr:b"] {
             server.execute(&["DEL", key]);
         }
+
         let name = &missing[1..];
         let message = match RedisStore::connect(&server.url_as("ann", "hunter2")).await {
             Err(error) => error.to_string(),
@@ -84,6 +87,7 @@ async fn a_missing_permission_is_named_in_the_error() {
                 error_cause(&error)
             }
         };
+
         assert!(
             message.contains(&format!("{name}`")) || message.contains(&format!("'{name}'")),
             "{name}: {message}"
@@ -204,6 +208,7 @@ async fn the_last_holder_of_a_shared_key_notifies_others_only_if_they_wait() {
     let (here, there) = (server.store().await, server.store().await);
     let mut watch = here.watch().unwrap();
     wait_for_wake(&mut watch, &Wake::Missed).await;
+
     let one = Mode::Permits(NonZeroU32::MIN);
     for (name, holder, waiter) in [
         ("writer", Mode::Shared, Mode::Exclusive),
@@ -215,11 +220,13 @@ async fn the_last_holder_of_a_shared_key_notifies_others_only_if_they_wait() {
             lease.mode = mode;
             lease
         };
+
         let (nobody_waits, held) = (of("other", Mode::Shared), of(name, holder));
         for lease in [&nobody_waits, &held] {
             must_acquire(&there, lease).await;
         }
         join_held_key(&here, &of(name, waiter)).await;
+
         there.release(&nobody_waits, None).await.unwrap();
         there.release(&held, None).await.unwrap();
         let wake = tokio::time::timeout(TTL, watch.next()).await.expect("it is woken at once");

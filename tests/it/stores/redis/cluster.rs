@@ -87,6 +87,7 @@ async fn a_quiet_release_wakes_every_kind_of_waiter() {
     let reader: Call = |locker, key| locker.lock(key).read(true);
     let permit: Call = |locker, key| locker.lock(key).permits(1);
     let job: Call = |locker, key| locker.lock(key).once_per(10_000 * TTL).rerun_failed(true);
+
     let cases = [
         (exclusive, exclusive),
         (exclusive, pair),
@@ -96,11 +97,13 @@ async fn a_quiet_release_wakes_every_kind_of_waiter() {
         (permit, permit),
         (job, job),
     ];
+
     let (server, observer) = node().await;
     let holder = Locker::new(quiet_store(&server).await);
     let waiter = Locker::new(quiet_store(&server).await);
     let mut watch = observer.watch().unwrap();
     wait_for_wake(&mut watch, &Wake::Missed).await;
+
     for (n, (hold, wait)) in cases.into_iter().enumerate() {
         let key = format!("k{n}");
         let stored = format!("lockattr:{key}");
@@ -109,6 +112,7 @@ async fn a_quiet_release_wakes_every_kind_of_waiter() {
         while !server.query::<bool>(&["HEXISTS", &stored, "queue"]) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
+
         guard.release().await.unwrap();
         // The waiter's own release cannot cause this, because its guard is still in the task's result.
         wait_for_wake(&mut watch, &Wake::Freed(stored.into())).await;

@@ -17,6 +17,7 @@ async fn eviction_spares_held_keys_minimum_holds_and_used_windows() {
     for policy in ["volatile-lru", "volatile-ttl", "volatile-random", "volatile-lfu"] {
         let server = Server::start(&["--maxmemory-policy", policy]);
         let store = server.store().await;
+
         let (mut held, mut freed) = (Vec::new(), Vec::new());
         for number in 0..50 {
             let (used, kept, mut window, free) = (
@@ -35,6 +36,7 @@ async fn eviction_spares_held_keys_minimum_holds_and_used_windows() {
             held.extend([used, kept, window]);
             freed.push(free);
         }
+
         server.execute(&["CONFIG", "SET", "maxmemory", "2500000"]);
         // Write more than fits. These keys have no TTL, so the server cannot evict them, and eventually rejects them.
         for number in 0..2000 {
@@ -44,9 +46,11 @@ async fn eviction_spares_held_keys_minimum_holds_and_used_windows() {
                 break;
             }
         }
+
         let evicted: usize =
             freed.iter().map(|lease| 1 - server.query::<usize>(&["EXISTS", &lease.key])).sum();
         assert!(evicted > 0, "{policy}: there was no pressure");
+
         for lease in &held {
             let mut rival = lease.clone();
             rival.owner = Owner::random();
@@ -67,6 +71,7 @@ async fn unused_records_get_a_redis_ttl() {
             assert!((min..=min + 3_070_000).contains(&left), "{policy}: {left}");
         };
         let used = |key: &str| if is_safe { lasts(key, WEEK_MS) } else { lasts(key, -1) };
+
         for _ in 0..2 {
             let job = lease("job");
             must_acquire(&store, &job).await;
@@ -76,12 +81,14 @@ async fn unused_records_get_a_redis_ttl() {
             store.release(&job, None).await.unwrap();
             lasts("job", WEEK_MS - 10_000);
         }
+
         let (mut daily, kept) = (lease("daily"), lease("kept"));
         daily.once_per = Some(TTL * 60 * 24 * 30);
         must_acquire(&store, &daily).await;
         store.release(&daily, None).await.unwrap();
         let left = server.query::<i64>(&["PTTL", "daily"]);
         assert!(if is_safe { left > WEEK_MS } else { left == -1 }, "{policy}: {left}");
+
         must_acquire(&store, &kept).await;
         store.release(&kept, Some(TTL)).await.unwrap();
         used("kept");
@@ -189,11 +196,13 @@ async fn foreign_keys_are_not_acquired_listed_or_removed() {
         redis::cmd("HSET").arg(b"bin\xff\x00").arg("a").arg("b").query(&mut admin).unwrap()
     };
     assert_eq!(binary, redis::Value::Int(1));
+
     for key in ["text", "hash", "empty"] {
         let error = store.acquire(&lease(key)).await.unwrap_err();
         assert!(!error.is_unknown() && error_cause(&error).contains("did not write"), "{key}: {error:?}");
         assert!(!error.is_retryable(), "{key}: {error:?}");
     }
+
     let many = [lease("free"), lease("hash")];
     assert!(!store.acquire_many(&many).await.unwrap_err().is_unknown());
     for key in ["hash", "empty", "free"] {
@@ -202,6 +211,7 @@ async fn foreign_keys_are_not_acquired_listed_or_removed() {
         store.release(&lease(key), None).await.unwrap();
         store.force_release(key, FencingToken::new(1)).await.unwrap();
     }
+
     assert_eq!(store.list("", None, 100).await.unwrap(), []);
     assert_eq!(store.collect(Duration::ZERO, 100).await.unwrap(), 0);
     assert_eq!(server.query::<usize>(&["DBSIZE"]), 4);
@@ -274,11 +284,13 @@ async fn a_backward_clock_step_blocks_a_key_for_at_most_one_ttl() {
     let token = must_acquire(&store, &held).await;
     must_acquire(&store, &free).await;
     store.release(&free, None).await.unwrap();
+
     // These times are an hour ahead, as if the server had written them before its clock was set back.
     let ahead: Vec<i64> = server.query(&["TIME"]);
     let ahead = ((ahead[0] + 3600) * 1_000_000).to_string();
     server.execute(&["HSET", "held", "expires", &ahead, "granted", &ahead, "lockattr", &ahead]);
     server.execute(&["HSET", "free", "expires", &format!("-{ahead}"), "lockattr", &ahead]);
+
     match store.acquire(&lease("held")).await.unwrap() {
         Acquired::Taken { remaining, .. } => assert!(remaining <= TTL, "{remaining:?}"),
         other => panic!("{other:?}"),
@@ -287,6 +299,7 @@ async fn a_backward_clock_step_blocks_a_key_for_at_most_one_ttl() {
         lockattr::lease::Renewed::Renewed { remaining } => assert!(remaining <= TTL, "{remaining:?}"),
         other => panic!("{other:?}"),
     }
+
     store.release(&held, None).await.unwrap();
     for key in ["held", "free"] {
         assert_eq!(

@@ -222,6 +222,7 @@ async fn a_holder_keeps_its_lock_while_its_connections_are_killed() {
 async fn retried_requests_succeed_while_connections_are_killed() {
     let server = Server::start(&[]);
     let store = server.store().await;
+
     let (progress, rounds) = mpsc::channel();
     let killing = tokio::task::spawn_blocking(move || {
         const STEP: Duration = Duration::from_millis(10);
@@ -238,6 +239,7 @@ async fn retried_requests_succeed_while_connections_are_killed() {
             rounds.try_iter().for_each(drop);
         }
     });
+
     let (mut done, mut failed) = (0, 0);
     while done < 20 || failed < 20 {
         let job = lease("job");
@@ -250,6 +252,7 @@ async fn retried_requests_succeed_while_connections_are_killed() {
         done += 1;
         progress.send(()).unwrap();
     }
+
     drop(progress);
     let _server = killing.await.unwrap();
     must_acquire(&store, &lease("job")).await;

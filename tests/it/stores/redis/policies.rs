@@ -16,10 +16,12 @@ async fn a_policy_that_turns_unsafe_stops_new_locks_and_spares_held_ones() {
         shared.mode = Mode::Shared;
         [lease(name), shared]
     };
+
     let (held, new) = (leases("held"), leases("new"));
     for lease in &held {
         must_acquire(&store, lease).await;
     }
+
     server.execute(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
     server.execute(&["CLIENT", "KILL", "TYPE", "normal"]);
     for (held, new) in held.iter().zip(&new) {
@@ -28,6 +30,7 @@ async fn a_policy_that_turns_unsafe_stops_new_locks_and_spares_held_ones() {
         assert!(!error.is_unknown() && error_cause(&error).contains("maxmemory-policy"), "{error:?}");
         assert_eq!(store.release(held, None).await.unwrap(), Released::Released);
     }
+
     // An audit reads the policy over the open connection, as the store does once a minute.
     for (policy, is_safe) in [("noeviction", true), ("allkeys-lru", false)] {
         server.execute(&["CONFIG", "SET", "maxmemory-policy", policy]);

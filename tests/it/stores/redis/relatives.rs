@@ -45,6 +45,7 @@ async fn contend(url: &str, calls_per_task: usize) -> Vec<RedisStore> {
         let store = RedisStore::connect(url).await.unwrap();
         let locker = Locker::new(store.clone());
         stores.push(store);
+
         for task in 0..8 {
             let (locker, rooms) = (locker.clone(), Arc::clone(&rooms));
             tasks.spawn(async move {
@@ -57,6 +58,7 @@ async fn contend(url: &str, calls_per_task: usize) -> Vec<RedisStore> {
                         6 => (locker.lock(key).once_per(Duration::from_millis(1)), 24),
                         _ => (locker.lock(key), 24),
                     };
+
                     let _guard = request.wait(Duration::from_secs(50)).acquire().await.unwrap();
                     let _room = rooms[call % 4].try_acquire_many(share).expect("too many holders");
                     tokio::time::sleep(Duration::from_millis(2)).await;
@@ -64,6 +66,7 @@ async fn contend(url: &str, calls_per_task: usize) -> Vec<RedisStore> {
             });
         }
     }
+
     tasks.join_all().await;
     stores
 }

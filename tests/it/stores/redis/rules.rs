@@ -132,6 +132,7 @@ impl Sequence<'_> {
         let sent_at = Moment::from_nanos(self.now.load(Ordering::SeqCst));
         let (one, other) = (&redis.store, &memory.store);
         let is_forgotten = self.is_forgotten(&lease);
+
         match self.rng.below(16) {
             0..=3 => {
                 let span = self.rng.pick(&[1, 90, 450, 1_400, 3_000]);
@@ -152,6 +153,7 @@ impl Sequence<'_> {
                 } else {
                     other.acquire(&lease).await
                 };
+
                 let responses = (first.unwrap(), second.unwrap());
                 if is_forgotten && responses.0 == Acquired::Spent && responses.1 != Acquired::Spent {
                     return false;
@@ -174,6 +176,7 @@ impl Sequence<'_> {
                 });
                 let responses =
                     (one.acquire_many(&leases).await.unwrap(), other.acquire_many(&leases).await.unwrap());
+
                 let is_spent = matches!(responses.0, AcquiredMany::Spent { .. });
                 if is_spent
                     && responses.0 != responses.1
@@ -203,6 +206,7 @@ impl Sequence<'_> {
                     other.release(&lease, keep).await.unwrap(),
                 );
                 self.assert_same(&format!("release {lease:?}, {keep:?}"), &responses.0, &responses.1);
+
                 if let Some(grant) = memory.next_queue_grant(Duration::ZERO).await {
                     self.assert_same("turn", &redis.next_queue_grant(TTL).await, &Some(grant.clone()));
                     self.record_grant(&Lease::new(grant.key, grant.owner, TTL));
@@ -220,6 +224,7 @@ impl Sequence<'_> {
                 self.assert_same(&format!("force {} {token}", lease.key), &first, &second);
             }
         }
+
         let records = (redis.records(&self.keys).await, memory.records(&self.keys).await);
         self.assert_same("records", &records.0, &records.1);
         true
@@ -269,6 +274,7 @@ async fn compare(load: Load) -> bool {
     let (program, clock) = Clocked::new(Redis::default(), directory.path()).unwrap();
     let server = Server::start(program).unwrap();
     let mut redis = WatchedStore::new(RedisStore::connect(&server.url()).await.unwrap());
+
     // Nobody is queued until the server has confirmed the subscription.
     let (holder, waiter) = (crate::stores::common::lease("held"), crate::stores::common::lease("held"));
     redis.store.acquire(&holder).await.unwrap();
@@ -278,17 +284,20 @@ async fn compare(load: Load) -> bool {
         _ => Err(lockattr::store::StoreError::refused("the waiter is not queued")),
     })
     .await;
+
     // A request counts as in flight until its caller has seen the response.
     let store = redis.store.clone();
     let pending = if load == Load::Idle { 0 } else { 64 };
     let mut in_flight: Vec<_> = (0..pending).map(|_| Box::pin(store.inspect("held"))).collect();
     in_flight
         .retain_mut(|request| request.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+
     let mut admin = redis::Client::open(server.url()).unwrap().get_connection().unwrap();
     redis::cmd("CONFIG")
         .arg(&["SET", "slowlog-log-slower-than", "0", "slowlog-max-len", "2000"])
         .exec(&mut admin)
         .unwrap();
+
     let chosen = std::env::var("LOCKATTR_RULES_SEED").ok().map(|seed| seed.parse::<u64>().unwrap());
     let mut requests = 0;
     for seed in chosen.map_or(0..SEQUENCES, |seed| seed..seed + 1) {
@@ -307,6 +316,7 @@ async fn compare(load: Load) -> bool {
             past_owners: BTreeMap::new(),
             trace: vec![format!("LOCKATTR_RULES_SEED={seed}")],
         };
+
         sequence.advance_time(0);
         for _ in 0..REQUESTS {
             requests += 1;
@@ -315,6 +325,7 @@ async fn compare(load: Load) -> bool {
             }
         }
     }
+
     assert!(chosen.is_some() || requests > SEQUENCES * REQUESTS / 2, "only {requests} were compared");
     let log: redis::Value = redis::cmd("SLOWLOG").arg(&["GET", "-1"]).query(&mut admin).unwrap();
     // Only a batch has both channels in one argument.

@@ -95,6 +95,7 @@ async fn the_store_moves_from_a_primary_that_rejects_writes_to_the_new_one() {
     let sentinel = Sentinel { primary: former.port(), quorum: 1, options: Vec::new() };
     let sentinel = servers::Server::start(sentinel).unwrap();
     let store = RedisStore::connect(&sentinel.url()).await.unwrap();
+
     former.execute(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     let refused = async || {
         let error = store.acquire(&lease("job")).await.unwrap_err();
@@ -107,11 +108,13 @@ async fn the_store_moves_from_a_primary_that_rejects_writes_to_the_new_one() {
             .map(ToOwned::to_owned)
             .expect("the store is connected")
     };
+
     let connection = refused().await;
     for _ in 0..25 {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert_eq!(refused().await, connection, "there is no other primary yet");
     }
+
     let send = |command: &[&str]| Redis::send(sentinel.endpoint.address(), command).unwrap();
     send(&["SENTINEL", "REMOVE", "locks"]);
     send(&["SENTINEL", "MONITOR", "locks", "127.0.0.1", &next.port().to_string(), "1"]);

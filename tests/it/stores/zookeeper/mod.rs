@@ -280,6 +280,7 @@ async fn a_long_minimum_hold_outlives_its_process_and_ends() {
         lease
     };
     let (left, dead) = (permit(), permit());
+
     {
         let store = store(&server.url()).await;
         assert!(keep > store.ttl_range().max);
@@ -290,6 +291,7 @@ async fn a_long_minimum_hold_outlives_its_process_and_ends() {
             assert_eq!(store.release(lease, Some(keep)).await.unwrap(), Released::Released);
         }
     }
+
     for key in ["job", "shared"] {
         while !matches!(
             store(&server.url()).await.acquire(&lease(key)).await.unwrap(),
