@@ -62,11 +62,20 @@ fn output_directories(profile: &Path) -> Vec<PathBuf> {
 fn library(directories: &[PathBuf]) -> PathBuf {
     let built_at = |path: &PathBuf| -> SystemTime { fs::metadata(path).unwrap().modified().unwrap() };
     let test_built_at = built_at(&this_test());
-    let libraries = directories.iter().flat_map(|directory| entries(directory)).filter(|path| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        name.starts_with("liblockattr-") && name.ends_with(".rlib") && built_at(path) <= test_built_at
-    });
+    let libraries = own_libraries(directories).filter(|path| built_at(path) <= test_built_at);
     libraries.max_by_key(built_at).expect("the library is built")
+}
+
+/// The builds of this workspace's library. Earlier releases share the directory, but Cargo names their sources by other
+/// paths.
+fn own_libraries(directories: &[PathBuf]) -> impl Iterator<Item = PathBuf> {
+    directories.iter().flat_map(|directory| entries(directory)).filter(|path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let hash = name.strip_prefix("liblockattr-").and_then(|rest| rest.strip_suffix(".rlib"));
+        let sources =
+            hash.and_then(|hash| fs::read_to_string(path.with_file_name(format!("lockattr-{hash}.d"))).ok());
+        sources.is_some_and(|sources| sources.replace('\\', "/").contains(": src/lib.rs"))
+    })
 }
 
 /// Empty if `directory` is missing, or is a file.
@@ -89,5 +98,29 @@ fn both_layouts_are_searched_with_and_without_a_target() {
         }
         assert_eq!(split_target(&host), None);
         assert_eq!(split_target(&cross), Some((triple.to_owned(), host)));
+    }
+}
+
+#[test]
+fn an_earlier_release_is_not_linked_in_either_layout() {
+    for outputs in ["deps", "build/lockattr/HASH/out"] {
+        let profile = tempfile::tempdir().unwrap();
+        let build = |hash: &str, source: &str| {
+            let outputs = profile.path().join(outputs.replace("HASH", hash));
+            let library = outputs.join(format!("liblockattr-{hash}.rlib"));
+            fs::create_dir_all(&outputs).unwrap();
+            fs::write(&library, "").unwrap();
+            fs::write(
+                outputs.join(format!("lockattr-{hash}.d")),
+                format!("{}: {source}\n", library.display()),
+            )
+            .unwrap();
+            library
+        };
+        let own = build("01", "src/lib.rs");
+        build("02", "/checkout/target/versions/e01868d7/src/lib.rs");
+
+        let found: Vec<PathBuf> = own_libraries(&output_directories(profile.path())).collect();
+        assert_eq!(found, [own]);
     }
 }
