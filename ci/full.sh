@@ -13,7 +13,7 @@
 #   LOCKATTR_SIM_SEEDS     2000      100000      how many simulations are run
 #   LOCKATTR_MODEL_DEPTH   1         1           how much further than in `test.sh` the models go; each step costs 10 to 25 times as much
 #   LOCKATTR_MODEL_STATES  5000000   100000000   after how many states a search stops; the larger exhausts the model of one key
-#   ROUNDS                 1         50          how often processes contend, and the store tests are repeated
+#   ROUNDS                 1         50          how often processes contend, and the store tests are repeated; 1 leaves that to the gate
 #   TORTURE_SECONDS        its own   120         how long each row of the torture runs; below 10, some miss their required violations
 #   FUZZ_SECONDS           20        60          how long each parser is fuzzed
 #
@@ -253,8 +253,11 @@ foreground_steps() {
     check "SeaweedFS" 1800 seaweedfs
     check "Ceph" 1800 ceph_gateway
     check "torture${TORTURE_SECONDS:+, $TORTURE_SECONDS seconds a row}" 72000 all_faults
-    check "contention, ROUNDS=$rounds" 3600 contention
-    check "stores and processes, ROUNDS=$rounds" 72000 again
+    # The gate runs one round of these.
+    if ((rounds > 1)); then
+        check "contention, ROUNDS=$rounds" 3600 contention
+        check "stores and processes, ROUNDS=$rounds" 72000 again
+    fi
     check "earlier releases" 3600 ci/versions.sh
     check "SeaORM" 1800 workspace examples/sea-orm --target-dir "$target"
     check "actix-web" 1800 workspace examples/actix-web --target-dir "$target"
