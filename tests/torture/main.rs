@@ -44,6 +44,7 @@ mod rows;
 mod run;
 mod stall;
 mod stores;
+mod summary;
 mod table;
 mod validity;
 

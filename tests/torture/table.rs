@@ -1,4 +1,4 @@
-//! The results as Markdown: a table of stores by faults, and one with all measurements.
+//! The measurements of each run, as a table and as a data file.
 #![allow(clippy::print_stdout, reason = "it is what this program is for")]
 
 use std::fs;
@@ -8,132 +8,39 @@ use std::time::Duration;
 
 use crate::Failure;
 use crate::checker::Report;
-use crate::nemesis::Nemesis;
-use crate::rows::{Row, Rule};
+use crate::rows::Rule;
+use crate::summary;
 
-const COLUMNS: [&str; 13] = [
+const COLUMNS: [&str; 14] = [
     "store", "fault", "seconds", "grants", "overlaps", "stale writes", "stale writes applied",
     "lost updates", "lost locks", "longest orphan", "takeover p50/p99/max", "longest stop after a pause",
-    "result",
+    "result", "what happens",
 ];
 
-const INTRO: &str = "# Fault tests
-
-Written by `cargo test --all-features --test torture -- --write tests/torture/RESULTS.md`.
-
-";
-
-const BY_FAULT_INTRO: &str = "## By fault
-
-The number of locks acquired. In bold: how often two callers held one lock at once (\"twice\"), and how many updates were lost
-in the register that checks no fencing tokens (\"lost\").
-
-";
-
-const BY_RUN_INTRO: &str = "## By run
-
-- A **stale write** reaches the fenced register after a later holder's.
-- An **orphan** is a lease that stays in the store after its call has ended.
-- A **takeover** lasts from a holder's death until the next grant of its key.
-- A **stop after a pause** lasts from the moment a process resumes until it cancels the body whose lock has expired.
-
-";
-
-/// Writes the tables to `file`, with the version, the date and the number of cores.
+/// Writes the summary to `file`, with the version, the date and the number of cores, and `runs.tsv` beside it.
 pub(crate) fn write(rows: &[(Report, u64)], file: &Path) -> Result<(), Failure> {
     let output_of = |program: &str, argument: &str| -> Result<String, Failure> {
         Ok(String::from_utf8(Command::new(program).arg(argument).output()?.stdout)?.trim().to_owned())
     };
-    let (day, cores) = (output_of("date", "+%F")?, output_of("nproc", "--all")?);
-    let text = format!(
-        "{INTRO}Measured with lockattr {} on {day}, on a machine of {cores} cores.\n\n{BY_FAULT_INTRO}{}\n{BY_RUN_INTRO}{}",
-        env!("CARGO_PKG_VERSION"),
-        table_by_fault(rows),
-        table_by_run(rows)
-    );
-    fs::write(file, text).map_err(|error| format!("{}: {error}", file.display()).into())
+    let version = env!("CARGO_PKG_VERSION");
+    let day = output_of("date", "+%F")?;
+    let cores = output_of("nproc", "--all")?;
+    let origin = format!("Measured with lockattr {version} on {day}, on a machine of {cores} cores.");
+
+    let runs = rows.iter().map(|(report, seconds)| run_cells(report, *seconds).join("\t") + "\n");
+    let data = COLUMNS.join("\t") + "\n" + &runs.collect::<String>();
+    for (path, text) in [(file, &summary::page(&data, &origin)), (&file.with_file_name("runs.tsv"), &data)] {
+        fs::write(path, text).map_err(|error| format!("{}: {error}", path.display()))?;
+    }
+    Ok(())
 }
 
-/// Prints the tables of what was run.
+/// Prints a Markdown table of what was run.
 pub(crate) fn print(rows: &[(Report, u64)]) {
-    println!("{}\n{}", table_by_fault(rows), table_by_run(rows));
-}
-
-/// A table with a row per fault and a column per store.
-fn table_by_fault(rows: &[(Report, u64)]) -> String {
-    let mut stores: Vec<String> = Vec::new();
-    for (report, _) in rows.iter().filter(|(report, _)| !report.row.is_broken()) {
-        if !stores.contains(&report.row.store_name()) {
-            stores.push(report.row.store_name());
-        }
+    println!("| {} |\n|{}", COLUMNS.join(" | "), "---|".repeat(COLUMNS.len()));
+    for (report, seconds) in rows {
+        println!("| {} |", run_cells(report, *seconds).join(" | "));
     }
-    if stores.is_empty() {
-        return String::new();
-    }
-    let mut text =
-        markdown_header(&[vec![String::new(), "what happens".to_owned()], stores.clone()].concat());
-    let loads = [
-        (false, false, false, false, false, ""),
-        (true, false, false, false, false, "; keys are shared"),
-        (true, true, false, false, false, "; keys are shared, with fast sharing"),
-        (false, false, true, false, false, "; requests are batched"),
-        (true, false, true, false, false, "; keys are shared, and steps combined"),
-        (true, true, true, false, false, "; keys are shared, and steps combined, with fast sharing"),
-        (true, true, true, true, false, "; many keys are shared, and steps batched"),
-        (false, false, false, false, true, "; clients run jobs"),
-    ];
-    let kinds = loads.map(|load| Nemesis::ALL.map(|(nemesis, name)| (nemesis, name, load)));
-    for (nemesis, name, (shares, is_fast, batches, has_tenants, runs_jobs, note)) in
-        kinds.into_iter().flatten()
-    {
-        let cell = |store: &String| {
-            let matches = |row: Row| {
-                (row.nemesis, row.is_shared, row.is_fast, row.is_batched, row.has_tenants, row.runs_jobs)
-                    == (nemesis, shares, is_fast, batches, has_tenants, runs_jobs)
-                    && row.store_name() == *store
-            };
-            let runs = rows.iter().map(|(report, _)| report).filter(|report| matches(report.row));
-            runs.map(summary_cell).reduce(|first, rerun| format!("{first} in a stall; rerun: {rerun}"))
-        };
-        if stores.iter().any(|store| cell(store).is_some()) {
-            let description = format!("{}{note}", nemesis.description());
-            let mut cells = vec![format!("`{name}`"), description];
-            cells.extend(stores.iter().map(|store| cell(store).unwrap_or_default()));
-            text += &markdown_row(&cells);
-        }
-    }
-    text
-}
-
-/// A table with a row per run, with all measurements.
-fn table_by_run(rows: &[(Report, u64)]) -> String {
-    let lines = rows.iter().map(|(report, seconds)| markdown_row(&run_cells(report, *seconds)));
-    markdown_header(&COLUMNS.map(str::to_owned)) + &lines.collect::<String>()
-}
-
-fn markdown_header(cells: &[String]) -> String {
-    format!("{}|{}\n", markdown_row(cells), "---|".repeat(cells.len()))
-}
-
-fn markdown_row(cells: &[String]) -> String {
-    format!("| {} |\n", cells.join(" | "))
-}
-
-/// The number of grants, and of violations.
-fn summary_cell(report: &Report) -> String {
-    let broken =
-        |count: usize, what: &str| if count > 0 { format!(", **{count} {what}**") } else { String::new() };
-    format!(
-        "{}{}{}{}",
-        report.grants,
-        broken(report.count(Rule::Overlap), "twice"),
-        broken(report.count(Rule::LostUpdate), "lost"),
-        if report.failures().is_empty() && report.missing_evidence().is_empty() {
-            ""
-        } else {
-            ", **FAILED**"
-        },
-    )
 }
 
 fn run_cells(report: &Report, seconds: u64) -> Vec<String> {
@@ -152,6 +59,7 @@ fn run_cells(report: &Report, seconds: u64) -> Vec<String> {
         format_percentiles(&report.takeovers),
         report.abort_delays.iter().max().map_or("–".to_owned(), |time| format_millis(*time)),
         result_cell(report),
+        report.row.nemesis.description().to_owned(),
     ]
 }
 
