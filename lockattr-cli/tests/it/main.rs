@@ -22,6 +22,7 @@ mod on_call;
 mod once_per;
 mod operators;
 mod process_groups;
+mod recipes;
 mod releases;
 mod s3;
 mod schedule_warnings;

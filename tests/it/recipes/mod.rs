@@ -6,6 +6,7 @@ mod fencing;
 mod frozen;
 #[cfg(feature = "cron")]
 mod missed_run;
+mod payment;
 mod strict_limit;
 #[cfg(feature = "cron")]
 mod tenants;

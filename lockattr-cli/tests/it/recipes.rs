@@ -1,0 +1,91 @@
+//! Plays the fault that each shell recipe of the manual is for.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use rustix::process::Signal;
+
+use crate::schedules::set_clock;
+use crate::servers::Server;
+use crate::servers::clock::preload;
+use crate::servers::redis::Redis;
+use crate::support::{BINARY, User, eventually, output_text, signal_child};
+
+/// A page, with this build in place of the installed CLI, and a report that prints `ran`.
+fn page(name: &str) -> String {
+    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name)).unwrap();
+    text.replace("/usr/local/bin/lockattr", BINARY).replace("/srv/app/report.sh", "/bin/echo ran")
+}
+
+fn block_with(page: &str, words: &str) -> String {
+    let block = page.split("```").skip(1).step_by(2).find(|block| block.contains(words));
+    block.expect(words).split_once('\n').unwrap().1.to_owned()
+}
+
+fn write_script(user: &User, name: &str, script: &str) {
+    fs::write(user.file(name), format!("#!/bin/sh\n{script}\n")).unwrap();
+    fs::set_permissions(user.file(name), fs::Permissions::from_mode(0o755)).unwrap();
+}
+
+#[test]
+fn a_signal_frees_the_deployments_lock_only_after_the_current_step() {
+    let recipe = block_with(&page("cli.md"), "lockattr acquire --key deploy");
+    for shell in ["sh", "bash"] {
+        for signal in [Signal::TERM, Signal::HUP, Signal::INT] {
+            let user = User::new();
+            write_script(&user, "migrate", "touch migrating; while [ -e migrating ]; do sleep 0.05; done");
+            write_script(&user, "deploy", "touch deployed");
+            let mut script = user.command(shell).args(["-c", &recipe]).spawn().unwrap();
+            eventually("the first step starts", || user.file("migrating").exists());
+
+            signal_child(&script, signal);
+            let rival = user.run_script("-k deploy -w 1", "true").output().unwrap();
+            fs::remove_file(user.file("migrating")).unwrap();
+            assert_eq!(rival.status.code(), Some(1), "{shell}, {signal:?}: {}", output_text(&rival));
+
+            assert!(!script.wait().unwrap().success());
+            assert_eq!(user.state("deploy"), "free", "{shell}, {signal:?}");
+            assert!(!user.file("deployed").exists());
+        }
+    }
+}
+
+#[test]
+fn the_nested_line_runs_without_the_cli_in_crons_path() {
+    let page = page("guides/cron.md");
+    let line = page.lines().find_map(|line| line.strip_prefix("30 2 * * * ")).unwrap();
+    let nested = page.split_once("`… -- ").unwrap().1.split_once('`').unwrap().0;
+    let script = format!("{} -- {nested}", line.rsplit_once(" -- ").unwrap().0);
+    let user = User::new();
+    set_clock(&user, "2027-01-11T02:30:01Z");
+
+    let mut cron = user.command("/bin/sh");
+    let output = preload(cron.args(["-c", &script]).env("PATH", ""), &user.file("")).output().unwrap();
+
+    assert_eq!(output_text(&output), "ran\n");
+}
+
+#[test]
+fn a_sourced_url_is_used_whole_or_stops_the_script() {
+    let page = page("guides/cron.md");
+    let script = block_with(&page, ". /etc/lockattr.env").replace("/etc/lockattr.env", "./lockattr.env");
+    let server = Server::start(Redis::default()).unwrap();
+    let url = format!("{}?retention=168&replicas=0", server.url());
+    let quoted = block_with(&page, "export LOCKATTR_URL='");
+    let quoted = quoted.replace(quoted.split('\'').nth(1).unwrap(), &url);
+    let run_on_new_host = |settings: &str| {
+        let user = User::new();
+        set_clock(&user, "2027-01-11T02:30:01Z");
+        fs::write(user.file("lockattr.env"), settings).unwrap();
+        preload(user.command("sh").args(["-c", &script]), &user.file("")).output().unwrap()
+    };
+
+    let lost = run_on_new_host(&quoted.replace('\'', ""));
+    assert!(!lost.status.success() && lost.stdout.is_empty(), "{}", output_text(&lost));
+    assert!(output_text(&lost).contains("LOCKATTR_URL"), "{}", output_text(&lost));
+
+    let whole = run_on_new_host(&quoted);
+    assert_eq!(whole.stdout, b"ran\n", "{}", output_text(&whole));
+    assert_ne!(User::with_url(&url).show("report")["last_run"], serde_json::Value::Null);
+}
