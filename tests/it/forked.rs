@@ -46,7 +46,7 @@ pub(crate) fn poll_once<F: Future>(future: F) -> Poll<F::Output> {
 async fn a_child_gets_no_lock_and_does_not_free_its_parents() {
     let store = MemoryStore::new();
     let (locker, other) = (Locker::new(store.clone()), Locker::new(store));
-    let guard = locker.lock("k").expires(2 * SECOND).acquire().await.unwrap();
+    let guard = locker.lock("k").expires(6 * SECOND).acquire().await.unwrap();
     let held = guard.held();
     let mut copy = Some(guard);
     let code = run_in_fork(|| {
@@ -63,7 +63,7 @@ async fn a_child_gets_no_lock_and_does_not_free_its_parents() {
     assert_eq!(code, Some(0));
     // The parent still has its lock, and renews it beyond its expiry.
     let guard = copy.unwrap();
-    tokio::time::sleep(5 * SECOND).await;
+    tokio::time::sleep(7 * SECOND).await;
     guard.check().unwrap();
     assert!(other.lock("k").try_acquire().await.unwrap().is_none());
     guard.release().await.unwrap();

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::bench::{Bench, assert_busy, is_held, must_acquire, rival};
-use crate::lease::{FencingToken, Holder, Lease, RecordState, Released, Renewed};
+use super::bench::{Bench, rival};
+use crate::error::StoreError;
+use crate::lease::{Acquired, FencingToken, Holder, Lease, RecordState, Released, Renewed};
 use crate::store::{Feature, Store};
 
 pub(super) async fn concurrent_requests_get_their_own_responses<S: Store>(bench: &Bench<S>) {
@@ -24,18 +25,35 @@ pub(super) async fn concurrent_requests_get_their_own_responses<S: Store>(bench:
     tasks.join_all().await;
 }
 
+/// Resends a request that an overloaded store has refused unsent.
+async fn sent<T, F: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> F) -> T {
+    loop {
+        match request().await {
+            Err(error)
+                if error.cause_message().starts_with("the store is overloaded") && !error.is_unknown() => {}
+            result => return result.unwrap(),
+        }
+    }
+}
+
 async fn use_once<S: Store>(store: &S, lease: &Lease) -> FencingToken {
-    let (token, other) = (must_acquire(store, lease).await, rival(lease));
-    assert_busy(store, &other).await;
-    assert_eq!(store.renew(&other).await.unwrap(), Renewed::Lost);
-    assert_ne!(store.release(&other, None).await.unwrap(), Released::Released);
-    assert!(matches!(store.renew(lease).await.unwrap(), Renewed::Renewed { .. }));
-    let record = store.inspect(&lease.key).await.unwrap().unwrap();
+    let other = rival(lease);
+    let Acquired::Granted { token, .. } = sent(|| store.acquire(lease)).await else {
+        panic!("a free key is busy")
+    };
+    assert!(matches!(sent(|| store.acquire(&other)).await, Acquired::Taken { .. }));
+    assert_eq!(sent(|| store.renew(&other)).await, Renewed::Lost);
+    assert_ne!(sent(|| store.release(&other, None)).await, Released::Released);
+    assert!(matches!(sent(|| store.renew(lease)).await, Renewed::Renewed { .. }));
+
+    let record = sent(|| store.inspect(&lease.key)).await.unwrap();
     assert_eq!(record.token.get(), token.get() + u64::from(lease.tokens) - 1);
     let RecordState::Held { holder, remaining, .. } = &record.state else { panic!("not held: {record:?}") };
     assert_eq!(holder.to_string(), lease.holder.to_string());
     assert!(remaining.abs_diff(lease.ttl) < Duration::from_secs(50), "{remaining:?} of {:?}", lease.ttl);
-    assert_eq!(store.release(lease, None).await.unwrap(), Released::Released);
-    assert!(!is_held(store, &lease.key).await);
+
+    assert_eq!(sent(|| store.release(lease, None)).await, Released::Released);
+    let state = sent(|| store.inspect(&lease.key)).await.map(|record| record.state);
+    assert!(!matches!(state, Some(RecordState::Held { .. })));
     token
 }

@@ -23,7 +23,7 @@ fn is_free(locks: &Locker) -> bool {
     matches!(run(locks.inspect("k")).unwrap().unwrap().state, RecordState::Free)
 }
 
-#[distributed_lock(key = "k", locker = locks, wait = "forever", expires = 2)]
+#[distributed_lock(key = "k", locker = locks, wait = "forever", expires = 6)]
 fn locked<T>(locks: &Locker, body: impl FnOnce() -> T) -> Result<T, LockError> {
     Ok(body())
 }

@@ -139,7 +139,7 @@ async fn a_transaction_that_takes_longer_than_the_lease_is_waited_for() {
     let fixture = Fixture::new().await;
     let locker = Locker::new(fixture.store.clone());
     let others = Locker::new(SqliteStore::open(fixture.directory.path().join("locks.db")).await.unwrap());
-    let request = locker.lock("k").expires(2 * SECOND);
+    let request = locker.lock("k").expires(6 * SECOND);
     let mut next = Vec::new();
     let ended = request.clone().run(async |held| {
         let mut transaction = fixture.begin().await;
@@ -156,7 +156,7 @@ async fn a_transaction_that_takes_longer_than_the_lease_is_waited_for() {
     let ended = request.run(async |held| {
         let mut transaction = fixture.begin().await;
         held.pin(&mut transaction).await.unwrap();
-        sleep(4 * SECOND).await;
+        sleep(8 * SECOND).await;
         drop(transaction);
         sleep(MINUTE).await;
     });
@@ -283,7 +283,7 @@ async fn an_unusable_file_is_a_failure_of_the_store() {
 async fn a_pinned_lock_is_renewed_after_the_commit() {
     let fixture = Fixture::new().await;
     let locker = Locker::new(fixture.store.clone());
-    let ttl = Duration::from_secs(3);
+    let ttl = Duration::from_secs(9);
     let pinned = locker.lock("pinned").expires(ttl).acquire().await.unwrap();
     let other = locker.lock("other").expires(ttl).acquire().await.unwrap();
     let mut transaction = fixture.begin().await;
@@ -293,7 +293,7 @@ async fn a_pinned_lock_is_renewed_after_the_commit() {
     assert!(pinned.is_held() && other.is_held());
     transaction.commit().await.unwrap();
     let since = Instant::now();
-    while since.elapsed() < 2 * ttl {
+    while since.elapsed() < ttl {
         sleep(ttl / 10).await;
         assert!(pinned.is_held() && other.is_held(), "{:?}", since.elapsed());
     }

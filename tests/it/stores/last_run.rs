@@ -4,6 +4,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt as _, stream};
 use lockattr::lease::{
     Acquired, Forced, LastRun, Lease, Record, RecordState, Released, Reopened, RunOutcome,
 };
@@ -264,8 +266,7 @@ async fn assert_reports_last_run<S: Store>(open: impl AsyncFn() -> S) {
         other: Locker::new(open().await),
         crashing: Locker::new(CrashingStore(open().await)),
     };
-    // Each case has its own keys, so their waits for an expiry can overlap.
-    tokio::join!(
+    let cases: [LocalBoxFuture<'_, ()>; 9] = [
         Box::pin(only_a_success_is_done_until_it_is_reopened(lockers)),
         Box::pin(a_crashed_provisional_run_is_not_done(lockers)),
         Box::pin(a_force_released_run_is_not_done(lockers)),
@@ -275,7 +276,12 @@ async fn assert_reports_last_run<S: Store>(open: impl AsyncFn() -> S) {
         Box::pin(a_hold_from_an_earlier_window_is_not_done(lockers)),
         Box::pin(a_full_queue_is_not_done(lockers)),
         Box::pin(all_standbys_see_the_success(lockers)),
-    );
+    ];
+
+    // Each case has its own keys, so their waits for an expiry can overlap. SQLite syncs one grant at a time, so on a
+    // slow machine, it would refuse some calls of such a burst.
+    let limit = (open().await.name() == "sqlite").then_some(1);
+    stream::iter(cases).for_each_concurrent(limit, |case| case).await;
 }
 
 #[tokio::test]

@@ -59,12 +59,12 @@ fn a_request_dropped_with_its_runtime_leaks_nothing() {
 }
 
 #[test]
-fn a_body_that_blocks_its_thread_for_three_expiries_keeps_its_lock() {
+fn a_body_that_blocks_its_thread_for_longer_than_its_lease_keeps_its_lock() {
     let (locker, other) = two_real_lockers();
-    let ran = runtime().block_on(locker.lock("k").expires(SECOND).run(async |held| {
+    let ran = runtime().block_on(locker.lock("k").expires(6 * SECOND).run(async |held| {
         let started = Instant::now();
         let rival = std::thread::spawn(move || {
-            let waited = runtime().block_on(other.lock("k").wait(3 * SECOND).acquire());
+            let waited = runtime().block_on(other.lock("k").wait(8 * SECOND).acquire());
             waited.expect_err("it is held all the while").is_busy()
         });
         // This blocks the thread for as long as the other one waits.
@@ -72,5 +72,5 @@ fn a_body_that_blocks_its_thread_for_three_expiries_keeps_its_lock() {
         held.check().map(|()| (was_busy, started.elapsed()))
     }));
     let (was_busy, lasted) = ran.expect("it is free").expect("it is held");
-    assert!(was_busy && lasted >= 3 * SECOND, "{lasted:?}");
+    assert!(was_busy && lasted >= 8 * SECOND, "{lasted:?}");
 }

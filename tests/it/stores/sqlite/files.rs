@@ -13,13 +13,26 @@ use sqlx::{ConnectOptions as _, Executor as _};
 use tempfile::TempDir;
 
 use super::BEST_LEVEL;
+use crate::stores::common::error_cause;
 
 pub(super) fn lease(key: &str) -> Lease {
     Lease::new(key, Owner::random(), Duration::from_secs(600))
 }
 
+/// `None` if the request has queued for so long that the store has refused it unsent, as on a slow machine.
+async fn is_granted_if_sent(store: &SqliteStore, lease: &Lease) -> Option<bool> {
+    match store.acquire(lease).await {
+        Err(error) if !error.is_unknown() && error_cause(&error).contains("overloaded") => None,
+        response => Some(matches!(response.unwrap(), Acquired::Granted { .. })),
+    }
+}
+
 pub(super) async fn is_granted(store: &SqliteStore, lease: &Lease) -> bool {
-    matches!(store.acquire(lease).await.unwrap(), Acquired::Granted { .. })
+    loop {
+        if let Some(is_granted) = is_granted_if_sent(store, lease).await {
+            return is_granted;
+        }
+    }
 }
 
 /// Connects to the file directly, as another program would.
@@ -144,7 +157,8 @@ async fn concurrent_opens_create_the_file_once() {
         let mut opening = tokio::task::JoinSet::new();
         for _ in 0..8 {
             let path = path.clone();
-            opening.spawn(async move { SqliteStore::open(path).await.unwrap() });
+            let options = SqliteOptions::new().busy_timeout(Duration::from_secs(60));
+            opening.spawn(async move { options.open(path).await.unwrap() });
         }
         let stores = opening.join_all().await;
         assert!(is_granted(&stores[0], &lease("k")).await);
@@ -253,18 +267,21 @@ async fn a_renewal_does_not_wait_behind_all_other_requests() {
     for n in 0..OTHERS {
         let store = store.clone();
         requests.spawn(async move {
-            assert!(is_granted(&store, &lease(&n.to_string())).await);
-            None
+            // Sending a refused request again would change the order.
+            let is_granted = is_granted_if_sent(&store, &lease(&n.to_string())).await?;
+            assert!(is_granted);
+            Some(None)
         });
     }
-    requests.spawn(async move { Some(store.renew(&held).await.unwrap()) });
+    requests.spawn(async move { Some(Some(store.renew(&held).await.unwrap())) });
     // Let all of them send their requests, in this order.
     for _ in 0..=OTHERS {
         tokio::task::yield_now().await;
     }
     shell.execute("rollback").await.unwrap();
     let responses = requests.join_all().await;
-    let before = responses.iter().position(|response| matches!(response, Some(Renewed::Renewed { .. })));
+    let before =
+        responses.iter().flatten().position(|response| matches!(response, Some(Renewed::Renewed { .. })));
     assert!(before.is_some_and(|count| count < OTHERS / 2), "{before:?} requests came first");
 }
 

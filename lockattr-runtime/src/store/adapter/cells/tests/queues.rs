@@ -36,10 +36,12 @@ fn hang(queues: &RequestQueues) -> Vec<Operation<'_>> {
     operations
 }
 
-#[test]
-fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
+#[tokio::test(start_paused = true)]
+async fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
     for (succeeds, expected) in [(true, [32, 64, 100, 100]), (false, [32; 4])] {
-        let (queues, responses, started) = (queues(100), Semaphore::new(0), AtomicU64::new(0));
+        let env: Env = Arc::new(crate::SimMachine::new(1));
+        let (queues, responses, started) =
+            (RequestQueues::new(100, &env), Semaphore::new(0), AtomicU64::new(0));
         let request = || async {
             started.fetch_add(1, Ordering::Relaxed);
             responses.acquire().await.unwrap().forget();
@@ -49,7 +51,8 @@ fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
             .map(|_| -> Operation<'_> { Box::pin(queues.acquisitions.run(LONG_TTL, 1, request())) })
             .collect();
         for running in expected {
-            poll_each(&mut burst);
+            // Otherwise the task's budget would limit how many operations make progress.
+            tokio::task::unconstrained(async { poll_each(&mut burst) }).await;
             assert_eq!(started.swap(0, Ordering::Relaxed), running);
             responses.add_permits(running.try_into().unwrap());
         }

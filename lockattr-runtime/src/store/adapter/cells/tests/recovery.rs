@@ -74,7 +74,7 @@ async fn conflicts_that_other_keys_may_have_caused_stay_retryable() {
 async fn a_lock_that_is_lost_to_throttling_names_that_cause() {
     let store = store();
     let guard =
-        crate::Locker::new(store.clone()).lock("k").expires(Duration::from_secs(2)).acquire().await.unwrap();
+        crate::Locker::new(store.clone()).lock("k").expires(Duration::from_secs(9)).acquire().await.unwrap();
     store.cells().inject(&[Throttle; 1000]);
     guard.lost().await;
     let Some(crate::LockError::Store { source, .. }) = guard.held().renewal_error() else {
