@@ -68,6 +68,7 @@ impl From<LockError> for Failure {
             | LockError::WouldDeadlock { .. } => USAGE,
             _ => INTERNAL_ERROR,
         };
+
         let mut text = error.to_string();
         if code == UNAVAILABLE && text.contains("lockattr_migrate=true") {
             text.push_str("\nRun `lockattr migrate` to create it, with the same URL.");
@@ -80,6 +81,7 @@ impl From<LockError> for Failure {
             // instead: it has one per store, with TLS included.
             text = format!("{problem} a store that this build lacks; install with `--features {feature}`");
         }
+
         Self { code, message: text }
     }
 }

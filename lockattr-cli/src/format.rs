@@ -148,12 +148,14 @@ pub(crate) fn record_json(record: &Record) -> Value {
         RecordState::Kept { .. } => "kept",
         _ => "other",
     };
+
     let holder_list = holders_with_shares(record).map(|(holder, share)| {
         let mut json = holder_json(holder);
         json["held_ms"] = share.map(|share| duration_to_json_millis(share.age)).into();
         json["token"] = share.map(|share| share.token.get()).into();
         json
     });
+
     json!({
         "key": *record.key,
         "state": state,

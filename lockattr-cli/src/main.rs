@@ -29,6 +29,7 @@ fn main() -> ExitCode {
         Ok(HiddenCommand::Watchdog) => return run::watchdog::run(),
         Err(_) => {}
     }
+
     let mut arguments = match Arguments::parse_and_validate(&args) {
         Ok(arguments) => arguments,
         Err(error) => return exit::print_clap_help_or_error(&error),
@@ -36,11 +37,13 @@ fn main() -> ExitCode {
     if let Err(failure) = store_url::reexec_to_hide_url_argument(&args, &arguments) {
         return failure.print_to_exit_code();
     }
+
     let is_verbose_run = matches!(&arguments.command, Command::Run(options) if options.verbose);
     log::install_warning_subscriber(is_verbose_run && !arguments.json);
     if let Err(error) = arguments.parse_schedule() {
         return exit::print_clap_help_or_error(&error);
     }
+
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -48,6 +51,7 @@ fn main() -> ExitCode {
                 .print_to_exit_code();
         }
     };
+
     let code = runtime.block_on(run_subcommand(arguments));
     runtime.block_on(store::close_connections());
     // Dropping the runtime would wait for a pending DNS lookup, even after a signal.
@@ -60,6 +64,7 @@ async fn run_subcommand(arguments: Arguments) -> ExitCode {
     for warning in warnings {
         exit::print_stderr(&format!("warning: {warning}"));
     }
+
     let output = match command {
         Command::Run(options) => return run::run(&options, &store, json).await,
         Command::Acquire(options) => return run::ticket::acquire(&options.into(), &store, json).await,
@@ -82,6 +87,7 @@ async fn run_subcommand(arguments: Arguments) -> ExitCode {
         Command::Completions { shell } => Ok(generate::completions(shell).into()),
         Command::Man { command } => generate::man_page(command.as_deref()).map(Into::into),
     };
+
     match output {
         Ok(output) => output.print_to_exit_code(),
         Err(failure) => failure.print_to_exit_code(),

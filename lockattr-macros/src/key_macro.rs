@@ -51,6 +51,7 @@ fn expand_template(name: &str, input: TokenStream) -> Result<ExpandedTemplate, T
             None
         }
     };
+
     match (errors.into_tokens(), found) {
         (None, Some((private, (literal, ResolvedTemplate { separators, texts, values })))) => {
             let path = private.to_token_stream();

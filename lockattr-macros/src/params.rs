@@ -20,11 +20,13 @@ pub(crate) fn move_argument_into_body_statement(
     let span = Span::mixed_site();
     let ArgumentBinding { ident, mutability, is_whole_pattern: whole, attrs } = binding;
     let config = attrs.iter().filter(|attr| attribute_name_is_one_of(attr, &["cfg", "cfg_attr"]));
+
     // For a binding such as `a` in `(mut a, b)`, moving the `mut` to a new `let` would change the pattern's binding
     // mode. So the variable is not rebound, only referenced so that the body captures it.
     if mutability.is_some() && !whole {
         return quote_spanned!(span=> #(#config)* let _ = &#ident;);
     }
+
     let lints = attrs.iter().filter_map(attribute_to_copy_to_rebinding);
     // Allow the lints that the generated `let x = x;` triggers, which clippy would report to the user.
     let allow = if ident.to_string().starts_with('_') {
@@ -34,10 +36,12 @@ pub(crate) fn move_argument_into_body_statement(
     } else {
         quote_spanned!(span=> #[allow(clippy::shadow_same)])
     };
+
     let mark = used.contains(&ident.unraw().to_string()).then(|| {
         let config = config.clone();
         quote_spanned!(span=> #(#config)* let _ = &#ident;)
     });
+
     quote_spanned! {span=>
         #(#lints)* #allow let #mutability #ident = #ident;
         #mark

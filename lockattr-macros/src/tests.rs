@@ -74,6 +74,7 @@ fn apply_mutation(stream: TokenStream, change: &Mutation) -> TokenStream {
     if length == 0 {
         return trees.into_iter().collect();
     }
+
     match change {
         Mutation::Remove(at) => {
             trees.remove(at.index(length));
@@ -103,6 +104,7 @@ fn apply_mutation(stream: TokenStream, change: &Mutation) -> TokenStream {
             }
         }
     }
+
     trees.into_iter().collect()
 }
 

@@ -145,11 +145,13 @@ fn parse_duration_with_units(name: &str, text: &str) -> Result<Duration, String>
                 ));
             }
         };
+
         if number.is_empty() {
             return Err(format!(
                 "invalid duration `{text}`; add a number before the unit: `{name} = \"1{unit}\"`"
             ));
         }
+
         let part = number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor));
         sum = sum.zip(part).and_then(|(sum, part)| sum.checked_add(part));
         rest = after.trim_start();

@@ -34,12 +34,14 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
         message: format!("{}\nThe self-test did not run.", failure.message),
         ..failure
     };
+
     let started = Moment::now();
     let open = async || open_without_warnings(store, NO_WAIT).await.map(Locker::without_takeover);
     let locker = open().await.map_err(not_run)?;
     let connected = Moment::now().since(started);
     let round_trips =
         sample_sorted_latencies(async || inspect_probe_key(&locker).await).await.map_err(not_run)?;
+
     let show = |text: String| drop(print_stdout(if json { "" } else { &text }));
     let location = describe_store(&locker);
     show(format_facts([
@@ -50,6 +52,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
         ("connected", format!("in {}", format_millis(connected))),
         ("round trip", summarize(&round_trips)),
     ]));
+
     // Checks that did not run wait for the end, because they usually share one reason.
     let on_check = |check: &Check| match check.outcome {
         CheckOutcome::Passed => show(format_check("✓", Color::Green, check)),
@@ -58,20 +61,24 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
     };
     let report = locker.self_test_with_progress(&open().await.map_err(not_run)?, on_check).await?;
     format_checks_not_run(&report).into_iter().for_each(show);
+
     let mut audit = locker.audit().await.unwrap_or_else(|error| {
         // Without an audit, report only level P1: the self-test shows that grants are exclusive, but not whether they
         // survive a server crash.
         let text = format!("the server's settings are unverified: {error}");
         Audit::new(Level::P1, vec![Finding::new(Level::P1, text)])
     });
+
     let cycles = if report.passed() {
         sample_sorted_latencies(async || try_acquire_and_release_probe_key(&locker).await).await?
     } else {
         audit.level = Level::None;
         Vec::new()
     };
+
     // A user who may lock need not be allowed to list.
     let usage = locker.estimate_usage().await.ok().flatten();
+
     let (scheme, location) = match &store.url {
         Some(url) => {
             (normalize_url(url)?.split(':').next().unwrap_or_default().to_owned(), redacted_location(url))
@@ -83,6 +90,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
     let is_partial = location.ends_with('…')
         || scheme.starts_with("mongodb") && location.split('/').nth(3).is_none_or(str::is_empty);
     let location = locker.location().filter(|_| is_partial).unwrap_or(location);
+
     let code = if audit.level >= Level::P1 {
         0
     } else if is_self_test_inconclusive(&report) {
@@ -90,6 +98,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
     } else {
         BUSY
     };
+
     let text = if json {
         let findings = audit
             .findings
@@ -204,6 +213,7 @@ fn format_report(cycles: &[Duration], usage: Option<Usage>, report: &SelfTest, a
         ("lock, unlock", if cycles.is_empty() { "not measured".to_owned() } else { summarize(cycles) }),
         ("records", usage.map_or_else(|| "unknown".to_owned(), format_usage)),
     ]);
+
     let guarantees = GUARANTEE_DESCRIPTIONS.map(|(level, guarantee)| {
         let (symbol, colour) = if audit.level >= level {
             ("✓", Color::Green)
@@ -215,6 +225,7 @@ fn format_report(cycles: &[Duration], usage: Option<Usage>, report: &SelfTest, a
         [Cell::new(symbol).fg(colour), Cell::new(guarantee)]
     });
     let fencing = [Cell::new("·").add_attribute(Attribute::Dim), Cell::new(FENCING_GUARANTEE)];
+
     let findings = audit.findings.iter().map(|finding| {
         let symbol = match finding.level {
             Level::P2 if !finding.is_urgent && !finding.is_for_setup => {
@@ -225,6 +236,7 @@ fn format_report(cycles: &[Duration], usage: Option<Usage>, report: &SelfTest, a
         };
         [symbol, Cell::new(&finding.text)]
     });
+
     [
         format!("\n{facts}"),
         format_two_columns(guarantees.into_iter().chain([fencing])),

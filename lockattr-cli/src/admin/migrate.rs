@@ -14,6 +14,7 @@ pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Comma
     let Some(url) = store.url.as_deref() else {
         return Ok("The default SQLite store needs no migration.".to_owned().into());
     };
+
     let mut lines = Vec::new();
     for url in &normalize_urls_and_reject_memory(url)? {
         let is_nats = url.starts_with("nats");
@@ -37,16 +38,19 @@ pub(crate) async fn migrate(store: &StoreArguments, print: bool) -> Result<Comma
             }
             _ => {}
         }
+
         let separator = if url.contains('?') { '&' } else { '?' };
         let locker = connect_with_retry(&format!("{url}{separator}lockattr_migrate=true"), NO_WAIT).await?;
         print_warnings(&locker);
         print_other_findings(&locker, |finding| finding.level < Level::P2 || finding.is_for_setup);
+
         lines.push(format!(
             "The {} is ready in {}.",
             if is_nats { "bucket" } else { "lock table" },
             locker.location().unwrap_or_else(|| redacted_location(url))
         ));
     }
+
     Ok(lines.join("\n").into())
 }
 

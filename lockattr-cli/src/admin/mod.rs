@@ -49,18 +49,22 @@ pub(crate) async fn force_release(
     json: bool,
 ) -> Result<CommandOutput, Failure> {
     let locker = open_existing(store).await?;
+
     // Read the record before releasing it, so that the output can name who held the lease with this token.
     let before = locker.inspect(key).await?;
     let is_holder_token = before.iter().flat_map(|record| &record.shares).any(|share| share.token == token);
     let before = before.filter(|record| record.token == token);
+
     let is_released = locker.force_release(key, token).await? == Forced::Released;
     if !is_released {
         warn_if_default_store(store, &locker, json);
     }
     let reopen_advice = reopen_advice(store, &locker, key).await;
+
     let state = before.map_or(RecordState::Free, |record| record.state);
     let (by, left) = (holders(&state), remaining_ttl_or_min_hold(&state).unwrap_or(Duration::ZERO));
     let code = if is_released { 0 } else { BUSY };
+
     let text = if json {
         let (holder_list, may_run) = if is_released { (by, left) } else { (Vec::new(), Duration::ZERO) };
         let holder_list: Vec<_> = holder_list.into_iter().map(holder_json).collect();
@@ -116,6 +120,7 @@ pub(crate) async fn force_release_holder(
     let before = locker.inspect(key).await?;
     let is_released = locker.force_release_holder(key, token).await? == Forced::Released;
     let reopen_advice = reopen_advice(store, &locker, key).await;
+
     let before = before.filter(|_| is_released);
     let mut ended = before.iter().flat_map(holders_with_shares);
     let ended =
@@ -123,6 +128,7 @@ pub(crate) async fn force_release_holder(
     let left =
         before.as_ref().and_then(|record| remaining_ttl_or_min_hold(&record.state)).unwrap_or_default();
     let key = redact_and_escape_key(key);
+
     let text = if json {
         let holder_list = Vec::from_iter(ended.map(holder_json));
         json!({ "ended": is_released, "holders": holder_list, "may_run_ms": duration_to_json_millis(left) })
@@ -151,6 +157,7 @@ pub(crate) async fn reopen(store: &StoreArguments, key: &str, json: bool) -> Res
     let locker = open_existing(store).await?;
     // Only for the warning, so a failure does not stop the command.
     let last_run = locker.inspect(key).await.ok().flatten().and_then(|record| record.last_run);
+
     let outcome = locker.reopen(key).await?;
     if outcome == Reopened::Reopened && last_run.is_some_and(|run| run.outcome == RunOutcome::Succeeded) {
         print_stderr(
@@ -161,6 +168,7 @@ pub(crate) async fn reopen(store: &StoreArguments, key: &str, json: bool) -> Res
     if outcome == Reopened::NotUsed {
         warn_if_default_store(store, &locker, json);
     }
+
     let key = redact_and_escape_key(key);
     let name = styled(BOLD, &key);
     let (reason, text) = match outcome {
@@ -185,6 +193,7 @@ pub(crate) async fn reopen(store: &StoreArguments, key: &str, json: bool) -> Res
             ),
         ),
     };
+
     let text =
         if json { json!({ "reopened": reason.is_none(), "reason": reason }).to_string() } else { text };
     Ok(CommandOutput { text, code: if reason.is_none() { 0 } else { BUSY } })

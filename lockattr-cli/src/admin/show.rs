@@ -33,14 +33,17 @@ pub(crate) async fn show(
             None
         });
     }
+
     if found.as_ref().is_none_or(|found| found.state == RecordState::Free && found.window_remaining.is_none())
     {
         warn_if_default_store(store, &locker, json);
     }
+
     let last_run = found.as_ref().and_then(|found| found.last_run.as_ref());
     let missed_limit =
         succeeded_within.filter(|&limit| !last_run.is_some_and(|run| is_recent_and_healthy(run, limit)));
     let code = if missed_limit.is_some() { BUSY } else { 0 };
+
     if json {
         let free = json!({
             "key": redact_and_escape_key(key), "state": "free", "holders": [], "permits": null, "held_ms": null,
@@ -49,6 +52,7 @@ pub(crate) async fn show(
         });
         return Ok(CommandOutput { text: found.as_ref().map_or(free, record_json).to_string(), code });
     }
+
     let mut lines = match &found {
         Some(found) if found.state != RecordState::Free => held_or_reserved_lines(store, found),
         Some(found) => free_lines(store, &locker, key, found.window_remaining, last_run).await?,
@@ -62,12 +66,14 @@ pub(crate) async fn show(
             .filter(is_waited_for)
             .flat_map(waiter_lines),
     );
+
     // Without a URL, the warning above has named the store.
     if found.is_none() && store.url.is_some() {
         let no_prefix = if locker.key_prefix().is_empty() { " without a prefix" } else { "" };
         lines.push(format!("It has no record in {}{no_prefix}.", describe_store(&locker)));
     }
     lines.extend(missed_limit.map(|limit| explain_missed_limit(last_run, limit)));
+
     Ok(CommandOutput { text: lines.join("\n"), code })
 }
 
@@ -99,10 +105,12 @@ async fn free_lines(
 ) -> Result<Vec<String>, Failure> {
     let printed_key = redact_and_escape_key(key);
     let name = styled(BOLD, &printed_key);
+
     let will_be_rerun = last_run.is_some_and(|run| {
         run.is_provisional && matches!(run.outcome, RunOutcome::Failed | RunOutcome::Expired)
     });
     let used_window_remaining = window_remaining.filter(|_| !will_be_rerun);
+
     let summary = if let Some(left) = used_window_remaining {
         format!(
             "{name} is not held, but was already acquired in the current --once-per window, which ends in {}.",
@@ -116,6 +124,7 @@ async fn free_lines(
     } else {
         format!("{name} is free.")
     };
+
     let mut lines = vec![summary];
     lines.extend(last_run.into_iter().flat_map(|run| last_run_lines(run, key)));
     if will_be_rerun {
@@ -141,6 +150,7 @@ fn held_or_reserved_lines(store: &StoreArguments, found: &Record) -> Vec<String>
     } else {
         lines.push(format!("{name} is held."));
     }
+
     for (index, by) in holders(&found.state).into_iter().enumerate() {
         let share = found
             .shares
@@ -151,6 +161,7 @@ fn held_or_reserved_lines(store: &StoreArguments, found: &Record) -> Vec<String>
             lines.push(field_line("label", &escape_control_chars(&by.label)));
         }
     }
+
     if let Some(age) = time_since_acquired(&found.state) {
         lines.push(field_line("acquired", &format!("{} ago", format_rounded_duration(age))));
     }
@@ -166,6 +177,7 @@ fn held_or_reserved_lines(store: &StoreArguments, found: &Record) -> Vec<String>
     }
     lines.extend(waiter_lines(found));
     lines.push(field_line("token", &found.token.to_string()));
+
     let command = suggest_command(store, "break", &found.key);
     if let RecordState::Shared { .. } = found.state {
         lines.push(field_line("end one", &format!("{command} --holder TOKEN")));
@@ -173,12 +185,14 @@ fn held_or_reserved_lines(store: &StoreArguments, found: &Record) -> Vec<String>
     } else {
         lines.push(field_line("to break", &format!("{command} --token {}", found.token)));
     }
+
     if !is_reserved && found.last_run.as_ref().is_some_and(|run| run.is_provisional) {
         lines.push(
             "If this run has crashed, a waiting standby repeats it once the lease expires. `break` prevents that."
                 .to_owned(),
         );
     }
+
     lines
 }
 

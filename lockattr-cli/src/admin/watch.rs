@@ -36,33 +36,39 @@ pub(crate) async fn watch(
     json: bool,
 ) -> Result<CommandOutput, Failure> {
     let has_screen = !json && stdout().is_terminal();
+
     // On Ctrl-Z, the main screen must be restored before the process stops, so SIGTSTP is blocked and handled below.
     // Block it before other threads start, so that they inherit the signal mask.
     let suspend = SigSet::from(Signal::SIGTSTP);
     if has_screen {
         suspend.thread_block().map_err(terminal_error)?;
     }
+
     let locker = open_existing(store).await?;
     // Warn about the default store only with `--json`. Text output already names the store when there are no locks, and
     // would overwrite the warning.
     if json {
         warn_if_default_store(store, &locker, json);
     }
+
     let mut signals = SignalListener::listen()?;
     let display = async {
         if !has_screen {
             return print_locks_on_change(&locker, prefix, json).await;
         }
+
         loop {
             let (sender, suspension) = oneshot::channel();
             let listener = thread::Builder::new().spawn(move || sender.send(suspend.wait()));
             listener.map_err(|error| Failure::internal(format!("cannot start a thread: {error}")))?;
+
             let screen = AlternateScreen::enter()?;
             tokio::select! {
                 result = screen.redraw_locks_forever(&locker, prefix) => return result,
                 _ = suspension => {}
             }
             drop(screen);
+
             // Now stop the process, as Ctrl-Z asked. The kernel ignores SIGTSTP if no shell could resume it.
             let suspended = raise(Signal::SIGTSTP).and_then(|()| suspend.thread_unblock());
             suspended.and_then(|()| suspend.thread_block()).map_err(terminal_error)?;
@@ -72,6 +78,7 @@ pub(crate) async fn watch(
             }
         }
     };
+
     let result = tokio::select! {
         result = display => result,
         // A signal is the normal way to exit this command.
@@ -99,13 +106,16 @@ async fn print_locks_on_change(locker: &Locker, prefix: &str, json: bool) -> Res
             Err(failure) => return Err(failure),
         };
         is_unreachable = false;
+
         let locks: Vec<_> = records.iter().map(change_fingerprint).collect();
         if before.as_ref() != Some(&locks) {
             print_stdout(&format_lock_list(locker, prefix, None, &records, json))?;
             before = Some(locks);
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     Ok(())
 }
 

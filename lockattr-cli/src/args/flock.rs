@@ -21,6 +21,7 @@ pub(super) fn suggest_equivalent(mut error: clap::Error) -> clap::Error {
     else {
         return error;
     };
+
     let tip = match argument.as_str() {
         "-u" | "--unlock" => {
             "`run` unlocks when its command exits; after `lockattr acquire`, use `lockattr release`"
@@ -41,6 +42,7 @@ pub(super) fn suggest_equivalent(mut error: clap::Error) -> clap::Error {
         }
         _ => return error,
     };
+
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     error.remove(ContextKind::SuggestedArg);
     error

@@ -80,12 +80,14 @@ impl Arguments {
         })?;
         let parsed = Self::from_arg_matches(&matches);
         let mut arguments = parsed.map_err(|error| error.format(&mut Self::command()))?;
+
         // An empty prefix would override the store's default prefix and select different locks, and a variable may be
         // empty by accident, so it is ignored. An empty URL is rejected instead, because falling back to host-local
         // locks would be worse.
         if matches.value_source("prefix") == Some(ValueSource::EnvVariable) {
             arguments.store.prefix = arguments.store.prefix.filter(|prefix| !prefix.is_empty());
         }
+
         arguments.warnings =
             matches.subcommand().map(|(_, options)| month_unit_warnings(options)).unwrap_or_default();
         if let Command::Run(run) = &mut arguments.command {
@@ -98,6 +100,7 @@ impl Arguments {
             run.nonblock |= run.wait == Wait::AtMost(Duration::ZERO);
             arguments.warnings.extend(run.once_per.as_ref().and_then(OncePer::month_window_warning));
         }
+
         Ok(arguments)
     }
 

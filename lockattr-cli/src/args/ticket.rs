@@ -78,6 +78,7 @@ impl From<AcquireArguments> for RunArguments {
             conflict_exit_code,
             verbose,
         } = options;
+
         Self {
             wait_for_children: false,
             keys: vec![key],

@@ -65,12 +65,14 @@ impl Child {
     pub(crate) async fn start(mut command: Command) -> io::Result<Self> {
         let (start_sender, started) = oneshot::channel();
         let (event_sender, events) = mpsc::unbounded_channel();
+
         thread::Builder::new().name("command".to_owned()).spawn(move || {
             let pid = match command.process_group(0).spawn() {
                 Ok(child) => Pid::from_child(&child),
                 Err(error) => return drop(start_sender.send(Err(error))),
             };
             let _ = start_sender.send(Ok(pid));
+
             // PID 1 of a container inherits orphans and must reap them.
             let is_init = std::process::id() == 1;
             loop {
@@ -84,6 +86,7 @@ impl Child {
                     Err(Errno::CHILD) => return,
                     _ => continue,
                 };
+
                 let event = status.stopping_signal().map_or(ChildEvent::Exited(status), ChildEvent::Stopped);
                 // Ignore a dropped receiver: if this thread exited, the parent-death signal would kill the child.
                 let _ = event_sender.send(event);
@@ -92,6 +95,7 @@ impl Child {
                 }
             }
         })?;
+
         let pid = started.await.map_err(io::Error::other)??;
         Ok(Self { group: ProcessGroup(pid), events })
     }

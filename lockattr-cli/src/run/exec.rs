@@ -23,21 +23,25 @@ pub(crate) fn exec_command(child: &ChildArguments) -> ExitCode {
         print_stderr(&format!("the command was not started: failed to set its parent-death signal: {error}"));
         return ExitCode::from(NOT_EXECUTABLE);
     }
+
     // If the parent died before the parent-death signal was set, that signal will never arrive, so exit now.
     if getppid().map(Pid::as_raw_pid) != Some(child.parent) {
         return ExitCode::from(NOT_EXECUTABLE);
     }
+
     if child.terminal
         && let Some(terminal) = Terminal::open()
     {
         terminal.set_foreground(getpgrp());
     }
+
     let Some((program, arguments)) = child.command.split_first() else { return ExitCode::from(NOT_FOUND) };
     let error = Command::new(program).args(arguments).exec();
     if Errno::from_io_error(&error) == Some(Errno::NOEXEC) {
         // Unlike glibc, musl does not run a script without `#!`. A shell does, after the same search of `PATH`.
         let _ = Command::new("/bin/sh").args(["-c", r#"exec "$0" "$@""#]).args(&child.command).exec();
     }
+
     // The system reports a missing interpreter as if the script were missing.
     let cause = check_command(&child.command).err().map(|failure| failure.message);
     print_stderr(&cause.unwrap_or_else(|| format!("{}: {error}", program.display())));

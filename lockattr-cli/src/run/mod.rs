@@ -89,36 +89,43 @@ async fn run_command_under_lock(
         check_command(&options.command)?;
     }
     nested::check_keys_fit_environment(&options.keys)?;
+
     let mut signals = SignalListener::listen()?;
     let (locker, guard) = connect_and_acquire(options, store, &mut signals, output, stats).await?;
     credentials::warn_if_credentials_expire_soon(options, store);
+
     let (held, acquired_at) = (guard.held(), Moment::now());
     let exit = run_job(&locker, &held, options, store, &mut signals, output).await;
     let release = release_lock(&locker, guard, exit.as_ref().ok(), options, &mut signals, output).await;
     stats.held = Some(Moment::now().since(acquired_at));
+
     let exit = exit.map_err(|error| {
         RunReport::from(Failure {
             code: NOT_EXECUTABLE,
             message: format!("failed to start the command: {error}"),
         })
     })?;
+
     let mut report = RunReport::from_exit_status(exit.status);
     report.is_success_recorded = release.is_success_recorded;
     report.were_children_terminated = exit.were_children_terminated;
     if exit.were_children_terminated && !options.wait_for_children {
         output.print_unless_json(&terminated_children_message(exit.is_uninterrupted_success()));
     }
+
     // The command's own exit code says nothing about its children.
     if let Some(signal) = exit.cancelled_by.filter(|_| options.wait_for_children && report.code == 0) {
         report.code = RunReport::interrupted(signal).code;
         report.signal = Some(signal.as_raw());
     }
+
     if exit.has_reached_max_hold {
         report.outcome = RunOutcome::Lost;
         report.code = LOST;
         report.message = Some(max_hold_message(options));
         report.is_message_printed = true;
     }
+
     let is_loss_printed = exit.loss_reason.is_some();
     if let Some(why) = exit.loss_reason.or(release.loss_reason) {
         report.is_message_printed = is_loss_printed;
@@ -131,6 +138,7 @@ async fn run_command_under_lock(
             report.code = LOST;
         }
     }
+
     Ok(report)
 }
 

@@ -33,6 +33,7 @@ fn check(command: &[&[u8]], depth: usize) -> Result<(), Failure> {
         let Some(path) = env::var_os("PATH") else { return Ok(()) };
         env::split_paths(&path).map(|directory| directory.join(program)).collect()
     };
+
     let mut failure = None;
     // Like `execvp`, go on to the next directory if a script lacks its interpreter.
     for file in candidates.iter().filter(|file| file.is_file() && access(*file, Access::EXEC_OK).is_ok()) {
@@ -44,6 +45,7 @@ fn check(command: &[&[u8]], depth: usize) -> Result<(), Failure> {
             Err(error) => failure = failure.or(Some(error)),
         }
     }
+
     Err(failure.unwrap_or_else(|| {
         let exists = candidates.iter().any(|file| file.exists());
         let (code, error) = if exists { (NOT_EXECUTABLE, Errno::ACCESS) } else { (NOT_FOUND, Errno::NOENT) };

@@ -42,18 +42,22 @@ pub(super) async fn release_lock(
     output: MessagePrinter,
 ) -> ReleaseOutcome {
     let records_success = exit.is_some_and(ChildExit::is_uninterrupted_success) && options.rerun_failed;
+
     // Whoever has sent the signal kills this process after a grace period, which is ten seconds on Docker.
     let stop_at = exit
         .and_then(|exit| exit.cancelled_by)
         .map_or(Moment::NEVER, |_| Moment::now() + RELEASE_FLUSH_TIMEOUT);
+
     if records_success {
         guard.mark_success();
     }
+
     let (held, expiry) = (guard.held(), Moment::now() + guard.remaining());
     let mut flush = async |limit| {
         signals.run_until_signal(try_flush_releases_with_notice(locker, limit, options, output)).await
             == Ok(true)
     };
+
     let (is_finished, loss_reason) = match guard.release().await {
         Ok(()) => {
             output.print_verbose(&format!("released {}", quoted_keys(options)));
@@ -89,6 +93,7 @@ pub(super) async fn release_lock(
             (is_finished, None)
         }
     };
+
     let is_success_recorded = records_success.then(|| is_finished && !held.is_success_unrecorded());
     if is_success_recorded == Some(false) {
         let keys = quoted_keys(options);
@@ -100,6 +105,7 @@ pub(super) async fn release_lock(
         // Like other warnings, this is printed with `--json` too.
         write_with_timeout(move || print_stderr(&warning));
     }
+
     ReleaseOutcome { loss_reason, is_success_recorded }
 }
 

@@ -82,6 +82,7 @@ pub(super) async fn acquire(
         Wait::AtMost(total) => Wait::AtMost(total.saturating_sub(Moment::now().since(started))),
         forever => forever,
     };
+
     let acquired = {
         let request = lock_request(locker, options).wait(wait);
         let work = async {
@@ -93,6 +94,7 @@ pub(super) async fn acquire(
         };
         signals.run_until_signal(Box::pin(work)).await
     };
+
     let report = match acquired {
         Ok(Ok(guard)) => return Ok(guard),
         Ok(Err(error)) => {
@@ -100,6 +102,7 @@ pub(super) async fn acquire(
         }
         Err(signal) => RunReport::interrupted(signal),
     };
+
     // The store may still have granted the abandoned request. The library releases such a grant in the background, so
     // wait for that before exiting.
     if !try_shutdown_and_flush_releases(locker, RELEASE_FLUSH_TIMEOUT).await
@@ -113,6 +116,7 @@ pub(super) async fn acquire(
             suggest_command(store, "reopen", &options.keys[0])
         ));
     }
+
     Err(report)
 }
 
@@ -132,6 +136,7 @@ fn lock_request(locker: &Locker, options: &RunArguments) -> lockattr::LockBuilde
         .expires(options.expires)
         .rerun_failed(options.rerun_failed)
         .stop_if_done(options.skip_done);
+
     if let Some(min_hold) = options.min_hold {
         request = request.min_hold(min_hold);
     }
@@ -145,10 +150,12 @@ fn lock_request(locker: &Locker, options: &RunArguments) -> lockattr::LockBuilde
     if let Some(offset) = options.window_offset {
         request = request.window_offset(offset);
     }
+
     request = request.read(options.mode.shared);
     if let Some(permits) = options.permits {
         request = request.permits(permits);
     }
+
     match &options.label {
         Some(label) => request.label(label),
         None => request,
@@ -205,6 +212,7 @@ async fn find_busy_key_and_reason<'a>(
                 return (key, format!("but the store is failing: {}", error.to_string().replace('\n', " ")));
             }
         };
+
         if let Some(taken) = describe_state_unless_free(&record, key) {
             if !may_be_held_by_this_run(&record, started) {
                 return (key, taken);
@@ -214,12 +222,14 @@ async fn find_busy_key_and_reason<'a>(
             own.get_or_insert((key, why));
             continue;
         }
+
         if let (Some(OncePer::Window(window)), Some(_)) = (&options.once_per, record.window_remaining) {
             return (
                 key,
                 format!("which was already acquired in this {} window", format_exact_duration(*window)),
             );
         }
+
         let why = if options.lock_delay.is_zero() {
             "which is not held: the store is slow, or another waiter is ahead".to_owned()
         } else {
@@ -230,6 +240,7 @@ async fn find_busy_key_and_reason<'a>(
         };
         guess = (key, why);
     }
+
     own.unwrap_or(guess)
 }
 

@@ -70,6 +70,7 @@ pub(crate) fn run() -> ExitCode {
     let _ = SigSet::all().thread_block();
     // Rename the process, whose name defaults to the executable's. Only Linux has this file.
     let _ = fs::write("/proc/self/comm", WATCHDOG_NAME);
+
     let (sender, orders) = mpsc::channel();
     let read_orders =
         move || stdin().lock().lines().map_while(Result::ok).try_for_each(|order| sender.send(order));
@@ -77,6 +78,7 @@ pub(crate) fn run() -> ExitCode {
         crate::exit::print_stderr(&format!("the watchdog cannot start a thread: {error}"));
         return ExitCode::FAILURE;
     }
+
     let Ok(marker_env_var) = orders.recv() else { return ExitCode::SUCCESS };
     let mut order = None;
     loop {
@@ -91,6 +93,7 @@ pub(crate) fn run() -> ExitCode {
             Err(RecvTimeoutError::Timeout) => false,
             Err(RecvTimeoutError::Disconnected) => true,
         };
+
         let Some((job, at)) = &mut order else {
             if is_orphaned {
                 // `lockattr run` may have died between starting the command and reporting its group.
@@ -101,6 +104,7 @@ pub(crate) fn run() -> ExitCode {
             }
             continue;
         };
+
         if is_orphaned || time_until(*at).is_zero() {
             kill_and_wait_for_exit(job);
             // A process in a session of its own is not killed, but it may be doing the job's work, and may have closed

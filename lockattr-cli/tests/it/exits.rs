@@ -93,11 +93,14 @@ fn usage_errors_exit_with_64() {
     ] {
         assert_code(user.lockattr(words), 64, "");
     }
+
     // An empty URL must not fall back to host-local locks, which would not exclude other hosts.
     assert_code(User::with_url("").lockattr("run -k k -- true"), 64, "`redis://HOST:6379`");
+
     let mut empty = user.lockattr("run -k");
     empty.args(["", "--", "true"]);
     assert_code(empty, 64, "the key is empty");
+
     let mut no_text = user.lockattr("run -k");
     no_text.arg(OsStr::from_bytes(b"\xff")).args(["--", "true"]);
     assert_code(no_text, 64, "UTF-8");

@@ -27,6 +27,7 @@ fn a_script_that_cannot_start_names_the_cause_and_keeps_its_window() {
     let user = User::new();
     write_script(&user, "wrapper", "#!/missing/sh\n");
     fs::write(user.file("text"), "").unwrap();
+
     for (line, code, cause) in [
         ("#!/missing/sh", 127, "./job: bad interpreter: /missing/sh: No such file"),
         ("#! /missing/sh -e", 127, "/missing/sh: No such file"),
@@ -45,8 +46,10 @@ fn a_script_that_cannot_start_names_the_cause_and_keeps_its_window() {
             assert!(actual == code && text.contains(cause), "{line:?}, {command}: {actual} {text}");
         }
     }
+
     write_script(&user, "job", "#!/bin/sh\r\n");
     assert!(run(user.lockattr("run -k other -- ./job")).1.contains("CRLF"));
+
     write_script(&user, "job", "#!/bin/sh\necho ran\n");
     assert_eq!(run(daily(&user, "./job")), (0, "ran\n".to_owned()));
 }
@@ -75,6 +78,7 @@ fn a_script_that_can_start_runs() {
             write_script(&user, name, "#!/bin/sh\n");
         }
         write_script(&user, "job", script);
+
         let (code, text) = run(daily(&user, "./job"));
         assert_eq!(code, 0, "{script:?}: {text}");
     }

@@ -41,22 +41,28 @@ fn break_ends_one_holder_of_a_semaphore() {
         eventually(label, || text(&user, "show k").contains(label));
         child
     };
+
     let children = [start("hung"), start("healthy")];
     let hung = user.show("k")["holders"][0].clone();
     assert!(hung["held_ms"].is_number(), "{hung}");
+
     let shown = text(&user, "show k");
     for expected in [&*format!("token {}", hung["token"]), "--holder TOKEN", "end all"] {
         assert!(shown.contains(expected), "{shown}");
     }
+
     let advice = text(&user, &format!("break k --token {}", hung["token"]));
     assert!(advice.contains(&format!("use --holder {}", hung["token"])), "{advice}");
+
     let command = format!("break k --holder {}", hung["token"]);
     assert!(text(&user, &command).contains("(hung)"));
     assert_eq!(exit_code(user.lockattr(&command).output().unwrap().status), 1);
     let holders = user.show("k")["holders"].clone();
     assert_eq!((holders.as_array().unwrap().len(), &holders[0]["label"]), (1, &"healthy".into()));
+
     for args in ["break k", "break k --token 1 --holder 1"] {
         assert_eq!(exit_code(user.lockattr(args).output().unwrap().status), 64);
     }
+
     children.into_iter().for_each(terminate);
 }

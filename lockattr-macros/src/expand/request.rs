@@ -12,9 +12,11 @@ pub(super) fn add_key_statement(plan: &Plan, key: &KeySource) -> TokenStream {
     let private = private_module_path(plan);
     let receiver = plan.item.receiver.iter().map(|_| "self".to_owned());
     let names = plan.item.bindings.iter().map(|binding| binding.ident.unraw().to_string());
+
     // The runtime gets the argument names to detect a key expression with a forgotten `{name}` placeholder. Pass none
     // if `format!` or `key!` built the key: braces in the result are then data, such as a web framework's route.
     let names = receiver.chain(names).filter(|_| !is_template_or_format_macro(key));
+
     match key {
         KeySource::Template { literal, rendered, .. } => {
             let template = literal.value();

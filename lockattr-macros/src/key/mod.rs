@@ -46,12 +46,14 @@ impl Template {
     pub(crate) fn parse_and_collect_errors(text: &str, purpose: Purpose) -> (Self, Vec<String>) {
         let noun = if purpose == Purpose::Key { "key" } else { "label" };
         let mut errors = Vec::new();
+
         if text.is_empty() {
             errors.push(format!("the {noun} is empty; use a name such as `\"account:{{id}}\"`"));
         }
         if let Some(control) = text.chars().find(|c| c.is_control()) {
             errors.push(format!("the {noun} contains the control character {control:?}; remove it"));
         }
+
         let (texts, inside) = split_literals_and_placeholders(text, &mut errors);
         let placeholders: Vec<_> = inside
             .iter()
@@ -59,9 +61,11 @@ impl Template {
                 Placeholder::parse(inside, purpose).map_err(|message| errors.push(message)).ok()
             })
             .collect();
+
         if purpose == Purpose::Label {
             return (Self { texts, placeholders }, errors);
         }
+
         for (i, between) in texts.iter().enumerate().skip(1).take(inside.len().saturating_sub(1)) {
             let (left, right) = (&inside[i - 1], &inside[i]);
             if between.is_empty() {
@@ -76,6 +80,7 @@ impl Template {
                 ));
             }
         }
+
         (Self { texts, placeholders }, errors)
     }
 
@@ -98,6 +103,7 @@ fn split_literals_and_placeholders(text: &str, errors: &mut Vec<String>) -> (Vec
         let (before, from) = rest.split_at(at);
         let mut push = |more: &str| texts.last_mut().into_iter().for_each(|text| text.push_str(more));
         push(before);
+
         if let Some(after) = from.strip_prefix("{{") {
             push("{");
             rest = after;
@@ -127,6 +133,7 @@ fn split_literals_and_placeholders(text: &str, errors: &mut Vec<String>) -> (Vec
             }
         }
     }
+
     texts.last_mut().into_iter().for_each(|text| text.push_str(rest));
     (texts, inside)
 }
@@ -135,6 +142,7 @@ impl Placeholder {
     fn parse(inside: &str, purpose: Purpose) -> Result<Self, String> {
         let (path, spec) = inside.split_once(':').unwrap_or((inside, ""));
         let bare = path.trim();
+
         if bare.is_empty() {
             return Err(format!(
                 "missing name in placeholder `{{{inside}}}`; name an argument, such as `{{id}}`"
@@ -152,6 +160,7 @@ impl Placeholder {
                 inside.replace("r#", "")
             ));
         }
+
         let mut parts = bare.split('.');
         let root = parts.next().and_then(PlaceholderRoot::parse);
         let fields: Option<Vec<_>> = parts.map(PlaceholderField::parse).collect();
@@ -161,6 +170,7 @@ impl Placeholder {
                  `{{ let n = ..; lockattr::key!(\"job:{{n}}\") }}`"
             ));
         };
+
         check_format_spec(inside, spec, purpose)?;
         Ok(Self { root, fields, spec: spec.to_owned() })
     }
@@ -208,6 +218,7 @@ fn check_format_spec(inside: &str, spec: &str, purpose: Purpose) -> Result<(), S
              expression"
         ));
     }
+
     let mut rest = spec;
     let mut chars = spec.chars();
     let (first, second) = (chars.next(), chars.next());
@@ -218,6 +229,7 @@ fn check_format_spec(inside: &str, spec: &str, purpose: Purpose) -> Result<(), S
     }
     rest = rest.strip_prefix(['+', '-']).unwrap_or(rest);
     rest = rest.strip_prefix('#').unwrap_or(rest);
+
     let digits = |text: &str| text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let mut numbers = vec![&rest[..digits(rest)]];
     rest = &rest[digits(rest)..];
@@ -229,9 +241,11 @@ fn check_format_spec(inside: &str, spec: &str, purpose: Purpose) -> Result<(), S
         numbers.push(&precision[..end]);
         rest = &precision[end..];
     }
+
     if numbers.iter().any(|number| !number.is_empty() && number.parse::<u16>().is_err()) {
         return Err(format!("width or precision in placeholder `{{{inside}}}` exceeds 65535"));
     }
+
     match rest {
         "" | "x" | "X" | "o" | "b" | "e" | "E" => Ok(()),
         "?" | "x?" | "X?" | "p" if purpose == Purpose::Label => Ok(()),

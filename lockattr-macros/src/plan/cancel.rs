@@ -20,6 +20,7 @@ pub(super) fn parse(
     else {
         return false;
     };
+
     let conflict = match word {
         _ if matches!(item.kind, FnKind::Blocking) => {
             "only an `async fn` can be cancelled, and a plain `fn` always runs to its end; remove `on_cancel`"
@@ -40,6 +41,7 @@ pub(super) fn parse(
             } else {
                 ""
             };
+
             for input in item.sig.inputs.iter().filter(|input| is_borrowed(input)) {
                 errors.push_spanned(
                     input,
@@ -64,6 +66,7 @@ pub(super) fn parse(
             return false;
         }
     };
+
     errors.push_spanned(expr, conflict);
     false
 }

@@ -98,6 +98,7 @@ impl Plan {
                 .calls
                 .push(OptionSetterCall { name: "label", value: Some(OptionValue::Expr(label.into())) });
         }
+
         let on_busy = parse_on_busy(args, errors);
         match on_busy {
             OnBusy::Skip => settings.calls.push(OptionSetterCall { name: "skip", value: None }),
@@ -105,15 +106,18 @@ impl Plan {
             OnBusy::Error | OnBusy::Value(_) => {}
         }
         let on_error = parse_on_error(args.on_error.as_ref(), errors);
+
         let release = release::parse(args, &item, errors);
         let finishes = cancel::parse(args, &item, release, &mut settings, errors);
         let held_name = parse_held_variable_name(args, &names, errors);
         let locker = arg_expr(args.locker.as_ref()).cloned();
         let krate = parse_crate_path(args.krate.as_ref(), errors);
+
         let mut used = names::arguments_used_by_keys_and_options(&names, &keys, &settings.calls);
         let values = [on_busy.fallback_value_expr(), on_error.handler_expr(), locker.as_ref()];
         values.into_iter().flatten().for_each(|expr| names::collect_used_arguments(&names, expr, &mut used));
         let warnings = [release::warning(args, &item), keys::warning(&keys, &names)];
+
         let plan = Self {
             item,
             krate,
@@ -128,6 +132,7 @@ impl Plan {
             locker,
             used_arguments: used,
         };
+
         plan.check_return_type(errors);
         plan.reject_on_lost_cancel_in_blocking_fn(args, errors);
         plan
@@ -266,12 +271,14 @@ fn parse_held_variable_name(args: &Args, names: &ArgumentScope<'_>, errors: &mut
     if let (Some(_), Some(held)) = (&args.lease, &args.held) {
         errors.push_spanned(&held.name, "`lease` is an alias of `held`; remove one");
     }
+
     let arg = args.lease.as_ref().or(args.held.as_ref())?;
     let expr = arg_expr(Some(arg))?;
     let ident = match value::unwrap_groups(expr) {
         Expr::Path(path) => path.path.get_ident().filter(|ident| *ident != "self" && *ident != "Self"),
         _ => None,
     };
+
     match ident {
         Some(ident) if names.get(&ident.to_string()).is_some() => {
             errors.push_spanned(

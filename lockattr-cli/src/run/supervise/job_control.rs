@@ -18,12 +18,14 @@ impl Supervisor<'_> {
         let tty_signal =
             [Signal::TTIN, Signal::TTOU].into_iter().find(|tty_signal| tty_signal.as_raw() == signal);
         let wants_terminal = tty_signal.is_some();
+
         if terminal.is_foreground_group(self.job.main_group.0)
             || (wants_terminal && !terminal.is_own_group_in_foreground())
         {
             if terminal.is_foreground_group(self.job.main_group.0) {
                 terminal.set_foreground(getpgrp());
             }
+
             // If this group leads the session, no shell can resume it, but it may still get the terminal once another
             // command in its pipeline has exited. So the command is not terminated in that case.
             let is_session_leader = getsid(None).ok() == Some(getpgrp());
@@ -40,9 +42,11 @@ impl Supervisor<'_> {
         } else if !wants_terminal {
             return;
         }
+
         if terminal.is_own_group_in_foreground() {
             terminal.set_foreground(self.job.main_group.0);
         }
+
         // If the lock expired in the meantime, the command must not be resumed.
         if self.held.is_held() || self.options.on_lost == OnLost::Warn {
             self.signal_main_group(Signal::CONT);

@@ -51,6 +51,7 @@ pub(super) async fn run_job(
     let takeover_lock = inheritable_takeover_lock(locker)?;
     let tag = unique_marker_env_var_name();
     let watchdog = Watchdog::start(&tag)?;
+
     // Move the command to the terminal's foreground only if both stdin and stdout are the terminal. In a pipeline,
     // another process such as `less` may need to read keys, and so may a script that runs `lockattr` in the background
     // with stdin redirected. The command still gets the terminal later if it tries to read from it.
@@ -61,6 +62,7 @@ pub(super) async fn run_job(
     command.env(&tag, "1");
     let child = Child::start(command).await?;
     drop(takeover_lock);
+
     let supervisor = Supervisor {
         held,
         options,
@@ -156,6 +158,7 @@ impl Supervisor<'_> {
                     cancelled_by: self.cancelled_by,
                 };
             }
+
             self.advance_termination();
             let pause = if exit.is_some() { EXIT_CHECK_INTERVAL } else { self.time_to_next_check() };
             tokio::select! {
@@ -227,11 +230,13 @@ impl Supervisor<'_> {
         if self.loss_reason.is_some() {
             return;
         }
+
         let remaining = self.held.remaining();
         // Estimate the granted TTL: right after a grant or renewal, `remaining` is nine tenths of it.
         self.effective_ttl = self.effective_ttl.max(remaining * 10 / 9).min(self.options.expires);
         let grace = self.sigterm_grace_period();
         let kills = self.options.on_lost == OnLost::Kill;
+
         let (why, time_left) = match self.held.check() {
             Ok(()) if kills && remaining <= grace => (
                 format!(
@@ -255,10 +260,12 @@ impl Supervisor<'_> {
             Err(error) => (error.to_string(), Duration::ZERO),
         };
         let why = append_renewal_error(why, self.held);
+
         // Signal before printing, which blocks if nobody reads stderr.
         if kills {
             self.start_termination(time_left);
         }
+
         let next = if kills { "stopping the command" } else { "the command continues without the lock" };
         self.output
             .print_unless_json(&format!("lost the lock on {}: {why}; {next}", quoted_keys(self.options)));

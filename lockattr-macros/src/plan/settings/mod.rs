@@ -18,6 +18,7 @@ const MAX_ONCE_PER_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 
 pub(super) fn parse(args: &Args, keys: &[KeySource], errors: &mut Errors) -> Settings {
     let mut settings = schedule::parse_schedule_options(args, errors);
+
     let bounds = |name: &str, known: Duration| match name {
         "expires" if known.is_zero() => Some("`expires` must be greater than zero"),
         "expires" if known < MIN_TTL => Some("`expires` must be at least 100 ms, to leave time for renewal"),
@@ -30,6 +31,7 @@ pub(super) fn parse(args: &Args, keys: &[KeySource], errors: &mut Errors) -> Set
         "once_per" if known > MAX_ONCE_PER_WINDOW => Some("`once_per` must be at most 366 days"),
         _ => None,
     };
+
     let durations = [
         ("expires", &args.expires),
         ("wait", &args.wait),
@@ -48,6 +50,7 @@ pub(super) fn parse(args: &Args, keys: &[KeySource], errors: &mut Errors) -> Set
         if name == "once_per" && schedule::is_cron_literal(expr) {
             continue;
         }
+
         match value::parse_duration(name, expr) {
             Ok(time) => {
                 if let OptionValue::Duration(duration) = &time {
@@ -61,6 +64,7 @@ pub(super) fn parse(args: &Args, keys: &[KeySource], errors: &mut Errors) -> Set
             Err(message) => errors.push_spanned(expr, message),
         }
     }
+
     check_conflicting_durations(&known, args, errors);
     if let (Some(arg), 2..) = (&args.once_per, keys.len()) {
         errors.push_spanned(
@@ -69,6 +73,7 @@ pub(super) fn parse(args: &Args, keys: &[KeySource], errors: &mut Errors) -> Set
              function that it calls",
         );
     }
+
     let renews = parse_flag(args.renew.as_ref(), errors) != Some(false);
     if !renews {
         settings.push(OptionSetterCall { name: "no_renewal", value: None });
@@ -76,6 +81,7 @@ pub(super) fn parse(args: &Args, keys: &[KeySource], errors: &mut Errors) -> Set
     if parse_flag(args.reentrant.as_ref(), errors) == Some(true) {
         settings.push(OptionSetterCall { name: "reentrant", value: None });
     }
+
     let reruns_failed = parse_flag(args.rerun_failed.as_ref(), errors) == Some(true);
     if reruns_failed && let Some(arg) = &args.rerun_failed {
         if args.once_per.is_none() && args.min_hold.is_none() {
@@ -83,6 +89,7 @@ pub(super) fn parse(args: &Args, keys: &[KeySource], errors: &mut Errors) -> Set
         }
         settings.push(OptionSetterCall { name: "rerun_failed", value: None });
     }
+
     if let (Some(true), Some(arg)) = (parse_flag(args.catch_up.as_ref(), errors), &args.catch_up) {
         // An expression in `once_per` may be a `Schedule`, so it is checked at run time.
         if args.once_per.is_none() || known.iter().any(|(name, _)| *name == "once_per") {
@@ -93,10 +100,12 @@ pub(super) fn parse(args: &Args, keys: &[KeySource], errors: &mut Errors) -> Set
         }
         settings.push(OptionSetterCall { name: "catch_up", value: None });
     }
+
     if parse_keyword(args.on_lost.as_ref(), ["cancel", "continue"], errors) == Some("continue") {
         settings.push(OptionSetterCall { name: "continue_on_loss", value: None });
     }
     settings.extend(sharing::parse_mode_and_permits(args, errors));
+
     Settings { calls: settings, renews, reruns_failed }
 }
 
