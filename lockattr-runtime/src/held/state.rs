@@ -121,11 +121,13 @@ impl HeldState {
             has_custom_label,
         } = params;
         let Grant { tokens, validity, handoff_budget } = grant;
+
         observe::report_hold_started(
             &names[0],
             store.name(),
             (!is_leadership).then(|| validity.acquired_at()),
         );
+
         Self {
             store,
             call_site,

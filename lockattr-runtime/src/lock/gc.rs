@@ -119,12 +119,14 @@ async fn collect_until(locker: Weak<LockerInner>, env: Env, retention: Duration,
             if inner.is_closing() {
                 return;
             }
+
             if started >= end {
                 return tracing::warn!(
                     store = inner.store.name(),
                     "collecting old records has not finished in an hour, so they may accumulate; check the store's load"
                 );
             }
+
             let request = inner.with_timeout(started.until(end), inner.store.collect(retention, BATCH_SIZE));
             match run_until_cancelled(closed, request).await.flatten() {
                 Some(Ok(BATCH_SIZE..)) => {
@@ -150,6 +152,7 @@ async fn collect_until(locker: Weak<LockerInner>, env: Env, retention: Duration,
                 }
             }
         };
+
         env.sleep_until(env.now() + pause).await;
     }
 }

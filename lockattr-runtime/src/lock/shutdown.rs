@@ -102,12 +102,14 @@ fn begin_shutdown(inner: &LockerInner) {
 async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration) -> Vec<Held> {
     let after = |limit| -> Vec<_> { lockers.iter().map(|inner| (inner, inner.env.now() + limit)).collect() };
     let latest = after(grace.saturating_add(RELEASE_TIMEOUT));
+
     let is_drained = |leases: &LeaseTable| leases.count_held_and_in_transition().0 == 0;
     let ends = after(grace);
     // A job may acquire a lock from a locker that has already drained.
     while ends.iter().any(|(inner, end)| !is_drained(&inner.leases) && inner.env.now() < *end) {
         wait_for_lease_tables_until(&ends, is_drained).await;
     }
+
     let due_releases: Vec<_> = lockers.iter().map(|inner| inner.leases.releasing_owners()).collect();
     let (exit_deadlines, releases) = (after(EXIT_TIMEOUT), after(RELEASE_TIMEOUT));
     for inner in lockers {
@@ -117,6 +119,7 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
     for (inner, end) in releases.iter().filter(|(inner, _)| !inner.grace_ended.is_closed()) {
         wait_for_either(pin!(inner.grace_ended.closed()), inner.env.sleep_until(*end)).await;
     }
+
     let mut still_held: Vec<_> =
         lockers.iter().flat_map(|inner| inner.leases.active_holds()).map(Held::new).collect();
     let not_released = still_held.len();
@@ -126,26 +129,31 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
             hold.report_cut_by_shutdown();
         }
     }
+
     // Once a release has been awaited for as long as the exit hook would wait, the hook need not wait for it again.
     // Record that before the longer waits, because the caller may cancel those.
     wait_for_lease_tables_until(&exit_deadlines, |leases| !leases.has_pending_releases()).await;
     for (inner, owners) in lockers.iter().zip(due_releases) {
         inner.leases.stop_delaying_exit_for(&owners);
     }
+
     // Wait briefly for the leases that are being acquired or released, and then longer for the releases alone. An
     // acquisition that is not being polled never notices the shutdown, so waiting longer for it would not help.
     wait_for_lease_tables_until(&releases, |leases| leases.count_held_and_in_transition().1 == 0).await;
     wait_for_lease_tables_until(&latest, |leases| !leases.has_pending_releases()).await;
+
     // Give this process's waitlist entries time to be removed. A leftover entry would delay the next waiter.
     for (inner, end) in latest {
         let limit = inner.env.now().until(end).min(Duration::from_secs(1));
         inner.with_timeout(limit, pin!(inner.wait_client.wait_until_entries_removed())).await;
     }
+
     for inner in lockers {
         // The listener has its own connection, and ends when it finds no waiters.
         inner.dropped.notify_one();
         inner.store.close_idle_connections();
         warn_of_unrecorded_successes(inner);
+
         for (locked, hold) in inner.leases.unconfirmed_releases() {
             tracing::warn!(
                 template = locked.template(),
@@ -159,6 +167,7 @@ async fn drain_and_list_still_held(lockers: &[Arc<LockerInner>], grace: Duration
             still_held.extend(unlisted.map(Held::new));
         }
     }
+
     still_held
 }
 

@@ -169,6 +169,7 @@ pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
     let unit = Arc::new(Unit { lock_added: outer.unwrap_or_default(), ..Unit::default() });
     let end_on_drop = EndOnDrop { frame: Frame::for_unit(Arc::clone(&unit) as _), unit };
     let EndOnDrop { unit, frame } = &end_on_drop;
+
     let result = {
         let mut work = pin!(work);
         std::future::poll_fn(|cx| {
@@ -179,9 +180,11 @@ pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
                     .iter()
                     .try_for_each(|guard| guard.check_loss_and_register_waker(cx))
             };
+
             if let Err(lost) = check(cx) {
                 return Poll::Ready(Err(lost));
             }
+
             let polled = with_current_unit(unit, || frame.run_as_current(|| work.as_mut().poll(cx))).map(Ok);
             // `check` also registers this task's waker with each lock. Repeat it, so that the loss of a lock acquired
             // during this poll wakes the unit too.
@@ -192,6 +195,7 @@ pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
         })
         .await
     };
+
     for guard in unit.end_and_take_guards().into_iter().rev() {
         // `release` logs its own failure. After a store error, the next release would probably fail just as slowly, so
         // the remaining guards are dropped, which releases them in the background.
@@ -199,6 +203,7 @@ pub async fn unit<T>(work: impl Future<Output = T>) -> Result<T, LockError> {
             break;
         }
     }
+
     result
 }
 
@@ -232,14 +237,17 @@ impl LockBuilder {
                 .to_owned(),
         }
         };
+
         let Some(unit) = CURRENT.with_borrow(Clone::clone) else {
             let held = self.enclosing_lock_covering_all_keys().ok_or_else(outside)?;
             return held.check().map(|()| held);
         };
+
         let request = self.reentrant(true);
         let store = request.locker().inner.store_id();
         let is_held = |key: &Arc<str>| scope::find_enclosing_hold(store, key).is_some();
         let keys: Vec<_> = request.keys().map(|key| request.locker().store_key(key)).collect();
+
         // While this request waits, a concurrent future in the same unit may acquire one of its keys. The request then
         // restarts, and reenters that key.
         let (env, wait) = (Arc::clone(&request.locker().inner.env), request.get_options().wait);
@@ -251,6 +259,7 @@ impl LockBuilder {
                 Wait::AtMost(limit) => Wait::AtMost(limit.saturating_sub(env.now().since(started))),
                 Wait::Forever => Wait::Forever,
             };
+
             match run_until_cancelled(
                 pin!(unit.wait_until(has_more)),
                 Box::pin(request.clone().wait(remaining).acquire()),
@@ -262,6 +271,7 @@ impl LockBuilder {
                 _ => {}
             }
         };
+
         let held = guard.held();
         unit.add_guard(guard).map_err(|_| outside())?;
         Ok(held)

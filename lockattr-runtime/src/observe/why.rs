@@ -55,6 +55,7 @@ fn loss_reason(
         // Others can acquire a shared key without ending this lease, so a larger token explains nothing.
         return None;
     }
+
     match record.token.get() - last.get() {
         // The token is unchanged, so nobody has acquired the key since. That means an early expiry only if this is the
         // lock's only key. Otherwise another key may have been lost, and this one released as a result.

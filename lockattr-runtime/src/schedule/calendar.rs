@@ -45,23 +45,28 @@ impl Calendar {
         else {
             return Due::After(Duration::MAX);
         };
+
         // After a step back of more than a period, the earlier clock was wrong.
         if now < self.high_water && duration_between(now, self.high_water) > duration_between(latest, next) {
             self.last_tick = None;
             self.high_water = now;
         }
+
         // Earlier times came before this calendar existed, or before the clock stepped back, so it has not missed them.
         let first_new =
             if latest > self.high_water { self.schedule.next_run_after(self.high_water) } else { None };
         self.high_water = self.high_water.max(now);
+
         // The step back may have come a whole sleep ago, before a scheduled time.
         if now < self.due_after {
             self.due_after = now - 2 * MAX_SLEEP;
         }
         let is_new = latest > self.due_after && Some(latest) > self.last_tick;
         self.due_after = now;
+
         let is_due = is_new && self.schedule.window_for(latest, now).is_some();
         self.missed = self.missed.or(first_new.filter(|first| !is_due || *first < latest));
+
         if is_due {
             self.last_tick = Some(latest);
             return Due::Now(latest);

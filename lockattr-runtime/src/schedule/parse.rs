@@ -62,6 +62,7 @@ pub(super) fn parse_crons(expression: &str) -> Result<[Cron; 2], String> {
 fn unsupported_form(fields: &[&str]) -> Option<&'static str> {
     const TRAILING_TEXT: &str = "a time zone or command follows the schedule; remove it, and put a zone first, as in \
                                  `CRON_TZ=UTC 30 2 * * *`";
+
     Some(match *fields {
         ["@every", ..] => {
             "`@every` counts from the scheduler's start; use fixed times, such as `*/5 * * * *` for every five minutes"

@@ -45,6 +45,7 @@ impl Acquisition<'_> {
         let (inner, leases) = (&self.locker.inner, self.claim.as_ref()?.leases());
         let (deadline, timeout) =
             (inner.env.now() + leases[0].ttl, self.retry.attempt_timeout(inner.env.now()));
+
         let renewal = async {
             let cost =
                 RequestLoadAndDeadlines { keys: leases.len() as u64, renewal_rate: 0, deadline, timeout };
@@ -54,12 +55,14 @@ impl Acquisition<'_> {
             {
                 ready.notified().await;
             }
+
             let sent = inner.env.now();
             renewal::renew_all_and_get_min_remaining(inner, leases)
                 .await
                 .inspect(|_| slot.record_success(sent, inner.env.now()))
         };
         let response = inner.with_timeout(timeout, pin!(renewal)).await;
+
         let error = match (response, self.message_if_overloaded(inner.env.now())) {
             (Some(Err(error)), _) => error,
             (_, Some(overload)) => StoreError::refused(overload),
@@ -68,6 +71,7 @@ impl Acquisition<'_> {
                 "the keys could not be renewed in time, so the locker is probably overloaded; {OVERLOAD_ADVICE}"
             )),
         };
+
         self.history.last_error = Some(Arc::new(error));
         Some(AttemptOutcome::Failed { rolled_back: true })
     }

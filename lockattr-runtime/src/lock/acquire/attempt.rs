@@ -50,6 +50,7 @@ impl Acquisition<'_> {
         if let Some(outcome) = self.reject_if_overloaded(sent) {
             return Some(Attempt { sent, releases_before, outcome, tokens: Vec::new(), was_unpolled: false });
         }
+
         let inner = &self.locker.inner;
         let position =
             self.queue_handle.as_ref().map(|queued| queued.waiter.begin_attempt(&inner.wait_queues));
@@ -57,6 +58,7 @@ impl Acquisition<'_> {
         // longer the front gives it up, by requesting an entry TTL of zero.
         let is_displaced = matches!(position, Some(QueuePosition { is_front: false, .. }))
             && self.claim.as_ref().is_some_and(Claim::is_in_store_queue);
+
         let claim =
             self.claim_for_attempt(position.as_ref().map_or(1, |position| self.token_block_size(position)));
         let entry_ttl = if is_displaced { Duration::ZERO } else { self.retry.queue_entry_ttl(sent) };
@@ -68,6 +70,7 @@ impl Acquisition<'_> {
             is_campaign: self.request.options.is_campaign,
             min_hold: self.request.options.min_hold,
         });
+
         let claim = self.claim.insert(claim);
         let (notify, entries) = self
             .queue_handle
@@ -76,6 +79,7 @@ impl Acquisition<'_> {
             .unzip();
         let mut deadline =
             sent + inner.extend_timeout_for_slow_store(self.retry.attempt_timeout(sent), claim.leases());
+
         let result = {
             let (leases, in_flight) = claim.begin_attempt(sent);
             let request = pin!(send_acquire_request(
@@ -96,6 +100,7 @@ impl Acquisition<'_> {
             });
             run_until_cancelled(granted, request).await?
         };
+
         // Borrowed again, so that the future of a waiter does not have to store it.
         let inner = &self.locker.inner;
         let has_timed_out = result.is_none();
@@ -103,6 +108,7 @@ impl Acquisition<'_> {
         if matches!(&result, Some(Err(error)) if error.is_full) {
             self.locker.make_room_if_due(now);
         }
+
         let (outcome, tokens) =
             self.history.record_result(inner, &self.request, claim.leases(), sent, result);
         if has_timed_out {
@@ -111,6 +117,7 @@ impl Acquisition<'_> {
         } else {
             claim.on_response(outcome, self.history.failed_without_effect(outcome), sent, now, entry_ttl);
         }
+
         let was_unpolled = now > deadline && self.has_failed_unpolled(outcome, sent, deadline, now);
         let tokens = if was_unpolled { Vec::new() } else { tokens };
         Some(Attempt { sent, releases_before, outcome, tokens, was_unpolled })
@@ -248,6 +255,7 @@ impl AttemptHistory {
         let response = result.as_ref().and_then(|result| result.as_ref().ok());
         let is_queued = response.is_some_and(|response| response.is_queued);
         self.next_poll = response.and_then(|response| response.next_poll);
+
         let supports = |feature| inner.store.supports(feature);
         // A store that acquires a lease in several steps, such as a quorum, may have completed some steps and then
         // rolled them back. The releases of that rollback may still be in flight.
@@ -257,6 +265,7 @@ impl AttemptHistory {
             (false, true) => WakeupKind::Freed,
             (false, false) => WakeupKind::None,
         };
+
         let blocked_at = response.and_then(|response| match response.acquired {
             AcquiredMany::Taken { index, .. } => leases.get(index),
             _ => None,
@@ -268,6 +277,7 @@ impl AttemptHistory {
             let interval = slow_poll_interval(sent.since(request.started), max, inner.env.random());
             self.next_poll = interval.map(|after| NextPoll::new(after, PauseRule::LongWait));
         }
+
         let (rejection_remark, run) = blocked_at.map(Lease::take_remark_and_blocking_run).unwrap_or_default();
         let remark = leases.iter().filter_map(Lease::take_remark).reduce(|first, _| first);
         if let Mode::Permits(own) = request.mode
@@ -278,6 +288,7 @@ impl AttemptHistory {
                 observe::warn_of_other_permits(&request.key_names[0], site, own.get(), other.get());
             });
         }
+
         let silent_since = self.unresponsive_since.take();
         let outcome = match result.map(|result| result.map(|response| response.acquired)) {
             Some(Ok(AcquiredMany::Granted { tokens, remaining })) => {
@@ -317,6 +328,7 @@ impl AttemptHistory {
                 }
             }
         };
+
         (outcome, Vec::new())
     }
 

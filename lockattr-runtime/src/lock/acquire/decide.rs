@@ -22,6 +22,7 @@ impl Acquisition<'_> {
         if self.review(&mut attempt).await.is_break() {
             return Ok(None);
         }
+
         let Attempt { sent, releases_before, outcome, tokens, .. } = attempt;
         let now = self.locker.inner.env.now();
         let decision = self.retry_decision(outcome, sent, now)?;
@@ -30,8 +31,10 @@ impl Acquisition<'_> {
         {
             return Ok(Some(accepted));
         }
+
         self.record_attempt_in_wait_queue(outcome, sent, now);
         let is_taking_over = self.take_over_if_holder_is_dead(outcome, sent);
+
         match decision {
             // The grant was an offer that has expired.
             RetryDecision::Acquired(_) => {}
@@ -47,6 +50,7 @@ impl Acquisition<'_> {
                     .await?;
             }
         }
+
         Ok(None)
     }
 
@@ -97,6 +101,7 @@ impl Acquisition<'_> {
         if let Some(other) = self.history.mode_conflict.take() {
             return Err(self.request.mode_conflict_error(other));
         }
+
         match (outcome, &self.history.last_error) {
             // The error is lasting, so the next attempt would fail in the same way.
             (AttemptOutcome::Failed { .. }, Some(failure)) if failure.is_lasting() => {

@@ -25,6 +25,7 @@ impl Acquisition<'_> {
     pub(super) fn start_hold(&mut self, claim: Claim, grant: Grant) -> Result<Guard, LockError> {
         // No body has run under this lease yet, so if this check fails, the lease is released without a minimum hold.
         self.check_not_shutting_down()?;
+
         let (inner, request) = (&self.locker.inner, &mut self.request);
         let now = inner.env.now();
         if let Some(queued) = &mut self.queue_handle {
@@ -36,13 +37,16 @@ impl Acquisition<'_> {
                 now,
             );
         }
+
         #[cfg(feature = "cron")]
         if let Some(call) = ScheduledCall::of(request) {
             call.warn_if_token_shows_skew(grant.tokens[0]);
         }
+
         let (options, locked) = (request.options, request.key_names[0].clone());
         let hold =
             claim.into_hold(grant, std::mem::take(&mut request.key_names), request.call_site, options, now);
+
         // The lock is in the lease table by this point. So a concurrent shutdown either finds the lock there, or is
         // noticed by this check.
         if self.locker.is_closed_to(options, request.call_site) {
@@ -54,6 +58,7 @@ impl Acquisition<'_> {
         if request.mode != Mode::Exclusive && inner.is_closing() {
             hold.shutdown.is_late_share.store(true, Ordering::Release);
         }
+
         let guard = Guard::new(inner, hold, options);
         let waited_for_window =
             self.history.blocked_by.as_ref().is_some_and(|(_, blocker)| blocker.window.is_some());
@@ -72,7 +77,9 @@ impl Acquisition<'_> {
             request.store_keys[blocked_at].strip_prefix(&*self.locker.prefix).unwrap_or_default()
         });
         observe::report_acquired(&locked, store, waited, limit, previous_holder, key);
+
         self.locker.spawn_gc_if_due(now);
+
         // A task that was woken before a fork continues in both processes, and only the parent has the lease.
         if inner.env.is_forked() {
             return Err(LockError::Forked { locked });
@@ -111,6 +118,7 @@ impl Acquisition<'_> {
                  use a longer `expires`, or spawn the call",
             )),
         };
+
         let is_in_doubt = source.is_unknown()
             || self.may_have_wasted_window
             || self.claim.as_ref().is_some_and(Claim::may_waste_window);

@@ -32,6 +32,7 @@ impl Locker {
         started: Moment,
     ) -> Result<Guard, LockError> {
         let request = LockRequest::new(self, keys, options, call_site, started)?;
+
         let (mut reentered, mut rest) = (Vec::<Guard>::new(), Vec::new());
         let mut first_new_key = None;
         for (key, name) in request.store_keys.iter().zip(&request.key_names) {
@@ -57,9 +58,11 @@ impl Locker {
                     continue;
                 }
             }
+
             first_new_key.get_or_insert(key);
             rest.push(name.clone());
         }
+
         let mut options = Cow::Borrowed(options);
         let wanted_to_wait = options.wait != Wait::AtMost(Duration::ZERO);
         let may_deadlock =
@@ -67,6 +70,7 @@ impl Locker {
         if may_deadlock {
             options.to_mut().wait = Wait::AtMost(Duration::ZERO);
         }
+
         let innermost = match reentered.pop() {
             Some(guard) if rest.is_empty() => guard,
             last => {
@@ -81,6 +85,7 @@ impl Locker {
                 result?
             }
         };
+
         let guard = innermost.with_reentered_guards(reentered);
         if options.body != BodyKind::None
             && request.mode != Mode::Shared

@@ -67,6 +67,7 @@ impl LockRequest<'_> {
             is_done &= !window.as_deref().is_some_and(|used| call.is_for_earlier_time(used));
             call.warn_if_skip_is_suspicious(window.as_deref());
         }
+
         let used_window = window.map(|window| {
             let (length, ends_at) = (self.options.once_per.unwrap_or_default(), window.ends_at);
             #[cfg(feature = "cron")]
@@ -75,6 +76,7 @@ impl LockRequest<'_> {
             let last_holder = window.last_holder.clone();
             Arc::new(UsedWindow { length, next_in: now.until(ends_at), last_holder })
         });
+
         LockError::Busy {
             locked: self.key_names[index].clone(),
             waited: now.since(self.started),

@@ -40,10 +40,12 @@ pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Han
     if wait == Wait::AtMost(Duration::ZERO) {
         return std::future::pending().await;
     }
+
     env.sleep_until(env.now() + DETECTION_DELAY).await;
     let mut keys: Vec<_> = request.keys().map(|key| locker.store_key(key)).collect();
     // A reentrant request does not wait for the keys of its enclosing bodies.
     keys.retain(|key| scope::find_enclosing_hold(inner.store_id(), key).is_none());
+
     let blocked = executor::blocked_thread();
     let endless = blocked.filter(|_| wait == Wait::Forever).map(WaitForGraphEntry);
     let mut probe: Option<JoinHandle<()>> = None;
@@ -53,6 +55,7 @@ pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Han
         if probe.as_ref().is_none_or(JoinHandle::is_finished) {
             probe = runtime.as_ref().map(|runtime| runtime.spawn(async {}));
         }
+
         if let Some(thread) = blocked {
             for (leases, locked) in inner.leases.withdraw_pending_requests(thread, &keys) {
                 release_in_background(inner, PendingRelease::for_stray_grant(leases, locked, env.now()));
@@ -61,16 +64,19 @@ pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Han
                 release_in_background(inner, PendingRelease::for_ended_hold(&hold));
             }
         }
+
         let woken = env.now();
         let Some(endless) = &endless else {
             env.sleep_until(woken + STALL_THRESHOLD).await;
             continue;
         };
+
         let mut holders = inner.leases.holds_on_keys(&keys);
         for hold in &holders {
             hold.guards.wake_bodies();
         }
         env.sleep_until(woken + STALL_THRESHOLD).await;
+
         // A holder is stalled if its body was not polled after being woken. A plain guard has no body to wake, so it
         // counts as stalled if the empty probe task has not run either.
         let is_runtime_stalled = probe.as_ref().is_some_and(|probe| !probe.is_finished());
@@ -78,6 +84,7 @@ pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Han
             hold.status_seen_by_body() == Status::Held
                 && hold.guards.last_polled().map_or(is_runtime_stalled, |polled| polled < woken)
         });
+
         if endless.record_waits_and_detect_cycle(
             holders.iter().map(|hold| hold.guards.last_polling_thread()).collect(),
         ) {

@@ -51,6 +51,7 @@ impl Backpressure {
         if !self.is_enabled(env) {
             return request;
         }
+
         Box::pin(async move {
             let (arrived, deadline) = (env.now(), env.now() + timeout / 2);
             let mut slot = self.limiter.start_or_enqueue(
@@ -67,6 +68,7 @@ impl Backpressure {
                     .for_whole_acquire_many());
                 }
             }
+
             let sent = env.now();
             let remaining =
                 queue_timeout::current().map(|timeout| timeout.saturating_sub(sent.since(arrived)));

@@ -33,21 +33,25 @@ pub(crate) fn hand_off_or_begin_release(
             return None;
         }
     }
+
     if let Some(budget) = hold.handoff_budget {
         inner.wait_queues.record_handoff_chain_duration(&lease.key, now.since(budget.granted_at));
     }
     inner.wait_client.record_release_for_pacing(&hold.leases, now.since(hold.acquired_at()));
+
     let is_too_early = hold.min_hold().is_some_and(|min_hold| now < hold.acquired_at() + min_hold);
     if is_too_early && !inner.store.supports(Feature::Keep) {
         hold.notify_guards_ended();
     } else {
         hold.close_and_return_previous_status();
     }
+
     let has_ended = hold.cached_status() != Status::Held;
     if has_ended && !inner.leases.try_mark_releasing(lease.owner) {
         // The offer made above has already expired, so the keeper is releasing the lease.
         return None;
     }
+
     Some(ReleaseOnDrop::new(inner, PendingRelease::for_ended_hold(hold)))
 }
 

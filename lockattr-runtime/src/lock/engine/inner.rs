@@ -100,10 +100,12 @@ impl LockerInner {
             waiter_gauge: WaiterGauge::default(),
             min_timeout_per_key: OnceLock::new(),
         });
+
         let mut lockers = LOCKERS.get().lock();
         lockers.retain(|locker| locker.strong_count() > 0);
         lockers.push(Arc::downgrade(&inner));
         drop(lockers);
+
         inner
     }
 

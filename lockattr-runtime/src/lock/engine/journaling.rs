@@ -86,6 +86,7 @@ impl Journaling {
     pub(super) fn create_once(&self, store: &dyn ErasedStore) -> bool {
         let store_id = || format!("{} {}", store.name(), store.stable_location().unwrap_or_default());
         let is_open = store.open_if_lazy().is_none();
+
         if let Some(created) = self.journal.get() {
             if is_open && created.needs_store.load(Ordering::Acquire) {
                 self.try_unless_just_failed(store, || {
@@ -98,10 +99,12 @@ impl Journaling {
             }
             return false;
         }
+
         let setting = self.setting.lock().clone();
         let (TakeoverSetting::Requested(directory) | TakeoverSetting::ByDefault(directory)) = setting else {
             return false;
         };
+
         self.try_unless_just_failed(store, || {
             if self.journal.get().is_some() {
                 return Ok(false);

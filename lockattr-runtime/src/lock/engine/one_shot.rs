@@ -32,6 +32,7 @@ impl LockerInner {
         let (deadline, mut is_in_doubt) = (started + timeout, false);
         let mut backoff = Backoff::new(started, if persists { deadline } else { started });
         let mut earlier_failure = String::new();
+
         loop {
             let response = if persists {
                 self.with_timeout(timeout, self.backpressure.limit_request(env, timeout, request())).await
@@ -50,12 +51,14 @@ impl LockerInner {
                     )));
                 }
             };
+
             earlier_failure = format!(", after an earlier try had failed: {}", error.cause_message());
             is_in_doubt = persists && error.is_unknown();
             if retry == Retry::Once && error.is_retryable() && error.retry_after().is_none() {
                 retry = Retry::Never;
                 continue;
             }
+
             let is_safe = retry != Retry::Never || !error.is_unknown();
             match backoff.next_retry_at(&error, env.now(), env.random()) {
                 Some(at) if is_safe && (persists || at < deadline) && env.start_executor().is_ok() => {

@@ -67,10 +67,12 @@ pub(crate) fn release_leases_of_dead_holders(
 ) -> bool {
     let Some(journal) = get_or_create_journal(inner) else { return false };
     let search = inner.journaling.search.lock();
+
     let mut files = holder_pid.map_or_else(Vec::new, |pid| journal.find_dead(Some(pid)));
     if search_all {
         files.extend(journal.find_dead(None));
     }
+
     let now = inner.env.now();
     let mut recovered = inner.journaling.recovered.lock();
     let mut found = 0;
@@ -79,13 +81,16 @@ pub(crate) fn release_leases_of_dead_holders(
         found += owners.len();
         recovered.add(file, owners, now);
     }
+
     let mut due = recovered.take_due_for_keys(wanted, now);
     due.extend((0..found.min(CONCURRENT_BACKLOG_RELEASES)).map_while(|_| recovered.take_from_backlog(now)));
     let blocks_wanted_key = recovered.latest_release_start(wanted).is_some();
     drop((recovered, search));
+
     for lease in due {
         start_release(inner, lease);
     }
+
     // Log last, because the application's subscriber may panic.
     if found > 0 {
         observe::takeover::warn_of_dead_process(inner.store.name(), found);

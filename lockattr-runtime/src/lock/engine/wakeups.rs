@@ -46,6 +46,7 @@ async fn run_listener(mut watch: Watch, weak: Weak<LockerInner>) {
     let timer =
         weak.upgrade().map(|inner| inner.env.sleep_until(inner.env.now() + LISTENER_IDLE_CHECK_INTERVAL));
     let Some(mut idle_check) = timer else { return };
+
     loop {
         let Some(dropped) = weak.upgrade().map(|inner| Arc::clone(&inner.dropped)) else { return };
         // Poll the stream only while the locker is alive to handle a queue grant.
@@ -56,6 +57,7 @@ async fn run_listener(mut watch: Watch, weak: Weak<LockerInner>) {
         let wake =
             run_until_cancelled(wait_for_either(pin!(dropped.notified()), &mut idle_check), pin!(next_wake))
                 .await;
+
         match wake {
             Some(Some((inner, Some(wake)))) => handle_wakeup(&inner, &watch, wake),
             // The store has ended the stream, and would end a new one too, so the listener is not restarted.
@@ -66,9 +68,11 @@ async fn run_listener(mut watch: Watch, weak: Weak<LockerInner>) {
             Some(None) => return,
             None => {
                 let Some(inner) = weak.upgrade() else { return };
+
                 // Disable queue grants before deciding whether to exit. Otherwise the store might grant a key to a new
                 // waiter through a stream that is no longer read.
                 inner.contention.set_watch_id(0, inner.env.now());
+
                 // Keep listening while this locker has leases. The store's queue may still announce a grant for one of
                 // them, and it ends the lease if nobody is listening.
                 let may_be_granted = inner.store.supports(Feature::Queue) && !inner.leases.is_empty();
@@ -77,6 +81,7 @@ async fn run_listener(mut watch: Watch, weak: Weak<LockerInner>) {
                     idle_check = inner.env.sleep_until(inner.env.now() + LISTENER_IDLE_CHECK_INTERVAL);
                     continue;
                 }
+
                 drop(watch);
                 inner.is_listener_running.store(false, Ordering::Release);
                 // A task may have started waiting just now, and not started a listener because this one was still

@@ -54,11 +54,13 @@ impl Guard {
             return Err(LockError::InvalidOptions { locked, reason });
         }
         self.check()?;
+
         let ticket = Ticket::from_hold(hold);
         // Renew the lease to its full TTL, since only part of it is left after a handoff or a long hold.
         if ticket.renew_and_get_remaining(inner, Step::Renew).await?.is_none() {
             hold.mark_lost(LossCause::NotOurs);
         }
+
         if let Err(error) = inner.journaling.exempt_from_takeover(hold.owner()) {
             let source = StoreError::refused(format!(
                 "failed to erase the lease from the takeover directory: {error}"
@@ -72,6 +74,7 @@ impl Guard {
                 source: Arc::new(source),
             });
         }
+
         if !self.id.take().is_some_and(|id| hold.guards.remove_and_check_if_last(id)) {
             return Err(LockError::InvalidOptions {
                 locked,
@@ -82,6 +85,7 @@ impl Guard {
             drop(handoff::hand_off_or_begin_release(inner, hold));
             return Err(hold.lost_error(cause));
         }
+
         unreleased::forget(inner, hold);
         tracing::debug!(template = locked.template(), store = inner.store.name(), "lock detached");
         Ok(ticket)

@@ -82,12 +82,14 @@ impl Locker {
                 Some(result) => return result,
                 None => Arc::new(StoreError::refused(format!("no connection within {limit:.0?}"))),
             };
+
             let now = env.now();
             let retry_at = if source.is_retryable() || source.is_lasting() {
                 backoff.next_retry_at(&source, now, env.random())
             } else {
                 (now < deadline).then(|| deadline.min(now + LOGIN_RETRY_DELAY))
             };
+
             let Some(at) = retry_at else {
                 let (locked, retryable) = (name.clone(), source.is_retryable());
                 return Err(LockError::Store {
@@ -98,8 +100,10 @@ impl Locker {
                     source,
                 });
             };
+
             env.sleep_until(at).await;
         }
+
         Ok(())
     }
 }

@@ -188,6 +188,7 @@ impl Client {
                     earlier.on_rejected();
                     !earlier.is_clear()
                 };
+
                 if rules.settles_all_attempts(response) {
                     outstanding = Outstanding::default();
                 }
@@ -202,6 +203,7 @@ impl Client {
                     Response::Held { queued } => outstanding.on_taken_or_spent(queued.then(far_future)),
                     _ => outstanding.on_taken_or_spent(None),
                 }
+
                 let attempt = match response {
                     Response::Granted { remaining, .. } => Attempt::Granted { remaining },
                     // The remaining time only determines when to retry, and the model may retry at any time.
@@ -221,6 +223,7 @@ impl Client {
                     attempt,
                     network,
                 );
+
                 if let (
                     Phase::Holding(holding),
                     Response::Granted { token, grant_number: grant, is_repeat: again, .. },
@@ -263,6 +266,7 @@ impl Client {
             outstanding.on_renewal_stopped(far_future());
             self.release_in_background(turn.owner, outstanding);
         }
+
         if !self.uses(turn.owner) {
             return;
         }
@@ -271,12 +275,14 @@ impl Client {
         else {
             return;
         };
+
         let mut outstanding = *outstanding;
         // Two requests can share a tick, but never a real timestamp. So a turn cannot name one that has yet to arrive.
         let answers_the_last =
             sent.is_none_or(|sent| turn.sent >= sent) && !network.carries_attempt(turn.owner);
         outstanding
             .on_queue_grant(far_future(), if answers_the_last { far_future() } else { Moment::default() });
+
         network.stop_awaiting(self.id);
         self.phase = Phase::Holding(Holding {
             validity,

@@ -125,6 +125,7 @@ impl System {
     fn deliver(&self, state: &mut State, message: Message) {
         let (rules, now) = (self.rules, state.now());
         let lease = |owner: OwnerId, ttl| Lease::new(key(), owner.owner(), ttl);
+
         match message {
             Message::Acquire { owner, awaited, sent: asked } => {
                 let asked = self.bounds.queue.then_some(asked);
@@ -181,11 +182,13 @@ impl Model for System {
                 actions.push(Action::LoseRecord);
             }
         }
+
         let owners_used = state.clients.iter().map(|client| client.owners_created).sum();
         let left = RemainingBudget {
             owners: self.bounds.owners.saturating_sub(owners_used),
             requests: self.bounds.requests - state.requests,
         };
+
         // The clients are symmetric, so client 0 always starts first.
         let begun = if owners_used > 0 { 2 } else { 1 };
         let mut moves = Vec::new();
@@ -193,8 +196,10 @@ impl Model for System {
             client.enabled_moves(self.bounds, left, state.now(), &mut moves);
             actions.extend(moves.drain(..).map(|action| Action::Client(index, action)));
         }
+
         let left = state.clients.iter().flat_map(|client| &client.abandoned);
         actions.extend(left.map(|(owner, _)| Action::Release(*owner)));
+
         for message in state.network.distinct() {
             actions.push(Action::Deliver(message));
             // A duplicate response would be ignored.
@@ -212,6 +217,7 @@ impl Model for System {
                 if action == Action::LoseRecord {
                     state.server.lose_record();
                 }
+
                 state.ticks += 1;
                 let now = state.now();
                 state.server.check_expiry(now);
@@ -246,6 +252,7 @@ impl Model for System {
                 self.deliver(&mut state, message);
             }
         }
+
         Some(state)
     }
 

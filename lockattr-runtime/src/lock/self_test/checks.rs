@@ -155,11 +155,13 @@ async fn expect_expiry_on_time(
 ) -> Result<(), CheckError> {
     let ttl = held.lease.ttl;
     let (mut first_seen, mut last_rejected) = (None, held.received);
+
     let successor = loop {
         let sent = probe.now();
         if let Some(successor) = probe.try_acquire(1 - held.locker_index, probe.long_ttl).await? {
             break successor;
         }
+
         last_rejected = sent;
         let age = sent.since(*first_seen.get_or_insert(probe.now()));
         if age > ttl + MAX_EXPIRY_DELAY {
@@ -167,8 +169,10 @@ async fn expect_expiry_on_time(
                 "a lease of {ttl:?} was still held {age:.1?} after it was {event}"
             )));
         }
+
         probe.sleep_until(sent + POLL_INTERVAL).await;
     };
+
     if cannot_have_expired(probe, held) {
         let age = successor.received.since(held.sent);
         return Err(CheckError::violation(format!(
@@ -176,6 +180,7 @@ async fn expect_expiry_on_time(
         )));
     }
     expect_larger_token(held, &successor)?;
+
     // The check passes only if an attempt was rejected in the last third of the TTL. Otherwise the lease may have
     // expired early without being noticed.
     if last_rejected.since(held.received) < ttl * 2 / 3 { Err(CheckError::Inconclusive) } else { Ok(()) }

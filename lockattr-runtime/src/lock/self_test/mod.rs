@@ -131,21 +131,25 @@ impl Locker {
             on_check(&check);
             check
         };
+
         if self.inner.store_id() == other.inner.store_id() {
             let reason =
                 "the self-test needs two independent connections; connect a second locker instead of cloning";
             return Err(setup_error(reason));
         }
+
         super::engine::renewal::start_renewal_task(&self.inner)?;
         for locker in [self, other] {
             if let Some(opening) = locker.inner.store.open_if_lazy() {
                 opening.await?;
             }
         }
+
         let checks = checks::ALL_CHECKS.map(|(name, description, check)| async move {
             finish(name, description, run_check_retrying_with_longer_ttls([self, other], check).await)
         });
         let mut report = SelfTest { checks: join_all(checks).await };
+
         // Last and alone, so that its load does not delay the checks with short leases.
         let outcome = if report.passed() {
             Box::pin(contention::check([self, other])).await
@@ -153,6 +157,7 @@ impl Locker {
             CheckOutcome::NotRun("another check did not pass".to_owned())
         };
         report.checks.push(finish(contention::NAME, contention::DESCRIPTION, outcome));
+
         Ok(report)
     }
 }

@@ -77,12 +77,14 @@ async fn partial_reentry_acquires_only_the_missing_keys() {
                 assert!(keys.iter().all(|key| crate::holds(key)) && is_key_held(&locker, keys[1]).await);
                 assert_eq!(reentered.token_of("b"), Some(held.token()));
                 assert!(reentered.token() >= held.token() && reentered.remaining() <= held.remaining());
+
                 let mut sorted = keys;
                 sorted.sort_unstable();
                 assert_eq!(
                     (reentered.keys().collect::<Vec<_>>(), reentered.key()),
                     (sorted.to_vec(), sorted[0])
                 );
+
                 let scope = reentered.scope();
                 let handed = tokio::spawn(scope.run(locker.lock_many(keys).reentrant(true).acquire()));
                 assert_eq!(handed.await.expect("no panic").expect("it has all").token(), reentered.token());
@@ -92,6 +94,7 @@ async fn partial_reentry_acquires_only_the_missing_keys() {
         }
     });
     outer.await.expect("it is free");
+
     assert_eq!(store.faults().calls(Verb::Acquire), 3);
     assert!(locker.held().is_empty());
 }
@@ -225,6 +228,7 @@ async fn a_loss_stops_every_body_also_in_another_task() {
     let request = locker.lock("k").reentrant(true).expires(3 * SECOND);
     let inside = Arc::new(AtomicU32::new(0));
     let task = std::sync::Mutex::new(None);
+
     let outer = request.clone().run(async |held| {
         let (reentered, counter) = (request.clone(), Arc::clone(&inside));
         let work = held.scope().run(reentered.run(async move |_| {
@@ -232,6 +236,7 @@ async fn a_loss_stops_every_body_also_in_another_task() {
             std::future::pending::<()>().await;
         }));
         *task.lock().expect("no panic") = Some(tokio::spawn(work));
+
         let nested = request.clone().run(async |_| {
             tokio::time::sleep(SECOND).await;
             locker.force_release("k", held.token()).await.expect("it is held");
@@ -239,11 +244,14 @@ async fn a_loss_stops_every_body_also_in_another_task() {
         });
         nested.await
     });
+
     let error = outer.await.expect_err("it is lost");
     assert!(error.is_lost(), "{error}");
+
     let task = task.lock().expect("no panic").take().expect("it was spawned");
     let error = tokio::time::timeout(SECOND, task).await.expect("it is woken").expect("no panic");
     assert!(error.expect_err("it is lost").is_lost());
+
     assert_eq!(inside.load(Ordering::SeqCst), 1);
     assert!(locker.held().is_empty());
 }

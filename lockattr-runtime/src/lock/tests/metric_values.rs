@@ -89,6 +89,7 @@ fn counters_are_labelled_with_the_template_and_the_outcome() {
     with_recorder(async |sums| {
         let (locker, store) = faulty_locker();
         trigger_every_event(&locker, &store).await;
+
         for (outcome, times) in
             [("acquired", 3), ("busy", 1), ("timeout", 1), ("cancelled", 1), ("store_error", 1)]
         {
@@ -100,8 +101,10 @@ fn counters_are_labelled_with_the_template_and_the_outcome() {
         assert_eq!(sums.count("lockattr_lost_total", "expired"), 1);
         assert_eq!(sums.count("lockattr_release_errors_total", ""), 1);
         assert!(sums.count("lockattr_hold_seconds", "") >= 1);
+
         let templates = sums.templates.lock().expect("no panic").clone();
         assert!(templates.iter().all(|(_, template)| template == TEMPLATE), "{templates:?}");
+
         // These two gauges have no template: a waiter may want several keys, and held locks are counted per store.
         let without =
             |(name, _): &&(String, String)| !templates.contains(&(name.clone(), TEMPLATE.to_owned()));
@@ -150,17 +153,21 @@ fn the_hold_age_gauge_reports_the_oldest_hold_across_lockers() {
             guard.expect("it is free")
         };
         let age = || sums.gauge("lockattr_hold_age_seconds");
+
         let hangs = enter(0).await;
         tokio::time::sleep(50 * SECOND).await;
         let later = enter(1).await;
+
         for number in 2..52 {
             enter(number).await.release().await.expect("it was ours");
             assert!(age() > 49.0, "{number}: {}", age());
             tokio::time::sleep(SECOND).await;
         }
         assert!(age() > 98.0, "{}", age());
+
         hangs.release().await.expect("it was ours");
         assert!(age() > 48.0 && age() < 60.0, "{}", age());
+
         lockers[1].force_release("hangs:1", later.token()).await.expect("it is held");
         later.lost().await;
         assert!(age() < 1.0, "{}", age());

@@ -31,6 +31,7 @@ pub(super) async fn trigger_every_event(locker: &Locker, store: &FaultStore<Memo
         .await
         .expect("it is free");
     let owner = guard.hold().leases[0].owner.as_uuid().to_string();
+
     locker
         .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
         .await
@@ -38,25 +39,31 @@ pub(super) async fn trigger_every_event(locker: &Locker, store: &FaultStore<Memo
     locker.acquire(user_key(), options(SECOND, 2 * SECOND), caller_location()).await.expect_err("it is held");
     let given_up = locker.acquire(user_key(), options(SECOND, 20 * SECOND), caller_location());
     tokio::time::timeout(SECOND, given_up).await.expect_err("it is held");
+
     store.faults().times(Verb::Renew, 2, Fault::Refuse);
     tokio::time::sleep(2 * SECOND).await;
+
     store.faults().once(Verb::Release, Fault::LoseRequest);
     guard.release().await.expect_err("it is not confirmed");
     wait_until_free(locker, KEY).await;
+
     let guard = locker
         .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
         .await
         .expect("it is free");
     store.faults().always(Verb::Renew, Fault::Refuse);
     guard.lost().await;
+
     store.faults().always(Verb::Acquire, Fault::Refuse);
     locker
         .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
         .await
         .expect_err("the store fails");
+
     drop(guard);
     store.faults().heal();
     wait_until_free(locker, KEY).await;
+
     let mut guard = locker
         .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
         .await
@@ -185,17 +192,21 @@ async fn the_log_explains_why_the_store_no_longer_has_a_lease() {
             .acquire(user_key(), options(SECOND, Duration::ZERO), caller_location())
             .await
             .expect("it is free");
+
         if is_forced {
             locker.force_release(KEY, guard.token()).await.expect("it is held");
         } else {
             store.inner().forget_all();
         }
+
         // The body stops without waiting for the diagnosis of the loss.
         store.faults().once(Verb::Inspect, Fault::LateAnswer(SECOND / 2));
         guard.lost().await;
         assert!(log.text().contains("lock lost") && !log.text().contains(why), "{}", log.text());
+
         tokio::time::sleep(SECOND).await;
         assert!(log.text().contains(why), "{}", log.text());
+
         // The loss is logged even if the diagnosis gets no response.
         store.faults().always(Verb::Inspect, Fault::Hang);
         let guard = locker

@@ -70,19 +70,23 @@ async fn slow_calls_and_a_few_timeouts_name_their_key_on_request() {
         let locker = locker().0.prefix("3:").unwrap().log_contended_keys(logs_keys);
         let keys = || ["hot:7", "hot:8"].map(|key| Locked::new("hot:{id}", key));
         let request = || crate::LockBuilder::new(locker.clone(), keys().into());
+
         let guard = locker.lock("hot:8").label("other").acquire().await.unwrap();
         assert!(request().try_acquire().await.unwrap().is_none());
         let skip = crate::LockOptions { wait: SECOND.into(), is_skipped_if_busy: true, ..Default::default() };
         request().options(skip).acquire().await.unwrap_err();
         assert!(!log.text().contains("WARN"), "{}", log.text());
+
         for _ in 0..20 {
             request().wait(SECOND).acquire().await.unwrap_err();
         }
+
         let release = async {
             tokio::time::sleep(3 * SECOND).await;
             guard.release().await
         };
         drop(tokio::join!(request().wait(4 * SECOND).acquire(), release).0.unwrap());
+
         let text = log.text();
         let count = |words| {
             text.lines().filter(|line| line.contains(words) && line.contains(r#"key="hot:8""#)).count()

@@ -109,8 +109,10 @@ async fn a_release_logs_one_outcome() {
         let (locker, store) = faulty_locker();
         let faults = store.faults();
         let _log = tracing::subscriber::set_default(log.clone());
+
         let guard = locker.lock("k").min_hold(MINUTE).rerun_failed(true).await.unwrap();
         guard.mark_success();
+
         if is_forced {
             locker.force_release("k", guard.token()).await.unwrap();
         }
@@ -119,6 +121,7 @@ async fn a_release_logs_one_outcome() {
         }
         drop(guard);
         sleep(5 * SECOND).await;
+
         let text = log.text();
         assert_eq!(
             ["kept for its minimum hold", "lock lost, but"].map(|words| text.matches(words).count()),

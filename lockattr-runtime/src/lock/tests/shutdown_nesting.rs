@@ -214,6 +214,7 @@ async fn a_run_that_is_cut_is_reported_once_if_its_window_stays_used() {
         let log = Log::default();
         let _subscriber = tracing::subscriber::set_default(log.clone());
         let (locker, _) = locker();
+
         let job = async || {
             let job = locker.lock("job").once_per(3_600 * SECOND).rerun_failed(rerun_failed);
             drop(
@@ -224,6 +225,7 @@ async fn a_run_that_is_cut_is_reported_once_if_its_window_stays_used() {
                 .await,
             );
         };
+
         let call = async {
             if is_under_leader {
                 locker.lock("leader").lead(async |_| job().await).await?;
@@ -232,6 +234,7 @@ async fn a_run_that_is_cut_is_reported_once_if_its_window_stays_used() {
             }
             Ok(())
         };
+
         during_shutdown(&locker, call).await;
         assert_eq!(log.text().matches("lockattr reopen").count(), warnings, "{}", log.text());
     }

@@ -181,6 +181,7 @@ async fn handoffs_keep_a_lease_in_its_process_until_another_process_waits() {
     // After it starts to listen, the locker assumes for a moment that others may wait.
     drop(spawn_queued_waiter(&locker).await);
     tokio::time::sleep(3 * SECOND).await;
+
     let work = async |count: usize| {
         let before = store.faults().calls(Verb::Release);
         for waiter in spawn_short_holders(&locker, count).await {
@@ -189,8 +190,10 @@ async fn handoffs_keep_a_lease_in_its_process_until_another_process_waits() {
         tokio::time::sleep(SECOND).await;
         store.faults().calls(Verb::Release) - before
     };
+
     let alone = work(60).await;
     assert!(alone <= 4, "{alone}");
+
     let waited = tokio::spawn(async move {
         let mut longest = Duration::ZERO;
         for _ in 0..10 {
@@ -204,6 +207,7 @@ async fn handoffs_keep_a_lease_in_its_process_until_another_process_waits() {
         }
         longest
     });
+
     work(200).await;
     let longest = waited.await.expect("no panic");
     assert!(longest < SECOND / 50, "{longest:?}");

@@ -184,10 +184,12 @@ async fn a_waiter_behind_a_hanging_request_reports_a_store_error_rather_than_bus
 async fn finished_waiters_leak_no_tasks_or_queue_entries() {
     let (locker, store) = faulty_locker();
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+
     // A locker that has been used has one task left, for its renewals.
     drop(locker.lock("k").acquire().await.expect("it is free"));
     tokio::time::sleep(SECOND).await;
     let before = tasks();
+
     for round in 0..50 {
         let key = format!("k{round}");
         let guard = locker.lock(&key).acquire().await.expect("it is free");
@@ -200,11 +202,13 @@ async fn finished_waiters_leak_no_tasks_or_queue_entries() {
             drop(waiter.await);
         }
     }
+
     assert!(locker.inner.is_listener_running.load(Ordering::Relaxed), "it listened");
     // By then the locker has checked whether a task still waits.
     tokio::time::sleep(60 * SECOND).await;
     assert_eq!((locker.inner.wait_queues.waiter_count(), tasks()), (0, before));
     assert!(!locker.inner.is_listener_running.load(Ordering::Relaxed));
+
     // A later waiter still gets wakeups.
     let guard = locker.lock("k").acquire().await.expect("it is free");
     let (waiter, requests) = (spawn_waiter(&locker, "k"), store.faults().calls(Verb::Acquire));

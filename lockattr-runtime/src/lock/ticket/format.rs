@@ -80,6 +80,7 @@ fn decode(payload: &str) -> Option<Ticket> {
     if !Sha256::digest(fields).starts_with(checksum) {
         return None;
     }
+
     let owner = Owner::from_uuid(Uuid::from_bytes(take_bytes(&mut fields)?));
     let mut number = || take_bytes(&mut fields).map(u64::from_be_bytes);
     let token = FencingToken::new(number()?);
@@ -92,10 +93,12 @@ fn decode(payload: &str) -> Option<Ticket> {
         ([2], Some(permits)) => Mode::Permits(permits),
         _ => return None,
     };
+
     let (prefix, key) = std::str::from_utf8(fields).ok()?.split_once('\n')?;
     let is_stored_key =
         key::validate(key).is_ok() && (key::is_hashed_form(key) || key::to_stored_form(key) == key);
     let is_valid_ttl = (Duration::from_millis(100)..=Duration::from_secs(24 * 3600)).contains(&ttl);
+
     (is_stored_key && is_valid_ttl).then(|| Ticket {
         prefix: prefix.into(),
         key: key.into(),

@@ -141,6 +141,7 @@ impl WaitClient {
         in_flight: &mut InFlightAttempt,
     ) -> Result<AttemptResponse, StoreError> {
         let is_last = params.waiting.stays.is_zero();
+
         // The waitlist admits one call at a time, which would leave nothing to combine.
         let follows_front = !params.is_front && self.combines_permits(leases);
         if is_last
@@ -158,6 +159,7 @@ impl WaitClient {
             }
             return Ok(response);
         }
+
         // Box the large waitlist future, so that it does not enlarge this function's future on stores without a
         // waitlist.
         let mut response =
@@ -169,6 +171,7 @@ impl WaitClient {
                 poll.rule = PauseRule::Reservation;
             }
         }
+
         Ok(response)
     }
 
@@ -227,6 +230,7 @@ impl WaitClient {
         in_flight: &mut InFlightAttempt,
     ) -> Result<AttemptResponse, StoreError> {
         let (sent, mut probe) = (params.waiting.asked, None);
+
         // A caller with no entry yet reads the waitlist first if a key is known to be contended, or is due for a check.
         // Readers skip this, because a waiting writer's reservation already keeps them out.
         if entries.0.as_ref().is_none_or(|state| state.handles.is_empty()) && leases[0].mode != Mode::Shared {
@@ -246,6 +250,7 @@ impl WaitClient {
                     .switch_awaited_key(self, leases, params, index, is_contended);
             }
         }
+
         if let Some(state) = &mut entries.0 {
             let response = state.poll_unless_attempt_is_due(leases, params).await;
             if let Some((_, class)) = probe {
@@ -255,6 +260,7 @@ impl WaitClient {
                 return Ok(response);
             }
         }
+
         let mut response = in_flight.send(&self.store, leases, Some(params.waiting)).await?;
         match response.acquired {
             AcquiredMany::Taken { index, remaining, .. }
@@ -268,6 +274,7 @@ impl WaitClient {
             AcquiredMany::Taken { .. } => entries.leave(),
             _ => entries.mark_turn_unneeded(),
         }
+
         Ok(response)
     }
 }

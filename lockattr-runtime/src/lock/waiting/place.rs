@@ -109,6 +109,7 @@ impl WaitlistHandle {
         if std::mem::take(&mut self.last_request_failed) || skips_poll {
             return None;
         }
+
         let status = self.add_or_refresh_entry(leases, params, arrival).await?;
         // Only an attempt shows whether a minimum hold belongs to a run in the caller's `once_per` window.
         let is_min_hold = matches!(status.key_state, KeyState::Taken { holder: None, .. });
@@ -119,6 +120,7 @@ impl WaitlistHandle {
             self.rejections += 1;
             return None;
         }
+
         self.rejections = 0;
         let (remaining, holder) = match status.key_state {
             KeyState::Taken { remaining, holder, .. } => (remaining, holder),
@@ -138,10 +140,12 @@ impl WaitlistHandle {
         arrival: &mut Option<u64>,
     ) -> Option<Standing> {
         let (client, sent) = (Arc::clone(&self.client), self.client.env.now());
+
         // Omit `once_per`, so that the waitlist ignores the window. The caller learns of a used window by attempting.
         // On an on-demand list, standbys would then poll too rarely, and leave one at a time.
         let lease = &leases[self.key_index];
         self.lease = Lease { once_per: lease.once_per.filter(|_| self.on_demand.is_some()), ..lease.clone() };
+
         let entry_ttl = if params.is_front { sent.until(params.deadline) } else { Duration::ZERO };
         // A reservation's entry is brief, and a caller that is no longer the front must remove its own.
         let settled = self.status.as_ref().filter(|(status, at)| {
@@ -158,12 +162,14 @@ impl WaitlistHandle {
             is_contended: params.is_front && self.is_contended && self.status.is_none(),
             ..WaitlistRequest::new(self.id, entry_ttl)
         };
+
         if let Some(on_demand) = &mut self.on_demand {
             if on_demand.is_suspended(sent) {
                 return None;
             }
             on_demand.on_request(&mut request, self.status.as_ref(), sent);
         }
+
         let existed = self.entry_may_exist;
         (self.entry_may_exist, self.last_request_failed) = (existed || params.is_front, true);
         let status = client.store.waitlist(&self.lease, request).await;
@@ -171,12 +177,14 @@ impl WaitlistHandle {
             status.inspect_err(|error| tracing::debug!(%error, "the waitlist is unavailable")).ok()?;
         self.entry_may_exist = existed;
         self.last_request_failed = false;
+
         let status = match status.0 {
             WaitlistResponse::Standing(status) => status,
             WaitlistResponse::Unchanged => return self.status.as_ref().map(|(status, _)| status.clone()),
         };
         self.entry_may_exist |= status.arrival.is_some();
         *arrival = status.arrival.or(*arrival);
+
         let now = client.env.now();
         let is_contended = match &mut self.on_demand {
             Some(on_demand) => {
@@ -187,6 +195,7 @@ impl WaitlistHandle {
         };
         client.pacing.lock().update_contention(&self.lease.key, is_contended, self.status.is_none(), now);
         self.update_suspected_dead_waiter(&status, now);
+
         // Calls without an entry take the key between its polls, so polling less often would starve the first waiter.
         if self
             .status
@@ -195,11 +204,13 @@ impl WaitlistHandle {
         {
             self.started = now;
         }
+
         // A caller with several keys also leaves a list to wait for another key.
         self.is_advancing |= leases.len() == 1
             && self.status.as_ref().is_some_and(|(before, _)| {
                 before.waiters_ahead > status.waiters_ahead && before.token != status.token
             });
+
         self.status = Some((status.clone(), now));
         Some(status)
     }
@@ -233,6 +244,7 @@ impl WaitlistHandle {
     ) -> Option<NextPoll> {
         let now = self.client.env.now();
         let waited = now.since(self.started);
+
         if let Some(on_demand) = &mut self.on_demand {
             let backoff = if self.rejections > 1 {
                 pacing::rejection_backoff(self.rejections, waited)
@@ -241,6 +253,7 @@ impl WaitlistHandle {
             };
             return on_demand.after_rejection(self.status.as_ref(), remaining, backoff, now);
         }
+
         // One rejection calls for a backoff only after a long wait for a held key. If the list showed the key as
         // available, the attempt has probably just lost a race.
         let is_long_wait_for_held_key = |status: &Standing| {
@@ -260,6 +273,7 @@ impl WaitlistHandle {
             Some((status, _)) if status.arrival.is_none() => Duration::ZERO,
             Some(_) => return Some(self.next_poll(remaining, sent)),
         };
+
         self.last_request_failed = false;
         Some(NextPoll::new(after, PauseRule::Backoff))
     }
@@ -300,9 +314,11 @@ impl WaitlistHandle {
                 ..poll
             };
         }
+
         let Some((status, at)) = &self.status else { return NextPoll::new(MS, PauseRule::Position) };
         let waited = now.since(self.started);
         let interval = pacing::poll_interval(status, now.since(*at));
+
         // Subtract the last request's latency from the interval. Waiters far back in the list instead wait longer as
         // latency grows, to relieve a slow store.
         let latency = now.since(sent);
@@ -314,14 +330,17 @@ impl WaitlistHandle {
         if matches!(status.key_state, KeyState::Taken { age, .. } if age >= OLD_HOLD_AGE) {
             pause = (MAX_POLL_INTERVAL, PauseRule::OldHold);
         }
+
         // Readers do not wait for each other, so they would all poll at the first waiter's fast rate. Slow them down.
         if self.lease.mode == Mode::Shared {
             pause = pause.max((MS * 20, PauseRule::Reader));
         }
+
         let limited = self.client.pacing.lock().book_poll_and_get_delay(pause.0, now);
         if limited > pause.0 {
             pause = (limited, PauseRule::ManyKeys);
         }
+
         if !remaining.is_zero() && floor < MAX_POLL_INTERVAL {
             pause = pause.min((remaining, PauseRule::LeaseExpiry));
         }
@@ -331,6 +350,7 @@ impl WaitlistHandle {
             let limit = (expires_in + MS).min(if idle.is_zero() { MS * 100 } else { MAX_POLL_INTERVAL });
             pause = pause.min((limit, PauseRule::IdleKey));
         }
+
         // Behind a settled hold, the position may be out of date.
         let ignored_releases = if status.waiters_ahead <= 1 || status.is_settled { 0 } else { u32::MAX };
         NextPoll { ignored_releases, ..NextPoll::new(pause.0, pause.1) }

@@ -51,6 +51,7 @@ fn run_counts(schedule: &Schedule, from: Timestamp, random: &mut Random) -> Vec<
         std::iter::successors(schedule.next_run_after(from), |time| schedule.next_run_after(*time))
             .take(SCHEDULED_TIMES + 2)
             .collect();
+
     let (mut boundaries, mut host_times) = (Vec::new(), Vec::new());
     for (&previous, &scheduled) in times.iter().zip(&times[1..]) {
         let early_start = (duration_between(previous, scheduled) / 4).min(MAX_EARLY_START);
@@ -61,6 +62,7 @@ fn run_counts(schedule: &Schedule, from: Timestamp, random: &mut Random) -> Vec<
             host_times.extend((0..CALLS_PER_BOUNDARY / 2).map(|_| random.time_around(boundary, reach)));
         }
     }
+
     let mut calls: Vec<_> = host_times
         .into_iter()
         .map(|host_time| {
@@ -69,8 +71,10 @@ fn run_counts(schedule: &Schedule, from: Timestamp, random: &mut Random) -> Vec<
         })
         .collect();
     calls.sort_by_key(|(store_time, _)| *store_time);
+
     let mut record = RecordData::default();
     calls.retain(|(store_time, window)| try_run(&mut record, *window, *store_time));
+
     let runs_between = |(start, end): (&Timestamp, &Timestamp)| {
         calls.iter().filter(|(store_time, _)| (*start..*end).contains(store_time)).count()
     };

@@ -117,6 +117,7 @@ impl Job {
     fn validate(&self) -> Result<(), LockError> {
         let LockBuilder { locker, keys, options, call_site } = &self.request;
         let invalid = |reason| LockError::InvalidOptions { locked: self.name.clone(), reason };
+
         let unsupported = [
             (options.once_per.is_some(), "`once_per`"),
             (options.has_schedule(), "`once_per_schedule`"),
@@ -130,6 +131,7 @@ impl Job {
         if let Some((_, option)) = unsupported.into_iter().find(|(is_set, _)| *is_set) {
             return Err(invalid(format!("`on_schedule` does not support {option}; remove it")));
         }
+
         if options.rerun_failed && self.allowance().is_zero() {
             return Err(invalid(
                 "`rerun_failed` needs a `wait` here; set it to how long after its scheduled time a run may still start"
@@ -139,6 +141,7 @@ impl Job {
         if self.max_runs.is_some_and(|max| max == 0 || !options.rerun_failed) {
             return Err(invalid("`max_runs` requires `rerun_failed`, and must be at least 1".to_owned()));
         }
+
         let mut options = self.request_with(Duration::ZERO).options;
         options.apply_schedule_window_and_cap_wait().map_err(invalid)?;
         match LockRequest::new(locker, keys.clone(), &options, call_site, locker.inner.env.now()) {
@@ -159,10 +162,12 @@ impl Job {
         let mut is_first_wait = true;
         let mut outcome = Outcome::TooLate;
         let mut is_retry = false;
+
         while let Some(limits) = self.limits(time) {
             let report = RunReport::new(self, time);
             outcome = self.call(time, limits, &report, body.clone()).await?;
             report.end(if matches!(outcome, Outcome::Cut) { RunEnd::Cancelled } else { RunEnd::Failed });
+
             let left = self.limits(time).map_or(Duration::ZERO, |limits| limits.wait);
             let pause = match &outcome {
                 Outcome::RunFailed(_) => reruns.next().map(|(max, divisor)| max.min(left / divisor)),
@@ -181,6 +186,7 @@ impl Job {
                 _ => None,
             };
             let Some(pause) = pause.filter(|pause| *pause < left) else { break };
+
             match &outcome {
                 Outcome::RunFailed(error) => log::retrying(&self.name, time, &**error, pause),
                 // Only once, since it may fail like this for hours.
@@ -188,11 +194,13 @@ impl Job {
                 _ => {}
             }
             is_retry = matches!(outcome, Outcome::NotAcquired(_));
+
             if self.unless_shut_down(ticks::sleep(pause)).await.is_none() {
                 outcome = Outcome::ShutDown;
                 break;
             }
         }
+
         self.log_unless_done(time, outcome);
         Ok(())
     }

@@ -34,14 +34,17 @@ pub(crate) async fn release_until_clear(inner: Arc<LockerInner>, mut pending: Pe
     if pending.outstanding.is_clear() {
         return;
     }
+
     let (env, lease) = (&inner.env, &pending.leases[0]);
     let (started, lease_duration) = (env.now(), lease.ttl + lease.lock_delay);
     let mut reopen_until =
         pending.length_of_window_to_reopen().map(|window| started + window.min(RESULT_TIMEOUT));
     let (mut first_response_at, mut check_permit) = (None, None);
+
     loop {
         let response = send_release(&inner, &mut pending).await;
         drop(check_permit.take());
+
         let (now, task_count) = (env.now(), inner.release_limiter.task_count());
         let is_reopened = pending.outstanding.is_clear()
             || response.as_ref().is_ok_and(|released| *released != Released::NotHeld);
@@ -52,6 +55,7 @@ pub(crate) async fn release_until_clear(inner: Arc<LockerInner>, mut pending: Pe
         let Some(until) = lease_until.max(reopen_until).max(record_until).filter(|until| now < *until) else {
             break;
         };
+
         if let Err(error) = response {
             // A lock that a task held blocks others until it expires. Anything else is less urgent.
             let competing = if pending.hold.is_some() && lease_until.is_some() { 0 } else { task_count };
@@ -60,6 +64,7 @@ pub(crate) async fn release_until_clear(inner: Arc<LockerInner>, mut pending: Pe
             env.sleep_until(until.min(now + delay.max(error.retry_after().unwrap_or_default()))).await;
             continue;
         }
+
         let elapsed = now.since(*first_response_at.get_or_insert(now));
         env.sleep_until(until.min(now + delay_before_late_grant_check(elapsed, lease_duration))).await;
         check_permit = wait_for_late_grant_check_permit(&inner, until).await;
@@ -68,6 +73,7 @@ pub(crate) async fn release_until_clear(inner: Arc<LockerInner>, mut pending: Pe
             break;
         }
     }
+
     if let Some(hold) = pending.hold.as_ref().filter(|_| pending.is_success_at_stake()) {
         hold.report_success_not_recorded();
     }
@@ -78,6 +84,7 @@ async fn finish_cancelled_attempt(inner: &LockerInner, pending: &mut PendingRele
     let Some(attempt) = pending.cancelled_attempt.take() else { return };
     let (leases, outstanding) = (&pending.leases, &mut pending.outstanding);
     let limit = inner.extend_timeout_for_slow_store(max_attempt_timeout(leases[0].ttl), leases);
+
     // A process that is about to end sends the release at once. Where the store keeps the order of requests, that frees
     // the key even if no response arrives in time.
     let stop_waiting = pin!(async {
@@ -86,16 +93,19 @@ async fn finish_cancelled_attempt(inner: &LockerInner, pending: &mut PendingRele
             inner.with_timeout(limit, pin!(wait_for_either(closed, exiting))).await;
         }
     });
+
     let mut attempt = pin!(abandoned::scope(attempt));
     // A panic in the store or in a subscriber must not prevent the release.
     let attempt = poll_fn(|cx| {
         catch_unwind(AssertUnwindSafe(|| attempt.as_mut().poll(cx).map(Some))).unwrap_or(Poll::Ready(None))
     });
+
     let may_hold = match run_until_cancelled(stop_waiting, attempt).await.flatten() {
         Some(Ok(response)) => response.is_queued || matches!(response.acquired, AcquiredMany::Granted { .. }),
         Some(Err(error)) if !error.is_unknown() => inner.failed_attempt_may_hold_keys(leases, &error),
         Some(Err(_)) | None => return outstanding.on_timeout(),
     };
+
     outstanding.on_response_after_cancel(may_hold.then(|| leases[0].available_again_at(inner.env.now())));
     if !may_hold && leases.len() > 1 {
         // The attempt may have held its first keys briefly, and so made local waiters sleep.

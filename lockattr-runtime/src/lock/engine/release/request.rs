@@ -22,6 +22,7 @@ pub(super) async fn send_release(
     if let Some(hold) = pending.hold.as_ref().filter(|hold| hold.renewing.try_lock().is_err()) {
         drop(hold.renewing.lock().await);
     }
+
     pending.sent_count = pending.sent_count.saturating_add(1);
     let held_for = pending.hold.as_ref().map(|hold| hold.held_for()).unwrap_or_default();
     let limit = inner.extend_timeout_for_slow_store(RELEASE_TIMEOUT, &pending.leases);
@@ -30,12 +31,14 @@ pub(super) async fn send_release(
         let request = queue_timeout::scope(queue_timeout::for_call_timeout(limit), request);
         inner.with_timeout(limit, request).await
     };
+
     match response.unwrap_or_else(|| Err(StoreError::timeout(&pending.leases, format_args!("{limit:.0?}")))) {
         Ok(response) => Ok(finish_release_and_wake_waiters(inner, pending, response, held_for)),
         Err(error) => {
             pending.rejected_count += u32::from(!error.is_unknown());
             let (locked, store) = (&pending.locked, inner.store.name());
             observe::report_release_failed(locked, store, &error);
+
             if pending.sent_count == 1 && pending.length_of_window_to_reopen().is_some() {
                 // A caller that was dropped or shut down gets no error that could carry this warning.
                 // Its target is that of earlier versions, for the sake of users' log filters.
@@ -46,6 +49,7 @@ pub(super) async fn send_release(
                     "{WINDOW_MAY_BE_USED_WARNING}"
                 );
             }
+
             Err(error)
         }
     }

@@ -110,6 +110,7 @@ async fn wait_for_permit_if_renewal_due<'a>(
         })
     };
     let mut now = due()?;
+
     let (deadline, timeout, is_retry) = hold.update_validity(|validity| {
         (validity.deadline(), validity.renewal_timeout(now), validity.last_renewal_failed())
     });
@@ -120,6 +121,7 @@ async fn wait_for_permit_if_renewal_due<'a>(
         &inner.env,
         RequestLoadAndDeadlines { keys, renewal_rate: demand, deadline, timeout },
     );
+
     let stall_timeout = (timeout / 2).max(Duration::from_millis(10));
     while let Some(ready) = slot.ready.clone() {
         let pause = inner.env.sleep_until(deadline.min(now + stall_timeout));
@@ -129,6 +131,7 @@ async fn wait_for_permit_if_renewal_due<'a>(
             break;
         }
     }
+
     Some((slot, now))
 }
 
@@ -149,6 +152,7 @@ async fn renew(inner: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, s
     if hold.cached_status() != Status::Held {
         return;
     }
+
     let mut lose_on_panic = MarkLostOnDrop(Some(hold));
     let limit = hold.update_validity(|validity| validity.renewal_timeout(sent));
     let response = {
@@ -163,12 +167,14 @@ async fn renew(inner: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, s
         )
         .await
     };
+
     let (now, random) = (inner.env.now(), inner.env.random());
     if now.since(sent) > limit / 2 {
         // Renewals are slow, so hold other requests back for long enough to cover the retries and the next regular
         // renewal.
         inner.backpressure.enable_until(now + limit * 6);
     }
+
     match response {
         Some(Ok(Some(remaining))) => {
             slot.record_success(sent, now);
@@ -203,6 +209,7 @@ async fn renew(inner: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, s
             observe::report_renewal_failed(hold.first_key_name(), inner.store.name(), now, None);
         }
     }
+
     lose_on_panic.0 = None;
 }
 

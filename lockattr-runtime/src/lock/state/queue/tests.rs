@@ -204,6 +204,7 @@ fn a_stalled_front_waiter_is_skipped_until_it_is_polled_again() {
 fn a_lease_is_handed_off_only_to_a_front_waiter_that_can_accept_it() {
     let (queues, owner) = (WaitQueues::default(), Owner::random());
     assert!(!queues.try_hand_off("k", REQUIREMENTS, owner));
+
     let [first, mut second, reader] =
         [Mode::Exclusive, Mode::Exclusive, Mode::Shared].map(|mode| join(&queues, &["k"], mode));
     assert!(!queues.try_hand_off(
@@ -211,14 +212,17 @@ fn a_lease_is_handed_off_only_to_a_front_waiter_that_can_accept_it() {
         HandoffRequirements { ttl: INITIAL_RESERVATION_TIMEOUT, ..REQUIREMENTS },
         owner
     ));
+
     assert!(queues.try_hand_off("k", REQUIREMENTS, owner));
     assert_eq!(
         (second.take_handoff(&queues), first.leave_queues_and_take_orphaned_handoff(&queues, NOW)),
         (None, None)
     );
     assert_eq!(second.take_handoff(&queues), Some(owner));
+
     second.begin_attempt(&queues);
     assert!(!queues.try_hand_off("k", REQUIREMENTS, owner), "it awaits a response");
+
     reject(&queues, &mut second, 0, NOW);
     assert!(queues.try_hand_off("k", REQUIREMENTS, owner));
     assert_eq!(

@@ -212,6 +212,7 @@ impl AcquireRetryState {
         let had_failed =
             std::mem::replace(&mut self.has_just_failed, matches!(outcome, AttemptOutcome::Failed { .. }));
         self.lost_races = 0;
+
         let step = match outcome {
             AttemptOutcome::Granted { remaining } => {
                 let validity = Validity::from_grant(self.policy, sent, now, remaining, random);
@@ -232,9 +233,11 @@ impl AcquireRetryState {
                 } else {
                     GiveUpReason::Busy
                 };
+
                 if wakeup == WakeupKind::Window && self.deadline < now + remaining {
                     return RetryDecision::GiveUp(reason);
                 }
+
                 if wakeup == WakeupKind::None && self.detect_holder_change(now, remaining) {
                     self.attempts = self.attempts.min(NEW_HOLDER_BACKOFF_STEP);
                 }
@@ -269,6 +272,7 @@ impl AcquireRetryState {
                 }
             }
         };
+
         self.attempts += 1;
         step
     }

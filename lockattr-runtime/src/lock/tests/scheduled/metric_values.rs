@@ -21,15 +21,18 @@ async fn each_job_counts_its_own_runs() {
     let _recorder = metrics::set_default_local_recorder(&sums);
     let fixture = Fixture::new();
     let request = |key: &str| fixture.locker.lock(key).wait(HOUR);
+
     fixture.spawn(request("later"), daily_at(Timestamp::now() + HOUR), async |_| Ok(()));
     fixture.spawn(request("tenant:7").label("tenants"), due_now(), async |_| Ok(()));
     fixture.spawn(request("error"), due_now(), async |_| Err("no data"));
     fixture.spawn(request("panic"), due_now(), async |_| std::panic::resume_unwind(Box::new("a bad row")));
     fixture.spawn(request("hang").max_hold(SECOND), due_now(), |_| pending());
     let dropped = fixture.spawn(request("dropped"), due_now(), |_| pending());
+
     fixture.until(|it| it.runs() == 5 && it.count(GAVE_UP) == 3).await;
     dropped.abort();
     dropped.await.expect_err("it was aborted");
+
     assert!(sums.sums.lock().expect("no panic").keys().any(|(_, labels)| labels == "laterfailed"));
     for (job, expected) in [
         ("later", [0, 0, 0]),

@@ -108,6 +108,7 @@ async fn a_late_start_runs_once_with_the_scheduled_time_and_a_skip_is_silent() {
     let time = Timestamp::from_second(Timestamp::now().as_second() - 1_800).expect("it is valid");
     let fixture = Fixture::new();
     let other = Locker::new(fixture.store.clone()).default_wait(HOUR);
+
     let jobs = [fixture.locker.lock("k").wait(Wait::Forever), other.lock("k")].map(|request| {
         let runs = Arc::clone(&fixture.runs);
         // The body is not `Sync`, and its future borrows from it.
@@ -125,10 +126,12 @@ async fn a_late_start_runs_once_with_the_scheduled_time_and_a_skip_is_silent() {
             },
         ))
     });
+
     fixture.until(|it| it.runs() == 1 && it.log.text().matches("lock not acquired").count() == 1).await;
     let [job, other_job] = jobs;
     fixture.shut_down(job).await;
     other_job.abort();
+
     assert_eq!((fixture.runs(), fixture.count("")), (1, 0), "{}", fixture.log.text());
 }
 
@@ -274,6 +277,7 @@ async fn a_shutdown_lets_a_run_finish_and_warns_if_it_cuts_one() {
         let finish = Arc::new(Notify::new());
         let finished = Arc::clone(&finish);
         let request = fixture.locker.lock("k").wait(HOUR).expires(if is_cut { 5 * SECOND } else { TIMEOUT });
+
         let job = fixture.spawn(request, due_now(), move |_| {
             let finished = Arc::clone(&finished).notified_owned();
             async {
@@ -282,6 +286,7 @@ async fn a_shutdown_lets_a_run_finish_and_warns_if_it_cuts_one() {
             }
         });
         fixture.until(|it| it.runs() == 1).await;
+
         let end_run = async {
             sleep(SECOND / 10).await;
             assert!(!job.is_finished());
@@ -291,6 +296,7 @@ async fn a_shutdown_lets_a_run_finish_and_warns_if_it_cuts_one() {
         };
         let grace = if is_cut { Duration::ZERO } else { TIMEOUT };
         assert_eq!(tokio::join!(fixture.locker.shutdown(grace), end_run).0.len(), usize::from(is_cut));
+
         // A process may exit now.
         assert_eq!(fixture.count(UNFINISHED), usize::from(is_cut));
         assert!(matches!(job.await, Ok(Ok(()))));

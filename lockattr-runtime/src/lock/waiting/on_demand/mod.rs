@@ -162,9 +162,11 @@ impl OnDemand {
             (Some((Standing { key_state: KeyState::Available { .. }, .. }, _)), _) => MIN_FALLBACK_INTERVAL,
             (Some(_), _) => now.since(self.last_grant).clamp(MIN_FALLBACK_INTERVAL, MAX_FALLBACK_INTERVAL),
         };
+
         if !remaining.is_zero() {
             after = after.min(remaining);
         }
+
         // No wakeup marks the end of a minimum hold. The callers of one key probably have the same one.
         if let (Some((status, _)), Some(min_hold)) = (enlisted(last), self.min_hold) {
             let age = if let KeyState::Taken { age, .. } = status.key_state { age } else { Duration::ZERO };
@@ -173,6 +175,7 @@ impl OnDemand {
                 after = after.min(turn);
             }
         }
+
         self.poll_at = now + after;
         NextPoll { ignored_releases, ..NextPoll::new(after, PauseRule::OnDemandList) }
     }

@@ -121,12 +121,14 @@ impl Waiter {
             state.last_arrival += 1;
             self.arrival = state.last_arrival;
         }
+
         let reserved_until = self.update_reservation_and_get_expiry(&mut state, now);
         let fifo = self.enqueue(&mut state, self.current_stop, now);
         if !fifo.may_contact_store(self.arrival) && now.since(fifo.front_polled_at) >= UNPOLLED_FRONT_TIMEOUT
         {
             fifo.evict_waiters_ahead_of(self.arrival, now);
         }
+
         if !fifo.may_contact_store(self.arrival) {
             let passes_at = fifo.time_to_pass_unused_reservation(self.arrival);
             let status = WaiterStatus::Behind {
@@ -135,6 +137,7 @@ impl Waiter {
                 reads_with_front: self.mode == Mode::Shared
                     && fifo.front().is_some_and(|front| front.mode == Mode::Shared),
             };
+
             let period = if self.first_stop < self.current_stop {
                 UNPOLLED_FRONT_TIMEOUT / 2
             } else {
@@ -143,10 +146,12 @@ impl Waiter {
             let poll_at = reserved_until.min(now + period);
             return (status, if now < passes_at { poll_at.min(passes_at) } else { poll_at });
         }
+
         let is_front = fifo.is_front(self.arrival);
         if is_front {
             fifo.front_polled_at = now;
         }
+
         let status = if is_front
             && fifo.handoff.is_some_and(|(_, offered)| self.handoff_requirements == Some(offered))
         {
@@ -157,6 +162,7 @@ impl Waiter {
                 is_held_locally: fifo.is_held_locally,
             }
         };
+
         (status, reserved_until.min(now + UNPOLLED_FRONT_TIMEOUT / 2))
     }
 
@@ -234,6 +240,7 @@ impl Waiter {
             Some(index) => self.route.position_of_key(index),
             None => self.current_stop,
         };
+
         for stop in self.first_stop..=self.current_stop {
             let Some(fifo) = self.queue_at_position(&mut state, stop) else { continue };
             fifo.end_attempt(self.arrival);
@@ -243,6 +250,7 @@ impl Waiter {
                 fifo.response = LastResponse::None;
             }
         }
+
         // Move to the queue of the key that blocked the attempt, but only if the call had reached the front of every
         // queue of its route. An attempt that was made out of turn does not move the call.
         if self.progress == Progress::PassedAllStops && stop != self.current_stop {
@@ -252,6 +260,7 @@ impl Waiter {
                 self.progress = Progress::EnRoute;
             }
         }
+
         if let Some(fifo) = self.queue_at_position(&mut state, stop) {
             let busy_since = fifo.busy_since.filter(|_| fifo.reserved_since.is_none()).unwrap_or(now);
             fifo.busy_since = matches!(response, LastResponse::Busy(_)).then_some(busy_since);

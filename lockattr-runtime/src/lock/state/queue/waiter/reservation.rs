@@ -22,6 +22,7 @@ impl Waiter {
             is_cycle |= state
                 .main_and_window_queues(reserved, class)
                 .any(|fifo| fifo.has_waiter_that_holds_key(awaited));
+
             let Some(fifo) = self.queue_at_position(state, stop) else { continue };
             if fifo.is_front(self.arrival) {
                 fifo.front_polled_at = now;
@@ -31,9 +32,11 @@ impl Waiter {
                     waited_for_holders.max(reserved_since.since(fifo.busy_since.unwrap_or(now)));
             }
         }
+
         if is_cycle {
             self.excludes_sharers_until = now;
         }
+
         if self.route.window_queue_count() > 0 || self.first_stop == self.current_stop {
             return Moment::NEVER;
         }
@@ -41,6 +44,7 @@ impl Waiter {
         if now < until && !is_cycle {
             return until;
         }
+
         // Count the expiry only if the awaited key is really held. If it is free, another call is merely reserving it,
         // and counting that would let such calls prolong each other's reservations.
         let is_held = self
@@ -49,9 +53,11 @@ impl Waiter {
         if is_held || is_cycle {
             self.gave_way_at = self.gave_way_at.min(now);
         }
+
         // If readers or permit holders were admitted, the call would have to wait for their holds all over again. So it
         // keeps them out for as long as that took. Time spent behind other calls does not count, or each would prolong the next.
         self.excludes_sharers_until = if is_cycle { now } else { since + waited_for_holders };
+
         for stop in std::mem::replace(&mut self.first_stop, self.current_stop)..self.current_stop {
             self.leave_queue_and_take_orphaned_handoff(state, stop, now);
         }
@@ -73,6 +79,7 @@ impl Waiter {
 
     pub(super) fn move_to_queue(&mut self, state: &mut State, mut stop: u8, now: Moment) {
         let index = self.route.key_index_at(stop);
+
         // The store reports the first busy key in byte order. If the current key precedes that one, it must be free, so
         // forget its last response.
         if let Some(fifo) = self
@@ -81,6 +88,7 @@ impl Waiter {
         {
             fifo.response = LastResponse::None;
         }
+
         let gave_way_at = std::mem::replace(&mut self.gave_way_at, Moment::NEVER);
         if gave_way_at != Moment::NEVER {
             self.extend_reservation_timeout(now.since(gave_way_at));
@@ -88,6 +96,7 @@ impl Waiter {
             (self.first_stop, self.current_stop, stop) =
                 (0, self.current_stop - self.first_stop, self.route.position_of_key(index));
         }
+
         for later in self.first_stop.max(stop + 1)..=self.current_stop {
             self.leave_queue_and_take_orphaned_handoff(state, later, now);
         }
@@ -99,6 +108,7 @@ impl Waiter {
                 fifo.reserved_since = None;
             }
         }
+
         (self.first_stop, self.current_stop) = (0, stop);
     }
 }
