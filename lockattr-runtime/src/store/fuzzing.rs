@@ -136,6 +136,7 @@ fn records_after_each_request(record: &RecordData, at: ClockReading) -> Vec<Reco
         assert!(next.token >= record.token);
         all.push(next);
     };
+
     let lease = |owner, mode| Lease { mode, waits: TTL, ..Lease::new("k", owner, TTL) };
     let newcomer = Owner::from_uuid(Uuid::max());
     for lease in [
@@ -148,6 +149,7 @@ fn records_after_each_request(record: &RecordData, at: ClockReading) -> Vec<Reco
         apply(&|next| drop(step(next, Renew(&lease), at)));
         apply(&|next| drop(step(next, Release(&lease, Some(TTL)), at)));
     }
+
     let token = FencingToken::new(record.token);
     apply(&|next| drop(step(next, ForceRelease(&"k".into(), token), at)));
     apply(&|next| drop(step(next, Reopen(token), at)));
@@ -155,6 +157,7 @@ fn records_after_each_request(record: &RecordData, at: ClockReading) -> Vec<Reco
     apply(&|next| {
         aging::advance_record_clock(next, at.now, ClockReading { now: at.now + TTL, ..at }, at.now);
     });
+
     record.state(at.now);
     all
 }

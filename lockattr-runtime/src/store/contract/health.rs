@@ -248,6 +248,7 @@ mod tests {
             let _ = health.await_and_record_outcome(&[], pin!(async { response })).await;
             health.has_outage.load(Ordering::Relaxed)
         }
+
         let remaining = Duration::from_secs(1);
         for capability in [Capability::Respond, Capability::Renew, Capability::Grant] {
             let health = Health::new("redis");
@@ -259,9 +260,11 @@ mod tests {
                 .await
             );
             assert_eq!(health.respond_or_renew_outage_duration().is_some(), capability < Capability::Grant);
+
             // An unresponsive server puts locks at risk, whatever failed before.
             assert!(has_outage_after::<Acquired>(&health, Err(StoreError::refused("no"))).await);
             assert!(health.respond_or_renew_outage_duration().is_some());
+
             assert_eq!(
                 has_outage_after(&health, Ok(Released::Released)).await,
                 capability > Capability::Respond

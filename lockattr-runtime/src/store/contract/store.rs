@@ -325,6 +325,7 @@ pub(crate) async fn acquire_one_by_one<S: Store + ?Sized>(
 ) -> Result<AcquiredMany, StoreError> {
     let mut tokens = Vec::with_capacity(leases.len());
     let mut shortest = Duration::MAX;
+
     for (index, lease) in leases.iter().enumerate() {
         let response = store.acquire(lease).await;
         let response =
@@ -339,6 +340,7 @@ pub(crate) async fn acquire_one_by_one<S: Store + ?Sized>(
             Acquired::OtherMode { mode, holder } => AcquiredMany::OtherMode { index, mode, holder },
             Acquired::Spent => AcquiredMany::Spent { index },
         };
+
         // If the owner is spent, an earlier attempt whose response was lost may hold the later keys too.
         let held = if rejection == (AcquiredMany::Spent { index }) {
             leases.to_vec()
@@ -348,6 +350,7 @@ pub(crate) async fn acquire_one_by_one<S: Store + ?Sized>(
         release_one_by_one(store, &held, None).await?;
         return Ok(rejection);
     }
+
     Ok(AcquiredMany::Granted { tokens, remaining: shortest })
 }
 

@@ -24,6 +24,7 @@ impl RecordData {
         let token_time = Duration::from_micros(self.token);
         let is_backdated =
             self.granted_wall + MIN_BACKDATING <= token_time && token_time <= at.wall + MIN_BACKDATING;
+
         let outcome = match u128::from(self.token).checked_sub(self.granted_wall.as_micros()) {
             _ if self.is_live_for(owner, at.now) => RunOutcome::Running,
             // A zero `granted_wall` means that an operator has reopened the window.
@@ -38,11 +39,13 @@ impl RecordData {
             _ if is_backdated => RunOutcome::Failed,
             _ => RunOutcome::Unknown,
         };
+
         let started = if is_backdated && self.owner.is_none() || self.granted_wall.is_zero() {
             token_time
         } else {
             self.granted_wall
         };
+
         Some(LastRun {
             holder: Some(Arc::clone(&self.holder)).filter(|holder| **holder != Holder::default()),
             is_provisional: owner.is_provisional(),

@@ -89,6 +89,7 @@ pub(super) async fn apply_and_write<S: CasBackend, R: Rule>(
     {
         return Ok(ControlFlow::Break(response));
     }
+
     let result = match backend.edits().plan(snapshot, &after, request.member().as_slice(), tries) {
         None => backend.compare_and_swap(key, snapshot, &after, event.as_ref()).await?,
         Some(edit) => match Box::pin(backend.edit_group(key, &edit, event.as_ref())).await? {
@@ -100,6 +101,7 @@ pub(super) async fn apply_and_write<S: CasBackend, R: Rule>(
             result => result.err().unwrap_or(CasResult::Written),
         },
     };
+
     match result {
         CasResult::Written => Ok(ControlFlow::Break(response)),
         CasResult::Conflict => {
@@ -141,6 +143,7 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
         };
         return apply_rule(backend, &lease.key, Acquire(lease)).await;
     }
+
     let mut snapshot = None;
     if lease.once_per.is_none() && lease.token_floor.is_none() {
         match backend.acquire_fast_path(lease).await? {
@@ -148,6 +151,7 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
             Err(found) => snapshot = found,
         }
     }
+
     apply_with_retries(
         backend,
         MAX_CAS_ATTEMPTS,

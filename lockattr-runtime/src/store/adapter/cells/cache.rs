@@ -132,6 +132,7 @@ impl<V: Clone> RecordCache<V> {
                 is_own_write: false,
                 is_first_read: true,
             };
+
             let observation = match (ours, entry.observation) {
                 (Some(ours), _) => {
                     LastSeenVersion { clock: ours.clock, is_own_write: true, is_first_read: false, ..first }
@@ -141,12 +142,14 @@ impl<V: Clone> RecordCache<V> {
                 }
                 _ => first,
             };
+
             if entry.last_written.is_some() {
                 entry.is_contended = entry.observation.is_none_or(|before| before.stamp != stamp);
             }
             if entry.is_contended {
                 entry.last_written = None;
             }
+
             // A pending write can take effect only while the record that it replaces is current.
             entry.pending_writes.retain(|pending| pending.replaces == stamp);
             entry.observation = Some(observation);

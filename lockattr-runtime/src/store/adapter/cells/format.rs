@@ -109,12 +109,14 @@ fn parse_fields(text: &str) -> Option<StoredRecord> {
     else {
         return None;
     };
+
     let id = |word| match word {
         NONE_PLACEHOLDER => Some(None),
         word => Uuid::try_parse(word).ok().map(|id| Some(Owner::from_uuid(id))),
     };
     let moment = |word: &str| word.parse().ok().map(Moment::from_nanos);
     let span = |word: &str| word.parse().ok().map(Duration::from_nanos);
+
     let record = RecordData {
         owner: id(owner)?,
         last_owner: id(last)?,
@@ -128,5 +130,6 @@ fn parse_fields(text: &str) -> Option<StoredRecord> {
         holder: Arc::new(Holder::new(host, pid.parse().ok()?, label)),
         queue: GrantQueue::default(),
     };
+
     Some(StoredRecord { stamp: Uuid::try_parse(stamp).ok()?, at: moment(at)?, record })
 }

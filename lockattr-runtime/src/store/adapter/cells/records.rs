@@ -129,11 +129,13 @@ impl<C: Cells> CellStoreInner<C> {
     ) -> Result<Snapshot<RecordVersion<C::Version>>, StoreError> {
         let Cell { bytes, version, age, is_marked, .. } = cell;
         let stored = format::decode(&bytes)?;
+
         let read = self.clock.read();
         let observation = self.cache.observe_version(key, &stored, read.now);
         if observation.is_first_read {
             self.warn_if_last_grant_is_in_future(&stored.record, read.wall);
         }
+
         let watched = observation.clock.record_time_at(read.now);
         let aged = stored.at + age.unwrap_or_default();
         let ended =
@@ -143,9 +145,11 @@ impl<C: Cells> CellStoreInner<C> {
         if now > watched {
             self.cache.advance_record_clock(key, stamp, RecordClock { base: now, since: read.now });
         }
+
         let at = ClockReading { now, wall: wall_time_not_before_last_grant(read.wall, &record) };
         let has_pruned_holds =
             aging::prune_min_holds_and_is_expiry_earlier(&mut record, ClockReading { now, ..read });
+
         let version = RecordVersion {
             cell_version: version,
             stamp,
@@ -320,6 +324,7 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
             // The key was never granted. Write a record anyway, so that a late request hits a version conflict.
             record.idle_since = snapshot.at.wall;
         }
+
         let (stamp, at) = timer::stamp_and_time_for_write(snapshot, after);
         let clock = RecordClock { base: at, since: snapshot.version.read_time };
         let write = PendingWrite { stamp, replaces: snapshot.version.stamp, clock };
@@ -327,10 +332,12 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
         let bytes = format::encode(&stored);
         let mark = after.expires.map(|end| snapshot.at.now.until(end)).filter(|left| !left.is_zero());
         let change = Change::new(&bytes, mark, matches!(event, Some(WatchEvent::Freed(_))));
+
         self.cache.register_pending_write(key, write);
         cancellation::record_write_start();
         let result = self.replace_and_settle(key, &snapshot.version.cell_version, change, write).await;
         cancellation::record_write_result(&result);
+
         match result {
             Ok(Some(version)) => {
                 self.cache.record_write_success(key, write, stored.record, version);

@@ -51,6 +51,7 @@ impl<C: Cells> CellStoreInner<C> {
     ) -> Result<Vec<Record>, StoreError> {
         let is_first_page = after.is_none();
         let (mut found, mut after, mut unreadable) = (Vec::new(), after.map(str::to_owned), None);
+
         while found.len() < limit {
             let (page, is_last) = self.scan_page_and_is_last(prefix, after.as_deref()).await?;
             after = page.last().map(|(key, _)| key.clone());
@@ -68,11 +69,13 @@ impl<C: Cells> CellStoreInner<C> {
                     }
                 }
             }
+
             found.retain(|record| record.is_listed(recent));
             if is_last {
                 break;
             }
         }
+
         found.truncate(limit);
         match unreadable {
             // An empty list would wrongly suggest that nothing is locked.

@@ -79,10 +79,12 @@ async fn run<S: CasBackend>(
     let sequencer = backend.sequencer();
     let lanes = &sequencer.lanes;
     let step = Arc::new(PendingStep { kind, lease: lease.clone(), arrived: sequencer.now() });
+
     let max_wait = MAX_WAIT_FOR_COMBINER.min(lease.ttl / COMBINER_WAITS_PER_TTL);
     let mut resume_at = Instant::now();
     let mut rejected = None;
     let mut lost_races = 0;
+
     let error = loop {
         let (reply, receiver) = oneshot::channel();
         let reply =
@@ -92,6 +94,7 @@ async fn run<S: CasBackend>(
                 }
                 Role::Follower { until } => follow(lanes, &step, receiver, until).await,
             };
+
         match reply.unwrap_or_else(|error| Reply::Done(Err(error))) {
             Reply::Done(Ok(response)) => return Ok(Some(response)),
             Reply::Done(Err(error)) => break error,
@@ -109,6 +112,7 @@ async fn run<S: CasBackend>(
             }
         }
     };
+
     Err(error.unknown_if(dispatch::resends() > 0))
 }
 
@@ -124,11 +128,13 @@ async fn try_as_combiner<S: CasBackend>(
     let key = &step.lease.key;
     let sequencer = backend.sequencer();
     let started = sequencer.now();
+
     let check_for_crowd = || {
         if combiner.is_crowded() {
             backend.mark_crowded(key, started);
         }
     };
+
     let _in_progress = match backend.member_fast_path(step.kind, &step.lease).await? {
         Ok(response) => {
             check_for_crowd();
@@ -136,11 +142,13 @@ async fn try_as_combiner<S: CasBackend>(
         }
         Err(in_progress) => in_progress,
     };
+
     let sent = sequencer.now();
     dispatch::fail_if_caller_cancelled()?;
     let snapshot = cas::read_again(backend, key, rejected.as_ref()).await?;
     dispatch::fail_if_caller_cancelled()?;
     check_for_crowd();
+
     // Only a join's requests can create a record, or give way to a pinned one.
     let may_combine = step.kind == MemberStep::Join || group::is_group(&snapshot.record.holder);
     let mut entries = if may_combine { combiner.take_followers() } else { Vec::new() };
@@ -160,6 +168,7 @@ async fn try_as_combiner<S: CasBackend>(
         write::write_together(backend, Read { key, snapshot: &snapshot, sent }, entries).await;
         receiver.await.map_err(StoreError::unknown)?
     };
+
     *rejected = matches!(reply, Reply::Conflict(_)).then_some(snapshot);
     Ok(reply)
 }

@@ -154,10 +154,12 @@ fn reply<S: CasBackend>(
         Ok(applied) => applied,
         Err(error) => return Reply::Done(Err(error)),
     };
+
     let depends_on = MemberRule::response_depends_on(&response);
     if !has_changed && backend.must_write_unchanged_record(read.key, read.snapshot, depends_on) {
         return Reply::Alone;
     }
+
     // A step that arrived during the read has seen an earlier time than its caller assumes, and maybe an earlier record.
     let lateness = entry.step.arrived.since(read.sent);
     let is_confirmed = match outcome {
@@ -182,10 +184,12 @@ fn reply<S: CasBackend>(
         Outcome::Unknown(error) if has_changed => return Reply::Done(Err(error.duplicate())),
         Outcome::Unknown(_) => false,
     };
+
     if let MemberResponse::Join(Acquired::Granted { remaining, .. })
     | MemberResponse::Renew(Renewed::Renewed { remaining }) = &mut response
     {
         *remaining = remaining.saturating_sub(lateness);
     }
+
     if is_confirmed { Reply::Done(Ok(response)) } else { Reply::Again }
 }

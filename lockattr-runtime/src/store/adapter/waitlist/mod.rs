@@ -265,6 +265,7 @@ where
         let Ok([lock, list]) = <[_; 2]>::try_from(read(tries == 1).await?) else {
             return Err(StoreError::refused("the store did not return both the lock and its waitlist"));
         };
+
         // MongoDB reports no time for a missing record.
         let at = if lock.at.wall.is_zero() { list.at } else { lock.at };
         let mut after = list.record.clone();
@@ -272,6 +273,7 @@ where
         if after == list.record {
             return Ok(status.into());
         }
+
         // A write conflict must not cost the waiter its position.
         request.arrival = status.arrival.or(request.arrival);
         let key = waitlist_record_key(&lease.key);
@@ -287,6 +289,7 @@ where
             CasResult::Pinned(error) => return Err(error),
         }
     }
+
     Err(StoreError::lost_races(false))
 }
 

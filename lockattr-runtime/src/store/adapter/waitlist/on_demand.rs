@@ -41,9 +41,11 @@ pub(crate) async fn update(
         let (lock, list) = join(lock, backend.read(list_key)).await;
         let (lock, mut list) = (lock?, list?);
         list.at.now = list.at.now.max(request.list_time.unwrap_or_default());
+
         let mut after = list.record.clone();
         let status =
             step(lock.as_ref().map(|lock| (&lock.record, lock.at)), &mut after, list.at, lease, request);
+
         if after == list.record
             || matches!(backend.compare_and_swap(list_key, &list, &after, None).await?, CasResult::Written)
         {
@@ -52,6 +54,7 @@ pub(crate) async fn update(
             }
             return Ok(status.into());
         }
+
         if Moment::now() >= deadline && !request.is_cleanup {
             return Ok(status.into());
         }
@@ -59,6 +62,7 @@ pub(crate) async fn update(
         request.arrival = status.arrival.or(request.arrival);
         backend.sequencer().back_off_after_conflicts(conflicts, started).await;
     }
+
     Err(StoreError::lost_races(false))
 }
 

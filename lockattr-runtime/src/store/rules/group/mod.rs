@@ -130,6 +130,7 @@ impl Group {
         if self.former_members.contains(&lease.owner) {
             return Some(Acquired::Spent);
         }
+
         let blocked_for = self.members.iter().map(|member| member.remaining_blocking_time(lease, now));
         let in_use: Vec<_> = blocked_for.filter(|left| !left.is_zero()).collect();
         let holder = self.first_holder();
@@ -138,12 +139,14 @@ impl Group {
             (Mode::Permits(stored), Mode::Permits(_)) => lease.record_other_permits(stored),
             (mode, _) => return Some(Acquired::OtherMode { mode, holder }),
         }
+
         let barrier = now.until(self.barred_until);
         // A waiting writer blocks new members. Ignore a barrier that is longer than any writer can make: it dates
         // from before the clock went back.
         if !barrier.is_zero() && barrier <= MAX_BARRIER_TIME {
             return Some(Acquired::Taken { remaining: barrier, holder, queued: false });
         }
+
         let Mode::Permits(permits) = lease.mode else { return None };
         if in_use.len() < usize::try_from(permits.get()).unwrap_or(usize::MAX) {
             return None;

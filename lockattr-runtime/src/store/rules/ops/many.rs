@@ -20,6 +20,7 @@ pub(crate) fn acquire_many(
     for record in &mut *records {
         record.clamp_expiry_to_one_ttl(at.now);
     }
+
     let mut trial = records.to_vec();
     let (mut tokens, mut shortest) = (Vec::with_capacity(leases.len()), Duration::MAX);
     for (index, (lease, record)) in leases.iter().zip(&mut trial).enumerate() {
@@ -33,6 +34,7 @@ pub(crate) fn acquire_many(
             Acquired::OtherMode { mode, holder } => AcquiredMany::OtherMode { index, mode, holder },
             Acquired::Spent => AcquiredMany::Spent { index },
         };
+
         // One key was rejected, so the grants in `trial` are discarded. Release any keys that an earlier attempt by the
         // same owner still holds.
         let mut events = Vec::new();
@@ -41,11 +43,13 @@ pub(crate) fn acquire_many(
                 events.extend(step(record, Release(lease, None), at)?.1);
             }
         }
+
         if let AcquiredMany::Taken { .. } = rejection {
             group::bar_joins_for_writer(records, leases, index, at);
         }
         return Ok((rejection, events));
     }
+
     records.clone_from_slice(&trial);
     Ok((AcquiredMany::Granted { tokens, remaining: shortest }, Vec::new()))
 }

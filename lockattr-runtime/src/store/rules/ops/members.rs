@@ -86,6 +86,7 @@ pub(crate) fn apply_member_steps<'a>(
     record.clamp_expiry_to_one_ttl(at.now);
     let mut group = Group::from_record(record, at.now);
     let mut left = None;
+
     let apply = |MemberRule(step, lease): MemberRule<'a>| match step {
         MemberStep::Join => {
             // Discard the remark of an earlier try.
@@ -107,10 +108,12 @@ pub(crate) fn apply_member_steps<'a>(
         }
     };
     let applied: Vec<Applied> = steps.map(apply).collect();
+
     let before = Arc::clone(&record.holder);
     if let Some(group) = group.filter(|_| applied.iter().flatten().any(|(_, has_changed)| *has_changed)) {
         group.write_to_record(record, at);
     }
+
     let is_free = |_: &&Lease| {
         record.remaining(at.now).is_zero() || group::permit_was_released(&before, &record.holder)
     };

@@ -109,19 +109,23 @@ impl Rule for Acquire<'_> {
             // This may be a retry after a write conflict, so discard the remark of the previous try.
             let _ = lease.take_remark();
         }
+
         if lease.mode != Mode::Exclusive {
             return Ok((group_ops::acquire(record, lease, at)?, None));
         }
+
         if let Some(response) = rejection_or_existing_grant(record, lease, at) {
             if let Acquired::Taken { .. } = response {
                 group::bar_joins_if_group_blocks_writer(record, lease, at);
             }
             return Ok((response, None));
         }
+
         let (first, last) = first_and_last_token_of_next_block(record, lease, at)?;
         if let Some(before) = record.owner.and_then(|_| group::reported_holder(&record.holder)) {
             lease.remark(Remark::TakenOver(before));
         }
+
         record.last_owner = record.owner.or(record.last_owner);
         record.owner = Some(lease.owner);
         record.token = last;
@@ -130,6 +134,7 @@ impl Rule for Acquire<'_> {
         window::record_used_window(record, lease, at.wall);
         record.idle_since = at.wall.saturating_add(lease.ttl);
         record.holder = Arc::clone(&lease.holder);
+
         Ok((Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl }, None))
     }
 
@@ -168,9 +173,11 @@ pub(crate) fn rejection_or_existing_grant(
         let remaining = record.remaining(at.now);
         return Some(Acquired::Granted { token: FencingToken::new(first), remaining });
     }
+
     if record.owner == Some(lease.owner) || record.last_owner == Some(lease.owner) {
         return Some(Acquired::Spent);
     }
+
     match (record.owner, record.expires) {
         (Some(_), Some(expires)) if !group::has_only_min_holds(record) => {
             let remaining = at.now.until(expires + lease.lock_delay);
@@ -184,10 +191,12 @@ pub(crate) fn rejection_or_existing_grant(
         }
         _ => {}
     }
+
     // An expired provisional lease is a `rerun_failed` run that never reported success, so its window is unused.
     if lease.owner.is_provisional() && record.owner.is_some_and(|owner| owner.is_provisional()) {
         return None;
     }
+
     // A key that was never granted has not used its window.
     let remaining =
         time_left_in_used_window(lease, record.granted_wall, at.wall).filter(|_| record.token > 0)?;
@@ -323,17 +332,20 @@ fn release_exclusive(
         let was_last_owner = record.owner.is_none() && record.last_owner == Some(lease.owner);
         return if was_last_owner { Released::AlreadyReleased } else { Released::NotHeld };
     }
+
     if lease.is_holder_dead && !lease.is_unused {
         record.expires = record.expires.min(Some(at.now));
         record.idle_since = record.idle_since.min(at.wall);
         return Released::Released;
     }
+
     let keep = keep.filter(|_| lease.is_success || record.is_live_for(lease.owner, at.now));
     let min_hold_left = keep.map_or(Duration::ZERO, |keep| at.now.until(record.granted + keep).min(keep));
     if lease.is_one_off() && record.last_owner.is_none() && record.is_live_for(lease.owner, at.now) {
         // The mark that `one_off_retention` describes. Only some stores' collections heed it.
         record.ttl = Duration::ZERO;
     }
+
     record.free(at);
     if lease.is_unused {
         reopen::reopen_window(record, lease);
@@ -342,6 +354,7 @@ fn release_exclusive(
         (record.expires, record.ttl) = (Some(at.now + min_hold_left), min_hold_left);
         record.idle_since = at.wall.saturating_add(min_hold_left);
     }
+
     Released::Released
 }
 

@@ -264,21 +264,26 @@ fn steps_applied_together_do_what_they_would_one_by_one() {
         let mut below = |end: usize| usize::try_from(random::next(&mut seed) >> 40).unwrap() % end;
         let leases: Vec<_> =
             (0..12).map(|_| [reader(), permit(2), permit(3), permit(3)][below(4)].clone()).collect();
+
         let mut together = RecordData::default();
         let mut at = ClockReading { now: Moment::default(), wall: TTL };
         for _ in 0..12 {
             let elapsed = TTL * u32::try_from(below(5)).unwrap() / 8;
             at = ClockReading { now: at.now + elapsed, wall: at.wall + elapsed };
+
             let kinds =
                 [MemberStep::Join, MemberStep::Join, MemberStep::Renew, LEAVE, MemberStep::Leave(Some(TTL))];
             let mut steps: Vec<_> =
                 (0..=below(6)).map(|_| MemberRule(kinds[below(5)], &leases[below(12)])).collect();
             steps.sort_by_key(|step| step.0 != MemberStep::Join);
+
             let mut apart = together.clone();
             let expected: Vec<_> =
                 steps.iter().map(|step| ops::step(&mut apart, *step, at).unwrap().0).collect();
+
             let (applied, _) = ops::apply_member_steps(&mut together, steps.into_iter(), at);
             let responses: Vec<_> = applied.into_iter().map(|applied| applied.unwrap().0).collect();
+
             assert_eq!(responses, expected);
             let state =
                 |record: &RecordData| (record.token, record.expires, record.owner, record.holder.clone());

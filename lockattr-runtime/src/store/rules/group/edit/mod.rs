@@ -78,8 +78,10 @@ impl<'a> Edit<'a> {
         if before.expires? > now + before.ttl {
             return None;
         }
+
         let old = Group::from_record(before, now)?;
         let new = Group::from_record(after, now).filter(|new| new.mode == old.mode)?;
+
         let owners: HashSet<_> = members.iter().map(|lease| encoding::encode_owner(lease.owner)).collect();
         let lines = |record: &'a RecordData| record.holder.label.split('\n').skip(1);
         let is_members = |line: &str| line.split_once(' ').is_some_and(|(owner, _)| owners.contains(owner));
@@ -87,6 +89,7 @@ impl<'a> Edit<'a> {
             let other: HashSet<_> = lines(other).collect();
             lines(record).filter(|line| !other.contains(line) || is_members(line)).collect()
         };
+
         let former = new.former_members.iter().filter(|owner| !old.former_members.contains(owner));
         let mut edit = Self {
             owner,
@@ -100,10 +103,12 @@ impl<'a> Edit<'a> {
             limit: u32::MAX,
             after,
         };
+
         if after.token != before.token {
             let lines: Vec<_> = edit.added.extract_if(.., |line| is_members(line)).collect();
             edit.add_joiners(&lines, members)?;
         }
+
         // Otherwise the response rests on a former member's line, which no condition checks.
         (before != after || !edit.removed.is_empty()).then_some(edit)
     }

@@ -23,19 +23,23 @@ pub(crate) enum Flaw {
 pub(crate) fn apply(edit: &Edit<'_>, record: &RecordData, flaw: Option<Flaw>) -> Option<RecordData> {
     let require = |condition, holds: bool| (holds || flaw == Some(Flaw::Ignores(condition))).then_some(());
     require(1, record.owner == Some(edit.owner))?;
+
     let mut members: Vec<_> = record.holder.label.split('\n').map(str::to_owned).collect();
     let first_line = members.remove(0);
     let words: Vec<_> = first_line.split(' ').collect();
     let (head, formers) = first_line.split_at(words.get(..5)?.join(" ").len());
     require(2, head == edit.head)?;
     require(3, edit.removed.iter().all(|line| members.iter().any(|member| member == line)))?;
+
     members.retain(|member| !edit.removed.contains(&&**member));
     members.extend(edit.added.iter().map(|line| (*line).to_owned()));
+
     let mut record = record.clone();
     if edit.tokens > 0 {
         record.token = edit.after.token.max(record.token + edit.tokens);
         record.granted = edit.after.granted;
     }
+
     for (index, joiner) in edit.joiners.iter().enumerate() {
         let is_known =
             formers.contains(joiner.owner) || members.iter().any(|line| line.starts_with(joiner.owner));
@@ -44,9 +48,11 @@ pub(crate) fn apply(edit: &Edit<'_>, record: &RecordData, flaw: Option<Flaw>) ->
         members.push(format!("{} {} {}", joiner.owner, record.token - joiner.offset, joiner.rest));
     }
     require(5, (1..=edit.limit as usize).contains(&members.len()))?;
+
     let formers = format!("{formers}{}", edit.former);
     let formers = &formers[formers.len().saturating_sub(MAX_FORMER_BYTES)..];
     let label = format!("{}{formers}\n{}", edit.new_head, members.join("\n"));
+
     let group = encoding::decode(&label)?;
     record.expires = group.members.iter().map(|member| member.expires).max();
     record.ttl = group.members.iter().map(|member| member.ttl).max()?;

@@ -99,6 +99,7 @@ impl Pending {
         if written.is_empty() {
             return Outcome::Other;
         }
+
         let edit = Edit::between(&self.snapshot, &after, &members, self.at.now);
         let Some(edit) = edit.filter(|_| uses_edits) else {
             if *record == self.snapshot {
@@ -106,9 +107,11 @@ impl Pending {
             }
             return Outcome::Other;
         };
+
         let Some(edited) = apply(&edit, record, flaw) else {
             return if *record == self.snapshot { Outcome::Wrong } else { Outcome::Other };
         };
+
         let before = std::mem::replace(record, edited);
         for (_, response) in written.iter_mut().filter(|_| edit.tokens > 0 && flaw != Some(Flaw::StaleTokens))
         {
@@ -116,10 +119,12 @@ impl Pending {
                 *token = FencingToken::new(token.get() + record.token - after.token);
             }
         }
+
         let waits_for_replicas = match flaw {
             Some(Flaw::SkipsReplicas) => edit.tokens > 0 || edit.added.len() >= edit.removed.len(),
             _ => edit.needs_replicas(),
         };
+
         // The permits that an edit frees may serve its own joiners.
         let mut is_allowed = self.is_allowed(&written, &before, record);
         written.sort_by_key(|(step, _)| step.1 == Request::Acquire);
@@ -127,6 +132,7 @@ impl Pending {
         if !is_allowed || !waits_for_replicas && !is_safe_to_lose(&before, record) {
             return Outcome::Wrong;
         }
+
         if before == self.snapshot { Outcome::Other } else { Outcome::Merged(edit.joiners.len()) }
     }
 
@@ -187,6 +193,7 @@ fn simulate(seed: u64, max_steps: u32, flaw: Option<Flaw>) -> Vec<Outcome> {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         u32::try_from(state >> 33).unwrap() % end
     };
+
     let usual = [Mode::Shared, TWO_PERMITS, Mode::Permits(NonZeroU32::new(4).unwrap())][random(3) as usize];
     // Few enough that no former member is forgotten.
     let leases: Vec<_> = (0..14)
@@ -194,10 +201,12 @@ fn simulate(seed: u64, max_steps: u32, flaw: Option<Flaw>) -> Vec<Outcome> {
             lease(number, [Mode::Exclusive, TWO_PERMITS].get(random(14) as usize).copied().unwrap_or(usual))
         })
         .collect();
+
     let mut record = RecordData::default();
     let mut seconds = 0;
     let mut pending = Vec::new();
     let mut outcomes = Vec::new();
+
     for round in 0..150 {
         match random(40) {
             0 | 1 => seconds += 1,
@@ -223,6 +232,7 @@ fn simulate(seed: u64, max_steps: u32, flaw: Option<Flaw>) -> Vec<Outcome> {
                         steps.push((lease, request));
                     }
                 }
+
                 steps.sort_by_key(|(_, request)| *request != Request::Acquire);
                 pending.push(Pending { steps, snapshot: record.clone(), at: at(seconds) });
             }
@@ -237,6 +247,7 @@ fn simulate(seed: u64, max_steps: u32, flaw: Option<Flaw>) -> Vec<Outcome> {
             _ => {}
         }
     }
+
     outcomes
 }
 
