@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use lockattr::{LockError, Locker, distributed_lock};
 
-/// One rebuild per shop at a time. A second call waits up to 30 seconds.
-/// After a crash, the lock expires within 10.
-#[distributed_lock(key = "index:{shop}", expires = 10, wait = 30)]
+/// One rebuild per shop at a time. A second call waits up to 90 seconds.
+/// After a crash, the lock expires within 60.
+#[distributed_lock(key = "index:{shop}", expires = 60, wait = 90)]
 async fn rebuild_index(shop: u64) -> Result<(), LockError> {
     println!("shop {shop}: rebuilding");
     tokio::time::sleep(Duration::from_secs(5)).await;

@@ -11,7 +11,7 @@ use sqlx::{PgPool, query, query_scalar};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-#[distributed_lock(key = "order:{order}", expires = 10, wait = 40, on_cancel = finish, max_hold = 20)]
+#[distributed_lock(key = "order:{order}", wait = 10, on_cancel = finish, max_hold = 20)]
 async fn pay(pool: PgPool, order: i64) -> anyhow::Result<&'static str> {
     let payment = query("select from payment where order_id = $1").bind(order);
     if payment.fetch_optional(&pool).await?.is_some() {
@@ -44,7 +44,7 @@ async fn run_reports(locker: Locker, schedule: Schedule, pool: PgPool) -> Result
 }
 
 // Two instances that create the table at once would collide.
-#[distributed_lock(key = "schema", expires = 10, wait = 30)]
+#[distributed_lock(key = "schema", wait = 90)]
 async fn open_pool(url: &str) -> anyhow::Result<PgPool> {
     let pool = PgPool::connect(url).await?;
     query("create table if not exists payment (order_id bigint primary key)").execute(&pool).await?;

@@ -4,6 +4,7 @@ use std::io::{BufRead as _, BufReader, Lines, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{ChildStdout, Stdio};
 
+use lockattr::Locker;
 use rustix::process::Signal;
 
 use crate::children::ChildProcess;
@@ -41,6 +42,12 @@ impl Instance {
         client
     }
 
+    fn pay(&self) -> String {
+        let mut response = String::new();
+        self.request_payment().read_to_string(&mut response).unwrap();
+        response
+    }
+
     fn stop(mut self, signal: Signal) {
         self.process.signal(signal);
         assert!(self.process.0.wait().unwrap().success());
@@ -73,6 +80,30 @@ async fn an_order_is_paid_once_although_its_client_leaves_and_its_instance_stops
         assert_eq!(server.execute("select from payment").await.len(), 1);
         second.stop(signal);
     }
+}
+
+#[tokio::test]
+async fn a_killed_payment_blocks_its_order_for_about_a_minute() {
+    let server = Server::start(&[]);
+    let operator = Locker::new(server.store().await);
+    let started = [(); 2].map(|()| Instance::start(&server.url(), "30 2 * * *"));
+    let [mut first, mut second] = started.map(Instance::listening);
+
+    let _client = first.request_payment();
+    first.read_log_until("charging");
+    first.process.signal(Signal::KILL);
+
+    let response = second.pay();
+    assert_eq!(response.split(' ').nth(1), Some("409"), "{response}");
+    let lease = "select from lockattr_lock where lock_key = 'order:7' and ttl_us = 60000000";
+    assert_eq!(server.execute(lease).await.len(), 1);
+
+    // Stands for the rest of that minute.
+    let record = operator.inspect("order:7").await.unwrap().expect("a record");
+    operator.force_release("order:7", record.token).await.unwrap();
+    let response = second.pay();
+    assert!(response.ends_with("\r\n\r\npaid\n"), "{response}");
+    second.read_log_until("charging");
 }
 
 #[test]

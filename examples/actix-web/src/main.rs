@@ -8,7 +8,7 @@ use lockattr::{LockError, Locker, distributed_lock};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-#[distributed_lock(key = "order:{order}", on_cancel = finish, max_hold = 30)]
+#[distributed_lock(key = "order:{order}", wait = 10, on_cancel = finish, max_hold = 20)]
 async fn pay(order: u64) -> Result<(), LockError> {
     println!("charging order {order}");
     sleep(Duration::from_secs(4)).await;
