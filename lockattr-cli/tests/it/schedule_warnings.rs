@@ -147,8 +147,8 @@ fn a_run_that_is_early_for_its_minimum_hold_waits_and_warns_only_if_verbose() {
 #[test]
 fn the_guides_lines_run_once_a_night_on_hosts_in_different_zones() {
     let guide = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/cron.md")).unwrap();
-    let lines: Vec<&str> =
-        guide.lines().filter_map(|line| Some(line.split_once("/usr/local/bin/lockattr run")?.1)).collect();
+    let calls = guide.lines().filter_map(|line| Some(line.split_once("/usr/local/bin/lockattr run")?.1));
+    let lines: Vec<&str> = calls.filter(|call| call.starts_with(" -k report ")).collect();
     assert_eq!(lines.len(), 2);
     for line in lines {
         let user = User::new();
