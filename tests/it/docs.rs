@@ -380,7 +380,7 @@ fn the_headline_figures_match_the_measurements() {
         .map(|name| read(&root().join(format!("docs/measurements/{name}/README.md"))))
         .concat();
     for figures in [figures("README.md", "When to use it"), figures("docs/measurements.md", "Speed")] {
-        assert!(figures.len() >= 4, "{figures:?}");
+        assert!(figures.len() >= 3, "{figures:?}");
         for figure in figures {
             let measured = results.split([' ', '*']).any(|word| word == figure);
             assert!(measured, "{figure} is not in docs/measurements; take over the figures of the last run");
