@@ -1,12 +1,12 @@
 //! Runs the code of the migration guide against real servers.
-#![allow(unreachable_pub, reason = "the guide shows these modules verbatim")]
+#![allow(unreachable_pub, reason = "the guide shows some of these modules verbatim")]
 
 mod both_locks;
 mod mysql;
 mod new_lock;
 mod postgres;
 mod rollout;
-#[expect(unused_qualifications, reason = "the guide's readers may not depend on uuid")]
+#[expect(unused_qualifications, reason = "an application may not depend on uuid")]
 mod set_nx;
 
 use lockattr::Locker;
@@ -20,16 +20,17 @@ async fn migrating_from_set_nx_keeps_exclusion() {
     let server = stores::redis::server::Server::start(&[]);
     let old = server.client();
     let old_lock = async |work: Work<'_>| set_nx::with_old_lock(&old, work).await.unwrap().flatten();
-    rollout::check(&server.url(), include_str!("set_nx.rs"), old_lock).await;
+    rollout::check(&server.url(), old_lock).await;
 }
 
 #[tokio::test]
 async fn migrating_from_postgres_advisory_locks_keeps_exclusion() {
+    assert!(GUIDE.contains(include_str!("postgres.rs")), "the guide does not show postgres.rs");
     let url = stores::postgres::server::shared_url();
     let old = sqlx::Pool::connect(&url).await.unwrap();
     let url = format!("{url}&lockattr_migrate=true&lockattr_table=migration");
     let old_lock = async |work: Work<'_>| postgres::with_old_lock(&old, work).await.unwrap().flatten();
-    rollout::check(&url, include_str!("postgres.rs"), old_lock).await;
+    rollout::check(&url, old_lock).await;
     a_dropped_call_keeps_the_old_lock(&old, Locker::connect(&url).await.unwrap()).await;
 }
 
@@ -57,7 +58,7 @@ async fn migrating_from_mysql_get_lock_keeps_exclusion() {
     let old = sqlx::Pool::connect(&url).await.unwrap();
     let url = format!("{url}&lockattr_migrate=true&lockattr_table=migration");
     let old_lock = async |work: Work<'_>| mysql::with_old_lock(&old, work).await.unwrap().flatten();
-    rollout::check(&url, include_str!("mysql.rs"), old_lock).await;
+    rollout::check(&url, old_lock).await;
 }
 
 #[tokio::test]

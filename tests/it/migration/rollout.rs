@@ -11,11 +11,9 @@ pub(super) const GUIDE: &str = include_str!("../../../docs/guides/migration.md")
 /// A job, which yields `None` if a lock was busy.
 pub(super) type Work<'a> = Pin<Box<dyn Future<Output = Option<bool>> + 'a>>;
 
-/// Checks a deployment and a rollback with `old_lock`, whose `source` must appear in the guide.
-pub(super) async fn check(url: &str, source: &str, old_lock: impl AsyncFn(Work<'_>) -> Option<bool>) {
-    for code in [source, include_str!("new_lock.rs")] {
-        assert!(GUIDE.contains(code), "the guide does not show:\n{code}");
-    }
+/// Checks a deployment and a rollback with `old_lock`.
+pub(super) async fn check(url: &str, old_lock: impl AsyncFn(Work<'_>) -> Option<bool>) {
+    assert!(GUIDE.contains(include_str!("new_lock.rs")), "the guide does not show new_lock.rs");
     let lockers = [Locker::connect(url).await.unwrap(), Locker::connect(url).await.unwrap()];
     let run = async |release, process: usize, work: Work<'_>| match release {
         1 => old_lock(work).await,

@@ -1,4 +1,4 @@
-//! Runs the migration guide's rslock code. It is here because only this workspace depends on rslock.
+//! Runs the migration guide's releases with rslock. It is here because only this workspace depends on rslock.
 #![cfg(feature = "libraries")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -17,5 +17,5 @@ async fn from_rslock() {
     let server = servers::Server::start(servers::redis::Redis::with(&[])).unwrap();
     let old = rslock::LockManager::new(vec![server.url()]);
     let old_lock = async |work: Work<'_>| old_lock::with_old_lock(&old, work).await.unwrap().flatten();
-    rollout::check(&server.url(), include_str!("old_lock.rs"), old_lock).await;
+    rollout::check(&server.url(), old_lock).await;
 }
