@@ -6,8 +6,9 @@ use std::future::IntoFuture;
 use std::time::{Duration, SystemTime};
 
 use axum::{Router, routing::get};
-use lockattr::{Locker, Schedule};
+use lockattr::{LockError, Locker, Schedule};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -22,6 +23,17 @@ async fn send_digest() -> anyhow::Result<()> {
     Ok(())
 }
 
+fn start_jobs(locker: &Locker, nightly: Schedule, hourly: Schedule) -> JoinSet<Result<(), LockError>> {
+    let mut jobs = JoinSet::new();
+    // A run may start up to two hours late, and is repeated if it fails.
+    let report = locker.lock("report").rerun_failed(true).wait(2 * HOUR).max_hold(HOUR);
+    jobs.spawn(report.on_schedule(nightly, async |run| write_report(run.time()).await));
+    // A run that fails is not repeated, which could mail some people twice.
+    let digest = locker.lock("digest").wait(HOUR / 2).max_hold(HOUR / 4);
+    jobs.spawn(digest.on_schedule(hourly, async |_run| send_digest().await));
+    jobs
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().init();
@@ -30,14 +42,7 @@ async fn main() -> anyhow::Result<()> {
     let hourly = Schedule::with_time_zone(&setting("DIGEST_AT", "0 * * * *"), "UTC")?;
     let locker = Locker::connect("sqlite:locks.db").await?;
     let mut terminate = signal(SignalKind::terminate())?;
-
-    let mut jobs = tokio::task::JoinSet::new();
-    // A run may start up to two hours late, and is repeated if it fails.
-    let report = locker.lock("report").rerun_failed(true).wait(2 * HOUR).max_hold(HOUR);
-    jobs.spawn(report.on_schedule(nightly, async |run| write_report(run.time()).await));
-    // A run that fails is not repeated, which could mail some people twice.
-    let digest = locker.lock("digest").wait(HOUR / 2).max_hold(HOUR / 4);
-    jobs.spawn(digest.on_schedule(hourly, async |_run| send_digest().await));
+    let jobs = start_jobs(&locker, nightly, hourly);
 
     let app = Router::new().route("/", get(async || "ok"));
     let listener = tokio::net::TcpListener::bind(setting("ADDRESS", "127.0.0.1:3000")).await?;

@@ -297,7 +297,9 @@ fn the_guides_match_their_tested_code() {
 
 #[test]
 fn the_jobs_guide_matches_its_example() {
-    assert_page_contains_source("docs/guides/scheduled-jobs.md", "examples/nightly_job.rs");
+    let excerpts = code_blocks("docs/guides/scheduled-jobs.md", "rust,ignore");
+    assert_eq!(excerpts.len(), 1);
+    assert!(read(&root().join("examples/nightly_job.rs")).contains(&excerpts[0]), "{excerpts:?}");
     assert_page_contains_source("docs/guides/operating-jobs.md", "tests/it/recipes/missed_run/guide.rs");
     assert_page_contains_source("docs/guides/operating-jobs.md", "tests/it/recipes/tenants/guide.rs");
 }
