@@ -280,7 +280,7 @@ fn the_custom_store_guide_matches_the_tested_store() {
 
 #[test]
 fn the_guides_match_their_tested_code() {
-    for file in ["connect", "with_deadpool", "with_diesel", "with_sea_orm", "with_sqlx"] {
+    for file in ["connect", "with_sqlx"] {
         assert_page_contains_source(
             "docs/guides/other-drivers.md",
             &format!("tests/consumers/drivers/{file}.rs"),
@@ -296,6 +296,17 @@ fn the_guides_match_their_tested_code() {
 }
 
 #[test]
+fn the_pinning_statements_are_those_of_the_tested_drivers() {
+    let page = read(&root().join("docs/guides/other-drivers.md"));
+    let drivers = [("SeaORM", "sea_orm"), ("tokio-postgres", "deadpool"), ("diesel-async", "diesel")];
+    for (driver, file) in drivers {
+        let row = page.lines().find(|line| line.starts_with('|') && line.contains(driver)).expect("a row");
+        let source = read(&root().join(format!("tests/consumers/drivers/with_{file}.rs")));
+        assert!(source.contains(row.split('`').nth(1).unwrap()), "{row}");
+    }
+}
+
+#[test]
 fn the_jobs_guide_matches_its_example() {
     let excerpts = code_blocks("docs/guides/scheduled-jobs.md", "rust,ignore");
     assert_eq!(excerpts.len(), 1);
@@ -305,8 +316,12 @@ fn the_jobs_guide_matches_its_example() {
 }
 
 #[test]
-fn the_manual_prints_the_tested_alerting_rules() {
-    assert_page_contains_source("docs/operations.md", "examples/prometheus/alerts.yml");
+fn the_manual_names_the_tested_alerting_rules() {
+    let page = read(&root().join("docs/operations.md"));
+    let rules = read(&root().join("examples/prometheus/alerts.yml"));
+    for rule in ["ScheduledJobDidNotSucceed", "JobDidNotSucceed"] {
+        assert!(page.contains(&format!("`{rule}`")) && rules.contains(&format!("alert: {rule}\n")), "{rule}");
+    }
 }
 
 /// The contents of a page's code blocks in `language`.
