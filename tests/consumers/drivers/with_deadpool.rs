@@ -1,4 +1,4 @@
-//! The code of the guide to other drivers.
+//! The guide to other drivers quotes the statement that pins the lock.
 
 #[lockattr::distributed_lock(key = "account:{id}", wait = 5, held = held)]
 pub async fn close(pool: &deadpool_postgres::Pool, id: i64) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! The code of the guide to other drivers.
+//! The guide to other drivers quotes the statement that pins the lock.
 
 use diesel::sql_types::BigInt;
 use diesel_async::{AsyncConnection, AsyncPgConnection, RunQueryDsl, SimpleAsyncConnection};

@@ -1,4 +1,4 @@
-//! The code of the guide to other drivers.
+//! The guide to other drivers quotes the statement that pins the lock.
 
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, Statement, TransactionTrait};
 
