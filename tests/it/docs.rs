@@ -1,5 +1,8 @@
 //! What doc tests do not check: links, the README's length, and text copied from elsewhere.
 
+#[path = "../torture/summary.rs"]
+mod summary;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Seek as _};
@@ -407,17 +410,20 @@ fn the_headline_figures_match_the_measurements() {
 
 #[test]
 fn the_readme_figures_match_the_fault_tests() {
+    let data = read(&root().join("tests/torture/runs.tsv"));
+    let (runs, _) = summary::parse(&data);
+    assert_eq!(figures("README.md", "How it is tested"), [summary::sum(&runs, "stale writes").to_string()]);
+    assert_eq!(summary::sum(&runs, "stale writes applied"), 0);
+
+    // Lost data, a clock that jumps ahead, and an operator.
+    let causes = ["file-delete", "server-forgets", "server-evicts", "clock-forward", "force"];
+    for run in runs.iter().filter(|run| run["overlaps"] != "0") {
+        assert!(causes.contains(&run["fault"]), "two holders in {run:?}");
+    }
+
     let results = read(&root().join("tests/torture/RESULTS.md"));
-    let (_, runs) = results.split_once("## By run").expect("the section");
-    let grants = ["kill", "server-restart"].map(|fault| {
-        let rows = runs.lines().map(|line| line.split(" | ").collect::<Vec<_>>());
-        let rows =
-            rows.filter(|row| row.len() > 4 && !row[0].contains("broken") && row[1].starts_with(fault));
-        let rows = rows.inspect(|row| assert_eq!(row[4], "0", "two holders in {row:?}"));
-        rows.map(|row| row[3].parse::<u32>().unwrap()).sum::<u32>().to_string()
-    });
-    let printed = figures("README.md", "How it is tested");
-    assert_eq!(printed.iter().map(|figure| figure.replace(',', "")).collect::<Vec<_>>(), grants);
+    let origin = results.lines().find(|line| line.starts_with("Measured with")).expect("the origin");
+    assert_eq!(results, summary::page(&data, origin));
 }
 
 #[cfg(all(feature = "mysql", feature = "postgres"))]
