@@ -144,7 +144,7 @@ mod tests {
             let audit = Audit::from_findings(findings(&config, true, true));
             assert_eq!(audit.level, level, "{replicas} on {version:?}");
             assert_eq!(
-                audit.findings.iter().any(|finding| finding.text.contains(&oldest)),
+                audit.findings.iter().any(|finding| finding.text.contains(&format!("nats-server {oldest}"))),
                 level == Level::None
             );
         }
