@@ -3,7 +3,7 @@
 //! Most leases end before anything reads an index, so a lease is only indexed at the next read.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::hash::{BuildHasherDefault, Hasher};
+use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 
 use super::entry::{LeaseEntry, LeaseStage, Offer};
@@ -11,7 +11,7 @@ use super::long_offers::LongOffers;
 use super::totals::LeaseTotals;
 use crate::lease::Owner;
 use crate::lock::state::exit_delay::ExitDelay;
-use crate::rt::random::SPLITMIX_INCREMENT;
+use crate::rt::random::OwnerHasher;
 use crate::time::Moment;
 
 /// A table with fewer leases than this is not worth shrinking.
@@ -133,22 +133,5 @@ impl Default for Table {
             unindexed: HashSet::default(),
             indexes: Indexes::default(),
         }
-    }
-}
-
-/// Owners are random already, so they need no keyed hash. A fixed one also keeps simulations repeatable.
-#[derive(Default)]
-pub(super) struct OwnerHasher(u64);
-
-impl Hasher for OwnerHasher {
-    #[inline]
-    fn write(&mut self, bytes: &[u8]) {
-        for word in bytes.as_chunks().0 {
-            self.0 = (self.0 ^ u64::from_le_bytes(*word)).wrapping_mul(SPLITMIX_INCREMENT).rotate_left(32);
-        }
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
     }
 }

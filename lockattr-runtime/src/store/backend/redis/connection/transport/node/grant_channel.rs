@@ -6,10 +6,12 @@
 //! Invariant: only a grant to an owner of this process is used or released, even if others share the channel.
 
 use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::lease::{Owner, random_uuid};
+use crate::rt::random::OwnerHasher;
 use crate::store::backend::redis::codec::DEFAULT_PREFIX;
 use crate::time::Moment;
 
@@ -19,7 +21,7 @@ const MAX_REQUEST_DELAY: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(crate) struct GrantChannel {
     pub(crate) name: Arc<str>,
-    queued: HashMap<Owner, Queued>,
+    queued: HashMap<Owner, Queued, BuildHasherDefault<OwnerHasher>>,
 }
 
 /// An owner that the server's queue may have.
