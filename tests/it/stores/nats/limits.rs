@@ -9,7 +9,7 @@ use super::clock::ShiftedServer;
 use super::{connect, start, stream_info};
 use crate::servers::Server;
 use crate::servers::nats::{Nats, create_bucket};
-use crate::stores::common::{lease, must_acquire, permanent_error};
+use crate::stores::common::{lease, must_acquire, permanent_error, retryable_error};
 
 const WAIT: Duration = Duration::from_secs(30);
 
@@ -23,10 +23,11 @@ async fn an_account_that_requires_a_size_limit_gets_one() {
     let server = server_with_account("max_file: 1M, max_bytes_required: true");
     let missing = permanent_error(NatsStore::connect(&server.url().replace("true", "false")).await);
     assert!(missing.contains("`max_bytes=`"), "{missing}");
-    for limit in ["", "&max_bytes=2000000"] {
-        let text = permanent_error(NatsStore::connect(&(server.url() + limit)).await);
-        assert!(text.contains("set `max_bytes=`"), "{limit}: {text}");
-    }
+    let text = permanent_error(NatsStore::connect(&server.url()).await);
+    assert!(text.contains("set `max_bytes=`"), "{text}");
+    // Another stream may give its storage back.
+    let text = retryable_error(NatsStore::connect(&(server.url() + "&max_bytes=2000000")).await);
+    assert!(text.contains("lower `max_bytes=`"), "{text}");
 
     let store =
         NatsOptions::new().max_bytes(1024).connect(&(server.url() + "&max_bytes=500000")).await.unwrap();

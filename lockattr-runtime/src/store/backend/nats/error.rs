@@ -38,10 +38,13 @@ pub(super) fn check(response: Value) -> Result<Value, StoreError> {
             StoreError::refused(message("; enable JetStream for the server and the account")).lasting()
         }
         10074 => StoreError::refused(message("; a single server needs `replicas=1`")).lasting(),
-        10047 | 10113 | 10122 => StoreError::refused(message(
+        10113 | 10122 => StoreError::refused(message(
             "; set `max_bytes=` within the account's limits, and allow 350 bytes for each key",
         ))
         .lasting(),
+        10047 => StoreError::unknown(message(
+            "; free some of the server's or account's storage, or lower `max_bytes=`",
+        )),
         10110 => StoreError::refused(message("; turn off the stream's `deny_purge`")).lasting(),
         10054 | 10109 | 10169 => {
             StoreError::refused(message("; use a bucket with the default settings")).lasting()
@@ -51,7 +54,9 @@ pub(super) fn check(response: Value) -> Result<Value, StoreError> {
         10005 => {
             StoreError::unknown(message("; check that the cluster has as many servers up as `replicas=`"))
         }
-        10023 | 10077 => StoreError::unknown(message("; check the bucket's limits and the servers' disks")),
+        10023 | 10077 => StoreError::unknown(message(
+            "; check the servers' disks and the bucket's limits, which `nats kv edit` raises",
+        )),
         _ => StoreError::unknown(message("")),
     };
     // 10077 also stands for a failed disk.
