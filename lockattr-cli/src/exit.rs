@@ -70,7 +70,8 @@ impl From<LockError> for Failure {
         };
 
         let mut text = error.to_string();
-        if code == UNAVAILABLE && text.contains("lockattr_migrate=true") {
+        // On a NATS leaf node, the bucket may exist in another domain.
+        if code == UNAVAILABLE && text.contains("lockattr_migrate=true") && !text.contains("`domain=`") {
             text.push_str("\nRun `lockattr migrate` to create it, with the same URL.");
         }
         if code == USAGE

@@ -29,3 +29,15 @@ fn an_operator_creates_checks_and_uses_a_bucket() {
     run(&url, &format!("break job --token {}", user.show("job")["token"]), true, "job");
     assert_eq!(exit_code(holder.wait().unwrap()), 75);
 }
+
+#[test]
+fn a_missing_bucket_in_a_domain_does_not_end_with_the_advice_to_create_it() {
+    for (settings, advises) in [("", true), ("domain: edge", false)] {
+        let server = Server::start(Nats::default().jetstream(settings)).unwrap();
+        let user = User::with_url(&format!("nats://{}/locks", server.endpoint.address()));
+
+        let text = output_text(&user.run_script("-k job", "true").output().unwrap());
+        assert_eq!(text.contains("Run `lockattr migrate`"), advises, "{text}");
+        assert_eq!(text.contains("`domain=`"), !advises, "{text}");
+    }
+}
