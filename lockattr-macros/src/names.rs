@@ -78,9 +78,11 @@ impl<'a> ArgumentScope<'a> {
         } else {
             format!("use {}, or an expression", join_with_or(&all))
         };
-        let boxed = match self.item.kind {
-            FnKind::Async | FnKind::Blocking => "",
-            FnKind::BoxedFuture { .. } => " (`#[async_trait]` hides names bound by argument patterns)",
+        let boxed = match &self.item.kind {
+            FnKind::BoxedFuture { pin, .. } if !pin.is_empty() => {
+                " (`#[async_trait]` hides names bound by argument patterns)"
+            }
+            _ => "",
         };
         format!("unknown argument `{name}` in key template; {advice}{boxed}")
     }

@@ -31,7 +31,7 @@ pub(super) fn parse(
         }
         "finish" => {
             // A trait decides the arguments of its methods.
-            let remedy = if matches!(item.kind, FnKind::BoxedFuture { .. }) {
+            let remedy = if matches!(&item.kind, FnKind::BoxedFuture { pin, .. } if !pin.is_empty()) {
                 "move the lock to a function with owned arguments"
             } else {
                 "use owned arguments such as `String` or `self: Arc<Self>`"
