@@ -70,22 +70,25 @@ fn the_nested_line_runs_without_the_cli_in_crons_path() {
 fn a_sourced_url_is_used_whole_or_stops_the_script() {
     let page = page("guides/cron.md");
     let script = block_with(&page, ". /etc/lockattr.env").replace("/etc/lockattr.env", "./lockattr.env");
+    // The test runs at any hour.
+    let script = script.replace("'30 2 * * *' --time-zone UTC", "365d");
     let server = Server::start(Redis::default()).unwrap();
     let url = format!("{}?retention=168&replicas=0", server.url());
     let quoted = block_with(&page, "export LOCKATTR_URL='");
     let quoted = quoted.replace(quoted.split('\'').nth(1).unwrap(), &url);
     let run_on_new_host = |settings: &str| {
         let user = User::new();
-        set_clock(&user, "2027-01-11T02:30:01Z");
         fs::write(user.file("lockattr.env"), settings).unwrap();
-        preload(user.command("sh").args(["-c", &script]), &user.file("")).output().unwrap()
+        user.command("sh").args(["-c", &script]).output().unwrap()
     };
 
     let lost = run_on_new_host(&quoted.replace('\'', ""));
     assert!(!lost.status.success() && lost.stdout.is_empty(), "{}", output_text(&lost));
     assert!(output_text(&lost).contains("LOCKATTR_URL"), "{}", output_text(&lost));
 
-    let whole = run_on_new_host(&quoted);
-    assert_eq!(whole.stdout, b"ran\n", "{}", output_text(&whole));
-    assert_ne!(User::with_url(&url).show("report")["last_run"], serde_json::Value::Null);
+    // The second host's file lacks `export`, as systemd's would.
+    let first = run_on_new_host(&quoted);
+    let second = run_on_new_host(&quoted.replace("export ", ""));
+    assert_eq!(first.stdout, b"ran\n", "{}", output_text(&first));
+    assert!(second.status.success() && second.stdout.is_empty(), "{}", output_text(&second));
 }
