@@ -27,13 +27,17 @@ pub(super) async fn concurrent_requests_get_their_own_responses<S: Store>(bench:
 
 /// Resends a request that an overloaded store has refused unsent.
 async fn sent<T, F: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> F) -> T {
-    loop {
+    for _ in 0..600 {
         match request().await {
             Err(error)
-                if error.cause_message().starts_with("the store is overloaded") && !error.is_unknown() => {}
+                if error.cause_message().starts_with("the store is overloaded") && !error.is_unknown() =>
+            {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
             result => return result.unwrap(),
         }
     }
+    panic!("the store stays overloaded")
 }
 
 async fn use_once<S: Store>(store: &S, lease: &Lease) -> FencingToken {

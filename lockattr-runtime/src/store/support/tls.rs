@@ -169,3 +169,18 @@ pub(crate) fn explain_certificate_error(error: &str) -> Option<&'static str> {
         "the server's certificate is invalid; reissue it as an X.509 v3 server certificate with a `subjectAltName`"
     })
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_renewal_that_is_read_again_needs_no_restart() {
+        for (error, words) in [
+            ("received fatal alert: CertificateExpired", "renew it"),
+            ("received fatal alert: UnknownCA", "renew it"),
+            ("keys may not be consistent: KeyMismatch", "renew both files"),
+        ] {
+            let why = super::explain_without_restart(error).unwrap();
+            assert!(why.ends_with(words), "{why}");
+        }
+    }
+}

@@ -65,15 +65,17 @@ async fn fairness_costs_no_request_without_contention() {
     let locker = lockattr::Locker::new(store);
     let call =
         async |key: &str| locker.lock(key).wait(Duration::from_secs(30)).run(async |_| ()).await.unwrap();
-    call("first").await;
-    // A locker's first grant may start a collection.
-    tokio::time::sleep(Duration::from_secs(1)).await;
 
-    for requests in [3, 2] {
-        proxy.requests.store(0, SeqCst);
-        call("new").await;
-        assert_eq!(proxy.requests.load(SeqCst), requests);
+    // A collection in the background can only add requests, so the fewest count.
+    let mut fewest = [usize::MAX; 2];
+    for key in ["a", "b", "c", "d", "e"] {
+        for fewest in &mut fewest {
+            proxy.requests.store(0, SeqCst);
+            call(key).await;
+            *fewest = proxy.requests.load(SeqCst).min(*fewest);
+        }
     }
+    assert_eq!(fewest, [3, 2]);
 }
 
 #[tokio::test]
