@@ -82,7 +82,7 @@ fn warn_of_template(call_site: &'static Location<'static>) {
             tracing::warn!(
                 %call_site,
                 "the key ends in a placeholder, but `lock` and `lock_many` use it verbatim, so all calls share one lock; \
-                 wrap it in `lockattr::key!`. If it is a Redis hash tag, ignore this"
+                 wrap it in `lockattr::key!`. If the braces are intended, as in a Redis hash tag, ignore this"
             );
         });
     }

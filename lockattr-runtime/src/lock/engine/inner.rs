@@ -50,7 +50,7 @@ pub(crate) struct LockerInner {
     /// Set when a shutdown's grace period ends. Each elected leader stays subscribed until it has released its lease.
     pub(crate) grace_ended: watch::Sender<bool>,
     pub(crate) last_collected_at: AtomicU64,
-    /// Likewise, for the collections that a full store has started.
+    /// When a full store last started a collection, or zero.
     pub(crate) last_made_room_at: AtomicU64,
     /// How many attempts have received a successful response.
     pub(crate) successful_responses: AtomicU64,

@@ -89,7 +89,7 @@ impl<C: Cells> CellStoreInner<C> {
         }
     }
 
-    /// Whether the cells use only the public interface.
+    /// Whether the cells have no dispatcher: custom ones, NATS and S3.
     pub(super) fn is_custom(&self) -> bool {
         self.dispatcher.is_none()
     }
