@@ -74,8 +74,8 @@ pub(crate) fn page(data: &str, origin: &str) -> String {
     format!(
         "# Fault tests
 
-Real processes lock on real stores while they and their servers are killed, paused and disconnected. In {} runs with {}
-grants, the tests show this:
+Real processes lock on real stores while they and their servers are killed, paused and disconnected. In {} runs
+with {} grants, the tests show this:
 
 - **A lock had two holders only when:**
 {causes}- Under the other {} faults, it never had. But a paused process can write late, which lost {} updates without fencing.
