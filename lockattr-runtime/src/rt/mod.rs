@@ -7,6 +7,7 @@ pub(crate) mod env;
 pub(crate) mod executor;
 pub(crate) mod fork;
 pub(crate) mod future;
+pub(crate) mod hash;
 pub(crate) mod keeper;
 #[cfg(test)]
 #[cfg(feature = "_searches")]

@@ -11,7 +11,7 @@ use super::long_offers::LongOffers;
 use super::totals::LeaseTotals;
 use crate::lease::Owner;
 use crate::lock::state::exit_delay::ExitDelay;
-use crate::rt::random::OwnerHasher;
+use crate::rt::hash::OwnerHasher;
 use crate::time::Moment;
 
 /// A table with fewer leases than this is not worth shrinking.

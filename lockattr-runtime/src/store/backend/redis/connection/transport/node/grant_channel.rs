@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::lease::{Owner, random_uuid};
-use crate::rt::random::OwnerHasher;
+use crate::rt::hash::OwnerHasher;
 use crate::store::backend::redis::codec::DEFAULT_PREFIX;
 use crate::time::Moment;
 
