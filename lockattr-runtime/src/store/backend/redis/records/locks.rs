@@ -308,7 +308,9 @@ async fn run_enqueue_script(
         .run_script_or_batch(std::slice::from_ref(lease), BatchOp::Acquire(Some(waiting)), &JOIN, &fill)
         .await?;
     let queued = codec::was_owner_queued(&response.value);
-    channel.lock().on_response(lease.owner, queued);
+    if !queued {
+        channel.lock().settle(lease.owner);
+    }
 
     codec::into_single_key_result(
         confirm_grant_or_bar_joins(connection, &response, std::slice::from_ref(lease)).await?,

@@ -28,8 +28,8 @@ pub(crate) struct GrantChannel {
 #[derive(Default)]
 struct Queued {
     until: Moment,
-    /// Each of these requests may still arrive, and enqueue the owner again.
-    unanswered: u32,
+    /// The requests that may yet lead to a grant. Each may be for another key, or arrive late and enqueue the owner again.
+    requests: u32,
 }
 
 impl GrantChannel {
@@ -37,22 +37,15 @@ impl GrantChannel {
     pub(crate) fn on_request(&mut self, owner: Owner, stays: Duration, now: Moment) {
         let queued = self.queued.entry(owner).or_default();
         queued.until = queued.until.max(now + stays + MAX_REQUEST_DELAY);
-        queued.unanswered += 1;
+        queued.requests += 1;
     }
 
-    pub(crate) fn on_response(&mut self, owner: Owner, is_queued: bool) {
-        if let Some(queued) = self.queued.get_mut(&owner) {
-            queued.unanswered = queued.unanswered.saturating_sub(1);
-        }
-        if !is_queued {
-            self.on_dequeued(owner);
-        }
-    }
-
-    /// Records that `owner` has left the queue, as by a grant. Returns whether it is one of this process.
-    pub(super) fn on_dequeued(&mut self, owner: Owner) -> bool {
-        let Some(queued) = self.queued.get(&owner) else { return false };
-        if queued.unanswered == 0 {
+    /// Records that a request of `owner` was not queued, or has had its grant. Returns whether the owner is one of this
+    /// process.
+    pub(crate) fn settle(&mut self, owner: Owner) -> bool {
+        let Some(queued) = self.queued.get_mut(&owner) else { return false };
+        queued.requests -= 1;
+        if queued.requests == 0 {
             self.queued.remove(&owner);
         }
         true
@@ -92,27 +85,21 @@ mod tests {
 
         channel.on_request(owner, STAYS, now);
         assert!(!is_renamed(&mut channel, now));
-        channel.on_response(owner, false);
-        assert!(is_renamed(&mut channel, now));
-
-        channel.on_request(owner, STAYS, now);
-        channel.on_response(owner, true);
-        assert!(!is_renamed(&mut channel, now));
-        assert!(channel.on_dequeued(owner));
+        assert!(channel.settle(owner));
         assert!(is_renamed(&mut channel, now));
     }
 
     #[test]
-    fn a_request_without_a_response_may_enqueue_its_owner_again() {
+    fn each_request_of_an_owner_may_lead_to_a_grant() {
         let now = Moment::now();
         let owner = Owner::random();
         let mut channel = GrantChannel::default();
-        channel.on_request(owner, STAYS, now);
-        channel.on_request(owner, STAYS, now);
-        channel.on_response(owner, false);
+        for _ in 0..3 {
+            channel.on_request(owner, STAYS, now);
+        }
 
-        assert!(channel.on_dequeued(owner) && channel.on_dequeued(owner));
-        assert!(!channel.on_dequeued(Owner::random()));
+        assert!(channel.settle(owner) && channel.settle(owner));
+        assert!(!channel.settle(Owner::random()));
         assert!(!is_renamed(&mut channel, now + STAYS));
         assert!(is_renamed(&mut channel, now + STAYS + MAX_REQUEST_DELAY));
     }

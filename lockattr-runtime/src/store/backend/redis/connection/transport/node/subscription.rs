@@ -119,8 +119,7 @@ pub(super) fn handle_push_message(node: &Weak<Node>, link_id: u64, push: &PushIn
                 node.wakeups.notify_freed(&Arc::from(message));
             } else if let Some((watch, wake)) = codec::decode_watch_id_and_wakeup(message) {
                 // Releasing the grant of a process that shares the channel would free a key that it holds.
-                if !matches!(&wake, Wake::Granted(turn) if !node.grant_channel.lock().on_dequeued(turn.owner))
-                {
+                if !matches!(&wake, Wake::Granted(turn) if !node.grant_channel.lock().settle(turn.owner)) {
                     node.deliver_wakeup_or_release_grant(watch, wake);
                 }
             }
