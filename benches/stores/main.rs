@@ -19,9 +19,16 @@ mod store;
 mod table;
 mod takeover;
 
+/// What the runtime's statements import from its module of this name.
+mod lease {
+    pub(crate) use std::convert::identity as one_off_retention;
+
+    pub(crate) use lockattr::lease::{FencingToken, Lease, Owner};
+}
+
 use std::time::{Duration, Instant};
 
-use lockattr::lease::{self, Lease, Owner};
+use lockattr::lease::{Lease, Owner};
 use lockattr::store::{MemoryStore, MongoDbStore, MySqlStore, PostgresStore, RedisStore, SqliteStore, Store};
 use lockattr::{LockError, Locker, distributed_lock};
 use lockattr_servers as servers;

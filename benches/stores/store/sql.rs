@@ -11,7 +11,6 @@ use tokio::sync::Mutex;
 mod table;
 pub(in crate::store) use table::TableName;
 
-pub(in crate::store) use self::capped_micros as one_off_retention_micros;
 use super::Baseline;
 use crate::lease::Lease;
 

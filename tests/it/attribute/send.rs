@@ -107,11 +107,11 @@ fn a_key_may_be_built_in_the_statement_that_awaits_its_lock() {
 #[test]
 fn the_work_of_a_leader_is_not_part_of_its_future() {
     let leader = crate::support::locker().lock("send-leader").lead(async |_| {
-        let big = [1_u8; 1 << 16];
+        let big = [1_u8; 1 << 14];
         tokio::task::yield_now().await;
         big[7]
     });
 
-    assert!(size_of_val(&leader) < 1 << 16);
+    assert!(size_of_val(&leader) < 1 << 14);
     assert_eq!(run(Box::pin(leader)).unwrap(), Some(1));
 }

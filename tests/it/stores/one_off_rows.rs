@@ -171,7 +171,7 @@ async fn only_one_off_rows_go_early(
     read_keys: impl AsyncFn() -> BTreeSet<String>,
 ) {
     let edit = async |key: &str, edit: Edit| {
-        execute(&edit.sql("expires_at = granted_at", &format!("'{key}'"))).await
+        execute(&edit.sql("expires_at = granted_at", &format!("'{key}'"))).await;
     };
     let age = async |minutes: u32| {
         let earlier = |column: &str| format!("{column} = {column} - interval '{minutes}' minute");
@@ -219,7 +219,7 @@ async fn only_one_off_rows_go_early_on_sqlite() {
     let execute = async |sql: String| _ = sqlx::query(AssertSqlSafe(sql)).execute(&pool).await.unwrap();
 
     let edit = async |key: &str, edit: Edit| {
-        execute(edit.sql("expires = granted", &format!("cast('{key}' as blob)"))).await
+        execute(edit.sql("expires = granted", &format!("cast('{key}' as blob)"))).await;
     };
     let age = async |minutes: u32| {
         let earlier = |column: &str| format!("{column} = max(0, {column} - {minutes} * 60000000000)");
