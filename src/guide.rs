@@ -56,7 +56,6 @@ pages! {
     fencing: "docs/fencing.md" [needs "postgres"]
     guarantees: "docs/guarantees.md"
     compatibility: "docs/compatibility.md"
-    #[doc(hidden)]
     upgrading: "docs/upgrading.md"
     errors: "docs/errors.md"
     operations: "docs/operations.md" [needs "metrics-0-25"]
