@@ -204,9 +204,9 @@ newer_nats() {
     LOCKATTR_TEST_NATS=$LOCKATTR_TEST_NEWEST_NATS nextest --test it --ignore-default-filter nats::
 }
 
-all_faults() {
+with_newest_nats() {
     unpack_newest_nats
-    cargo test "${all[@]}" --test torture -- "${torture[@]}"
+    "$@"
 }
 
 newer_postgres() {
@@ -252,7 +252,7 @@ foreground_steps() {
     check "newest PostgreSQL" 1800 newer_postgres
     check "SeaweedFS" 1800 seaweedfs
     check "Ceph" 1800 ceph_gateway
-    check "torture${TORTURE_SECONDS:+, $TORTURE_SECONDS seconds a row}" 72000 all_faults
+    check "torture${TORTURE_SECONDS:+, $TORTURE_SECONDS seconds a row}" 72000 with_newest_nats cargo test "${all[@]}" --test torture -- "${torture[@]}"
     # The gate runs one round of these.
     if ((rounds > 1)); then
         check "contention, ROUNDS=$rounds" 3600 contention
