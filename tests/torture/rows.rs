@@ -415,9 +415,11 @@ pub(crate) fn sample() -> Result<Vec<Row>, String> {
         sample.iter().any(|other| other.kind == row.kind)
             && sample.iter().any(|other| other.nemesis == row.nemesis && !other.is_broken())
     };
-    // These servers need so much CPU that they would disturb the other short rows.
+    // These servers need so much CPU that they would disturb the other short rows. A rolling restart needs a newer NATS
+    // server than the default run has.
     match rest
         .iter()
+        .filter(|row| row.nemesis != Nemesis::RollingRestart)
         .find(|row| !matches!(row.kind, StoreKind::Kubernetes | StoreKind::S3) && !is_covered(row))
     {
         Some(row) => Err(format!("`SAMPLE` lacks the store or the fault of `{row}`")),
