@@ -25,6 +25,15 @@ use crate::lease::{
 /// - The store's clock drifts by at most 1%. It may lag, but a lease expires early by as much as the clock
 ///   catches up. The locker allows for 1% of the TTL plus 2 ms.
 ///
+/// # Jobs
+///
+/// When you reject a key because its work is done, say so with `Remark::WindowUsed` or `Remark::MinHold`.
+/// `skip_done` then skips the job in silence.
+///
+/// For `once_per`, implement [`reopen`](Self::reopen) and honor [`Lease::is_unused`], or a failed acquisition can
+/// use up its window. Store a `rerun_failed` success as durably as a grant, and set [`Record::last_run`] for
+/// operators.
+///
 /// # Cancel safety
 ///
 /// The locker drops an operation's future if the caller is cancelled, or after a timeout of one sixth of the
