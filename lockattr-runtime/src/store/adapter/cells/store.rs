@@ -48,7 +48,8 @@ use crate::store::rules::clock::Clock;
 /// machines within a few seconds, or implement [`Cells::server_clock`].
 /// A `once_per` grant that lies further in the future is logged as a warning.
 ///
-/// A key shared by multiple processes uses a second cell, `KEY:timer:HASH`, to expire crashed holders.
+/// A key shared by multiple processes uses a second cell, `KEY:timer:HASH`, to expire crashed holders. Your
+/// server's permissions must cover that name too.
 pub struct CellStore<C: Cells> {
     inner: Arc<CellStoreInner<C>>,
     /// `None` if a dispatcher limits the operations instead.
