@@ -89,7 +89,8 @@ impl Locker {
     }
 
     /// Returns who waits for the key of `record`, which [`inspect`](Self::inspect) or [`list`](Self::list) has returned.
-    /// Returns `None` if the store cannot know, as on Kubernetes, NATS, S3 and a quorum.
+    /// Returns `None` if the store cannot know, as on Kubernetes, S3 and a quorum, or on NATS and ZooKeeper without
+    /// `fair=true`.
     ///
     /// # Errors
     ///
