@@ -57,6 +57,9 @@ pub use lockattr_runtime::zookeeper_client;
 /// Use it to share a lock between the attribute and a [`Guard`], a test or an admin tool. Placeholders refer to
 /// variables in scope, and their values are percent-encoded as in the attribute.
 ///
+/// Under `#[async_trait]`, `key!("job:{self.tenant}")` and `assert_locked!` fail with "borrow of moved value" unless
+/// the method takes `&self`, so bind the field to a variable first.
+///
 /// ```
 /// let id = 7;
 /// assert_eq!(lockattr::key!("account:{id}"), "account:7");

@@ -65,6 +65,8 @@
 //!
 //! A failing test prints the violated rule, the observed result, and the preceding requests and responses.
 //!
+//! On a busy machine, a slow response can fail a case, so run that case again alone.
+//!
 //! Each run uses new keys and leaves its records behind. Do not run the suite concurrently on the same
 //! storage.
 

@@ -270,6 +270,9 @@ impl LockBuilder {
     /// Every operation rewrites a record with one entry per reader, so this suits up to a few hundred
     /// concurrent readers.
     ///
+    /// A shared key remembers only its last 16 departed holders, so a delayed duplicate of a request can occupy a share
+    /// until `expires`.
+    ///
     /// This option cannot be combined with [`permits`](Self::permits) or [`once_per`](Self::once_per). Stores
     /// without shared locks return [`LockError::Unsupported`](crate::LockError::Unsupported).
     #[doc(alias = "rwlock", alias = "shared")]

@@ -21,6 +21,7 @@ impl Locker {
     /// **A write that the dead process had already sent may land after the takeover, and its child processes may still
     /// run.** See [`share_takeover_lock`](Self::share_takeover_lock), and `lockattr::guide::operations` for other
     /// remedies. Tickets, and locks with `renew = false` or a [`lock_delay`](Self::lock_delay), are never taken over.
+    /// A request that is still on its way to the store during the takeover also leaves a lock that has to expire.
     ///
     /// This overrides the environment variable `LOCKATTR_TAKEOVER_DIR`, which overrides `SqliteOptions::takeover`. An
     /// empty path is ignored. The setting applies to all clones, and the directory cannot change after the first lock.

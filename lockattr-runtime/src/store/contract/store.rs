@@ -18,7 +18,8 @@ use crate::lease::{
 ///
 /// # Requirements
 ///
-/// - Every operation is atomic, uses the store's clock, and is idempotent for the same owner.
+/// - Every operation is atomic, uses the store's clock, and is idempotent for the same owner. A check and a
+///   separate write in `renew` or `release` can overwrite the next holder's record, which the suite cannot detect.
 /// - Operations do not depend on client-side state from earlier calls.
 /// - A key held by another owner is a normal response, never a [`StoreError`].
 /// - Operations never block the thread, which may also be renewing leases.

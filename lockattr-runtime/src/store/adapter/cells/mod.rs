@@ -147,6 +147,8 @@ pub trait Cells: Send + Sync + 'static {
     }
 
     /// Checks the server's configuration and returns the guarantee that it provides.
+    ///
+    /// `Level::P1` is for a server that grants one lease at a time, but may end it early.
     fn audit(&self) -> impl Future<Output = Result<Audit, StoreError>> + Send;
 
     /// Returns a stream that yields [`Wake::Freed`](crate::store::Wake::Freed) when a change
@@ -196,6 +198,9 @@ impl<V> Cell<V> {
     ///
     /// Without an age, each process measures how long it has seen the value unchanged, so a new process waits
     /// a full `expires` before taking over from a crashed holder.
+    ///
+    /// A server that cannot date a value may still send a `Date` header. Then store an upper bound for the time of the
+    /// write: the last `Date`, plus one second, plus the time since you sent that request.
     #[must_use]
     pub fn aged(self, age: Duration) -> Self {
         Self { age: Some(age), ..self }

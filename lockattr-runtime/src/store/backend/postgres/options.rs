@@ -70,6 +70,9 @@ impl PostgresOptions {
     ///
     /// More help only calls that are not batched, such as rate limits on many different keys.
     ///
+    /// At the database's own connection limit, a locker shares the connections that it has, warns once, and tries
+    /// another login about once a second.
+    ///
     /// # Errors
     ///
     /// [`LockError::Setup`] if `count` is out of range.
