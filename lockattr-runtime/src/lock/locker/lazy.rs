@@ -25,10 +25,6 @@ impl Locker {
     /// at least five seconds for a server that does not respond. The audit runs in the background.
     /// [`check_ready`](Self::check_ready) connects too, and shows mistakes such as a wrong password.
     ///
-    /// Use this before a snapshot of the process, as by Lambda's SnapStart, and take no lock until it is restored. A
-    /// connected locker with no call in progress is safe too, except on a MongoDB replica set and on ZooKeeper, where
-    /// the copies would share the driver's sessions.
-    ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), lockattr::LockError> {
