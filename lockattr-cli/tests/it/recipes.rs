@@ -71,7 +71,7 @@ fn a_sourced_url_is_used_whole_or_stops_the_script() {
     let page = page("guides/cron.md");
     let script = block_with(&page, ". /etc/lockattr.env").replace("/etc/lockattr.env", "./lockattr.env");
     // The test runs at any hour.
-    let script = script.replace("'30 2 * * *' --time-zone UTC", "365d");
+    let script = script.replace("'30 2 * * *' --time-zone UTC", "365d").replace("-w 2h", "-w 10");
     let server = Server::start(Redis::default()).unwrap();
     let url = format!("{}?retention=168&replicas=0", server.url());
     let quoted = block_with(&page, "export LOCKATTR_URL='");
