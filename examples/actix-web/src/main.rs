@@ -44,7 +44,8 @@ async fn main() -> anyhow::Result<()> {
         _ = tokio::signal::ctrl_c() => {}
     }
     handle.pause().await;
-    for held in lockattr::shutdown(Duration::from_secs(10)).await {
+    // As long as `max_hold`, so that no payment is cut short.
+    for held in lockattr::shutdown(Duration::from_secs(20)).await {
         eprintln!("{} is still held", held.locked());
     }
     handle.stop(true).await;
