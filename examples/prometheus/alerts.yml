@@ -19,7 +19,8 @@ groups:
             > time() - 1620 * 60
         for: 2m
 
-      # Copy this rule for each job with the attribute and `rerun_failed`. Delete it if you have none, or it always fires.
+      # Copy this rule for each job with the attribute and `rerun_failed`. Replace "nightly-report" with its key, and every
+      # 1560 with its threshold. Delete the rule if you have no such job, or it always fires.
       - alert: JobDidNotSucceed
         expr: |
           time() - max(max_over_time(lockattr_last_success_timestamp_seconds{template="nightly-report"}[1560m])) > 1560 * 60
