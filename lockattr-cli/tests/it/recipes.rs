@@ -69,7 +69,7 @@ fn the_nested_line_runs_without_the_cli_in_crons_path() {
 #[test]
 fn a_sourced_url_is_used_whole_or_stops_the_script() {
     let page = page("guides/cron.md");
-    let script = block_with(&page, ". /etc/lockattr.env").replace("/etc/lockattr.env", "./lockattr.env");
+    let script = block_with(&page, ". /etc/lockattr/env.sh").replace("/etc/lockattr/env.sh", "./env.sh");
     // The test runs at any hour.
     let script = script.replace("'30 2 * * *' --time-zone UTC", "365d").replace("-w 2h", "-w 10");
     let server = Server::start(Redis::default()).unwrap();
@@ -78,7 +78,7 @@ fn a_sourced_url_is_used_whole_or_stops_the_script() {
     let quoted = quoted.replace(quoted.split('\'').nth(1).unwrap(), &url);
     let run_on_new_host = |settings: &str| {
         let user = User::new();
-        fs::write(user.file("lockattr.env"), settings).unwrap();
+        fs::write(user.file("env.sh"), settings).unwrap();
         user.command("sh").args(["-c", &script]).output().unwrap()
     };
 
