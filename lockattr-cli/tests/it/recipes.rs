@@ -33,7 +33,7 @@ fn a_signal_frees_the_deployments_lock_only_after_the_current_step() {
     let recipe = block_with(&page("cli.md"), "lockattr acquire --key deploy");
     for shell in ["sh", "bash"] {
         for signal in [Signal::TERM, Signal::HUP, Signal::INT] {
-            let user = User::new();
+            let user = User::with_url("sqlite:locks.db");
             write_script(&user, "migrate", "touch migrating; while [ -e migrating ]; do sleep 0.05; done");
             write_script(&user, "deploy", "touch deployed");
             let mut script = user.command(shell).args(["-c", &recipe]).spawn().unwrap();
@@ -91,4 +91,34 @@ fn a_sourced_url_is_used_whole_or_stops_the_script() {
     let second = run_on_new_host(&quoted.replace("export ", ""));
     assert_eq!(first.stdout, b"ran\n", "{}", output_text(&first));
     assert!(second.status.success() && second.stdout.is_empty(), "{}", output_text(&second));
+}
+
+#[test]
+fn the_unit_fails_if_its_file_does_not_set_the_url() {
+    let unit = block_with(&page("guides/cron.md"), "[Service]");
+    let setting = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)).expect(name);
+    let (variable, value) = setting("Environment=").split_once('=').unwrap();
+    let user = User::new();
+
+    let output =
+        user.command("sh").args(["-c", setting("ExecStart=")]).env(variable, value).output().unwrap();
+
+    assert_eq!(output.status.code(), Some(64), "{}", output_text(&output));
+    assert!(output.stdout.is_empty());
+}
+
+#[test]
+fn a_command_by_hand_takes_no_local_lock_in_place_of_the_jobs() {
+    let jobs = page("guides/operating-jobs.md").replace("./report.sh", "/bin/echo ran");
+    let deployment = block_with(&page("cli.md"), "lockattr acquire --key deploy");
+    let recipes = [block_with(&jobs, "--catch-up"), block_with(&jobs, "lockattr acquire"), deployment];
+    for recipe in recipes {
+        let user = User::new();
+
+        let output = user.command("sh").args(["-c", &recipe]).output().unwrap();
+
+        assert!(!output.status.success() && output.stdout.is_empty(), "{recipe}");
+        assert!(output_text(&output).contains("LOCKATTR_URL"), "{}", output_text(&output));
+        assert!(!user.file("lockattr/locks.db").exists(), "{recipe}");
+    }
 }
