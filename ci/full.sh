@@ -209,6 +209,14 @@ with_newest_nats() {
     "$@"
 }
 
+# The whole torture has NATS with `fair=true`. This repeats its rows in the default mode.
+unfair_nats() {
+    local store
+    for store in nats nats-cluster; do
+        LOCKATTR_TEST_UNFAIR_NATS=1 cargo test "${all[@]}" --test torture -- --store "$store"
+    done
+}
+
 newer_postgres() {
     # Not in the cache folder: under root the server runs as `nobody`, who may not read that.
     XDG_CACHE_HOME=$temporary ci/server.sh postgresql
@@ -253,6 +261,7 @@ foreground_steps() {
     check "SeaweedFS" 1800 seaweedfs
     check "Ceph" 1800 ceph_gateway
     check "torture${TORTURE_SECONDS:+, $TORTURE_SECONDS seconds a row}" 72000 with_newest_nats cargo test "${all[@]}" --test torture -- "${torture[@]}"
+    check "NATS without fair" 3600 with_newest_nats unfair_nats
     # The gate runs one round of these.
     if ((rounds > 1)); then
         check "contention, ROUNDS=$rounds" 3600 contention

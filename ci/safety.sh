@@ -21,6 +21,7 @@ torture=$(build_test torture)
 
 if [ $# != 0 ]; then meanwhile step "$*" 2400 ci/idle.sh "$@"; fi
 step "latest release" 600 ci/versions.sh --latest --run "${compared[@]}"
-step "torture" 1500 "$torture"
+# The conformance suite has NATS with `fair=true`, so the sample has its default.
+step "torture" 1500 env LOCKATTR_TEST_UNFAIR_NATS=1 "$torture"
 joined
 step "nothing runs on" 60 nothing_runs_on
