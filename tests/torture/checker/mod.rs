@@ -104,7 +104,7 @@ impl Report {
     }
 
     /// What the run had to show, but did not: the required violations, a takeover after a kill, a success during an
-    /// outage, and enough grants, for which a store that is unreachable most of the time needs longer.
+    /// outage, shared and combined grants, and enough grants. A store that is down most of the time needs longer for them.
     pub(crate) fn missing_evidence(&self) -> Vec<String> {
         let rules = self
             .row
@@ -119,10 +119,16 @@ impl Report {
         let lacks_prompt_takeover = self.row.nemesis == Nemesis::KillTakeover
             && self.takeovers.iter().all(|time| *time > takeover::MAX_RECOVERY_TIME);
         let lacks_late_success = self.row.nemesis == Nemesis::Outage && self.late_successes == 0;
+        let lacks_sharing = self.row.is_shared && self.shared_grants == 0;
+        let combines_joins = self.row.is_shared && self.row.is_batched && !self.row.has_tenants;
+        let lacks_combining = combines_joins && self.combined_grants == 0;
+
         rules
             .chain(lacks_takeover.then(|| "a takeover".to_owned()))
             .chain(lacks_prompt_takeover.then(|| "a takeover before the expiry".to_owned()))
             .chain(lacks_late_success.then(|| "a success during an outage".to_owned()))
+            .chain(lacks_sharing.then(|| "a shared key".to_owned()))
+            .chain(lacks_combining.then(|| "two joins in one write".to_owned()))
             .chain((self.grants < MIN_GRANTS).then(|| format!("{MIN_GRANTS} grants")))
             .collect()
     }
@@ -146,12 +152,6 @@ impl Report {
         }
         if self.grants < MIN_GRANTS && !self.row.allowed_violations().contains(&Rule::Failure) {
             failed.push(format!("only {} grants", self.grants));
-        }
-        if self.row.is_shared && self.shared_grants == 0 {
-            failed.push("no client shared a key".to_owned());
-        }
-        if self.row.is_shared && self.row.is_batched && !self.row.has_tenants && self.combined_grants == 0 {
-            failed.push("no client combined two joins".to_owned());
         }
         failed
     }
