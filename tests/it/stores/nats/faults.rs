@@ -23,6 +23,8 @@ struct Proxy {
     intercepts: AtomicBool,
     /// That write, and the connection on which it can still be sent.
     intercepted: Mutex<Option<(Vec<u8>, tokio::net::tcp::OwnedWriteHalf)>>,
+    /// How many more of a listing's requests go to a consumer that the server does not know.
+    unrouted_pulls: AtomicUsize,
 }
 
 impl Proxy {
@@ -44,6 +46,11 @@ impl Proxy {
                 if text.contains("HPUB $KV.") && shared.intercepts.swap(false, SeqCst) {
                     *shared.intercepted.lock().unwrap() = Some((buffer[..length].to_vec(), server));
                     break;
+                }
+                if text.contains("NEXT.KV_locks.lockattr_") && shared.unrouted_pulls.load(SeqCst) > 0 {
+                    shared.unrouted_pulls.fetch_sub(1, SeqCst);
+                    server.write_all(text.replace(".lockattr_", ".unrouted_").as_bytes()).await.ok();
+                    continue;
                 }
                 server.write_all(&buffer[..length]).await.ok();
             }
@@ -165,6 +172,21 @@ async fn a_write_that_arrives_after_a_reconnect_changes_nothing() {
         let state = rival.inspect(&late.key).await.unwrap().unwrap().state;
         assert_eq!(matches!(state, RecordState::Held { .. }), is_held_by_rival);
     }
+}
+
+#[tokio::test]
+async fn a_listing_waits_briefly_until_its_consumer_is_reachable() {
+    let server = start();
+    let (proxy, store) = Proxy::connect(&server).await;
+    must_acquire(&store, &lease("job")).await;
+
+    proxy.unrouted_pulls.store(1, SeqCst);
+    assert_eq!(store.list("", None, 10).await.unwrap().len(), 1);
+    assert_eq!(proxy.unrouted_pulls.load(SeqCst), 0);
+
+    proxy.unrouted_pulls.store(usize::MAX, SeqCst);
+    let error = store.list("", None, 10).await.unwrap_err();
+    assert!(error_cause(&error).contains("interrupted"), "{error}");
 }
 
 #[tokio::test]

@@ -7,9 +7,10 @@ use std::ops::ControlFlow;
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
+use async_nats::StatusCode;
 use futures_util::StreamExt as _;
 use serde_json::json;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::StoreError;
 use crate::lease::{one_off_retention, random_uuid};
@@ -25,6 +26,8 @@ const BATCH_SIZE: u64 = 2000;
 const ONE_OFF_LOOKBACK: Duration = Duration::from_secs(4 * 3600);
 /// When the server removes the consumer of a process that has gone.
 const CONSUMER_IDLE_NANOS: u64 = 15_000_000_000;
+/// How long a new consumer may take to become reachable from every server.
+const CONSUMER_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All keys that begin with `prefix` and have a value.
 pub(in crate::store::backend::nats) async fn cells(
@@ -150,7 +153,10 @@ async fn pull(
     let inbox = inbox::new_subject(client);
     let mut messages = client.subscribe(inbox.clone()).await.map_err(StoreError::refused)?;
     let request = json!({ "batch": batch, "no_wait": true }).to_string();
-    for number in 1_u64.. {
+    let deadline = Instant::now() + CONSUMER_ROUTE_TIMEOUT;
+
+    let mut number = 1;
+    loop {
         if (number - 1) % batch == 0 {
             let subject = format!("{}{next}", bucket.api_prefix);
             client
@@ -160,10 +166,17 @@ async fn pull(
         }
         let message =
             timeout(REQUEST_TIMEOUT, messages.next()).await.ok().flatten().ok_or_else(interrupted)?;
+
+        // In a cluster, the reply to the consumer's creation can overtake its subscription. Nobody got this request.
+        if message.status == Some(StatusCode::NO_RESPONDERS) && number == 1 && Instant::now() < deadline {
+            sleep(Duration::from_millis(10)).await;
+            continue;
+        }
         // These mean that no message was left, or fewer than a batch.
         if message.status.is_some_and(|status| matches!(status.as_u16(), 404 | 408)) {
             break;
         }
+
         // Nothing is acknowledged, so only a gap in the numbers shows a lost message.
         let delivery =
             message.reply.as_deref().and_then(Delivery::parse).filter(|delivery| delivery.number == number);
@@ -173,6 +186,7 @@ async fn pull(
         if visit(entry).is_break() || pending == 0 {
             break;
         }
+        number += 1;
     }
     Ok(())
 }
