@@ -4,7 +4,7 @@ mod cluster;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -63,8 +63,13 @@ impl Program for Nats {
         let jetstream = if self.lacks_jetstream { "" } else { &jetstream };
         let file = endpoint.directory.join("nats.conf");
         std::fs::write(&file, format!("listen: {}\n{jetstream}\n{}\n", endpoint.address(), self.settings))?;
-        let mut command = Command::new(self.binary()?);
+
+        let binary = self.binary()?;
+        let mut command = Command::new(&binary);
         command.arg("--config").arg(file);
+        if self.settings.contains("cluster {") && has_start_race(&binary)? {
+            command.env("GOMAXPROCS", "1");
+        }
         Ok(command)
     }
 
@@ -79,6 +84,13 @@ impl Program for Nats {
     fn url(&self, address: SocketAddr) -> String {
         format!("nats://{address}/locks?lockattr_migrate=true")
     }
+}
+
+/// Late releases of 2.10 start the goroutine that sends Raft messages just before they set the account that it reads.
+/// If it runs on another thread, it sometimes finds none. The server then stays silent, and never joins its cluster.
+fn has_start_race(binary: &Path) -> Result<bool, Failure> {
+    let version = Command::new(binary).arg("--version").output()?.stdout;
+    Ok(String::from_utf8(version)?.contains("v2.10."))
 }
 
 /// Sends a request without lockattr and without a login, and returns the response's body. Each header ends with CRLF.
