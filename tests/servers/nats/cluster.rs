@@ -41,10 +41,21 @@ impl NatsCluster {
             Server::start(Nats { settings, ..server.clone() })
         };
         let cluster = Self { nodes: (0..SIZE).map(start).collect::<Result<_, _>>()?, isolated };
-        let first = cluster.nodes[0].endpoint.address();
-        wait_until("the bucket", || Ok(create_bucket(first, "locks", r#","num_replicas":3"#).is_ok()))?;
+        cluster.create_bucket()?;
         cluster.leader()?;
         Ok(cluster)
+    }
+
+    /// A new cluster first has to elect its leader, which has to hear from every node.
+    fn create_bucket(&self) -> Result<(), Failure> {
+        let mut created = Ok(());
+        let waited = wait_until("the bucket", || {
+            created = create_bucket(self.nodes[0].endpoint.address(), "locks", r#","num_replicas":3"#);
+            Ok(created.is_ok())
+        });
+
+        // The server's last response says more than the timeout.
+        created.and(waited)
     }
 
     /// The URL of the bucket, through these servers or proxies.
