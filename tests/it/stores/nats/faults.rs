@@ -184,9 +184,10 @@ async fn a_listing_waits_briefly_until_its_consumer_is_reachable() {
     assert_eq!(store.list("", None, 10).await.unwrap().len(), 1);
     assert_eq!(proxy.unrouted_pulls.load(SeqCst), 0);
 
-    proxy.unrouted_pulls.store(usize::MAX, SeqCst);
+    proxy.unrouted_pulls.store(100, SeqCst);
     let error = store.list("", None, 10).await.unwrap_err();
     assert!(error_cause(&error).contains("interrupted"), "{error}");
+    assert_eq!(100 - proxy.unrouted_pulls.load(SeqCst), 11, "the first pull, and one after each wait");
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use async_nats::StatusCode;
 use futures_util::StreamExt as _;
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::error::StoreError;
 use crate::lease::{one_off_retention, random_uuid};
@@ -26,8 +26,9 @@ const BATCH_SIZE: u64 = 2000;
 const ONE_OFF_LOOKBACK: Duration = Duration::from_secs(4 * 3600);
 /// When the server removes the consumer of a process that has gone.
 const CONSUMER_IDLE_NANOS: u64 = 15_000_000_000;
-/// How long a new consumer may take to become reachable from every server.
-const CONSUMER_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often to wait for a new consumer to become reachable. A count, because a stall would use up a deadline.
+const MAX_ROUTE_WAITS: u32 = 10;
+const ROUTE_WAIT: Duration = Duration::from_millis(100);
 
 /// All keys that begin with `prefix` and have a value.
 pub(in crate::store::backend::nats) async fn cells(
@@ -153,8 +154,8 @@ async fn pull(
     let inbox = inbox::new_subject(client);
     let mut messages = client.subscribe(inbox.clone()).await.map_err(StoreError::refused)?;
     let request = json!({ "batch": batch, "no_wait": true }).to_string();
-    let deadline = Instant::now() + CONSUMER_ROUTE_TIMEOUT;
 
+    let mut waits = 0;
     let mut number = 1;
     loop {
         if (number - 1) % batch == 0 {
@@ -168,8 +169,9 @@ async fn pull(
             timeout(REQUEST_TIMEOUT, messages.next()).await.ok().flatten().ok_or_else(interrupted)?;
 
         // In a cluster, the reply to the consumer's creation can overtake its subscription. Nobody got this request.
-        if message.status == Some(StatusCode::NO_RESPONDERS) && number == 1 && Instant::now() < deadline {
-            sleep(Duration::from_millis(10)).await;
+        if message.status == Some(StatusCode::NO_RESPONDERS) && number == 1 && waits < MAX_ROUTE_WAITS {
+            waits += 1;
+            sleep(ROUTE_WAIT).await;
             continue;
         }
         // These mean that no message was left, or fewer than a batch.
