@@ -256,10 +256,7 @@ async fn a_leader_that_is_cut_off_answers_reads_but_grants_nothing() {
     cluster.isolate(Some(leader));
     // Unless the machine stalls for ten seconds, the former leader still believes that it leads.
     let is_answered = stale.inspect("held").await.is_ok();
-    let attempt = tokio::spawn({
-        let stale = stale.clone();
-        async move { stale.acquire(&lease("free")).await }
-    });
+    let attempt = stale.acquire(&lease("free")).await;
     cluster.wait_for_successor(leader).unwrap();
     let granted = lease("free");
     assert!(matches!(eventually(async || majority.acquire(&granted).await).await, Acquired::Granted { .. }));
@@ -267,7 +264,7 @@ async fn a_leader_that_is_cut_off_answers_reads_but_grants_nothing() {
         eventually(async || majority.acquire(&lease("held")).await).await,
         Acquired::Taken { .. }
     ));
-    assert!(attempt.await.unwrap().is_err() && is_answered);
+    assert!(attempt.is_err() && is_answered);
     stale.renew(&held).await.unwrap_err();
 
     // The former leader's write is in its log, and must not replace the majority's.
