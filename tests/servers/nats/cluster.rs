@@ -6,7 +6,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use super::{Nats, create_bucket, request};
+use super::{Nats, create_replicated_bucket, request};
 use crate::sentinel::wait_until;
 use crate::{Failure, Server, free_port, proxy};
 
@@ -41,21 +41,9 @@ impl NatsCluster {
             Server::start(Nats { settings, ..server.clone() })
         };
         let cluster = Self { nodes: (0..SIZE).map(start).collect::<Result<_, _>>()?, isolated };
-        cluster.create_bucket()?;
+        create_replicated_bucket(cluster.nodes[0].endpoint.address(), "locks")?;
         cluster.leader()?;
         Ok(cluster)
-    }
-
-    /// A new cluster first has to elect its leader, which has to hear from every node.
-    fn create_bucket(&self) -> Result<(), Failure> {
-        let mut created = Ok(());
-        let waited = wait_until("the bucket", || {
-            created = create_bucket(self.nodes[0].endpoint.address(), "locks", r#","num_replicas":3"#);
-            Ok(created.is_ok())
-        });
-
-        // The server's last response says more than the timeout.
-        created.and(waited)
     }
 
     /// The URL of the bucket, through these servers or proxies.

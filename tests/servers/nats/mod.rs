@@ -6,10 +6,12 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub use self::cluster::NatsCluster;
 use super::{Endpoint, Failure, Program, conda_binary, find_binary};
+
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Debug, Default)]
 pub struct Nats {
@@ -127,4 +129,16 @@ pub fn create_bucket(server: SocketAddr, name: &str, settings: &str) -> Result<(
     let config = format!(r#"{{"name":"KV_{name}",{defaults}{settings}}}"#);
     let response = request(server, &format!("$JS.API.STREAM.CREATE.KV_{name}"), "", &config)?;
     if response.contains(r#""error""#) { Err(response.into()) } else { Ok(()) }
+}
+
+/// Creates a bucket with three replicas. A new cluster first has to elect a leader, which has to hear from every node.
+pub fn create_replicated_bucket(server: SocketAddr, name: &str) -> Result<(), Failure> {
+    let started = Instant::now();
+    while let Err(error) = create_bucket(server, name, r#","num_replicas":3"#) {
+        if started.elapsed() > CLUSTER_TIMEOUT {
+            return Err(format!("the cluster does not create the bucket: {error}").into());
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    Ok(())
 }

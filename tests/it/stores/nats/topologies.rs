@@ -1,11 +1,9 @@
 //! The conformance suite on a cluster of three.
 
-use std::time::{Duration, Instant};
-
 use lockattr::store::NatsStore;
 
 use super::bucket_name;
-use crate::servers::nats::{Nats, create_bucket};
+use crate::servers::nats::{Nats, create_replicated_bucket};
 use crate::servers::{Server, free_port, shared};
 
 /// Opens a bucket with three replicas on the shared cluster. The driver picks a server at random.
@@ -24,12 +22,8 @@ async fn storage(name: String) -> NatsStore {
         Server::shared(&format!("nats-cluster-{node}"), program).unwrap().address()
     });
     drop(starting);
-    // A new cluster first has to elect its leader.
-    let started = Instant::now();
-    while let Err(error) = create_bucket(addresses[0], &bucket, r#","num_replicas":3"#) {
-        assert!(started.elapsed() < Duration::from_secs(120), "{error}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+
+    create_replicated_bucket(addresses[0], &bucket).unwrap();
     let hosts = addresses.map(|address| address.to_string()).join(",");
     NatsStore::connect(&format!("nats://{hosts}/{bucket}?sync_interval=always")).await.unwrap()
 }
