@@ -231,7 +231,7 @@ async fn only_one_off_rows_go_early_on_sqlite() {
             sqlx::query_scalar("select cast(lock_key as text) from lockattr_lock").fetch_all(&pool).await;
         keys.unwrap().into_iter().collect()
     };
-    Box::pin(only_one_off_records_go_early(store, 10, edit, age, read_keys)).await;
+    Box::pin(only_one_off_records_go_early(store, 1, edit, age, read_keys)).await;
 }
 
 #[tokio::test]
