@@ -122,3 +122,22 @@ fn a_command_by_hand_takes_no_local_lock_in_place_of_the_jobs() {
         assert!(!user.file("lockattr/locks.db").exists(), "{recipe}");
     }
 }
+
+#[test]
+fn a_ticket_is_released_although_the_url_was_not_exported() {
+    let jobs = page("guides/operating-jobs.md");
+    let release = jobs.split('`').find(|code| code.ends_with("lockattr release")).unwrap();
+    let pause = block_with(&jobs, "lockattr acquire") + release;
+    let deployment = block_with(&page("cli.md"), "lockattr acquire --key deploy");
+    for (key, recipe) in [("report", pause), ("deploy", deployment)] {
+        let user = User::with_url("sqlite:locks.db");
+        write_script(&user, "migrate", "true");
+        write_script(&user, "deploy", "true");
+        let script = format!("LOCKATTR_URL=sqlite:locks.db\n{recipe}");
+
+        let output = user.command("sh").args(["-c", &script]).env_remove("LOCKATTR_URL").output().unwrap();
+
+        assert!(output.status.success(), "{}", output_text(&output));
+        assert_eq!(user.state(key), "free");
+    }
+}
