@@ -91,6 +91,9 @@ fn a_sourced_url_is_used_whole_or_stops_the_script() {
     let second = run_on_new_host(&quoted.replace("export ", ""));
     assert_eq!(first.stdout, b"ran\n", "{}", output_text(&first));
     assert!(second.status.success() && second.stdout.is_empty(), "{}", output_text(&second));
+
+    let staging = run_on_new_host(&format!("{quoted}LOCKATTR_PREFIX=lockattr:staging:"));
+    assert_eq!(staging.stdout, b"ran\n", "{}", output_text(&staging));
 }
 
 #[test]
