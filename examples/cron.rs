@@ -1,7 +1,7 @@
 //! Runs a scheduled job on one of several hosts, with `on_busy = skip_done` and `min_hold`.
 //!
 //! Two processes simulate two hosts, one with a late clock. With a plain lock, that host would repeat a short job.
-//! `min_hold` keeps the key locked for at least twice that delay. Together with `wait`, it stays below the interval.
+//! `min_hold` keeps the key locked for at least twice that delay. With the delay and `wait`, it is below the interval.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::error::Error;

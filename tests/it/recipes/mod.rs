@@ -7,6 +7,7 @@ mod frozen;
 #[cfg(feature = "cron")]
 mod missed_run;
 mod payment;
+mod spread;
 mod strict_limit;
 #[cfg(feature = "cron")]
 mod tenants;
