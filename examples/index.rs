@@ -17,6 +17,7 @@ async fn rebuild_index(shop: u64) -> Result<(), LockError> {
 
 #[tokio::main]
 async fn main() -> Result<(), LockError> {
+    // In production, use an absolute path: each file has its own locks.
     lockattr::install(Locker::connect("sqlite:locks.db").await?);
     rebuild_index(7).await
 }
