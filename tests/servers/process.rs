@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
+use super::sentinel::wait_until;
 use super::{Failure, SERVER_TIMEOUT};
 
 /// Starts the server in the directory, and prints its process id. It kills the server when it reads an empty line, when
@@ -94,26 +95,27 @@ impl ServerProcess {
 
     pub(crate) fn has_exited(&self) -> bool {
         // The supervisor reaps the process only on request, so its id cannot have been reused.
-        let state = fs::read_to_string(format!("/proc/{}/stat", self.pid.as_raw_nonzero()));
-        match state {
-            Ok(state) => state.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('Z')),
-            Err(_) => test_kill_process(self.pid).is_err(),
-        }
+        has_exited(self.pid)
     }
 
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.directory.join("log")).unwrap_or_default()
     }
 
-    /// Sends SIGKILL, and waits for the server to exit.
+    /// Sends SIGKILL, and waits for the server and its children to exit. A new child still has the listening socket.
     pub(crate) fn kill(mut self) -> Result<(), Failure> {
-        // If the server has already ended, there is nothing to kill.
-        self.signal(Signal::KILL).ok();
+        // Stopped first, so that it forks no more. If the server has already ended, there is nothing to kill.
+        self.pause().ok();
+        let children = descendants(self.pid);
+        for process in children.iter().chain([&self.pid]) {
+            kill_process(*process, Signal::KILL).ok();
+        }
+
         if let Some(mut supervisor) = self.supervisor.stdin.take() {
             supervisor.write_all(b"\n")?;
         }
         self.supervisor.wait()?;
-        Ok(())
+        wait_until("the server's children to exit", || Ok(children.iter().copied().all(has_exited)))
     }
 }
 
@@ -121,6 +123,13 @@ impl Drop for ServerProcess {
     fn drop(&mut self) {
         drop(self.supervisor.stdin.take());
         self.supervisor.wait().ok();
+    }
+}
+
+fn has_exited(pid: Pid) -> bool {
+    match fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())) {
+        Ok(state) => state.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('Z')),
+        Err(_) => test_kill_process(pid).is_err(),
     }
 }
 
