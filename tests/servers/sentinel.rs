@@ -61,7 +61,7 @@ pub fn url(sentinels: impl IntoIterator<Item = SocketAddr>) -> String {
 /// Servers of which one is the primary, and the Sentinels that watch it.
 pub struct SentinelGroup {
     pub servers: Vec<Server>,
-    sentinels: Vec<Server>,
+    pub sentinels: Vec<Server>,
 }
 
 impl SentinelGroup {

@@ -9,6 +9,7 @@ mod grant_channel;
 mod hosted;
 mod logins;
 mod nodes;
+mod planned_failover;
 mod policies;
 mod relatives;
 mod replicas;
