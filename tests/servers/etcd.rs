@@ -12,8 +12,10 @@ use super::{Endpoint, Failure, Program, find_binary, free_port};
 #[derive(Clone, Debug)]
 pub struct Etcd {
     name: String,
-    /// The port on which the other members reach it.
+    /// The port on which it listens for the other members.
     peer_port: u16,
+    /// The port on which the other members reach it.
+    advertised_port: u16,
     /// The value of `--initial-cluster`: all members with their peer addresses.
     initial_cluster: String,
     arguments: Vec<String>,
@@ -28,17 +30,26 @@ impl Etcd {
 
     /// The members of one cluster. They serve requests only while a majority runs.
     pub fn cluster(members: usize) -> Result<Vec<Self>, Failure> {
-        let peers = (0..members).map(|_| free_port()).collect::<Result<Vec<_>, _>>()?;
-        let all = peers.iter().enumerate().map(|(member, port)| format!("m{member}={}", http_url(*port)));
+        let ports = (0..members).map(|_| free_port()).collect::<Result<Vec<_>, _>>()?;
+        Ok(Self::cluster_behind(&ports, &ports))
+    }
+
+    /// Members that listen on `peer_ports`, but reach each other on `advertised_ports`, where proxies can separate them.
+    pub fn cluster_behind(peer_ports: &[u16], advertised_ports: &[u16]) -> Vec<Self> {
+        let all = advertised_ports
+            .iter()
+            .enumerate()
+            .map(|(member, port)| format!("m{member}={}", http_url(*port)));
         let cluster = all.collect::<Vec<_>>().join(",");
-        let member = |(member, peers)| Self {
+        let member = |member: usize| Self {
             name: format!("m{member}"),
-            peer_port: peers,
+            peer_port: peer_ports[member],
+            advertised_port: advertised_ports[member],
             initial_cluster: cluster.clone(),
             arguments: Vec::new(),
             uses_tls: false,
         };
-        Ok(peers.into_iter().enumerate().map(member).collect())
+        (0..peer_ports.len()).map(member).collect()
     }
 
     /// Serves clients over TLS.
@@ -69,7 +80,8 @@ impl Program for Etcd {
         }
         command.args(["--name", &self.name]).arg("--data-dir").arg(endpoint.directory.join("data"));
         command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
-        command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
+        command.args(["--listen-peer-urls", &peers]);
+        command.args(["--initial-advertise-peer-urls", &http_url(self.advertised_port)]);
         command.args(["--initial-cluster", &self.initial_cluster, "--log-level", "error"]);
         command.args(&self.arguments);
         Ok(command)

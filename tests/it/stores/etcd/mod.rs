@@ -1,5 +1,6 @@
 //! The etcd store: the conformance suite, liveness markers, clusters, users and TLS.
 
+mod balancer;
 mod faults;
 mod proxy;
 #[cfg(feature = "etcd-tls")]

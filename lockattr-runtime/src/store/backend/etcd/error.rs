@@ -57,6 +57,11 @@ pub(super) fn is_token_outdated(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message() == "etcdserver: revision of auth store is old")
 }
 
+/// Whether the member knows no leader, because of an election or because it is cut off from the majority.
+pub(super) fn is_leaderless(error: &Error) -> bool {
+    matches!(error, Error::GRpcStatus(status) if status.message() == "etcdserver: no leader")
+}
+
 pub(super) fn is_auth_disabled(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message() == "etcdserver: authentication is not enabled")
 }
