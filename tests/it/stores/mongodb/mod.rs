@@ -5,6 +5,7 @@ mod faults;
 mod managed;
 mod recovery;
 pub(crate) mod server;
+mod step_down;
 mod topologies;
 
 lockattr::conformance! {

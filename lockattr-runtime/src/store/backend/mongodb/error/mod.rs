@@ -188,6 +188,11 @@ fn atlas_error(message: &str) -> StoreError {
 }
 
 fn write_concern_error(code: i32, code_name: &str) -> StoreError {
+    // A primary that steps down stops waiting for the other members, however healthy they are.
+    if NOT_PRIMARY_CODES.contains(&code) {
+        return server_error(code, code_name);
+    }
+
     StoreError::unknown(format!(
         "a majority of the MongoDB replica set did not acknowledge the write in time ({}); check that \
          enough data-bearing members are up, since an arbiter does not count",
@@ -202,11 +207,7 @@ pub(super) fn check_update_outcome_is_known(response: &Document) -> Result<(), S
         (error.get_i32("code").unwrap_or_default(), error.get_str("codeName").unwrap_or_default())
     }
     if let Ok((code, name)) = response.get_document("writeConcernError").map(code) {
-        return Err(if NOT_PRIMARY_CODES.contains(&code) {
-            server_error(code, name)
-        } else {
-            write_concern_error(code, name)
-        });
+        return Err(write_concern_error(code, name));
     }
     let errors = response.get_array("writeErrors").into_iter().flatten().filter_map(Bson::as_document);
     errors
