@@ -9,6 +9,8 @@ use std::time::Instant;
 use lockattr::Locker;
 use lockattr::store::{Credentials, Level, PostgresOptions, PostgresStore, Store, StoreError};
 use sqlx::{Executor as _, Row as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
 
 use super::server::Server;
 use crate::servers::{self, postgres::PgBouncer};
@@ -245,6 +247,26 @@ async fn a_user_whom_the_driver_cannot_log_in_gets_a_clear_error() {
     server.execute("create role eve login; select pg_reload_conf()").await;
     let text = permanent_error(&server.url_as("eve", "hunter2")).await;
     assert!(text.contains("GSSAPI") && text.contains("scram-sha-256"), "{text}");
+}
+
+/// Imitates a server whose `lc_messages` is French in Latin-1, since few machines have that locale.
+#[tokio::test]
+async fn a_login_rejected_in_another_encoding_is_not_blamed_on_gssapi() {
+    const FIELDS: &[u8] = b"SFATAL\0VFATAL\0C28P01\0Mauthentification par mot de passe \xe9chou\xe9e\0\0";
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("postgres://ann:hunter2@{}/app?sslmode=disable", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut startup = vec![0; client.read_u32().await.unwrap() as usize - 4];
+            client.read_exact(&mut startup).await.unwrap();
+
+            let length = u32::try_from(FIELDS.len() + 4).unwrap().to_be_bytes();
+            client.write_all(&[&b"E"[..], &length, FIELDS].concat()).await.unwrap();
+        }
+    });
+
+    let text = permanent_error(&url).await;
+    assert!(text.contains("password") && text.contains("lc_messages") && !text.contains("GSSAPI"), "{text}");
 }
 
 /// Shadows `version()` to imitate the other databases. The strings are from their documentation.
