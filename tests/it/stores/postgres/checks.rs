@@ -260,3 +260,25 @@ async fn a_table_without_its_primary_key_is_not_called_foreign() {
     server.execute(error.split_once("run: ").unwrap().1).await;
     drop(locker.lock("job").await.unwrap());
 }
+
+#[tokio::test]
+async fn an_inactive_physical_slot_is_noted_without_lowering_the_level() {
+    let server = Server::start(&["wal_level=logical"]);
+    let url = server.url_as("ann", "");
+    server.store().await;
+    server.execute("create role ann login; grant select on lockattr_lock to ann").await;
+    server.execute("select pg_create_logical_replication_slot('capture', 'pgoutput')").await;
+    assert_eq!(findings(&url).await, []);
+
+    server.execute("select pg_create_physical_replication_slot('node_b')").await;
+    let [note] = &findings(&url).await[..] else { panic!("expected one finding") };
+    assert!(note.text.contains("`node_b` is inactive") && !note.is_urgent && !note.is_for_setup, "{note:?}");
+
+    // Commits wait for a synchronous standby that is away, so they are not at risk.
+    server.execute("alter system set synchronous_standby_names = 'node_b'").await;
+    server.execute("select pg_reload_conf()").await;
+    eventually(async || {
+        findings(&url).await.is_empty().then_some(()).ok_or(StoreError::refused("still noted"))
+    })
+    .await;
+}
