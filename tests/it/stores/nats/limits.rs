@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockattr::store::{NatsOptions, NatsStore, Store};
-use lockattr::{LockError, Locker};
+use lockattr::{LockError, Locker, distributed_lock};
 
 use super::clock::ShiftedServer;
 use super::{connect, start, stream_info};
@@ -97,4 +97,47 @@ async fn a_full_bucket_recovers() {
 #[tokio::test]
 async fn a_full_account_recovers() {
     a_fresh_locker_makes_room(&server_with_account("max_file: 20K")).await;
+}
+
+#[distributed_lock(key = "order:{id}", wait = wait, locker = locker)]
+async fn pay(locker: &Locker, id: &str, wait: Duration) -> Result<(), LockError> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_nightly_batch_makes_room_by_removing_the_last_ones_keys() {
+    for (server, limit) in [(start(), "&max_bytes=20000"), (server_with_account("max_file: 20K"), "")] {
+        let shifted = ShiftedServer::start(&server).await;
+        // Without the proxy, this locker's own collection never sees the next day.
+        let first = Locker::connect(&(server.url() + limit)).await.unwrap();
+        first.lock("kept").run(async |_| ()).await.unwrap();
+        let mut ids = (0..1000).map(|n| n.to_string());
+        while pay(&first, &ids.next().unwrap(), Duration::ZERO).await.is_ok() {}
+
+        shifted.forward(24 * 60);
+        let store = NatsStore::connect(&server.url_at(shifted.address)).await.unwrap();
+        let next = Locker::new(store.clone());
+        for n in 0..5 {
+            pay(&next, &format!("{n:0200}"), WAIT).await.unwrap();
+        }
+        assert!(store.inspect("kept").await.unwrap().is_some());
+    }
+}
+
+#[tokio::test]
+async fn only_the_scan_after_a_rejected_write_reads_the_whole_bucket() {
+    let server = start();
+    create_bucket(server.endpoint.address(), "locks", r#","max_msgs":2"#).unwrap();
+    let shifted = ShiftedServer::start(&server).await;
+    shifted.forward(24 * 60);
+    let tomorrow = NatsStore::connect(&server.url_at(shifted.address)).await.unwrap();
+    let today = Locker::new(connect(&server).await);
+
+    pay(&today, "first", WAIT).await.unwrap();
+    must_acquire(&tomorrow, &lease("last room")).await;
+    tomorrow.acquire(&lease("no room")).await.unwrap_err();
+    assert_eq!(tomorrow.collect(tomorrow.retention(), 100).await.unwrap(), 1);
+
+    pay(&today, "second", WAIT).await.unwrap();
+    assert_eq!(tomorrow.collect(tomorrow.retention(), 100).await.unwrap(), 0);
 }
