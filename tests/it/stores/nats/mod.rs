@@ -2,6 +2,7 @@
 
 mod buckets;
 pub(super) mod clock;
+mod crash;
 mod creation;
 mod faults;
 mod leaf;

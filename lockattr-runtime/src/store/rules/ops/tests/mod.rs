@@ -6,7 +6,7 @@ mod requests;
 
 use super::*;
 use crate::lease::Owner;
-use crate::lease::{AcquiredMany, RecordState, Waiting};
+use crate::lease::{AcquiredMany, RecordState, RecordUse, Waiting};
 use crate::time::Moment;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -281,5 +281,23 @@ fn an_expired_lease_reopens_its_window_only_between_provisional_owners() {
         expect_grant(&mut record, &job(first), at(0));
         let response = apply(&mut record, Acquire(&job(second)), at(11));
         assert_eq!(matches!(response, Acquired::Granted { .. }), first && second, "{first}, {second}");
+    }
+}
+
+#[test]
+fn a_record_is_one_off_only_if_its_grant_would_end_within_the_hour() {
+    for (ttl, lock_delay, is_one_off) in [
+        (SECOND * 3600, Duration::ZERO, true),
+        (SECOND * 3601, Duration::ZERO, false),
+        (SECOND * 3000, SECOND * 600, true),
+        (SECOND * 3000, SECOND * 601, false),
+        (TTL, Duration::MAX, false),
+    ] {
+        let mut record = RecordData::default();
+        let lease = Lease { ttl, lock_delay, record_use: RecordUse::OneOff, ..lease() };
+        expect_grant(&mut record, &lease, at(0));
+
+        assert_eq!(apply(&mut record, Release(&lease, None), at(1)), Released::Released);
+        assert_eq!(record.is_one_off(at(2).wall), is_one_off, "{ttl:?} and {lock_delay:?}");
     }
 }
