@@ -112,6 +112,7 @@ async fn an_old_server_is_rejected_also_after_a_reconnect() {
         text.contains("nats-server 2.9.") && text.contains("two holders") && text.contains("2.10.27"),
         "{text}"
     );
+    assert!(text.contains("Stop all lockers") && text.contains("to 2.11"), "{text}");
     servers::nats::create_bucket(old.endpoint.address(), "locks", "").unwrap();
 
     // The store reaches the old server only once the new one is gone.

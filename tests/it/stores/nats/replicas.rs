@@ -18,6 +18,8 @@ async fn an_old_cluster_locks_but_gets_no_guarantee() {
 
     let audit = store.audit().await.unwrap();
     assert_eq!(audit.level, if is_old { Level::None } else { Level::P2 }, "{audit:?}");
-    assert_eq!(audit.findings.iter().any(|finding| finding.text.contains("upgrade every server")), is_old);
+    for advice in ["upgrade every server", "Stop all lockers", "to 2.11"] {
+        assert_eq!(audit.findings.iter().any(|finding| finding.text.contains(advice)), is_old, "{advice}");
+    }
     assert_eq!(Locker::connect(&url).await.unwrap().require(Level::P1).await.is_err(), is_old);
 }
