@@ -282,7 +282,10 @@ async fn a_renewal_does_not_wait_behind_all_other_requests() {
     let responses = requests.join_all().await;
     let before =
         responses.iter().flatten().position(|response| matches!(response, Some(Renewed::Renewed { .. })));
-    assert!(before.is_some_and(|count| count < OTHERS / 2), "{before:?} requests came first");
+    let sent = responses.iter().flatten().filter(|response| response.is_none()).count();
+    // Two were in progress already, and after a stall the store may reject all the rest.
+    let most = (sent / 2).max(2);
+    assert!(before.is_some_and(|count| count <= most), "{before:?} of {sent} requests came first");
 }
 
 #[tokio::test]
