@@ -41,6 +41,8 @@ mod last_run;
 mod latency;
 #[cfg(all(unix, feature = "mysql", feature = "postgres"))]
 mod locked_rows;
+#[cfg(all(unix, feature = "mysql", feature = "postgres"))]
+mod logins;
 #[cfg(all(unix, any(feature = "etcd", feature = "zookeeper")))]
 mod marker_stores;
 #[cfg(feature = "_searches")]

@@ -68,7 +68,9 @@ impl MySqlOptions {
     /// More help only calls that are not batched, such as readers and permit holders on many different keys.
     ///
     /// At the database's own connection limit, a locker shares the connections that it has, warns once, and tries
-    /// another login about once a second.
+    /// another login about once a second. If it has none, and the server has rejected its logins for a second, only
+    /// renewals and releases keep trying. Other requests share one login every 250 ms, so they can fail for that long
+    /// after the server has recovered.
     ///
     /// # Errors
     ///
