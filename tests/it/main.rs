@@ -10,6 +10,8 @@ mod built;
 mod children;
 mod compile;
 mod docs;
+#[cfg(all(unix, feature = "postgres", feature = "redis", feature = "sqlite"))]
+mod elections;
 #[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite"))]
 mod errors;
 mod examples;

@@ -48,3 +48,28 @@ async fn lead_logs_the_error_that_ends_it() {
     locker.lock("k").lead(async |_| ()).await.expect_err("the store denies it");
     assert_eq!(log.text().matches("leader election stopped").count(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn lead_forever_outlives_a_permanent_error() {
+    let log = Log::default();
+    let _default = tracing::subscriber::set_default(log.clone());
+    let is_denied = Arc::new(AtomicBool::new(true));
+    let locker = Locker::simulated(DenyingStore(store(), Arc::clone(&is_denied)), &SimMachine::new(1));
+    let [first, second] = ["j", "k"]
+        .map(|key| locker.lock(key).lead_forever(|_| std::future::pending::<Result<(), LockError>>()));
+
+    let recovering = tokio::spawn(first);
+    tokio::time::sleep(100 * SECOND).await;
+    is_denied.store(false, Ordering::Relaxed);
+    tokio::time::sleep(11 * SECOND).await;
+    assert!(is_key_held(&locker, "j").await);
+
+    is_denied.store(true, Ordering::Relaxed);
+    let suspended = tokio::spawn(second);
+    tokio::time::sleep(SECOND).await;
+    locker.shutdown(SECOND).await;
+    assert!(matches!(tokio::join!(recovering, suspended), (Ok(Ok(())), Ok(Ok(())))));
+
+    let count = |event: &str| log.text().matches(&format!("leader election {event}")).count();
+    assert_eq!(["suspended", "resumed", "stopped"].map(count), [2, 1, 0], "{}", log.text());
+}
