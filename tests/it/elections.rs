@@ -5,11 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use lockattr::Locker;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::children::{ChildProcess, wait_for_file, write_file};
 use crate::servers::Server;
-use crate::servers::postgres::Postgres;
+use crate::servers::postgres::{Postgres, execute};
 use crate::servers::redis::Redis;
 
 const DIRECTORY_ENV: &str = "LOCKATTR_TEST_DIRECTORY";
@@ -70,4 +70,31 @@ async fn a_relay_outlives_a_fault_of_all_its_processes() {
 
     let urls = [redis.url(), postgres.url(), quorum];
     futures_util::future::join_all(urls.iter().map(|url| assert_relay_recovers(url))).await;
+}
+
+#[tokio::test]
+async fn a_lazy_campaign_reports_a_rejected_login_and_outwaits_it() {
+    let server = Server::start(Postgres::with(&["fsync=off"]).migrating()).unwrap();
+    let other_leader = Locker::connect(&server.url()).await.unwrap().lock("flag").await.unwrap();
+    let locker = Locker::connect_lazy(&server.url().replace("//postgres@", "//ann@")).unwrap();
+    let leadership = locker.lock("flag").campaign().unwrap();
+    let mut observer = leadership.clone();
+    let changed = tokio::spawn(async move { observer.changed().await });
+    let lead = tokio::spawn(locker.lock("lead").lead(async |_| ()));
+    let until_error_is = async |expected: bool| {
+        while leadership.error().is_some() != expected {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+
+    timeout(Duration::from_secs(60), until_error_is(true)).await.unwrap();
+    assert!(!leadership.error().unwrap().is_retryable());
+
+    execute(server.url().split('?').next().unwrap(), "create role ann login superuser").unwrap();
+    timeout(Duration::from_secs(60), until_error_is(false)).await.unwrap();
+    assert!(!leadership.is_leader());
+
+    other_leader.release().await.unwrap();
+    assert!(changed.await.unwrap().unwrap().is_some());
+    assert_eq!(lead.await.unwrap().unwrap(), Some(()));
 }

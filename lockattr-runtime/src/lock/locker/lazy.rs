@@ -50,18 +50,20 @@ impl Locker {
         Ok(locker)
     }
 
-    /// Opens a lazy store for a call that began at `started`, unless a shutdown rejects the call first.
+    /// Opens a lazy store for a call that began at `started`, unless a shutdown rejects the call first. `report` gets
+    /// each permanent error that is retried.
     pub(in crate::lock) async fn open_store_for_call(
         &self,
         name: &Locked,
         wait: Wait,
         started: Moment,
         is_rejected: impl Fn() -> bool,
+        report: impl Fn(LockError),
     ) -> Result<(), LockError> {
         if self.inner.env.is_forked() {
             return Err(LockError::Forked { locked: name.clone() });
         }
-        let mut opening = pin!(self.retry_opening(name, started, started + wait.limit()));
+        let mut opening = pin!(self.retry_opening(name, started, started + wait.limit(), report));
         loop {
             let closed = pin!(self.inner.closed.notified());
             if is_rejected() {
@@ -73,7 +75,13 @@ impl Locker {
         }
     }
 
-    async fn retry_opening(&self, name: &Locked, started: Moment, deadline: Moment) -> Result<(), LockError> {
+    async fn retry_opening(
+        &self,
+        name: &Locked,
+        started: Moment,
+        deadline: Moment,
+        report: impl Fn(LockError),
+    ) -> Result<(), LockError> {
         let (env, store, mut backoff) = (&self.inner.env, &self.inner.store, Backoff::new(started, deadline));
         while let Some(attempt) = store.open_if_lazy() {
             let limit = env.now().until(deadline).max(MIN_CONNECT_TIMEOUT);
@@ -90,16 +98,18 @@ impl Locker {
                 (now < deadline).then(|| deadline.min(now + LOGIN_RETRY_DELAY))
             };
 
-            let Some(at) = retry_at else {
-                let (locked, retryable) = (name.clone(), source.is_retryable());
-                return Err(LockError::Store {
-                    locked,
-                    step: Step::Acquire,
-                    store: store.name(),
-                    retryable,
-                    source,
-                });
+            let retryable = source.is_retryable();
+            let error = LockError::Store {
+                locked: name.clone(),
+                step: Step::Acquire,
+                store: store.name(),
+                retryable,
+                source,
             };
+            let Some(at) = retry_at else { return Err(error) };
+            if !retryable {
+                report(error);
+            }
 
             env.sleep_until(at).await;
         }
