@@ -2,6 +2,7 @@
 
 #[cfg(feature = "metrics")]
 mod metric_values;
+mod outages;
 mod recovery;
 
 use std::cell::Cell;
