@@ -51,6 +51,9 @@ async fn max_runs_sets_the_number_of_runs_and_needs_on_schedule() {
         fixture.until(|it| it.count(GAVE_UP) == 1).await;
         fixture.shut_down(job).await;
         assert_eq!(fixture.runs(), max_runs);
+        if max_runs == 1 {
+            assert_eq!(fixture.count("max_runs=1 advice=\"raise `max_runs`"), 1, "{}", fixture.log.text());
+        }
     }
 }
 
@@ -95,4 +98,21 @@ async fn a_run_that_stops_for_a_shutdown_hands_over_to_a_standby() {
     fixture.spawn(request(&Locker::new(fixture.store.clone())), schedule, async |_| Ok(()));
     fixture.shut_down(job).await;
     fixture.until(|it| it.runs() == 2).await;
+}
+
+#[tokio::test]
+async fn a_lease_that_outlasts_a_standby_names_the_option_to_change() {
+    let frequent = Schedule::with_time_zone("*/4 * * * * *", "UTC").expect("it is valid");
+    for (schedule, is_capped) in [(due_now(), false), (frequent, true)] {
+        let fixture = Fixture::new();
+        let _crashed =
+            fixture.locker.lock("k").expires(HOUR).renew(false).acquire().await.expect("it is free");
+        let standby = Locker::new(fixture.store.clone()).lock("k").rerun_failed(true).wait(5 * SECOND);
+        let job = fixture.spawn(standby, schedule, async |_| Ok(()));
+        fixture.until(|it| it.count("stopped standing by") > 0).await;
+        job.abort();
+
+        let advice = ["increase `wait`", "shorten `expires`"].map(|text| fixture.count(text) > 0);
+        assert_eq!(advice, [!is_capped, is_capped], "{}", fixture.log.text());
+    }
 }
