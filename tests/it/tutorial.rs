@@ -106,6 +106,21 @@ async fn a_killed_payment_blocks_its_order_for_about_a_minute() {
     second.read_log_until("charging");
 }
 
+#[tokio::test]
+async fn a_payment_logs_its_error_although_its_client_has_left() {
+    let server = Server::start(&[]);
+    server.execute("create table payment (order_id bigint constraint closed_for_today check (false))").await;
+    let mut instance = Instance::start(&server.url(), "30 2 * * *").listening();
+
+    let client = instance.request_payment();
+    instance.read_log_until("charging");
+    drop(client);
+    // Ends the log, so that a missing line fails the test.
+    instance.process.signal(Signal::TERM);
+
+    instance.read_log_until("closed_for_today");
+}
+
 #[test]
 fn a_database_that_is_down_at_the_start_is_logged() {
     let directory = tempfile::tempdir().unwrap();

@@ -5,5 +5,5 @@
     min_hold = "24h", rerun_failed, on_busy = skip_done
 )]
 async fn handle(event_id: String) -> anyhow::Result<()> {
-    apply(&event_id).await
+    apply(&event_id).await.inspect_err(|error| tracing::error!(event_id, "{error:#}"))
 }
