@@ -48,17 +48,23 @@ async fn main() -> anyhow::Result<()> {
     let listener = tokio::net::TcpListener::bind(setting("ADDRESS", "127.0.0.1:3000")).await?;
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = axum::serve(listener, app).with_graceful_shutdown(async { _ = stopped.await });
-    let server = tokio::spawn(server.into_future());
+    let mut server = tokio::spawn(server.into_future());
 
     tokio::select! {
         _ = terminate.recv() => {}
         _ = tokio::signal::ctrl_c() => {}
     }
     drop(stop);
-    _ = timeout(Duration::from_secs(5), server).await;
+    let drained = timeout(Duration::from_secs(5), &mut server).await;
     // Waits for the runs in progress, and ends both jobs.
     locker.shutdown(Duration::from_secs(15)).await;
-    // Gives the jobs a second to log any run that is still due.
-    _ = timeout(Duration::from_secs(1), jobs.join_all()).await;
+    // Gives the last requests a second to respond, and the jobs to log any run that is still due.
+    let rest = async {
+        if drained.is_err() {
+            _ = server.await;
+        }
+        jobs.join_all().await
+    };
+    _ = timeout(Duration::from_secs(1), rest).await;
     Ok(())
 }

@@ -9,18 +9,20 @@ async fn serve(listener: tokio::net::TcpListener, app: axum::Router) -> std::io:
     let mut terminate = signal(SignalKind::terminate())?;
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = axum::serve(listener, app).with_graceful_shutdown(async { _ = stopped.await });
-    let server = tokio::spawn(server.into_future());
+    let mut server = tokio::spawn(server.into_future());
     tokio::select! {
         _ = terminate.recv() => {}
         _ = tokio::signal::ctrl_c() => {}
     }
     drop(stop);
     // An open event stream never drains.
-    if tokio::time::timeout(Duration::from_secs(10), server).await.is_err() {
-        eprintln!("some requests are still open");
-    }
+    let drained = tokio::time::timeout(Duration::from_secs(9), &mut server).await;
     for held in lockattr::shutdown(Duration::from_secs(10)).await {
         eprintln!("{} is still held", held.locked());
+    }
+    // Requests that held or awaited a lock have yet to respond.
+    if drained.is_err() && tokio::time::timeout(Duration::from_secs(1), server).await.is_err() {
+        eprintln!("some requests are still open");
     }
     Ok(())
 }
