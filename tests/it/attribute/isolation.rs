@@ -46,3 +46,38 @@ fn handles_may_be_dropped_in_any_order() {
     drop(second);
     assert_eq!(installed().unwrap().key_prefix(), "outer:");
 }
+
+/// Runs in a child process, since it stops the locker that the other tests share.
+#[test]
+fn a_shutdown_spares_only_what_other_tests_have_isolated() {
+    const VARIABLE: &str = "LOCKATTR_TEST_ISOLATED_SHUTDOWN";
+    if std::env::var(VARIABLE).is_err() {
+        let test = "attribute::isolation::a_shutdown_spares_only_what_other_tests_have_isolated";
+        assert!(crate::children::ChildProcess::start(test, VARIABLE, "1").0.wait().unwrap().success());
+        return;
+    }
+
+    let is_open = |locker: &Locker| crate::support::run(locker.lock("k").run(async |_| ())).is_ok();
+    let shut_down = || drop(lockattr::shutdown_blocking(std::time::Duration::ZERO).unwrap());
+    let plain = Locker::new(MemoryStore::new());
+    let formerly_isolated = Locker::clone(&isolate());
+    let shared = isolate();
+    let replaced = isolate();
+    install(Locker::new(MemoryStore::new()));
+
+    let locker = Locker::clone(&shared);
+    let other_test = std::thread::spawn(move || {
+        let _outer = lockattr::testing::isolate_with(locker);
+        let own = isolate();
+        shut_down();
+        Locker::clone(&own)
+    });
+    let own = other_test.join().unwrap();
+    let spared = [Locker::clone(&replaced), installed().unwrap()];
+    assert_eq!([&own, &*shared, &plain, &formerly_isolated].map(is_open), [false; 4]);
+    assert_eq!(spared.each_ref().map(is_open), [true; 2]);
+
+    // A thread that is not isolated stops everything.
+    std::thread::spawn(shut_down).join().unwrap();
+    assert_eq!(spared.each_ref().map(is_open), [false; 2]);
+}
