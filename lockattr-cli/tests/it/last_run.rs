@@ -196,6 +196,29 @@ fn a_minimum_hold_is_done() {
 }
 
 #[test]
+fn a_share_leaves_the_outcome_unknown() {
+    let user = User::new();
+    let assert_unknown = |(code, text): (i32, String), expected_code: i32| {
+        assert_eq!(code, expected_code, "{text}");
+        assert!(text.contains("outcome is unknown") && !text.contains("reopen"), "{text}");
+    };
+    assert!(user.run_script(&job("erased", ""), "true").status().unwrap().success());
+
+    for (key, share) in [("read", "--shared"), ("permit", "--permits 2"), ("erased", "--shared")] {
+        assert!(user.run_script(&format!("-k {key} -w 100s {share}"), "true").status().unwrap().success());
+        assert_unknown(call(&user, key, "-n --skip-done"), 1);
+        assert_unknown(call(&user, key, "-n -E 0"), 0);
+    }
+    assert_unknown(code_and_output(&mut user.lockattr("show erased --succeeded-within 1h")), 1);
+
+    let reader = user.start_holder("-k erased --shared", HANG);
+    let token = user.show("erased")["token"].to_string();
+    let (code, text) = code_and_output(user.lockattr("break erased --token").arg(token));
+    terminate(reader);
+    assert!(code == 0 && !text.contains("reopen"), "{code}: {text}");
+}
+
+#[test]
 fn a_failed_health_check_names_its_cause() {
     let user = User::new();
     assert!(user.run_script("-k webhook", "true").status().unwrap().success());

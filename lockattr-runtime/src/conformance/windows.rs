@@ -1,9 +1,10 @@
 //! `once_per`: one grant in each window of the store's wall clock, however its lease ended, unless it is reopened.
 
+use std::num::NonZeroU32;
 use std::time::{Duration, SystemTime};
 
 use super::bench::{Bench, WAIT_TIMEOUT, assert_busy, must_acquire, rival, take_over, wait_until_free};
-use crate::lease::{AcquiredMany, FencingToken, Forced, Lease, Owner, Released, Reopened};
+use crate::lease::{AcquiredMany, FencingToken, Forced, Lease, Mode, Owner, Released, Reopened};
 use crate::store::Store;
 use crate::{LockError, Locker};
 
@@ -124,6 +125,44 @@ pub(super) async fn a_request_without_a_window_does_not_care<S: Store>(bench: &B
     must_acquire(store, &by_hand).await;
     store.release(&by_hand, None).await.unwrap();
     assert_busy(store, &rival(&lease)).await;
+}
+
+pub(super) async fn a_reader_is_not_a_run_of_the_job<S: Store>(bench: &Bench<S>) {
+    assert_share_is_no_run(bench, Mode::Shared).await;
+}
+
+pub(super) async fn a_permit_holder_is_not_a_run_of_the_job<S: Store>(bench: &Bench<S>) {
+    assert_share_is_no_run(bench, Mode::Permits(NonZeroU32::MIN)).await;
+}
+
+async fn assert_share_is_no_run<S: Store>(bench: &Bench<S>, mode: Mode) {
+    let store = &*bench.store;
+    let use_once = async |lease: Lease| {
+        must_acquire(store, &lease).await;
+        store.release(&lease, None).await.unwrap();
+    };
+    let is_done = async |lease: Lease| {
+        drop(lease.take_remark());
+        assert_busy(store, &lease).await;
+        lease.take_remark_and_blocking_run().1.map(|run| run.is_done)
+    };
+    let once_per = Some(long_window());
+    let job = |name: &str| Lease { once_per, ..bench.lease(name) };
+
+    use_once(job("ran")).await;
+    // A store that implements the rules itself has no way to report a window as used but not done.
+    if is_done(job("ran")).await.is_none() {
+        return;
+    }
+
+    for (name, has_run) in [("ran", true), ("never", false)] {
+        use_once(Lease { mode, ..bench.lease(name) }).await;
+        assert_eq!(is_done(job(name)).await, Some(has_run), "only the job's own run may count as done");
+        if store.supports_rerun_failed() {
+            let standby = Lease { owner: Owner::random().into_provisional(), ..job(name) };
+            assert_eq!(is_done(standby).await, Some(false), "a share must not count as a success");
+        }
+    }
 }
 
 pub(super) async fn collect_does_not_forget_a_window<S: Store>(bench: &Bench<S>) {

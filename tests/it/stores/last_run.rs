@@ -235,6 +235,28 @@ async fn a_hold_from_an_earlier_window_is_not_done(Lockers { runner, other, .. }
     assert!(is_done(other.lock(key).min_hold(HOUR)).await);
 }
 
+async fn a_share_leaves_the_outcome_unknown(Lockers { runner, other, .. }: &Lockers) {
+    succeed(provisional_job(runner, "erased").acquire().await.unwrap()).await;
+    wait_until_free(runner, "erased").await;
+    for share in [runner.lock_many(["erased", "read"]).read(true), runner.lock("permit").permits(2)] {
+        succeed(share.acquire().await.unwrap()).await;
+    }
+
+    assert!(is_done(plain_job(other, "erased")).await);
+    for job in [
+        provisional_job(other, "erased"),
+        provisional_job(other, "read"),
+        plain_job(other, "read"),
+        provisional_job(other, "permit"),
+        plain_job(other, "permit"),
+        other.lock_many(["a free key", "read"]).once_per(YEAR),
+    ] {
+        let error = job.acquire().await.unwrap_err();
+        assert!(matches!(error, LockError::Busy { used_window: Some(_), .. }) && !error.is_done(), "{error}");
+        assert!(error.to_string().ends_with("outcome is unknown; give the job its own key"), "{error}");
+    }
+}
+
 async fn a_full_queue_is_not_done(Lockers { runner, other, .. }: &Lockers) {
     let _running = provisional_job(runner, "full").acquire().await.unwrap();
     let limited = other.clone().max_waiters(0);
@@ -266,7 +288,7 @@ async fn assert_reports_last_run<S: Store>(open: impl AsyncFn() -> S) {
         other: Locker::new(open().await),
         crashing: Locker::new(CrashingStore(open().await)),
     };
-    let cases: [LocalBoxFuture<'_, ()>; 9] = [
+    let cases: [LocalBoxFuture<'_, ()>; 10] = [
         Box::pin(only_a_success_is_done_until_it_is_reopened(lockers)),
         Box::pin(a_crashed_provisional_run_is_not_done(lockers)),
         Box::pin(a_force_released_run_is_not_done(lockers)),
@@ -274,6 +296,7 @@ async fn assert_reports_last_run<S: Store>(open: impl AsyncFn() -> S) {
         Box::pin(a_minimum_hold_is_done(lockers)),
         Box::pin(a_duplicate_does_not_wait_for_a_hold_that_outlasts_it(lockers)),
         Box::pin(a_hold_from_an_earlier_window_is_not_done(lockers)),
+        Box::pin(a_share_leaves_the_outcome_unknown(lockers)),
         Box::pin(a_full_queue_is_not_done(lockers)),
         Box::pin(all_standbys_see_the_success(lockers)),
     ];
