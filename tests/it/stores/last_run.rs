@@ -390,3 +390,20 @@ async fn done_is_inferred_from_the_remaining_time_without_remarks() {
         assert_eq!(is_done(call(&other).expires(MINUTE)).await, is_longer_than_expires, "{key}");
     }
 }
+
+/// A custom store that adds the lock delay to the remaining time of a lease.
+struct DelayedStore(MemoryStore);
+
+impl Store for DelayedStore {
+    lockattr::__forward_store!(0: name supports renew release inspect list force_release collect audit);
+
+    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+        Ok(Acquired::taken(MINUTE.saturating_add(lease.lock_delay), None))
+    }
+}
+
+#[tokio::test]
+async fn an_endless_lock_delay_is_not_done() {
+    let locker = Locker::new(DelayedStore(MemoryStore::new())).lock_delay(Duration::MAX);
+    assert!(!is_done(locker.lock("k").min_hold(HOUR).wait(POLL_INTERVAL * 4)).await);
+}

@@ -1,4 +1,4 @@
-//! What the person on call can see and do on each store: count waiters, and end one of several holders.
+//! What the person on call can see and do on each store: list keys, count waiters, and end one of several holders.
 
 use std::time::Duration;
 
@@ -85,9 +85,30 @@ async fn assert_one_holder_ends(store: impl Store) {
     }
 }
 
+async fn assert_largest_limits_work(store: impl Store) {
+    // Redis rejects a delay that exceeds its retention.
+    let accepts_delay = store.name() != "redis";
+    // A delay also extends the retention.
+    assert_eq!(store.collect(Duration::MAX, 10).await.unwrap(), 0);
+    let locker = Locker::new(store).prefix("limits:").unwrap();
+
+    let _held = locker.lock("held").acquire().await.unwrap();
+    assert_eq!(locker.list("", None, usize::MAX).await.unwrap().len(), 1);
+    assert_eq!(locker.list_with_recent_runs("", None, usize::MAX, Duration::MAX).await.unwrap().len(), 1);
+
+    let delayed = locker.clone().lock_delay(Duration::MAX);
+    for request in [delayed.lock_many(["j", "k"]), delayed.lock("k").read(true), delayed.lock("k").permits(2)]
+    {
+        assert_eq!(request.expires(MINUTE * 10).acquire().await.is_ok(), accepts_delay);
+        // The dropped guard is released in the background.
+        locker.lock("k").wait(MINUTE).run(async |_| ()).await.unwrap();
+    }
+}
+
 async fn check<S: Store>(connect: impl AsyncFn() -> S, names_waiters: bool) {
     assert_waiters_are_listed(&connect, names_waiters).await;
     assert_one_holder_ends(connect().await).await;
+    Box::pin(assert_largest_limits_work(connect().await)).await;
 }
 
 #[tokio::test]
