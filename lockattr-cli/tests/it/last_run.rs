@@ -55,7 +55,7 @@ fn assert_success_is_done(user: &User) {
     assert_eq!(code_and_output(&mut user.lockattr("show ok --succeeded-within 1h")).0, 1);
     let primary = user.start_holder(&job("ok", ""), "started; until [ -e finish ]; do sleep 0.01; done");
     let (standby, holder) = (spawn_standby(user, "ok", "exit 9"), format!("by process {} on", primary.id()));
-    assert_last_run(user, "ok", "running", 0);
+    assert!(assert_last_run(user, "ok", "running", 0).contains("only if its wait outlasts the lease"));
     assert_eq!(call(user, "ok", "-n -E 0"), SILENT_SKIP);
     assert_eq!(call(user, "ok", "-w 0 -E 0"), SILENT_SKIP);
     assert_eq!(done_field(user, "ok"), false);
@@ -226,6 +226,7 @@ fn a_failed_health_check_names_its_cause() {
     for (key, cause) in [
         ("never", "No run is recorded"),
         ("webhook", "only with --once-per and --rerun-failed"),
+        ("webhook", "last run ended; runs of this kind record no outcome"),
         ("bad", "not a recorded success"),
     ] {
         let (code, text) = code_and_output(&mut user.lockattr(&format!("show {key} --succeeded-within 1h")));

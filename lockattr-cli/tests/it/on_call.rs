@@ -47,7 +47,9 @@ fn break_ends_one_holder_of_a_semaphore() {
     assert!(hung["held_ms"].is_number(), "{hung}");
 
     let shown = text(&user, "show k");
-    for expected in [&*format!("token {}", hung["token"]), "--holder TOKEN", "end all"] {
+    for expected in
+        [&*format!("token {}", hung["token"]), "--holder TOKEN", "end all", "the latest of its leases"]
+    {
         assert!(shown.contains(expected), "{shown}");
     }
 
