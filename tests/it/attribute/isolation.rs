@@ -48,6 +48,7 @@ fn handles_may_be_dropped_in_any_order() {
 }
 
 /// Runs in a child process, since it stops the locker that the other tests share.
+#[cfg(unix)]
 #[test]
 fn a_shutdown_spares_only_what_other_tests_have_isolated() {
     const VARIABLE: &str = "LOCKATTR_TEST_ISOLATED_SHUTDOWN";
