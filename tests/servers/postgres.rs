@@ -119,7 +119,8 @@ impl Program for PgBouncer {
         // The file is written at each start, because the port may differ.
         let settings = format!(
             "[databases]\npostgres = host={} port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
-             listen_port = {}\nunix_socket_dir = {}\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 2\n",
+             listen_port = {}\nunix_socket_dir = {}\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 2\n\
+             admin_users = postgres\n",
             self.server.ip(),
             self.server.port(),
             endpoint.port,
