@@ -4,9 +4,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::IS_WORKER_VAR;
+use lockattr::store::{Cells as _, NatsStore};
+
 use crate::race::race_exclusive;
 use crate::servers::Failure;
+use crate::{IS_WORKER_VAR, OLD_IS_LATEST_VAR};
 
 pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
     for (key, writer, reader) in [("upgrade", old, new), ("rollback", new, old)] {
@@ -43,26 +45,56 @@ pub(crate) fn check_waitlist(store: &str, url: &str, old: &Path, new: &Path) -> 
     Ok(())
 }
 
-/// The older release reads, acquires and collects rows that are marked to be forgotten early. The store must be empty.
-pub(crate) fn check_one_off_rows(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
-    let run = |worker: &Path, key: &str, scenario: &str| -> Result<String, Failure> {
-        let mut command = Command::new(worker);
-        let output =
-            command.args([url, key, scenario]).env(IS_WORKER_VAR, "").stderr(Stdio::inherit()).output()?;
-        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
-    };
-    run(new, "collected", "use once")?;
-    let first: u64 = run(new, "acquired", "use once")?.parse()?;
-    let state = run(old, "one-off:acquired", "inspect")?;
-    let second: u64 = run(old, "acquired", "use once")?.parse()?;
-    let report = run(old, "", &format!("sweep {store}"))?;
-    if state != "Free" || second <= first || report != "0 listed, 2 removed" {
-        return Err(format!(
-            "{store}: a one-off row was {state}, had tokens {first} and {second}, and {report}"
-        )
-        .into());
+/// Returns what the worker has printed, or an error if it fails.
+pub(crate) fn run_worker(worker: &Path, arguments: [&str; 3]) -> Result<String, Failure> {
+    let output =
+        Command::new(worker).args(arguments).env(IS_WORKER_VAR, "").stderr(Stdio::inherit()).output()?;
+    if !output.status.success() {
+        return Err(format!("`{}` failed in {}", arguments[2], worker.display()).into());
     }
-    println!("{store:<9} one-off rows were read, acquired and collected");
+    Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+}
+
+/// Each version reads, acquires and collects the other's one-off rows, which recent ones mark to be forgotten early. The
+/// store must be empty.
+pub(crate) fn check_one_off_rows(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
+    let run = |worker: &Path, key: &str, scenario: &str| run_worker(worker, [url, key, scenario]);
+    for (key, writer, reader) in [("upgrade", old, new), ("rollback", new, old)] {
+        let stored_key = format!("one-off:{key}");
+        run(writer, &format!("{key}:collected"), "use once")?;
+        let first: u64 = run(writer, key, "use once")?.parse()?;
+        if store == "nats" && std::env::var(OLD_IS_LATEST_VAR)?.parse()? {
+            check_mark_on_nats(url, &stored_key)?;
+        }
+
+        let written = run(writer, &stored_key, "inspect")?;
+        let read = run(reader, &stored_key, "inspect")?;
+        if read != written || !read.starts_with("Free") {
+            return Err(format!("{store}, {key}: a one-off row was {written}, but read as {read}").into());
+        }
+
+        let second: u64 = run(reader, key, "use once")?.parse()?;
+        let report = run(reader, "", &format!("sweep {store}"))?;
+        if second <= first || report != "0 listed, 2 removed" {
+            return Err(format!(
+                "{store}, {key}: a one-off row had tokens {first} and {second}, and {report}"
+            )
+            .into());
+        }
+        println!("{store:<9} {key}: one-off rows were read, acquired and collected");
+    }
+    Ok(())
+}
+
+/// The mark is a TTL of zero. Only the stored bytes show it before an hour has passed.
+#[tokio::main(flavor = "current_thread")]
+async fn check_mark_on_nats(url: &str, key: &str) -> Result<(), Failure> {
+    const TTL_FIELD: usize = 8;
+    let cell = NatsStore::connect(url).await?.cells().read(key).await?;
+    let record = String::from_utf8_lossy(&cell.bytes);
+    if record.split(' ').nth(TTL_FIELD) != Some("0") {
+        return Err(format!("nats: {key} is not marked: {record}").into());
+    }
     Ok(())
 }
 
