@@ -4,11 +4,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use lockattr::store::{Cells as _, NatsStore};
-
+use crate::IS_WORKER_VAR;
 use crate::race::race_exclusive;
-use crate::servers::Failure;
-use crate::{IS_WORKER_VAR, OLD_IS_LATEST_VAR};
+use crate::servers::{Failure, Server, nats};
 
 pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
     for (key, writer, reader) in [("upgrade", old, new), ("rollback", new, old)] {
@@ -63,9 +61,6 @@ pub(crate) fn check_one_off_rows(store: &str, url: &str, old: &Path, new: &Path)
         let stored_key = format!("one-off:{key}");
         run(writer, &format!("{key}:collected"), "use once")?;
         let first: u64 = run(writer, key, "use once")?.parse()?;
-        if store == "nats" && std::env::var(OLD_IS_LATEST_VAR)?.parse()? {
-            check_mark_on_nats(url, &stored_key)?;
-        }
 
         let written = run(writer, &stored_key, "inspect")?;
         let read = run(reader, &stored_key, "inspect")?;
@@ -86,15 +81,25 @@ pub(crate) fn check_one_off_rows(store: &str, url: &str, old: &Path, new: &Path)
     Ok(())
 }
 
-/// The mark is a TTL of zero. Only the stored bytes show it before an hour has passed.
-#[tokio::main(flavor = "current_thread")]
-async fn check_mark_on_nats(url: &str, key: &str) -> Result<(), Failure> {
+/// Both versions mark a one-off record with a TTL of zero. Only the stored bytes show that before an hour has passed.
+pub(crate) fn check_marks_on_nats(server: &Server, old: &Path, new: &Path) -> Result<(), Failure> {
     const TTL_FIELD: usize = 8;
-    let cell = NatsStore::connect(url).await?.cells().read(key).await?;
-    let record = String::from_utf8_lossy(&cell.bytes);
-    if record.split(' ').nth(TTL_FIELD) != Some("0") {
-        return Err(format!("nats: {key} is not marked: {record}").into());
+    for (id, worker) in [("old", old), ("new", new)] {
+        run_worker(worker, [&server.url(), id, "use once"])?;
+        let query = format!(r#"{{"last_by_subj":"$KV.locks.one-off=3A{id}"}}"#);
+        let response =
+            nats::request(server.endpoint.address(), "$JS.API.STREAM.MSG.GET.KV_locks", "", &query)?;
+        let response: serde_json::Value = serde_json::from_str(&response)?;
+        let data = response["message"]["data"].as_str().ok_or("the one-off record is missing")?;
+
+        let record = String::from_utf8(
+            data_encoding::BASE64.decode(data.as_bytes()).map_err(|error| error.to_string())?,
+        )?;
+        if record.split(' ').nth(TTL_FIELD) != Some("0") {
+            return Err(format!("nats: the {id} version's one-off record is not marked: {record}").into());
+        }
     }
+    println!("nats      mixed  one-off records have the same mark");
     Ok(())
 }
 
