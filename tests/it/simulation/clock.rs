@@ -51,7 +51,12 @@ impl StoreClock {
 
     /// The number of the current `once_per` window. `None` once the clock was set back, which may repeat windows.
     pub(super) fn window(&self, length: Duration) -> Option<u128> {
-        let wall = WALL_CLOCK_START + START + self.oracle_time();
+        self.window_at(self.oracle_time(), length)
+    }
+
+    /// Like [`Self::window`], at another oracle time.
+    pub(super) fn window_at(&self, time: Duration, length: Duration) -> Option<u128> {
+        let wall = WALL_CLOCK_START + START + time;
         (!self.was_set_back()).then(|| wall.as_nanos() / length.as_nanos())
     }
 

@@ -56,6 +56,13 @@ pub(super) enum Violation {
     RepeatedSuccess,
     /// A job was skipped because of a grant that was never used, or a failed `rerun_failed` run.
     SkippedWithoutRun,
+    /// A paused job was granted its key.
+    RunInPause,
+    /// Pausing or resuming changed whether the last run is a success.
+    ErasedSuccess,
+    InventedSuccess,
+    /// A call was told that its job is done, although no run in its window counts.
+    FalseDone,
 }
 
 /// A situation that a search must reach, or else its checks prove nothing.
@@ -74,6 +81,16 @@ pub(super) enum Situation {
     RerunAfterFailure,
     /// A run succeeded under a live lease, which had expired when its release arrived.
     SuccessRecordedAfterExpiry,
+    PausedAfterSuccess,
+    /// A job was paused whose last lease had expired without a release.
+    PausedAfterExpiry,
+    PausedAfterOtherRun,
+    /// A job could not be paused, because it was running or in its minimum hold.
+    PauseRejected,
+    SkippedInPause,
+    ForcedReleaseInPause,
+    Resumed,
+    RunAfterPause,
 }
 
 pub(super) struct History {

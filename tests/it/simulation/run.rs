@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::actor::run_actor;
 use super::history::{Report, Violation};
-use super::jobs::check_job;
+use super::jobs::{check_job, run_operator};
 use super::nemesis::{heal_all, run_nemesis};
 use super::scenario::{InjectedBug, Scenario};
 use super::world::World;
@@ -48,6 +48,7 @@ async fn run_workload(world: &Arc<World>, rng: &mut Rng) {
     }
 
     let nemesis = tokio::spawn(run_nemesis(Arc::clone(world), rng.split()));
+    let operator = scenario.job_pauses.then(|| tokio::spawn(run_operator(Arc::clone(world), rng.split())));
     let fault_phase = scenario.longest_ttl() * 4;
     let mut ends: Vec<_> = actors.iter().map(|_| None).collect();
     let _ = timeout(fault_phase, async {
@@ -58,6 +59,10 @@ async fn run_workload(world: &Arc<World>, rng: &mut Rng) {
     .await;
 
     nemesis.abort();
+    if let Some(operator) = operator {
+        assert!(!operator.is_finished(), "the operator panicked");
+        operator.abort();
+    }
     heal_all(world);
     let healed_at = world.clock.oracle_time();
 

@@ -49,6 +49,12 @@ pub(super) enum InjectedBug {
     LosesLateReleases,
     /// No locker hears that an on-demand waitlist has waiters.
     LosesAnnouncements,
+    /// The store confirms a job's pause, but does not record it.
+    IgnoresPauses,
+    /// A pause forgets the last run.
+    PauseReopensWindow,
+    /// A pause removes the owner of an expired lease, without recording a failure.
+    PauseClearsOwner,
 }
 
 /// The options of a scheduled job or webhook, which all of its callers share.
@@ -121,6 +127,8 @@ pub(super) struct Scenario {
     pub(super) sharing: Sharing,
     /// If set, every call runs this job.
     pub(super) job: Option<Job>,
+    /// Whether an operator pauses and resumes that job, which needs `once_per`.
+    pub(super) job_pauses: bool,
     pub(super) bug: Option<InjectedBug>,
 }
 
@@ -169,6 +177,7 @@ impl Scenario {
             sharing: Sharing::Exclusive,
             has_on_cancel: false,
             job: None,
+            job_pauses: false,
             bug: None,
         };
 

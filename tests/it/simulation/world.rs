@@ -11,6 +11,7 @@ use super::call_spec::CallStyle;
 use super::call_state::{CallState, HolderView};
 use super::clock::StoreClock;
 use super::history::{History, Situation, Violation};
+use super::jobs::check_skipped_call;
 use super::network::Network;
 use super::one_by_one::OneByOneStore;
 use super::oracle::Oracle;
@@ -273,6 +274,9 @@ impl World {
         let explained = match error {
             LockError::Busy { locked, holder, .. } => {
                 self.check_busy(op, locked.key(), holder.is_some());
+                if scenario.job_pauses {
+                    check_skipped_call(self, op, locked.key(), error);
+                }
                 self.history.with_call(op, |op| op.spec.wait != Wait::Forever)
             }
             LockError::Store { .. } => Some(!scenario.is_fault_free()),

@@ -3,6 +3,7 @@
 //! - A window or minimum hold has at most one run that counts.
 //! - A grant without such a run does not keep the job from running.
 //! - A success is not repeated if it could be recorded.
+//! - Nothing is granted during a pause.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,9 @@ pub(in crate::simulation) async fn check_job(
 ) {
     sleep(time_to_record(&world.scenario)).await;
     for key in (0..world.scenario.keys).map(|index| format!("key-{index}")) {
+        if world.scenario.job_pauses {
+            world.oracle.pause(&key, Duration::ZERO);
+        }
         let checker = KeyChecker { world, job, key: &key, healed_at };
         checker.call_again(rng).await;
         checker.check_runs();
@@ -92,7 +96,9 @@ impl KeyChecker<'_> {
 
         // With `rerun_failed`, a lease reopens its window by expiring. Otherwise only its own locker can.
         let cannot_reopen = !self.job.rerun_failed
-            && (self.may_have_given_up(last.op) || !are_all_requests_expected(scenario));
+            && (self.may_have_given_up(last.op)
+                || last.end == Some(LeaseEnd::PausedAfterExpiry)
+                || !are_all_requests_expected(scenario));
         let is_excused = used_window.is_some()
             && (cannot_reopen || last.end == Some(LeaseEnd::Forced) || clock.was_set_back());
         if !is_excused {
@@ -110,6 +116,9 @@ impl KeyChecker<'_> {
             if let Some(situation) = self.situation(first, later.first()) {
                 self.world.history.record_situation(situation);
             }
+            if let Some(next) = later.first() {
+                self.check_pause_between(first, next);
+            }
             for second in later.iter().filter(|lease| self.run_under(lease).is_some()) {
                 if let Some(violation) = self.violation(first, later[0].granted_at, second) {
                     self.world.history.record_violation(violation, || {
@@ -120,6 +129,15 @@ impl KeyChecker<'_> {
                     });
                 }
             }
+        }
+    }
+
+    fn check_pause_between(&self, lease: &ExclusiveLease, next: &ExclusiveLease) {
+        let history = &self.world.history;
+        if lease.is_paused(next.granted_at) {
+            history.record_violation(Violation::RunInPause, || format!("{}: {lease:?}, {next:?}", self.key));
+        } else if lease.paused_until.is_some() && self.run_under(next).is_some() {
+            history.record_situation(Situation::RunAfterPause);
         }
     }
 

@@ -1,10 +1,12 @@
 //! Searches in which every call runs a job with `once_per`, `min_hold` or `rerun_failed`.
 
 mod checks;
+mod pauses;
 
 use std::time::Duration;
 
 pub(super) use self::checks::check_job;
+pub(super) use self::pauses::{check_skipped_call, run_operator};
 use super::history::{Situation, Violation};
 use super::run::run;
 use super::scenario::{InjectedBug, Job, Scenario};
@@ -49,6 +51,15 @@ fn with_outages(job: Job, scenario: &mut Scenario) {
     (scenario.tasks, scenario.rounds, scenario.cancelled_percent) = (1, 1, 0);
 }
 
+/// An operator pauses and resumes `job`. It has one key, so that most pauses meet a call.
+fn with_pauses(job: Job, seed: u64, scenario: &mut Scenario) {
+    with_job(Job { outage_percent: 50, ..job }, seed, scenario);
+    scenario.job_pauses = true;
+    scenario.keys = 1;
+    scenario.tasks = scenario.tasks.min(2);
+    scenario.rounds = 3;
+}
+
 /// The job of a seed: `jobs` take turns.
 fn job_for(seed: u64, jobs: &[Job]) -> Job {
     jobs[usize::try_from(seed).unwrap() % jobs.len()]
@@ -82,6 +93,22 @@ fn a_success_survives_an_outage_that_outlasts_its_lease() {
     search(SEEDS / 2, &[Situation::SuccessRecordedAfterExpiry], |seed, scenario| {
         with_outages(job_for(seed, &jobs), scenario);
     });
+}
+
+#[test]
+fn a_pause_stops_a_job_and_keeps_its_outcome() {
+    let jobs = [ONCE_PER, ONCE_PER_WITH_RERUN, ALL_OPTIONS];
+    let situations = [
+        Situation::PausedAfterSuccess,
+        Situation::PausedAfterExpiry,
+        Situation::PausedAfterOtherRun,
+        Situation::PauseRejected,
+        Situation::SkippedInPause,
+        Situation::ForcedReleaseInPause,
+        Situation::Resumed,
+        Situation::RunAfterPause,
+    ];
+    search(SEEDS / 2, &situations, |seed, scenario| with_pauses(job_for(seed, &jobs), seed, scenario));
 }
 
 /// Asserts that some seed reports `bug` as `violation`.
@@ -135,5 +162,17 @@ fn a_success_that_is_given_up_with_its_lease_is_detected() {
         assert_detected(InjectedBug::LosesLateReleases, Violation::RepeatedSuccess, |_, scenario| {
             with_outages(job, scenario);
         });
+    }
+}
+
+#[test]
+fn a_flawed_pause_is_detected() {
+    for (bug, violation) in [
+        (InjectedBug::IgnoresPauses, Violation::RunInPause),
+        (InjectedBug::PauseReopensWindow, Violation::ErasedSuccess),
+        (InjectedBug::PauseClearsOwner, Violation::InventedSuccess),
+        (InjectedBug::PauseClearsOwner, Violation::FalseDone),
+    ] {
+        assert_detected(bug, violation, |seed, scenario| with_pauses(ONCE_PER_WITH_RERUN, seed, scenario));
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: the model trusts the store's responses only as far as the contract allows.
 
 mod model;
+mod pauses;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -17,7 +18,7 @@ use lockattr::store::{MemoryStore, Store, StoreError, WaitlistRequest, WaitlistS
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::clock::StoreClock;
-use super::history::{History, Violation};
+use super::history::{History, Situation, Violation};
 use super::scenario::InjectedBug;
 use super::shared_leases::SharedLeases;
 
@@ -285,6 +286,15 @@ impl Oracle {
 
     pub(super) fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let response = expect_ready(self.store.force_release(key, token));
+        if self.exclusive_lease(key).is_some_and(|last| last.is_paused(self.clock.oracle_time())) {
+            self.history.record_situation(Situation::ForcedReleaseInPause);
+            if matches!(response, Ok(Forced::Released)) {
+                self.history.record_violation(Violation::UnexpectedOutcome, || {
+                    format!("the pause of {key} was broken")
+                });
+            }
+        }
+
         if matches!(response, Ok(Forced::Released)) {
             let now = self.clock.oracle_time();
             let shared_by = self.model().shares.record_forced_release(key, now);

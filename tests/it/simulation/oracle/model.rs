@@ -29,6 +29,14 @@ pub(in crate::simulation) struct ExclusiveLease {
     pub(in crate::simulation) free_at: Duration,
     /// When the last lease of another call ended.
     pub(super) others_free_at: Duration,
+    /// The end of the last pause that followed this lease.
+    pub(in crate::simulation) paused_until: Option<Duration>,
+}
+
+impl ExclusiveLease {
+    pub(in crate::simulation) fn is_paused(&self, now: Duration) -> bool {
+        self.paused_until.is_some_and(|until| now < until)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +48,8 @@ pub(in crate::simulation) enum LeaseEnd {
     Forced,
     /// The lease expired, and the key was granted to others.
     Superseded,
+    /// The lease expired, and its job was paused. As after another grant, a late release then has no effect.
+    PausedAfterExpiry,
 }
 
 impl Oracle {
@@ -176,6 +186,7 @@ impl Oracle {
             end: None,
             free_at: now + remaining + lease.lock_delay,
             others_free_at,
+            paused_until: None,
         };
         self.model().exclusive.insert(Arc::clone(&lease.key), exclusive);
         self.model().replaced.entry(Arc::clone(&lease.key)).or_default().extend(before);
