@@ -11,7 +11,7 @@ use super::doctor::PROBE_KEY;
 use super::{table, warn_if_default_store};
 use crate::args::StoreArguments;
 use crate::exit::{CommandOutput, Failure};
-use crate::format::{format_exact_duration, holders, record_json};
+use crate::format::{describe_pause, format_exact_duration, holders, record_json};
 use crate::store::{describe_store, open_existing};
 
 pub(crate) async fn list(
@@ -32,7 +32,12 @@ pub(crate) async fn list(
         // The last rows stay on the screen, however many minimum holds precede them.
         records.sort_by_key(is_held);
     }
-    Ok(format_lock_list(&locker, prefix, recent, &records, json).into())
+
+    let mut lines = vec![format_lock_list(&locker, prefix, recent, &records, json)];
+    if !json {
+        lines.extend(records.iter().filter_map(|record| describe_pause(store, record)));
+    }
+    Ok(lines.join("\n").into())
 }
 
 pub(crate) async fn list_waiting(

@@ -132,7 +132,7 @@ fn stdout_has_reader() -> bool {
 /// hold begins.
 fn change_fingerprint(record: &Record) -> impl PartialEq + use<> {
     let holders: Vec<_> = holders(&record.state).into_iter().cloned().collect();
-    (record.key.clone(), record.token, discriminant(&record.state), holders)
+    (record.key.clone(), record.token, discriminant(&record.state), record.is_paused, holders)
 }
 
 /// The terminal's alternate screen. Dropping it restores the main screen.

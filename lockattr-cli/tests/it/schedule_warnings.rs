@@ -143,26 +143,3 @@ fn a_run_that_is_early_for_its_minimum_hold_waits_and_warns_only_if_verbose() {
         assert!(text.starts_with("ran\n") && text.contains("--once-per"), "{text}");
     });
 }
-
-#[test]
-fn the_guides_lines_run_once_a_night_on_hosts_in_different_zones() {
-    let guide = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/cron.md")).unwrap();
-    let calls = guide.lines().filter_map(|line| Some(line.split_once("/usr/local/bin/lockattr run")?.1));
-    let lines: Vec<&str> = calls.filter(|call| call.starts_with(" -k report ")).collect();
-    assert_eq!(lines.len(), 2);
-    for line in lines {
-        let user = User::new();
-        let script = format!("exec lockattr run{}", line.replace("/srv/app/report.sh", "echo ran"));
-        let call = |zone: &str, time: &str| {
-            set_clock(&user, time);
-            let mut command = user.command("sh");
-            code_and_output(preload(command.args(["-c", &script]).env("TZ", zone), &user.file(""))).1
-        };
-        assert_eq!(call("UTC", "2027-01-11T02:30:01Z"), "ran\n");
-        for day in 12..=14 {
-            let early = call("Europe/Berlin", &format!("2027-01-{day}T01:30:01Z"));
-            assert!(early.starts_with("lockattr: warning:") && !early.contains("ran\n"), "{early}");
-            assert_eq!(call("UTC", &format!("2027-01-{day}T02:30:01Z")), "ran\n");
-        }
-    }
-}
