@@ -36,7 +36,7 @@ impl Rejections {
         }
 
         // The server may have recovered, so the others await this login's result. One that hangs must not block them.
-        let turn = timeout(REUSE_TIME, self.turn.lock()).await.ok();
+        let turn = timeout(MIN_STREAK, self.turn.lock()).await.ok();
         Ok(if self.check_streak()? { turn } else { None })
     }
 
