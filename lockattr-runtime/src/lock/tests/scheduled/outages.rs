@@ -7,7 +7,7 @@ async fn fail_first_call(fixture: &Fixture, fault: Fault) -> Job {
     fixture.store.faults().always(Verb::Acquire, fault);
     fixture.store.faults().always(Verb::Release, Fault::Refuse);
     let job =
-        fixture.spawn(fixture.locker.lock("k"), daily_at(Timestamp::now() + 3 * SECOND), async |_| Ok(()));
+        fixture.spawn(fixture.locker.lock("k"), daily_at(Timestamp::now() + 5 * SECOND), async |_| Ok(()));
     fixture.until(|it| it.count(RETRYING) == 1).await;
     job
 }
