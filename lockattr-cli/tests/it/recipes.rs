@@ -3,19 +3,26 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::schedules::set_clock;
-use crate::servers::Server;
+use crate::schedules::{code_and_output, set_clock};
 use crate::servers::clock::preload;
-use crate::servers::redis::Redis;
 use crate::support::{BINARY, User, eventually, output_text, signal_child};
 
-/// A page, with this build in place of the installed CLI, and a report that prints `ran`.
+const URL: &str = "sqlite:locks.db";
+const FIRST_NIGHT: &str = "2027-01-11T02:30:01Z";
+
+/// A page, with this build in place of the installed CLI, and its other files in the working directory.
 fn page(name: &str) -> String {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name)).unwrap();
-    text.replace("/usr/local/bin/lockattr", BINARY).replace("/srv/app/report.sh", "/bin/echo ran")
+    text.replace("/usr/local/bin/app-lockattr", "app-lockattr")
+        .replace("app-lockattr", "./app-lockattr")
+        .replace("/srv/app/", "./")
+        .replace("/app/report.sh", "./report.sh")
+        .replace("/backups/", "./")
+        .replace("/usr/local/bin/lockattr", BINARY)
 }
 
 fn block_with(page: &str, words: &str) -> String {
@@ -28,12 +35,59 @@ fn write_script(user: &User, name: &str, script: &str) {
     fs::set_permissions(user.file(name), fs::Permissions::from_mode(0o755)).unwrap();
 }
 
+/// The commands of a page's crontab lines.
+fn crontab(name: &str) -> Vec<String> {
+    page(name).lines().filter_map(|line| line.strip_prefix("30 2 * * * ")).map(str::to_owned).collect()
+}
+
+fn wrapper() -> String {
+    let script = block_with(&page("guides/cron.md"), "\"$@\"");
+    script.replace(script.split('\'').nth(1).unwrap(), URL)
+}
+
+/// A user with the wrapper, and a report that prints `ran`, and fails while the file `broken` exists.
+fn operator() -> User {
+    let user = User::with_url(URL);
+    write_script(&user, "app-lockattr", &wrapper());
+    write_script(&user, "report.sh", "echo ran; [ ! -e broken ]");
+    user
+}
+
+/// A shell without the user's URL, as under cron or `sudo`, on a host in UTC whose clock shows `time`.
+fn shell_at(user: &User, time: &str, script: &str) -> Command {
+    set_clock(user, time);
+    let mut shell = user.command("/bin/sh");
+    shell.args(["-c", script]).env("TZ", "UTC").env_remove("CRON_TZ").env_remove("LOCKATTR_URL");
+    preload(&mut shell, &user.file(""));
+    shell
+}
+
+#[track_caller]
+fn assert_runs(command: &mut Command, code: i32) {
+    let output = command.output().unwrap();
+    assert_eq!(output.stdout, b"ran\n", "{}", output_text(&output));
+    assert_eq!(output.status.code(), Some(code), "{}", output_text(&output));
+}
+
+#[track_caller]
+fn assert_skips(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(output.status.success() && output.stdout.is_empty(), "{}", output_text(&output));
+}
+
+#[track_caller]
+fn successful_output(command: &mut Command) -> String {
+    let (code, text) = code_and_output(command);
+    assert_eq!(code, 0, "{text}");
+    text
+}
+
 #[test]
 fn a_signal_frees_the_deployments_lock_only_after_the_current_step() {
     let recipe = block_with(&page("cli.md"), "lockattr acquire --key deploy");
     for shell in ["sh", "bash"] {
         for signal in [Signal::TERM, Signal::HUP, Signal::INT] {
-            let user = User::with_url("sqlite:locks.db");
+            let user = operator();
             write_script(&user, "migrate", "touch migrating; while [ -e migrating ]; do sleep 0.05; done");
             write_script(&user, "deploy", "touch deployed");
             let mut script = user.command(shell).args(["-c", &recipe]).spawn().unwrap();
@@ -52,95 +106,136 @@ fn a_signal_frees_the_deployments_lock_only_after_the_current_step() {
 }
 
 #[test]
-fn the_nested_line_runs_without_the_cli_in_crons_path() {
-    let page = page("guides/cron.md");
-    let line = page.lines().find_map(|line| line.strip_prefix("30 2 * * * ")).unwrap();
-    let nested = page.split_once("`… -- ").unwrap().1.split_once('`').unwrap().0;
-    let script = format!("{} -- {nested}", line.rsplit_once(" -- ").unwrap().0);
-    let user = User::new();
-    set_clock(&user, "2027-01-11T02:30:01Z");
+fn the_deployment_locks_the_wrappers_store() {
+    let recipe = block_with(&page("cli.md"), "lockattr acquire --key deploy");
+    let user = operator();
+    write_script(&user, "migrate", "true");
+    write_script(&user, "deploy", "./app-lockattr show deploy");
 
-    let mut cron = user.command("/bin/sh");
-    let output = preload(cron.args(["-c", &script]).env("PATH", ""), &user.file("")).output().unwrap();
+    let text = successful_output(user.command("sh").args(["-c", &recipe]).env_remove("LOCKATTR_URL"));
 
-    assert_eq!(output_text(&output), "ran\n");
+    assert!(text.contains("is held"), "{text}");
+    assert_eq!(user.state("deploy"), "free");
+    assert!(!user.file("lockattr/locks.db").exists());
 }
 
 #[test]
-fn a_sourced_url_is_used_whole_or_stops_the_script() {
+fn the_crontab_and_the_unit_need_no_environment() {
     let page = page("guides/cron.md");
-    let script = block_with(&page, ". /etc/lockattr/env.sh").replace("/etc/lockattr/env.sh", "./env.sh");
-    // The test runs at any hour.
-    let script = script.replace("'30 2 * * *' --time-zone UTC", "365d").replace("-w 2h", "-w 10");
-    let server = Server::start(Redis::default()).unwrap();
-    let url = format!("{}?retention=168&replicas=0", server.url());
-    let quoted = block_with(&page, "export LOCKATTR_URL='");
-    let quoted = quoted.replace(quoted.split('\'').nth(1).unwrap(), &url);
-    let run_on_new_host = |settings: &str| {
-        let user = User::new();
-        fs::write(user.file("env.sh"), settings).unwrap();
-        user.command("sh").args(["-c", &script]).output().unwrap()
+    let line = crontab("guides/cron.md").remove(0);
+    let inner = page.split_once("`… -- ").unwrap().1.split_once('`').unwrap().0;
+    let nested = format!("{} -- {inner}", line.rsplit_once(" -- ").unwrap().0);
+    let unit = page.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap().to_owned();
+
+    for script in [line, nested, unit] {
+        let user = operator();
+
+        // A host in another zone must not run the job at its own 02:30.
+        let (code, text) =
+            code_and_output(shell_at(&user, "2027-01-11T01:30:01Z", &script).env("TZ", "Europe/Berlin"));
+        assert!(code == 64 && text.contains("--time-zone"), "{text}");
+
+        assert_runs(shell_at(&user, FIRST_NIGHT, &script).env("PATH", ""), 0);
+        assert_skips(&mut shell_at(&user, "2027-01-11T02:35:00Z", &script));
+        assert!(!user.file("lockattr/locks.db").exists());
+    }
+}
+
+#[test]
+fn only_the_wrapper_chooses_the_prefix() {
+    let line = crontab("guides/cron.md").remove(0);
+    let user = operator();
+    assert_runs(&mut shell_at(&user, FIRST_NIGHT, &line), 0);
+    assert_skips(shell_at(&user, "2027-01-11T02:35:00Z", &line).env("LOCKATTR_PREFIX", "stray:"));
+
+    write_script(&user, "app-lockattr", &wrapper().replace("''", "'lockattr:staging:'"));
+    assert_runs(&mut shell_at(&user, "2027-01-11T02:40:00Z", &line), 0);
+}
+
+#[test]
+fn a_standby_or_failed_dump_keeps_the_backup() {
+    let line = crontab("guides/cron.md").remove(0);
+    let user = operator();
+    let script = block_with(&page("guides/cron.md"), "pg_dump").replace("pg_dump", "./pg_dump");
+    fs::write(user.file("report.sh"), script).unwrap();
+
+    for (time, dump, expected) in [
+        (FIRST_NIGHT, "echo rows", 0),
+        ("2027-01-11T02:35:00Z", "echo standby", 0),
+        ("2027-01-12T02:30:01Z", "exit 3", 3),
+    ] {
+        write_script(&user, "pg_dump", dump);
+        let (code, text) = code_and_output(&mut shell_at(&user, time, &line));
+
+        assert_eq!(code, expected, "{text}");
+        assert_eq!(successful_output(user.command("gzip").args(["-dc", "shop.gz"])), "rows\n");
+    }
+}
+
+#[test]
+fn the_cronjobs_retry_repeats_a_failed_run() {
+    let manifest = block_with(&page("guides/cron.md"), "kind: CronJob");
+    let field = |name: &str| {
+        let value = manifest.lines().find_map(|line| line.trim().strip_prefix(name)).expect(name);
+        value.replace(['[', ']', ','], "")
     };
+    let pod = format!("LOCKATTR_URL={URL} {} {}", field("command: "), field("args: "));
+    assert!(pod.contains(&format!("{} --time-zone {}", field("schedule: "), field("timeZone: "))), "{pod}");
+    let user = operator();
 
-    let lost = run_on_new_host(&quoted.replace('\'', ""));
-    assert!(!lost.status.success() && lost.stdout.is_empty(), "{}", output_text(&lost));
-    assert!(output_text(&lost).contains("LOCKATTR_URL"), "{}", output_text(&lost));
+    fs::write(user.file("broken"), "").unwrap();
+    assert_runs(&mut shell_at(&user, FIRST_NIGHT, &pod), 1);
 
-    // The second host's file lacks `export`, as systemd's would.
-    let first = run_on_new_host(&quoted);
-    let second = run_on_new_host(&quoted.replace("export ", ""));
-    assert_eq!(first.stdout, b"ran\n", "{}", output_text(&first));
-    assert!(second.status.success() && second.stdout.is_empty(), "{}", output_text(&second));
+    fs::remove_file(user.file("broken")).unwrap();
+    assert_runs(&mut shell_at(&user, "2027-01-11T02:35:00Z", &pod), 0);
 
-    let staging = run_on_new_host(&format!("{quoted}LOCKATTR_PREFIX=lockattr:staging:"));
-    assert_eq!(staging.stdout, b"ran\n", "{}", output_text(&staging));
+    let monitor = "./app-lockattr show report --succeeded-within 25h";
+    successful_output(&mut shell_at(&user, "2027-01-11T09:00:00Z", monitor));
 }
 
 #[test]
-fn the_unit_fails_if_its_file_does_not_set_the_url() {
-    let unit = block_with(&page("guides/cron.md"), "[Service]");
-    let setting = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)).expect(name);
-    let (variable, value) = setting("Environment=").split_once('=').unwrap();
-    let user = User::new();
+fn the_old_line_and_its_equivalent_share_their_runs() {
+    let [old, new]: [String; 2] = crontab("upgrading.md").try_into().unwrap();
+    for (first, second) in [(&old, &new), (&new, &old)] {
+        let user = operator();
+        let call = |time: &str, line: &str| shell_at(&user, time, &format!("LOCKATTR_URL={URL} {line}"));
 
-    let output =
-        user.command("sh").args(["-c", setting("ExecStart=")]).env(variable, value).output().unwrap();
+        fs::write(user.file("broken"), "").unwrap();
+        assert_runs(&mut call(FIRST_NIGHT, first), 1);
 
-    assert_eq!(output.status.code(), Some(64), "{}", output_text(&output));
-    assert!(output.stdout.is_empty());
-}
+        fs::remove_file(user.file("broken")).unwrap();
+        assert_runs(&mut call("2027-01-11T02:35:00Z", second), 0);
+        assert_skips(&mut call("2027-01-11T02:40:00Z", first));
 
-#[test]
-fn a_command_by_hand_takes_no_local_lock_in_place_of_the_jobs() {
-    let jobs = page("guides/operating-jobs.md").replace("./report.sh", "/bin/echo ran");
-    let deployment = block_with(&page("cli.md"), "lockattr acquire --key deploy");
-    let recipes = [block_with(&jobs, "--catch-up"), block_with(&jobs, "lockattr acquire"), deployment];
-    for recipe in recipes {
-        let user = User::new();
-
-        let output = user.command("sh").args(["-c", &recipe]).output().unwrap();
-
-        assert!(!output.status.success() && output.stdout.is_empty(), "{recipe}");
-        assert!(output_text(&output).contains("LOCKATTR_URL"), "{}", output_text(&output));
-        assert!(!user.file("lockattr/locks.db").exists(), "{recipe}");
+        // A host whose cron fires in another zone is warned, and takes no run from the others.
+        let early = successful_output(call("2027-01-12T01:30:01Z", first).env("TZ", "Europe/Berlin"));
+        assert!(early.starts_with("lockattr: warning:") && !early.contains("ran\n"), "{early}");
+        assert_runs(&mut call("2027-01-12T02:30:01Z", first), 0);
     }
 }
 
 #[test]
-fn a_ticket_is_released_although_the_url_was_not_exported() {
+fn a_paused_night_is_run_by_hand() {
     let jobs = page("guides/operating-jobs.md");
-    let release = jobs.split('`').find(|code| code.ends_with("lockattr release")).unwrap();
-    let pause = block_with(&jobs, "lockattr acquire") + release;
-    let deployment = block_with(&page("cli.md"), "lockattr acquire --key deploy");
-    for (key, recipe) in [("report", pause), ("deploy", deployment)] {
-        let user = User::with_url("sqlite:locks.db");
-        write_script(&user, "migrate", "true");
-        write_script(&user, "deploy", "true");
-        let script = format!("LOCKATTR_URL=sqlite:locks.db\n{recipe}");
+    let steps = block_with(&jobs, "lockattr pause");
+    let [pause, show, resume]: [&str; 3] = steps.lines().collect::<Vec<_>>().try_into().unwrap();
+    let by_hand = block_with(&jobs, "--catch-up");
+    let reopen = jobs.split('`').find(|code| code.ends_with("lockattr reopen report")).unwrap();
+    // A paused job would stand by for an hour.
+    let line = crontab("guides/cron.md")[0].replace(" -- ", " --wait 0 -- ");
+    let user = operator();
+    assert_runs(&mut shell_at(&user, FIRST_NIGHT, &line), 0);
 
-        let output = user.command("sh").args(["-c", &script]).env_remove("LOCKATTR_URL").output().unwrap();
+    successful_output(&mut shell_at(&user, "2027-01-11T09:00:00Z", pause));
+    assert_skips(&mut shell_at(&user, "2027-01-12T02:30:01Z", &line));
+    let text = successful_output(&mut shell_at(&user, "2027-01-12T08:00:00Z", show));
+    assert!(text.contains("paused"), "{text}");
 
-        assert!(output.status.success(), "{}", output_text(&output));
-        assert_eq!(user.state(key), "free");
-    }
+    successful_output(&mut shell_at(&user, "2027-01-12T09:00:00Z", resume));
+    assert_runs(&mut shell_at(&user, "2027-01-12T10:00:00Z", &by_hand), 0);
+    assert_skips(&mut shell_at(&user, "2027-01-12T11:00:00Z", &by_hand));
+
+    successful_output(&mut shell_at(&user, "2027-01-12T12:00:00Z", reopen));
+    assert_runs(&mut shell_at(&user, "2027-01-12T13:00:00Z", &by_hand), 0);
+    assert_runs(&mut shell_at(&user, "2027-01-13T02:30:01Z", &line), 0);
 }

@@ -1,5 +1,9 @@
 //! A missed job that is run by hand.
 
+use std::time::SystemTime;
+
+use lockattr::LockError;
+
 use super::daily_in;
 
 include!("guide.rs");
@@ -14,10 +18,10 @@ async fn write_report(time: SystemTime) -> anyhow::Result<()> {
 async fn a_run_by_hand_is_recorded_and_never_uses_the_next_window() {
     let locker = Locker::connect("memory:").await.unwrap();
     let error = run_missed_report(&locker, daily_in(25)).await.unwrap_err();
-    assert!(error.to_string().contains("within a minute"), "{error}");
+    assert!(matches!(error.downcast_ref(), Some(LockError::InvalidOptions { .. })), "{error}");
 
     let nightly = daily_in(-5 * 3600);
     run_missed_report(&locker, nightly.clone()).await.unwrap();
     let error = run_missed_report(&locker, nightly).await.unwrap_err();
-    assert!(error.downcast::<lockattr::LockError>().unwrap().is_done());
+    assert!(error.downcast::<LockError>().unwrap().is_done());
 }
