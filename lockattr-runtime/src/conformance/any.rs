@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::operation_log::OperationLog;
 use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened, Waiting,
+    Acquired, AcquiredMany, FencingToken, Forced, Lease, Paused, Record, Released, Renewed, Reopened, Waiting,
 };
 use crate::store::contract::erased::{ErasedStore, erase};
 use crate::store::{Store, StoreError};
@@ -116,6 +116,12 @@ impl Store for AnyStore {
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let response = self.0.force_release(key, token).await;
         self.1.record("force the release of", &[], &(key, token), &response);
+        response
+    }
+
+    async fn pause(&self, key: &str, time: Duration) -> Result<Option<Paused>, StoreError> {
+        let response = self.0.pause(key, time).await;
+        self.1.record("pause", &[], &(key, time), &response);
         response
     }
 

@@ -91,6 +91,7 @@ mod many;
 mod minimum_hold;
 mod operation_log;
 mod operators;
+mod pauses;
 mod queueing;
 mod release;
 mod renewal;
@@ -194,6 +195,12 @@ suite! {
         a_refused_key_leaves_the_windows_of_the_others_open needs once_per;
         an_operator_reopens_a_window_for_one_more_grant needs once_per;
         collect_does_not_forget_a_window needs once_per;
+    }
+    pauses {
+        only_an_idle_job_can_be_paused;
+        a_pause_blocks_every_call_and_is_never_done needs once_per;
+        no_other_request_ends_a_pause_or_erases_its_run needs once_per;
+        a_pause_ends_by_itself_and_invents_no_success needs once_per;
     }
     duplicates {
         a_live_owner_gets_its_token_again_and_no_more_time;

@@ -9,7 +9,7 @@ use crate::store::Store;
 use crate::{LockError, Locker};
 
 /// A window length such that the current window began a while ago and does not end during a case.
-fn long_window() -> Duration {
+pub(super) fn long_window() -> Duration {
     let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
     let hours = (1..=24).find(|hours| (600..hours * 3600 - 600).contains(&(wall % (hours * 3600))));
     Duration::from_secs(3600 * hours.expect("no window ends far enough in the future"))

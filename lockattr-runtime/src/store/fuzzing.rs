@@ -16,7 +16,7 @@ use super::backend::s3::codec::{key_of_object, object_name};
 use super::connect::scheme;
 use super::rules::clock::ClockReading;
 use super::rules::group::{aging, encoding};
-use super::rules::ops::{Acquire, ForceRelease, Release, Renew, Reopen, step};
+use super::rules::ops::{Acquire, ForceRelease, Pause, Release, Renew, Reopen, step};
 use super::rules::record_data::RecordData;
 use super::support::url::ClusterUrl;
 use crate::lease::{FencingToken, Holder, Lease, Mode, Owner};
@@ -153,6 +153,7 @@ fn records_after_each_request(record: &RecordData, at: ClockReading) -> Vec<Reco
     let token = FencingToken::new(record.token);
     apply(&|next| drop(step(next, ForceRelease(&"k".into(), token), at)));
     apply(&|next| drop(step(next, Reopen(token), at)));
+    apply(&|next| drop(step(next, Pause(&"k".into(), TTL), at)));
     apply(&|next| _ = aging::prune_min_holds_and_is_expiry_earlier(next, at));
     apply(&|next| {
         aging::advance_record_clock(next, at.now, ClockReading { now: at.now + TTL, ..at }, at.now);

@@ -31,6 +31,8 @@ pub enum Verb {
     Audit,
     /// `reopen`.
     Reopen,
+    /// `pause`, which also resumes.
+    Pause,
 }
 
 /// A failure to inject into a request.

@@ -188,7 +188,7 @@ impl Store for Broken {
         self.0.list(prefix, after, limit).await
     }
 
-    lockattr::__forward_store!(0: waiters force_release_holder list_with_recent_runs takeover_info close_idle_connections estimate_usage);
+    lockattr::__forward_store!(0: pause waiters force_release_holder list_with_recent_runs takeover_info close_idle_connections estimate_usage);
 
     async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         if self.1 == Fault::CannotForceExpired && self.is_free(key).await {

@@ -50,6 +50,8 @@ impl Store for Wrapper {
         self.0.force_release(key, token).await
     }
 
+    lockattr::forward_store!(0: pause);
+
     async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
         self.0.reopen(key, token).await
     }

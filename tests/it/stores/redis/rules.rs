@@ -9,7 +9,7 @@
 //!   The sequences have no shared keys, since all stores use the same code for those.
 //! - A rejected request for several keys releases those that its owner had. Redis frees them, while the other stores may
 //!   grant them to the next waiter. A sequence ends there.
-//! - After a minimum hold Redis does not know the last holder, so it cannot name the holder that used up a window.
+//! - After a minimum hold or a pause, Redis cannot name the holder that used up a window.
 //! - Redis limits a queue by its size in bytes, the others by its length. The sequences stay far below both limits.
 
 use std::collections::BTreeMap;
@@ -58,11 +58,11 @@ impl<S: Store> WatchedStore<S> {
         tokio::time::timeout(timeout, grant).await.ok().flatten()
     }
 
-    async fn records(&self, keys: &[Arc<str>]) -> Vec<Option<(FencingToken, RecordState)>> {
+    async fn records(&self, keys: &[Arc<str>]) -> Vec<Option<(FencingToken, RecordState, bool)>> {
         let mut records = Vec::new();
         for key in keys {
             let record = self.store.inspect(key).await.unwrap();
-            records.push(record.map(|record| (record.token, record.state)));
+            records.push(record.map(|record| (record.token, record.state, record.is_paused)));
         }
         records
     }
@@ -120,6 +120,21 @@ impl Sequence<'_> {
         assert!(redis == memory, "{:#?}\nbut `step` says {memory:?}", self.trace);
     }
 
+    async fn send_operator_request(&mut self, redis: &RedisStore, memory: &MemoryStore, key: &str) {
+        if self.rng.percent(60) {
+            let time = Duration::from_millis(self.rng.pick(&[0, 90, 1_400, 5_000]));
+            let first = redis.pause(key, time).await.unwrap();
+            let second = memory.pause(key, time).await.unwrap();
+            return self.assert_same(&format!("pause {key} {time:?}"), &first, &second);
+        }
+
+        let token = memory.inspect(key).await.unwrap().map_or(1, |record| record.token.get());
+        let token = FencingToken::new(token - self.rng.pick(&[0, 0, 1]));
+        let first = redis.force_release(key, token).await.unwrap();
+        let second = memory.force_release(key, token).await.unwrap();
+        self.assert_same(&format!("force {key} {token}"), &first, &second);
+    }
+
     /// Sends one random request to both stores. Returns whether the sequence can continue.
     async fn send_random_request(
         &mut self,
@@ -133,7 +148,7 @@ impl Sequence<'_> {
         let (one, other) = (&redis.store, &memory.store);
         let is_forgotten = self.is_forgotten(&lease);
 
-        match self.rng.below(16) {
+        match self.rng.below(19) {
             0..=3 => {
                 let span = self.rng.pick(&[1, 90, 450, 1_400, 3_000]);
                 self.advance_time(span);
@@ -216,13 +231,7 @@ impl Sequence<'_> {
                     self.owners = self.owners.map(|owner| if owner == lease.owner { next } else { owner });
                 }
             }
-            _ => {
-                let token = other.inspect(&lease.key).await.unwrap().map_or(1, |record| record.token.get());
-                let token = FencingToken::new(token - self.rng.pick(&[0, 0, 1]));
-                let first = one.force_release(&lease.key, token).await.unwrap();
-                let second = other.force_release(&lease.key, token).await.unwrap();
-                self.assert_same(&format!("force {} {token}", lease.key), &first, &second);
-            }
+            _ => self.send_operator_request(one, other, &lease.key).await,
         }
 
         let records = (redis.records(&self.keys).await, memory.records(&self.keys).await);
@@ -300,6 +309,7 @@ async fn compare(load: Load) -> bool {
 
     let chosen = std::env::var("LOCKATTR_RULES_SEED").ok().map(|seed| seed.parse::<u64>().unwrap());
     let mut requests = 0;
+    let mut has_met_pause = false;
     for seed in chosen.map_or(0..SEQUENCES, |seed| seed..seed + 1) {
         let now = Arc::new(AtomicU64::new(START + seed * 1_000_000));
         let read = Arc::clone(&now);
@@ -324,8 +334,10 @@ async fn compare(load: Load) -> bool {
                 break;
             }
         }
+        has_met_pause |= sequence.trace.iter().any(|step| step.ends_with(": Paused"));
     }
 
+    assert!(chosen.is_some() || has_met_pause, "no forced release met a pause");
     assert!(chosen.is_some() || requests > SEQUENCES * REQUESTS / 2, "only {requests} were compared");
     let log: redis::Value = redis::cmd("SLOWLOG").arg(&["GET", "-1"]).query(&mut admin).unwrap();
     // Only a batch has both channels in one argument.

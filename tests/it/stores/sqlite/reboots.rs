@@ -121,6 +121,27 @@ async fn a_minimum_hold_outlives_a_reboot() {
 }
 
 #[tokio::test]
+async fn a_pause_ends_on_time_after_a_reboot() {
+    let directory = TempDir::new().unwrap();
+    let path = directory.path().join("locks.db");
+    let old = Machine::new(Duration::from_secs(1_000_000), NOON).open(&path, "old").await;
+    let mut run = lease("k");
+    run.once_per = Some(SECOND);
+    try_acquire(&old, &run).await.unwrap();
+    old.release(&run, None).await.unwrap();
+    old.pause("k", TTL).await.unwrap();
+
+    let rebooted = Machine::new(5 * SECOND, NOON + TTL / 2);
+    let new = rebooted.open(&path, "new").await;
+    assert_eq!(new.collect(Duration::ZERO, 10).await.unwrap(), 0);
+    assert!(try_acquire(&new, &lease("k")).await.is_none());
+    assert!(new.inspect("k").await.unwrap().unwrap().is_paused);
+
+    rebooted.advance(TTL / 2);
+    assert!(try_acquire(&new, &lease("k")).await.is_some());
+}
+
+#[tokio::test]
 async fn a_permits_minimum_hold_ends_on_time_after_a_reboot() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("locks.db");
