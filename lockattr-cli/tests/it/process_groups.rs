@@ -5,7 +5,7 @@ use std::process::Child;
 
 use rustix::process::Signal;
 
-use crate::support::{User, eventually, exit_code, is_running, signal_child};
+use crate::support::{User, eventually, exit_code, is_running, signal_child, signal_pid};
 
 /// Exits only after SIGTERM and once the file `go` exists.
 const JOB_SCRIPT: &str = "trap 'touch terminated' TERM; echo $$ > job
@@ -63,4 +63,40 @@ fn a_job_left_in_the_background_is_stopped_before_the_release() {
     let (mut run, job) = start_job(&user, "-k k --kill-after 0.2", command);
     assert_eq!(exit_code(run.wait().unwrap()), 0);
     assert!(!is_running(job));
+}
+
+/// The real programs need root. Like them, this shell of the same name waits for a child in a new session.
+#[test]
+fn work_under_su_ends_before_its_lock() {
+    for (program, code) in [("su", 143), ("runuser", 75)] {
+        let user = User::new();
+        let command = format!(
+            "ln -s /bin/sh {program}; ./{program} -c 'setsid env -i timeout -s KILL 100 sh job.sh; exit'"
+        );
+        let (mut run, job) = start_job(&user, "-k k --expires 6 --kill-after 0.2", &command);
+
+        if code == 143 {
+            signal_child(&run, Signal::TERM);
+        } else {
+            let token = &user.show("k")["token"];
+            assert!(user.lockattr(&format!("break k --token {token}")).output().unwrap().status.success());
+        }
+
+        assert_eq!(exit_code(run.wait().unwrap()), code);
+        assert!(!is_running(job), "{program}");
+    }
+}
+
+#[test]
+fn a_daemon_that_detaches_late_survives_and_holds_no_key() {
+    for options in ["", "--wait-for-children"] {
+        let user = User::new();
+        let command = "(sleep 0.3; exec setsid sh -c 'echo $$ > job; exec sleep 100') &";
+        let (mut run, daemon) =
+            start_job(&user, &format!("-k k --expires 1h --kill-after 10m {options}"), command);
+
+        eventually("the key is released", || user.state("k") == "free");
+        assert!(run.wait().unwrap().success() && is_running(daemon), "{options}");
+        signal_pid(daemon, Signal::KILL);
+    }
 }
