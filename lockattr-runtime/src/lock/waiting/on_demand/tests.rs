@@ -24,6 +24,7 @@ fn params(wait: u32) -> WaitParams {
         deadline: at(wait),
         is_front: true,
         is_campaign: false,
+        has_schedule: false,
         min_hold: None,
     }
 }
