@@ -23,7 +23,7 @@ const CALENDAR_CYCLE_YEARS: u32 = 28;
 /// The `once_per` window of one scheduled time, by this host's clock at the time of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Window {
-    pub(super) scheduled_time: Timestamp,
+    pub(crate) scheduled_time: Timestamp,
     pub(crate) length: Duration,
     pub(crate) offset: Duration,
     /// How long a caller may wait for the lock without reaching the next window, even if the store's clock is slightly

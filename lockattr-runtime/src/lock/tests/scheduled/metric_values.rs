@@ -91,3 +91,23 @@ async fn a_run_whose_nested_job_was_left_to_its_rerun_is_no_success() {
         assert_eq!((runs(&sums, "k"), fixture.count("panicked")), (expected, 0));
     }
 }
+
+#[tokio::test]
+async fn a_paused_time_has_no_success_until_it_is_made_up_for() {
+    let sums = SummingRecorder::default();
+    let _recorder = metrics::set_default_local_recorder(&sums);
+    let fixture = pauses::paused_fixture().await;
+    let request = fixture.locker.lock("k").rerun_failed(true);
+    let schedule = due_now();
+
+    fixture.spawn(request.clone().wait(4 * SECOND), schedule.clone(), async |_| Ok(()));
+    fixture.until(|it| it.count(pauses::PAUSED) == 1).await;
+    assert_eq!((runs(&sums, "k"), success_age(&sums, "k")), ([0; 3], None));
+
+    assert!(fixture.locker.resume("k").await.is_ok());
+    for result in [Err(()), Ok(())] {
+        let run = request.clone().run_missed(schedule.clone(), async |_| result);
+        assert_eq!(run.await.expect("it is free"), result);
+        assert_eq!(success_age(&sums, "k").is_some(), result.is_ok());
+    }
+}

@@ -2,7 +2,9 @@
 
 #[cfg(feature = "metrics")]
 mod metric_values;
+mod missed;
 mod outages;
+mod pauses;
 mod recovery;
 
 use std::cell::Cell;
