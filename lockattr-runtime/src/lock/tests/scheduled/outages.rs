@@ -52,3 +52,15 @@ async fn a_key_that_stays_busy_after_a_failure_is_logged() {
     fixture.shut_down(job).await;
     assert_eq!(fixture.runs(), 0);
 }
+
+#[tokio::test]
+async fn a_permanent_error_is_not_retried() {
+    let mut fixture = Fixture::new();
+    fixture.locker = Locker::new(Denying { inner: MemoryStore::new(), denials: Arc::new(u32::MAX.into()) });
+    let job =
+        fixture.spawn(fixture.locker.lock("k"), daily_at(Timestamp::now() + 5 * SECOND), async |_| Ok(()));
+    fixture.until(|it| it.count(GAVE_UP) == 1).await;
+
+    fixture.shut_down(job).await;
+    assert_eq!(fixture.count(RETRYING), 0);
+}
