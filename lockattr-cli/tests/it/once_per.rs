@@ -126,7 +126,7 @@ fn suggested_commands_keep_the_prefix_and_warn_of_a_standby() {
     let script = "lockattr show job; lockattr break job --holder $LOCKATTR_TOKEN";
     let text = output_text(&user.run_script(job, script).output().unwrap());
     assert!(
-        text.contains("break job --prefix staging: --token") && text.contains("`break` prevents that"),
+        text.contains("break job --prefix staging: --token") && text.contains("`break` prevents the repeat"),
         "{text}"
     );
     let (_, suggested) = text.split_once("use `lockattr ").expect(&text);

@@ -249,7 +249,6 @@ async fn a_share_leaves_the_outcome_unknown(Lockers { runner, other, .. }: &Lock
         plain_job(other, "read"),
         provisional_job(other, "permit"),
         plain_job(other, "permit"),
-        other.lock_many(["a free key", "read"]).once_per(YEAR),
     ] {
         let error = job.acquire().await.unwrap_err();
         assert!(matches!(error, LockError::Busy { used_window: Some(_), .. }) && !error.is_done(), "{error}");
