@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use super::bench::{Bench, assert_busy, eventually, must_acquire, rival, state, take_over, wait_until_free};
 use super::windows::long_window;
-use crate::lease::{Forced, Lease, Mode, Owner, Paused, RecordState, Remark, Renewed, Reopened, RunOutcome};
+use crate::lease::{
+    Forced, Lease, Mode, Owner, Paused, RecordState, Released, Remark, Renewed, Reopened, RunOutcome,
+};
 use crate::store::{Feature, Store};
 use crate::{LockError, Locker};
 
@@ -189,6 +191,8 @@ pub(super) async fn a_pause_ends_by_itself_and_invents_no_success<S: Store>(benc
     assert_outcome(store, &once.key, RunOutcome::ForceReleased).await;
     assert_busy(store, &standby(store, &once)).await;
     if store.supports_rerun_failed() {
+        let late = store.release(&Lease { is_success: true, ..rerun.clone() }, None).await.unwrap();
+        assert_eq!(late, Released::NotHeld, "a late success must not look recorded");
         assert_outcome(store, &rerun.key, RunOutcome::Failed).await;
         must_acquire(store, &standby(store, &rerun)).await;
     }

@@ -92,9 +92,13 @@ fn other_commands_leave_a_pause_and_its_run_alone() {
 fn a_crash_stays_unfinished_and_reruns_only_if_provisional() {
     for (is_provisional, outcome) in [(true, RunOutcome::Failed), (false, RunOutcome::ForceReleased)] {
         let mut record = RecordData::default();
-        expect_grant(&mut record, &job(is_provisional), at(0));
+        let crashed = job(is_provisional);
+        expect_grant(&mut record, &crashed, at(0));
         assert_eq!(Pause(&"k".into(), TTL).response_while_pinned(&record), Some(Paused::Held));
         assert_eq!(pause(&mut record, 5, at(10)), Paused::Changed);
+
+        let late = apply(&mut record, Release(&Lease { is_success: true, ..crashed }, None), at(11));
+        assert_eq!(late == Released::NotHeld, is_provisional);
 
         let run = record.last_run(at(15)).unwrap();
         assert_eq!((run.outcome, run.age), (outcome, SECOND * 15));
