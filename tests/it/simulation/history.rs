@@ -88,7 +88,7 @@ pub(super) enum Situation {
     /// A job could not be paused, because it was running or in its minimum hold.
     PauseRejected,
     SkippedInPause,
-    ForcedReleaseInPause,
+    ForcedReleaseOfPause,
     Resumed,
     RunAfterPause,
 }

@@ -104,7 +104,7 @@ fn a_pause_stops_a_job_and_keeps_its_outcome() {
         Situation::PausedAfterOtherRun,
         Situation::PauseRejected,
         Situation::SkippedInPause,
-        Situation::ForcedReleaseInPause,
+        Situation::ForcedReleaseOfPause,
         Situation::Resumed,
         Situation::RunAfterPause,
     ];

@@ -286,8 +286,9 @@ impl Oracle {
 
     pub(super) fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
         let response = expect_ready(self.store.force_release(key, token));
-        if self.exclusive_lease(key).is_some_and(|last| last.is_paused(self.clock.oracle_time())) {
-            self.history.record_situation(Situation::ForcedReleaseInPause);
+        // Even after a pause has ended, this would erase the last run's outcome.
+        if self.exclusive_lease(key).is_some_and(|last| last.paused_until.is_some()) {
+            self.history.record_situation(Situation::ForcedReleaseOfPause);
             if matches!(response, Ok(Forced::Released)) {
                 self.history.record_violation(Violation::UnexpectedOutcome, || {
                     format!("the pause of {key} was broken")
