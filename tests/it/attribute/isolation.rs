@@ -74,11 +74,11 @@ fn a_shutdown_spares_only_what_other_tests_have_isolated() {
         Locker::clone(&own)
     });
     let own = other_test.join().unwrap();
-    let spared = [Locker::clone(&replaced), installed().unwrap()];
+    let untouched = [Locker::clone(&replaced), installed().unwrap()];
     assert_eq!([&own, &*shared, &plain, &formerly_isolated].map(is_open), [false; 4]);
-    assert_eq!(spared.each_ref().map(is_open), [true; 2]);
+    assert_eq!(untouched.each_ref().map(is_open), [true; 2]);
 
     // A thread that is not isolated stops everything.
     std::thread::spawn(shut_down).join().unwrap();
-    assert_eq!(spared.each_ref().map(is_open), [false; 2]);
+    assert_eq!(untouched.each_ref().map(is_open), [false; 2]);
 }
