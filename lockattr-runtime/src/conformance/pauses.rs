@@ -107,9 +107,10 @@ pub(super) async fn a_pause_blocks_every_call_and_is_never_done<S: Store>(bench:
         }
     }
 
-    let several = || locker.lock_many(["a", "job"]).min_hold(HOUR);
-    for wait in [Duration::ZERO, Duration::from_millis(50)] {
-        for call in [locker.lock("job"), locker.lock("job").once_per(long_window()), several()] {
+    // The first round's key may still be being released during the second.
+    for (other, wait) in [("a", Duration::ZERO), ("c", Duration::from_millis(50))] {
+        let several = locker.lock_many([other, "job"]);
+        for call in [locker.lock("job"), locker.lock("job").once_per(long_window()), several] {
             let error = call.wait(wait).acquire().await.unwrap_err();
             assert!(error.is_paused() && !error.is_done() && error.to_string().contains("resume"), "{error}");
         }

@@ -100,7 +100,7 @@ async fn a_paused_time_has_no_success_until_it_is_made_up_for() {
     let request = fixture.locker.lock("k").rerun_failed(true);
     let schedule = due_now();
 
-    fixture.spawn(request.clone().wait(4 * SECOND), schedule.clone(), async |_| Ok(()));
+    fixture.spawn(request.clone().wait(8 * SECOND), schedule.clone(), async |_| Ok(()));
     fixture.until(|it| it.count(pauses::PAUSED) == 1).await;
     assert_eq!((runs(&sums, "k"), success_age(&sums, "k")), ([0; 3], None));
 

@@ -26,7 +26,7 @@ pub(super) async fn paused_fixture() -> Fixture {
 
 #[tokio::test]
 async fn a_paused_job_warns_once_with_or_without_a_wait() {
-    for (delay, wait) in [(3 * SECOND, Duration::ZERO), (Duration::ZERO, 4 * SECOND)] {
+    for (delay, wait) in [(5 * SECOND, Duration::ZERO), (Duration::ZERO, 8 * SECOND)] {
         let fixture = paused_fixture().await;
         let request = fixture.locker.lock("k").wait(wait);
         let job = fixture.spawn(request, daily_at(Timestamp::now() + delay), async |_| Ok(()));
