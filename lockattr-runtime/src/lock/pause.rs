@@ -17,7 +17,8 @@ impl Locker {
     ///
     /// A call that comes meanwhile runs when the pause ends, if its `wait` and its window allow. Otherwise its error
     /// [`is_paused`](LockError::is_paused). A recorded success stays. A run whose lease has expired is recorded as failed
-    /// if it had `rerun_failed`, and as force-released otherwise. It can no longer report a late success.
+    /// if it had `rerun_failed`, and as force-released otherwise. It can no longer report a late success, and after the
+    /// pause no `lock_delay` applies to it. Redis forgets which process made the last run.
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
