@@ -6,7 +6,10 @@ use std::time::Duration;
 use super::job::Job;
 use super::report::RunReport;
 use super::{LockBuilder, ScheduledRun};
-use crate::{LockError, Schedule, Wait, ticks};
+use crate::error::LockError;
+use crate::options::Wait;
+use crate::schedule::Schedule;
+use crate::ticks;
 
 impl LockBuilder {
     /// Runs an [`on_schedule`](Self::on_schedule) job now for its latest scheduled time, however late, unless that run is
