@@ -154,7 +154,7 @@ fn records_after_each_request(record: &RecordData, at: ClockReading) -> Vec<Reco
     apply(&|next| drop(step(next, ForceRelease(&"k".into(), token), at)));
     apply(&|next| drop(step(next, Reopen(token), at)));
     apply(&|next| drop(step(next, Pause(&"k".into(), TTL), at)));
-    apply(&|next| _ = aging::prune_min_holds_and_is_expiry_earlier(next, at));
+    apply(&|next| _ = aging::prune_min_holds(next, at));
     apply(&|next| {
         aging::advance_record_clock(next, at.now, ClockReading { now: at.now + TTL, ..at }, at.now);
     });

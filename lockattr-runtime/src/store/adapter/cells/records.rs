@@ -133,7 +133,7 @@ impl<C: Cells> CellStoreInner<C> {
         let read = self.clock.read();
         let observation = self.cache.observe_version(key, &stored, read.now);
         if observation.is_first_read {
-            self.warn_if_last_grant_is_in_future(&stored.record, read.wall);
+            self.check_clock_skew(&stored.record, read.wall);
         }
 
         let watched = observation.clock.record_time_at(read.now);
@@ -146,9 +146,8 @@ impl<C: Cells> CellStoreInner<C> {
             self.cache.advance_record_clock(key, stamp, RecordClock { base: now, since: read.now });
         }
 
-        let at = ClockReading { now, wall: wall_time_not_before_last_grant(read.wall, &record) };
-        let has_pruned_holds =
-            aging::prune_min_holds_and_is_expiry_earlier(&mut record, ClockReading { now, ..read });
+        let at = ClockReading { now, wall: clamped_wall_time(read.wall, &record) };
+        let has_pruned_holds = aging::prune_min_holds(&mut record, ClockReading { now, ..read });
 
         let version = RecordVersion {
             cell_version: version,
@@ -162,7 +161,8 @@ impl<C: Cells> CellStoreInner<C> {
         Ok(Snapshot { record, version, at })
     }
 
-    fn warn_if_last_grant_is_in_future(&self, record: &RecordData, wall: Duration) {
+    /// Warns if the last `once_per` grant is dated further after `wall` than the threshold allows.
+    fn check_clock_skew(&self, record: &RecordData, wall: Duration) {
         let ahead = record.granted_wall.saturating_sub(wall);
         if ahead > CLOCK_SKEW_WARNING_THRESHOLD && record.window_end > record.granted_wall {
             tracing::warn!(
@@ -196,7 +196,7 @@ impl<C: Cells> CellStoreInner<C> {
             unexplained_conflicts: 0,
         };
         Ok(Snapshot {
-            at: ClockReading { now: at, wall: wall_time_not_before_last_grant(read.wall, &record) },
+            at: ClockReading { now: at, wall: clamped_wall_time(read.wall, &record) },
             record,
             version,
         })
@@ -208,7 +208,7 @@ impl<C: Cells> CellStoreInner<C> {
         let read = self.clock.read();
         let at = ClockReading {
             now: observation.clock.record_time_at(read.now),
-            wall: wall_time_not_before_last_grant(read.wall, &record),
+            wall: clamped_wall_time(read.wall, &record),
         };
         let version = RecordVersion {
             cell_version,
@@ -224,7 +224,7 @@ impl<C: Cells> CellStoreInner<C> {
 
     /// Applies `request` to the cached record and writes the result, skipping the read. Returns `None` if nothing was
     /// written, in which case the caller must read the record.
-    async fn try_apply_and_write_without_read<R: Rule>(
+    async fn try_apply_cached<R: Rule>(
         &self,
         key: &str,
         request: R,
@@ -264,20 +264,19 @@ fn record_time_if_known_expired(
         Some(false) => Some(end),
         // The marker still exists, but it may last much too long: etcd restarts all its leases at each election. So let
         // the wall clock end a minimum hold.
-        Some(true) => (overdue? >= MAX_MARKER_LAG_AFTER_MIN_HOLD && is_unowned_or_has_only_min_holds(record))
-            .then_some(end),
-        None => (overdue.is_some() && is_unowned_or_has_only_min_holds(record)).then_some(end),
+        Some(true) => (overdue? >= MAX_MARKER_LAG_AFTER_MIN_HOLD && has_no_holder(record)).then_some(end),
+        None => (overdue.is_some() && has_no_holder(record)).then_some(end),
     }
 }
 
 /// Whether the record has no holder, so that only minimum holds can block the key.
-fn is_unowned_or_has_only_min_holds(record: &RecordData) -> bool {
+fn has_no_holder(record: &RecordData) -> bool {
     record.owner.is_none() || group::has_only_min_holds(record)
 }
 
 /// The wall-clock time for tokens, windows and retention. It is not earlier than the last grant, so that a window has
 /// only one grant even if this machine's clock is slightly slow.
-fn wall_time_not_before_last_grant(local: Duration, record: &RecordData) -> Duration {
+fn clamped_wall_time(local: Duration, record: &RecordData) -> Duration {
     let granted = record.granted_wall;
     if granted.saturating_sub(local) < MAX_CLOCK_SKEW { local.max(granted) } else { local }
 }
@@ -293,10 +292,10 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
     }
 
     async fn read(&self, key: &str) -> Result<Snapshot<Self::Version>, StoreError> {
-        let cell = self.read_and_restart_timing_if_lost(key).await?;
+        let cell = self.read_with_repair(key).await?;
         self.note_age(&cell);
         let snapshot = self.decode_and_cache_snapshot(key, cell)?;
-        Ok(self.apply_or_start_timer_if_due(key, snapshot).await)
+        Ok(self.check_timer(key, snapshot).await)
     }
 
     async fn read_after_conflict(
@@ -383,14 +382,14 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
         &self,
         lease: &Lease,
     ) -> Result<FastPathAcquireResult<Self::Version>, StoreError> {
-        match self.try_apply_and_write_without_read(&lease.key, Acquire(lease)).await? {
+        match self.try_apply_cached(&lease.key, Acquire(lease)).await? {
             Some(granted @ Acquired::Granted { .. }) => Ok(Ok(granted)),
             _ => Ok(Err(None)),
         }
     }
 
     async fn renew_fast_path(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
-        match self.try_apply_and_write_without_read(&lease.key, Renew(lease)).await? {
+        match self.try_apply_cached(&lease.key, Renew(lease)).await? {
             Some(Renewed::Renewed { remaining }) => Ok(Some(remaining)),
             _ => Ok(None),
         }
@@ -401,7 +400,7 @@ impl<C: Cells> CasBackend for CellStoreInner<C> {
         lease: &Lease,
         keep: Option<Duration>,
     ) -> Result<Option<Released>, StoreError> {
-        let response = self.try_apply_and_write_without_read(&lease.key, Release(lease, keep)).await?;
+        let response = self.try_apply_cached(&lease.key, Release(lease, keep)).await?;
         Ok(response.filter(|response| *response == Released::Released))
     }
 }

@@ -12,10 +12,7 @@ use crate::error::StoreError;
 impl<C: Cells> CellStoreInner<C> {
     /// Reads a cell. If it holds a lease whose age the server has lost, writes it back unchanged, so that the server
     /// times it for later readers.
-    pub(super) async fn read_and_restart_timing_if_lost(
-        &self,
-        key: &str,
-    ) -> Result<Cell<C::Version>, StoreError> {
+    pub(super) async fn read_with_repair(&self, key: &str) -> Result<Cell<C::Version>, StoreError> {
         let mut cell = self.read_with_retry(key).await?;
         let span = cell.is_untimed.then(|| format::lease_or_timer_duration_from_write(&cell.bytes)).flatten();
         let Some(span) = span.filter(|span| *span <= self.cells.ttl_range().max) else { return Ok(cell) };

@@ -84,10 +84,7 @@ struct GroupExpiryTimer<V> {
 impl<V> GroupExpiryTimer<V> {
     /// The renewal times of the record's holders, if this timer is still valid for the record and some holder has not
     /// renewed since it started.
-    fn renewal_times_if_unrenewed_since_start(
-        &self,
-        snapshot: &Snapshot<RecordVersion<V>>,
-    ) -> Option<HolderRenewalTimes> {
+    fn stale_renewal_times(&self, snapshot: &Snapshot<RecordVersion<V>>) -> Option<HolderRenewalTimes> {
         let is_valid = stamp_series(self.stamp) == stamp_series(snapshot.version.stamp)
             && self.start <= snapshot.version.written_at;
         aging::holder_renewal_times(&snapshot.record, snapshot.at.now)
@@ -98,11 +95,7 @@ impl<V> GroupExpiryTimer<V> {
 impl<C: Cells> CellStoreInner<C> {
     /// Checks the key's timer cell, at most twice per TTL: applies its elapsed time to the record, or starts it.
     /// Returns the record as it is afterwards.
-    pub(super) async fn apply_or_start_timer_if_due(
-        &self,
-        key: &str,
-        mut snapshot: CellSnapshot<C>,
-    ) -> CellSnapshot<C> {
+    pub(super) async fn check_timer(&self, key: &str, mut snapshot: CellSnapshot<C>) -> CellSnapshot<C> {
         // The timer is not needed if this process wrote the record last, because it has measured all the time since.
         let is_due = !snapshot.version.is_timed_from_write
             && aging::holder_renewal_times(&snapshot.record, snapshot.at.now).is_some_and(|holders| {
@@ -128,7 +121,7 @@ impl<C: Cells> CellStoreInner<C> {
     ) -> Result<(), StoreError> {
         let name = timer_key(key);
         let timer = self.read_timer(&name).await?;
-        let restarts = match timer.renewal_times_if_unrenewed_since_start(snapshot) {
+        let restarts = match timer.stale_renewal_times(snapshot) {
             None => true,
             Some(holders) if timer.elapsed < timer.duration => holders.shortest_ttl < timer.duration,
             // The timer has run out. A store may read a cell's marker just after its bytes, so read the timer again to
@@ -142,7 +135,7 @@ impl<C: Cells> CellStoreInner<C> {
     }
 
     async fn read_timer(&self, name: &str) -> Result<GroupExpiryTimer<C::Version>, StoreError> {
-        let Cell { bytes, version, age, is_marked, .. } = self.read_and_restart_timing_if_lost(name).await?;
+        let Cell { bytes, version, age, is_marked, .. } = self.read_with_repair(name).await?;
         let stored = format::decode(&bytes)?;
         if stored.record.token > 0 {
             return Err(StoreError::refused("the timer's name is in use as a lock key; rename that lock")
@@ -165,7 +158,7 @@ impl<C: Cells> CellStoreInner<C> {
     ) -> Result<bool, StoreError> {
         let now = timer.start + timer.elapsed;
         for _ in 0..MAX_RECORD_WRITE_ATTEMPTS {
-            if now <= snapshot.at.now || timer.renewal_times_if_unrenewed_since_start(snapshot).is_none() {
+            if now <= snapshot.at.now || timer.stale_renewal_times(snapshot).is_none() {
                 return Ok(true);
             }
             let later = Snapshot {

@@ -40,7 +40,7 @@ pub(crate) fn holder_renewal_times(record: &RecordData, now: Moment) -> Option<H
 
 /// Removes the minimum holds that are over by the wall clock. Returns whether holders remain and the record now expires
 /// earlier.
-pub(crate) fn prune_min_holds_and_is_expiry_earlier(record: &mut RecordData, at: ClockReading) -> bool {
+pub(crate) fn prune_min_holds(record: &mut RecordData, at: ClockReading) -> bool {
     let Some(mut group) = Group::from_record(record, at.now) else { return false };
     let is_overdue = |member: &Member| {
         member.owner.is_none()

@@ -17,8 +17,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 pub(crate) use self::writers::{
-    bar_joins_at_lower_ranked_key, bar_joins_for_writer, bar_joins_if_group_blocks_writer,
-    lower_ranked_key_indexes,
+    bar_joins, bar_joins_for_writer, bar_joins_if_blocked, lower_ranked_key_indexes,
 };
 use super::clock::ClockReading;
 use super::record_data::RecordData;

@@ -22,11 +22,7 @@ impl Group {
 
 /// If `lease` is a writer that will keep waiting and a member of the group blocks it, temporarily keeps new members out
 /// and returns `true`.
-pub(crate) fn bar_joins_if_group_blocks_writer(
-    record: &mut RecordData,
-    lease: &Lease,
-    at: ClockReading,
-) -> bool {
+pub(crate) fn bar_joins_if_blocked(record: &mut RecordData, lease: &Lease, at: ClockReading) -> bool {
     if lease.waits.is_zero() || lease.mode != Mode::Exclusive {
         return false;
     }
@@ -42,7 +38,7 @@ pub(crate) fn bar_joins_if_group_blocks_writer(
 
 /// Keeps new members out of a lower-ranked key of a multi-key writer, while a group blocks one of the writer's later
 /// keys. If readers kept coming and going on each key, the keys would rarely all be free at once.
-pub(crate) fn bar_joins_at_lower_ranked_key(record: &mut RecordData, wait: Duration, at: ClockReading) {
+pub(crate) fn bar_joins(record: &mut RecordData, wait: Duration, at: ClockReading) {
     if let Some(group) = Group::from_record(record, at.now) {
         group.block_new_members(record, wait, at);
     }
@@ -57,9 +53,9 @@ pub(crate) fn bar_joins_for_writer(
     at: ClockReading,
 ) {
     let wait = leases[blocked].waits;
-    if bar_joins_if_group_blocks_writer(&mut records[blocked], &leases[blocked], at) {
+    if bar_joins_if_blocked(&mut records[blocked], &leases[blocked], at) {
         for index in lower_ranked_key_indexes(leases, blocked) {
-            bar_joins_at_lower_ranked_key(&mut records[index], wait, at);
+            bar_joins(&mut records[index], wait, at);
         }
     }
 }

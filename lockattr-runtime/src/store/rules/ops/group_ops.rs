@@ -8,8 +8,7 @@ use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group::{
-    Group, bar_joins_at_lower_ranked_key, bar_joins_if_group_blocks_writer, has_only_min_holds,
-    owner_of_token, permits_in_use,
+    Group, bar_joins, bar_joins_if_blocked, has_only_min_holds, owner_of_token, permits_in_use,
 };
 use crate::store::rules::record_data::RecordData;
 
@@ -82,7 +81,7 @@ impl Rule for ForceReleaseMember<'_> {
     }
 }
 
-/// [`bar_joins_if_group_blocks_writer`] as a separate request, for stores that update one record at a time.
+/// [`bar_joins_if_blocked`] as a separate request, for stores that update one record at a time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BarJoinsForWriter<'a>(pub(crate) &'a Lease);
 
@@ -94,11 +93,11 @@ impl Rule for BarJoinsForWriter<'_> {
         record: &mut RecordData,
         at: ClockReading,
     ) -> Result<(bool, Option<WatchEvent>), StoreError> {
-        Ok((bar_joins_if_group_blocks_writer(record, self.0, at), None))
+        Ok((bar_joins_if_blocked(record, self.0, at), None))
     }
 }
 
-/// [`bar_joins_at_lower_ranked_key`] as a separate request. The field is how long the writer will wait.
+/// [`bar_joins`] as a separate request. The field is how long the writer will wait.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BarJoinsAtLowerRankedKey(pub(crate) Duration);
 
@@ -110,7 +109,7 @@ impl Rule for BarJoinsAtLowerRankedKey {
         record: &mut RecordData,
         at: ClockReading,
     ) -> Result<((), Option<WatchEvent>), StoreError> {
-        bar_joins_at_lower_ranked_key(record, self.0, at);
+        bar_joins(record, self.0, at);
         Ok(((), None))
     }
 }

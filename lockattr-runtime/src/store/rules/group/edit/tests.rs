@@ -155,7 +155,7 @@ impl Pending {
         let mut expected = before.clone();
         if let [(writer @ Lease { mode: Mode::Exclusive, .. }, _)] = &self.steps[..] {
             // A writer's rejection is known before it bars joins, which is allowed for as long as the group exists.
-            crate::store::rules::group::bar_joins_at_lower_ranked_key(&mut expected, writer.waits, self.at);
+            crate::store::rules::group::bar_joins(&mut expected, writer.waits, self.at);
             return view(&expected) == view(edited);
         }
         written.iter().all(|(step, response)| *response == run(step, &mut expected, self.at))

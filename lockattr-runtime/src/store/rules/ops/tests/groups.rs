@@ -190,11 +190,7 @@ fn the_wall_clock_ends_minimum_holds_but_never_leases() {
         let mut record = held_by(&[&member, &reader()]);
         apply(&mut record, Release(&member, Some(SECOND * hold)), at(2));
         let reading = ClockReading { now: at(now).now, wall: at(wall).wall };
-        assert_eq!(
-            aging::prune_min_holds_and_is_expiry_earlier(&mut record, reading),
-            expires_earlier,
-            "{hold} {reading:?}"
-        );
+        assert_eq!(aging::prune_min_holds(&mut record, reading), expires_earlier, "{hold} {reading:?}");
         assert_eq!(group::has_min_hold(&record, at(2).now), !is_removed, "{hold} {reading:?}");
         assert!(matches!(record.state(at(10).now), RecordState::Shared { .. }));
     }
