@@ -195,7 +195,7 @@ impl LockOptions {
     /// Sets `once_per` and `window_offset` to the current window of the cron schedule, if there is one, and shortens
     /// `wait` so that it ends within that window.
     #[cfg(feature = "cron")]
-    pub(crate) fn apply_schedule_window_and_cap_wait(&mut self) -> Result<(), String> {
+    pub(crate) fn apply_schedule(&mut self) -> Result<(), String> {
         let Some(schedule) = &self.once_per_schedule else { return Ok(()) };
         if self.once_per.is_some() || !self.window_offset.is_zero() {
             return Err(

@@ -15,7 +15,7 @@ pub(crate) const WINDOW_MAY_BE_USED_WARNING: &str = "this attempt may have used 
 
 /// Wraps the last failure of an acquisition in the warning that its `once_per` window may have been used. The chain of
 /// causes is preserved.
-pub(crate) fn add_window_may_be_used_warning(failure: &Arc<StoreError>) -> StoreError {
+pub(crate) fn add_window_warning(failure: &Arc<StoreError>) -> StoreError {
     StoreError::unknown(WindowMayBeUsedError(Arc::clone(failure))).with_retry_policy_of(failure)
 }
 

@@ -98,7 +98,7 @@ impl Outstanding {
     }
 
     /// Whether the store has confirmed a lease or a queue entry for this owner.
-    pub(crate) fn has_confirmed_lease_or_queue_entry(&self) -> bool {
+    pub(crate) fn is_confirmed(&self) -> bool {
         self.confirmed_until > NO_LEASE
     }
 
@@ -238,10 +238,10 @@ mod tests {
         let mut state = Outstanding::default();
         state.on_send(at(30));
         state.on_granted(at(25), SECOND * 5, SECOND);
-        assert!(state.has_confirmed_lease_or_queue_entry());
+        assert!(state.is_confirmed());
         state.on_released(true);
         state.on_released(true);
-        assert!(state.is_clear() && !state.has_confirmed_lease_or_queue_entry());
+        assert!(state.is_clear() && !state.is_confirmed());
     }
 
     #[test]

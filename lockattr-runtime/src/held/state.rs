@@ -200,7 +200,7 @@ impl HeldState {
 
     /// Call this when a release has found the lease gone. Returns whether the other sender may be the cause. If this was
     /// its sender's `only_release`, that sender cannot be the cause, and no longer counts.
-    pub(crate) fn may_be_released_by_other_sender(&self, only_release: bool) -> bool {
+    pub(crate) fn check_release_race(&self, only_release: bool) -> bool {
         self.release_senders.fetch_sub(only_release.into(), Ordering::AcqRel) > 1
     }
 

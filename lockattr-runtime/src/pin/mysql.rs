@@ -60,6 +60,6 @@ impl MySqlStore {
     ///
     /// Same as [`Held::pin_statement`].
     pub fn pin_statement(&self, held: &Held) -> Result<String, LockError> {
-        Ok(self.pin_or_fail_statement(&super::statement::record_possible_pin_and_list_tokens(self, held)?))
+        Ok(self.pin_or_fail_statement(&super::statement::prepare_pin(self, held)?))
     }
 }

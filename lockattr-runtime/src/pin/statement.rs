@@ -43,8 +43,9 @@ impl Held {
     }
 }
 
-/// Prepares `held` for a pin statement, and returns the keys and tokens that the statement must find.
-pub(super) fn record_possible_pin_and_list_tokens<'a>(
+/// Prepares `held` for a pin statement, which includes recording that it may be pinned. Returns the keys and tokens
+/// that the statement must find.
+pub(super) fn prepare_pin<'a>(
     store: &impl PinStore,
     held: &'a Held,
 ) -> Result<Vec<(&'a str, FencingToken)>, LockError> {

@@ -134,7 +134,7 @@ impl Schedule {
     pub(crate) fn current_window(&self) -> Result<Window, InvalidSchedule> {
         // Not while parsing, because a program may parse its configuration before it sets up logging.
         if matches!(self.0.zone_source, ZoneSource::System) {
-            zone::warn_once_if_cron_tz_differs(&self.0.zone);
+            zone::check_cron_tz(&self.0.zone);
         }
         self.window_at(Timestamp::now()).ok_or_else(|| self.too_rare_error())
     }

@@ -122,8 +122,10 @@ pub(super) fn cron_tz_differs(cron_tz: &str, zone: &TimeZone, now: Timestamp) ->
     !cron_tz.is_empty() && zone_of_variable(cron_tz).is_none_or(|other| !have_same_offsets(zone, &other, now))
 }
 
+/// Warns if `CRON_TZ` differs from `system_zone`. Only the first call in a process checks.
+///
 /// The variable does not choose the zone, because some crons pass it to the job without obeying it.
-pub(super) fn warn_once_if_cron_tz_differs(system_zone: &TimeZone) {
+pub(super) fn check_cron_tz(system_zone: &TimeZone) {
     static IS_CHECKED: AtomicBool = AtomicBool::new(false);
     if !IS_CHECKED.swap(true, Ordering::Relaxed)
         && let Ok(cron_tz) = std::env::var("CRON_TZ")

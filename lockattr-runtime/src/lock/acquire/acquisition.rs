@@ -70,7 +70,7 @@ impl<'a> Acquisition<'a> {
     }
 
     /// Starts the renewal task if necessary. Fails during shutdown, when no lease would be renewed.
-    pub(super) fn check_usable_and_start_renewal_task(&self) -> Result<(), LockError> {
+    pub(super) fn ensure_running(&self) -> Result<(), LockError> {
         self.check_not_shutting_down()?;
         renewal::start_renewal_task(&self.locker.inner)
     }
@@ -132,7 +132,7 @@ impl<'a> Acquisition<'a> {
         now: Moment,
     ) {
         if let Some(queued) = &mut self.queue_handle {
-            let (blocked_at, response) = self.history.blocked_key_and_response_for_waiters(outcome);
+            let (blocked_at, response) = self.history.response_for_waiters(outcome);
             queued
                 .waiter
                 .end_unsuccessful_attempt(&self.locker.inner.wait_queues, blocked_at, response, sent, now);

@@ -41,7 +41,7 @@ impl Acquisition<'_> {
     ///
     /// Multi-key grants can add renewal load faster than the store's throughput is measured. This test admits them only
     /// at the rate at which they can be renewed.
-    pub(super) async fn reject_grant_if_trial_renewal_fails(&mut self) -> Option<AttemptOutcome> {
+    pub(super) async fn run_trial_renewal(&mut self) -> Option<AttemptOutcome> {
         let (inner, leases) = (&self.locker.inner, self.claim.as_ref()?.leases());
         let (deadline, timeout) =
             (inner.env.now() + leases[0].ttl, self.retry.attempt_timeout(inner.env.now()));
@@ -50,16 +50,12 @@ impl Acquisition<'_> {
             let cost =
                 RequestLoadAndDeadlines { keys: leases.len() as u64, renewal_rate: 0, deadline, timeout };
             let mut slot = inner.renewal_limiters.first_attempts.start_or_enqueue(&inner.env, cost);
-            while let Some(ready) =
-                slot.ready.clone().filter(|_| !slot.has_started_or_start_if_stalled(timeout))
-            {
+            while let Some(ready) = slot.ready.clone().filter(|_| !slot.try_start(timeout)) {
                 ready.notified().await;
             }
 
             let sent = inner.env.now();
-            renewal::renew_all_and_get_min_remaining(inner, leases)
-                .await
-                .inspect(|_| slot.record_success(sent, inner.env.now()))
+            renewal::renew_all(inner, leases).await.inspect(|_| slot.record_success(sent, inner.env.now()))
         };
         let response = inner.with_timeout(timeout, pin!(renewal)).await;
 

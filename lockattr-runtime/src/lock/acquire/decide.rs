@@ -33,13 +33,13 @@ impl Acquisition<'_> {
         }
 
         self.record_attempt_in_wait_queue(outcome, sent, now);
-        let is_taking_over = self.take_over_if_holder_is_dead(outcome, sent);
+        let is_taking_over = self.try_take_over(outcome, sent);
 
         match decision {
             // The grant was an offer that has expired.
             RetryDecision::Acquired(_) => {}
             RetryDecision::Retry { pause, new_owner } => {
-                self.log_failed_attempt_or_long_wait(outcome);
+                self.log_retry(outcome);
                 if new_owner {
                     self.discard_claim().await;
                 }
@@ -60,11 +60,10 @@ impl Acquisition<'_> {
             return ControlFlow::Break(());
         }
         if attempt.tokens.len() > 1 && self.is_near_renewal_capacity() {
-            attempt.outcome =
-                Box::pin(self.reject_grant_if_trial_renewal_fails()).await.unwrap_or(attempt.outcome);
+            attempt.outcome = Box::pin(self.run_trial_renewal()).await.unwrap_or(attempt.outcome);
         }
         if self.history.mode_conflict.is_some()
-            && Box::pin(self.clear_mode_conflict_if_holder_is_dead(attempt.outcome, attempt.sent)).await
+            && Box::pin(self.try_clear_mode_conflict(attempt.outcome, attempt.sent)).await
         {
             return ControlFlow::Break(());
         }
@@ -83,9 +82,9 @@ impl Acquisition<'_> {
         releases_before: u64,
     ) -> Result<(), LockError> {
         match reason {
-            GiveUpReason::Busy if is_taking_over => self.wait_for_takeover_or_fail_busy(outcome).await,
+            GiveUpReason::Busy if is_taking_over => self.wait_for_takeover(outcome).await,
             GiveUpReason::Busy if !self.has_waited_for_own_release => {
-                self.wait_for_own_release_or_fail_busy(outcome, releases_before).await
+                self.wait_for_own_release(outcome, releases_before).await
             }
             _ => Err(self.give_up_error(reason)),
         }
@@ -164,7 +163,7 @@ impl Acquisition<'_> {
 
     /// Logs an attempt that will be retried: its store error, or that the wait has become long. The caller sees
     /// neither, since the call does not return yet.
-    fn log_failed_attempt_or_long_wait(&mut self, outcome: AttemptOutcome) {
+    fn log_retry(&mut self, outcome: AttemptOutcome) {
         match (outcome, &self.history.last_error) {
             (AttemptOutcome::Failed { .. }, Some(error)) if !error.has_lost_races() => {
                 let store = &*self.locker.inner.store;

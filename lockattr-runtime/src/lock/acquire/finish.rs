@@ -10,7 +10,7 @@ use super::acquisition::Acquisition;
 use super::done::HoldVerdict;
 #[cfg(feature = "cron")]
 use super::scheduled::ScheduledCall;
-use crate::error::{LockError, Step, StoreError, add_window_may_be_used_warning};
+use crate::error::{LockError, Step, StoreError, add_window_warning};
 use crate::held::Grant;
 use crate::lease::Mode;
 use crate::lock::engine::claim::Claim;
@@ -125,7 +125,7 @@ impl Acquisition<'_> {
         // Warn that the window may have been used although no job ran. `rerun_failed` needs no warning, because its
         // provisional lease reopens the window when it expires.
         if is_in_doubt && self.request.options.once_per.is_some() && !self.request.options.rerun_failed {
-            return self.store_error(Arc::new(add_window_may_be_used_warning(&source)));
+            return self.store_error(Arc::new(add_window_warning(&source)));
         }
         self.store_error(source)
     }

@@ -109,7 +109,7 @@ impl<'a> ScheduledCall<'a> {
 impl Acquisition<'_> {
     /// Fails a call with a cron schedule if a stall has delayed it far past its `wait` deadline. An attempt at that
     /// point could use the window of a later scheduled time.
-    pub(super) fn fail_if_cron_call_overran_wait_deadline(&mut self, now: Moment) -> Result<(), LockError> {
+    pub(super) fn check_cron_deadline(&mut self, now: Moment) -> Result<(), LockError> {
         // How far past its deadline a call may still make an attempt. This is longer than a throttled request is
         // retried, and shorter than the allowance for clock skew.
         const MAX_DELAY_PAST_DEADLINE: Duration = Duration::from_secs(10);

@@ -30,7 +30,7 @@ impl Acquisition<'_> {
 
     /// Starts a takeover if a dead process has blocked the attempt that was sent at `sent`. Returns whether another
     /// attempt may succeed because of a takeover. A call that goes on waiting is woken by the release.
-    pub(super) fn take_over_if_holder_is_dead(&self, outcome: AttemptOutcome, sent: Moment) -> bool {
+    pub(super) fn try_take_over(&self, outcome: AttemptOutcome, sent: Moment) -> bool {
         let inner = &self.locker.inner;
         if !inner.journaling.is_enabled() || !self.request.lock_delay.is_zero() {
             return false;
@@ -54,16 +54,12 @@ impl Acquisition<'_> {
 
     /// Takes over if a dead process shares the key in another mode, as after a restart with other options. Returns
     /// whether the mode conflict is cleared, so that the call makes another attempt.
-    pub(super) async fn clear_mode_conflict_if_holder_is_dead(
-        &mut self,
-        outcome: AttemptOutcome,
-        sent: Moment,
-    ) -> bool {
-        if !self.take_over_if_holder_is_dead(outcome, sent) {
+    pub(super) async fn try_clear_mode_conflict(&mut self, outcome: AttemptOutcome, sent: Moment) -> bool {
+        if !self.try_take_over(outcome, sent) {
             return false;
         }
         self.record_attempt_in_wait_queue(outcome, sent, self.locker.inner.env.now());
-        let is_released = self.wait_for_takeover_or_fail_busy(outcome).await.is_ok();
+        let is_released = self.wait_for_takeover(outcome).await.is_ok();
         if is_released {
             self.history.mode_conflict = None;
         }
@@ -72,10 +68,7 @@ impl Acquisition<'_> {
 
     /// Waits until the dead holders' leases on this call's keys are released, so that it makes another attempt. Returns
     /// the `Busy` error if that takes too long, as it does for a pinned key or in an outage.
-    pub(super) async fn wait_for_takeover_or_fail_busy(
-        &mut self,
-        outcome: AttemptOutcome,
-    ) -> Result<(), LockError> {
+    pub(super) async fn wait_for_takeover(&mut self, outcome: AttemptOutcome) -> Result<(), LockError> {
         self.attempts_after_takeover += 1;
         let inner = &self.locker.inner;
         let (keys, leases) = (&self.request.store_keys, self.claim.as_ref().map(Claim::leases));

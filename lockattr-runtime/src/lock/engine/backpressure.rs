@@ -60,7 +60,7 @@ impl Backpressure {
             );
             if let Some(ready) = slot.ready.clone() {
                 wait_for_either(env.sleep_until(deadline), pin!(ready.notified())).await;
-                if !slot.has_started_or_start_if_stalled(timeout / 2) {
+                if !slot.try_start(timeout / 2) {
                     return Err(StoreError::refused(
                         "the store is overloaded or blocked, so the request was not sent; check the \
                          store, or limit how many tasks use locks at once",

@@ -153,7 +153,7 @@ impl Claim {
 
     /// Whether this owner is in the store's queue.
     pub(crate) fn is_in_store_queue(&self) -> bool {
-        self.outstanding.has_confirmed_lease_or_queue_entry()
+        self.outstanding.is_confirmed()
     }
 
     /// Whether the store's queue has granted the lease, even if that offer has since expired.
@@ -239,7 +239,7 @@ impl Claim {
         let (mut outstanding, in_flight) = (take(&mut self.outstanding), take(&mut self.in_flight));
         let leases = take(&mut self.leases);
         let lease = &leases[0];
-        if !self.inner.leases.abandon_and_check_if_release_needed(lease.owner, !outstanding.is_clear()) {
+        if !self.inner.leases.abandon(lease.owner, !outstanding.is_clear()) {
             self.inner.journaling.remove_entry(lease.owner, &self.inner.env);
             return None;
         }

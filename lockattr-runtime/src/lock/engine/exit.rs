@@ -175,7 +175,7 @@ fn wait_for_pending_releases(deadline: Moment) {
 pub(crate) fn warn_of_unrecorded_successes(inner: &LockerInner) {
     for (locked, hold) in inner.leases.unconfirmed_releases() {
         if hold.is_some_and(|hold| hold.has_reported_success()) {
-            observe::log_success_not_recorded_before_exit(&locked, inner.store.name());
+            observe::log_unrecorded_success(&locked, inner.store.name());
         }
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn start_listener(inner: &Arc<LockerInner>) {
             }
             (_, wake) => Err(wake),
         });
-        set_queue_grants_from_store_support(inner, &watch);
+        configure_queue_grants(inner, &watch);
         inner.env.spawn(Box::pin(run_listener(watch, Arc::downgrade(inner))));
     }
 }
@@ -77,7 +77,7 @@ async fn run_listener(mut watch: Watch, weak: Weak<LockerInner>) {
                 // them, and it ends the lease if nobody is listening.
                 let may_be_granted = inner.store.supports(Feature::Queue) && !inner.leases.is_empty();
                 if inner.wait_queues.waiter_count() > 0 || may_be_granted {
-                    set_queue_grants_from_store_support(&inner, &watch);
+                    configure_queue_grants(&inner, &watch);
                     idle_check = inner.env.sleep_until(inner.env.now() + LISTENER_IDLE_CHECK_INTERVAL);
                     continue;
                 }
@@ -97,7 +97,7 @@ async fn run_listener(mut watch: Watch, weak: Weak<LockerInner>) {
 
 /// Enables queue grants through `watch` if the store has a queue, and disables them otherwise. Support is checked on
 /// every call, because a store may learn only after connecting that it cannot use its queue.
-fn set_queue_grants_from_store_support(inner: &LockerInner, watch: &Watch) {
+fn configure_queue_grants(inner: &LockerInner, watch: &Watch) {
     let watch_id = if inner.store.supports(Feature::Queue) { watch.number() } else { 0 };
     inner.contention.set_watch_id(watch_id, inner.env.now());
 }
@@ -106,7 +106,7 @@ fn handle_wakeup(inner: &Arc<LockerInner>, watch: &Watch, wake: Wake) {
     match wake {
         Wake::Freed(key) => inner.wait_queues.wake(&key),
         Wake::Missed => {
-            set_queue_grants_from_store_support(inner, watch);
+            configure_queue_grants(inner, watch);
             inner.wait_queues.wake_all();
         }
         // The store's queue has granted a key. If the task that requested it is gone, the key is released.

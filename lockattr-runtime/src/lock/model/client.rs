@@ -236,12 +236,7 @@ impl Client {
             Phase::Holding(mut holding) => {
                 let sent = holding.renewing.take().expect("a renewal that is waited for");
                 if let Response::Renewed { remaining } = response {
-                    holding.validity.record_renewal_and_check_if_late(
-                        rules.validity_start(sent, now),
-                        now,
-                        remaining,
-                        0,
-                    );
+                    holding.validity.record_renewal(rules.validity_start(sent, now), now, remaining, 0);
                 } else {
                     holding.validity.mark_lost(LossCause::NotOurs, now);
                 }

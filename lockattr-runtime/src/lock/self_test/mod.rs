@@ -146,7 +146,7 @@ impl Locker {
         }
 
         let checks = checks::ALL_CHECKS.map(|(name, description, check)| async move {
-            finish(name, description, run_check_retrying_with_longer_ttls([self, other], check).await)
+            finish(name, description, run_check([self, other], check).await)
         });
         let mut report = SelfTest { checks: join_all(checks).await };
 
@@ -162,7 +162,8 @@ impl Locker {
     }
 }
 
-async fn run_check_retrying_with_longer_ttls(lockers: [&Locker; 2], check: checks::CheckFn) -> CheckOutcome {
+/// Runs `check`, and retries it with longer TTLs while it is inconclusive.
+async fn run_check(lockers: [&Locker; 2], check: checks::CheckFn) -> CheckOutcome {
     // Repeat an inconclusive check with longer leases. A distant or stalled server may respond only after a short lease
     // has expired, which proves nothing.
     for ttl_factor in [1, 3, 9] {

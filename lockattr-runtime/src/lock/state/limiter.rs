@@ -210,7 +210,7 @@ impl LimiterPermit<'_> {
     /// Returns whether the request has left the queue and may be sent. If the limiter has sent nothing for
     /// `stall_timeout`, this request is admitted despite the limit: the requests in flight may be stuck, and their
     /// timeouts may be longer than this request's lease lasts.
-    pub(crate) fn has_started_or_start_if_stalled(&mut self, stall_timeout: Duration) -> bool {
+    pub(crate) fn try_start(&mut self, stall_timeout: Duration) -> bool {
         let (mut state, now) = (self.limiter.state.lock(), self.env.now());
         let queue_key = (self.cost.deadline, self.id);
         if now.since(state.last_sent) >= stall_timeout && state.dequeue(queue_key).is_some() {

@@ -97,8 +97,9 @@ impl Pacing {
     /// Decides whether to probe, that is, to read the waitlist of a key that this locker released recently. A process
     /// that keeps reacquiring a key may never find it held, and would otherwise not notice its waiters.
     ///
-    /// If a probe is due, returns the hold class to pass to [`schedule_next_probe_by_round_trip`](Self::schedule_next_probe_by_round_trip).
-    pub(super) fn book_due_probe_and_get_hold_class(&mut self, key: &str, now: Moment) -> Option<usize> {
+    /// If a probe is due, reserves it and returns the hold class to pass to
+    /// [`schedule_next_probe`](Self::schedule_next_probe).
+    pub(super) fn try_reserve_probe(&mut self, key: &str, now: Moment) -> Option<usize> {
         let (released, class) = self.get(key)?.last_release?;
         let next = &mut self.next_probe[class];
         (now < released + EVICTION_GRACE_PERIOD && *next <= now).then(|| {
@@ -107,7 +108,8 @@ impl Pacing {
         })
     }
 
-    pub(super) fn schedule_next_probe_by_round_trip(&mut self, class: usize, sent: Moment, now: Moment) {
+    /// Schedules the next probe of `class` after a multiple of the round trip of the probe that was sent at `sent`.
+    pub(super) fn schedule_next_probe(&mut self, class: usize, sent: Moment, now: Moment) {
         self.next_probe[class] =
             sent + (now.since(sent) * PROBE_SPACING_IN_ROUND_TRIPS).clamp(MS * 10, EVICTION_GRACE_PERIOD);
     }

@@ -84,8 +84,8 @@ fn finish_release_and_wake_waiters(
     // A lease that a delayed request acquires after this response was never used, so it gets no minimum hold.
     let hold = pending.hold.take();
     let was_found = response == Released::Released;
-    let is_overtaken = !was_found
-        && hold.as_ref().is_some_and(|hold| hold.may_be_released_by_other_sender(pending.sent_count == 1));
+    let is_overtaken =
+        !was_found && hold.as_ref().is_some_and(|hold| hold.check_release_race(pending.sent_count == 1));
     let response = if is_overtaken { Released::Released } else { response };
     // Unless an earlier release may have been applied, a lease that is already gone was ended by someone else.
     let was_ended_by_others =

@@ -43,7 +43,7 @@ pub(crate) fn start_renewal_task(inner: &Arc<LockerInner>) -> Result<(), LockErr
 async fn run_renewal_task(weak: Weak<LockerInner>) {
     while let Some(inner) = weak.upgrade() {
         let (env, schedule_changed) = (Arc::clone(&inner.env), Arc::clone(&inner.leases.schedule_changed));
-        let (due, next) = inner.leases.take_due_work_and_next_due_time(env.now());
+        let (due, next) = inner.leases.take_due_work(env.now());
         for due in due {
             match due {
                 DueWork::CheckHold(hold) => {
@@ -82,14 +82,14 @@ fn release_expired_offer(inner: &Arc<LockerInner>, locked: &Locked, offer: Offer
 
 /// Renews `hold` if that is due, and schedules its next check.
 async fn renew_if_due_and_reschedule(inner: Arc<LockerInner>, hold: Arc<HeldState>) {
-    if let Some((slot, now)) = wait_for_permit_if_renewal_due(&inner, &hold).await {
+    if let Some((slot, now)) = acquire_renewal_permit(&inner, &hold).await {
         renew(&inner, &hold, slot, now).await;
         if hold.outstanding.may_have_late_request(now, hold.leases[0].ttl) {
             inner.env.spawn(Box::pin(mark_lost_if_token_superseded(Arc::clone(&inner), Arc::clone(&hold))));
         }
     }
     let Some(next) = hold.next_check_at(inner.env.now()) else {
-        return pinned::wait_for_unpin_then_wake_bodies(&inner, &hold).await;
+        return pinned::wait_for_unpin(&inner, &hold).await;
     };
     // Schedule before logging, because the application's subscriber may panic.
     inner.leases.schedule_check(&hold, next);
@@ -100,7 +100,7 @@ async fn renew_if_due_and_reschedule(inner: Arc<LockerInner>, hold: Arc<HeldStat
 
 /// If a renewal of `hold` is due, waits until the limiter admits it, and returns the permit and the current time.
 /// Returns `None` if no renewal is due, or the lock ends meanwhile.
-async fn wait_for_permit_if_renewal_due<'a>(
+async fn acquire_renewal_permit<'a>(
     inner: &'a LockerInner,
     hold: &HeldState,
 ) -> Option<(LimiterPermit<'a>, Moment)> {
@@ -127,7 +127,7 @@ async fn wait_for_permit_if_renewal_due<'a>(
         let pause = inner.env.sleep_until(deadline.min(now + stall_timeout));
         wait_for_either(wait_for_either(pin!(hold.wait_until_ended()), pause), pin!(ready.notified())).await;
         now = due()?;
-        if slot.has_started_or_start_if_stalled(stall_timeout) {
+        if slot.try_start(stall_timeout) {
             break;
         }
     }
@@ -160,10 +160,7 @@ async fn renew(inner: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, s
         run_until_cancelled(
             wait_for_either(pin!(hold.wait_until_ended()), timeout),
             // The timeout also tells `CellStore` that the caller is a locker.
-            queue_timeout::scope(
-                queue_timeout::DEFAULT,
-                pin!(renew_all_and_get_min_remaining(inner, &hold.leases)),
-            ),
+            queue_timeout::scope(queue_timeout::DEFAULT, pin!(renew_all(inner, &hold.leases))),
         )
         .await
     };
@@ -179,9 +176,7 @@ async fn renew(inner: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, s
         Some(Ok(Some(remaining))) => {
             slot.record_success(sent, now);
             *hold.renewal_error.lock() = None;
-            let late = hold.update_validity(|validity| {
-                validity.record_renewal_and_check_if_late(sent, now, remaining, random)
-            });
+            let late = hold.update_validity(|validity| validity.record_renewal(sent, now, remaining, random));
             observe::report_renewed(hold.first_key_name(), inner.store.name(), now, late);
         }
         Some(Ok(None)) => hold.mark_lost(LossCause::NotOurs),
@@ -242,10 +237,7 @@ async fn wait_for_renewal_timeout(
 /// Renews all leases, and returns the shortest remaining time, or `None` if one is lost.
 ///
 /// The renewals are concurrent. In sequence, the last lease could expire while the others are being renewed.
-pub(crate) async fn renew_all_and_get_min_remaining(
-    inner: &LockerInner,
-    leases: &[Lease],
-) -> Result<Option<Duration>, StoreError> {
+pub(crate) async fn renew_all(inner: &LockerInner, leases: &[Lease]) -> Result<Option<Duration>, StoreError> {
     let mut renewals: Vec<_> = leases.iter().map(|lease| inner.store.renew(lease)).collect();
     let mut shortest = Duration::MAX;
     poll_fn(|cx| {

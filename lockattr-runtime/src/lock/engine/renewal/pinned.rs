@@ -23,7 +23,7 @@ impl Drop for ForgetPinAndWakeBodiesOnDrop<'_> {
 }
 
 /// Waits until no transaction pins the lost lock any longer, and then wakes its bodies so that they stop.
-pub(super) async fn wait_for_unpin_then_wake_bodies(inner: &LockerInner, hold: &HeldState) {
+pub(super) async fn wait_for_unpin(inner: &LockerInner, hold: &HeldState) {
     let unpin = ForgetPinAndWakeBodiesOnDrop(hold);
     while let Some(deadline) = hold.pin_defers_cancellation_until()
         && !hold.guards.is_empty()

@@ -29,10 +29,7 @@ fn join_while_holding(queues: &WaitQueues, outer: &[&str], keys: &[&str], mode: 
 }
 
 fn may_attempt(queues: &WaitQueues, waiter: &mut Waiter, now: Moment) -> bool {
-    while matches!(
-        waiter.poll_status_and_next_poll_time(queues, now, Moment::NEVER).0,
-        WaiterStatus::Ready { .. }
-    ) {
+    while matches!(waiter.poll_status(queues, now, Moment::NEVER).0, WaiterStatus::Ready { .. }) {
         if !waiter.advance_to_next_queue() {
             return true;
         }
@@ -50,7 +47,7 @@ fn reject(queues: &WaitQueues, waiter: &mut Waiter, index: usize, now: Moment) {
 
 fn grant(queues: &WaitQueues, waiter: &mut Waiter) {
     waiter.on_granted(queues, &Arc::default(), true, false, NOW);
-    assert_eq!(waiter.leave_queues_and_take_orphaned_handoff(queues, NOW), None);
+    assert_eq!(waiter.leave_queues(queues, NOW), None);
 }
 
 #[test]
@@ -68,7 +65,7 @@ fn a_lone_call_gets_a_queue_only_when_another_arrives() {
         }
         grant(&queues, &mut first);
         assert_eq!((queues.waiter_count(), queues.0.lock().by_key.len()), (0, is_joined.into()));
-        let (status, _) = second.poll_status_and_next_poll_time(&queues, NOW, Moment::NEVER);
+        let (status, _) = second.poll_status(&queues, NOW, Moment::NEVER);
         assert_eq!(status, WaiterStatus::Ready { is_woken: true, is_held_locally: is_joined });
     }
 }
@@ -114,7 +111,7 @@ fn an_expired_reservation_grows_with_its_overrun_and_moves_to_the_other_key() {
     for (busy, factor, overrun) in [(1, 1, 100), (0, 4, 0), (1, 5, 4), (0, 7, 0)] {
         reject(&queues, &mut both, busy, now);
         assert_eq!(
-            both.poll_status_and_next_poll_time(&queues, now, Moment::NEVER).1,
+            both.poll_status(&queues, now, Moment::NEVER).1,
             now + INITIAL_RESERVATION_TIMEOUT * factor
         );
         assert!(singles.iter_mut().all(|single| !may_attempt(&queues, single, now)));
@@ -144,9 +141,9 @@ fn one_waiter_passes_the_reservation_of_a_key_that_was_never_busy() {
     let (queues, later) = (WaitQueues::default(), NOW + UNUSED_RESERVATION_TIMEOUT);
     let _both = join(&queues, &["a", "b"], Mode::Exclusive);
     let [mut first, mut second] = [(); 2].map(|()| join(&queues, &["a"], Mode::Exclusive));
-    assert_eq!(first.poll_status_and_next_poll_time(&queues, NOW, Moment::NEVER).1, later);
+    assert_eq!(first.poll_status(&queues, NOW, Moment::NEVER).1, later);
     let passes = |waiter: &mut Waiter, now| {
-        let (status, _) = waiter.poll_status_and_next_poll_time(&queues, now, Moment::NEVER);
+        let (status, _) = waiter.poll_status(&queues, now, Moment::NEVER);
         matches!(status, WaiterStatus::Behind { may_attempt_once: true, .. })
     };
     assert!(!passes(&mut first, NOW) && passes(&mut first, later) && !passes(&mut second, later));
@@ -163,10 +160,7 @@ fn a_reservation_that_expires_while_the_awaited_key_is_free_does_not_grow_or_rer
     reject(&queues, &mut both, 0, later);
     assert!(!both.is_queued_for_key(1));
     reject(&queues, &mut both, 1, later);
-    assert_eq!(
-        both.poll_status_and_next_poll_time(&queues, later, Moment::NEVER).1,
-        later + INITIAL_RESERVATION_TIMEOUT
-    );
+    assert_eq!(both.poll_status(&queues, later, Moment::NEVER).1, later + INITIAL_RESERVATION_TIMEOUT);
 }
 
 #[test]
@@ -174,8 +168,7 @@ fn a_reservation_ends_when_the_awaited_holder_requests_the_reserved_key() {
     let queues = WaitQueues::default();
     let mut both = join(&queues, &["a", "b"], Mode::Exclusive);
     reject(&queues, &mut both, 1, NOW);
-    join_while_holding(&queues, &["b"], &["a"], Mode::Exclusive)
-        .leave_queues_and_take_orphaned_handoff(&queues, NOW);
+    join_while_holding(&queues, &["b"], &["a"], Mode::Exclusive).leave_queues(&queues, NOW);
     let mut unrelated = join_while_holding(&queues, &["c"], &["a"], Mode::Exclusive);
     assert!(may_attempt(&queues, &mut both, NOW) && !may_attempt(&queues, &mut unrelated, NOW));
     let _nested = join_while_holding(&queues, &["c", "b"], &["a"], Mode::Exclusive);
@@ -184,7 +177,7 @@ fn a_reservation_ends_when_the_awaited_holder_requests_the_reserved_key() {
     reject(&queues, &mut both, 0, NOW);
     assert!(both.is_queued_for_key(1));
     assert_eq!(
-        both.poll_status_and_next_poll_time(&queues, NOW, Moment::NEVER).1,
+        both.poll_status(&queues, NOW, Moment::NEVER).1,
         NOW + INITIAL_RESERVATION_TIMEOUT + Duration::from_millis(62),
         "it grows by the minimum, a quarter"
     );
@@ -214,10 +207,7 @@ fn a_lease_is_handed_off_only_to_a_front_waiter_that_can_accept_it() {
     ));
 
     assert!(queues.try_hand_off("k", REQUIREMENTS, owner));
-    assert_eq!(
-        (second.take_handoff(&queues), first.leave_queues_and_take_orphaned_handoff(&queues, NOW)),
-        (None, None)
-    );
+    assert_eq!((second.take_handoff(&queues), first.leave_queues(&queues, NOW)), (None, None));
     assert_eq!(second.take_handoff(&queues), Some(owner));
 
     second.begin_attempt(&queues);
@@ -225,11 +215,7 @@ fn a_lease_is_handed_off_only_to_a_front_waiter_that_can_accept_it() {
 
     reject(&queues, &mut second, 0, NOW);
     assert!(queues.try_hand_off("k", REQUIREMENTS, owner));
-    assert_eq!(
-        second.leave_queues_and_take_orphaned_handoff(&queues, NOW),
-        Some(owner),
-        "a reader cannot take it over"
-    );
+    assert_eq!(second.leave_queues(&queues, NOW), Some(owner), "a reader cannot take it over");
     assert_eq!(reader.take_handoff(&queues), None);
 }
 
@@ -265,7 +251,7 @@ fn only_a_front_that_is_cancelled_in_its_first_attempt_starts_a_probe() {
             reject(&queues, &mut front, 0, NOW);
         }
         front.begin_attempt(&queues);
-        front.leave_queues_and_take_orphaned_handoff(&queues, NOW);
+        front.leave_queues(&queues, NOW);
         assert!(!may_attempt(&queues, &mut middle, NOW));
         assert_eq!(may_attempt(&queues, &mut newest, NOW), probes);
         // The next front is likely to be cancelled too, so its first attempt stays out of the waitlist.

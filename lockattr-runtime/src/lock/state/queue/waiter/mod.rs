@@ -110,7 +110,7 @@ impl Waiter {
     }
 
     /// Joins the current stop's queue if necessary. Returns the call's status, and the latest time to poll again.
-    pub(crate) fn poll_status_and_next_poll_time(
+    pub(crate) fn poll_status(
         &mut self,
         queues: &WaitQueues,
         now: Moment,
@@ -271,7 +271,7 @@ impl Waiter {
     }
 
     /// Records in each key's queue that this call has acquired the key. The waiters behind it are woken later, when it
-    /// [leaves](Self::leave_queues_and_take_orphaned_handoff).
+    /// [leaves](Self::leave_queues).
     pub(crate) fn on_granted(
         &mut self,
         queues: &WaitQueues,
@@ -332,19 +332,14 @@ impl Waiter {
 
     /// Leaves all queues. Returns the owner of a lease that was handed off to this call, if the next waiter cannot
     /// accept it.
-    pub(crate) fn leave_queues_and_take_orphaned_handoff(
-        &self,
-        queues: &WaitQueues,
-        now: Moment,
-    ) -> Option<Owner> {
+    pub(crate) fn leave_queues(&self, queues: &WaitQueues, now: Moment) -> Option<Owner> {
         if self.progress == Progress::Left {
             return None;
         }
         let mut state = queues.0.lock();
         state.waiter_count -= usize::from(self.is_counted);
-        (self.first_stop..=self.current_stop).fold(None, |unused, stop| {
-            self.leave_queue_and_take_orphaned_handoff(&mut state, stop, now).or(unused)
-        })
+        (self.first_stop..=self.current_stop)
+            .fold(None, |unused, stop| self.leave_queue(&mut state, stop, now).or(unused))
     }
 
     /// Joins the queue at `stop`, unless the call is already in it, and returns the queue. A new entry counts as woken,
@@ -378,12 +373,8 @@ impl Waiter {
         }
     }
 
-    fn leave_queue_and_take_orphaned_handoff(
-        &self,
-        state: &mut State,
-        stop: u8,
-        now: Moment,
-    ) -> Option<Owner> {
+    /// Leaves the queue at `stop`. If the next waiter cannot accept a pending handoff, removes it and returns its owner.
+    fn leave_queue(&self, state: &mut State, stop: u8, now: Moment) -> Option<Owner> {
         let (key, class) = self.route.queue_at(stop);
         let fifo = state.get(key, class)?;
         fifo.remove(self.arrival, now);

@@ -59,7 +59,7 @@ impl Waiter {
         self.excludes_sharers_until = if is_cycle { now } else { since + waited_for_holders };
 
         for stop in std::mem::replace(&mut self.first_stop, self.current_stop)..self.current_stop {
-            self.leave_queue_and_take_orphaned_handoff(state, stop, now);
+            self.leave_queue(state, stop, now);
         }
         Moment::NEVER
     }
@@ -98,7 +98,7 @@ impl Waiter {
         }
 
         for later in self.first_stop.max(stop + 1)..=self.current_stop {
-            self.leave_queue_and_take_orphaned_handoff(state, later, now);
+            self.leave_queue(state, later, now);
         }
         for earlier in 0..=stop {
             let fifo = self.enqueue(state, earlier, now);
