@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Fails if a test runs neither in the gate, nor in a step of `ci/full.sh` that the workflow runs too. A conformance
-# case that a store's missing capability rules out is exempt.
+# case that a store's missing capability rules out is exempt. Also fails if the workflow lacks an extra step.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=ci/tools.sh
@@ -24,10 +24,15 @@ steps() {
     local prefix
     grep -hE '^(meanwhile )?step ' ci/test.sh ci/safety.sh ci/lint.sh
     grep -E '^[^#]*ci/full.sh' .github/workflows/ci.yml | grep -oE '"[^"]+"' | while read -r prefix; do
-        grep -E '^ *check ' ci/full.sh | grep -F "check ${prefix%\"}" || true
+        grep -E '^ *(check|extra) ' ci/full.sh | grep -F -e "check ${prefix%\"}" -e "extra ${prefix%\"}" || true
     done
 }
 steps=$(steps)
+
+if grep -E '^ *extra ' ci/full.sh | grep -vFx "$steps"; then
+    echo "No release needs these steps, so add them to the weekly matrix of the workflow."
+    exit 1
+fi
 
 # nextest does not list the tests that these commands run.
 for command in --doc '--example shop' '--test '{torture,rustc} ci/versions.sh$ ci/consumers.sh examples/{actix-web,operator,sea-orm,tokio-cron-scheduler} benches/peers; do

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # The long checks, run manually before a release. They continue past a failure, and end with a summary.
 #
-#   ci/full.sh                     the steps that have not yet passed on this commit
-#   ci/full.sh "MySQL 9" torture   the steps whose names have these prefixes, even if they have passed
-#   ci/full.sh --status            on which commit each step last passed; fails unless all did on this one
+#   ci/full.sh                     the steps that every release needs, unless they have passed on these sources
+#   ci/full.sh --status            the latest outcome of each; fails unless all have passed on these sources
+#   ci/full.sh --all [--status]    the same with the extra steps, which the weekly workflow runs
+#   ci/full.sh "MySQL 9" torture   the steps whose names have these prefixes, even if they are extra or have passed
 #
-# A pass with uncommitted or untracked files is marked `+`, and does not count.
+# Commit the outcomes, which are in ci/ledger.tsv. Only a change to prose or to recorded results keeps a pass valid.
 # Steps with "(internet)" in their name need more than mirrors of crates.io, Debian and conda-forge. So does fetching
 # micromamba, unless it is installed.
 #
@@ -241,64 +242,72 @@ archive() {
     rm -r target/dist
 }
 
+# These need no server, and come first so that a compile error shows early.
+compile_steps() {
+    check "oldest compiler, library" 7200 oldest
+    check "oldest compiler, NATS" 7200 oldest_for_nats
+    check "oldest compiler, SQL stores and CLI" 7200 oldest_for_cli
+    check "each feature alone" 7200 alone
+    check "API compatibility" 7200 ci/semver.sh
+    check "macOS" 3600 ci/platforms.sh macos
+    # Its tests need an idle machine, so it does not run beside the background steps.
+    check "Windows" 3600 ci/platforms.sh windows
+}
+
 # These run tests on the real clock, or reuse the builds of the gate or of an earlier step.
 foreground_steps() {
-    check "distant stores" 3600 nextest --profile distant --run-ignored only
-    # Three servers each. Every one is killed, paused and replaced as the leader.
-    check "failovers" 1800 nextest --profile failovers --run-ignored only
-    check "container and full disk" 1800 nextest --profile privileged --run-ignored only
-    check "Kvrocks and rclone" 1800 relatives --profile relatives --run-ignored only
-    check "Galera" 1800 galera --profile galera --run-ignored only
-    check "topologies" 3600 nextest --profile topologies
-    check "slow cases" 1800 nextest --profile slow
-    check "server settings" 1800 server_settings
-    check "Redis 8 and Valkey 9" 1800 newer_redis
-    check "MySQL 9" 1800 newer_mysql
-    check "newest MariaDB" 1800 newer_mariadb
-    check "newest etcd" 1800 newer_etcd
-    check "newest NATS" 1800 newer_nats
-    check "newest PostgreSQL" 1800 newer_postgres
-    check "SeaweedFS" 1800 seaweedfs
-    check "Ceph" 1800 ceph_gateway
-    check "torture${TORTURE_SECONDS:+, $TORTURE_SECONDS seconds a row}" 72000 with_newest_nats cargo test "${all[@]}" --test torture -- "${torture[@]}"
-    check "NATS without fair" 3600 with_newest_nats unfair_nats
-    # The gate runs one round of these.
-    if ((rounds > 1)); then
-        check "contention, ROUNDS=$rounds" 3600 contention
-        check "stores and processes, ROUNDS=$rounds" 72000 again
-    fi
-    check "earlier releases" 3600 ci/versions.sh
     check "SeaORM" 1800 workspace examples/sea-orm --target-dir "$target"
     check "actix-web" 1800 workspace examples/actix-web --target-dir "$target"
     check "Kubernetes operator" 1800 workspace examples/operator --target-dir "$target"
     check "tokio-cron-scheduler" 1800 workspace examples/tokio-cron-scheduler --target-dir "$target"
     check "packages" 1800 packages
-    check "CLI, ZooKeeper over TLS" 1800 cli_with_zookeeper_tls --profile zookeeper-tls --run-ignored only
-    # The compile errors depend on no feature.
-    check "default features" 1800 cargo test --locked --no-fail-fast -- --skip wrong_uses
     check "new build directory" 1800 new_layout
-    check "fuzzing, $FUZZ_SECONDS seconds a parser" 36000 ci/fuzz.sh
-    check "API compatibility" 7200 ci/semver.sh
-    check "Windows" 3600 ci/platforms.sh windows
-    check "macOS" 3600 ci/platforms.sh macos
+    # Three servers each. Every one is killed, paused and replaced as the leader.
+    check "failovers" 1800 nextest --profile failovers --run-ignored only
+    check "topologies" 3600 nextest --profile topologies
+    check "earlier releases" 3600 ci/versions.sh
+    check "torture${TORTURE_SECONDS:+, $TORTURE_SECONDS seconds a row}" 72000 with_newest_nats cargo test "${all[@]}" --test torture -- "${torture[@]}"
+
+    extra "remaining releases" 3600 ci/versions.sh --rest
+    extra "distant stores" 3600 nextest --profile distant --run-ignored only
+    extra "container and full disk" 1800 nextest --profile privileged --run-ignored only
+    extra "Kvrocks and rclone" 1800 relatives --profile relatives --run-ignored only
+    extra "Galera" 1800 galera --profile galera --run-ignored only
+    extra "slow cases" 1800 nextest --profile slow
+    extra "server settings" 1800 server_settings
+    extra "Redis 8 and Valkey 9" 1800 newer_redis
+    extra "MySQL 9" 1800 newer_mysql
+    extra "newest MariaDB" 1800 newer_mariadb
+    extra "newest etcd" 1800 newer_etcd
+    extra "newest NATS" 1800 newer_nats
+    extra "newest PostgreSQL" 1800 newer_postgres
+    extra "SeaweedFS" 1800 seaweedfs
+    extra "Ceph" 1800 ceph_gateway
+    extra "NATS without fair" 3600 with_newest_nats unfair_nats
+    extra "CLI, ZooKeeper over TLS" 1800 cli_with_zookeeper_tls --profile zookeeper-tls --run-ignored only
+    # The gate runs one round of these.
+    if ((rounds > 1)); then
+        check "contention, ROUNDS=$rounds" 3600 contention
+        check "stores and processes, ROUNDS=$rounds" 72000 again
+    fi
 }
 
-# These compile or search. Those that read the clock come first, while the foreground leaves most of the CPU idle.
+# These compile or search, on the CPU time that the foreground leaves idle.
 background_steps() {
-    check "dependencies, advisories (internet)" 1800 dependencies advisories
     check "dependencies, licences" 1800 dependencies bans licenses sources
     check "workflow" 1800 ci/platforms.sh workflow
     check "consumers, with minimal versions" 7200 ci/consumers.sh
-    check "other libraries" 7200 workspace benches/peers --features redisson
-    check "mutants" 36000 ci/mutants.sh
-    check "simulation, $LOCKATTR_SIM_SEEDS seeds" 72000 search --test it simulation stores::model::
-    check "model, $LOCKATTR_MODEL_DEPTH deeper, $LOCKATTR_MODEL_STATES states" 72000 search --lib --no-capture model group::edit
-    check "each feature alone" 7200 alone
-    check "oldest compiler, library" 7200 oldest
-    check "oldest compiler, NATS" 7200 oldest_for_nats
-    check "oldest compiler, SQL stores and CLI" 7200 oldest_for_cli
-    check "release archive, opt-level $CARGO_PROFILE_ARCHIVE_OPT_LEVEL" 7200 archive
+    check "fuzzing, $FUZZ_SECONDS seconds a parser" 36000 ci/fuzz.sh
+
+    extra "dependencies, advisories (internet)" 1800 dependencies advisories
+    extra "other libraries" 7200 workspace benches/peers --features redisson
+    extra "mutants" 36000 ci/mutants.sh
+    extra "simulation, $LOCKATTR_SIM_SEEDS seeds" 72000 search --test it simulation stores::model::
+    extra "model, $LOCKATTR_MODEL_DEPTH deeper, $LOCKATTR_MODEL_STATES states" 72000 search --lib --no-capture model group::edit
+    extra "release archive, opt-level $CARGO_PROFILE_ARCHIVE_OPT_LEVEL" 7200 archive
 }
+
+every_step=(compile_steps foreground_steps background_steps)
 
 # Installs Debian's packages for those steps in advance, because sudo cannot ask for a password in the background.
 background_tools() {
@@ -310,20 +319,26 @@ background_tools() {
 # background [WRAPPER]: runs them in their own target directory, so that they never hold the foreground's Cargo lock.
 # shellcheck disable=SC2120
 background() {
-    local prefixes=("${only[@]}")
+    local arguments=(--background "${only[@]}")
     local only=()
-    step "background" 360000 env CARGO_TARGET_DIR="$target/background" "$@" ci/full.sh --background "${prefixes[@]}"
+    if $has_extras; then arguments=(--all "${arguments[@]}"); fi
+    step "background" 360000 env CARGO_TARGET_DIR="$target/background" "$@" ci/full.sh "${arguments[@]}"
 }
 
 # Also for the tools and workspaces that the steps build.
 export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-false}
 
+if [ "${1:-}" = --all ]; then
+    has_extras=true
+    shift
+fi
+
 case ${1:-} in
     --status)
-        summarize foreground_steps background_steps
-        summary+=("$pending steps have not passed on $commit.")
-        if [ "$pending" != 0 ] || [[ $commit == *+ ]]; then exit 1; fi
-        exit
+        if [ $# != 1 ]; then echo "usage: $0 [--all] --status" && exit 2; fi
+        summarize "${every_step[@]}"
+        summary+=("$pending steps have not passed on these sources, $current.")
+        exit $((pending > 0))
         ;;
     # How the script calls itself.
     --background)
@@ -337,8 +352,8 @@ case ${1:-} in
 esac
 
 for prefix in "$@"; do
-    if [ -z "$prefix" ] || ! (only=("$prefix") && any_selected foreground_steps background_steps); then
-        echo "no step begins with \`$prefix\`; \`$0 --status\` lists them"
+    if [ -z "$prefix" ] || ! (only=("$prefix") && any_selected "${every_step[@]}"); then
+        echo "no step begins with \`$prefix\`; \`$0 --all --status\` lists them"
         exit 2
     fi
 done
@@ -348,7 +363,8 @@ step "tools" 600 tools
 step "servers" 900 conda_servers
 only=("$@")
 keeps_going=true
-trap 'summarize foreground_steps background_steps; exit 130' INT
+trap 'summarize "${every_step[@]}"; exit 130' INT
+compile_steps
 if any_selected background_steps; then
     background_tools || echo "The steps that need these packages will fail."
     if any_selected foreground_steps; then
@@ -360,7 +376,7 @@ if any_selected background_steps; then
 fi
 foreground_steps
 joined
-summarize foreground_steps background_steps
+summarize "${every_step[@]}"
 if [ "$failures" != 0 ] && [ "$pending" = 0 ]; then summary+=("The background failed outside its steps; see its output."); fi
 only=()
 step "nothing runs on" 60 nothing_runs_on

@@ -1,38 +1,69 @@
-# For `ci/full.sh`: records on which commit each step has passed, so that a run can be completed in parts.
+# For `ci/full.sh`: records on which sources each step has passed, so that a run can be completed in parts and in any
+# clone. Commit the ledger.
 
-# In the Git directory, so that it outlives `cargo clean`.
-ledger=$(git rev-parse --git-path lockattr-full-checks)
-touch "$ledger"
-# A `+` marks uncommitted changes.
-checked_out() { echo "$(git rev-parse --short=12 HEAD)$(if [ -n "$(git status --porcelain)" ]; then echo +; fi)"; }
-commit=$(checked_out)
+# A line for each step: its name, its latest outcome and its seconds. The outcome of a pass is the hash of the sources.
+ledger=ci/ledger.tsv
+recorded_results=("$ledger" 'docs/measurements/*' tests/torture/{RESULTS.md,runs.tsv})
+prose=('*.md' 'docs/*.svg' 'docs/*.link')
 
-# Prints a field of a step's last line in the ledger: 2 is the commit on which it passed or else its outcome, and 3 its seconds.
-recorded() { awk -F '\t' -v name="$1" -v field="$2" '$1 == name { last = $field } END { print last }' "$ledger"; }
+# Prints a hash of the work tree without prose and recorded results. Code blocks count, since tests run them.
+sources() (
+    # A temporary index includes uncommitted changes, and leaves the user's own alone.
+    export GIT_INDEX_FILE=$temporary/index.$BASHPID
+    git read-tree HEAD && git add --all || exit
 
-# Runs a step unless it has passed on this commit, and records that it has.
+    {
+        git ls-files --stage -- "${recorded_results[@]/#/:!}" "${prose[@]/#/:!}"
+        git ls-files -z -- '*.md' "${recorded_results[@]/#/:!}" |
+            xargs -0 awk 'FNR == 1 { code = 0 } /^ *```/ { code = !code } code { print FILENAME, $0 }'
+    } | git hash-object --stdin | cut -c 1-12
+)
+
+# Prints a field of a step's line.
+recorded() { awk -F '\t' -v name="$1" -v field="$2" '$1 == name { print $field }' "$ledger"; }
+
+# record NAME OUTCOME SECONDS: replaces the step's line.
+record() {
+    local others
+    # The background steps write too.
+    flock 8
+    others=$(awk -F '\t' -v name="$1" '$1 != name' "$ledger")
+    printf '%s\t%s\t%s\n%s\n' "$@" "$others" | grep . | LC_ALL=C sort -o "$ledger"
+} 8>>"$ledger"
+
+# Runs a step unless it has passed on these sources, and records its outcome.
 run() {
-    local before_step=$failures start=$SECONDS outcome=FAILED
-    if [ ${#only[@]} = 0 ] && [ "$(recorded "$1" 2)" = "$commit" ] && [[ $commit != *+ ]]; then return 0; fi
-    printf '%s\tinterrupted\n' "$1" >>"$ledger"
+    local before_step=$failures start=$SECONDS outcome
+    outcome=$(sources)
+    if [ ${#only[@]} = 0 ] && [ "$(recorded "$1" 2)" = "$outcome" ]; then return 0; fi
+
+    record "$1" interrupted 0
     step "$@"
-    if [ "$failures" = "$before_step" ]; then
-        outcome=$commit
-        if [ "$(checked_out)" != "$commit" ]; then outcome=${commit%+}+; fi
+
+    if [ "$failures" != "$before_step" ]; then
+        outcome=FAILED
+    elif [ "$(sources)" != "$outcome" ]; then
+        echo "The sources changed during this step, so its pass does not count."
+        outcome=changed
     fi
-    printf '%s\t%s\t%d\n' "$1" "$outcome" $((SECONDS - start)) >>"$ledger"
+    record "$1" "$outcome" $((SECONDS - start))
 }
 
 report() {
-    local last
+    local last seconds
     last=$(recorded "$1" 2)
-    summary+=("$(printf '%6s s  %-13s %s' "$(recorded "$1" 3)" "${last:-never}" "$1")")
-    if [ "$last" != "$commit" ]; then pending=$((pending + 1)); fi
+    seconds=$(recorded "$1" 3)
+    summary+=("$(printf '%6s s  %-13s %s' "$seconds" "${last:-never}" "$1")")
+    if [ "$last" != "$current" ]; then pending=$((pending + 1)); fi
 }
 
 # check NAME LIMIT COMMAND…: declares a step. If it is selected, it is passed to `$action`.
 check() { if is_wanted "$1"; then "$action" "$@"; fi; }
 action=run
+
+# The same for a step that only `--all` or its name selects.
+extra() { if $has_extras || [ ${#only[@]} != 0 ]; then check "$@"; fi; }
+has_extras=false
 
 # The functions below take the names of functions that declare steps.
 
@@ -41,6 +72,7 @@ summarize() {
     local steps
     summary=()
     pending=0
+    current=$(sources)
     for steps in "$@"; do action=report "$steps"; done
 }
 

@@ -33,12 +33,9 @@ jobs:
           - { name: packages, run: ci/full.sh packages }
           - { name: api, run: 'ci/full.sh "API compatibility"' }
           - { name: releases, run: 'ci/full.sh "earlier releases"' }
-          - { name: topologies, run: 'ci/full.sh "topologies" "failovers" "Galera"' }
-          - { name: slow, run: 'ci/full.sh "slow cases" "distant stores"' }
-          - { name: mounts, run: 'ci/full.sh "container and full disk"', options: --privileged }
-          - { name: servers, run: 'ci/full.sh "Kvrocks and rclone" "CLI, ZooKeeper over TLS" "server settings"' }
+          - { name: topologies, run: 'ci/full.sh "topologies" "failovers"' }
           - { name: examples, run: 'ci/full.sh "actix-web" "Kubernetes operator" "SeaORM" "tokio-cron-scheduler"' }
-          - { name: consumers, run: 'ci/full.sh "consumers" "other libraries"' }
+          - { name: consumers, run: 'ci/full.sh "consumers"' }
           - { name: torture, run: 'ci/full.sh "torture"' }
     runs-on: ubuntu-latest
     timeout-minutes: 90
@@ -46,7 +43,7 @@ jobs:
       # The servers are Debian packages, and `ci/lint.sh` pins this compiler.
       image: rust:1.95-bookworm
       # Reaps the processes that the tests orphan, and leaves room for their servers' data.
-      options: --init --shm-size 8g ${{ matrix.options }}
+      options: --init --shm-size 8g
     steps:
       - uses: actions/checkout@v5
         with:
@@ -64,7 +61,7 @@ jobs:
           name: test-times
           path: target/nextest/*/junit.xml
 
-  # These can start to fail without a commit.
+  # The steps that `ci/full.sh --all` adds, and the newest compiler. Many can start to fail without a commit.
   weekly:
     name: ${{ matrix.name }}
     if: github.event_name == 'schedule'
@@ -73,14 +70,25 @@ jobs:
       matrix:
         include:
           - { name: advisories, run: 'ci/full.sh "dependencies, advisories"' }
-          - { name: newest compiler, run: cargo test --locked && ci/test.sh }
+          - { name: newest compiler, run: cargo test --locked && ci/test.sh, rust: '1' }
+          - { name: remaining releases, run: 'ci/full.sh "remaining releases"' }
+          - { name: slow, run: 'ci/full.sh "slow cases" "distant stores"' }
+          - { name: mounts, run: 'ci/full.sh "container and full disk"', options: --privileged }
+          - { name: settings, run: 'ci/full.sh "server settings" "CLI, ZooKeeper over TLS" "NATS without fair"' }
+          - { name: relatives, run: 'ci/full.sh "Kvrocks and rclone" "Galera" "SeaweedFS" "Ceph"' }
+          - { name: newest servers, run: 'ci/full.sh "Redis 8" "MySQL 9" "newest"' }
+          - { name: mutants, run: 'ci/full.sh "mutants"' }
+          - { name: searches, run: 'ci/full.sh "simulation" "model"' }
+          - { name: builds, run: 'ci/full.sh "other libraries" "release archive"' }
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
-      image: rust:1-bookworm
-      options: --init --shm-size 8g
+      image: rust:${{ matrix.rust || '1.95' }}-bookworm
+      options: --init --shm-size 8g ${{ matrix.options }}
     steps:
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: ${{ matrix.run }}
 
