@@ -55,6 +55,7 @@ pages! {
     #[doc = include_str!("../docs/fencing-timeline.link")]
     fencing: "docs/fencing.md" [needs "postgres"]
     guarantees: "docs/guarantees.md"
+    limits: "docs/limits.md"
     compatibility: "docs/compatibility.md"
     upgrading: "docs/upgrading.md"
     errors: "docs/errors.md"
