@@ -6,12 +6,12 @@
 #   ci/full.sh --all [--status]    the same with the extra steps, which the weekly workflow runs
 #   ci/full.sh "MySQL 9" torture   the steps whose names have these prefixes, even if they are extra or have passed
 #
-# Commit the outcomes, which are in ci/ledger.tsv. Only a change to prose or to recorded results keeps a pass valid.
+# Commit the outcomes, which are in ci/ledger/. Only a change to prose or to recorded results keeps a pass valid.
 # Steps with "(internet)" in their name need more than mirrors of crates.io, Debian and conda-forge. So does fetching
 # micromamba, unless it is installed.
 #
 #   Variable               Default   Thorough    Meaning
-#   LOCKATTR_SIM_SEEDS     2000      100000      how many simulations are run
+#   LOCKATTR_SIM_SEEDS     2000      100000      how many simulations the extra step runs
 #   LOCKATTR_MODEL_DEPTH   1         1           how much further than in `test.sh` the models go; each step costs 10 to 25 times as much
 #   LOCKATTR_MODEL_STATES  5000000   100000000   after how many states a search stops; the larger exhausts the model of one key
 #   ROUNDS                 1         50          how often processes contend, and the store tests are repeated; 1 leaves that to the gate
@@ -112,7 +112,7 @@ cli_with_zookeeper_tls() {
 packages() {
     ci/package.sh
     # The Release workflow also runs Cargo's verification, which is much slower.
-    cargo publish --dry-run --locked --workspace --no-verify
+    cargo publish --dry-run --locked --workspace --no-verify --allow-dirty
 }
 
 # The README's `cargo test`, with the build directory of Cargo 1.100. Earlier versions have it as an unstable option.
@@ -262,6 +262,8 @@ foreground_steps() {
     check "tokio-cron-scheduler" 1800 workspace examples/tokio-cron-scheduler --target-dir "$target"
     check "packages" 1800 packages
     check "new build directory" 1800 new_layout
+    # It stops by the wall clock, so in the background it might try few inputs.
+    check "fuzzing, $FUZZ_SECONDS seconds a parser" 36000 ci/fuzz.sh
     # Three servers each. Every one is killed, paused and replaced as the leader.
     check "failovers" 1800 nextest --profile failovers --run-ignored only
     check "topologies" 3600 nextest --profile topologies
@@ -297,7 +299,6 @@ background_steps() {
     check "dependencies, licences" 1800 dependencies bans licenses sources
     check "workflow" 1800 ci/platforms.sh workflow
     check "consumers, with minimal versions" 7200 ci/consumers.sh
-    check "fuzzing, $FUZZ_SECONDS seconds a parser" 36000 ci/fuzz.sh
 
     extra "dependencies, advisories (internet)" 1800 dependencies advisories
     extra "other libraries" 7200 workspace benches/peers --features redisson
@@ -380,4 +381,5 @@ summarize "${every_step[@]}"
 if [ "$failures" != 0 ] && [ "$pending" = 0 ]; then summary+=("The background failed outside its steps; see its output."); fi
 only=()
 step "nothing runs on" 60 nothing_runs_on
-exit $((failures > 0))
+# A step is also pending if the sources have changed since it passed.
+exit $((failures > 0 || pending > 0))

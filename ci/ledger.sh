@@ -1,41 +1,40 @@
 # For `ci/full.sh`: records on which sources each step has passed, so that a run can be completed in parts and in any
 # clone. Commit the ledger.
 
-# A line for each step: its name, its latest outcome and its seconds. The outcome of a pass is the hash of the sources.
-ledger=ci/ledger.tsv
-recorded_results=("$ledger" 'docs/measurements/*' tests/torture/{RESULTS.md,runs.tsv})
+# A file for each step, so that two clones merge without conflict. It has the latest outcome and its seconds. The outcome
+# of a pass is the hash of the sources.
+ledger=ci/ledger
+recorded_results=('docs/measurements/*' tests/torture/{RESULTS.md,runs.tsv})
 prose=('*.md' 'docs/*.svg' 'docs/*.link')
 
 # Prints a hash of the work tree without prose and recorded results. Code blocks count, since tests run them.
 sources() (
     # A temporary index includes uncommitted changes, and leaves the user's own alone.
     export GIT_INDEX_FILE=$temporary/index.$BASHPID
-    git read-tree HEAD && git add --all || exit
+    git read-tree HEAD && git add --all -- ":!$ledger" || exit
 
     {
-        git ls-files --stage -- "${recorded_results[@]/#/:!}" "${prose[@]/#/:!}"
+        git ls-files --stage -- ":!$ledger" "${recorded_results[@]/#/:!}" "${prose[@]/#/:!}"
+        # The build and the packages need these files to exist.
+        git ls-files -- "${prose[@]}"
         git ls-files -z -- '*.md' "${recorded_results[@]/#/:!}" |
-            xargs -0 awk 'FNR == 1 { code = 0 } /^ *```/ { code = !code } code { print FILENAME, $0 }'
+            xargs -0 awk 'FNR == 1 { code = 0 } /^[ >]*(```|~~~)/ { code = !code } code || /^    / { print FILENAME, $0 }'
     } | git hash-object --stdin | cut -c 1-12
 )
 
-# Prints a field of a step's line.
-recorded() { awk -F '\t' -v name="$1" -v field="$2" '$1 == name { print $field }' "$ledger"; }
+file_of() { echo "$ledger/$(tr -cs '[:alnum:]\n' - <<<"${1%)}")"; }
 
-# record NAME OUTCOME SECONDS: replaces the step's line.
-record() {
-    local others
-    # The background steps write too.
-    flock 8
-    others=$(awk -F '\t' -v name="$1" '$1 != name' "$ledger")
-    printf '%s\t%s\t%s\n%s\n' "$@" "$others" | grep . | LC_ALL=C sort -o "$ledger"
-} 8>>"$ledger"
+# recorded NAME FIELD: prints a step's outcome (1) or seconds (2), if it has ever run.
+recorded() { cut -f "$2" "$(file_of "$1")" 2>/dev/null || true; }
+
+# record NAME OUTCOME SECONDS
+record() { mkdir -p "$ledger" && printf '%s\t%s\n' "$2" "$3" >"$(file_of "$1")"; }
 
 # Runs a step unless it has passed on these sources, and records its outcome.
 run() {
     local before_step=$failures start=$SECONDS outcome
     outcome=$(sources)
-    if [ ${#only[@]} = 0 ] && [ "$(recorded "$1" 2)" = "$outcome" ]; then return 0; fi
+    if [ ${#only[@]} = 0 ] && [ "$(recorded "$1" 1)" = "$outcome" ]; then return 0; fi
 
     record "$1" interrupted 0
     step "$@"
@@ -51,8 +50,8 @@ run() {
 
 report() {
     local last seconds
-    last=$(recorded "$1" 2)
-    seconds=$(recorded "$1" 3)
+    last=$(recorded "$1" 1)
+    seconds=$(recorded "$1" 2)
     summary+=("$(printf '%6s s  %-13s %s' "$seconds" "${last:-never}" "$1")")
     if [ "$last" != "$current" ]; then pending=$((pending + 1)); fi
 }
@@ -76,7 +75,7 @@ summarize() {
     for steps in "$@"; do action=report "$steps"; done
 }
 
-any_selected() (
-    summarize "$@"
-    [ ${#summary[@]} != 0 ]
-)
+any_selected() {
+    local steps
+    [ -n "$(for steps in "$@"; do action=echo "$steps"; done)" ]
+}
