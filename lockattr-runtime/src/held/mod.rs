@@ -176,7 +176,8 @@ impl Held {
     pub fn renewal_error(&self) -> Option<LockError> {
         self.holds().find_map(|hold| {
             let source = hold.last_renewal_error()?;
-            let (locked, store) = (hold.first_key_name().clone(), hold.store.name());
+            let locked = hold.first_key_name().clone();
+            let store = hold.store.name();
             Some(LockError::Store {
                 locked,
                 step: Step::Renew,

@@ -83,7 +83,8 @@ impl<'a> Acquisition<'a> {
             let held = scope::find_enclosing_hold(self.locker.inner.store_id(), key)
                 .filter(|(hold, _)| !matches!(hold.status(), Status::Lost(_)));
             if let Some((hold, outer)) = held {
-                let (locked, outer_place) = (name.clone(), hold.call_site);
+                let locked = name.clone();
+                let outer_place = hold.call_site;
                 let is_shared = !hold.leases[0].mode.covers(*mode);
                 return Err(LockError::WouldDeadlock {
                     locked,

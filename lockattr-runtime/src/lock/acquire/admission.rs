@@ -42,9 +42,10 @@ impl Acquisition<'_> {
     /// Multi-key grants can add renewal load faster than the store's throughput is measured. This test admits them only
     /// at the rate at which they can be renewed.
     pub(super) async fn run_trial_renewal(&mut self) -> Option<AttemptOutcome> {
-        let (inner, leases) = (&self.locker.inner, self.claim.as_ref()?.leases());
-        let (deadline, timeout) =
-            (inner.env.now() + leases[0].ttl, self.retry.attempt_timeout(inner.env.now()));
+        let inner = &self.locker.inner;
+        let leases = self.claim.as_ref()?.leases();
+        let deadline = inner.env.now() + leases[0].ttl;
+        let timeout = self.retry.attempt_timeout(inner.env.now());
 
         let renewal = async {
             let cost =

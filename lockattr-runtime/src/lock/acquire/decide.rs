@@ -175,7 +175,8 @@ impl Acquisition<'_> {
     }
 
     fn log_long_wait_once(&mut self) {
-        let (inner, LockRequest { key_names: names, started, .. }) = (&self.locker.inner, &self.request);
+        let inner = &self.locker.inner;
+        let LockRequest { key_names: names, started, .. } = &self.request;
         let waited = inner.env.now().since(*started);
         if let Some((index, blocker)) = &self.history.blocked_by
             && waited >= LONG_WAIT_THRESHOLD

@@ -26,7 +26,8 @@ impl Acquisition<'_> {
         // No body has run under this lease yet, so if this check fails, the lease is released without a minimum hold.
         self.check_not_shutting_down()?;
 
-        let (inner, request) = (&self.locker.inner, &mut self.request);
+        let inner = &self.locker.inner;
+        let request = &mut self.request;
         let now = inner.env.now();
         if let Some(queued) = &mut self.queue_handle {
             queued.waiter.on_granted(
@@ -43,7 +44,8 @@ impl Acquisition<'_> {
             call.warn_if_token_shows_skew(grant.tokens[0]);
         }
 
-        let (options, locked) = (request.options, request.key_names[0].clone());
+        let options = request.options;
+        let locked = request.key_names[0].clone();
         let hold =
             claim.into_hold(grant, std::mem::take(&mut request.key_names), request.call_site, options, now);
 
@@ -66,10 +68,13 @@ impl Acquisition<'_> {
             Wait::AtMost(limit) if !waited_for_window => Some(limit),
             _ => None,
         };
-        let (store, waited) = (inner.store.name(), now.since(request.started));
+
+        let store = inner.store.name();
+        let waited = now.since(request.started);
         if let Some(previous_holder) = &self.history.expired_holder {
             observe::log_grant_after_expiry(&locked, store, previous_holder);
         }
+
         let previous_holder =
             self.history.blocked_by.as_ref().and_then(|(_, blocker)| blocker.holder.as_deref());
         let key = inner.logs_contended_keys.load(Ordering::Relaxed).then(|| {
@@ -131,7 +136,8 @@ impl Acquisition<'_> {
     }
 
     pub(super) fn store_error(&self, source: Arc<StoreError>) -> LockError {
-        let (locked, store) = (self.request.key_names[0].clone(), self.locker.inner.store.name());
+        let locked = self.request.key_names[0].clone();
+        let store = self.locker.inner.store.name();
         LockError::Store { locked, step: Step::Acquire, store, retryable: source.is_retryable(), source }
     }
 }

@@ -41,7 +41,8 @@ impl<'a> ScheduledCall<'a> {
     /// Whether `used` was used by the run for an earlier scheduled time.
     pub(super) fn is_for_earlier_time(&self, used: &ExhaustedWindow) -> bool {
         let Window { since_start, until_end, .. } = *self.window;
-        let (elapsed, length) = (since_start + self.started.until(used.ends_at), since_start + until_end);
+        let elapsed = since_start + self.started.until(used.ends_at);
+        let length = since_start + until_end;
         let predates_window =
             used.run_age.is_none_or(|age| age > since_start + self.started.until(used.reported_at));
         let is_store_behind = elapsed < length / 2;

@@ -71,7 +71,8 @@ impl Acquisition<'_> {
     pub(super) async fn wait_for_takeover(&mut self, outcome: AttemptOutcome) -> Result<(), LockError> {
         self.attempts_after_takeover += 1;
         let inner = &self.locker.inner;
-        let (keys, leases) = (&self.request.store_keys, self.claim.as_ref().map(Claim::leases));
+        let keys = &self.request.store_keys;
+        let leases = self.claim.as_ref().map(Claim::leases);
         let is_released = wait_for_releases(inner, || takeover::wait_deadline(inner, keys, leases)).await;
         self.retry_or_fail_busy(outcome, is_released)
     }

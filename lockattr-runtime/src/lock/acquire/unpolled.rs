@@ -48,13 +48,16 @@ impl Acquisition<'_> {
         self.unpolled_attempts += 1;
         // The waiters behind this call must not report its failure as their own.
         self.record_attempt_in_wait_queue(AttemptOutcome::Spent, sent, inner.env.now());
+
         let Some(leases) = self.claim.as_ref().map(Claim::leases) else { return true };
         let limit = inner.extend_timeout_for_slow_store(OWN_RELEASE_TIMEOUT, leases);
         // The request may still be granted, so the next one needs the same owner.
         if outcome == (AttemptOutcome::Failed { rolled_back: false }) {
             return is_responsive(inner, Arc::clone(&leases[0].key), limit).await;
         }
-        let (owners, end) = ([leases[0].owner], inner.env.now() + limit);
+
+        let owners = [leases[0].owner];
+        let end = inner.env.now() + limit;
         self.claim = None;
         if matches!(outcome, AttemptOutcome::Failed { .. }) {
             self.retry.on_rollback(inner.env.now());

@@ -35,8 +35,10 @@ static WAIT_FOR_GRAPH: ProcessLocal<Mutex<HashMap<ThreadId, Vec<ThreadId>>>> = P
 /// Runs on the keeper alongside the blocking `request`, and completes with an error only if the request has deadlocked.
 /// `runtime` is the Tokio runtime of the blocked thread, if it has one.
 pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Handle>) -> LockError {
-    let (locker, wait) = (request.locker(), request.get_options().wait);
-    let (inner, env) = (&locker.inner, &locker.inner.env);
+    let locker = request.locker();
+    let wait = request.get_options().wait;
+    let inner = &locker.inner;
+    let env = &locker.inner.env;
     if wait == Wait::AtMost(Duration::ZERO) {
         return std::future::pending().await;
     }
@@ -88,7 +90,8 @@ pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Han
         if endless.record_waits_and_detect_cycle(
             holders.iter().map(|hold| hold.guards.last_polling_thread()).collect(),
         ) {
-            let (name, place) = (request.first_key_name(), holders[0].call_site);
+            let name = request.first_key_name();
+            let place = holders[0].call_site;
             return setup_error(format!(
                 "blocking on {name} would deadlock: the async task that acquired it at {place} cannot run while \
                  this thread is blocked; make this call in `spawn_blocking`, use an `async fn`, or set a finite `wait`"
@@ -103,7 +106,8 @@ struct WaitForGraphEntry(ThreadId);
 impl WaitForGraphEntry {
     /// Records that this thread waits for `threads`, and returns whether it thereby waits for itself.
     fn record_waits_and_detect_cycle(&self, mut threads: Vec<ThreadId>) -> bool {
-        let (mut graph, mut seen) = (WAIT_FOR_GRAPH.get().lock(), HashSet::new());
+        let mut graph = WAIT_FOR_GRAPH.get().lock();
+        let mut seen = HashSet::new();
         graph.insert(self.0, threads.clone());
         while let Some(thread) = threads.pop() {
             if seen.insert(thread) {

@@ -53,7 +53,8 @@ impl Backpressure {
         }
 
         Box::pin(async move {
-            let (arrived, deadline) = (env.now(), env.now() + timeout / 2);
+            let arrived = env.now();
+            let deadline = env.now() + timeout / 2;
             let mut slot = self.limiter.start_or_enqueue(
                 env,
                 RequestLoadAndDeadlines { keys: 1, renewal_rate: 0, deadline, timeout: MAX_TARGET_LATENCY },

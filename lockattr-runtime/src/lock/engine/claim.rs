@@ -65,7 +65,8 @@ impl Claim {
         locked: Locked,
         outstanding: Outstanding,
     ) -> Self {
-        let (inner, in_flight) = (Arc::clone(inner), InFlightAttempt::default());
+        let inner = Arc::clone(inner);
+        let in_flight = InFlightAttempt::default();
         Self { inner, leases, locked, outstanding, in_flight, last_taken_at: Moment::default() }
     }
 
@@ -170,7 +171,9 @@ impl Claim {
         if !self.has_received_queue_grant() {
             return Ok(None);
         }
-        let (inner, lease) = (&self.inner, &self.leases[0]);
+
+        let inner = &self.inner;
+        let lease = &self.leases[0];
         let Some(Offer::QueueGrant(turn)) = inner.leases.accept_grant(lease.owner)? else { return Ok(None) };
         // A grant for a request older than the last "taken" response had already ended when the store sent that
         // response.
@@ -179,6 +182,7 @@ impl Claim {
             self.outstanding
                 .on_queue_grant(lease.available_again_at(now), lease.available_again_at(turn.asked));
         }
+
         let validity =
             retry.validity_of_queue_grant(turn.asked, now, inner.env.random()).filter(|_| !is_stale);
         let Some(validity) = validity else {
@@ -189,6 +193,7 @@ impl Claim {
         if turn.others_wait {
             inner.contention.record_remote_waiter(turn.key, now);
         }
+
         let handoff_budget = HandoffBudget::for_grant(&self.leases, &[turn.token], now);
         Ok(Some(Grant { tokens: vec![turn.token], validity, handoff_budget }))
     }
@@ -236,7 +241,9 @@ impl Claim {
         if !can_finish {
             self.drop_unanswered_attempt();
         }
-        let (mut outstanding, in_flight) = (take(&mut self.outstanding), take(&mut self.in_flight));
+
+        let mut outstanding = take(&mut self.outstanding);
+        let in_flight = take(&mut self.in_flight);
         let leases = take(&mut self.leases);
         let lease = &leases[0];
         if !self.inner.leases.abandon(lease.owner, !outstanding.is_clear()) {
@@ -247,6 +254,7 @@ impl Claim {
             // The store's queue has granted the lease meanwhile.
             outstanding.on_renewal_stopped(lease.available_again_at(self.inner.env.now()));
         }
+
         let pending =
             PendingRelease::for_abandoned_request(leases, self.locked.clone(), outstanding, in_flight);
         Some(ReleaseOnDrop::new(&self.inner, pending))

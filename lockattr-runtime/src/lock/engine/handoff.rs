@@ -20,7 +20,8 @@ pub(crate) fn hand_off_or_begin_release(
     inner: &Arc<LockerInner>,
     hold: &Arc<HeldState>,
 ) -> Option<ReleaseOnDrop> {
-    let (now, lease) = (inner.env.now(), &hold.leases[0]);
+    let now = inner.env.now();
+    let lease = &hold.leases[0];
     if let Some(grant) = close_hold_for_handoff(inner, hold, now) {
         inner.leases.offer_to_next_task(hold, grant, now);
         let requirements = HandoffRequirements::new(

@@ -28,8 +28,11 @@ impl LockerInner {
         timeout: Duration,
         request: impl Fn() -> BoxFuture<'a, Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let (env, started, persists) = (&self.env, self.env.now(), retry == Retry::UntilTimeout);
-        let (deadline, mut is_in_doubt) = (started + timeout, false);
+        let env = &self.env;
+        let started = self.env.now();
+        let persists = retry == Retry::UntilTimeout;
+        let deadline = started + timeout;
+        let mut is_in_doubt = false;
         let mut backoff = Backoff::new(started, if persists { deadline } else { started });
         let mut earlier_failure = String::new();
 

@@ -46,7 +46,9 @@ impl Guard {
     ///
     /// Dropping the future drops the guard.
     pub async fn detach(mut self) -> Result<Ticket, LockError> {
-        let (inner, hold, locked) = (&self.inner, &self.hold, self.locked().clone());
+        let inner = &self.inner;
+        let hold = &self.hold;
+        let locked = self.locked().clone();
         if inner.env.is_forked() {
             return Err(LockError::Forked { locked });
         }
@@ -65,7 +67,8 @@ impl Guard {
             let source = StoreError::refused(format!(
                 "failed to erase the lease from the takeover directory: {error}"
             ));
-            let (store, retryable) = (inner.store.name(), source.is_retryable());
+            let store = inner.store.name();
+            let retryable = source.is_retryable();
             return Err(LockError::Store {
                 locked,
                 step: Step::Renew,
@@ -103,7 +106,8 @@ impl Guard {
         } else if self.hold.would_count_as_failed_run() {
             "a ticket cannot report the outcome that `rerun_failed` needs; remove the option".to_owned()
         } else if self.is_ttl_capped {
-            let (store, limit) = (self.inner.store.name(), self.hold.leases[0].ttl);
+            let store = self.inner.store.name();
+            let limit = self.hold.leases[0].ttl;
             format!(
                 "the {store} store keeps a ticket's lease for at most {limit:?}; lower `expires` and renew more often"
             )

@@ -82,7 +82,9 @@ impl Locker {
         deadline: Moment,
         report: impl Fn(LockError),
     ) -> Result<(), LockError> {
-        let (env, store, mut backoff) = (&self.inner.env, &self.inner.store, Backoff::new(started, deadline));
+        let env = &self.inner.env;
+        let store = &self.inner.store;
+        let mut backoff = Backoff::new(started, deadline);
         while let Some(attempt) = store.open_if_lazy() {
             let limit = env.now().until(deadline).max(MIN_CONNECT_TIMEOUT);
             let source = match self.inner.with_timeout(limit, attempt).await {

@@ -91,7 +91,8 @@ async fn check_renewal_extends_lease(probe: &KeyProbe<'_>) -> Result<(), CheckEr
         if probe.renew(0, &held.lease).await? == Renewed::Lost {
             return Err(violation_unless_expired(probe, &held, "the owner could not renew its lease"));
         }
-        (held.sent, held.received) = (sent, probe.now());
+        held.sent = sent;
+        held.received = probe.now();
     }
     expect_expiry_on_time(probe, &held, "renewed").await
 }
@@ -154,7 +155,8 @@ async fn expect_expiry_on_time(
     event: &str,
 ) -> Result<(), CheckError> {
     let ttl = held.lease.ttl;
-    let (mut first_seen, mut last_rejected) = (None, held.received);
+    let mut first_seen = None;
+    let mut last_rejected = held.received;
 
     let successor = loop {
         let sent = probe.now();

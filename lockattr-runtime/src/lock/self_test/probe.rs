@@ -90,7 +90,8 @@ impl<'a> KeyProbe<'a> {
         locker_index: usize,
         ttl: Duration,
     ) -> Result<Option<ProbeLease>, CheckError> {
-        let (lease, sent) = (self.new_lease_request(locker_index, ttl), self.now());
+        let lease = self.new_lease_request(locker_index, ttl);
+        let sent = self.now();
         self.outstanding.lock().push((locker_index, lease.clone()));
         match self.await_with_timeout(self.lockers[locker_index].inner.store.acquire(&lease)).await? {
             Acquired::Granted { token, .. } => {

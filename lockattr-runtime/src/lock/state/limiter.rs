@@ -211,7 +211,8 @@ impl LimiterPermit<'_> {
     /// `stall_timeout`, this request is admitted despite the limit: the requests in flight may be stuck, and their
     /// timeouts may be longer than this request's lease lasts.
     pub(crate) fn try_start(&mut self, stall_timeout: Duration) -> bool {
-        let (mut state, now) = (self.limiter.state.lock(), self.env.now());
+        let mut state = self.limiter.state.lock();
+        let now = self.env.now();
         let queue_key = (self.cost.deadline, self.id);
         if now.since(state.last_sent) >= stall_timeout && state.dequeue(queue_key).is_some() {
             state.mark_in_flight(self.id, self.cost.keys, now);
@@ -225,7 +226,8 @@ impl LimiterPermit<'_> {
     /// Whether the store is still working through a backlog that includes this request, which was sent at `sent`: the
     /// latest response is recent, and answered a request that was sent before this one or shortly after it.
     pub(crate) fn are_earlier_requests_completing(&self, sent: Moment, now: Moment) -> bool {
-        let (state, timeout) = (self.limiter.state.lock(), self.cost.timeout);
+        let state = self.limiter.state.lock();
+        let timeout = self.cost.timeout;
         now.since(state.last_response) < timeout && state.last_response - state.latency < sent + timeout / 4
     }
 
@@ -251,7 +253,8 @@ impl LimiterPermit<'_> {
         state.keys_completed += self.cost.keys;
         if sent >= state.round_started {
             state.throughput.rotate_right(1);
-            (state.throughput[0], state.round_started) = (0, now);
+            state.throughput[0] = 0;
+            state.round_started = now;
         }
         let sample = rate_per_hour(state.keys_completed - self.keys_completed_at_start, now.since(sent));
         state.throughput[0] = state.throughput[0].max(sample);

@@ -56,7 +56,8 @@ pub struct Ticket {
 
 impl Ticket {
     pub(super) fn from_hold(hold: &HeldState) -> Self {
-        let (lease, key) = (&hold.leases[0], key::to_stored_form(hold.first_key_name().key()));
+        let lease = &hold.leases[0];
+        let key = key::to_stored_form(hold.first_key_name().key());
         // A token ceiling works only if the record's token stays the same while the lease lasts. That is not the case
         // for a shared key or a quorum.
         let needs_ceiling = hold.outstanding.may_have_late_request(hold.env.now(), lease.ttl)
@@ -100,9 +101,11 @@ impl Ticket {
         inner: &LockerInner,
         step: Step,
     ) -> Result<Option<Duration>, LockError> {
-        let (lease, sent) = (self.lease(), inner.env.now());
+        let lease = self.lease();
+        let sent = inner.env.now();
         let response = self.send_with_retry(inner, step, || inner.store.renew(&lease)).await?;
         let Renewed::Renewed { remaining } = response else { return Ok(None) };
+
         if let Some(ceiling) = self.token_ceiling {
             let record = self.send_with_retry(inner, step, || inner.store.inspect(&lease.key)).await?;
             if record.is_some_and(|record| record.token > ceiling) {
@@ -112,6 +115,7 @@ impl Ticket {
                 return Ok(None);
             }
         }
+
         let remaining = inner.env.now().until(lease_deadline_with_drift_margin(sent, remaining));
         if remaining.is_zero() {
             let error =
@@ -187,7 +191,8 @@ impl Locker {
     }
 
     async fn renew_ticket(&self, ticket: &Ticket, step: Step) -> Result<Duration, LockError> {
-        let (inner, locked) = (&self.inner, Locked::from_key(&ticket.key));
+        let inner = &self.inner;
+        let locked = Locked::from_key(&ticket.key);
         if inner.env.is_forked() {
             return Err(LockError::Forked { locked });
         }

@@ -22,7 +22,8 @@ impl InFlightAttempt {
         leases: &Arc<[Lease]>,
         waiting: Option<Waiting>,
     ) -> Result<AttemptResponse, StoreError> {
-        let (store, leases) = (Arc::clone(store), Arc::clone(leases));
+        let store = Arc::clone(store);
+        let leases = Arc::clone(leases);
         let attempt = Box::pin(async move {
             let acquired = match (&*leases, waiting) {
                 ([lease], Some(waiting)) => store.join(lease, waiting).await?,

@@ -19,10 +19,8 @@ impl ServerClock {
     /// Adjusts the offset to agree with a response. `date` is the server's time in whole seconds, read at some point
     /// between the local times `sent` and `received`.
     pub fn adjust_to_response_date(&self, date: SystemTime, sent: SystemTime, received: SystemTime) {
-        let (min, max) = (
-            unix_micros(date) - unix_micros(received),
-            unix_micros(date) + MICROS_PER_SECOND - unix_micros(sent),
-        );
+        let min = unix_micros(date) - unix_micros(received);
+        let max = unix_micros(date) + MICROS_PER_SECOND - unix_micros(sent);
         // `clamp` would panic if `min > max`, which happens if the local clock was set back during the request.
         let adjust = |offset: i64| Some(offset.min(max).max(min));
         #[allow(deprecated, reason = "its successor, `try_update`, needs Rust 1.95")]

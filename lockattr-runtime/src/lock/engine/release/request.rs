@@ -36,7 +36,8 @@ pub(super) async fn send_release(
         Ok(response) => Ok(finish_release_and_wake_waiters(inner, pending, response, held_for)),
         Err(error) => {
             pending.rejected_count += u32::from(!error.is_unknown());
-            let (locked, store) = (&pending.locked, inner.store.name());
+            let locked = &pending.locked;
+            let store = inner.store.name();
             observe::report_release_failed(locked, store, &error);
 
             if pending.sent_count == 1 && pending.length_of_window_to_reopen().is_some() {
@@ -79,14 +80,18 @@ fn finish_release_and_wake_waiters(
     response: Released,
     held_for: Duration,
 ) -> Released {
-    let (owner, store) = (pending.owner(), inner.store.name());
-    let (keep, is_success_at_stake) = (pending.min_hold_for_store(), pending.is_success_at_stake());
+    let owner = pending.owner();
+    let store = inner.store.name();
+    let keep = pending.min_hold_for_store();
+    let is_success_at_stake = pending.is_success_at_stake();
+
     // A lease that a delayed request acquires after this response was never used, so it gets no minimum hold.
     let hold = pending.hold.take();
     let was_found = response == Released::Released;
     let is_overtaken =
         !was_found && hold.as_ref().is_some_and(|hold| hold.check_release_race(pending.sent_count == 1));
     let response = if is_overtaken { Released::Released } else { response };
+
     // Unless an earlier release may have been applied, a lease that is already gone was ended by someone else.
     let was_ended_by_others =
         response != Released::Released && pending.sent_count == pending.rejected_count + 1;

@@ -42,7 +42,8 @@ pub(crate) fn start_renewal_task(inner: &Arc<LockerInner>) -> Result<(), LockErr
 
 async fn run_renewal_task(weak: Weak<LockerInner>) {
     while let Some(inner) = weak.upgrade() {
-        let (env, schedule_changed) = (Arc::clone(&inner.env), Arc::clone(&inner.leases.schedule_changed));
+        let env = Arc::clone(&inner.env);
+        let schedule_changed = Arc::clone(&inner.leases.schedule_changed);
         let (due, next) = inner.leases.take_due_work(env.now());
         for due in due {
             match due {
@@ -116,7 +117,8 @@ async fn acquire_renewal_permit<'a>(
     });
     let limiter =
         if is_retry { &inner.renewal_limiters.retries } else { &inner.renewal_limiters.first_attempts };
-    let (keys, demand) = (hold.leases.len() as u64, limiter::renewal_rate(&hold.leases));
+    let keys = hold.leases.len() as u64;
+    let demand = limiter::renewal_rate(&hold.leases);
     let mut slot = limiter.start_or_enqueue(
         &inner.env,
         RequestLoadAndDeadlines { keys, renewal_rate: demand, deadline, timeout },
@@ -165,7 +167,8 @@ async fn renew(inner: &LockerInner, hold: &HeldState, slot: LimiterPermit<'_>, s
         .await
     };
 
-    let (now, random) = (inner.env.now(), inner.env.random());
+    let now = inner.env.now();
+    let random = inner.env.random();
     if now.since(sent) > limit / 2 {
         // Renewals are slow, so hold other requests back for long enough to cover the retries and the next regular
         // renewal.

@@ -112,7 +112,10 @@ impl LeaseEntry {
                 return Some(DueWork::ReleaseOffer(self.locked.clone(), offer));
             }
             // This check was scheduled before the offer was made. Check again at its deadline.
-            stage @ LeaseStage::Offered(_, until) => (self.stage, self.next_check_at) = (stage, until),
+            stage @ LeaseStage::Offered(_, until) => {
+                self.stage = stage;
+                self.next_check_at = until;
+            }
             stage => self.stage = stage,
         }
         self.hold().cloned().map(DueWork::CheckHold)

@@ -50,8 +50,10 @@ pub(crate) fn prune_min_holds(record: &mut RecordData, at: ClockReading) -> bool
     if !group.members.iter().any(is_overdue) {
         return false;
     }
+
     group.members.retain(|member| !is_overdue(member));
-    let (has_holders, expires) = (group.unreleased_members().next().is_some(), record.expires);
+    let has_holders = group.unreleased_members().next().is_some();
+    let expires = record.expires;
     group.write_to_record(record, at);
     has_holders && record.expires < expires
 }
@@ -62,7 +64,8 @@ pub(crate) fn advance_record_clock(record: &mut RecordData, now: Moment, to: Clo
     let Some(mut group) = Group::from_record(record, now) else { return };
     let lag = now.until(to.now);
     for member in group.members.iter_mut().filter(|member| member.last_renewed() >= cutoff) {
-        (member.expires, member.granted) = (member.expires + lag, member.granted + lag);
+        member.expires = member.expires + lag;
+        member.granted = member.granted + lag;
     }
     group.barred_until = group.barred_until + lag;
     group.write_to_record(record, to);

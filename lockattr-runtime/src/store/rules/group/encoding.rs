@@ -39,7 +39,9 @@ pub(crate) fn encode(group: &Group) -> String {
     }
     for Member { owner, token, expires, ttl, granted, holder } in &group.members {
         let owner = owner.map_or_else(|| NO_OWNER.to_owned(), encode_owner);
-        let (expires, ttl, granted) = (expires.as_nanos(), ttl.as_nanos(), granted.as_nanos());
+        let expires = expires.as_nanos();
+        let ttl = ttl.as_nanos();
+        let granted = granted.as_nanos();
         let _ = write!(text, "\n{owner} {token} {expires} {ttl} {granted} {}", encode_holder(holder));
     }
     text
@@ -125,7 +127,8 @@ mod tests {
         };
         assert_eq!(decode(&encode(&group)), Some(group.clone()));
         group.mode = Mode::Permits(NonZeroU32::MAX);
-        (group.members, group.former_members) = (Vec::new(), Vec::new());
+        group.members = Vec::new();
+        group.former_members = Vec::new();
         assert_eq!(decode(&encode(&group)), Some(group));
     }
 
@@ -133,7 +136,8 @@ mod tests {
     fn control_characters_in_a_holder_are_replaced() {
         let holder = Arc::new(Holder::new("a\tb", 1, "one\ntwo\0"));
         let owner = Some(Owner::random());
-        let (expires, granted) = (Moment::default(), Moment::default());
+        let expires = Moment::default();
+        let granted = Moment::default();
         let member = Member { owner, token: 1, expires, ttl: Duration::ZERO, granted, holder };
         let mut group = Group {
             owner: Owner::random(),

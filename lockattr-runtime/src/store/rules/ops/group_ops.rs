@@ -50,9 +50,12 @@ pub(super) fn join(
     if let Some(response) = response {
         return Ok((response, false));
     }
+
     let (first, last) = super::first_and_last_token_of_next_block(record, lease, at)?;
     group.get_or_insert_with(|| Group::new(lease)).add_member_and_prune_expired(lease, first, at.now);
-    (record.token, record.granted, record.granted_wall) = (last, at.now, at.wall);
+    record.token = last;
+    record.granted = at.now;
+    record.granted_wall = at.wall;
     Ok((Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl }, true))
 }
 

@@ -22,7 +22,8 @@ pub(crate) fn acquire_many(
     }
 
     let mut trial = records.to_vec();
-    let (mut tokens, mut shortest) = (Vec::with_capacity(leases.len()), Duration::MAX);
+    let mut tokens = Vec::with_capacity(leases.len());
+    let mut shortest = Duration::MAX;
     for (index, (lease, record)) in leases.iter().zip(&mut trial).enumerate() {
         let rejection = match step(record, Acquire(lease), at)?.0 {
             Acquired::Granted { token, remaining } => {
@@ -61,7 +62,8 @@ pub(crate) fn release_many(
     keep: Option<Duration>,
     at: ClockReading,
 ) -> Result<(Vec<Released>, Vec<WatchEvent>), StoreError> {
-    let (mut responses, mut events) = (Vec::with_capacity(leases.len()), Vec::new());
+    let mut responses = Vec::with_capacity(leases.len());
+    let mut events = Vec::new();
     for (lease, record) in leases.iter().zip(records) {
         let (response, event) = step(record, Release(lease, keep), at)?;
         responses.push(response);

@@ -22,10 +22,13 @@ impl Waiter {
         if self.arrival != 0 || !is_simple {
             return false;
         }
+
         let State { by_key, last_arrival, .. } = &mut *queues.0.lock();
         let Entry::Vacant(vacant) = by_key.entry(Arc::clone(key)) else { return false };
         *last_arrival += 1;
-        (self.arrival, self.progress) = (*last_arrival, Progress::Alone);
+        self.arrival = *last_arrival;
+        self.progress = Progress::Alone;
+
         let entry = WaiterEntry { is_woken: false, is_in_flight: true, ..self.new_entry() };
         vacant.insert(KeyWaiters { lone: Some((self.arrival, now, entry)), queues: Vec::new() });
         true

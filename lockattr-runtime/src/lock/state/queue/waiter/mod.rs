@@ -105,7 +105,8 @@ impl Waiter {
         if state.waiter_count >= limit {
             return Err(state.waiter_count);
         }
-        (state.waiter_count, self.is_counted) = (state.waiter_count + 1, true);
+        state.waiter_count += 1;
+        self.is_counted = true;
         Ok(true)
     }
 
@@ -217,8 +218,8 @@ impl Waiter {
         for stop in self.first_stop..=self.current_stop {
             let Some(fifo) = self.queue_at_position(&mut state, stop) else { continue };
             attempt.is_front = fifo.begin_attempt(self.arrival);
-            (attempt.waiters_behind, attempt.last_handoff_span) =
-                (fifo.entries.len().saturating_sub(1), fifo.last_handoff_span);
+            attempt.waiters_behind = fifo.entries.len().saturating_sub(1);
+            attempt.last_handoff_span = fifo.last_handoff_span;
         }
         attempt
     }
@@ -264,7 +265,9 @@ impl Waiter {
         if let Some(fifo) = self.queue_at_position(&mut state, stop) {
             let busy_since = fifo.busy_since.filter(|_| fifo.reserved_since.is_none()).unwrap_or(now);
             fifo.busy_since = matches!(response, LastResponse::Busy(_)).then_some(busy_since);
-            (fifo.response, fifo.response_at, fifo.reserved_since) = (response, sent, None);
+            fifo.response = response;
+            fifo.response_at = sent;
+            fifo.reserved_since = None;
             fifo.is_contended |= blocked_at.is_some();
             fifo.stop_inviting_sharers();
         }
@@ -286,7 +289,9 @@ impl Waiter {
         }
         for stop in 0..self.route.queue_count() {
             let Some(fifo) = self.queue_at_position(&mut state, stop) else { continue };
-            (fifo.response, fifo.reserved_since, fifo.is_contended) = (LastResponse::None, None, true);
+            fifo.response = LastResponse::None;
+            fifo.reserved_since = None;
+            fifo.is_contended = true;
             fifo.response_at = now;
             if self.mode != Mode::Exclusive {
                 // After a probe, a slow start would only invite the calls that are about to be cancelled.

@@ -15,10 +15,12 @@ impl Waiter {
     /// Keeps the call in the queues of its earlier keys, or leaves them if its reservation has expired or blocks the
     /// holder of the key that it waits for. Returns when the reservation expires, or `NEVER` if there is none.
     pub(super) fn update_reservation_and_get_expiry(&mut self, state: &mut State, now: Moment) -> Moment {
-        let (mut since, mut waited_for_holders, mut is_cycle) = (now, Duration::ZERO, false);
+        let mut since = now;
+        let mut waited_for_holders = Duration::ZERO;
+        let mut is_cycle = false;
         for stop in 0..self.current_stop {
-            let ((reserved, class), (awaited, _)) =
-                (self.route.queue_at(stop), self.route.queue_at(self.current_stop));
+            let (reserved, class) = self.route.queue_at(stop);
+            let (awaited, _) = self.route.queue_at(self.current_stop);
             is_cycle |= state
                 .main_and_window_queues(reserved, class)
                 .any(|fifo| fifo.has_waiter_that_holds_key(awaited));
@@ -93,8 +95,9 @@ impl Waiter {
         if gave_way_at != Moment::NEVER {
             self.extend_reservation_timeout(now.since(gave_way_at));
             self.route.move_to_start(self.first_stop..=self.current_stop);
-            (self.first_stop, self.current_stop, stop) =
-                (0, self.current_stop - self.first_stop, self.route.position_of_key(index));
+            self.current_stop -= self.first_stop;
+            self.first_stop = 0;
+            stop = self.route.position_of_key(index);
         }
 
         for later in self.first_stop.max(stop + 1)..=self.current_stop {
@@ -109,6 +112,7 @@ impl Waiter {
             }
         }
 
-        (self.first_stop, self.current_stop) = (0, stop);
+        self.first_stop = 0;
+        self.current_stop = stop;
     }
 }
