@@ -246,7 +246,8 @@ mod tests {
 
     #[test]
     fn an_unanswered_request_counts_for_one_more_ttl_unless_it_is_settled() {
-        let (mut state, ttl) = (granted_after_a_timeout(), SECOND * 30);
+        let mut state = granted_after_a_timeout();
+        let ttl = SECOND * 30;
         assert!(state.may_have_late_request(at(59), ttl) && !state.may_have_late_request(at(60), ttl));
         state.on_released(true);
         state.on_released(true);

@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn a_burst_of_skips_is_counted_in_the_next_warning_of_its_template() {
-        let (mut warnings, now) = (WarningLimiter::default(), Moment::now());
+        let mut warnings = WarningLimiter::default();
+        let now = Moment::now();
         let logged: Vec<_> = (0..500).filter_map(|_| warnings.record("cache", now)).collect();
         assert_eq!(logged, [0; 5]);
         assert_eq!(warnings.record("job", now), Some(0));

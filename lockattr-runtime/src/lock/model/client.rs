@@ -229,7 +229,8 @@ impl Client {
                     Response::Granted { token, grant_number: grant, is_repeat: again, .. },
                 ) = (&mut self.phase, response)
                 {
-                    (holding.token, holding.grant_number) = (token, grant);
+                    holding.token = token;
+                    holding.grant_number = grant;
                     holding.after_lost_response = again && was_retried;
                 }
             }

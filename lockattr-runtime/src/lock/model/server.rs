@@ -77,7 +77,8 @@ impl Server {
         sent: Option<Moment>,
         now: Moment,
     ) -> Response {
-        let (record, at) = (&mut self.record.0, clock_reading(rules, now));
+        let record = &mut self.record.0;
+        let at = clock_reading(rules, now);
         let response = match sent {
             Some(sent) => step(record, AcquireOrEnqueue(lease, Waiting::new(1, sent, QUEUE_ENTRY_TTL)), at),
             None => step(record, Acquire(lease), at),
@@ -144,7 +145,8 @@ impl Server {
             last.end = GrantEnd::Released;
         }
         let Some(WatchEvent::Granted(_, turn)) = event else { return (response, None) };
-        let (owner, token) = (OwnerId::from_owner(turn.owner), turn.token.get());
+        let owner = OwnerId::from_owner(turn.owner);
+        let token = turn.token.get();
         self.record_grant(owner, token, now, now + lease.ttl);
         (response, Some(QueueGrant { owner, token, grant_number: self.grant_count, sent: turn.asked }))
     }

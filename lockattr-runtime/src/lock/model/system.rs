@@ -123,7 +123,8 @@ pub(super) enum Action {
 
 impl System {
     fn deliver(&self, state: &mut State, message: Message) {
-        let (rules, now) = (self.rules, state.now());
+        let rules = self.rules;
+        let now = state.now();
         let lease = |owner: OwnerId, ttl| Lease::new(key(), owner.owner(), ttl);
 
         match message {
@@ -231,7 +232,8 @@ impl Model for System {
                 state.clients[usize::from(index)].apply_move(self.bounds, now, &mut state.network, todo);
             }
             Action::Release(owner) => {
-                let (now, lease) = (state.now(), Lease::new(key(), owner.owner(), self.bounds.ttl()));
+                let now = state.now();
+                let lease = Lease::new(key(), owner.owner(), self.bounds.ttl());
                 let (response, next) = state.server.release(self.rules, &lease, owner, now);
                 if let Some(QueueGrant { owner, token, grant_number: grant, sent: asked }) = next {
                     state.network.send(Message::QueueGrant {

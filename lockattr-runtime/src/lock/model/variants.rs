@@ -51,7 +51,8 @@ impl Rules {
     pub(super) fn renew(self, record: &mut RecordData, lease: &Lease, at: ClockReading) -> Renewed {
         let (renewed, _) = step(record, Renew(lease), at).expect("a renewal does not fail");
         if self == Self::RenewalShortens && matches!(renewed, Renewed::Renewed { .. }) {
-            (record.expires, record.ttl) = (Some(at.now + lease.ttl), lease.ttl);
+            record.expires = Some(at.now + lease.ttl);
+            record.ttl = lease.ttl;
             return Renewed::Renewed { remaining: lease.ttl };
         }
         renewed

@@ -137,7 +137,8 @@ async fn two_partial_reentries_do_not_deadlock() {
             outer.await.expect("it is free")
         })
     };
-    let (first, last) = (want_both("a"), want_both("b"));
+    let first = want_both("a");
+    let last = want_both("b");
     assert!(matches!(last.await.expect("no panic"), Err(LockError::Busy { .. })));
     first.await.expect("no panic").expect("the other has given up");
     assert!(started.elapsed() < 5 * SECOND, "{:?}", started.elapsed());
@@ -230,7 +231,8 @@ async fn a_loss_stops_every_body_also_in_another_task() {
     let task = std::sync::Mutex::new(None);
 
     let outer = request.clone().run(async |held| {
-        let (reentered, counter) = (request.clone(), Arc::clone(&inside));
+        let reentered = request.clone();
+        let counter = Arc::clone(&inside);
         let work = held.scope().run(reentered.run(async move |_| {
             counter.fetch_add(1, Ordering::SeqCst);
             std::future::pending::<()>().await;

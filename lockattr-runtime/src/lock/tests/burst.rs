@@ -26,7 +26,8 @@ impl SlowCells {
         key: &str,
         apply: impl FnOnce(&mut Vec<u8>) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (values, key) = (Arc::clone(&self.values), key.to_owned());
+        let values = Arc::clone(&self.values);
+        let key = key.to_owned();
         let request = async move {
             sleep(ROUND_TRIP).await;
             Ok(apply(values.lock().entry(key).or_default()))
@@ -52,7 +53,8 @@ impl Cells for SlowCells {
         seen: &Vec<u8>,
         change: Change<'_>,
     ) -> Result<Option<Vec<u8>>, StoreError> {
-        let (seen, new) = (seen.clone(), change.bytes().to_vec());
+        let seen = seen.clone();
+        let new = change.bytes().to_vec();
         let swap = move |value: &mut Vec<u8>| {
             (*value == seen).then(|| {
                 value.clone_from(&new);

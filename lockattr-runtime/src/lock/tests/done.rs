@@ -78,7 +78,8 @@ async fn each_tick_runs_once_if_the_minimum_hold_equals_the_period() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
     for (keys, period) in [(&["k"][..], 5 * SECOND), (&["a", "b"], 5 * SECOND), (&["k"], 3_600 * SECOND)] {
-        let (hosts, start) = (hosts::<3>(), Instant::now());
+        let hosts = hosts::<3>();
+        let start = Instant::now();
         for tick in 0..100 {
             // Like cron, the scheduler starts some ticks late.
             let delay = if tick % 3 == 0 { 200 * MS } else { Duration::ZERO };

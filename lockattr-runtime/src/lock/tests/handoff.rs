@@ -34,7 +34,9 @@ async fn local_waiters_share_one_lease_without_store_requests() {
     let (locker, store) = locker_without(Feature::Queue);
     let (guard, waiters) = guard_with_token_block(&locker, vec![waiting_request(&locker); 20]).await;
     let before = acquire_and_release_counts(&store);
-    let (mut tokens, mut last) = (vec![guard.token()], guard);
+
+    let mut tokens = vec![guard.token()];
+    let mut last = guard;
     for waiter in waiters {
         last.release().await.expect("it was ours");
         last = waiter.await.expect("no panic").expect("it waits");
@@ -42,6 +44,7 @@ async fn local_waiters_share_one_lease_without_store_requests() {
         tokens.push(last.token());
     }
     assert_eq!(acquire_and_release_counts(&store), before);
+
     last.release().await.expect("it was ours");
     assert_eq!(acquire_and_release_counts(&store), (before.0, before.1 + 1));
     assert!(tokens.len() == 21 && tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");

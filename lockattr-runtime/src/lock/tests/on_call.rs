@@ -7,7 +7,8 @@ use crate::store::{Fault, FaultStore, Verb};
 
 #[tokio::test(start_paused = true)]
 async fn every_outage_is_logged_or_counted() {
-    let (log, store) = (Log::default(), FaultStore::new(store()));
+    let log = Log::default();
+    let store = FaultStore::new(store());
     let _default = tracing::subscriber::set_default(log.clone());
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     let call = || locker.lock("k").wait(2 * SECOND).run(async |_| ());

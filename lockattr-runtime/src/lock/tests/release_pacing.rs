@@ -84,7 +84,8 @@ async fn many_failing_releases_slow_down_unless_their_locks_were_held() {
 #[tokio::test(start_paused = true)]
 async fn fewer_checks_run_at_once_beside_other_releases() {
     for (others_are_pending, expected) in [(false, 8), (true, 2)] {
-        let (limiter, mut permits) = (ReleaseLimiter::default(), Vec::new());
+        let limiter = ReleaseLimiter::default();
+        let mut permits = Vec::new();
         for _ in 0..10 {
             permits.extend(
                 timeout(SECOND, limiter.acquire_late_grant_check_permit(others_are_pending))

@@ -35,7 +35,8 @@ impl Store for Basic {
 /// Returns a locker, its faults, and the locker of another process, which sees none.
 fn lockers(finishes_cancelled_requests: bool) -> (Locker, Faults, Locker) {
     let store = FaultStore::new(store());
-    let (faults, other) = (store.faults(), Locker::simulated(store.inner().clone(), &SimMachine::new(2)));
+    let faults = store.faults();
+    let other = Locker::simulated(store.inner().clone(), &SimMachine::new(2));
     (Locker::simulated(Basic { store, finishes_cancelled_requests }, &SimMachine::new(1)), faults, other)
 }
 
@@ -82,8 +83,10 @@ async fn a_cancelled_attempt_at_a_busy_key_wakes_waiters_only_if_it_had_several_
 
 #[tokio::test(start_paused = true)]
 async fn the_release_of_a_lock_that_was_taken_over_wakes_waiters_but_is_not_logged_as_one() {
-    let (log, (locker, faults, other)) = (Log::default(), lockers(false));
+    let log = Log::default();
+    let (locker, faults, other) = lockers(false);
     let _log = tracing::subscriber::set_default(log.clone());
+
     let guard = locker.lock("a").await.expect("it is free");
     other.force_release("a", guard.token()).await.expect("it is held");
     let _holder = other.lock("a").await.expect("it is free");
@@ -120,8 +123,10 @@ async fn a_retried_release_warns_if_the_success_has_missed_its_minimum_hold() {
     for (outage, is_forced, warns) in
         [(SECOND, false, false), (SECOND, true, true), (20 * SECOND, false, true)]
     {
-        let (log, (locker, faults, other)) = (Log::default(), lockers(false));
+        let log = Log::default();
+        let (locker, faults, other) = lockers(false);
         let _log = tracing::subscriber::set_default(log.clone());
+
         let job = locker.lock("a").expires(10 * SECOND).min_hold(600 * SECOND).rerun_failed(true);
         let guard = job.await.expect("it is free");
         guard.mark_success();

@@ -120,8 +120,9 @@ async fn a_writer_waits_behind_an_earlier_waiter_for_a_permit() {
     let store = store();
     let [here, there] = [1, 2].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
     let permit = |locker: &Locker| locker.lock("k").permits(2).wait(Wait::Forever).acquire();
-    let (first, second) =
-        (permit(&there).await.expect("it is free"), permit(&there).await.expect("it is free"));
+    let first = permit(&there).await.expect("it is free");
+    let second = permit(&there).await.expect("it is free");
+
     let waiting = tokio::spawn(permit(&here));
     tokio::time::sleep(SECOND).await;
     let writer = tokio::spawn(here.lock("k").wait(Wait::Forever).acquire());

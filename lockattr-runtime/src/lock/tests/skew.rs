@@ -16,7 +16,9 @@ fn job_due_now() -> (LockBuilder, Arc<AtomicU64>) {
 
 /// The same for the expression that `schedule` derives from the current time.
 fn job_with(schedule: fn(jiff::civil::DateTime) -> String) -> (LockBuilder, Arc<AtomicU64>) {
-    let (now, started, lag) = (Timestamp::now(), tokio::time::Instant::now(), Arc::new(AtomicU64::new(0)));
+    let now = Timestamp::now();
+    let started = tokio::time::Instant::now();
+    let lag = Arc::new(AtomicU64::new(0));
     let expression = schedule(TimeZone::UTC.to_datetime(now));
     let store_lag = Arc::clone(&lag);
     let store = MemoryStore::with_clock(move || {

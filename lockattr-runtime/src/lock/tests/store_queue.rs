@@ -242,8 +242,10 @@ async fn a_waiter_that_missed_two_queue_grants_does_not_hand_off() {
 async fn a_multi_key_attempt_without_a_wait_does_not_suspend_the_queue() {
     let store = store();
     let lease = |key: &str| Lease::new(key, Owner::random(), 60 * SECOND);
-    let (holder, next) = (lease("a"), lease("a"));
+    let holder = lease("a");
+    let next = lease("a");
     let mut watch = store.watch().expect("it has a queue");
+
     assert!(matches!(store.acquire(&holder).await, Ok(Acquired::Granted { .. })));
     let waiting = Waiting::new(watch.number(), Moment::from_nanos(1), 60 * SECOND);
     assert!(matches!(store.join(&next, waiting).await, Ok(Acquired::Taken { queued: true, .. })));

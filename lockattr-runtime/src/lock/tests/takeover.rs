@@ -38,11 +38,14 @@ impl Machine {
             journal.add(std::slice::from_ref(&lease)).expect("the file is writable");
             assert!(matches!(self.store.acquire(&lease).await, Ok(Acquired::Granted { .. })));
         }
+
         let only_entry = |directory: &PathBuf| {
             fs::read_dir(directory).expect("it exists").next().expect("an entry").expect("readable").path()
         };
         let subdirectory = only_entry(&self.directory);
-        let (file, link) = (only_entry(&subdirectory), self.directory.join("link"));
+        let file = only_entry(&subdirectory);
+        let link = self.directory.join("link");
+
         // Dropping the journal empties and unlinks its file. A second link preserves the inode, which the header names.
         fs::hard_link(&file, &link).expect("links are supported");
         let permissions = fs::metadata(&subdirectory).expect("it exists").permissions();

@@ -126,7 +126,8 @@ async fn queued_waiters_report_which_key_is_held() {
 async fn a_cancelled_front_waiter_wakes_the_next() {
     let (locker, _) = faulty_locker();
     let guard = locker.lock("k").acquire().await.expect("it is free");
-    let (head, next) = (spawn_waiter(&locker, "k"), spawn_waiter(&locker, "k"));
+    let head = spawn_waiter(&locker, "k");
+    let next = spawn_waiter(&locker, "k");
     tokio::time::sleep(SECOND).await;
     head.abort();
     guard.release().await.expect("it was ours");
@@ -211,7 +212,8 @@ async fn finished_waiters_leak_no_tasks_or_queue_entries() {
 
     // A later waiter still gets wakeups.
     let guard = locker.lock("k").acquire().await.expect("it is free");
-    let (waiter, requests) = (spawn_waiter(&locker, "k"), store.faults().calls(Verb::Acquire));
+    let waiter = spawn_waiter(&locker, "k");
+    let requests = store.faults().calls(Verb::Acquire);
     tokio::time::sleep(Duration::from_millis(1)).await;
     store.inner().force_release("k", guard.token()).await.expect("it is held");
     drop(waiter.await.expect("no panic").expect("it waits"));
@@ -238,9 +240,11 @@ async fn an_unpolled_waiter_delays_only_the_first_few_calls() {
 #[tokio::test(start_paused = true)]
 async fn an_unpolled_waiter_does_not_block_a_free_key_for_long() {
     for wait in [Wait::Forever, Wait::AtMost(30 * SECOND)] {
-        let (store, machine) = (store(), SimMachine::new(1));
+        let store = store();
+        let machine = SimMachine::new(1);
         let elsewhere = Locker::simulated(store.clone(), &SimMachine::new(2));
         let locker = Locker::simulated(store, &machine);
+
         let holder = elsewhere.lock("k").acquire().await.expect("it is free");
         let mut unpolled = Box::pin(locker.lock("k").wait(Wait::Forever).acquire());
         assert!(!poll_once(unpolled.as_mut()).await);
@@ -252,6 +256,7 @@ async fn an_unpolled_waiter_does_not_block_a_free_key_for_long() {
         let guard = next.expect("no panic").expect("it is free");
         assert!(machine.now().since(started) < 20 * SECOND);
         guard.release().await.expect("it was ours");
+
         // From now on it holds up nobody.
         for _ in 0..3 {
             let started = machine.now();

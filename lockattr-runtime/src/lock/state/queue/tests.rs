@@ -56,7 +56,9 @@ fn a_lone_call_gets_a_queue_only_when_another_arrives() {
         let queues = WaitQueues::default();
         let new =
             || Waiter::new(["k".into()].into(), Vec::new(), QueueClass::default(), Mode::Exclusive, None);
-        let (mut first, mut second) = (new(), new());
+        let mut first = new();
+        let mut second = new();
+
         assert_eq!(first.try_count_as_waiting_once(&queues, 1), Ok(true));
         assert!(first.arrive_if_alone(&queues, NOW) && first.begin_attempt(&queues).is_front);
         assert!(queues.0.lock().by_key["k"].queues.is_empty());
@@ -73,7 +75,8 @@ fn a_lone_call_gets_a_queue_only_when_another_arrives() {
 #[test]
 fn waiters_are_served_in_arrival_order_across_modes_and_key_sets() {
     let queues = WaitQueues::default();
-    let (read, write) = (Mode::Shared, Mode::Exclusive);
+    let read = Mode::Shared;
+    let write = Mode::Exclusive;
     let calls: [(&[&str], _); 5] =
         [(&["k"], write), (&["a", "k"], write), (&["k"], read), (&["k"], read), (&["k", "z"], write)];
     let mut waiters: Vec<_> = calls.iter().map(|(keys, mode)| join(&queues, keys, *mode)).collect();
@@ -104,7 +107,8 @@ fn readers_and_permit_holders_attempt_together_until_one_is_rejected() {
 #[test]
 fn an_expired_reservation_grows_with_its_overrun_and_moves_to_the_other_key() {
     let queues = WaitQueues::default();
-    let (mut both, mut now) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW);
+    let mut both = join(&queues, &["a", "b"], Mode::Exclusive);
+    let mut now = NOW;
     let mut singles = ["a", "b"].map(|key| join(&queues, &[key], Mode::Exclusive));
     reject(&queues, &mut both, 0, now);
     assert!(may_attempt(&queues, &mut singles[1], now), "a later key is not reserved");
@@ -124,8 +128,10 @@ fn an_expired_reservation_grows_with_its_overrun_and_moves_to_the_other_key() {
 
 #[test]
 fn a_writer_keeps_sharers_off_its_earlier_key_for_as_long_as_it_has_waited() {
-    let (queues, waited) = (WaitQueues::default(), Duration::from_secs(4));
-    let (mut both, since) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW + waited);
+    let queues = WaitQueues::default();
+    let waited = Duration::from_secs(4);
+    let mut both = join(&queues, &["a", "b"], Mode::Exclusive);
+    let since = NOW + waited;
     reject(&queues, &mut both, 0, NOW);
     reject(&queues, &mut both, 1, since);
     for now in [since, since + INITIAL_RESERVATION_TIMEOUT] {
@@ -138,7 +144,8 @@ fn a_writer_keeps_sharers_off_its_earlier_key_for_as_long_as_it_has_waited() {
 
 #[test]
 fn one_waiter_passes_the_reservation_of_a_key_that_was_never_busy() {
-    let (queues, later) = (WaitQueues::default(), NOW + UNUSED_RESERVATION_TIMEOUT);
+    let queues = WaitQueues::default();
+    let later = NOW + UNUSED_RESERVATION_TIMEOUT;
     let _both = join(&queues, &["a", "b"], Mode::Exclusive);
     let [mut first, mut second] = [(); 2].map(|()| join(&queues, &["a"], Mode::Exclusive));
     assert_eq!(first.poll_status(&queues, NOW, Moment::NEVER).1, later);
@@ -154,7 +161,8 @@ fn one_waiter_passes_the_reservation_of_a_key_that_was_never_busy() {
 #[test]
 fn a_reservation_that_expires_while_the_awaited_key_is_free_does_not_grow_or_reroute() {
     let queues = WaitQueues::default();
-    let (mut both, later) = (join(&queues, &["a", "b"], Mode::Exclusive), NOW + INITIAL_RESERVATION_TIMEOUT);
+    let mut both = join(&queues, &["a", "b"], Mode::Exclusive);
+    let later = NOW + INITIAL_RESERVATION_TIMEOUT;
     both.end_unsuccessful_attempt(&queues, Some(1), LastResponse::None, NOW, NOW);
     assert!(may_attempt(&queues, &mut both, later) && !both.is_queued_for_key(0));
     reject(&queues, &mut both, 0, later);
@@ -195,7 +203,8 @@ fn a_stalled_front_waiter_is_skipped_until_it_is_polled_again() {
 
 #[test]
 fn a_lease_is_handed_off_only_to_a_front_waiter_that_can_accept_it() {
-    let (queues, owner) = (WaitQueues::default(), Owner::random());
+    let queues = WaitQueues::default();
+    let owner = Owner::random();
     assert!(!queues.try_hand_off("k", REQUIREMENTS, owner));
 
     let [first, mut second, reader] =

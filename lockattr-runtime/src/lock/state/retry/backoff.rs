@@ -65,7 +65,8 @@ mod tests {
             (outage().with_retry_after(SECOND).not_retryable(), 60, 30),
         ] {
             let started = Moment::default();
-            let (mut backoff, mut now) = (Backoff::new(started, started + SECOND * wait), started);
+            let mut backoff = Backoff::new(started, started + SECOND * wait);
+            let mut now = started;
             while let Some(at) = backoff.next_retry_at(&error, now, 0) {
                 assert!(now < at && at <= started + SECOND * last);
                 assert!(at >= now + error.retry_after().unwrap_or_default());

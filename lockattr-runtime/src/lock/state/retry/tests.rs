@@ -52,7 +52,8 @@ fn a_rolled_back_attempt_is_retried_with_a_new_owner() {
 #[test]
 fn the_last_sleep_ends_at_the_deadline_and_one_attempt_follows() {
     let mut retry = retry(Duration::from_millis(500));
-    let (mut now, mut attempts) = (at(0), 0);
+    let mut now = at(0);
+    let mut attempts = 0;
     loop {
         attempts += 1;
         assert!(attempts < 1_000, "it never gives up");
@@ -145,8 +146,9 @@ fn a_known_expiry_shortens_the_backoff() {
 /// The longest delay among a hundred attempts, while the key gets a new holder every `lasts`.
 fn longest_delay(ttl: Duration, lasts: Duration, wakeup: WakeupKind) -> Duration {
     let policy = LeasePolicy { ttl, renews: true, max_hold: None };
-    let (mut retry, mut now, mut longest) =
-        (AcquireRetryState::new(policy, Wait::Forever, at(0)), at(0), Duration::ZERO);
+    let mut retry = AcquireRetryState::new(policy, Wait::Forever, at(0));
+    let mut now = at(0);
+    let mut longest = Duration::ZERO;
     for random in (1..=100_u64).map(|number| number.wrapping_mul(0x9E37_79B9_7F4A_7C15)) {
         let age = now.since(at(0)).as_nanos() % lasts.as_nanos();
         let remaining = ttl.saturating_sub(Duration::from_nanos(u64::try_from(age).unwrap_or_default()));
@@ -337,7 +339,8 @@ fn the_deadline_and_the_first_attempt_are_recorded() {
 
 #[test]
 fn the_queue_timeout_shrinks_towards_the_deadline_down_to_a_sixteenth() {
-    let (retry, max) = (retry(TTL), queue_timeout::for_call_timeout(Duration::from_secs(5)));
+    let retry = retry(TTL);
+    let max = queue_timeout::for_call_timeout(Duration::from_secs(5));
     let timeouts = [0, 59_000, 60_000].map(|now| retry.queue_timeout(at(now)));
     assert_eq!(timeouts, [max, Duration::from_secs(1), max / 16]);
 }

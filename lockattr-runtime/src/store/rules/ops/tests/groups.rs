@@ -27,9 +27,11 @@ fn held_by(members: &[&Lease]) -> RecordData {
 
 #[test]
 fn each_member_has_its_own_lease() {
-    let (first, second) = (reader(), reader());
+    let first = reader();
+    let second = reader();
     let mut record = held_by(&[&first, &second]);
     let token = FencingToken::new(record.token);
+
     assert_eq!(apply(&mut record, Acquire(&second), at(2)), Acquired::granted(token, SECOND * 9));
     assert_eq!(apply(&mut record, Renew(&second), at(5)), Renewed::renewed(TTL));
     let brief = Lease { ttl: SECOND, ..second.clone() };
@@ -198,7 +200,8 @@ fn the_wall_clock_ends_minimum_holds_but_never_leases() {
 
 #[test]
 fn advancing_the_record_ages_only_members_renewed_before_the_cutoff() {
-    let (stale, recent) = (reader(), reader());
+    let stale = reader();
+    let recent = reader();
     let mut record = held_by(&[&stale, &recent]);
     expect_held(&mut record, &writer(), at(1));
     aging::advance_record_clock(&mut record, at(1).now, at(10), at(1).now);

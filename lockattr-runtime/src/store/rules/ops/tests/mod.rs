@@ -49,7 +49,10 @@ fn expect_held(record: &mut RecordData, lease: &Lease, at: ClockReading) -> Dura
 
 #[test]
 fn an_owner_is_granted_at_most_one_lease() {
-    let (mut record, one, two) = (RecordData::default(), lease(), lease());
+    let mut record = RecordData::default();
+    let one = lease();
+    let two = lease();
+
     let token = expect_grant(&mut record, &one, at(0));
     let again = apply(&mut record, Acquire(&one), at(4));
     assert_eq!(again, Acquired::Granted { token: FencingToken::new(token), remaining: SECOND * 6 });
@@ -65,7 +68,8 @@ fn an_owner_is_granted_at_most_one_lease() {
 
 #[test]
 fn an_expired_lease_blocks_others_for_their_lock_delay() {
-    let (mut record, first) = (RecordData::default(), lease());
+    let mut record = RecordData::default();
+    let first = lease();
     expect_grant(&mut record, &first, at(0));
     let with_delay = Lease { lock_delay: SECOND * 3, ..lease() };
     assert_eq!(expect_held(&mut record, &with_delay, at(10)), SECOND * 3);
@@ -76,7 +80,8 @@ fn an_expired_lease_blocks_others_for_their_lock_delay() {
 
 #[test]
 fn a_renewal_moves_the_expiry_only_forward() {
-    let (mut record, long) = (RecordData::default(), lease());
+    let mut record = RecordData::default();
+    let long = lease();
     expect_grant(&mut record, &long, at(0));
     let brief = Lease { ttl: SECOND, ..long.clone() };
     let left = |record: &mut RecordData, lease, seconds| match apply(record, Renew(lease), at(seconds)) {
@@ -92,7 +97,8 @@ fn a_renewal_moves_the_expiry_only_forward() {
 
 #[test]
 fn a_clock_set_back_extends_a_lease_by_at_most_one_ttl() {
-    let (mut record, lease_of_one) = (RecordData::default(), lease());
+    let mut record = RecordData::default();
+    let lease_of_one = lease();
     expect_grant(&mut record, &lease_of_one, at(100));
     assert_eq!(expect_held(&mut record, &lease(), at(20)), TTL);
     // The clamped expiry was stored in the record.
@@ -101,7 +107,8 @@ fn a_clock_set_back_extends_a_lease_by_at_most_one_ttl() {
 
 #[test]
 fn a_minimum_hold_counts_from_the_grant_and_has_no_owner() {
-    let (mut record, held) = (RecordData::default(), lease());
+    let mut record = RecordData::default();
+    let held = lease();
     expect_grant(&mut record, &held, at(0));
     let (response, event) = step(&mut record, Release(&held, Some(SECOND * 5)), at(2)).unwrap();
     assert_eq!((response, event), (Released::Released, Some(WatchEvent::Freed("k".into()))));
@@ -113,7 +120,8 @@ fn a_minimum_hold_counts_from_the_grant_and_has_no_owner() {
 
 #[test]
 fn no_lock_delay_applies_after_a_readers_minimum_hold() {
-    let (mut record, reader) = (RecordData::default(), Lease { mode: Mode::Shared, ..lease() });
+    let mut record = RecordData::default();
+    let reader = Lease { mode: Mode::Shared, ..lease() };
     expect_grant(&mut record, &reader, at(0));
     let with_delay = Lease { lock_delay: TTL, ..lease() };
     assert_eq!(expect_held(&mut record, &with_delay, at(1)), SECOND * 19);
@@ -124,7 +132,8 @@ fn no_lock_delay_applies_after_a_readers_minimum_hold() {
 
 #[test]
 fn a_once_per_window_allows_one_grant() {
-    let (mut record, minutely) = (RecordData::default(), Lease { once_per: Some(SECOND * 60), ..lease() });
+    let mut record = RecordData::default();
+    let minutely = Lease { once_per: Some(SECOND * 60), ..lease() };
     expect_grant(&mut record, &minutely, at(0));
     apply(&mut record, Release(&minutely, None), at(1));
     let next = Lease { once_per: minutely.once_per, ..lease() };
@@ -133,14 +142,18 @@ fn a_once_per_window_allows_one_grant() {
     assert!(!record.is_collectable(Duration::ZERO, at(39)) && record.is_collectable(Duration::ZERO, at(40)));
     expect_grant(&mut record, &next, at(40));
     apply(&mut record, Release(&next, None), at(40));
+
     // The clock was set back into the previous window.
     let again = || Lease { once_per: minutely.once_per, ..lease() };
     assert_eq!(expect_held(&mut record, &again(), at(39)), SECOND * 61);
+
     // A grant made while the clock was far ahead does not block the window.
-    let (mut ahead, first) = (RecordData::default(), again());
+    let mut ahead = RecordData::default();
+    let first = again();
     expect_grant(&mut ahead, &first, at(3000));
     apply(&mut ahead, Release(&first, None), at(3000));
     expect_grant(&mut ahead, &again(), at(100));
+
     // A key that was never granted has an unused window, even if the clock starts at zero.
     let start = ClockReading { now: Moment::default(), wall: Duration::ZERO };
     expect_grant(&mut RecordData::default(), &minutely, start);
@@ -151,7 +164,8 @@ fn a_window_offset_shifts_the_window_boundaries() {
     // The wall clock starts 20 seconds into a minute.
     let minutely = |offset| Lease { once_per: Some(SECOND * 60), window_offset: SECOND * offset, ..lease() };
     for (offset, next) in [(0, 40), (10, 50), (20, 60), (30, 10)] {
-        let (mut record, first) = (RecordData::default(), minutely(offset));
+        let mut record = RecordData::default();
+        let first = minutely(offset);
         expect_grant(&mut record, &first, at(0));
         apply(&mut record, Release(&first, None), at(1));
         let second = minutely(offset);
@@ -163,7 +177,8 @@ fn a_window_offset_shifts_the_window_boundaries() {
 
 #[test]
 fn taking_over_an_expired_lease_reports_its_holder() {
-    let (mut record, lost) = (RecordData::default(), lease());
+    let mut record = RecordData::default();
+    let lost = lease();
     expect_grant(&mut record, &lost, at(0));
     let next = lease();
     expect_grant(&mut record, &next, at(10));
@@ -176,7 +191,8 @@ fn taking_over_an_expired_lease_reports_its_holder() {
 
 #[test]
 fn tokens_increase_by_block_size_and_never_exceed_the_maximum() {
-    let (mut record, block) = (RecordData::default(), Lease { tokens: 5, ..lease() });
+    let mut record = RecordData::default();
+    let block = Lease { tokens: 5, ..lease() };
     let first = expect_grant(&mut record, &block, at(10));
     assert_eq!((first, record.token), (1_700_000_010_000_000, first + 4));
     apply(&mut record, Release(&block, None), at(10));
@@ -191,8 +207,10 @@ fn tokens_increase_by_block_size_and_never_exceed_the_maximum() {
 
 #[test]
 fn a_released_key_is_granted_to_the_first_unexpired_waiter() {
-    let (mut record, held) = (RecordData::default(), lease());
+    let mut record = RecordData::default();
+    let held = lease();
     expect_grant(&mut record, &held, at(0));
+
     let [late, second, third] = [(); 3].map(|()| lease());
     let wait = |record: &mut RecordData, lease: &Lease, entry_ttl, seconds| {
         let waiting = Waiting::new(7, at(seconds).now, SECOND * entry_ttl);
@@ -215,7 +233,9 @@ fn a_released_key_is_granted_to_the_first_unexpired_waiter() {
 #[test]
 fn releasing_the_last_live_reader_notifies_waiters() {
     let reader = || Lease { mode: Mode::Shared, ..lease() };
-    let (mut record, crashed, last) = (RecordData::default(), reader(), reader());
+    let mut record = RecordData::default();
+    let crashed = reader();
+    let last = reader();
     expect_grant(&mut record, &crashed, at(0));
     expect_grant(&mut record, &last, at(9));
     let (_, event) = step(&mut record.clone(), Release(&last, None), at(9)).unwrap();
@@ -226,7 +246,10 @@ fn releasing_the_last_live_reader_notifies_waiters() {
 
 #[test]
 fn an_unqueued_waiter_suspends_queue_grants() {
-    let (mut record, held, queued) = (RecordData::default(), lease(), lease());
+    let mut record = RecordData::default();
+    let held = lease();
+    let queued = lease();
+
     expect_grant(&mut record, &held, at(0));
     let waiting = Waiting::new(7, at(0).now, TTL);
     apply(&mut record, AcquireOrEnqueue(&queued, waiting), at(0));

@@ -24,7 +24,8 @@ fn a_run_must_have_ended_in_order_and_with_rerun_failed_have_succeeded() {
         (true, true, true, true),
         (true, false, false, false),
     ] {
-        let (mut record, run) = (RecordData::default(), job(was_provisional));
+        let mut record = RecordData::default();
+        let run = job(was_provisional);
         expect_grant(&mut record, &run, at(0));
         if is_released {
             apply(&mut record, Release(&run, None), at(1));
@@ -35,7 +36,8 @@ fn a_run_must_have_ended_in_order_and_with_rerun_failed_have_succeeded() {
 
 #[test]
 fn a_minimum_hold_from_an_earlier_window_is_not_this_windows_work() {
-    let (mut record, run) = (RecordData::default(), job(false));
+    let mut record = RecordData::default();
+    let run = job(false);
     expect_grant(&mut record, &run, at(0));
     apply(&mut record, Release(&run, Some(MINUTE)), at(1));
     assert!(is_done(&mut record, &job(false), at(39)));
@@ -46,7 +48,10 @@ fn a_minimum_hold_from_an_earlier_window_is_not_this_windows_work() {
 #[test]
 fn a_semaphores_work_is_done_only_if_every_permit_is_in_a_minimum_hold() {
     let permit = || Lease { mode: Mode::Permits(2.try_into().unwrap()), ..lease() };
-    let (mut record, first, second) = (RecordData::default(), permit(), permit());
+    let mut record = RecordData::default();
+    let first = permit();
+    let second = permit();
+
     expect_grant(&mut record, &first, at(0));
     apply(&mut record, Release(&first, Some(MINUTE)), at(0));
     expect_held(&mut record, &Lease { waits: SECOND, ..lease() }, at(0));

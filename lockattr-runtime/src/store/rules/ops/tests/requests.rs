@@ -4,7 +4,8 @@ use super::*;
 use crate::lease::Reopened;
 
 fn held_record() -> (RecordData, Lease) {
-    let (mut record, lease) = (RecordData::default(), lease());
+    let mut record = RecordData::default();
+    let lease = lease();
     expect_grant(&mut record, &lease, at(0));
     (record, lease)
 }
@@ -31,7 +32,8 @@ fn the_largest_token_is_granted() {
 #[test]
 fn a_renewal_to_the_same_expiry_changes_nothing() {
     for mode in [Mode::Exclusive, Mode::Shared] {
-        let (mut record, lease) = (RecordData::default(), Lease { mode, ..lease() });
+        let mut record = RecordData::default();
+        let lease = Lease { mode, ..lease() };
         expect_grant(&mut record, &lease, at(0));
         let before = record.clone();
         apply(&mut record, Renew(&Lease { ttl: TTL / 2, ..lease }), at(5));
@@ -64,7 +66,8 @@ fn a_pinned_record_is_reported_as_held_except_to_its_owner() {
 #[test]
 fn an_expired_lease_gets_no_minimum_hold() {
     for mode in [Mode::Exclusive, Mode::Shared] {
-        let (mut record, lease) = (RecordData::default(), Lease { mode, ..lease() });
+        let mut record = RecordData::default();
+        let lease = Lease { mode, ..lease() };
         expect_grant(&mut record, &lease, at(0));
         apply(&mut record, Release(&lease, Some(TTL * 2)), at(10));
         assert_eq!(record.state(at(10).now), RecordState::Free, "{mode:?}");
@@ -74,7 +77,8 @@ fn an_expired_lease_gets_no_minimum_hold() {
 #[test]
 fn only_an_exclusive_waiter_with_a_watch_is_queued() {
     for (mode, watch) in [(Mode::Shared, 7), (Mode::Exclusive, 0)] {
-        let (waiter, waiting) = (Lease { mode, ..lease() }, Waiting::new(watch, at(0).now, TTL));
+        let waiter = Lease { mode, ..lease() };
+        let waiting = Waiting::new(watch, at(0).now, TTL);
         let (response, event) =
             step(&mut held_record().0, AcquireOrEnqueue(&waiter, waiting), at(0)).unwrap();
         assert_eq!(response, Acquired::taken(TTL, Some(Arc::default())));
@@ -107,7 +111,8 @@ fn a_forced_release_needs_a_lease_and_its_token() {
 
 #[test]
 fn a_window_stays_used_if_the_clock_goes_back_by_less_than_an_hour() {
-    let (daily, midnight) = (once_per(86_400), SECOND * 86_400 * 20_000);
+    let daily = once_per(86_400);
+    let midnight = SECOND * 86_400 * 20_000;
     let left = |back| time_left_in_used_window(&daily, midnight, midnight.saturating_sub(SECOND * back));
     assert_eq!(left(3_599), Some(SECOND * (86_400 + 3_599)));
     assert_eq!(left(3_600), None);
@@ -121,7 +126,8 @@ fn the_time_before_the_first_offset_counts_as_a_window() {
 
 #[test]
 fn an_unused_grant_is_backdated_to_just_before_its_window() {
-    let (mut record, first) = (RecordData::default(), once_per(60));
+    let mut record = RecordData::default();
+    let first = once_per(60);
     expect_grant(&mut record, &first, at(45));
     apply(&mut record, Release(&first.clone_with_window_unused(), None), at(46));
     let tick = Duration::from_millis(1);
@@ -144,8 +150,8 @@ fn reopening_needs_a_free_key_and_its_token() {
 
 #[test]
 fn a_damaged_token_does_not_wrap_around() {
-    let (mut record, token) =
-        (RecordData { token: u64::MAX, ..held_record().0 }, FencingToken::new(u64::MAX));
+    let mut record = RecordData { token: u64::MAX, ..held_record().0 };
+    let token = FencingToken::new(u64::MAX);
     assert_eq!(apply(&mut record, ForceRelease(&"k".into(), token), at(1)), Forced::Released);
     assert_eq!(apply(&mut record, Reopen(token), at(1)), Reopened::Reopened);
     assert_eq!(record.token, u64::MAX);
@@ -158,7 +164,8 @@ fn an_expired_lease_gets_the_rest_of_its_minimum_hold_only_if_it_is_a_success() 
         for (is_success, seconds, expected) in
             [(true, 15, &kept), (false, 15, &RecordState::Free), (true, 60, &RecordState::Free)]
         {
-            let (mut record, lease) = (RecordData::default(), Lease { mode, is_success, ..lease() });
+            let mut record = RecordData::default();
+            let lease = Lease { mode, is_success, ..lease() };
             expect_grant(&mut record, &lease, at(0));
             let response = apply(&mut record, Release(&lease, Some(SECOND * 60)), at(seconds));
             assert_eq!(response, Released::Released);
@@ -170,7 +177,8 @@ fn an_expired_lease_gets_the_rest_of_its_minimum_hold_only_if_it_is_a_success() 
 #[test]
 fn a_late_success_changes_nothing_after_another_grant() {
     for mode in [Mode::Exclusive, Mode::Shared] {
-        let (mut record, late) = (RecordData::default(), Lease { mode, is_success: true, ..lease() });
+        let mut record = RecordData::default();
+        let late = Lease { mode, is_success: true, ..lease() };
         expect_grant(&mut record, &late, at(0));
         expect_grant(&mut record, &Lease { mode, ..lease() }, at(15));
         let before = record.clone();
@@ -182,7 +190,8 @@ fn a_late_success_changes_nothing_after_another_grant() {
 #[test]
 fn a_late_success_uses_up_the_window_of_a_provisional_lease() {
     let run = || Lease { owner: Owner::random().into_provisional(), ..once_per(60) };
-    let (mut record, late) = (RecordData::default(), Lease { is_success: true, ..run() });
+    let mut record = RecordData::default();
+    let late = Lease { is_success: true, ..run() };
     expect_grant(&mut record, &late, at(0));
     expect_grant(&mut record.clone(), &run(), at(15));
     assert_eq!(apply(&mut record, Release(&late, None), at(15)), Released::Released);
@@ -191,7 +200,8 @@ fn a_late_success_uses_up_the_window_of_a_provisional_lease() {
 
 #[test]
 fn a_token_ahead_of_the_clock_never_moves_a_grant_into_the_next_window() {
-    let (lease, wall) = (Lease { owner: Owner::random().into_provisional(), ..once_per(60) }, SECOND * 59);
+    let lease = Lease { owner: Owner::random().into_provisional(), ..once_per(60) };
+    let wall = SECOND * 59;
     for (token, expected) in [(59_999_999, Duration::from_micros(59_999_999)), (60_000_000, wall)] {
         let mut record = RecordData { token, granted_wall: wall, ..RecordData::default() };
         window::record_used_window(&mut record, &lease, wall);
