@@ -108,7 +108,7 @@ impl<'a> ArgumentScope<'a> {
 }
 
 /// The arguments that the keys and the settings read.
-pub(crate) fn arguments_used_by_keys_and_options(
+pub(crate) fn used_arguments(
     names: &ArgumentScope<'_>,
     keys: &[KeySource],
     settings: &[OptionSetterCall],

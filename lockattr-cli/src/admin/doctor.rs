@@ -70,7 +70,7 @@ pub(crate) async fn doctor(store: &StoreArguments, json: bool) -> Result<Command
     });
 
     let cycles = if report.passed() {
-        sample_sorted_latencies(async || try_acquire_and_release_probe_key(&locker).await).await?
+        sample_sorted_latencies(async || probe_lock(&locker).await).await?
     } else {
         audit.level = Level::None;
         Vec::new()
@@ -182,7 +182,7 @@ async fn inspect_probe_key(locker: &Locker) -> Result<(), Failure> {
 }
 
 /// Acquires and releases a lock, unless another `lockattr doctor` holds it.
-async fn try_acquire_and_release_probe_key(locker: &Locker) -> Result<(), Failure> {
+async fn probe_lock(locker: &Locker) -> Result<(), Failure> {
     match locker.lock(PROBE_KEY).expires(Duration::from_secs(30)).try_acquire().await? {
         Some(guard) => Ok(guard.release().await?),
         None => Ok(()),

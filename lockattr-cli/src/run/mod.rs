@@ -157,7 +157,7 @@ async fn connect_and_acquire(
     let locker = locker.retention(LAST_RUN_RETENTION).map_err(Failure::from)?.lock_delay(options.lock_delay);
     let locker = configure_takeover(locker, options);
     signals
-        .run_until_signal(nested::check_not_held_by_enclosing_run(&locker, &options.keys))
+        .run_until_signal(nested::check_nested_deadlock(&locker, &options.keys))
         .await
         .map_err(RunReport::interrupted)??;
 

@@ -64,8 +64,7 @@ pub(crate) async fn renew(
     json: bool,
 ) -> Result<CommandOutput, Failure> {
     let ticket = ticket_from_env(arguments)?;
-    let renewed =
-        connect_renew_and_get_remaining_ttl(&ticket, store, deadline_from_wait(arguments.wait)).await;
+    let renewed = connect_and_renew(&ticket, store, deadline_from_wait(arguments.wait)).await;
     let (_, remaining) = renewed.map_err(|failure| add_still_held_advice(failure, &ticket, "renew"))?;
     let token = ticket.token().get();
     let object =
@@ -80,7 +79,7 @@ pub(crate) async fn release(
 ) -> Result<CommandOutput, Failure> {
     let (ticket, deadline) = (ticket_from_env(arguments)?, deadline_from_wait(arguments.wait));
     let released = async {
-        let (locker, _) = connect_renew_and_get_remaining_ttl(&ticket, store, deadline).await?;
+        let (locker, _) = connect_and_renew(&ticket, store, deadline).await?;
         release_ignoring_loss(&locker, &ticket, deadline).await
     };
     released.await.map_err(|failure| add_still_held_advice(failure, &ticket, "release"))?;
@@ -95,7 +94,8 @@ fn deadline_from_wait(wait: Wait) -> Moment {
     }
 }
 
-async fn connect_renew_and_get_remaining_ttl(
+/// Connects to the store and renews `ticket`, retrying until `deadline`. Returns the locker and the remaining TTL.
+async fn connect_and_renew(
     ticket: &Ticket,
     store: &StoreArguments,
     deadline: Moment,

@@ -113,7 +113,7 @@ impl Plan {
         let locker = arg_expr(args.locker.as_ref()).cloned();
         let krate = parse_crate_path(args.krate.as_ref(), errors);
 
-        let mut used = names::arguments_used_by_keys_and_options(&names, &keys, &settings.calls);
+        let mut used = names::used_arguments(&names, &keys, &settings.calls);
         let values = [on_busy.fallback_value_expr(), on_error.handler_expr(), locker.as_ref()];
         values.into_iter().flatten().for_each(|expr| names::collect_used_arguments(&names, expr, &mut used));
         let warnings = [release::warning(args, &item), keys::warning(&keys, &names)];
@@ -134,11 +134,12 @@ impl Plan {
         };
 
         plan.check_return_type(errors);
-        plan.reject_on_lost_cancel_in_blocking_fn(args, errors);
+        plan.check_on_lost(args, errors);
         plan
     }
 
-    fn reject_on_lost_cancel_in_blocking_fn(&self, args: &Args, errors: &mut Errors) {
+    /// Reports an error if a blocking function has `on_lost = cancel`.
+    fn check_on_lost(&self, args: &Args, errors: &mut Errors) {
         if let (FnKind::Blocking, Some(on_lost)) = (&self.item.kind, arg_expr(args.on_lost.as_ref()))
             && value::as_bare_keyword(on_lost).as_deref() == Some("cancel")
         {

@@ -212,7 +212,7 @@ impl Supervisor<'_> {
         // here.
         let signal = status.terminating_signal().and_then(Signal::from_named_raw);
         if let Some(signal) = signal.filter(|signal| TERMINATION_SIGNALS.contains(signal)) {
-            self.send_signal_and_resume_if_terminating(signal, Job::signal_orphaned_groups);
+            self.deliver_signal(signal, Job::signal_orphaned_groups);
         }
         if !self.options.wait_for_children || signal.or(self.cancelled_by).is_some() {
             self.start_grace_period_for_children();
@@ -283,7 +283,7 @@ impl Supervisor<'_> {
         self.were_children_terminated |= self.has_command_exited;
         self.watchdog.set_kill_deadline(&self.job, at + self.effective_ttl / 20);
         if !time_left.is_zero() {
-            self.send_signal_and_resume_if_terminating(Signal::TERM, Job::signal_all_groups);
+            self.deliver_signal(Signal::TERM, Job::signal_all_groups);
         }
     }
 
@@ -301,7 +301,7 @@ impl Supervisor<'_> {
             }
             TerminationStage::Terminating(at) if at <= now => {
                 self.stage = TerminationStage::Killed(now);
-                self.send_signal_and_resume_if_terminating(Signal::KILL, Job::signal_all_groups);
+                self.deliver_signal(Signal::KILL, Job::signal_all_groups);
             }
             // Repeat SIGKILL, which misses a process that changes its group while `/proc` is being scanned.
             TerminationStage::Killed(_) => drop(self.job.signal_all_groups(Signal::KILL)),
@@ -351,21 +351,18 @@ impl Supervisor<'_> {
     /// Forwards a signal to the command's process group and to the job's orphaned groups. Any other group has a running
     /// parent, which may want to stop its children in a particular order.
     fn forward_signal(&mut self, signal: Signal) {
-        self.send_signal_and_resume_if_terminating(signal, |job, signal| {
+        self.deliver_signal(signal, |job, signal| {
             job.signal_orphaned_groups(signal).and(job.main_group.send_signal(signal))
         });
     }
 
     /// Signals the command's own process group.
     fn signal_main_group(&mut self, signal: Signal) {
-        self.send_signal_and_resume_if_terminating(signal, |job, signal| job.main_group.send_signal(signal));
+        self.deliver_signal(signal, |job, signal| job.main_group.send_signal(signal));
     }
 
-    fn send_signal_and_resume_if_terminating(
-        &mut self,
-        signal: Signal,
-        send: fn(&mut Job, Signal) -> io::Result<()>,
-    ) {
+    /// Sends `signal` with `send`, and resumes the recipients if it is a termination signal. A failure is only printed.
+    fn deliver_signal(&mut self, signal: Signal, send: fn(&mut Job, Signal) -> io::Result<()>) {
         if let Err(error) = send(&mut self.job, signal) {
             self.output.print_unless_json(&format!(
                 "failed to send signal {} to the command: {error}",

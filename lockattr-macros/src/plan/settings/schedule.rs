@@ -20,7 +20,7 @@ pub(super) fn is_cron_literal(expr: &Expr) -> bool {
 }
 
 /// Whether `text` is an alias or has five or six fields, after any prefix that names a time zone.
-fn is_alias_or_has_cron_fields(text: &str) -> bool {
+fn looks_like_cron(text: &str) -> bool {
     let mut words = text.split_whitespace().peekable();
     words.next_if(|word| word.starts_with("CRON_TZ=") || word.starts_with("TZ="));
     let fields: Vec<&str> = words.collect();
@@ -44,9 +44,7 @@ pub(super) fn parse_schedule_options(args: &Args, errors: &mut Errors) -> Vec<Op
         }
         return Vec::new();
     };
-    if !is_alias_or_has_cron_fields(
-        &value::string_literal(schedule).map(syn::LitStr::value).unwrap_or_default(),
-    ) {
+    if !looks_like_cron(&value::string_literal(schedule).map(syn::LitStr::value).unwrap_or_default()) {
         let expected = "five or six fields such as `\"30 2 * * *\"`, or a name such as `\"@daily\"`";
         errors.push_spanned(schedule, format!("invalid schedule; expected {expected}"));
     }
