@@ -31,11 +31,7 @@ struct ServerSettings<'a> {
 /// Builds the queries whose first row `check_status` takes.
 fn check_sql(store: &SqlStore<MySql>) -> String {
     let table = &store.table;
-    format!(
-        "{}; {}",
-        queries::select_server_status_and_table_engine_sql(table),
-        queries::check_table_sql(table)
-    )
+    format!("{}; {}", queries::server_status_sql(table), queries::check_table_sql(table))
 }
 
 /// Sends `statements`. Returns `None` if the user may not run them, or the server or the table does not support them.
@@ -53,7 +49,7 @@ pub(super) async fn check_server_and_table(store: &SqlStore<MySql>) -> StoreResu
     }
     let table = store.read_rows(queries::check_table_sql(&store.table)).await.map(drop);
     // That request has logged in again if the user was replaced.
-    match try_query(store, queries::select_server_status_and_table_engine_sql(&store.table)).await? {
+    match try_query(store, queries::server_status_sql(&store.table)).await? {
         Some(rows) => check_status(store, rows.first(), table),
         None => table.inspect(|()| {
             tracing::warn!("cannot check the MySQL lock table's engine; make sure that it is InnoDB");

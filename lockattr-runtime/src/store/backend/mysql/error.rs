@@ -121,7 +121,7 @@ fn is_schema_mismatch(number: u16) -> bool {
 
 /// Converts the failure of a pin, which runs in the application's transaction, to a `StoreError`. Returns `None` if
 /// that transaction's database has no lock table.
-pub(super) fn pin_error_unless_table_is_missing(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
+pub(super) fn classify_pin_error(error: sqlx::Error, table: &TableName) -> Option<StoreError> {
     match error.as_database_error().map(error_number) {
         Some(NO_SUCH_TABLE | NO_DATABASE_SELECTED) => None,
         Some(RECORD_CHANGED_SINCE_READ) => Some(StoreError::refused(
@@ -241,6 +241,6 @@ mod tests {
         let remedy = if cfg!(feature = "mysql-tls") { "`ssl-mode=required`" } else { "feature `mysql-tls`" };
         assert!(connect_error_message(&error).unwrap().contains(remedy));
         let other = sqlx::Error::Configuration("hunter2 is no number".into());
-        assert!(!MySql::connect_error_reason_and_is_permanent(&other, "host:1").0.contains("hunter2"));
+        assert!(!MySql::classify_connect_error(&other, "host:1").0.contains("hunter2"));
     }
 }

@@ -18,11 +18,8 @@ impl PinStore for MySqlStore {
         transaction: &mut MySqlConnection,
     ) -> Result<bool, StoreError> {
         let (count, table) = (leases.len(), &self.0.table);
-        let mut locking =
-            sqlx::query(AssertSqlSafe(queries::lock_rows_in_share_mode_sql(table, count))).persistent(false);
-        let mut checking =
-            sqlx::query(AssertSqlSafe(queries::select_are_all_owned_and_unexpired_sql(table, count)))
-                .persistent(false);
+        let mut locking = sqlx::query(AssertSqlSafe(queries::share_lock_sql(table, count))).persistent(false);
+        let mut checking = sqlx::query(AssertSqlSafe(queries::is_held_sql(table, count))).persistent(false);
         for lease in leases {
             let key = lease.key.as_bytes();
             locking = locking.bind(key);
@@ -34,15 +31,13 @@ impl PinStore for MySqlStore {
         };
         match result.await {
             Ok(rows) => Ok(last_row_i64(&rows, "is_held")? == 1),
-            Err(error) => error::pin_error_unless_table_is_missing(error, table).map_or(Ok(false), Err),
+            Err(error) => error::classify_pin_error(error, table).map_or(Ok(false), Err),
         }
     }
     async fn is_pinned(&self, leases: &[Lease]) -> Result<bool, StoreError> {
         let table = &self.0.table;
         if last_row_i64(
-            &Priority::Renewal
-                .scope(self.0.read_rows(queries::select_are_all_owned_ignoring_expiry_sql(table, leases)))
-                .await?,
+            &Priority::Renewal.scope(self.0.read_rows(queries::is_owned_sql(table, leases))).await?,
             "is_owned",
         )? == 0
         {

@@ -79,7 +79,7 @@ pub(super) fn check_table_sql(table: &TableName) -> String {
 }
 
 /// Selects whether the server is read-only, its version, and the table's engine.
-pub(super) fn select_server_status_and_table_engine_sql(table: &TableName) -> String {
+pub(super) fn server_status_sql(table: &TableName) -> String {
     format!(
         "select cast(@@global.read_only as char) as is_read_only, cast(version() as char) as product, ({}) as engine",
         select_table_info_sql(table, "cast(engine as char)")
@@ -152,7 +152,7 @@ pub(super) fn acquire_if_released_or_new_sql(table: &TableName, lease: &Lease) -
          where coalesce(@lockattr_free, 1) = 1 and lock_key = {key} and {is_free}; \
          select cast(if(row_count() > 0, last_insert_id(), 0) as signed) as granted",
         columns = record_columns_sql(),
-        insert = insert_free_record_if_absent_sql(table, &lease.key, " where @lockattr_free is null"),
+        insert = ensure_record_sql(table, &lease.key, " where @lockattr_free is null"),
         table = table.quoted(),
         key = bytes_literal(&lease.key),
         now = unix_micros_sql(CLOCK),
@@ -228,16 +228,16 @@ pub(super) fn release_with_min_hold_sql(table: &TableName, lease: &Lease) -> Str
 /// a small table and lock every row.
 const UNION_ALL: &str = " union all ";
 
-/// Builds a query that locks the records of `count` keys, each bound as a `?`, until the transaction ends. It reads the
-/// current rows, not the transaction's snapshot.
-pub(super) fn lock_rows_in_share_mode_sql(table: &TableName, count: usize) -> String {
+/// Builds a query that locks the records of `count` keys, each bound as a `?`, in share mode until the transaction
+/// ends. It reads the current rows, not the transaction's snapshot.
+pub(super) fn share_lock_sql(table: &TableName, count: usize) -> String {
     let one = format!("(select 1 from {} where lock_key = ? lock in share mode)", table.quoted());
     vec![one; count].join(UNION_ALL)
 }
 
 /// Selects, as `is_held`, whether the owners still hold all `count` keys now that their rows are locked. Keys and
 /// owners are bound as `?` parameters, because the application may log the SQL.
-pub(super) fn select_are_all_owned_and_unexpired_sql(table: &TableName, count: usize) -> String {
+pub(super) fn is_held_sql(table: &TableName, count: usize) -> String {
     let one = format!(
         "(select count(*) from {} where lock_key = ? and owner = ? and expires_at > {CLOCK} lock in share mode)",
         table.quoted()
@@ -245,8 +245,9 @@ pub(super) fn select_are_all_owned_and_unexpired_sql(table: &TableName, count: u
     format!("select cast({} as signed) as is_held", vec![one; count].join(" and "))
 }
 
-/// Selects, as `is_owned`, whether the records of all `leases` still have their owners. Waits for no lock.
-pub(super) fn select_are_all_owned_ignoring_expiry_sql(table: &TableName, leases: &[Lease]) -> String {
+/// Selects, as `is_owned`, whether the records of all `leases` still have their owners, even if they have expired.
+/// Waits for no lock.
+pub(super) fn is_owned_sql(table: &TableName, leases: &[Lease]) -> String {
     let is_own = |lease: &Lease| {
         format!("lock_key = {} and owner = {}", bytes_literal(&lease.key), uuid_literal(lease.owner))
     };
@@ -274,7 +275,7 @@ pub(super) fn lock_rows_nowait_sql<'a>(table: &TableName, keys: impl Iterator<It
 
 /// Builds a statement that creates a free record for `key` if there is none. `condition` is an optional `where` clause
 /// that can suppress the insert.
-pub(super) fn insert_free_record_if_absent_sql(table: &TableName, key: &str, condition: &str) -> String {
+pub(super) fn ensure_record_sql(table: &TableName, key: &str, condition: &str) -> String {
     format!(
         "insert into {table} (lock_key, token, ttl_us, granted_at, idle_since, host, pid, label) \
          select {key}, 0, 0, {EPOCH}, {CLOCK}, '', 0, '' from dual{condition} \

@@ -18,7 +18,7 @@ impl PinStore for PostgresStore {
         leases: &[Lease],
         transaction: &mut PgConnection,
     ) -> Result<bool, StoreError> {
-        let text = AssertSqlSafe(queries::pin_and_select_is_held_sql(&self.0.table, leases.len()));
+        let text = AssertSqlSafe(queries::pin_sql(&self.0.table, leases.len()));
         // Binding parameters prepares the statement. That is safe even behind a connection pooler, which does not
         // switch connections within a transaction.
         let mut query = sqlx::query(text).persistent(false);
@@ -27,9 +27,7 @@ impl PinStore for PostgresStore {
         }
         match transaction.fetch_one(query).await {
             Ok(row) => row.try_get("is_held").map_err(Postgres::undecodable_response_error),
-            Err(error) => {
-                error::pin_error_unless_table_is_missing(error, &self.0.table).map_or(Ok(false), Err)
-            }
+            Err(error) => error::classify_pin_error(error, &self.0.table).map_or(Ok(false), Err),
         }
     }
 

@@ -47,7 +47,7 @@ pub(super) async fn listen_until_error(
             tracing::debug!("`LISTEN` does not work through a connection pooler, so waiters poll");
             pending().await
         }
-        Err(error) => Postgres::connect_error_reason_and_is_permanent(&error, &address).0,
+        Err(error) => Postgres::classify_connect_error(&error, &address).0,
     })
 }
 

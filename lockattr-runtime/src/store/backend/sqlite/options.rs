@@ -156,11 +156,11 @@ impl SqliteOptions {
     }
 
     async fn validate_and_open(self, path: &Path) -> Result<SqliteStore, OpenError> {
-        record_first_pid_or_fail_if_forked(&FIRST_OPENER_PID, std::process::id())?;
+        check_not_forked(&FIRST_OPENER_PID, std::process::id())?;
         let file = DatabasePath::new(path, self.allow_network_file_system)?;
         let boot = match self.boot_id_override {
             Some(boot) => boot,
-            None => check_boot_clock_and_read_boot_id()?,
+            None => read_boot_id()?,
         };
 
         let keeper = Keeper::get_or_start()
@@ -208,7 +208,7 @@ pub(super) fn takeover_info(database: &Path, takeover_option: Option<bool>) -> T
 ///
 /// SQLite tracks its process's file locks in memory. A forked child inherits that state but not the locks (sqlite.org,
 /// "How To Corrupt An SQLite Database File").
-fn record_first_pid_or_fail_if_forked(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
+fn check_not_forked(first_used_in: &AtomicU32, pid: u32) -> Result<(), String> {
     match first_used_in.compare_exchange(0, pid, Ordering::Relaxed, Ordering::Relaxed) {
         Err(first) if first != pid => Err(
             "this process was forked after its parent opened a SQLite store, which breaks SQLite's locking; fork first, \
@@ -219,8 +219,9 @@ fn record_first_pid_or_fail_if_forked(first_used_in: &AtomicU32, pid: u32) -> Re
     }
 }
 
+/// Returns the ID of the current boot. Fails if a time namespace offsets the boot clock.
 #[cfg(target_os = "linux")]
-fn check_boot_clock_and_read_boot_id() -> Result<Box<str>, String> {
+fn read_boot_id() -> Result<Box<str>, String> {
     const ID: &str = "/proc/sys/kernel/random/boot_id";
     // A Linux time namespace can shift the boot clock. Processes inside it would then disagree with those outside about
     // when each lease expires.
@@ -241,7 +242,7 @@ fn check_boot_clock_and_read_boot_id() -> Result<Box<str>, String> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn check_boot_clock_and_read_boot_id() -> Result<Box<str>, String> {
+fn read_boot_id() -> Result<Box<str>, String> {
     Ok("".into())
 }
 
@@ -261,14 +262,8 @@ mod tests {
     #[test]
     fn only_a_fork_of_a_process_that_has_used_sqlite_is_rejected() {
         let first_used_in = AtomicU32::new(0);
-        assert!(
-            record_first_pid_or_fail_if_forked(&first_used_in, 7).is_ok()
-                && record_first_pid_or_fail_if_forked(&first_used_in, 7).is_ok()
-        );
-        assert!(
-            record_first_pid_or_fail_if_forked(&first_used_in, 8)
-                .is_err_and(|reason| reason.contains("fork first"))
-        );
+        assert!(check_not_forked(&first_used_in, 7).is_ok() && check_not_forked(&first_used_in, 7).is_ok());
+        assert!(check_not_forked(&first_used_in, 8).is_err_and(|reason| reason.contains("fork first")));
     }
 
     #[cfg(target_os = "linux")]

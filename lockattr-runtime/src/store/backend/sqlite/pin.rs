@@ -35,13 +35,9 @@ impl PinStore for SqliteStore {
         let rows = self
             .0
             .file
-            .run_and_fail_if_file_replaced(async |path, file_id| {
-                let schema = ensure_attached_and_get_schema_name(transaction, path, file_id)
-                    .await
-                    .map_err(pin_error)?;
-                records::write_lock_attached_db_and_read_rows(transaction, &schema, keys)
-                    .await
-                    .map_err(pin_error)
+            .with_stable_file(async |path, file_id| {
+                let schema = ensure_attached(transaction, path, file_id).await.map_err(pin_error)?;
+                records::read_for_update(transaction, &schema, keys).await.map_err(pin_error)
             })
             .await?;
         let clock = self.0.read_boot_clock();
@@ -106,7 +102,7 @@ fn is_same_path(reported: &Path, resolved: &Path) -> bool {
 
 /// Attaches the lock file to the application's connection unless it is already attached, and returns its schema name on
 /// that connection.
-async fn ensure_attached_and_get_schema_name(
+async fn ensure_attached(
     sqlite: &mut SqliteConnection,
     path: &Path,
     file_id: FileId,

@@ -28,7 +28,7 @@ impl SqliteStore {
             let query =
                 sqlx::query_scalar("select count(*) from (select 1 from lockattr_lock limit ?)").bind(LIMIT);
             let count: i64 = query.fetch_one(&mut handle.sqlite).await.map_err(pre_commit_error)?;
-            connection.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
+            connection.put_back_database(&mut slot, handle)?;
             Ok(Usage { is_lower_bound: count == LIMIT, ..Usage::from_count(count, 230) })
         })
         .await
@@ -48,7 +48,7 @@ impl SqliteStore {
                 .bind(clock.boot_id)
                 .bind(saturating_i64(clock.time.now.as_nanos()));
             let rows = query.fetch_all(&mut handle.sqlite).await.map_err(commit_error)?;
-            connection.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
+            connection.put_back_database(&mut slot, handle)?;
             Ok(rows)
         })
         .await

@@ -168,7 +168,7 @@ impl Batcher {
 
     /// Counts a request as in progress until the returned guard is dropped. The `bool` is whether to send the request
     /// in a batch.
-    pub(crate) fn count_request_and_check_should_batch(&self, lease: &Lease) -> (InProgressGuard<'_>, bool) {
+    pub(crate) fn begin_request(&self, lease: &Lease) -> (InProgressGuard<'_>, bool) {
         self.requests_in_progress.fetch_add(1, Ordering::Relaxed);
         (InProgressGuard(&self.requests_in_progress), self.is_busy() && is_batchable(lease))
     }
@@ -207,7 +207,7 @@ pub(crate) async fn send_in_batch_if_busy<'a>(
     kind: BatchKind,
     lease: &Lease,
 ) -> Result<BatchAttempt<'a>, StoreError> {
-    let (in_progress, is_batched) = store.batcher().count_request_and_check_should_batch(lease);
+    let (in_progress, is_batched) = store.batcher().begin_request(lease);
     if !is_batched {
         return Ok(BatchAttempt::Unbatched(in_progress));
     }
@@ -218,7 +218,7 @@ pub(crate) async fn send_in_batch_if_busy<'a>(
 
 /// Releases a lease, in a batch if the store is busy. Returns `None` if nothing was released and the caller must read
 /// the record to find out why.
-pub(crate) async fn release_fast_path_batching_if_busy(
+pub(crate) async fn try_fast_release(
     store: &impl BatchBackend,
     lease: &Lease,
     keep: Option<Duration>,
@@ -228,7 +228,7 @@ pub(crate) async fn release_fast_path_batching_if_busy(
         Some(lease) => (BatchKind::ReleaseWithMinHold, lease),
         None => (BatchKind::Release, lease),
     };
-    let (_in_progress, is_batched) = store.batcher().count_request_and_check_should_batch(lease);
+    let (_in_progress, is_batched) = store.batcher().begin_request(lease);
     let _permit = if is_batched {
         if let Some(applied) = send_in_batch(store, BatchOp::OneKey(kind), lease).await? {
             return Ok(Some(applied.into_release()));

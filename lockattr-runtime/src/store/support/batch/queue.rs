@@ -170,10 +170,11 @@ impl Batch {
     /// The first call removes the requests from the queue, after which they cannot be cancelled. So call this only once
     /// there is a connection to send them on.
     pub(crate) fn get_or_take_leases(&self) -> &[Lease] {
-        self.get_or_take_leases_up_to(|state| state.batch_capacity(self.max_size))
+        self.get_or_fill(|state| state.batch_capacity(self.max_size))
     }
 
-    fn get_or_take_leases_up_to(&self, capacity: impl FnOnce(&State) -> usize) -> &[Lease] {
+    /// Returns the batch's leases. The first call takes them from the queue, from at most `capacity` requests.
+    fn get_or_fill(&self, capacity: impl FnOnce(&State) -> usize) -> &[Lease] {
         self.leases.get_or_init(|| {
             let (mut state, mut replies) = (self.queue.0.lock(), self.responders.lock());
             let (capacity, mut by_key) = (capacity(&state), BTreeMap::new());
@@ -208,7 +209,7 @@ impl Batch {
 
         // If connecting failed, the batch has not taken any requests from the queue yet. Take them now, so that they
         // get the error.
-        let leases = self.get_or_take_leases_up_to(|_| self.max_size);
+        let leases = self.get_or_fill(|_| self.max_size);
         let responders = std::mem::take(&mut *self.responders.lock());
 
         if let Some(elapsed) = self.filled_at.get().map(Instant::elapsed) {

@@ -55,9 +55,7 @@ impl SimulatedBackend {
                 return send_in_batch(&store, BatchOp::OneKey(kind), &lease).await;
             }
             let keep = (kind == BatchKind::ReleaseWithMinHold).then_some(lease.ttl);
-            Ok(release_fast_path_batching_if_busy(&store, &lease, keep)
-                .await?
-                .map(|_| AppliedRequest::default()))
+            Ok(try_fast_release(&store, &lease, keep).await?.map(|_| AppliedRequest::default()))
         };
         self.2.run_operation(priority, work).await
     }
@@ -211,7 +209,7 @@ async fn a_stalled_batch_does_not_hold_up_the_next() {
 fn requests_are_batched_only_while_others_are_in_progress() {
     let (batcher, lease) = (Batcher::new(2), lease(0, 1));
     for _ in 0..2 {
-        let entered = [(); 3].map(|()| batcher.count_request_and_check_should_batch(&lease));
+        let entered = [(); 3].map(|()| batcher.begin_request(&lease));
         assert_eq!(entered.map(|(_, is_batched)| is_batched), [false, false, true]);
     }
 }

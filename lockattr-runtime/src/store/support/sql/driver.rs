@@ -99,9 +99,9 @@ pub(crate) trait SqlDriver: Database + Sized {
     }
 
     /// Returns why connecting to `address` failed, and whether that is permanent.
-    fn connect_error_reason_and_is_permanent(error: &sqlx::Error, address: &str) -> (String, bool) {
+    fn classify_connect_error(error: &sqlx::Error, address: &str) -> (String, bool) {
         let (why, is_permanent) = match error {
-            sqlx::Error::Io(error) => io_error_reason_and_is_permanent(error, Self::PRODUCT_NAME, address),
+            sqlx::Error::Io(error) => classify_io_error(error, Self::PRODUCT_NAME, address),
             sqlx::Error::Database(error) => {
                 (error.message().to_owned(), Self::is_permanent_login_error(&**error))
             }
@@ -152,7 +152,8 @@ pub(crate) trait SqlDriver: Database + Sized {
 
 const TLS_FILES_ADVICE: &str = "check that the CA, the client certificate and its key are readable, unencrypted PEM files, and that the last two belong together";
 
-fn io_error_reason_and_is_permanent(error: &std::io::Error, product: &str, address: &str) -> (String, bool) {
+/// Returns why connecting to `address` failed with an I/O error, and whether that is permanent.
+fn classify_io_error(error: &std::io::Error, product: &str, address: &str) -> (String, bool) {
     let (text, is_socket) = (error.to_string(), address.contains('/'));
     let why = match error.kind() {
         // rustls reports a failed TLS handshake as `InvalidData`.

@@ -251,8 +251,7 @@ impl<DB: SqlDriver> Connector<DB> {
                     "read-only".to_owned()
                 }
                 Err(Some(error)) => {
-                    let (mut reason, is_permanent) =
-                        DB::connect_error_reason_and_is_permanent(&error, &address);
+                    let (mut reason, is_permanent) = DB::classify_connect_error(&error, &address);
                     match self
                         .password_file_url(index)
                         .and_then(|url| DB::reread_password_file(url, &hosts[index], &error))

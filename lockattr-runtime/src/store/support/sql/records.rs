@@ -87,7 +87,7 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
         if self.edits() != Edits::Always {
             return Ok(Err(None));
         }
-        let (in_progress, is_busy) = self.batcher.count_request_and_check_should_batch(lease);
+        let (in_progress, is_busy) = self.batcher.begin_request(lease);
         let op = match step {
             MemberStep::Join => BatchOp::Join,
             MemberStep::Leave(None) => BatchOp::Leave,
@@ -129,7 +129,7 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
         lease: &Lease,
         keep: Option<Duration>,
     ) -> StoreResult<Option<Released>> {
-        batch::release_fast_path_batching_if_busy(self, lease, keep).await
+        batch::try_fast_release(self, lease, keep).await
     }
 }
 

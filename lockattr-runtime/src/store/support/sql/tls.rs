@@ -91,17 +91,15 @@ impl TlsParameters {
 
         match (normalized, value) {
             ("sslmode", _) => {
-                self.mode = Some(self.parse_mode_and_record_skip_verify(value).ok_or_else(|| {
+                self.mode = Some(self.parse_mode(value).ok_or_else(|| {
                     format!("`{name}=` takes `disable`, `prefer`, `require`, `verify-ca` or `verify-full`")
                 })?);
             }
-            ("ssl" | "tls" | "usessl" | "requiressl", _) => {
-                match self.parse_mode_and_record_skip_verify(value) {
-                    Some(mode) if mode >= SslMode::Require => self.raise_min_mode(mode, name),
-                    None if is_on() => self.enabling_parameter = Some(name.to_owned()),
-                    _ => {}
-                }
-            }
+            ("ssl" | "tls" | "usessl" | "requiressl", _) => match self.parse_mode(value) {
+                Some(mode) if mode >= SslMode::Require => self.raise_min_mode(mode, name),
+                None if is_on() => self.enabling_parameter = Some(name.to_owned()),
+                _ => {}
+            },
             ("channelbinding", _) => {
                 self.requires_channel_binding = Some(!matches!(value, "disable" | "prefer"));
             }
@@ -125,7 +123,7 @@ impl TlsParameters {
                 self.require_or_skip_verification(true, "sslrootcert");
             }
             ("trustservercertificate", _) => self.skips_verification |= parse_flag(name, value)?,
-            _ => return self.apply_if_all_stores_tls_parameter(name, normalized, raw),
+            _ => return self.apply_common_parameter(name, normalized, raw),
         }
 
         Ok(true)
@@ -133,12 +131,7 @@ impl TlsParameters {
 
     /// Applies a TLS parameter that all stores accept, such as `ca=`, and returns whether `name` is one. As in sqlx,
     /// the last of a repeated parameter wins.
-    fn apply_if_all_stores_tls_parameter(
-        &mut self,
-        name: &str,
-        normalized: &str,
-        raw: &str,
-    ) -> Result<bool, String> {
+    fn apply_common_parameter(&mut self, name: &str, normalized: &str, raw: &str) -> Result<bool, String> {
         let mut one = TlsUrlSettings::default();
         let is_applied =
             one.apply_if_tls_parameter(if normalized == "serversslcert" { "ca" } else { name }, raw)?;
@@ -155,7 +148,8 @@ impl TlsParameters {
         Ok(is_applied)
     }
 
-    fn parse_mode_and_record_skip_verify(&mut self, value: &str) -> Option<SslMode> {
+    /// Parses a TLS mode. A value that opts out of verification means `Require`, and sets `skips_verification`.
+    fn parse_mode(&mut self, value: &str) -> Option<SslMode> {
         let opts_out = matches!(
             &*value.replace(['-', '_', ' '], ""),
             "noverify" | "skipverify" | "trust" | r#"{"rejectunauthorized":false}"#

@@ -191,7 +191,7 @@ impl ClientCache {
 
     /// Replaces the client `rejected` after an authentication failure, if a new client might succeed. `sent` is when
     /// the failed request was sent. Returns whether the client has been replaced, so that a retry may succeed.
-    pub(crate) async fn try_replace_client_after_auth_failure(
+    pub(crate) async fn try_reauthenticate(
         &self,
         rejected: &Arc<CachedClient>,
         why: AuthFailure,

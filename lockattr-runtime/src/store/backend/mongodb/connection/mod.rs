@@ -111,11 +111,8 @@ impl Connection {
         let may_repeat = |error: &StoreError| {
             !error.is_unknown() || matches!(Priority::current(), Priority::Renewal | Priority::Acquisition(_))
         };
-        let (response, _) = retry_in_election_and_flag_unknown_attempts(
-            move || self.send_without_election_retry(work.clone()),
-            may_repeat,
-        )
-        .await?;
+        let (response, _) =
+            retry_during_election(move || self.send_without_election_retry(work.clone()), may_repeat).await?;
         Ok(response)
     }
 
@@ -128,12 +125,12 @@ impl Connection {
         W: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
         let this = Arc::clone(self);
-        self.dispatcher
-            .send_request_in_slot(async move { this.execute_with_stall_and_auth_recovery(work).await })
-            .await
+        self.dispatcher.send_request_in_slot(async move { this.execute_with_recovery(work).await }).await
     }
 
-    async fn execute_with_stall_and_auth_recovery<T, W>(
+    /// Runs `work` with a timeout. Replaces the client if the request stalls, and retries once after an authentication
+    /// failure if a new client might succeed.
+    async fn execute_with_recovery<T, W>(
         self: &Arc<Self>,
         work: impl FnOnce(Collection<Document>) -> W + Clone,
     ) -> Result<T, StoreError>
@@ -177,7 +174,7 @@ impl Connection {
         }
 
         match response.as_ref().err().and_then(error::auth_failure) {
-            Some(why) if self.clients.try_replace_client_after_auth_failure(&cached, why, sent).await? => {
+            Some(why) if self.clients.try_reauthenticate(&cached, why, sent).await? => {
                 with_timeout(work(self.collection().await?)).await
             }
             Some(error::AuthFailure::Rejected) => Err(self.clients.rejected_login_error()),
@@ -205,7 +202,7 @@ impl Connection {
 
 /// Retries `send` while the replica set elects a primary, after errors that `may_repeat` allows. The returned `bool` is
 /// whether a failed attempt may have had an effect.
-pub(super) async fn retry_in_election_and_flag_unknown_attempts<T, W>(
+pub(super) async fn retry_during_election<T, W>(
     send: impl Fn() -> W,
     may_repeat: impl Fn(&StoreError) -> bool,
 ) -> Result<(T, bool), StoreError>

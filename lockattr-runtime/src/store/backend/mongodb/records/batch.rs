@@ -14,7 +14,7 @@ use super::requests::run_aggregation;
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::store::backend::mongodb::codec::LockDocument;
-use crate::store::backend::mongodb::connection::retry_in_election_and_flag_unknown_attempts;
+use crate::store::backend::mongodb::connection::retry_during_election;
 use crate::store::backend::mongodb::queries::{self, LeaseExpressions};
 use crate::store::backend::mongodb::{COMMAND_TIMEOUT, MongoDbStore, error};
 use crate::store::support::batch::{
@@ -45,7 +45,7 @@ impl BatchBackend for MongoDbStore {
                 self.connection.send_with_election_retry(work).await
             }
             // No retry here: after an election, each caller that is still waiting retries its own request in
-            // `batch_if_busy_and_flag_unknown_attempts`.
+            // `try_batch`.
             BatchKind::Acquire | BatchKind::Renew => self.connection.send_without_election_retry(work).await,
         }
     }
@@ -53,8 +53,7 @@ impl BatchBackend for MongoDbStore {
     async fn release_unbatched(&self, kind: BatchKind, lease: &Lease) -> Result<bool, StoreError> {
         let owned = lease.clone();
         let pipeline = move || queries::pipeline_for_lease(&owned, release_expr_for(kind));
-        let before =
-            self.find_and_modify_upserting_if_acquiring(&lease.key, pipeline, ReturnDocument::Before).await?;
+        let before = self.find_and_modify(&lease.key, pipeline, ReturnDocument::Before).await?;
         let Some(before) = before else { return Ok(false) };
         Ok(LockDocument::decode(&lease.key, &before)?.record.owner == Some(lease.owner))
     }
@@ -66,23 +65,19 @@ impl BatchBackend for MongoDbStore {
 
 /// Sends the request in a batch, or returns that the caller must send it alone (see [`batch::send_in_batch_if_busy`]). Retries while
 /// the replica set elects a primary. The `bool` is whether a failed attempt may have had an effect.
-pub(super) async fn batch_if_busy_and_flag_unknown_attempts<'a>(
+pub(super) async fn try_batch<'a>(
     store: &'a MongoDbStore,
     kind: BatchKind,
     lease: &Lease,
 ) -> Result<(BatchAttempt<'a>, bool), StoreError> {
-    retry_in_election_and_flag_unknown_attempts(|| batch::send_in_batch_if_busy(store, kind, lease), |_| true)
-        .await
+    retry_during_election(|| batch::send_in_batch_if_busy(store, kind, lease), |_| true).await
 }
 
 async fn acquire(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     let acquire_statement = || update_statement(leases, queries::acquire_expr);
-    if run_update_and_count_or_zero_if_rejected(records, vec![acquire_statement()], "n").await? < leases.len()
-    {
+    if bulk_update(records, vec![acquire_statement()], "n").await? < leases.len() {
         let statements = leases.iter().map(insert_if_absent_statement).chain([acquire_statement()]).collect();
-        run_update_and_count_or_zero_if_rejected(records, statements, "n")
-            .await
-            .map_err(error::into_unknown_keeping_election_cause)?;
+        bulk_update(records, statements, "n").await.map_err(error::into_unknown_keeping_election_cause)?;
     }
     read_live_leases_after_write(records, leases).await
 }
@@ -90,14 +85,7 @@ async fn acquire(records: &LockCollection, leases: &[Lease]) -> BatchResult {
 async fn renew(records: &LockCollection, leases: &[Lease]) -> BatchResult {
     // If the server rejects one document, it skips the rest of the statement. The skipped leases would look live
     // without having been renewed, so report none as renewed.
-    if run_update_and_count_or_zero_if_rejected(
-        records,
-        vec![update_statement(leases, queries::renew_expr)],
-        "n",
-    )
-    .await?
-        == 0
-    {
+    if bulk_update(records, vec![update_statement(leases, queries::renew_expr)], "n").await? == 0 {
         return Ok(Vec::new());
     }
     read_live_leases_after_write(records, leases).await
@@ -116,7 +104,7 @@ fn release_expr_for(kind: BatchKind) -> fn(LeaseExpressions) -> Bson {
 async fn release(records: &LockCollection, kind: BatchKind, leases: &[Lease]) -> BatchResult {
     // Use the `local` read concern, because a grant that has not yet reached a majority must be released too.
     let documents = read_documents(records, leases, ReadConcern::local()).await?;
-    let found = decode_valid_records_with_lease_indexes(&documents, leases);
+    let found = decode_records(&documents, leases);
 
     // A cancelled call releases all of its keys, including those that it never got to request.
     let existing: HashSet<_> = documents.iter().filter_map(|document| document.get_str("_id").ok()).collect();
@@ -128,17 +116,12 @@ async fn release(records: &LockCollection, kind: BatchKind, leases: &[Lease]) ->
 
     let releases: Vec<_> = held.iter().map(|(index, _)| leases[*index].clone()).collect();
     if !held.is_empty()
-        && run_update_and_count_or_zero_if_rejected(
-            records,
-            vec![update_statement(&releases, release_expr_for(kind))],
-            "nModified",
-        )
-        .await?
+        && bulk_update(records, vec![update_statement(&releases, release_expr_for(kind))], "nModified")
+            .await?
             < held.len()
     {
-        let still_held = read_owned_records_with_lease_indexes(records, leases)
-            .await
-            .map_err(error::into_unknown_keeping_election_cause)?;
+        let still_held =
+            read_owned_records(records, leases).await.map_err(error::into_unknown_keeping_election_cause)?;
         held.retain(|(index, _)| still_held.iter().all(|(other, _)| other != index));
     }
 
@@ -152,7 +135,7 @@ async fn read_live_leases_after_write(records: &LockCollection, leases: &[Lease]
     let applied = |(index, found): (usize, LockDocument)| {
         Some((index, AppliedRequest::new(found.record.token, found.remaining_ttl()?)))
     };
-    Ok(read_owned_records_with_lease_indexes(records, leases)
+    Ok(read_owned_records(records, leases)
         .await
         .map_err(error::into_unknown_keeping_election_cause)?
         .into_iter()
@@ -161,12 +144,12 @@ async fn read_live_leases_after_write(records: &LockCollection, leases: &[Lease]
 }
 
 /// Reads the valid records that belong to the owners of `leases`, each with the index of its lease.
-async fn read_owned_records_with_lease_indexes(
+async fn read_owned_records(
     records: &LockCollection,
     leases: &[Lease],
 ) -> Result<Vec<(usize, LockDocument)>, StoreError> {
     let documents = read_documents(records, leases, ReadConcern::majority()).await?;
-    let mut found = decode_valid_records_with_lease_indexes(&documents, leases);
+    let mut found = decode_records(&documents, leases);
     found.retain(|(index, found)| found.record.owner == Some(leases[*index].owner));
     Ok(found)
 }
@@ -182,10 +165,7 @@ async fn read_documents(
 }
 
 /// Decodes `documents`, each with the index of its lease. Skips those that are not lock records.
-fn decode_valid_records_with_lease_indexes(
-    documents: &[Document],
-    leases: &[Lease],
-) -> Vec<(usize, LockDocument)> {
+fn decode_records(documents: &[Document], leases: &[Lease]) -> Vec<(usize, LockDocument)> {
     let valid = |document: &Document| {
         let key = document.get_str("_id").ok()?;
         let index = leases.binary_search_by_key(&key, |lease| &lease.key).ok()?;
@@ -216,7 +196,7 @@ fn insert_if_absent_statement(lease: &Lease) -> Document {
 ///
 /// Uses a raw command because the driver's `update_many` cannot set the time limit that
 /// `queries::MAX_REQUEST_DELAY_MILLIS` relies on.
-async fn run_update_and_count_or_zero_if_rejected(
+async fn bulk_update(
     records: &LockCollection,
     statements: Vec<Document>,
     count: &str,

@@ -22,9 +22,7 @@ use crate::store::dispatch::Priority;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::WatchEvent;
 use crate::store::rules::record_data::RecordData;
-use crate::store::support::batch::{
-    AppliedRequest, BatchAttempt, BatchKind, release_fast_path_batching_if_busy,
-};
+use crate::store::support::batch::{AppliedRequest, BatchAttempt, BatchKind, try_fast_release};
 use crate::time::Moment;
 
 impl CasBackend for MongoDbStore {
@@ -44,12 +42,7 @@ impl CasBackend for MongoDbStore {
         if found.is_none() && matches!(Priority::current(), Priority::Acquisition(_)) {
             // An acquisition needs the server's time, which a read returns only as part of a document. So create a free
             // record, and read again.
-            self.find_and_modify_upserting_if_acquiring(
-                key,
-                insert_if_absent_pipeline,
-                ReturnDocument::After,
-            )
-            .await?;
+            self.find_and_modify(key, insert_if_absent_pipeline, ReturnDocument::After).await?;
             found = self.read_document(key, ReadConcern::majority()).await?;
         }
         let (record, at) = found.map(|found| (found.record, found.server_time)).unwrap_or_default();
@@ -114,7 +107,7 @@ impl CasBackend for MongoDbStore {
         lease: &Lease,
         keep: Option<Duration>,
     ) -> Result<Option<Released>, StoreError> {
-        release_fast_path_batching_if_busy(self, lease, keep).await
+        try_fast_release(self, lease, keep).await
     }
 }
 
@@ -126,15 +119,13 @@ async fn acquire_or_renew_by_pipeline(
     lease: &Lease,
     body: fn(LeaseExpressions) -> Bson,
 ) -> Result<Option<AppliedRequest>, StoreError> {
-    let (_in_progress, is_unknown) =
-        match batch::batch_if_busy_and_flag_unknown_attempts(store, kind, lease).await? {
-            (BatchAttempt::Batched(applied), _) => return Ok(Some(applied)),
-            (BatchAttempt::Unbatched(in_progress), is_unknown) => (in_progress, is_unknown),
-        };
+    let (_in_progress, is_unknown) = match batch::try_batch(store, kind, lease).await? {
+        (BatchAttempt::Batched(applied), _) => return Ok(Some(applied)),
+        (BatchAttempt::Unbatched(in_progress), is_unknown) => (in_progress, is_unknown),
+    };
     let owned = lease.clone();
     let pipeline = move || queries::pipeline_for_lease(&owned, body);
-    let document =
-        store.find_and_modify_upserting_if_acquiring(&lease.key, pipeline, ReturnDocument::After).await;
+    let document = store.find_and_modify(&lease.key, pipeline, ReturnDocument::After).await;
     let document =
         document.map_err(|error| if is_unknown { error::into_unknown_outcome(error) } else { error })?;
     let found = document.map(|document| LockDocument::decode(&lease.key, &document)).transpose()?;

@@ -20,10 +20,8 @@ impl MongoDbStore {
         self.connection
             .send_with_election_retry(|collection| async move {
                 // Retrying after a broken connection is safe, because the requests change nothing.
-                let checked = match probe_permissions_with_no_op_requests(&collection).await {
-                    Err(error) if error::is_connection_broken(&error) => {
-                        probe_permissions_with_no_op_requests(&collection).await
-                    }
+                let checked = match probe_permissions(&collection).await {
+                    Err(error) if error::is_connection_broken(&error) => probe_permissions(&collection).await,
                     checked => checked,
                 };
                 checked.map_err(|error| error::read_only_request_error(&error))
@@ -31,9 +29,9 @@ impl MongoDbStore {
             .await
     }
 
-    /// Runs one `findAndModify`, and retries it after a write conflict. `pipeline` is a closure because pipelines are
-    /// large, and should not take up memory while the request is queued.
-    pub(in crate::store::backend::mongodb) async fn find_and_modify_upserting_if_acquiring(
+    /// Runs one `findAndModify`, and retries it after a write conflict. Only an acquisition upserts. `pipeline` is a
+    /// closure because pipelines are large, and should not take up memory while the request is queued.
+    pub(in crate::store::backend::mongodb) async fn find_and_modify(
         &self,
         key: &str,
         pipeline: impl Fn() -> Vec<Document> + Clone + Send + 'static,
@@ -103,7 +101,8 @@ pub(super) async fn run_aggregation(
     Ok(found)
 }
 
-async fn probe_permissions_with_no_op_requests(collection: &Collection<Document>) -> Result<(), Error> {
+/// Checks the user's permissions with requests that match no document, and so change nothing.
+async fn probe_permissions(collection: &Collection<Document>) -> Result<(), Error> {
     // A sharded collection needs a filter on one `_id`. An `ObjectId` matches no lock, because keys are strings.
     let no_match = doc! {"_id": ObjectId::new()};
     collection.find_one(no_match.clone()).max_time(COMMAND_TIMEOUT).await?;

@@ -9,7 +9,7 @@ use sqlx::Row as _;
 use sqlx::mysql::{MySql, MySqlRow};
 
 use super::queries::{
-    self, EPOCH, SELECT_ROW_COUNT, bytes_literal, insert_free_record_if_absent_sql, lock_rows_nowait_sql,
+    self, EPOCH, SELECT_ROW_COUNT, bytes_literal, ensure_record_sql, lock_rows_nowait_sql,
     record_columns_sql, unix_micros_sql, uuid_literal,
 };
 use super::{audit, error, last_row_i64};
@@ -220,11 +220,7 @@ fn replace_if_unchanged_sql(
         time(capped_micros(after.idle_since))
     };
 
-    let insert = if snapshot.version.is_some() {
-        String::new()
-    } else {
-        insert_free_record_if_absent_sql(table, key, "")
-    };
+    let insert = if snapshot.version.is_some() { String::new() } else { ensure_record_sql(table, key, "") };
 
     format!(
         "{insert}update {table} set last_owner = {last_owner}, token = {new_token}, ttl_us = {ttl}, \

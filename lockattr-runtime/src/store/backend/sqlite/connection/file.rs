@@ -150,7 +150,7 @@ impl DatabasePath {
     }
 
     /// Runs `action` on the resolved path. Fails if the file was replaced or deleted in the meantime.
-    pub(crate) async fn run_and_fail_if_file_replaced<T>(
+    pub(crate) async fn with_stable_file<T>(
         &self,
         action: impl AsyncFnOnce(&Path, FileId) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
@@ -278,14 +278,14 @@ impl DatabasePath {
     /// Checks the application ID and schema version in the file's header, without locking, writing or creating any
     /// file.
     async fn check_header(&self) -> Result<(), OpenError> {
-        let mut result = self.read_application_id_and_schema_version().await;
+        let mut result = self.read_header().await;
         for _ in 1..MAX_OPEN_ATTEMPTS {
             if result.as_ref().is_ok_and(|(application, _)| *application == APPLICATION_ID) {
                 break;
             }
             // Another process may be creating the database right now, and not have written the header yet.
             tokio::time::sleep(RETRY_BACKOFF).await;
-            result = self.read_application_id_and_schema_version().await;
+            result = self.read_header().await;
         }
         let path = self.path.display();
         match result {
@@ -301,7 +301,8 @@ impl DatabasePath {
         }
     }
 
-    async fn read_application_id_and_schema_version(&self) -> Result<(i64, i64), sqlx::Error> {
+    /// Returns the application ID and the schema version.
+    async fn read_header(&self) -> Result<(i64, i64), sqlx::Error> {
         let mut sqlite = connect_options(&self.path).read_only(true).immutable(true).connect().await?;
         // If a checkpoint was interrupted, the header is newer than the rest of the file, whose pages are in the WAL
         // and are not read here. This pragma makes SQLite tolerate the mismatch; the connection stays read-only.

@@ -109,7 +109,7 @@ impl SharedStoreState {
             }
         }
 
-        self.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
+        self.put_back_database(&mut slot, handle)?;
         result.map(|(response, _)| response)
     }
 
@@ -119,7 +119,7 @@ impl SharedStoreState {
         let entries = records::read_row_without_write_lock(&mut handle.sqlite, key)
             .await?
             .decode_records(&self.read_boot_clock())?;
-        self.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
+        self.put_back_database(&mut slot, handle)?;
         Ok(entries.into_values().next())
     }
 
@@ -149,12 +149,12 @@ impl SharedStoreState {
                 free.push(key);
             }
         }
-        self.put_back_database_or_fail_if_replaced(&mut slot, handle)?;
+        self.put_back_database(&mut slot, handle)?;
         Ok(free)
     }
 
     /// Locks the connection's mutex and takes the connection out of it, reopening the file if it was closed or
-    /// replaced. Unless the caller passes the connection to `put_back_database_or_fail_if_replaced`, it is dropped and thereby closed.
+    /// replaced. Unless the caller passes the connection to `put_back_database`, it is dropped and thereby closed.
     pub(super) async fn take_or_reopen_database(
         &self,
     ) -> Result<(MutexGuard<'_, Option<OpenDatabase>>, OpenDatabase), StoreError> {
@@ -191,7 +191,7 @@ impl SharedStoreState {
 
     /// Puts back the connection that `take_or_reopen_database` took. Fails if the file was replaced or deleted in the meantime,
     /// because other processes cannot see what was written to the old file.
-    pub(super) fn put_back_database_or_fail_if_replaced(
+    pub(super) fn put_back_database(
         &self,
         slot: &mut Option<OpenDatabase>,
         handle: OpenDatabase,

@@ -95,7 +95,7 @@ impl<C> ConnectionList<C> {
 
     /// Adds a newly opened connection, checked out to the request that opened it. Also closes the idle connections that
     /// were set aside as possibly dead.
-    pub(crate) fn add_checked_out_and_close_possibly_dead(&self, connection: C) -> PoolConnection<C> {
+    pub(crate) fn add_checked_out(&self, connection: C) -> PoolConnection<C> {
         let suspects = {
             let mut state = self.state();
             state.in_use_count += 1;
@@ -285,7 +285,7 @@ mod tests {
     fn a_connection_goes_to_the_most_urgent_request_that_still_waits() {
         let list = ConnectionList::default();
         assert!(list.try_checkout().is_none());
-        let first = list.add_checked_out_and_close_possibly_dead(7);
+        let first = list.add_checked_out(7);
         let (mut other, mut urgent) =
             (pin!(list.wait_for_connection(false)), pin!(list.wait_for_connection(true)));
         assert!(poll(other.as_mut()).is_none() && poll(urgent.as_mut()).is_none());
@@ -306,10 +306,7 @@ mod tests {
     #[test]
     fn a_connection_that_was_idle_for_long_is_closed() {
         let list = ConnectionList::default();
-        let (old, new) = (
-            list.add_checked_out_and_close_possibly_dead(1),
-            list.add_checked_out_and_close_possibly_dead(2),
-        );
+        let (old, new) = (list.add_checked_out(1), list.add_checked_out(2));
         old.return_to_pool();
         new.return_to_pool();
         let age = |by: Duration| {
@@ -326,7 +323,7 @@ mod tests {
     fn the_wall_clock_ages_a_connection_too_but_never_makes_it_younger() {
         let is_reused = |change: fn(&mut LastUse)| {
             let list = ConnectionList::default();
-            list.add_checked_out_and_close_possibly_dead(1).return_to_pool();
+            list.add_checked_out(1).return_to_pool();
             change(&mut list.state().idle[0].1);
             list.try_checkout().is_some()
         };
@@ -340,7 +337,7 @@ mod tests {
     #[test]
     fn a_full_server_gets_one_login_per_pause_until_a_connection_closes() {
         let list = ConnectionList::default();
-        let connection = list.add_checked_out_and_close_possibly_dead(1);
+        let connection = list.add_checked_out(1);
         let claims = || [list.claim_login(), list.claim_login()];
         assert_eq!(claims(), [true, true]);
         list.set_server_full(true);
@@ -354,7 +351,7 @@ mod tests {
     #[test]
     fn a_long_lease_keeps_only_the_newest_idle_connections() {
         let list = ConnectionList::default();
-        (0..16).for_each(|number| list.add_checked_out_and_close_possibly_dead(number).return_to_pool());
+        (0..16).for_each(|number| list.add_checked_out(number).return_to_pool());
         assert!(list.remove_idle_for_except(IDLE_TIMEOUT, 4).is_empty());
         assert_eq!(list.remove_idle_for_except(Duration::ZERO, 4), (0..12).collect::<Vec<_>>());
         assert!(list.remove_idle_for_except(Duration::ZERO, 4).is_empty());
@@ -368,10 +365,7 @@ mod tests {
             Some(CheckoutError::NoneInUse)
         );
 
-        let (one, two) = (
-            list.add_checked_out_and_close_possibly_dead(1),
-            list.add_checked_out_and_close_possibly_dead(2),
-        );
+        let (one, two) = (list.add_checked_out(1), list.add_checked_out(2));
         let mut waiting = [
             Box::pin(list.wait_for_connection(true)),
             Box::pin(list.wait_for_connection(true)),

@@ -16,7 +16,7 @@ use crate::store::support::sql::driver::SqlDriver;
 impl<DB: SqlDriver> Pool<DB> {
     /// Pings, in the background, the connections that were set aside as possibly dead, and returns those that respond
     /// to the pool. They count as in use during the ping. Returns whether there were any to ping.
-    pub(super) fn spawn_pings_if_any_possibly_dead(&self, ping_timeout: Duration) -> bool {
+    pub(super) fn ping_suspects(&self, ping_timeout: Duration) -> bool {
         let suspects = self.connections.checkout_possibly_dead();
         let has_suspects = !suspects.is_empty();
         for mut suspect in suspects {
