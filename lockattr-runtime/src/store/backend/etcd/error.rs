@@ -148,7 +148,7 @@ pub(super) fn request_error(error: &Error) -> StoreError {
 /// If the server closed the connection, adds a hint to check the TLS port and the client certificate. In TLS 1.3 the
 /// server rejects a client certificate only after the handshake, and the driver often loses the alert that gives the
 /// reason.
-pub(super) fn add_tls_hint_if_connection_closed(error: StoreError) -> StoreError {
+pub(super) fn with_tls_hint(error: StoreError) -> StoreError {
     let why = error.cause_message();
     if !error.is_retryable() || !["closed", "pipe", "reset"].iter().any(|word| why.contains(word)) {
         return error;

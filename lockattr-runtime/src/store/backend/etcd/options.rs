@@ -3,7 +3,7 @@
 use etcd_client::Client;
 
 use super::connection::{Connection, Connector};
-use super::error::add_tls_hint_if_connection_closed;
+use super::error::with_tls_hint;
 use super::{Etcd, EtcdStore};
 use crate::error::{LockError, Step, setup_error};
 use crate::store::support::tls::TlsUrlSettings;
@@ -84,7 +84,7 @@ impl EtcdOptions {
         match store.cells().records.check_permissions().await {
             Ok(()) => Ok(store),
             Err(source) => {
-                let source = if tls.is_some() { add_tls_hint_if_connection_closed(source) } else { source };
+                let source = if tls.is_some() { with_tls_hint(source) } else { source };
                 Err(LockError::store_error(&store.cells().describe(), Step::Connect, "etcd", source))
             }
         }

@@ -49,7 +49,7 @@ impl EtcdCells {
         change: Change<'_>,
     ) -> Result<Option<Revision>, StoreError> {
         let lease = match change.mark() {
-            Some(span) => self.connection.create_etcd_lease_and_return_id(span).await?,
+            Some(span) => self.connection.grant_etcd_lease(span).await?,
             None => 0,
         };
 

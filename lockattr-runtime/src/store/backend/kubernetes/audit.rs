@@ -11,9 +11,7 @@ use crate::store::contract::{Audit, Finding, Level};
 /// Fails if the server is older than 1.25, and may therefore not update the write time in `managedFields`, which would
 /// make a renewed lease look expired. Returns `true` if the version was checked, and `false` if the server does not
 /// report it.
-pub(super) async fn is_version_known_or_fail_if_too_old(
-    connection: &Arc<Connection>,
-) -> Result<bool, StoreError> {
+pub(super) async fn check_server_version(connection: &Arc<Connection>) -> Result<bool, StoreError> {
     let response = connection.get("/version".to_owned()).await?;
     if matches!(response.status, 403 | 404) {
         return Ok(false);
@@ -43,7 +41,7 @@ pub(super) fn insecure_connection_warning(config: &Config) -> Option<&'static st
 
 pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreError> {
     let mut notes = vec!["the API servers' clocks must agree within one second plus `lock_delay`"];
-    if !is_version_known_or_fail_if_too_old(connection).await? {
+    if !check_server_version(connection).await? {
         notes.push("the version was not checked: locks need Kubernetes 1.25 or later");
     }
     let mut findings: Vec<_> = notes.into_iter().map(|note| Finding::new(Level::P2, note)).collect();

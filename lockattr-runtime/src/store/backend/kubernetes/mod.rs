@@ -58,7 +58,7 @@ impl KubernetesStore {
         if let Some(warning) = audit::insecure_connection_warning(connection.config()) {
             tracing::warn!("{warning}");
         }
-        if let Err(error) = audit::is_version_known_or_fail_if_too_old(&connection).await {
+        if let Err(error) = audit::check_server_version(&connection).await {
             return Err(LockError::store_error(&location, Step::Connect, "kubernetes", error));
         }
         let (codec, dispatcher) = (Codec::new(url), connection.dispatcher.clone());

@@ -52,7 +52,7 @@ impl Quorum {
                 return Ok(Acquired::Granted { token, remaining });
             }
             AcquireVerdict::NeedsTokenWriteBack { token } => {
-                let write_back = pin!(self.write_back_token_and_get_remaining_ttl(lease, token, &responses));
+                let write_back = pin!(self.write_back_token(lease, token, &responses));
                 match run_until_abandoned(write_back).await {
                     Some(Ok(remaining)) => return Ok(Acquired::Granted { token, remaining }),
                     Some(Err(failure)) => Err(failure),
@@ -80,14 +80,14 @@ impl Quorum {
             }
         };
 
-        let is_rolled_back = self.release_grants_and_confirm_none_remain(lease, &responses).await;
+        let is_rolled_back = self.roll_back_grants(lease, &responses).await;
         // The rollback has spent the owner, which matters only to a caller that could retry.
         outcome.map_err(|error| if is_rolled_back && is_abandoned() { cancelled_error() } else { error })
     }
 
     /// Writes `token` to the nodes that granted the lease, if they still hold it. Returns how long a majority of
     /// all nodes then keeps the lease.
-    async fn write_back_token_and_get_remaining_ttl(
+    async fn write_back_token(
         &self,
         lease: &Lease,
         token: FencingToken,
@@ -128,11 +128,7 @@ impl Quorum {
 
     /// Releases whatever the nodes may hold for a failed acquisition. Returns `true` if no node holds the lease now,
     /// and none can grant it late.
-    async fn release_grants_and_confirm_none_remain(
-        &self,
-        lease: &Lease,
-        responses: &NodeResponses<Acquired>,
-    ) -> bool {
+    async fn roll_back_grants(&self, lease: &Lease, responses: &NodeResponses<Acquired>) -> bool {
         let mut round = RequestRound::new(
             &self.env,
             AbandonedRequestPolicy::Finish { until: self.env.now() + lease.ttl },

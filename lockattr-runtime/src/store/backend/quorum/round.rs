@@ -133,14 +133,15 @@ impl<T: Send + 'static> Drop for RequestRound<T> {
             let (env, lease) =
                 (Arc::clone(&self.env), lease.map(|(lease, predicate)| (lease.clone(), predicate)));
             self.env.spawn(Box::pin(async move {
-                let rest = pin!(finish_abandoned_request_and_undo_grant(flight, lease));
+                let rest = pin!(finish_abandoned_request(flight, lease));
                 wait_for_either(env.sleep_until(until), rest).await;
             }));
         }
     }
 }
 
-async fn finish_abandoned_request_and_undo_grant<T>(
+/// Awaits an abandoned request. With `undo`, releases the lease if the predicate says that the response requires it.
+async fn finish_abandoned_request<T>(
     flight: PendingNodeRequest<T>,
     undo: Option<(Lease, NeedsReleasePredicate<T>)>,
 ) {

@@ -71,7 +71,7 @@ pub(super) fn micros_ceil(span: Duration) -> u64 {
 }
 
 /// Appends the minimum hold of a release, in microseconds. A plus sign marks a success, and Lua still reads a number.
-pub(super) fn append_min_hold_and_success_flag(command: &mut Cmd, micros: u64, is_success: bool) {
+pub(super) fn append_min_hold(command: &mut Cmd, micros: u64, is_success: bool) {
     command.write_arg_fmt(format_args!("{}{micros}", if is_success { "+" } else { "" }));
 }
 

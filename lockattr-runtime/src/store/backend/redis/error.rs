@@ -49,7 +49,7 @@ pub(super) fn needs_reconnect(error: &RedisError) -> bool {
 
 /// Whether the server rejected a write because it cannot save to disk or has too few replicas. Such a server may have
 /// been replaced in a failover without knowing it.
-pub(super) fn is_disk_or_min_replicas_error(error: &RedisError) -> bool {
+pub(super) fn is_durability_error(error: &RedisError) -> bool {
     matches!(server_error_code(error).as_deref(), Some("MISCONF" | "NOREPLICAS"))
 }
 

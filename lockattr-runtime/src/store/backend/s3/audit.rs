@@ -94,7 +94,7 @@ async fn probe(connection: &mut Connection, name: &str, max_retries: u32) -> Res
 
 /// Finds an endpoint that includes the bucket. It is not corrected, because that would move the existing locks.
 pub(super) async fn check_endpoint(connection: &Connection, url: &Url) -> Option<Finding> {
-    (url.may_repeat_bucket() && connection.is_listing_taken_for_an_object().await).then(|| {
+    (url.may_repeat_bucket() && connection.misreads_bucket_name().await).then(|| {
         let (bucket, prefix) = (&url.bucket, url.directory.strip_suffix("lockattr/").unwrap_or_default());
         let text = format!(
             "the endpoint includes the bucket, so these locks do not exclude hosts that use the plain endpoint, and are \

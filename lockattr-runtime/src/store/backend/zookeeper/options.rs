@@ -17,7 +17,7 @@ use crate::rt::fork::ForkGuard;
 use crate::store::dispatch::{Dispatcher, SlotLimits};
 use crate::store::support::listener::Listener;
 
-/// The timeout of the plain TCP connection with which `tcp_error_if_all_hosts_unreachable` finds out why a server is unreachable.
+/// The timeout of the plain TCP connection with which `diagnose_unreachable` finds out why a server is unreachable.
 const TCP_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Options for opening a [`ZooKeeperStore`].
@@ -133,7 +133,7 @@ async fn connect_and_prepare_cells(
     let connection = match Connection::connect_and_probe_session_limits(connector, hosts.join(",")).await {
         Ok(connection) => connection,
         Err(error) if error.is_retryable() => {
-            return Err(tcp_error_if_all_hosts_unreachable(hosts).await.unwrap_or(error));
+            return Err(diagnose_unreachable(hosts).await.unwrap_or(error));
         }
         Err(error) => return Err(error),
     };
@@ -142,7 +142,7 @@ async fn connect_and_prepare_cells(
 
 /// Tries a plain TCP connection to each host, because the driver does not report why connecting failed. If all hosts
 /// are unreachable, returns the error of the first.
-async fn tcp_error_if_all_hosts_unreachable(hosts: Vec<String>) -> Option<StoreError> {
+async fn diagnose_unreachable(hosts: Vec<String>) -> Option<StoreError> {
     let first_reason = move || {
         let reasons = hosts.iter().map(|host| {
             let name = host.trim_start_matches(TLS_PREFIX);

@@ -81,7 +81,7 @@ impl ClientCache {
             return self.reload_unless_already_replaced(None, ReloadReason::Expiry).await;
         };
         if client.credentials.is_expired() {
-            return self.reload_or_keep_old_client_for_renewal(client, ReloadReason::Expiry).await;
+            return self.refresh_client(client, ReloadReason::Expiry).await;
         }
         if client.credentials.expires_soon()
             && let Ok(next_refresh) = Arc::clone(&self.next_refresh).try_lock_owned()
@@ -101,10 +101,11 @@ impl ClientCache {
         self: &Arc<Self>,
         rejected: Client,
     ) -> Result<Client, StoreError> {
-        self.reload_or_keep_old_client_for_renewal(rejected, ReloadReason::Rejection).await
+        self.refresh_client(rejected, ReloadReason::Rejection).await
     }
 
-    async fn reload_or_keep_old_client_for_renewal(
+    /// Reloads the client. A renewal gets `old` back if reloading fails or is slow.
+    async fn refresh_client(
         self: &Arc<Self>,
         old: Client,
         reason: ReloadReason,

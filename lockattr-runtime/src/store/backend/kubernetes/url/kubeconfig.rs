@@ -13,7 +13,7 @@ use crate::store::backend::kubernetes::error::{ClusterAndUserDescriptions, kubec
 
 /// Loads the configuration from a kubeconfig or the pod's service account. Unlike `Config::infer`, this fails on a
 /// broken kubeconfig instead of falling back to the service account, which may belong to another cluster.
-pub(super) fn load_kubeconfig_or_in_cluster_config(
+pub(super) fn load_config(
     path: Option<&str>,
     context: Option<&str>,
 ) -> Result<(Config, ClusterAndUserDescriptions), String> {

@@ -59,7 +59,7 @@ impl Url {
     }
 
     pub(super) fn load_config(&self) -> Result<(Config, ClusterAndUserDescriptions), String> {
-        kubeconfig::load_kubeconfig_or_in_cluster_config(self.kubeconfig.as_deref(), self.context.as_deref())
+        kubeconfig::load_config(self.kubeconfig.as_deref(), self.context.as_deref())
     }
 }
 

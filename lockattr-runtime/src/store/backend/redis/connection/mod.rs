@@ -121,8 +121,8 @@ impl StoreConnection {
     }
 
     /// Splits `keys` into the chunks that one script may touch: all at once or, in a cluster, one by one, since they
-    /// may be in different slots.
-    pub(super) async fn connect_and_split_keys_if_sharded<'a>(
+    /// may be in different slots. Connects first, to find out whether the server is a cluster.
+    pub(super) async fn chunk_keys<'a>(
         &self,
         keys: &'a [Arc<str>],
     ) -> Result<std::slice::Chunks<'a, Arc<str>>, StoreError> {

@@ -63,7 +63,7 @@ impl Sweep<'_> {
         removes: bool,
     ) -> Result<Vec<Arc<str>>, StoreError> {
         let mut unused = Vec::new();
-        for chunk in self.connection.connect_and_split_keys_if_sharded(keys).await? {
+        for chunk in self.connection.chunk_keys(keys).await? {
             let run = async |keys: &[Arc<str>]| {
                 let fill = |command: &mut Cmd, _: &Node| {
                     append_key_count_and_keys(command, keys.iter().map(|key| &**key));

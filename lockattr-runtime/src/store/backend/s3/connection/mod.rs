@@ -189,7 +189,7 @@ impl Connection {
     }
 
     /// Whether the server reads the bucket's name in a listing's path as the name of an object.
-    pub(super) async fn is_listing_taken_for_an_object(&self) -> bool {
+    pub(super) async fn misreads_bucket_name(&self) -> bool {
         matches!(self.send_list_request(None).await, Ok(Err(rejection)) if rejection.is_object_missing())
     }
 

@@ -299,7 +299,7 @@ impl Connection {
         marker: Option<MarkerSessionRequirements>,
     ) -> Result<Client, StoreError> {
         for _ in 0..2 {
-            let (client, session_timeout) = self.select_or_add_session_and_its_timeout(marker);
+            let (client, session_timeout) = self.select_session(marker);
             let client =
                 timeout(CONNECT_TIMEOUT, client.get_or_try_init(|| self.open_session(session_timeout))).await;
             let session = client.map_err(|_| self.no_response_error())??;
@@ -320,10 +320,7 @@ impl Connection {
     /// Returns a pooled session and its timeout: one with the timeout that `marker` needs or, without a marker, any
     /// connected one. If there is none, adds an unopened session to the pool. Counts the marker's path against the
     /// session's limit.
-    fn select_or_add_session_and_its_timeout(
-        &self,
-        marker: Option<MarkerSessionRequirements>,
-    ) -> (LazySession, Duration) {
+    fn select_session(&self, marker: Option<MarkerSessionRequirements>) -> (LazySession, Duration) {
         let wanted = marker.map_or(self.min_session_timeout, |marker| self.session_timeout_for(marker.ttl));
         // The transaction that closes the session stores a four-byte length before each marker's path.
         let path_bytes = marker.map_or(0, |marker| marker.path_bytes + 4);

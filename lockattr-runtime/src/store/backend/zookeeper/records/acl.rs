@@ -15,7 +15,7 @@ pub(super) async fn choose_acl_and_create_parents(
     match read_acl_if_inheritable(&client, &codec.records_path()).await {
         Ok(Some(acl)) => return Ok(acl),
         Ok(None) => {}
-        Err(Error::NoNode) => create_ancestors_if_acl_is_inheritable(&client, codec.root()).await?,
+        Err(Error::NoNode) => create_ancestors(&client, codec.root()).await?,
         Err(error) => return Err(error),
     }
     match client.mkdir(&codec.markers_path(), &CreateMode::Persistent.with_acls(Acls::creator_all())).await {
@@ -36,9 +36,9 @@ async fn read_acl_if_inheritable(client: &Client, path: &str) -> Result<Option<V
     Ok(is_usable.then_some(acl))
 }
 
-/// Creates the missing ancestors of `root`, with the ACL of the nearest existing one. They are not made private,
-/// because other applications may need them too.
-async fn create_ancestors_if_acl_is_inheritable(client: &Client, root: &str) -> Result<(), Error> {
+/// Creates the missing ancestors of `root`, with the ACL of the nearest existing one, if that ACL is inheritable. They
+/// are not made private, because other applications may need them too.
+async fn create_ancestors(client: &Client, root: &str) -> Result<(), Error> {
     let ancestors: Vec<_> = root.rmatch_indices('/').map(|(end, _)| &root[..end.max(1)]).collect();
     for (missing, ancestor) in ancestors.iter().enumerate() {
         match read_acl_if_inheritable(client, ancestor).await {

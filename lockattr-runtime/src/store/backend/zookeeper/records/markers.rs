@@ -142,10 +142,8 @@ async fn run_marker_deletion_loop(records: Arc<ZooKeeperCells>) {
             Err(wait) => drop(timeout(wait, records.markers.rescheduled.notified()).await),
             Ok(over) => {
                 for (key, expiry) in over {
-                    let is_settled = matches!(
-                        records.try_delete_own_marker_unless_rewritten(&key, expiry.last_write).await,
-                        Ok(true)
-                    );
+                    let is_settled =
+                        matches!(records.try_delete_marker(&key, expiry.last_write).await, Ok(true));
                     if !is_settled && expiry.failed_deletions < MAX_RETRIES {
                         let retry = MarkerExpiry {
                             expires_at: Moment::now() + RETRY_BACKOFF,

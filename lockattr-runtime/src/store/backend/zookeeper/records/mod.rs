@@ -307,11 +307,7 @@ impl ZooKeeperCells {
 
     /// Deletes a key's marker if a session of this store owns it, and the record was not written after `last`. Returns
     /// `true` if the marker was deleted or need not be, and `false` if the call has to be retried.
-    pub(super) async fn try_delete_own_marker_unless_rewritten(
-        &self,
-        key: &str,
-        last: NodeVersion,
-    ) -> Result<bool, StoreError> {
+    pub(super) async fn try_delete_marker(&self, key: &str, last: NodeVersion) -> Result<bool, StoreError> {
         let (_, seen) = self.read(key).await?;
         let is_ours =
             seen.marker_session.is_some_and(|session| self.connection.is_recent_own_session(session));

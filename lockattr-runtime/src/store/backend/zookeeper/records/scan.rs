@@ -32,11 +32,8 @@ impl ZooKeeperCells {
         self.cursors.lock()
     }
 
-    fn take_remaining_keys_with_removal_counts(
-        &self,
-        prefix: &str,
-        after: &str,
-    ) -> Option<IntoIter<(String, i32)>> {
+    /// Removes the latest cursor that matches, and returns its remaining keys, each with its directory's removal count.
+    fn resume_cursor(&self, prefix: &str, after: &str) -> Option<IntoIter<(String, i32)>> {
         let mut cursors = self.cursors();
         let latest = cursors.iter().rposition(|cursor| cursor.prefix == prefix && cursor.after == after)?;
         Some(cursors.remove(latest).keys)
@@ -61,9 +58,7 @@ impl ZooKeeperCells {
         after: Option<&str>,
         limit: usize,
     ) -> Result<Vec<(String, Cell<Revision>)>, StoreError> {
-        let mut keys = if let Some(cursor) =
-            after.and_then(|after| self.take_remaining_keys_with_removal_counts(prefix, after))
-        {
+        let mut keys = if let Some(cursor) = after.and_then(|after| self.resume_cursor(prefix, after)) {
             cursor
         } else {
             let mut keys = self.list_keys_with_removal_counts().await?;

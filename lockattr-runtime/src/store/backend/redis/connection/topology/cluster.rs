@@ -252,7 +252,7 @@ impl Cluster {
             });
         }
 
-        while let Some(response) = attempts.start_more_and_await_next_output(first.is_none()).await {
+        while let Some(response) = attempts.race_next(first.is_none()).await {
             match response {
                 Ok(Ok(Some(slots))) if is_fresh(&slots) => {
                     if first.is_some()

@@ -57,15 +57,13 @@ impl Sentinels {
     }
 
     async fn query_primary_with_vote_count(&self) -> Result<((String, u16), usize), ConnectError> {
-        self.query_top_response_with_vote_count("GET-MASTER-ADDR-BY-NAME", |response| {
-            redis::from_redis_value(response).ok()
-        })
-        .await
+        self.poll_sentinels("GET-MASTER-ADDR-BY-NAME", |response| redis::from_redis_value(response).ok())
+            .await
     }
 
     /// How many replicas there are, including those that are currently unreachable.
     pub(crate) async fn query_replica_count(&self) -> Result<u32, String> {
-        self.query_top_response_with_vote_count("REPLICAS", |response| match response {
+        self.poll_sentinels("REPLICAS", |response| match response {
             Value::Array(replicas) => u32::try_from(replicas.len()).ok(),
             _ => None,
         })
@@ -75,7 +73,7 @@ impl Sentinels {
     }
 
     /// The most common response among the Sentinels, and its count. Returns as soon as a majority agrees.
-    async fn query_top_response_with_vote_count<T: Eq + Send + 'static>(
+    async fn poll_sentinels<T: Eq + Send + 'static>(
         &self,
         subcommand: &'static str,
         read: fn(Value) -> Option<T>,

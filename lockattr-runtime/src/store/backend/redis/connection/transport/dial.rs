@@ -72,7 +72,7 @@ impl Dialer {
             }));
         }
 
-        while let Some(opened) = attempts.start_more_and_await_next_output(true).await {
+        while let Some(opened) = attempts.race_next(true).await {
             match opened {
                 Ok(found) => return Ok(found),
                 Err(why) => failure = Some(why.merge_with_earlier_failure(failure)),

@@ -37,7 +37,7 @@ impl EvictionPolicyTracker {
 
     /// Records the policy that a new connection found. An unsafe policy fails the connection only if no earlier
     /// connection was accepted, because locks that are already held must still be renewed and released.
-    pub(super) fn check_and_record_policy_on_connect(&self, server: &ServerInfo) -> Result<(), String> {
+    pub(super) fn check_on_connect(&self, server: &ServerInfo) -> Result<(), String> {
         if let Some(why) = self.unsafe_policy_message(server)
             && !self.was_ever_acceptable.load(Ordering::Relaxed)
         {

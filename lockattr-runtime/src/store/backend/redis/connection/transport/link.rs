@@ -199,8 +199,8 @@ impl NodeConnection {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    /// Whether the server has responded to all requests.
-    pub(super) fn has_no_pending_or_abandoned_requests(&self) -> bool {
+    /// Whether the server has responded to all requests: none is pending or was abandoned.
+    pub(super) fn is_drained(&self) -> bool {
         self.requests_in_flight() == 0 && !self.has_abandoned_request.load(Ordering::Relaxed)
     }
 

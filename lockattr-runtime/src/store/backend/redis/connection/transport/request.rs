@@ -79,7 +79,7 @@ pub(crate) async fn send_in_batch_if_busy(
 pub(crate) async fn send_command(node: &Arc<Node>, command: &Cmd) -> Result<Value, StoreError> {
     let connection = node.get_or_connect().await?;
     connection.send(command).await.map_err(|error| {
-        node.discard_or_check_failover_after_error(&connection, &error);
+        node.handle_request_error(&connection, &error);
         error::to_store_error(&error, None)
     })
 }
@@ -88,7 +88,7 @@ pub(crate) async fn send_command(node: &Arc<Node>, command: &Cmd) -> Result<Valu
 pub(crate) async fn fetch_server_info(node: &Arc<Node>) -> Result<ServerInfo, StoreError> {
     let connection = node.get_or_connect().await?;
     ServerInfo::fetch(&connection).await.map_err(|error| {
-        node.discard_or_check_failover_after_error(&connection, &error);
+        node.handle_request_error(&connection, &error);
         error::to_store_error(&error, None)
     })
 }
@@ -108,8 +108,7 @@ impl ScriptReply {
         connection: Arc<NodeConnection>,
         sent: Option<Moment>,
     ) -> Result<Self, RedisError> {
-        let value =
-            response.inspect_err(|error| node.discard_or_check_failover_after_error(&connection, error))?;
+        let value = response.inspect_err(|error| node.handle_request_error(&connection, error))?;
         Ok(Self { value, write_to_acknowledge: sent.map(|sent| (Arc::clone(node), connection, sent)) })
     }
 
@@ -149,7 +148,7 @@ async fn require_replica_acks(
             .with_failed_capability(Capability::Renew))
         }
         Err(error) => {
-            node.discard_or_check_failover_after_error(connection, &error);
+            node.handle_request_error(connection, &error);
             // The write before the `WAIT` has been applied, so the outcome is unknown.
             if error.code() == Some("NOPERM") {
                 let why = "the Redis user lacks the `+wait` permission, which `replicas` requires";

@@ -27,7 +27,7 @@ impl<'a, T> StaggeredAttempts<'a, T> {
 
     /// Starts one more attempt now and another after each delay, and returns the output of the first one to finish.
     /// Returns `None` if no attempts are left or, unless `waits_for_all` is set, one delay after the last has started.
-    pub(crate) async fn start_more_and_await_next_output(&mut self, waits_for_all: bool) -> Option<T> {
+    pub(crate) async fn race_next(&mut self, waits_for_all: bool) -> Option<T> {
         while !self.attempts.is_empty() {
             self.running_count = self.attempts.len().min(self.running_count + 1);
             let finished = poll_fn(|cx| {

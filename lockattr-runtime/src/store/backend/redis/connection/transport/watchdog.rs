@@ -49,7 +49,7 @@ pub(super) async fn close_when_unresponsive_or_replaced(
             || tick.is_multiple_of(TICKS_BETWEEN_FAILOVER_CHECKS)
                 && is_healthy_server_replaced(&connection, &weak_dialer).await;
 
-        if !has_moved && !was_frozen && connection.has_no_pending_or_abandoned_requests() {
+        if !has_moved && !was_frozen && connection.is_drained() {
             continue;
         }
 

@@ -239,7 +239,7 @@ impl Node {
             server
                 .unusable_role_reason()
                 .map_or(Ok(()), |why| Err(ConnectError { reason: why, is_permanent }))?;
-            self.eviction.check_and_record_policy_on_connect(&server).map_err(ConnectError::permanent)?;
+            self.eviction.check_on_connect(&server).map_err(ConnectError::permanent)?;
         }
 
         self.is_cluster.store(server.is_cluster(), Ordering::Relaxed);
@@ -267,14 +267,10 @@ impl Node {
 
     /// Handles a request's error. Discards the connection if it broke or its server is now a replica. If the server
     /// merely rejects writes, has the watchdog check for a failover. If it denies the user, checks for a new one.
-    pub(super) fn discard_or_check_failover_after_error(
-        self: &Arc<Self>,
-        connection: &NodeConnection,
-        error: &RedisError,
-    ) {
+    pub(super) fn handle_request_error(self: &Arc<Self>, connection: &NodeConnection, error: &RedisError) {
         if error::needs_reconnect(error) {
             self.discard_connection_if_current(connection.id);
-        } else if error::is_disk_or_min_replicas_error(error) {
+        } else if error::is_durability_error(error) {
             connection.schedule_failover_check();
         } else if error::is_denied(error)
             && let Some(provider) = self.dialer.credentials_provider.clone()
