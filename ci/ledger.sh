@@ -7,7 +7,7 @@ ledger=ci/ledger
 recorded_results=('docs/measurements/*' tests/torture/{RESULTS.md,runs.tsv})
 prose=('*.md' 'docs/*.svg' 'docs/*.link')
 
-# Prints a hash of the work tree without prose and recorded results. Code blocks count, since tests run them.
+# Prints a hash of the work tree without prose and recorded results. Fenced code blocks count, since tests run them.
 sources() (
     # A temporary index includes uncommitted changes, and leaves the user's own alone.
     export GIT_INDEX_FILE=$temporary/index.$BASHPID
@@ -18,7 +18,7 @@ sources() (
         # The build and the packages need these files to exist.
         git ls-files -- "${prose[@]}"
         git ls-files -z -- '*.md' "${recorded_results[@]/#/:!}" |
-            xargs -0 awk 'FNR == 1 { code = 0 } /^[ >]*(```|~~~)/ { code = !code } code || /^    / { print FILENAME, $0 }'
+            xargs -0 awk 'FNR == 1 { code = 0 } /^[ >]*(```|~~~)/ { code = !code } code { print FILENAME, $0 }'
     } | git hash-object --stdin | cut -c 1-12
 )
 
