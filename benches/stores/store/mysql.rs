@@ -16,7 +16,7 @@ pub(crate) async fn connect(url: &str) -> Result<SqlBaseline<MySql>, sqlx::Error
     let is_granted = |rows: &[MySqlRow]| rows.last().is_some_and(|row| row.get::<i64, _>("granted") > 0);
     Ok(SqlBaseline {
         connection: std::sync::Arc::new(connection.into()),
-        acquire: |lease| statements::acquire_if_released_or_new_sql(&TableName::default('`'), lease),
+        acquire: |lease| statements::acquire_sql(&TableName::default('`'), lease),
         release: |lease| statements::release_sql(&TableName::default('`'), lease, false),
         is_granted,
     })

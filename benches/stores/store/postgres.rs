@@ -15,7 +15,7 @@ pub(crate) async fn connect(url: &str) -> Result<SqlBaseline<Postgres>, sqlx::Er
     let is_granted = |rows: &[PgRow]| !rows.is_empty();
     Ok(SqlBaseline {
         connection: std::sync::Arc::new(connection.into()),
-        acquire: |lease| statements::acquire_if_released_or_new_sql(&TableName::default('"'), lease, false),
+        acquire: |lease| statements::acquire_sql(&TableName::default('"'), lease, false),
         release: |lease| statements::release_sql(&TableName::default('"'), lease, false, false),
         is_granted,
     })

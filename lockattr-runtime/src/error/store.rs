@@ -147,7 +147,7 @@ impl StoreError {
 
     /// Whether the `acquire_many` that failed with this error has definitely granted no key, even in a store that
     /// acquires keys one by one.
-    pub(crate) fn proves_acquire_many_granted_no_key(&self) -> bool {
+    pub(crate) fn granted_no_key(&self) -> bool {
         self.is_for_all_keys && !self.unknown
     }
 

@@ -90,7 +90,7 @@ stores! {
         options.open(path).await
     });
     "zookeeper" if "zookeeper": ["zookeeper", "zookeepers"] => driver!(
-        |url, _| backend::zookeeper::ZooKeeperOptions::new().parse_url_into_hosts_root_and_connector(url).map_err(setup_error),
+        |url, _| backend::zookeeper::ZooKeeperOptions::new().parse_url(url).map_err(setup_error),
         backend::zookeeper::ZooKeeperStore::connect(url).await
     );
 }
@@ -103,7 +103,7 @@ const ETCD: StoreOpener = driver!(
 );
 #[cfg(feature = "mongodb-core")]
 const MONGODB: StoreOpener = driver!(
-    |url, _| backend::mongodb::MongoDbOptions::new().apply_url_and_parse_for_driver(url).map_err(setup_error),
+    |url, _| backend::mongodb::MongoDbOptions::new().parse_url(url).map_err(setup_error),
     backend::mongodb::MongoDbStore::connect(url).await
 );
 #[cfg(feature = "redis")]

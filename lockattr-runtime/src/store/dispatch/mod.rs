@@ -27,7 +27,7 @@ use self::operation::Operation;
 pub(crate) use self::operation::{
     CallerCancellation, count_resend, current_sequence_number, fail_if_caller_cancelled,
     has_ever_acquired_slot, ignore_caller_cancellation, mark_may_have_had_effect, release_slot_early,
-    requeue, resends, wait_unless_cancelled_or_timed_out,
+    requeue, resends, wait_cancellable,
 };
 use self::priority::InFlightAcquisitions;
 pub(crate) use self::priority::Priority;

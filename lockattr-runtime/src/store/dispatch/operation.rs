@@ -93,7 +93,7 @@ pub(super) async fn acquire_slot_or_check_cancelled(slots: &Arc<SlotQueue>) -> R
         let (slot, granted) = slots.take_or_enqueue();
         with_current_or_default(|operation| operation.slot.set(Some(slot)));
         if let Some(granted) = granted {
-            wait_unless_cancelled_or_timed_out(granted).await?.ok();
+            wait_cancellable(granted).await?.ok();
         }
         with_current_or_default(|operation| operation.has_left_queue.set(true));
         mark_may_have_had_effect();
@@ -143,9 +143,7 @@ pub(crate) fn current_sequence_number() -> u64 {
 /// Awaits `ready`. Fails if the caller is cancelled or the operation's deadline passes first.
 ///
 /// A cancelled operation fails even if it would not have to wait, because an unsent acquisition needs no release.
-pub(crate) async fn wait_unless_cancelled_or_timed_out<T>(
-    ready: impl Future<Output = T>,
-) -> Result<T, StoreError> {
+pub(crate) async fn wait_cancellable<T>(ready: impl Future<Output = T>) -> Result<T, StoreError> {
     fail_if_caller_cancelled()?;
     let mut ready = pin!(ready);
     if let Poll::Ready(output) = poll_fn(|cx| Poll::Ready(ready.as_mut().poll(cx))).await {

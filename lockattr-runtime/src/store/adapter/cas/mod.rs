@@ -139,7 +139,7 @@ pub(crate) async fn acquire<S: CasBackend>(backend: &S, lease: &Lease) -> Result
         let _guard = if backend.edits() == Edits::Always || dispatch::has_ever_acquired_slot() {
             None
         } else {
-            Some(dispatch::wait_unless_cancelled_or_timed_out(lock).await?)
+            Some(dispatch::wait_cancellable(lock).await?)
         };
         return apply_rule(backend, &lease.key, Acquire(lease)).await;
     }
@@ -236,8 +236,9 @@ pub(crate) async fn bar_joins_for_writer(backend: &impl CasBackend, leases: &[Le
     }
 }
 
-/// Acquires several keys on a `store` that cannot do so atomically.
-pub(crate) async fn acquire_one_by_one_or_bar_joins(
+/// Acquires several keys on a `store` that cannot do so atomically. If a group blocks a writer, bars joins to that key
+/// and to those of lower rank.
+pub(crate) async fn acquire_sequentially(
     store: &impl Store,
     backend: &impl CasBackend,
     leases: &[Lease],

@@ -91,7 +91,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<StoredRecord, StoreError> {
 }
 
 /// How long the leases or the timer in `bytes` last after their write. `None` for a free key or a minimum hold.
-pub(crate) fn lease_or_timer_duration_from_write(bytes: &[u8]) -> Option<Duration> {
+pub(crate) fn duration_from_write(bytes: &[u8]) -> Option<Duration> {
     let StoredRecord { at, record, .. } = decode(bytes).ok()?;
     let span = match record.owner {
         Some(_) if !group::has_only_min_holds(&record) => record.remaining(at),

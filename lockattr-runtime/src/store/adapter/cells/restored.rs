@@ -14,7 +14,7 @@ impl<C: Cells> CellStoreInner<C> {
     /// times it for later readers.
     pub(super) async fn read_with_repair(&self, key: &str) -> Result<Cell<C::Version>, StoreError> {
         let mut cell = self.read_with_retry(key).await?;
-        let span = cell.is_untimed.then(|| format::lease_or_timer_duration_from_write(&cell.bytes)).flatten();
+        let span = cell.is_untimed.then(|| format::duration_from_write(&cell.bytes)).flatten();
         let Some(span) = span.filter(|span| *span <= self.cells.ttl_range().max) else { return Ok(cell) };
         let change = Change { only_starts_timing: true, ..Change::new(&cell.bytes, Some(span), false) };
         // Ignore a write conflict: the next reader tries again.

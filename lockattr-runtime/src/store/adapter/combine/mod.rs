@@ -182,7 +182,7 @@ async fn follow(
 ) -> Result<Reply, StoreError> {
     // The combiner may need this slot.
     dispatch::requeue();
-    let reply = match dispatch::wait_unless_cancelled_or_timed_out(timeout_at(until, &mut receiver)).await {
+    let reply = match dispatch::wait_cancellable(timeout_at(until, &mut receiver)).await {
         Ok(Ok(reply)) => reply,
         interrupted if lanes.withdraw(step) => return interrupted.map(|_| Reply::Again),
         // The write that carries it may hang, and a renewal can safely be repeated.

@@ -118,7 +118,7 @@ pub(super) fn decode_cell(lease: &Value, now: Option<Timestamp>) -> Result<Cell<
     let written = latest_managed_fields_time(meta, |entry| entry["manager"] == FIELD_MANAGER).or_else(|| {
         // There is no time for our own write, as after a restore from a backup. Use the fallback time only for a record
         // with a lease. It would restart a minimum hold, so that ends by the wall clock instead.
-        format::lease_or_timer_duration_from_write(bytes)?;
+        format::duration_from_write(bytes)?;
         record_unchanged_since(meta, bytes)
     });
     let Some(written) = written else { return Ok(cell.with_server_timing_lost()) };

@@ -166,7 +166,7 @@ impl MongoDbOptions {
     /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(mut self, url: &str) -> Result<MongoDbStore, LockError> {
-        let url = self.apply_url_and_parse_for_driver(url).map_err(setup_error)?;
+        let url = self.parse_url(url).map_err(setup_error)?;
         let settings = resolve_client_options(url).await?;
         check_tls_files(&settings).map_err(setup_error)?;
         let store = self.open(settings);

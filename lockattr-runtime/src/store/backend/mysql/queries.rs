@@ -136,7 +136,7 @@ fn now_plus_micros_sql(micros: i64) -> String {
 ///
 /// The `update` returns the token through `last_insert_id`. That value survives a rollback, as when Galera retries the
 /// `update`, so it counts only if the row changed.
-pub(super) fn acquire_if_released_or_new_sql(table: &TableName, lease: &Lease) -> String {
+pub(super) fn acquire_sql(table: &TableName, lease: &Lease) -> String {
     let (tokens, owner) = (u64::from(lease.tokens.max(1)), uuid_literal(lease.owner));
     let is_free =
         format!("expires_at is null and not (last_owner <=> {owner}) and token <= {}", MAX_TOKEN - tokens);

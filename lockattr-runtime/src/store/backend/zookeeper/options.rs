@@ -92,8 +92,7 @@ impl ZooKeeperOptions {
     /// Returns [`LockError::Setup`] if the URL is invalid, and [`LockError::Store`] if no server is
     /// reachable, authentication fails or a permission is missing. Errors never contain the password.
     pub async fn connect(mut self, url: &str) -> Result<ZooKeeperStore, LockError> {
-        let (hosts, root, mut connector, tls) =
-            self.parse_url_into_hosts_root_and_connector(url).map_err(setup_error)?;
+        let (hosts, root, mut connector, tls) = self.parse_url(url).map_err(setup_error)?;
         if let Some(tls) = tls {
             connector = tls::apply_tls_settings(connector, &tls).map_err(setup_error)?;
         }

@@ -12,7 +12,7 @@ const DEFAULT_PORT: &str = "2181";
 impl ZooKeeperOptions {
     /// Parses `url` into the servers' addresses, the root path, the driver's connector, and any TLS settings that the
     /// caller still has to apply to that connector.
-    pub(crate) fn parse_url_into_hosts_root_and_connector(
+    pub(crate) fn parse_url(
         &mut self,
         url: &str,
     ) -> Result<(Vec<String>, String, Connector, Option<TlsUrlSettings>), String> {
@@ -51,13 +51,8 @@ mod tests {
     #[test]
     fn url_sets_hosts_and_root() {
         let options = ZooKeeperOptions::new().connector(Client::connector());
-        let read = |url| {
-            options
-                .clone()
-                .parse_url_into_hosts_root_and_connector(url)
-                .map(|(hosts, root, ..)| (hosts.join(","), root))
-                .unwrap()
-        };
+        let read =
+            |url| options.clone().parse_url(url).map(|(hosts, root, ..)| (hosts.join(","), root)).unwrap();
         let (hosts, root) = read("zookeeper://ann:p%40ss@one,two:7/app/locks");
         assert_eq!((&*hosts, &*root), ("one:2181,two:7", "app/locks"));
         assert_eq!(read("zk://a?backup=b:7,c").0, "a:2181,b:7,c:2181");

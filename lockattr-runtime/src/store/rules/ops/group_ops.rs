@@ -42,7 +42,7 @@ pub(super) fn join(
             if matches!(response, Acquired::Taken { holder: None, .. })
                 && are_all_permits_in_min_hold(record, lease, at)
             {
-                super::remark_on_min_hold_or_used_window(record, lease, at);
+                super::remark_on_rejection(record, lease, at);
             }
         }),
         None => super::rejection_or_existing_grant(record, lease, at),
@@ -51,7 +51,7 @@ pub(super) fn join(
         return Ok((response, false));
     }
 
-    let (first, last) = super::first_and_last_token_of_next_block(record, lease, at)?;
+    let (first, last) = super::next_token_block(record, lease, at)?;
     group.get_or_insert_with(|| Group::new(lease)).add_member_and_prune_expired(lease, first, at.now);
     record.token = last;
     record.granted = at.now;

@@ -233,9 +233,7 @@ pub(crate) async fn try_fast_release(
         if let Some(applied) = send_in_batch(store, BatchOp::OneKey(kind), lease).await? {
             return Ok(Some(applied.into_release()));
         }
-        dispatch::wait_unless_cancelled_or_timed_out(store.batcher().skipped_release_permits.acquire())
-            .await?
-            .ok()
+        dispatch::wait_cancellable(store.batcher().skipped_release_permits.acquire()).await?.ok()
     } else {
         None
     };

@@ -100,7 +100,7 @@ impl BatchQueue {
         if !was_draining {
             tokio::spawn(Arc::clone(self).send_batches_until_empty(store.clone(), op));
         }
-        match dispatch::wait_unless_cancelled_or_timed_out(&mut outcome).await {
+        match dispatch::wait_cancellable(&mut outcome).await {
             Ok(outcome) => return outcome.map_err(|_| interrupted_error())?,
             Err(error) if self.0.lock().requests.remove(&id).is_some() => return Err(error),
             Err(_) => {}

@@ -38,11 +38,7 @@ async fn several_keys_need_a_release_once_a_write_has_started() {
         [(false, true), (true, false), (false, false), (true, false)].iter().enumerate()
     {
         let error = start_and_abandon(store_stalling_after(answered).acquire_many(&leases)).await;
-        assert_eq!(
-            (error.is_unknown(), error.proves_acquire_many_granted_no_key()),
-            *expected,
-            "after {answered} responses"
-        );
+        assert_eq!((error.is_unknown(), error.granted_no_key()), *expected, "after {answered} responses");
     }
 }
 
@@ -55,5 +51,5 @@ async fn a_write_that_hit_a_conflict_needs_no_release() {
     expect_grant(&rival, &lease()).await;
     // The store writes from its stale cache, and then stalls in the read.
     cells.stall_after(cells.requests() + 1);
-    assert!(start_and_abandon(store.acquire(&lease())).await.proves_acquire_many_granted_no_key());
+    assert!(start_and_abandon(store.acquire(&lease())).await.granted_no_key());
 }

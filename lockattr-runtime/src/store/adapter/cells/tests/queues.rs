@@ -66,7 +66,7 @@ async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
     let acquire = || {
         queue_timeout::scope(Duration::ZERO, Box::pin(queues.acquisitions.run(LONG_TTL, 1, async { Ok(()) })))
     };
-    assert!(acquire().await.unwrap_err().proves_acquire_many_granted_no_key());
+    assert!(acquire().await.unwrap_err().granted_no_key());
     queue_timeout::scope(Duration::ZERO, Box::pin(queues.releases.run(LONG_TTL, 1, async { Ok(()) })))
         .await
         .unwrap();

@@ -17,7 +17,7 @@ use crate::store::support::url::{
 impl MongoDbOptions {
     /// Applies the URL's `lockattr_` parameters to these options, and parses the rest for the driver. Errors must not
     /// repeat any part of the URL: the password may be anywhere in it.
-    pub(crate) fn apply_url_and_parse_for_driver(&mut self, url: &str) -> Result<ConnectionString, String> {
+    pub(crate) fn parse_url(&mut self, url: &str) -> Result<ConnectionString, String> {
         let (for_driver, ours) = extract_lockattr_parameters(url)?;
         for (name, value) in ours {
             match (name.as_str(), value.as_str()) {
@@ -114,8 +114,7 @@ mod tests {
     async fn urls_set_connection_and_store_options() {
         let mut options = MongoDbOptions::new();
         let url = "mongodb://ann:p%40ss@one:7000,two/app?lockattr_collection=locks&lockattr_notify=true&replicaSet=rs0";
-        let settings =
-            resolve_client_options(options.apply_url_and_parse_for_driver(url).unwrap()).await.unwrap();
+        let settings = resolve_client_options(options.parse_url(url).unwrap()).await.unwrap();
         assert_eq!(
             settings.hosts.iter().map(ToString::to_string).collect::<Vec<_>>(),
             ["one:7000", "two:27017"]
@@ -126,11 +125,8 @@ mod tests {
             shown.contains("one:7000") && shown.contains("app.locks") && !shown.contains("p@ss"),
             "{shown}"
         );
-        let settings = resolve_client_options(
-            MongoDbOptions::new().apply_url_and_parse_for_driver("mongodb://host").unwrap(),
-        )
-        .await
-        .unwrap();
+        let settings =
+            resolve_client_options(MongoDbOptions::new().parse_url("mongodb://host").unwrap()).await.unwrap();
         assert!(
             MongoDbOptions::new().open(settings).connection.describe().ends_with("lockattr.lockattr_lock")
         );
@@ -143,7 +139,7 @@ mod tests {
         use mongodb::options::HostInfo;
 
         let url = "mongodb+srv://ann:hunter2@cluster0.example.net/app?retryWrites=true&w=majority";
-        let parsed = MongoDbOptions::new().apply_url_and_parse_for_driver(url).unwrap();
+        let parsed = MongoDbOptions::new().parse_url(url).unwrap();
         assert_eq!(parsed.host_info, HostInfo::DnsRecord("cluster0.example.net".to_owned()));
         assert!(
             matches!(parsed.tls, Some(Tls::Enabled(_))) && parsed.default_database.as_deref() == Some("app")
@@ -151,7 +147,7 @@ mod tests {
         for wrong in
             ["mongodb+srv://a.example.net,b.example.net/app", "mongodb+srv://a.example.net:27017/app"]
         {
-            assert!(MongoDbOptions::new().apply_url_and_parse_for_driver(wrong).is_err(), "{wrong}");
+            assert!(MongoDbOptions::new().parse_url(wrong).is_err(), "{wrong}");
         }
     }
 
@@ -159,11 +155,7 @@ mod tests {
     fn auth_source_is_parsed_without_a_user() {
         let mut options =
             MongoDbOptions::new().credentials(|| async { Ok::<_, String>(Credentials::new("ann", "x")) });
-        let parsed = options
-            .apply_url_and_parse_for_driver("mongodb://host/app?authSource=people")
-            .unwrap()
-            .credential
-            .unwrap();
+        let parsed = options.parse_url("mongodb://host/app?authSource=people").unwrap().credential.unwrap();
         assert_eq!((parsed.username, parsed.source.as_deref()), (None, Some("people")));
     }
 
@@ -178,7 +170,7 @@ mod tests {
             #[cfg(not(feature = "mongodb-srv"))]
             ("mongodb+srv://ann:hunter2@host.net/app", "`mongodb-srv`"),
         ] {
-            let why = MongoDbOptions::new().apply_url_and_parse_for_driver(url).unwrap_err();
+            let why = MongoDbOptions::new().parse_url(url).unwrap_err();
             assert!(
                 why.contains(word) && !why.contains("hunter2") && !why.contains("host.net"),
                 "{url}: {why}"

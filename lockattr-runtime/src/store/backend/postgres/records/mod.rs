@@ -210,8 +210,7 @@ impl Dialect for Postgres {
         lease: &Lease,
     ) -> StoreResult<FastPathAcquireResult<Version>> {
         let returns_record = store.state.swap_is_probably_held(&lease.key, true);
-        let rows = write(store, queries::acquire_if_released_or_new_sql(&store.table, lease, returns_record))
-            .await?;
+        let rows = write(store, queries::acquire_sql(&store.table, lease, returns_record)).await?;
         let Some(row) = rows.first() else { return Ok(Err(None)) };
         if let Some(last) =
             row.try_get::<Option<i64>, _>("granted").map_err(Self::undecodable_response_error)?

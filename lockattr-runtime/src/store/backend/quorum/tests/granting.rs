@@ -135,7 +135,7 @@ async fn an_abandoned_acquisition_is_rolled_back_without_writing_its_token() {
     let fixture = FiveNodes::with_clocks([0, 3, 1, 0, 2]);
     let (quorum, lease) = (fixture.quorum(), lease("k"));
     let error = abandoned::scope(quorum.acquire_many(std::slice::from_ref(&lease))).await.unwrap_err();
-    assert!(error.proves_acquire_many_granted_no_key());
+    assert!(error.granted_no_key());
     assert_eq!(fixture.nodes[0].faults().calls(Verb::Acquire), 0);
 
     fixture.inject_fault(&[0, 1, 2, 3, 4], Fault::LateAnswer(STRAGGLER_TIMEOUT / 5));

@@ -176,11 +176,9 @@ impl SharedStoreState {
     /// Awaits `lock`, the acquisition of the connection's mutex. Fails if this process's earlier requests keep the
     /// mutex for too long.
     async fn with_queue_timeout<T>(&self, lock: impl Future<Output = T>) -> Result<T, StoreError> {
-        let lock = dispatch::wait_unless_cancelled_or_timed_out(tokio::time::timeout(
-            self.busy_timeout.max(MIN_QUEUE_TIMEOUT),
-            lock,
-        ))
-        .await;
+        let lock =
+            dispatch::wait_cancellable(tokio::time::timeout(self.busy_timeout.max(MIN_QUEUE_TIMEOUT), lock))
+                .await;
         lock?.map_err(|_| {
             StoreError::refused(
                 "timed out waiting for earlier requests from this process; check for a long transaction on the lock file, \

@@ -51,7 +51,7 @@ pub(super) fn join(requests: Requests<'_>) -> Statement {
     // `ops::rejection_or_existing_grant`, for a record without a group.
     let is_free = "l.expires_at is null and l.last_owner is distinct from a.owner";
 
-    // `ops::first_and_last_token_of_next_block`
+    // `ops::next_token_block`
     let first = "greatest(l.token + 1, a.now_us)";
     let last = format!("{first} + a.tokens - 1");
 

@@ -66,8 +66,8 @@ fn after(record: &RecordData, step: MemberStep, leases: &[&Lease], at: ClockRead
 fn requests_for_one_key() {
     let table = table();
     let lease = lease("order:7", 1);
-    assert_snapshot("acquire", &queries::acquire_if_released_or_new_sql(&table, &lease, false));
-    assert_snapshot("acquire_or_read", &queries::acquire_if_released_or_new_sql(&table, &lease, true));
+    assert_snapshot("acquire", &queries::acquire_sql(&table, &lease, false));
+    assert_snapshot("acquire_or_read", &queries::acquire_sql(&table, &lease, true));
     assert_snapshot("renew", &queries::renew_sql(&table, &lease));
     assert_snapshot("release", &queries::release_sql(&table, &lease, false, false));
     assert_snapshot("release_one_off", &queries::release_sql(&table, &lease, true, false));
