@@ -84,6 +84,9 @@ impl Held {
     ///
     /// For multiple keys this is the largest of their tokens, which may exceed the next token of another key.
     /// Use [`Held::token_of`] for a resource that is protected by just one of the keys.
+    ///
+    /// Each reader or permit holder of a shared key has its own token. Once the newest of them has written, a resource
+    /// that checks tokens rejects the others.
     #[must_use]
     pub fn token(&self) -> FencingToken {
         let tokens = self.holds().flat_map(|hold| hold.tokens.iter().copied());

@@ -17,6 +17,8 @@ impl Held {
     /// with SQLSTATE 22P02 on PostgreSQL and 22003 on MySQL. **Roll back if it fails**, because MySQL leaves
     /// the transaction open.
     ///
+    /// The statement's text differs for each acquisition, so do not cache it as a prepared statement.
+    ///
     /// # Errors
     ///
     /// - [`LockError::Lost`] if the lock is already known to be lost.

@@ -228,6 +228,9 @@ impl Locker {
     ///
     /// Enable Tokio's `test-util` feature. Blocking calls cannot use such a locker.
     ///
+    /// Waits follow the paused clock, but the store decides when a lease or a minimum hold expires. For those to expire
+    /// too, give the store that clock with [`MemoryStore::with_clock`](crate::store::MemoryStore::with_clock):
+    ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
     /// # use std::time::Duration;

@@ -40,6 +40,9 @@ impl KubernetesStore {
     ///
     /// Without `kubeconfig`, it uses `KUBECONFIG`, the pod's service account or `~/.kube/config`, in that order.
     ///
+    /// To use an HTTP proxy, set the kubeconfig's `proxy-url`; `HTTPS_PROXY` is ignored. Unlike kubectl, the store also
+    /// sends credentials to an `http:` server.
+    ///
     /// # Errors
     ///
     /// Returns [`LockError::Setup`] if the URL or the configuration is invalid, and [`LockError::Store`] if the

@@ -38,6 +38,8 @@ use crate::store::support::sql::{SqlDriver as _, SqlStore};
 /// To reuse the settings of an sqlx or `SeaORM` pool, call [`from_pool`](Self::from_pool). Clones share their
 /// connections. See the [guide] for server requirements and permissions.
 ///
+/// Under load, the store combines the requests of several calls into batches. That needs MySQL 8.0 or MariaDB 10.6.
+///
 /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/stores/mysql/index.html
 #[derive(Clone, Debug)]
 pub struct MySqlStore(SqlStore<MySql>);

@@ -47,6 +47,9 @@ impl NatsStore {
     /// Connects to `nats://user:password@host1:4222,host2/BUCKET` with the default [`NatsOptions`], and checks the
     /// server and the bucket. A token takes the place of `user:password`. For TLS, use the scheme `nats+tls:`.
     ///
+    /// Each host may repeat the scheme and the login, as in
+    /// `nats://user:password@host1,nats://user:password@host2/BUCKET`. Do not repeat the login without the scheme.
+    ///
     /// # Errors
     ///
     /// Returns [`LockError::Setup`] if the URL or a file that it names is invalid. Returns [`LockError::Store`] if the

@@ -76,6 +76,8 @@ impl PostgresStore {
     /// Missing parts come from libpq's environment variables. The parameters `lockattr_migrate`, `lockattr_notify`,
     /// `lockattr_connections` and `lockattr_table` set the corresponding options. TLS requires the `postgres-tls` feature.
     ///
+    /// If the `host=` parameter is repeated, only the last one is used.
+    ///
     /// # Errors
     ///
     /// [`LockError::Setup`] if the URL is invalid. [`LockError::Store`] if the server is unreachable, rejects the

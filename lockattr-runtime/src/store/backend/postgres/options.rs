@@ -99,7 +99,7 @@ impl PostgresOptions {
     /// key. On by default. Processes without it, such as those of 0.1.8 by default, wait longer on such a key. See
     /// the [guide].
     ///
-    /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/operations/index.html#fast-sharing
+    /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/limits/index.html#fast-sharing
     pub fn fast_sharing(mut self, is_on: bool) -> Self {
         self.postgres.fast_sharing = is_on;
         self
@@ -164,6 +164,9 @@ impl PostgresOptions {
     ///
     /// The store keeps a clone of the pool, so dropping yours does not close it. Call [`close`](https://docs.rs/sqlx/0.9/sqlx/struct.Pool.html#method.close)
     /// instead.
+    ///
+    /// A `channel_binding` parameter in the pool's URL is ignored, because the driver has no channel binding. Set
+    /// `sslmode=verify-full` instead.
     #[must_use]
     pub fn from_pool(self, pool: &PgPool) -> PostgresStore {
         self.open_with(SettingsSource::Pool(pool.clone()))

@@ -75,6 +75,10 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
 /// `once_per` and shared locks are unsupported, waiters poll, and multiple keys are acquired one at a time.
 /// Concurrent callers may split the vote, in which case they all see the lock as busy and retry. An unresponsive
 /// store delays each operation by a [timeout](QuorumOptions::node_timeout).
+///
+/// A store that was down for longer than `expires` no longer counts towards the majority of a lock that is already
+/// held. For long-held locks, use five stores and a [`node_timeout`](QuorumOptions::node_timeout) that the slowest can
+/// meet.
 pub struct Quorum {
     nodes: Arc<[DynStore]>,
     env: Env,

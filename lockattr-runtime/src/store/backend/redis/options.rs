@@ -71,7 +71,7 @@ impl RedisOptions {
     /// key. On by default. Processes without it, such as those of 0.1.8 by default, wait longer on such a key. See
     /// the [guide].
     ///
-    /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/operations/index.html#fast-sharing
+    /// [guide]: https://docs.rs/lockattr/latest/lockattr/guide/limits/index.html#fast-sharing
     pub fn fast_sharing(mut self, is_on: bool) -> Self {
         self.config.fast_sharing = is_on;
         self

@@ -45,6 +45,8 @@ impl S3Store {
     /// Credentials come from the `AWS_*` environment variables or the workload's identity. For a callback, see
     /// [`S3Options`].
     ///
+    /// AWS's China regions need an `endpoint`.
+    ///
     /// # Errors
     ///
     /// Returns [`LockError::Setup`] if the URL or the environment is invalid, and [`LockError::Store`] if the
