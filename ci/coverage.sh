@@ -30,7 +30,7 @@ steps() {
 steps=$(steps)
 
 if grep -E '^ *extra ' ci/full.sh | grep -vFx "$steps"; then
-    echo "No release needs these steps, so add them to the weekly matrix of the workflow."
+    echo "Only --all selects these steps, so add them to the weekly matrix of the workflow."
     exit 1
 fi
 

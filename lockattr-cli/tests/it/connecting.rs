@@ -45,15 +45,15 @@ macro_rules! waits_for {
 waits_for! {
     waits_for_redis, "redis": Redis::default();
     waits_for_postgres, "postgres": servers::postgres::Postgres::default().migrating();
-    #[ignore = "slow; run by ci/full.sh"]
+    #[ignore = "slow; run by ci/full.sh --all"]
     waits_for_mysql, "mysql": servers::mariadb::MariaDb::default().migrating();
-    #[ignore = "slow; run by ci/full.sh"]
+    #[ignore = "slow; run by ci/full.sh --all"]
     waits_for_mongodb, "mongodb": servers::mongodb::MongoDb::default();
-    #[ignore = "slow; run by ci/full.sh"]
+    #[ignore = "slow; run by ci/full.sh --all"]
     waits_for_etcd, "etcd": servers::etcd::Etcd::standalone().unwrap();
-    #[ignore = "slow; run by ci/full.sh"]
+    #[ignore = "slow; run by ci/full.sh --all"]
     waits_for_kubernetes, "kubernetes": servers::kubernetes::Kubernetes::default();
-    #[ignore = "slow; run by ci/full.sh"]
+    #[ignore = "slow; run by ci/full.sh --all"]
     waits_for_zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::standalone();
 }
 

@@ -143,7 +143,7 @@ fn error_advice_is_specific_to_the_cli() {
 }
 
 #[test]
-#[ignore = "needs a build without the feature mysql; run by ci/full.sh"]
+#[ignore = "needs a build without the feature mysql; run by ci/full.sh --all"]
 fn a_missing_store_names_its_feature() {
     let user = User::with_url(&format!("mysql://127.0.0.1:{}/x", free_port().unwrap()));
     for words in ["list", "migrate", "migrate --print"] {
@@ -389,7 +389,7 @@ fn the_default_store_is_in_a_private_directory() {
 }
 
 #[test]
-#[ignore = "needs root for a mount namespace; run by ci/full.sh"]
+#[ignore = "needs root for a mount namespace; run by ci/full.sh --all"]
 fn a_full_disk_is_a_store_error() {
     let [space, inodes] = ["cat /dev/zero >disk/log", "for n in $(seq 50); do touch disk/$n; done"];
     let existing = "lockattr run -k job -- true && rm -f disk/*-shm";

@@ -8,7 +8,7 @@ use crate::servers::kubernetes::{Kubernetes, kubectl, url};
 use crate::support::{User, output_text};
 
 #[test]
-#[ignore = "needs root for a mount namespace; run by ci/full.sh"]
+#[ignore = "needs root for a mount namespace; run by ci/full.sh --all"]
 fn uses_the_service_account_of_a_container() {
     let server = Server::start(Kubernetes::default()).unwrap();
     let admin = |arguments| kubectl(&server.endpoint, arguments, "").unwrap();

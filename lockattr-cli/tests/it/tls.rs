@@ -31,7 +31,7 @@ fn redis_is_verified_unless_the_url_opts_out() {
 
 #[cfg(feature = "zookeeper")]
 #[test]
-#[ignore = "needs the feature zookeeper-client/tls; run by ci/full.sh"]
+#[ignore = "needs the feature zookeeper-client/tls; run by ci/full.sh --all"]
 fn zookeeper_accepts_a_private_ca_and_a_client_certificate() {
     let (authority, port) = (Authority::new(), free_port().unwrap());
     let identity = authority.issue(&["127.0.0.1"]);

@@ -124,7 +124,7 @@ async fn missing_diagnostics_are_findings_and_missing_pipelines_are_fatal() {
 }
 
 #[tokio::test]
-#[ignore = "slow; ci/full.sh runs it"]
+#[ignore = "slow; ci/full.sh --all runs it"]
 async fn works_across_a_slow_link() {
     let (server, authority, identity) = start_tls_server();
     let tls = format!("ca={}&cert={}", authority.ca.display(), identity.both.display());

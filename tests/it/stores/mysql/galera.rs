@@ -65,7 +65,7 @@ async fn race(stores: &[MySqlStore; 2], count: usize, once_per: Option<Duration>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Galera; ci/full.sh runs it"]
+#[ignore = "needs Galera; ci/full.sh --all runs it"]
 async fn a_race_across_nodes_has_one_winner() {
     let (_servers, stores) = cluster().await;
     for round in 0..200 {
@@ -79,7 +79,7 @@ async fn a_race_across_nodes_has_one_winner() {
 
 /// Also before the store knows that its server is a Galera node, as after a move from a plain MariaDB.
 #[tokio::test]
-#[ignore = "needs Galera; ci/full.sh runs it"]
+#[ignore = "needs Galera; ci/full.sh --all runs it"]
 async fn a_batched_update_requires_its_transaction() {
     let (server, _) = node(None, true);
     // The binary log has only the statements that changed a row.
@@ -90,7 +90,7 @@ async fn a_batched_update_requires_its_transaction() {
 
 /// A conflict can abort a batch between two of its statements. That takes hundreds of conflicts to happen once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Galera; ci/full.sh runs it"]
+#[ignore = "needs Galera; ci/full.sh --all runs it"]
 async fn an_aborted_batch_changes_nothing() {
     let (_servers, stores) = cluster().await;
     let end = Instant::now() + Duration::from_secs(30);
@@ -113,7 +113,7 @@ async fn an_aborted_batch_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Galera; ci/full.sh runs it"]
+#[ignore = "needs Galera; ci/full.sh --all runs it"]
 async fn every_kind_of_lock_excludes_across_nodes() {
     const PERMITS: u32 = 6;
     /// A request, and its share of `PERMITS` while it holds the key.
@@ -153,7 +153,7 @@ async fn every_kind_of_lock_excludes_across_nodes() {
 
 /// A load balancer spreads the connections of one store over the nodes.
 #[tokio::test]
-#[ignore = "needs Galera; ci/full.sh runs it"]
+#[ignore = "needs Galera; ci/full.sh --all runs it"]
 async fn each_node_sees_what_the_other_has_committed() {
     let (_servers, [one, other]) = cluster().await;
     for _ in 0..300 {

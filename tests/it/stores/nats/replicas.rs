@@ -7,7 +7,7 @@ use super::stream_info;
 use crate::servers::nats::NatsCluster;
 use crate::stores::common::{lease, must_acquire};
 
-/// `ci/full.sh` repeats this on the newest server, which gets the guarantee.
+/// `ci/full.sh --all` repeats this on the newest server, which gets the guarantee.
 #[tokio::test]
 async fn an_old_cluster_locks_but_gets_no_guarantee() {
     let cluster = tokio::task::spawn_blocking(|| NatsCluster::start().unwrap()).await.unwrap();

@@ -101,7 +101,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
 }
 
 #[tokio::test]
-#[ignore = "slow; ci/full.sh runs it"]
+#[ignore = "slow; ci/full.sh --all runs it"]
 async fn a_distant_sql_server_works() {
     let authority = Authority::new();
     let server = start(&authority).await;

@@ -101,7 +101,7 @@ async fn waiters_poll_once_a_message_has_looked_like_a_response() {
 }
 
 #[tokio::test]
-#[ignore = "needs Kvrocks; run by ci/full.sh"]
+#[ignore = "needs Kvrocks; run by ci/full.sh --all"]
 async fn kvrocks_keeps_contenders_apart() {
     let server = servers::Server::start(Kvrocks).unwrap();
     call_every_method(&RedisStore::connect(&server.url()).await.unwrap()).await.unwrap();

@@ -65,7 +65,7 @@ async fn a_server_that_ignores_either_condition_is_refused() {
 }
 
 #[tokio::test]
-#[ignore = "needs rclone; run by ci/full.sh"]
+#[ignore = "needs rclone; run by ci/full.sh --all"]
 async fn rclone_is_refused() {
     let server = Server::start(S3::Rclone).unwrap();
     assert!(permanent_error(S3Store::connect(&server.url()).await).contains("ignores conditional writes"));
