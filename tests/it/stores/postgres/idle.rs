@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lockattr::Locker;
+use sqlx::Row as _;
 use tokio::io::{AsyncWriteExt as _, copy, copy_bidirectional, sink};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -12,7 +13,7 @@ use crate::servers::proxy;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const OTHER_CONNECTIONS: &str =
-    "select 1 from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()";
+    "select pid from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()";
 
 /// Returns a locker that has a connection for requests and one for notifications.
 async fn used_locker(server: &Server) -> Locker {
@@ -25,9 +26,9 @@ async fn used_locker(server: &Server) -> Locker {
     locker
 }
 
-async fn assert_no_connections_within(server: &Server, seconds: u64) {
+async fn assert_closed_within(server: &Server, connections: &str, seconds: u64) {
     let closed = async {
-        while !server.execute(OTHER_CONNECTIONS).await.is_empty() {
+        while !server.execute(connections).await.is_empty() {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     };
@@ -39,7 +40,7 @@ async fn a_shutdown_closes_the_connections() {
     let server = Server::start(&[]);
     let locker = used_locker(&server).await;
     locker.shutdown(Duration::ZERO).await;
-    assert_no_connections_within(&server, 15).await;
+    assert_closed_within(&server, OTHER_CONNECTIONS, 15).await;
     assert!(locker.inspect("k").await.unwrap().is_some());
 }
 
@@ -50,7 +51,7 @@ async fn two_idle_minutes_close_the_connections_except_those_of_a_holder() {
     let _guard = holder.lock("k").expires(HOUR).acquire().await.unwrap();
     let server = Server::start(&[]);
     let locker = used_locker(&server).await;
-    assert_no_connections_within(&server, 140).await;
+    assert_closed_within(&server, OTHER_CONNECTIONS, 140).await;
     assert!(!other_server.execute(OTHER_CONNECTIONS).await.is_empty());
     locker.lock("k").run(async |_| ()).await.unwrap();
 }
@@ -95,7 +96,12 @@ async fn a_call_succeeds_after_a_pooler_has_ended_the_idle_sessions() {
     let locker = Locker::connect(&server.0.url_at(address)).await.unwrap();
     for _ in 0..3 {
         locker.lock("job").run(async |_| ()).await.unwrap();
+
+        // The locker may reconnect at once, to clean up after the failed attempt or to collect old records. So wait
+        // only for the sessions that are open now.
+        let pids = format!("select array({OTHER_CONNECTIONS})::text");
+        let pids: String = server.execute(&pids).await[0].get(0);
         idle_limit.send_replace(());
-        assert_no_connections_within(&server, 15).await;
+        assert_closed_within(&server, &format!("{OTHER_CONNECTIONS} and pid = any('{pids}')"), 15).await;
     }
 }
