@@ -11,7 +11,9 @@ prose=('*.md' 'docs/*.svg' 'docs/*.link')
 sources() (
     # A temporary index includes uncommitted changes, and leaves the user's own alone.
     export GIT_INDEX_FILE=$temporary/index.$BASHPID
-    git read-tree HEAD && git add --all -- ":!$ledger" || exit
+    git read-tree HEAD || exit
+    # Unlike `git add`, this stores no file in the repository.
+    git ls-files -z --cached --others --exclude-standard | git update-index -z --add --remove --info-only --stdin || exit
 
     {
         git ls-files --stage -- ":!$ledger" "${recorded_results[@]/#/:!}" "${prose[@]/#/:!}"
