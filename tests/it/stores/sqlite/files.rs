@@ -1,6 +1,7 @@
 //! SQLite files: the store rejects unsuitable ones without changing them, and notices changes to its own.
 
 use std::collections::BTreeMap;
+use std::error::Error as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,7 +14,6 @@ use sqlx::{ConnectOptions as _, Executor as _};
 use tempfile::TempDir;
 
 use super::BEST_LEVEL;
-use crate::stores::common::error_cause;
 
 pub(super) fn lease(key: &str) -> Lease {
     Lease::new(key, Owner::random(), Duration::from_secs(600))
@@ -22,7 +22,9 @@ pub(super) fn lease(key: &str) -> Lease {
 /// `None` if the request has queued for so long that the store has refused it unsent, as on a slow machine.
 async fn is_granted_if_sent(store: &SqliteStore, lease: &Lease) -> Option<bool> {
     match store.acquire(lease).await {
-        Err(error) if !error.is_unknown() && error_cause(&error).contains("overloaded") => None,
+        Err(error) if !error.is_unknown() && error.source().unwrap().to_string().contains("overloaded") => {
+            None
+        }
         response => Some(matches!(response.unwrap(), Acquired::Granted { .. })),
     }
 }
