@@ -21,11 +21,6 @@ for crate in "${crates[@]}"; do
     # The other two have none, so that they do not look like the crate to install.
     readme=
     if [[ $crate == lockattr || $crate == lockattr-cli ]]; then readme=README.md; fi
-    # crates.io resolves a README's relative links against the crate's folder in the repository.
-    if [ "$crate" = lockattr-cli ] && grep -P '\](\(|: )(?!https://)' "$project/crates/$crate/$readme"; then
-        echo "the README of $crate has a relative link"
-        exit 1
-    fi
     for file in $readme LICENSE-APACHE LICENSE-MIT; do
         if [ ! -s "$project/crates/$crate/$file" ]; then
             echo "the package $crate has no $file"

@@ -100,6 +100,15 @@ fn every_relative_link_leads_to_a_file_and_its_heading() {
     assert!(dead.is_empty(), "{dead:#?}");
 }
 
+/// crates.io would resolve them against the crate's folder in the repository.
+#[test]
+fn the_cli_readme_has_no_relative_links() {
+    let links = link_targets(&read(&root().join("lockattr-cli/README.md")));
+
+    assert!(!links.is_empty());
+    assert!(links.iter().all(|link| link.starts_with("https://")), "{links:?}");
+}
+
 #[test]
 fn a_dead_link_is_found() {
     let page = root().join("README.md");
