@@ -1,8 +1,8 @@
 # For `ci/full.sh`: records on which sources each step has passed, so that a run can be completed in parts and in any
 # clone. Commit the ledger.
 
-# A file for each step, so that two clones merge without conflict. It has the latest outcome and its seconds. The outcome
-# of a pass is the hash of the sources.
+# A file for each step, so that clones that ran different steps merge without conflict. It has the latest outcome and its
+# seconds. The outcome of a pass is the hash of the sources.
 ledger=ci/ledger
 recorded_results=('docs/measurements/*' tests/torture/{RESULTS.md,runs.tsv})
 prose=('*.md' 'docs/*.svg' 'docs/*.link')
@@ -18,7 +18,7 @@ sources() (
     {
         git ls-files --stage -- ":!$ledger" "${recorded_results[@]/#/:!}" "${prose[@]/#/:!}"
         # The build and the packages need these files to exist.
-        git ls-files -- "${prose[@]}"
+        git ls-files -- "${prose[@]}" "${recorded_results[@]/#/:!}"
         git ls-files -z -- '*.md' "${recorded_results[@]/#/:!}" |
             xargs -0 awk 'FNR == 1 { code = 0 } /^[ >]*(```|~~~)/ { code = !code } code { print FILENAME, $0 }'
     } | git hash-object --stdin | cut -c 1-12
@@ -44,7 +44,7 @@ run() {
     if [ "$failures" != "$before_step" ]; then
         outcome=FAILED
     elif [ "$(sources)" != "$outcome" ]; then
-        echo "The sources changed during this step, so its pass does not count."
+        echo "The sources changed during this step, so its pass does not count. Untracked files count too; see \`git status\`."
         outcome=changed
     fi
     record "$1" "$outcome" $((SECONDS - start))
