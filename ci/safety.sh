@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Searches for violations of mutual exclusion in a sample of the fault matrix, and together with the latest release.
-# full.sh covers every row and release. Installs what it needs, like test.sh.
+# `full.sh --all` covers every row and release. Installs what it needs, like test.sh.
 #
 #   ci/safety.sh COMMAND…   also runs the command, on the CPU time that these tests leave idle
 
