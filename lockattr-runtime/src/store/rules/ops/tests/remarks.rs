@@ -46,6 +46,24 @@ fn a_minimum_hold_from_an_earlier_window_is_not_this_windows_work() {
 }
 
 #[test]
+fn a_window_that_a_reader_has_used_is_done_only_if_the_job_ran_in_it() {
+    for case @ (read_at, is_provisional, expected) in
+        [(2, false, true), (2, true, false), (40, false, false), (40, true, false)]
+    {
+        let mut record = RecordData::default();
+        let run = job(false);
+        let reader = Lease { mode: Mode::Shared, ..lease() };
+
+        expect_grant(&mut record, &run, at(0));
+        apply(&mut record, Release(&run, None), at(1));
+        expect_grant(&mut record, &reader, at(read_at));
+        apply(&mut record, Release(&reader, None), at(read_at));
+
+        assert_eq!(is_done(&mut record, &job(is_provisional), at(read_at)), expected, "{case:?}");
+    }
+}
+
+#[test]
 fn a_semaphores_work_is_done_only_if_every_permit_is_in_a_minimum_hold() {
     let permit = || Lease { mode: Mode::Permits(2.try_into().unwrap()), ..lease() };
     let mut record = RecordData::default();
