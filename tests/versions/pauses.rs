@@ -1,4 +1,4 @@
-//! An older release knows nothing of pauses. It must still run nothing during one, and continue afterwards.
+//! Releases up to 0.1.12 know nothing of pauses. Every release must run nothing during one, and continue afterwards.
 
 use std::path::Path;
 use std::time::Duration;

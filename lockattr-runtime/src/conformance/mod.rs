@@ -91,6 +91,7 @@ mod many;
 mod minimum_hold;
 mod operation_log;
 mod operators;
+mod outcomes;
 mod pauses;
 mod queueing;
 mod release;
@@ -195,6 +196,10 @@ suite! {
         a_refused_key_leaves_the_windows_of_the_others_open needs once_per;
         an_operator_reopens_a_window_for_one_more_grant needs once_per;
         collect_does_not_forget_a_window needs once_per;
+    }
+    outcomes {
+        a_scheduled_run_uses_its_window_however_it_ends needs once_per;
+        a_crashed_or_unused_run_is_no_success needs once_per;
     }
     pauses {
         only_an_idle_job_can_be_paused;

@@ -10,7 +10,7 @@ use super::display::format_causes;
 /// The feature name in the `Unsupported` error of a store that cannot reopen windows.
 pub(crate) const REOPEN_FEATURE_NAME: &str = "reopening `once_per` windows";
 
-pub(crate) const WINDOW_MAY_BE_USED_WARNING: &str = "this attempt may have used the `once_per` window: if a retry is rejected although the job has not run, \
+pub(crate) const WINDOW_MAY_BE_USED_WARNING: &str = "this attempt may have used its window: if a retry is rejected although the log shows no run, \
     reopen the window, in the same store and prefix, with `lockattr reopen KEY` or `Locker::reopen`";
 
 /// Wraps the last failure of an acquisition in the warning that its `once_per` window may have been used. The chain of

@@ -87,7 +87,7 @@ pub(crate) fn warn_of_cut_run(locked: &Locked, token: u64, keys: Option<&str>) {
         template = locked.template(),
         token,
         keys,
-        "the shutdown may cut a run short, and its window stays used; check whether the run has finished, and if not, \
+        "the shutdown may cut a run short, and its window stays used; check in the log whether the run has finished, and if not, \
          allow another with `lockattr reopen`; `rerun_failed` would do that by itself"
     );
 }

@@ -130,6 +130,20 @@ impl Schedule {
         self.window_at(Timestamp::now()).map_or(Duration::ZERO, |window| window.max_wait)
     }
 
+    /// For the CLI's `job`: the scheduled time before that of a run that starts now, if its window began after `since`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missed_since(&self, since: SystemTime) -> Option<SystemTime> {
+        let previous = self.previous_run_before(self.window_at(Timestamp::now())?.scheduled_time)?;
+        let missed = SystemTime::try_from(previous).ok()?;
+        let window_start = missed - self.window_at(previous)?.since_start;
+
+        // Schedulers disagree on the times that a clock change skips or repeats, so none of those is missed.
+        let hour = Duration::from_secs(3600);
+        let is_regular = self.0.zone.to_offset(previous - hour) == self.0.zone.to_offset(previous + hour);
+        (is_regular && since < window_start).then_some(missed)
+    }
+
     /// The window of the scheduled time that a run belongs to if it starts now.
     pub(crate) fn current_window(&self) -> Result<Window, InvalidSchedule> {
         // Not while parsing, because a program may parse its configuration before it sets up logging.

@@ -8,6 +8,7 @@ use super::scenario::{Job, Scenario, Sharing};
 use crate::rng::Rng;
 
 #[derive(Clone, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct CallSpec {
     pub(super) keys: Vec<String>,
     pub(super) expires: Duration,
@@ -17,6 +18,7 @@ pub(super) struct CallSpec {
     pub(super) max_hold: Option<Duration>,
     pub(super) once_per: Option<Duration>,
     pub(super) rerun_failed: bool,
+    pub(super) records_outcome: bool,
     pub(super) sharing: Sharing,
     pub(super) style: CallStyle,
     pub(super) steps: usize,
@@ -88,6 +90,7 @@ impl CallSpec {
                 .then(|| min_hold.unwrap_or_default() + rng.duration_up_to(expires) + MAX_HOLD_MARGIN),
             once_per: None,
             rerun_failed: false,
+            records_outcome: false,
             sharing: if is_exclusive { Sharing::Exclusive } else { scenario.sharing },
             style: rng.pick(&[
                 CallStyle::ReleaseGuard,
@@ -125,6 +128,7 @@ impl CallSpec {
 
     fn into_job(mut self, job: Job, scenario: &Scenario, rng: &mut Rng) -> Self {
         (self.once_per, self.min_hold, self.rerun_failed) = (job.once_per, job.min_hold, job.rerun_failed);
+        self.records_outcome = job.records_outcome;
         self.max_hold = None;
         if job.once_per.is_some() {
             self.keys.truncate(1);
@@ -162,6 +166,7 @@ impl CallSpec {
             .wait(self.wait)
             .renew(self.renew)
             .rerun_failed(self.rerun_failed)
+            .record_outcome(self.records_outcome)
             .on_cancel(if self.style == CallStyle::Expire { OnCancel::Expire } else { OnCancel::Release })
             .on_lost(if self.style == CallStyle::ContinueOnLoss { OnLost::Continue } else { OnLost::Cancel });
         if let Some(min) = self.min_hold {

@@ -79,6 +79,8 @@ pub(super) enum Situation {
     ReopenedWindow,
     /// A job ran again in the window or minimum hold of a failed run.
     RerunAfterFailure,
+    RecordedSuccess,
+    RecordedFailure,
     /// A run succeeded under a live lease, which had expired when its release arrived.
     SuccessRecordedAfterExpiry,
     PausedAfterSuccess,

@@ -63,6 +63,7 @@ pub(super) struct Job {
     pub(super) once_per: Option<Duration>,
     pub(super) min_hold: Option<Duration>,
     pub(super) rerun_failed: bool,
+    pub(super) records_outcome: bool,
     /// The percentage of runs whose machine is partitioned for longer than their lease, just as they end.
     pub(super) outage_percent: u64,
 }

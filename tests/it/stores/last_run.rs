@@ -177,6 +177,26 @@ async fn a_plain_run_is_done_unless_it_has_crashed(Lockers { runner, other, cras
     assert!(matches!(run.outcome, RunOutcome::Expired) && !run.is_provisional, "{run:?}");
 }
 
+async fn a_scheduled_run_records_its_outcome(Lockers { runner, other, .. }: &Lockers) {
+    for (key, outcome) in [("reported-ok", RunOutcome::Succeeded), ("reported-err", RunOutcome::Failed)] {
+        let result = if outcome == RunOutcome::Succeeded { Ok(()) } else { Err(()) };
+        let job = plain_job(runner, key).record_outcome(true);
+        assert_eq!(job.run_fallible(async |_| result).await.unwrap(), result);
+
+        let run = last_run(other, key).await;
+        assert!(run.outcome == outcome && run.records_outcome && run.paused_until.is_none(), "{run:?}");
+        assert!(is_done(plain_job(other, key)).await);
+        assert_eq!(is_done(provisional_job(other, key)).await, result.is_ok());
+
+        let paused_for =
+            async || last_run(other, key).await.paused_until.unwrap().duration_since(run.started_at);
+        runner.pause(key, 2 * HOUR).await.unwrap();
+        assert!(paused_for().await.unwrap() > HOUR);
+        runner.resume(key).await.unwrap();
+        assert!(paused_for().await.unwrap() < HOUR);
+    }
+}
+
 async fn a_minimum_hold_is_done(Lockers { runner, other, .. }: &Lockers) {
     for rerun_failed in [false, true] {
         for kind in ["single", "pair", "permit", "reader"] {
@@ -287,7 +307,8 @@ async fn assert_reports_last_run<S: Store>(open: impl AsyncFn() -> S) {
         other: Locker::new(open().await),
         crashing: Locker::new(CrashingStore(open().await)),
     };
-    let cases: [LocalBoxFuture<'_, ()>; 10] = [
+    let cases: [LocalBoxFuture<'_, ()>; 11] = [
+        Box::pin(a_scheduled_run_records_its_outcome(lockers)),
         Box::pin(only_a_success_is_done_until_it_is_reopened(lockers)),
         Box::pin(a_crashed_provisional_run_is_not_done(lockers)),
         Box::pin(a_force_released_run_is_not_done(lockers)),

@@ -174,8 +174,8 @@ fn wait_for_pending_releases(deadline: Moment) {
 /// Logs the successes that the locker is still trying to record, because the process is about to end.
 pub(crate) fn warn_of_unrecorded_successes(inner: &LockerInner) {
     for (locked, hold) in inner.leases.unconfirmed_releases() {
-        if hold.is_some_and(|hold| hold.has_reported_success()) {
-            observe::log_unrecorded_success(&locked, inner.store.name());
+        if let Some(hold) = hold.filter(|hold| hold.has_reported_success()) {
+            observe::log_unrecorded_success(&locked, inner.store.name(), hold.reruns_failed());
         }
     }
 }

@@ -3,11 +3,13 @@
 //! - A window or minimum hold has at most one run that counts.
 //! - A grant without such a run does not keep the job from running.
 //! - A success is not repeated if it could be recorded.
+//! - A scheduled run shows as a success only if it was one, and as a failure only if it was not.
 //! - Nothing is granted during a pause.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockattr::lease::RunOutcome;
 use lockattr::{LockError, Wait};
 use tokio::time::sleep;
 
@@ -32,6 +34,9 @@ pub(in crate::simulation) async fn check_job(
             world.oracle.pause(&key, Duration::ZERO);
         }
         let checker = KeyChecker { world, job, key: &key, healed_at };
+        if job.records_outcome {
+            checker.check_outcome();
+        }
         checker.call_again(rng).await;
         checker.check_runs();
     }
@@ -66,6 +71,25 @@ struct KeyChecker<'a> {
 }
 
 impl KeyChecker<'_> {
+    /// Compares the recorded outcome with what the last grant's body did.
+    fn check_outcome(&self) {
+        let World { history, oracle, .. } = &**self.world;
+        let Some(last) = oracle.exclusive_lease(self.key) else { return };
+        let has_succeeded = self.run_under(&last).is_some_and(|run| run.succeeded_at.is_some());
+        let outcome = oracle.last_outcome(self.key);
+        let describe = || format!("{} shows {outcome:?} after {last:?}", self.key);
+
+        match (outcome, has_succeeded) {
+            (Some(RunOutcome::Succeeded), true) => history.record_situation(Situation::RecordedSuccess),
+            (Some(RunOutcome::Failed), false) => history.record_situation(Situation::RecordedFailure),
+            (Some(RunOutcome::Succeeded), false) => {
+                history.record_violation(Violation::InventedSuccess, describe);
+            }
+            (Some(RunOutcome::Failed), true) => history.record_violation(Violation::ErasedSuccess, describe),
+            _ => {}
+        }
+    }
+
     /// Makes a call that neither waits nor fails. If it is skipped, the key's last grant must explain that.
     async fn call_again(&self, rng: &mut Rng) {
         let World { scenario, history, oracle, clock, .. } = &**self.world;

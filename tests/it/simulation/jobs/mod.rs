@@ -16,8 +16,14 @@ use crate::rng::Rng;
 /// A window or minimum hold that outlasts a run. The store's clock starts at the beginning of such a window.
 const LONG_PERIOD: Duration = Duration::from_secs(1_800);
 
-const ONCE_PER: Job =
-    Job { once_per: Some(LONG_PERIOD), min_hold: None, rerun_failed: false, outage_percent: 20 };
+const ONCE_PER: Job = Job {
+    once_per: Some(LONG_PERIOD),
+    min_hold: None,
+    rerun_failed: false,
+    records_outcome: false,
+    outage_percent: 20,
+};
+const SCHEDULED: Job = Job { records_outcome: true, ..ONCE_PER };
 const MIN_HOLD: Job = Job { once_per: None, min_hold: Some(LONG_PERIOD), ..ONCE_PER };
 const ONCE_PER_WITH_RERUN: Job = Job { rerun_failed: true, ..ONCE_PER };
 const MIN_HOLD_WITH_RERUN: Job = Job { rerun_failed: true, ..MIN_HOLD };
@@ -109,6 +115,23 @@ fn a_pause_stops_a_job_and_keeps_its_outcome() {
         Situation::RunAfterPause,
     ];
     search(SEEDS / 2, &situations, |seed, scenario| with_pauses(job_for(seed, &jobs), seed, scenario));
+}
+
+#[test]
+fn a_scheduled_job_records_its_outcome_under_faults() {
+    let situations = [Situation::RecordedSuccess, Situation::RecordedFailure, Situation::PausedAfterSuccess];
+    search(SEEDS / 2, &situations, |seed, scenario| match seed % 3 {
+        0 => with_job(SCHEDULED, seed, scenario),
+        1 => with_pauses(SCHEDULED, seed, scenario),
+        _ => with_outages(SCHEDULED, scenario),
+    });
+}
+
+#[test]
+fn a_success_that_shows_as_failed_is_detected() {
+    assert_detected(InjectedBug::IgnoresLateSuccess, Violation::ErasedSuccess, |seed, scenario| {
+        with_job(SCHEDULED, seed, scenario);
+    });
 }
 
 /// Asserts that some seed reports `bug` as `violation`.

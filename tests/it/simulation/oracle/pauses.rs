@@ -79,7 +79,7 @@ impl Oracle {
         }
     }
 
-    fn last_outcome(&self, key: &str) -> Option<RunOutcome> {
+    pub(in crate::simulation) fn last_outcome(&self, key: &str) -> Option<RunOutcome> {
         Some(expect_ready(self.store.inspect(key)).unwrap()?.last_run?.outcome)
     }
 }

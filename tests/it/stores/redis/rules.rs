@@ -24,6 +24,7 @@ use lockattr::lease::{
     Acquired, AcquiredMany, FencingToken, Holder, Lease, Owner, RecordState, Released, Remark, Turn, Waiting,
 };
 use lockattr::store::{MemoryStore, RedisStore, Store, Wake, Watch, run_in_background};
+use uuid::Uuid;
 
 use crate::rng::Rng;
 use crate::servers::clock::{Clock, Clocked};
@@ -133,6 +134,44 @@ impl Sequence<'_> {
         let first = redis.force_release(key, token).await.unwrap();
         let second = memory.force_release(key, token).await.unwrap();
         self.assert_same(&format!("force {key} {token}"), &first, &second);
+    }
+
+    /// Runs scheduled jobs on one key, which succeed, fail or crash while an operator interferes.
+    async fn run_jobs(&mut self, redis: &RedisStore, memory: &MemoryStore, load: Load) {
+        let key = format!("{}:job", self.keys[0]);
+        for _ in 0..4 {
+            // The UUID's version makes an owner plain, provisional or reporting.
+            let mut bytes = *Owner::random().as_uuid().as_bytes();
+            bytes[6] = self.rng.pick(&[0x40, 0x80, 0x90, 0x90]);
+            let mut lease =
+                Lease::new(&*key, Owner::from_uuid(Uuid::from_bytes(bytes)), Duration::from_secs(1));
+            lease.once_per = Some(Duration::from_secs(2));
+
+            let first = load.send(redis, redis.acquire(&lease)).await.unwrap();
+            self.assert_same(&format!("start {lease:?}"), &first, &memory.acquire(&lease).await.unwrap());
+
+            lease.is_success = self.rng.percent(50);
+            lease.is_holder_dead = self.rng.percent(20);
+            for _ in 0..2 {
+                if self.rng.percent(30) {
+                    self.send_operator_request(redis, memory, &key).await;
+                } else {
+                    let first = load.send(redis, redis.release(&lease, None)).await.unwrap();
+                    self.assert_same(
+                        &format!("end {lease:?}"),
+                        &first,
+                        &memory.release(&lease, None).await.unwrap(),
+                    );
+                }
+
+                let span = self.rng.pick(&[1, 1_400]);
+                self.advance_time(span);
+                let [first, second] = [redis.inspect(&key).await, memory.inspect(&key).await].map(|record| {
+                    record.unwrap().map(|record| (record.token, record.last_run.unwrap().outcome))
+                });
+                self.assert_same("outcome", &first, &second);
+            }
+        }
     }
 
     /// Sends one random request to both stores. Returns whether the sequence can continue.
@@ -335,6 +374,7 @@ async fn compare(load: Load) -> bool {
             }
         }
         has_met_pause |= sequence.trace.iter().any(|step| step.ends_with(": Paused"));
+        sequence.run_jobs(&redis.store, &memory.store, load).await;
     }
 
     assert!(chosen.is_some() || has_met_pause, "no forced release met a pause");

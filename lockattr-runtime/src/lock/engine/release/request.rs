@@ -127,7 +127,7 @@ fn finish_release_and_wake_waiters(
         }
         _ => {}
     }
-    if is_success && !may_run_again && !was_ended_by_others {
+    if is_success && !may_run_again && !was_ended_by_others && !owner.is_reporting() {
         observe::report_success_recorded(&pending.locked, store);
     }
     response

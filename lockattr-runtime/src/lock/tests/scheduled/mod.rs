@@ -4,6 +4,7 @@
 mod metric_values;
 mod missed;
 mod outages;
+mod outcomes;
 mod pauses;
 mod recovery;
 

@@ -199,7 +199,9 @@ pub(crate) async fn release<S: CasBackend>(
     lease: &Lease,
     keep: Option<Duration>,
 ) -> Result<Released, StoreError> {
+    // No backend's fast path marks an outcome.
     if lease.has_ordinary_release()
+        && !lease.owner.is_reporting()
         && let Some(released) = backend.release_fast_path(lease, keep).await?
     {
         return Ok(released);

@@ -69,6 +69,7 @@ fn decode_fields(document: &Document) -> Option<LockDocument> {
         None => changed,
     };
 
+    let expires = decode_date(document.get("expires_at")?)?;
     let granted = decode_date(document.get("granted_at")?)??;
     let holder = document.get_document("holder").ok()?;
     let text = |name| holder.get_str(name).ok().map(str::to_owned);
@@ -76,12 +77,12 @@ fn decode_fields(document: &Document) -> Option<LockDocument> {
         owner: decode_owner(document.get("owner")?)?,
         last_owner: decode_owner(document.get("last_owner")?)?,
         token: decode_u64(document.get("token")?)?,
-        expires: decode_date(document.get("expires_at")?)?.map(moment_from_unix_time),
+        expires: expires.map(moment_from_unix_time),
         ttl: Duration::from_millis(decode_u64(document.get("ttl")?)?),
         granted: moment_from_unix_time(granted),
         granted_wall: granted,
         window_end: decode_date(document.get("window_end")?)?.unwrap_or_default(),
-        idle_since: changed,
+        idle_since: expires.unwrap_or(changed),
         holder: Arc::new(Holder::new(
             text("host")?,
             u32::try_from(decode_u64(holder.get("pid")?)?).ok()?,

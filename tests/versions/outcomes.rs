@@ -1,0 +1,73 @@
+//! Releases up to 0.1.13 know no outcome without `rerun_failed`. They must neither repeat such a run, nor make its
+//! failure or crash read as a success.
+
+use std::path::Path;
+use std::process::Command;
+
+use lockattr::lease::RunOutcome;
+use lockattr::{LockBuilder, LockError, Locker};
+
+use crate::IS_WORKER_VAR;
+use crate::records::run_worker;
+use crate::servers::Failure;
+use crate::worker::YEAR;
+
+fn job(locker: &Locker, key: &str) -> LockBuilder {
+    locker.lock(key).once_per(YEAR).record_outcome(true)
+}
+
+async fn expect(locker: &Locker, key: &str, allowed: &[RunOutcome]) -> Result<(), Failure> {
+    let run = locker.inspect(key).await?.and_then(|record| record.last_run).ok_or("no run is recorded")?;
+    if !allowed.contains(&run.outcome) {
+        return Err(format!("{key} shows {:?} instead of {allowed:?}", run.outcome).into());
+    }
+    Ok(())
+}
+
+// The locker's connections need a thread while this one waits for a worker.
+#[tokio::main(worker_threads = 1)]
+pub(crate) async fn check(store: &str, url: &str, old: &Path) -> Result<(), Failure> {
+    let locker = Locker::connect(url).await?;
+    for (key, outcome) in [("outcome:ok", RunOutcome::Succeeded), ("outcome:err", RunOutcome::Failed)] {
+        let guard = job(&locker, key).acquire().await?;
+        if outcome == RunOutcome::Succeeded {
+            guard.mark_success();
+        }
+        guard.release().await?;
+
+        run_worker(old, [url, key, "repeat job"])?;
+        expect(&locker, key, &[outcome]).await?;
+
+        // Up to 0.1.12, this ends the pause and raises the token.
+        locker.pause(key, YEAR).await?;
+        run_worker(old, [url, key, "break"])?;
+        expect(&locker, key, &[outcome, RunOutcome::Unknown]).await?;
+    }
+
+    println!("{store:<9} mixed  outcomes: a success and a failure were neither repeated nor confused");
+    Ok(())
+}
+
+/// A takeover by 0.1.4 is an ordinary release, which leaves no mark.
+#[tokio::main(worker_threads = 1)]
+pub(crate) async fn check_takeover(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
+    let key = "outcome:crash";
+    let directory = tempfile::tempdir()?;
+    for (worker, scenario) in [(new, "crash job"), (old, "repeat job")] {
+        let mut command = Command::new(worker);
+        command.args([url, key, scenario]).env(IS_WORKER_VAR, "");
+        if !command.env("LOCKATTR_TAKEOVER_DIR", directory.path().join("journals")).status()?.success() {
+            return Err(format!("{store}, {key}: `{scenario}` failed").into());
+        }
+    }
+
+    expect(&Locker::connect(url).await?, key, &[RunOutcome::Expired, RunOutcome::Unknown]).await?;
+    println!("{store:<9} mixed  outcomes: a crash that was taken over is no success");
+    Ok(())
+}
+
+/// Ends this worker during a run.
+pub(crate) async fn crash(locker: &Locker, key: &str) -> Result<(), LockError> {
+    let _guard = job(locker, key).acquire().await?;
+    std::process::exit(0);
+}
