@@ -85,7 +85,7 @@ pub(super) fn format_lock_list(
         // The message does not quote the prefix, which may be a URL with a password that the user passed by mistake.
         let which = if prefix.is_empty() { "" } else { " with that prefix" };
         let or_recent = recent
-            .map(|time| format!(" or were acquired within {}", format_exact_duration(time)))
+            .map(|time| format!(" or were used within {}", format_exact_duration(time)))
             .unwrap_or_default();
         format!("No locks{which} are held{or_recent} in {}.", describe_store(locker))
     } else {

@@ -44,6 +44,12 @@ impl MessagePrinter {
     }
 }
 
+/// Prints a warning, even with `--json`.
+pub(super) fn print_warning(text: &str) {
+    let line = format!("warning: {text}");
+    write_with_timeout(move || print_stderr(&line));
+}
+
 /// Runs `write` on another thread and waits briefly for it. After Ctrl-S a terminal blocks writes, which must not delay
 /// the release.
 pub(super) fn write_with_timeout(write: impl Fn() + Clone + Send + 'static) {
@@ -73,7 +79,7 @@ pub(super) struct RunReport {
     pub(super) message: Option<String>,
     /// Whether the message has already been printed.
     pub(super) is_message_printed: bool,
-    /// `None` unless a `--rerun-failed` run succeeded.
+    /// `None` unless a `job` or a `--rerun-failed` run succeeded.
     pub(super) is_success_recorded: Option<bool>,
     pub(super) were_children_terminated: bool,
 }

@@ -18,7 +18,7 @@ pub(crate) fn user_at_night() -> User {
 }
 
 /// `lockattr` with the arguments of a shell `line`, on UTC and the user's clock.
-fn command(user: &User, line: &str) -> Command {
+pub(crate) fn command(user: &User, line: &str) -> Command {
     let mut command = user.command("sh");
     command.args(["-c", &format!("exec lockattr {line}")]).env("TZ", "UTC").env_remove("CRON_TZ");
     preload(&mut command, &user.file(""));
@@ -96,10 +96,11 @@ fn runs_are_shared_with_run_and_a_copied_name_warns() {
 
 #[test]
 fn a_failed_run_is_repeated_only_on_request() {
-    for (flag, second) in [("", ""), ("--rerun-failed", "ran\n")] {
+    for flag in ["", "--rerun-failed"] {
         let user = user_at_night();
         call(&user, &format!("{NIGHTLY} {flag} -- sh -c 'exit 24'"), 24);
-        assert_eq!(call(&user, &format!("{NIGHTLY} {flag} --catch-up -- echo ran"), 0), second);
+        call(&user, &format!("{NIGHTLY} {flag} --catch-up -- touch ran"), 0);
+        assert_eq!(user.file("ran").exists(), !flag.is_empty());
     }
 }
 

@@ -225,7 +225,7 @@ fn a_failed_health_check_names_its_cause() {
     assert_eq!(call(&user, "bad", "").0, 9);
     for (key, cause) in [
         ("never", "No run is recorded"),
-        ("webhook", "only with --once-per and --rerun-failed"),
+        ("webhook", "with a window and --rerun-failed"),
         ("webhook", "last run ended; runs of this kind record no outcome"),
         ("bad", "not a recorded success"),
     ] {

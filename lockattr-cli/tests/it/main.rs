@@ -22,6 +22,7 @@ mod nats;
 mod on_call;
 mod once_per;
 mod operators;
+mod outcomes;
 mod pauses;
 mod process_groups;
 mod recipes;
