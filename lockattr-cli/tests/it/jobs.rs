@@ -2,10 +2,13 @@
 
 use std::fs::{self, File};
 use std::process::{Child, Command};
-use std::time::{Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use crate::outcomes::{log, user_of};
 use crate::schedules::{code_and_output, set_clock};
+use crate::servers::Server;
 use crate::servers::clock::{Clock, preload};
+use crate::servers::redis::Redis;
 use crate::support::{User, eventually, terminate};
 
 pub(crate) const NIGHTLY: &str = "job report '30 2 * * *'";
@@ -150,4 +153,50 @@ fn a_capped_wait_is_silent_only_behind_this_times_run() {
         call(&user, "run -k report --once-per '*/5 * * * *' --skip-done -w 1h -- true", 1);
         terminate(run);
     }
+}
+
+#[test]
+fn only_the_default_lease_without_reruns_grows_with_the_wait() {
+    for (job, seconds) in [
+        ("'30 2 * * *'", 300.0),
+        ("'30 2 * * *' -w forever", 300.0),
+        ("'30 2 * * *' -w 20m", 120.0),
+        ("'*/30 * * * *'", 174.0),
+        ("'* * * * *'", 60.0),
+        ("'30 2 * * *' --rerun-failed", 60.0),
+        ("'30 2 * * *' --expires 40s", 40.0),
+    ] {
+        let shown = call(&user_at_night(), &format!("job report {job} -- lockattr show report --json"), 0);
+        let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+        let left = shown["expires_in_ms"].as_f64().unwrap() / 1000.0;
+        assert!(seconds - 25.0 < left && left <= seconds, "{job}: {left}");
+    }
+}
+
+#[test]
+fn break_stops_a_job_long_before_a_third_of_its_default_lease() {
+    let user = user_at_night();
+    let mut run = start_until(&user, &format!("{NIGHTLY} -v -- sleep 150"), "locked job");
+    call(&user, &format!("break report --token {}", user.show("report")["token"]), 0);
+
+    eventually("the loss is noticed", || log(&user).contains("lost the lock"));
+    assert_eq!(run.wait().unwrap().code(), Some(75));
+}
+
+#[test]
+fn a_default_job_survives_an_outage_of_a_minute() {
+    let mut server = Server::start(Redis::durable()).unwrap();
+    let user = user_of(&server);
+    let script = "echo begun >&2; until [ -e back ]; do sleep 0.2; done";
+    let due = humantime::format_rfc3339(SystemTime::now()).to_string();
+    let mut run =
+        start_until(&user, &format!("job report '0 {} * * *' -- sh -c '{script}'", &due[11..13]), "begun");
+
+    server.kill().unwrap();
+    std::thread::sleep(Duration::from_secs(60));
+    server.restart().unwrap();
+    fs::write(user.file("back"), "").unwrap();
+
+    assert!(run.wait().unwrap().success());
+    assert_eq!(log(&user), "begun\n");
 }
