@@ -100,3 +100,27 @@ fn a_daemon_that_detaches_late_survives_and_holds_no_key() {
         signal_pid(daemon, Signal::KILL);
     }
 }
+
+/// Like the real `su`, this repeats SIGTERM to its child. The delay keeps the kernel from merging the two signals.
+const FORWARDING_SU: &str = "setsid sh job.sh & trap \"sleep 0.2; kill $!\" TERM; wait; wait";
+
+#[test]
+fn a_script_below_a_forwarding_program_gets_one_sigterm() {
+    // The clean-up outlasts the two seconds after which the real programs kill their child.
+    let script = "trap 'echo term >> events' TERM
+        until [ -e events ]; do sleep 0.02; done; sleep 3; echo cleaned >> events";
+    let mut commands = vec!["ln -s /bin/sh su; ./su su.sh", "lockattr run -k inner -- sh job.sh"];
+    if rustix::process::geteuid().is_root() {
+        commands.extend(["su -s /bin/sh -c 'exec sh job.sh'", "/sbin/runuser -u root -- sh job.sh"]);
+    }
+
+    for command in commands {
+        let user = User::new();
+        fs::write(user.file("job.sh"), script).unwrap();
+        fs::write(user.file("su.sh"), FORWARDING_SU).unwrap();
+        let output = user.run_script("-k k --max-hold 5 --kill-after 20", command).output().unwrap();
+
+        assert_eq!(exit_code(output.status), 75, "{command}");
+        assert_eq!(fs::read_to_string(user.file("events")).unwrap(), "term\ncleaned\n", "{command}");
+    }
+}
