@@ -6,8 +6,10 @@ use std::process::Child;
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::jobs::{NIGHTLY, call, start_until, user_at_night};
+use crate::outcomes::log;
 use crate::schedules::code_and_output;
-use crate::support::{User, eventually, exit_code, is_running, signal_child};
+use crate::support::{User, eventually, exit_code, is_running, signal_child, signal_pid, terminate};
 
 const JOB: &str = "-k k --once-per 366d --rerun-failed --kill-after 0.1";
 
@@ -80,4 +82,45 @@ fn children_that_a_forwarded_signal_terminates_are_reported() {
     assert!(
         String::from_utf8(run.wait_with_output().unwrap().stderr).unwrap().contains("--wait-for-children")
     );
+}
+
+#[test]
+fn a_job_names_a_leftover_that_blocks_its_next_run() {
+    let user = user_at_night();
+    let mut run =
+        start_until(&user, "job report '* * * * * *' -- sh -c 'sleep 100 & echo $! > pid'", "due again");
+    let tunnel = user.wait_for_number("pid");
+    assert!(log(&user).contains(&format!("process {tunnel} (")), "{}", log(&user));
+
+    // Two more scheduled times pass during this wait.
+    call(&user, "run -k report -w 2 -- true", 1);
+    signal_pid(tunnel, Signal::TERM);
+    assert!(run.wait().unwrap().success());
+    assert_eq!(log(&user).lines().count(), 1, "{}", log(&user));
+}
+
+#[test]
+fn max_hold_names_a_leftover() {
+    for flag in ["", "--json"] {
+        let text =
+            call(&user_at_night(), &format!("{NIGHTLY} {flag} --max-hold 3 -- sh -c 'sleep 100 &'"), 75);
+        assert!(text.contains("(sleep) in the background") && !text.contains("--kill-after"), "{text}");
+    }
+}
+
+#[test]
+fn a_job_says_when_it_cuts_a_clean_up_short() {
+    for (action, signal) in [("", "SIGKILL"), ("trap - TERM", "SIGTERM")] {
+        for nested in ["", "lockattr run -k inner --wait-for-children --expires 5m --kill-after 1 --"] {
+            let user = user_at_night();
+            let program = format!("trap '{action}' TERM; echo begun >&2; while :; do sleep 0.05; done");
+            fs::write(user.file("program"), program).unwrap();
+            let line = format!("{NIGHTLY} --kill-after 1 -- {nested} sh -c 'sh program; exit'");
+            terminate(start_until(&user, &line, "begun"));
+
+            let text = log(&user);
+            assert!(text.contains(&format!("sent {signal} to process")), "{text}");
+            assert!(text.contains("--kill-after from 1s") && text.contains("here 1m 40s"), "{text}");
+        }
+    }
 }

@@ -4,18 +4,18 @@
 //! Invariant: with `--on-lost kill`, no process of the job outlives the lease.
 
 mod job_control;
+mod leftovers;
 mod outcome;
 
 use std::io::{self, IsTerminal as _, stdin, stdout};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use lockattr::{Held, LockError, Locker, LossCause, Moment};
 use rustix::process::{Signal, WaitStatus};
 
-pub(super) use self::outcome::{
-    ChildExit, append_renewal_error, max_hold_message, terminated_children_message,
-};
+use self::outcome::max_hold_message;
+pub(super) use self::outcome::{ChildExit, append_renewal_error, terminated_children_message};
 use super::child::{Child, ChildEvent, time_until};
 use super::job::{Job, unique_marker_env_var_name};
 use super::report::MessagePrinter;
@@ -73,7 +73,8 @@ pub(super) async fn run_job(
         effective_ttl: Duration::ZERO,
         loss_reason: None,
         max_hold_deadline: options.max_hold.map_or(Moment::NEVER, |limit| Moment::now() + limit),
-        has_reached_max_hold: false,
+        max_hold_message: None,
+        warn_of_leftovers_at: leftovers::next_scheduled_time(options),
         has_command_exited: false,
         were_children_terminated: false,
         cancelled_by: None,
@@ -111,8 +112,11 @@ enum TerminationStage {
     Running,
     /// The command has exited, and the processes it left behind may run until this time.
     AwaitingBackgroundProcesses(Moment),
-    /// The job was asked to exit, and is killed at this time.
-    Terminating(Moment),
+    /// The job was asked to exit, unless no time was left for a grace period.
+    Terminating {
+        kill_at: Moment,
+        has_grace: bool,
+    },
     Killed(Moment),
 }
 
@@ -130,7 +134,9 @@ struct Supervisor<'a> {
     /// When `--max-hold` is reached. The library's `max_hold` is not used, because it stops renewing the lease, which
     /// must last until the job's processes have exited.
     max_hold_deadline: Moment,
-    has_reached_max_hold: bool,
+    max_hold_message: Option<String>,
+    /// `None` outside a `job`, and after the warning.
+    warn_of_leftovers_at: Option<SystemTime>,
     has_command_exited: bool,
     were_children_terminated: bool,
     cancelled_by: Option<Signal>,
@@ -153,12 +159,13 @@ impl Supervisor<'_> {
                     was_terminated_on_loss: was_terminated
                         || (self.options.wait_for_children && self.is_terminating_on_loss()),
                     loss_reason: self.loss_reason,
-                    has_reached_max_hold: self.has_reached_max_hold,
+                    max_hold_message: self.max_hold_message,
                     were_children_terminated: self.were_children_terminated,
                     cancelled_by: self.cancelled_by,
                 };
             }
 
+            self.warn_of_leftovers_if_due();
             self.advance_termination();
             let pause = if exit.is_some() { EXIT_CHECK_INTERVAL } else { self.time_to_next_check() };
             tokio::select! {
@@ -204,6 +211,7 @@ impl Supervisor<'_> {
 
     fn on_command_exited(&mut self, status: WaitStatus) {
         self.has_command_exited = true;
+        self.skip_overrun_times();
         self.reclaim_terminal_and_propagate_sigint(status);
         if self.stage != TerminationStage::Running {
             return;
@@ -279,7 +287,7 @@ impl Supervisor<'_> {
 
     fn start_termination(&mut self, time_left: Duration) {
         let at = Moment::now() + time_left;
-        self.stage = TerminationStage::Terminating(at);
+        self.stage = TerminationStage::Terminating { kill_at: at, has_grace: !time_left.is_zero() };
         self.were_children_terminated |= self.has_command_exited;
         self.watchdog.set_kill_deadline(&self.job, at + self.effective_ttl / 20);
         if !time_left.is_zero() {
@@ -292,16 +300,26 @@ impl Supervisor<'_> {
         let now = Moment::now();
         match self.stage {
             TerminationStage::Running if self.max_hold_deadline <= now => {
-                self.has_reached_max_hold = true;
+                let message = max_hold_message(
+                    self.options,
+                    self.has_command_exited.then(|| self.describe_leftovers()),
+                );
                 self.start_termination(self.sigterm_grace_period());
-                self.output.print_unless_json(&max_hold_message(self.options));
+                self.output.print_unless_json(&message);
+                self.max_hold_message = Some(message);
             }
             TerminationStage::AwaitingBackgroundProcesses(at) if at <= now => {
+                let process = self.job.describe_member();
                 self.start_termination(self.sigterm_grace_period());
+                self.warn_of_kill(&process, "SIGTERM");
             }
-            TerminationStage::Terminating(at) if at <= now => {
+            TerminationStage::Terminating { kill_at, has_grace } if kill_at <= now => {
+                let process = self.job.describe_member();
                 self.stage = TerminationStage::Killed(now);
                 self.deliver_signal(Signal::KILL, Job::signal_all_groups);
+                if has_grace {
+                    self.warn_of_kill(&process, "SIGKILL");
+                }
             }
             // Repeat SIGKILL, which misses a process that changes its group while `/proc` is being scanned.
             TerminationStage::Killed(_) => drop(self.job.signal_all_groups(Signal::KILL)),
@@ -330,7 +348,7 @@ impl Supervisor<'_> {
     fn time_to_next_check(&self) -> Duration {
         let until_max_hold = time_until(self.max_hold_deadline);
         match self.stage {
-            TerminationStage::Terminating(at) => time_until(at),
+            TerminationStage::Terminating { kill_at, .. } => time_until(kill_at),
             TerminationStage::Killed(_) => EXIT_AFTER_SIGKILL_TIMEOUT,
             TerminationStage::Running | TerminationStage::AwaitingBackgroundProcesses(_)
                 if self.loss_reason.is_some() || self.options.on_lost == OnLost::Warn =>

@@ -14,8 +14,8 @@ pub(crate) struct ChildExit {
     pub(crate) loss_reason: Option<String>,
     /// Whether the command, or an awaited child, was terminated because of the loss.
     pub(crate) was_terminated_on_loss: bool,
-    /// Whether the command was terminated for running longer than `--max-hold`.
-    pub(crate) has_reached_max_hold: bool,
+    /// What was printed, if the job was terminated for running longer than `--max-hold`.
+    pub(crate) max_hold_message: Option<String>,
     /// Whether processes that had outlived the command were terminated.
     pub(crate) were_children_terminated: bool,
     pub(crate) cancelled_by: Option<Signal>,
@@ -27,7 +27,7 @@ impl ChildExit {
     pub(crate) fn is_uninterrupted_success(&self) -> bool {
         self.status.exit_status() == Some(0)
             && !self.was_terminated_on_loss
-            && !self.has_reached_max_hold
+            && self.max_hold_message.is_none()
             && self.cancelled_by.is_none()
     }
 }
@@ -40,9 +40,10 @@ pub(crate) fn terminated_children_message(is_success: bool) -> String {
     )
 }
 
-pub(crate) fn max_hold_message(options: &RunArguments) -> String {
+pub(super) fn max_hold_message(options: &RunArguments, leftovers: Option<String>) -> String {
     let limit = format_exact_duration(options.max_hold.unwrap_or_default());
-    format!("the lock on {} reached --max-hold {limit}; stopping the command", quoted_keys(options))
+    let target = leftovers.map_or("the command".to_owned(), |cause| format!("the run: {cause}"));
+    format!("the lock on {} reached --max-hold {limit}; stopping {target}", quoted_keys(options))
 }
 
 /// Adds the last renewal error to the `cause` of a loss.
