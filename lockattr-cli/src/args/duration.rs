@@ -42,6 +42,13 @@ pub(super) fn parse_positive_duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "must be greater than zero".to_owned())
 }
 
+/// The library has the same limit, but checks it only after connecting.
+pub(super) fn parse_pause(text: &str) -> Result<Duration, String> {
+    Some(parse_positive_duration(text)?)
+        .filter(|time| *time <= Duration::from_secs(366 * 24 * 3600))
+        .ok_or_else(|| "a pause can last at most 366 days".to_owned())
+}
+
 pub(super) fn parse_wait(text: &str) -> Result<Wait, String> {
     match text {
         "forever" => Ok(Wait::Forever),

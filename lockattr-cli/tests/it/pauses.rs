@@ -3,7 +3,10 @@
 use serde_json::Value;
 
 use crate::jobs::{NIGHTLY, call, start_run, start_until, user_at_night};
+use crate::outcomes::user_of;
 use crate::schedules::set_clock;
+use crate::servers::Server;
+use crate::servers::redis::Redis;
 use crate::support::{User, terminate};
 
 fn json(user: &User, line: &str, code: i32) -> Value {
@@ -69,6 +72,7 @@ fn pause_waits_for_a_running_job_and_says_how_to_break_it() {
     for flag in ["-n", "-w 0.5"] {
         let text = call(&user, &format!("pause report --for 1h {flag}"), 1);
         assert!(text.contains("Nothing is paused") && text.matches(&stop).count() == 1, "{text}");
+        assert!(text.find("waiting calls on every host").unwrap() < text.find(&stop).unwrap(), "{text}");
     }
     assert_eq!(json(&user, "pause report --for 1h -n", 1)["reason"], "held");
 
@@ -97,5 +101,29 @@ fn pause_rejects_other_keys_and_times() {
     for (time, code) in [("", 64), ("--for 0", 64), ("--for 367d", 64), ("--for 366d", 0)] {
         call(&user, &format!("pause report {time}"), code);
     }
+    assert!(call(&user, "pause report --for 367d", 64).contains("366"));
     assert!(call(&user, "pause report --for 5M", 0).contains("in --for, `M` means months"));
+}
+
+#[test]
+fn a_pause_names_the_one_that_it_replaces() {
+    let user = paused_after_success();
+    let text = call(&user, "pause report --for 10m", 0);
+    assert!(text.contains("replaces a pause until 2027-01-14T02:3"), "{text}");
+
+    call(&user, "resume report", 0);
+    assert!(!call(&user, "pause report --for 10m", 0).contains("replaces"));
+}
+
+#[test]
+fn an_unconfirmed_pause_or_resume_says_to_repeat_it() {
+    let server = Server::start(Redis::durable()).unwrap();
+    let user = user_of(&server);
+    call(&user, "job report @yearly -- true", 0);
+
+    // No replica ever acknowledges these writes.
+    for line in ["pause report --for 1h", "resume report"] {
+        let text = call(&user, &format!("{line} --url '{}?replicas=1'", server.url()), 69);
+        assert!(text.contains("Repeat the command once the store is healthy"), "{text}");
+    }
 }
