@@ -1,6 +1,7 @@
 //! The values of options that take a TIME.
 
 use std::ffi::OsStr;
+use std::panic;
 use std::time::Duration;
 
 use clap::{ArgMatches, Id};
@@ -29,11 +30,22 @@ pub(super) fn month_unit_warnings(options: &ArgMatches) -> Vec<String> {
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let parsed = match text.parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
-        Err(_) => humantime::parse_duration(text).ok(),
+        Err(_) => parse_with_units(text),
     };
     parsed.ok_or_else(|| {
         "expected a number of seconds, or a duration such as `500ms`, `90s` or `1h 30m`".to_owned()
     })
+}
+
+/// humantime panics if fractions add up to exactly the second that overflows a `Duration`. Arguments are parsed before
+/// any thread starts, so the silent hook hides no other panic.
+fn parse_with_units(text: &str) -> Option<Duration> {
+    let hook = panic::take_hook();
+    panic::set_hook(Box::new(|_| {}));
+    let parsed = panic::catch_unwind(|| humantime::parse_duration(text));
+    panic::set_hook(hook);
+
+    parsed.ok()?.ok()
 }
 
 pub(super) fn parse_positive_duration(text: &str) -> Result<Duration, String> {

@@ -9,6 +9,7 @@ mod connecting;
 mod distant;
 mod dns;
 mod doctor;
+mod durations;
 mod exits;
 mod flock;
 mod interpreters;

@@ -1,0 +1,36 @@
+//! Durations at and beyond the largest that can be represented.
+
+use crate::jobs::{call, command, user_at_night};
+use crate::schedules::code_and_output;
+
+#[test]
+fn no_duration_panics() {
+    let common = ["wait", "expires", "lock-delay", "max-hold", "kill-after"];
+    let subcommands: [(&str, &[&str]); 8] = [
+        ("run -k KEY OPTION -- true", &common),
+        ("run -k KEY OPTION -- true", &["min-hold", "once-per"]),
+        ("run -k KEY --once-per 1d OPTION -- true", &["window-offset"]),
+        ("job job-KEY @daily OPTION -- true", &common),
+        ("acquire -k ticket-KEY OPTION", &["wait", "expires"]),
+        ("pause job-wait OPTION", &["for", "for 1h --wait"]),
+        ("show job-wait OPTION", &["succeeded-within"]),
+        ("list OPTION", &["recent"]),
+    ];
+
+    let user = user_at_night();
+    for (template, options) in subcommands {
+        for option in options {
+            let line = |fraction: &str| {
+                template
+                    .replace("KEY", option)
+                    .replace("OPTION", &format!("--{option} '{}s {fraction}'", u64::MAX))
+            };
+
+            let text = call(&user, &line("1000ms"), 64);
+            assert!(text.contains("expected a number") && !text.contains("panicked"), "{text}");
+
+            let (code, text) = code_and_output(&mut command(&user, &line("999999999ns")));
+            assert!(matches!(code, 0 | 64) && !text.contains("panicked"), "{template}, {option}: {text}");
+        }
+    }
+}
