@@ -152,12 +152,52 @@ fn only_the_wrapper_chooses_the_prefix() {
     assert_runs(&mut shell_at(&user, "2027-01-11T02:40:00Z", &line), 0);
 }
 
+/// The guide's script, with stand-ins for its programs.
+fn install_backup_script(user: &User) {
+    let script =
+        block_with(&page("guides/cron.md"), "pg_dump").replace("pg_", "./pg_").replace("ssh", "./ssh");
+    fs::write(user.file("report.sh"), script).unwrap();
+    write_script(user, "ssh", "touch tunnel; exec sleep 1000");
+    write_script(user, "pg_isready", "rm tunnel 2>/dev/null");
+}
+
+#[test]
+fn all_of_the_cron_guides_advice_works_together() {
+    let page = page("guides/cron.md");
+    let advice = |start: &str| page.split('`').find(|code| code.starts_with(start)).expect(start);
+    let options = ["--time-zone ", "--rerun-failed", "--expires ", "--max-hold ", "--kill-after ", "--wait "]
+        .map(advice);
+    // Only root can change its groups.
+    let is_root = rustix::process::geteuid().is_root();
+    let setpriv = if is_root { advice("setpriv").replace(" app", " root") } else { String::new() };
+    let line = format!(
+        "{} {} {} {}",
+        crontab("guides/cron.md")[0].split_once(" -- ").unwrap().0,
+        options.join(" "),
+        advice("… ").replace('…', "").replace("./report.sh", &format!("{setpriv} ./report.sh")),
+        advice("2>&1").replace("logger", "./logger")
+    );
+
+    let user = operator();
+    install_backup_script(&user);
+    write_script(&user, "logger", "cat > syslog");
+    for (time, dump, logged) in [
+        ("2027-01-11T01:30:01Z", "echo rows", ""),
+        ("2027-01-12T01:30:01Z", "exit 3", "lockattr: job report failed with exit code 3\n"),
+    ] {
+        write_script(&user, "pg_dump", dump);
+        assert_eq!(successful_output(&mut shell_at(&user, time, &line)), "");
+
+        assert_eq!(fs::read_to_string(user.file("syslog")).unwrap(), logged);
+        assert_eq!(successful_output(user.command("gzip").args(["-dc", "shop.gz"])), "rows\n");
+    }
+}
+
 #[test]
 fn a_standby_or_failed_dump_keeps_the_backup() {
     let line = crontab("guides/cron.md").remove(0);
     let user = operator();
-    let script = block_with(&page("guides/cron.md"), "pg_dump").replace("pg_dump", "./pg_dump");
-    fs::write(user.file("report.sh"), script).unwrap();
+    install_backup_script(&user);
 
     for (time, dump, expected) in [
         (FIRST_NIGHT, "echo rows", 0),
