@@ -12,6 +12,7 @@ use crate::schedules::code_and_output;
 use crate::support::{User, eventually, exit_code, is_running, signal_child, signal_pid, terminate};
 
 const JOB: &str = "-k k --once-per 366d --rerun-failed --kill-after 0.1";
+const NESTED: &str = "lockattr run -k inner --wait-for-children --expires 5m --kill-after 1 --";
 
 /// Returns once only the command's child is left, which runs until the file `go` exists.
 fn start_waiting_run(user: &User, options: &str) -> Child {
@@ -86,9 +87,17 @@ fn children_that_a_forwarded_signal_terminates_are_reported() {
 
 #[test]
 fn a_job_names_a_leftover_that_blocks_its_next_run() {
+    for nested in ["", NESTED] {
+        assert_names_leftover(nested);
+    }
+}
+
+fn assert_names_leftover(nested: &str) {
     let user = user_at_night();
-    let mut run =
-        start_until(&user, "job report '* * * * * *' -- sh -c 'sleep 100 & echo $! > pid'", "due again");
+    // The job's wait is too short to create the store.
+    call(&user, "run -k other -- true", 0);
+    let line = format!("job report '* * * * * *' -- {nested} sh -c 'sleep 100 & echo $! > pid'");
+    let mut run = start_until(&user, &line, "due again");
     let tunnel = user.wait_for_number("pid");
     assert!(log(&user).contains(&format!("process {tunnel} (")), "{}", log(&user));
 
@@ -101,9 +110,12 @@ fn a_job_names_a_leftover_that_blocks_its_next_run() {
 
 #[test]
 fn max_hold_names_a_leftover() {
-    for flag in ["", "--json"] {
-        let text =
-            call(&user_at_night(), &format!("{NIGHTLY} {flag} --max-hold 3 -- sh -c 'sleep 100 &'"), 75);
+    for (flag, nested) in [("", ""), ("--json", ""), ("", NESTED)] {
+        let text = call(
+            &user_at_night(),
+            &format!("{NIGHTLY} {flag} --max-hold 5 -- {nested} sh -c 'sleep 100 &'"),
+            75,
+        );
         assert!(text.contains("(sleep) in the background") && !text.contains("--kill-after"), "{text}");
     }
 }
@@ -111,7 +123,7 @@ fn max_hold_names_a_leftover() {
 #[test]
 fn a_job_says_when_it_cuts_a_clean_up_short() {
     for (action, signal) in [("", "SIGKILL"), ("trap - TERM", "SIGTERM")] {
-        for nested in ["", "lockattr run -k inner --wait-for-children --expires 5m --kill-after 1 --"] {
+        for nested in ["", NESTED] {
             let user = user_at_night();
             let program = format!("trap '{action}' TERM; echo begun >&2; while :; do sleep 0.05; done");
             fs::write(user.file("program"), program).unwrap();

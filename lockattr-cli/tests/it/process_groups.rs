@@ -109,7 +109,12 @@ fn a_script_below_a_forwarding_program_gets_one_sigterm() {
     // The clean-up outlasts the two seconds after which the real programs kill their child.
     let script = "trap 'echo term >> events' TERM
         until [ -e events ]; do sleep 0.02; done; sleep 3; echo cleaned >> events";
-    let mut commands = vec!["ln -s /bin/sh su; ./su su.sh", "lockattr run -k inner -- sh job.sh"];
+    let mut commands = vec![
+        // This run cannot forward the signal.
+        "trap '' TERM; lockattr run -k inner -- env --default-signal sh job.sh",
+        "ln -s /bin/sh su; ./su su.sh",
+        "lockattr run -k inner -- sh job.sh",
+    ];
     if rustix::process::geteuid().is_root() {
         commands.extend(["su -s /bin/sh -c 'exec sh job.sh'", "/sbin/runuser -u root -- sh job.sh"]);
     }
@@ -122,5 +127,22 @@ fn a_script_below_a_forwarding_program_gets_one_sigterm() {
 
         assert_eq!(exit_code(output.status), 75, "{command}");
         assert_eq!(fs::read_to_string(user.file("events")).unwrap(), "term\ncleaned\n", "{command}");
+    }
+}
+
+/// `runuser -u` leaves its child in the command's group.
+#[test]
+fn a_forwarded_sigterm_reaches_a_script_under_su_once() {
+    let script =
+        "trap 'echo term >> events' TERM; echo $$ > job; until [ -e events ]; do sleep 0.02; done; sleep 1";
+    for su in [FORWARDING_SU, FORWARDING_SU.trim_start_matches("setsid")] {
+        let user = User::new();
+        fs::write(user.file("job.sh"), script).unwrap();
+        fs::write(user.file("su.sh"), su).unwrap();
+        let run = user.run_script("-k k", "ln -s /bin/sh su; exec ./su su.sh").spawn().unwrap();
+        user.wait_for_number("job");
+
+        crate::support::terminate(run);
+        assert_eq!(fs::read_to_string(user.file("events")).unwrap(), "term\n", "{su}");
     }
 }

@@ -1,8 +1,6 @@
 //! Says which process keeps a job from ending, or has outlasted its grace period.
 
-use std::time::SystemTime;
-
-use lockattr::Schedule;
+use std::time::{Duration, SystemTime};
 
 use super::{Supervisor, TerminationStage};
 use crate::args::{OncePer, RunArguments};
@@ -10,44 +8,44 @@ use crate::format::{format_exact_duration, format_rounded_duration};
 use crate::run::quoted_keys;
 use crate::run::report::print_warning;
 
-fn job_schedule(options: &RunArguments) -> Option<&Schedule> {
+/// The scheduled time after that of a `job` that starts now, which may be a little early.
+pub(super) fn next_scheduled_time(options: &RunArguments) -> Option<SystemTime> {
     match &options.once_per {
-        Some(OncePer::Schedule(schedule)) if options.is_job => Some(schedule),
+        Some(OncePer::Schedule(schedule)) if options.is_job => {
+            schedule.next_after(SystemTime::now() + schedule.max_wait())
+        }
         _ => None,
     }
 }
 
-/// The scheduled time after that of a `job` that starts now, which may be a little early.
-pub(super) fn next_scheduled_time(options: &RunArguments) -> Option<SystemTime> {
-    let schedule = job_schedule(options)?;
-    schedule.next_after(SystemTime::now() + schedule.max_wait())
-}
-
 impl Supervisor<'_> {
-    /// Call this when the command exits. Its leftovers are not to blame for a time that it has overrun itself.
-    pub(super) fn skip_overrun_times(&mut self) {
-        let next = job_schedule(self.options).and_then(|schedule| schedule.next_after(SystemTime::now()));
-        self.warn_of_leftovers_at = self.warn_of_leftovers_at.max(next);
+    pub(super) fn time_to_leftover_check(&self) -> Duration {
+        self.warn_of_leftovers_at
+            .map_or(Duration::MAX, |at| at.duration_since(SystemTime::now()).unwrap_or_default())
     }
 
     pub(super) fn warn_of_leftovers_if_due(&mut self) {
-        if self.has_command_exited
-            && self.stage == TerminationStage::Running
-            && self.warn_of_leftovers_at.take_if(|at| *at <= SystemTime::now()).is_some()
+        if self.warn_of_leftovers_at.take_if(|at| *at <= SystemTime::now()).is_none()
+            || self.stage != TerminationStage::Running
         {
-            let keys = quoted_keys(self.options);
-            print_warning(&format!(
-                "job {keys} is due again, but no host can start it: {}",
-                self.describe_leftovers()
-            ));
+            return;
+        }
+
+        match self.describe_leftovers() {
+            Some(cause) => print_warning(&format!(
+                "job {} is due again, but no host can start it: {cause}",
+                quoted_keys(self.options)
+            )),
+            None => self.warn_of_leftovers_at = next_scheduled_time(self.options),
         }
     }
 
-    pub(super) fn describe_leftovers(&self) -> String {
-        format!(
+    /// `None` while the command itself runs.
+    pub(super) fn describe_leftovers(&mut self) -> Option<String> {
+        (self.job.has_nested_leftovers() || self.has_command_exited).then(|| format!(
             "the command has exited, but left {} in the background; let the script end it, unless it is work",
             self.job.describe_member()
-        )
+        ))
     }
 
     /// Reports that `process` was sent `signal` after its grace period. A run that does not wait for its children has

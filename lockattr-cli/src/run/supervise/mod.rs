@@ -211,7 +211,6 @@ impl Supervisor<'_> {
 
     fn on_command_exited(&mut self, status: WaitStatus) {
         self.has_command_exited = true;
-        self.skip_overrun_times();
         self.reclaim_terminal_and_propagate_sigint(status);
         if self.stage != TerminationStage::Running {
             return;
@@ -300,10 +299,7 @@ impl Supervisor<'_> {
         let now = Moment::now();
         match self.stage {
             TerminationStage::Running if self.max_hold_deadline <= now => {
-                let message = max_hold_message(
-                    self.options,
-                    self.has_command_exited.then(|| self.describe_leftovers()),
-                );
+                let message = max_hold_message(self.options, self.describe_leftovers());
                 self.start_termination(self.sigterm_grace_period());
                 self.output.print_unless_json(&message);
                 self.max_hold_message = Some(message);
@@ -362,16 +358,13 @@ impl Supervisor<'_> {
                 .remaining()
                 .saturating_sub(self.sigterm_grace_period())
                 .min(self.effective_ttl / 4)
-                .min(until_max_hold),
+                .min(until_max_hold)
+                .min(self.time_to_leftover_check()),
         }
     }
 
-    /// Forwards a signal to the command's process group and to the job's orphaned groups. Any other group has a running
-    /// parent, which may want to stop its children in a particular order.
     fn forward_signal(&mut self, signal: Signal) {
-        self.deliver_signal(signal, |job, signal| {
-            job.signal_orphaned_groups(signal).and(job.main_group.send_signal(signal))
-        });
+        self.deliver_signal(signal, Job::forward_signal);
     }
 
     /// Signals the command's own process group.
