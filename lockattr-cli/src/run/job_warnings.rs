@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use lockattr::lease::Record;
 
@@ -20,8 +20,7 @@ pub(super) fn warn_of_missed_run(record: Option<Record>, options: &RunArguments)
     if !options.catch_up
         && let Some(run) = record.and_then(|record| record.last_run)
         && let Some(OncePer::Schedule(schedule)) = &options.once_per
-        && let Some(missed) =
-            schedule.missed_since(run.started_at.max(run.paused_until.unwrap_or(UNIX_EPOCH)))
+        && let Some(missed) = schedule.missed_since(run.paused_until.unwrap_or(run.started_at))
     {
         print_warning(&format!(
             "no host ran job {} for {}; it last started at {}. If it skips times on purpose, pass --catch-up",

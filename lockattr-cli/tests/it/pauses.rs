@@ -101,7 +101,7 @@ fn pause_rejects_other_keys_and_times() {
     for (time, code) in [("", 64), ("--for 0", 64), ("--for 367d", 64), ("--for 366d", 0)] {
         call(&user, &format!("pause report {time}"), code);
     }
-    assert!(call(&user, "pause report --for 367d", 64).contains("366"));
+    assert!(call(&user, "pause report --for 367d", 64).contains("can last at most 366 days"));
     assert!(call(&user, "pause report --for 5M", 0).contains("in --for, `M` means months"));
 }
 

@@ -165,7 +165,7 @@ impl Held {
         })
     }
 
-    /// Whether the release of a successful `rerun_failed` run has ended without recording the success. For the CLI.
+    /// Whether the release of a successful run has ended without recording the success. For the CLI.
     #[doc(hidden)]
     #[must_use]
     pub fn is_success_unrecorded(&self) -> bool {
