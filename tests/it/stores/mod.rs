@@ -15,6 +15,8 @@ mod broken;
     feature = "sqlite"
 ))]
 mod cancellation;
+#[cfg(all(unix, any(feature = "nats", feature = "s3")))]
+mod cancelled_joins;
 mod cells;
 #[cfg(unix)]
 mod certificate;

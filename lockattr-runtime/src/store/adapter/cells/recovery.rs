@@ -13,6 +13,7 @@ use super::{Cell, Cells, Change, format};
 use crate::error::StoreError;
 use crate::lease::random_uuid;
 use crate::rt::keeper::Keeper;
+use crate::store::dispatch;
 use crate::time::Moment;
 
 /// How long one operation waits for throttling to end. The locker gives a release five seconds.
@@ -55,6 +56,8 @@ impl<C: Cells> CellStoreInner<C> {
     ) -> Option<C::Version> {
         let (mut stamp, mut version) = self.read_stamp_and_version(key).await?;
         if stamp == write.replaces {
+            dispatch::fail_if_caller_cancelled().ok()?;
+
             // The first copy may still arrive. Both have the same condition, so at most one is applied.
             if let Some(version) = self.cells.replace(key, seen, change).await.ok()? {
                 return Some(version);
