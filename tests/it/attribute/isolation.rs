@@ -1,9 +1,10 @@
 //! Tests that have their own locker.
 
 use std::sync::Barrier;
+use std::time::{Duration, SystemTime};
 
 use lockattr::store::MemoryStore;
-use lockattr::testing::isolate;
+use lockattr::testing::{is_held, isolate, isolate_paused};
 use lockattr::{LockError, Locker, distributed_lock, install, installed};
 
 #[distributed_lock(key = "nightly", once_per = "366d")]
@@ -81,4 +82,42 @@ fn a_shutdown_spares_only_what_other_tests_have_isolated() {
     // A thread that is not isolated stops everything.
     std::thread::spawn(shut_down).join().unwrap();
     assert_eq!(untouched.each_ref().map(is_open), [false; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_test_waits_releases_and_expires_by_tokios_clock() {
+    let hour = Duration::from_secs(3600);
+    let locks = isolate_paused();
+
+    for request in
+        [locks.lock("k"), locks.lock("k").read(true), locks.lock("k").permits(2), locks.lock_many(["a", "k"])]
+    {
+        let guard = request.clone().await.unwrap();
+        assert!(locks.lock("k").wait(hour).await.unwrap_err().is_busy());
+        drop(guard);
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert!(!is_held("k"));
+
+        let _crashed = request.expires(hour).renew(false).wait(hour).await.unwrap();
+        assert!(is_held("k"));
+        tokio::time::sleep(hour).await;
+        assert!(!is_held("k"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_test_starts_today_and_refuses_blocking_calls() {
+    #[distributed_lock(key = "blocking")]
+    fn blocking() -> Result<(), LockError> {
+        Ok(())
+    }
+
+    let before = SystemTime::now();
+    let locks = isolate_paused();
+    job().await.unwrap();
+    let run = locks.inspect("nightly").await.unwrap().unwrap().last_run.unwrap();
+    assert!((before..=SystemTime::now()).contains(&run.started_at), "{run:?}");
+    assert!(job().await.unwrap_err().is_done());
+
+    assert!(blocking().unwrap_err().to_string().contains("cannot block"));
 }
