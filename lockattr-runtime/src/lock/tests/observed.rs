@@ -403,3 +403,16 @@ async fn a_ticket_and_its_owner_stay_out_of_the_log() {
         assert!(!text.contains(&secret), "{text}");
     }
 }
+
+#[test]
+fn a_late_waiter_warns_once_for_each_template() {
+    let log = Log::default();
+    let _default = tracing::subscriber::set_default(log.clone());
+    for (template, key) in [("late:{id}", "late:1"), ("late:{id}", "late:2"), ("later:{id}", "later:1")] {
+        crate::observe::log_offer_expired(&Locked::new(template, key), "memory");
+    }
+
+    let text = log.text();
+    let levels: Vec<_> = text.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+    assert_eq!(levels, ["WARN", "DEBUG", "WARN"]);
+}
