@@ -1,5 +1,6 @@
 //! Plays the fault that each recipe of the manual is for. `docs` checks that the manual prints each `guide.rs`.
 
+mod background;
 #[cfg(all(unix, feature = "postgres"))]
 mod fencing;
 #[cfg(all(unix, feature = "sqlite"))]
@@ -11,6 +12,7 @@ mod spread;
 mod strict_limit;
 #[cfg(feature = "cron")]
 mod tenants;
+mod token;
 mod webhook;
 
 /// A daily schedule that is due this many seconds from now.

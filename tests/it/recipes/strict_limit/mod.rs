@@ -10,7 +10,11 @@ include!("guide.rs");
 static WORKING: AtomicU32 = AtomicU32::new(0);
 static PEAK: AtomicU32 = AtomicU32::new(0);
 
-async fn call_geocoder(_address: &str) -> anyhow::Result<()> {
+async fn call_geocoder(address: &str) -> anyhow::Result<()> {
+    if address == "Nowhere" {
+        return std::future::pending().await;
+    }
+
     let server = tokio::spawn(async {
         PEAK.fetch_max(WORKING.fetch_add(1, SeqCst) + 1, SeqCst);
         sleep(Duration::from_secs(5)).await;
@@ -21,9 +25,26 @@ async fn call_geocoder(_address: &str) -> anyhow::Result<()> {
 
 #[tokio::test(start_paused = true)]
 async fn the_limit_holds_when_callers_give_up() {
-    let _locks = lockattr::testing::isolate();
+    let _locks = lockattr::testing::isolate_paused();
     for _ in 0..20 {
         timeout(Duration::from_secs(1), geocode("Main Street".to_owned())).await.unwrap_err();
     }
     assert_eq!(PEAK.load(SeqCst), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_calls_keep_their_permits_until_their_leases_end() {
+    let locks = lockattr::testing::isolate_paused();
+    let hang =
+        async || geocode("Nowhere".to_owned()).await.unwrap_err().downcast::<lockattr::LockError>().unwrap();
+    assert!(
+        futures_util::future::join_all([hang(), hang(), hang()])
+            .await
+            .iter()
+            .all(lockattr::LockError::is_lost)
+    );
+
+    assert!(hang().await.is_busy());
+    sleep(Duration::from_secs(50)).await;
+    assert!(locks.lock("geocoder").await.is_ok());
 }
