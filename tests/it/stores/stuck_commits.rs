@@ -24,6 +24,10 @@ async fn no_further_session_is_left_waiting<S: Store + Clone>(
         let error = store.acquire(&lease("more")).await.unwrap_err();
         assert_eq!(waiting().await, 5);
         assert!(!error.is_unknown() && error_cause(&error).contains("synchronous standby"), "{error:?}");
+        assert!(
+            error_cause(&error).contains("standby; if a failover has replaced this server, stop it"),
+            "{error:?}"
+        );
         store.inspect("before").await.unwrap().unwrap();
     }
     set_standby_away(false).await;

@@ -171,7 +171,8 @@ impl StoreConnection {
         if self.node.required_replica_acks() > 0 {
             probes.push((
                 redis::cmd("WAIT").arg(0).arg(1).clone(),
-                "the server does not support `WAIT`, which `replicas` requires; remove the option or use another server",
+                "the server does not support `WAIT`, which `replicas` requires; use another server, or remove the \
+                 option and accept that a failover can lose locks",
             ));
         }
         for (probe, why) in probes {
