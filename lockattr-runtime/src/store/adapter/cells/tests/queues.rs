@@ -7,11 +7,13 @@ use tokio::sync::Semaphore;
 
 use super::*;
 use crate::error::StoreError;
+use crate::lease::{KeyPosition, Mode};
 use crate::rt::env::{Env, SystemEnv};
 use crate::rt::future::BoxFuture;
 use crate::rt::keeper::Keeper;
 use crate::rt::queue_timeout;
 use crate::store::adapter::cells::queues::RequestQueues;
+use crate::store::{Audit, Cell, Cells, Change};
 use crate::time::Moment;
 
 type Operation<'a> = BoxFuture<'a, Result<(), StoreError>>;
@@ -94,4 +96,54 @@ async fn a_queued_acquisition_is_rejected_while_most_of_its_timeout_remains() {
         poll_each(&mut operations);
         assert!(operations.is_empty(), "{timeout:?}");
     }
+}
+
+#[tokio::test]
+async fn a_burst_of_combined_joins_is_admitted_gradually() {
+    struct Silent;
+
+    impl Cells for Silent {
+        type Version = ();
+
+        fn name(&self) -> &'static str {
+            "silent"
+        }
+
+        async fn read(&self, _: &str) -> Result<Cell<()>, StoreError> {
+            pending().await
+        }
+
+        async fn replace(&self, _: &str, (): &(), _: Change<'_>) -> Result<Option<()>, StoreError> {
+            pending().await
+        }
+
+        async fn scan(
+            &self,
+            _: &str,
+            _: Option<&str>,
+            _: usize,
+        ) -> Result<Vec<(String, Cell<()>)>, StoreError> {
+            pending().await
+        }
+
+        async fn audit(&self) -> Result<Audit, StoreError> {
+            pending().await
+        }
+    }
+
+    let store = &CellStore::built_in(Silent);
+    let join = |n: u32| -> Operation<'_> {
+        let lease = Lease {
+            mode: Mode::Shared,
+            position: KeyPosition::Only,
+            ..Lease::new(n.to_string(), Owner::random(), LONG_TTL)
+        };
+        let acquisition = Box::pin(async move { store.acquire(&lease).await.map(drop) });
+        Box::pin(queue_timeout::scope(Duration::ZERO, acquisition))
+    };
+
+    // The others are rejected unsent.
+    let mut burst = (0..100).map(join).collect();
+    poll_each(&mut burst);
+    assert_eq!(burst.len(), 32);
 }
