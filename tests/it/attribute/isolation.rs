@@ -60,7 +60,7 @@ fn a_shutdown_spares_only_what_other_tests_have_isolated() {
     }
 
     let is_open = |locker: &Locker| crate::support::run(locker.lock("k").run(async |_| ())).is_ok();
-    let shut_down = || drop(lockattr::shutdown_blocking(std::time::Duration::ZERO).unwrap());
+    let shut_down = || drop(lockattr::shutdown_blocking(Duration::ZERO).unwrap());
     let plain = Locker::new(MemoryStore::new());
     let formerly_isolated = Locker::clone(&isolate());
     let shared = isolate();

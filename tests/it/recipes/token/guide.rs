@@ -1,6 +1,8 @@
 // The code of the guide to duplicate work.
 
-/// Call this if `saved_token` returned `None`. The `wait` outlasts the lease of a refresh that hangs or crashes.
+use std::time::Duration;
+
+/// Call this if `saved_token` returned `None`. The `wait` outlasts the lease of one refresh that hangs or crashes.
 #[lockattr::distributed_lock(key = "oauth:{account}", wait = 90, on_cancel = finish, max_hold = 10)]
 async fn refresh(account: u64) -> anyhow::Result<String> {
     if let Some(token) = saved_token(account).await? {
@@ -13,7 +15,7 @@ async fn refresh(account: u64) -> anyhow::Result<String> {
         Ok(token) => save_token(account, token).await?,
         Err(error) => {
             tracing::error!(account, "token refresh failed: {error:#}");
-            save_failure(account, std::time::Duration::from_secs(5)).await?;
+            save_failure(account, Duration::from_secs(5)).await?;
         }
     }
     result
