@@ -61,7 +61,7 @@ jobs:
           name: test-times
           path: target/nextest/*/junit.xml
 
-  # The steps that `ci/full.sh --all` adds, and the newest compiler. Many can start to fail without a commit.
+  # The steps that `ci/full.sh --all` adds, and the newest compiler and crates. Many can fail without a commit.
   weekly:
     name: ${{ matrix.name }}
     if: github.event_name == 'schedule'
@@ -71,6 +71,7 @@ jobs:
         include:
           - { name: advisories, run: 'ci/full.sh "dependencies, advisories"' }
           - { name: newest compiler, run: cargo test --locked && ci/test.sh, rust: '1' }
+          - { name: newest dependencies, run: cargo update --ignore-rust-version && ci/test.sh, rust: '1' }
           - { name: remaining releases, run: 'ci/full.sh "remaining releases"' }
           - { name: slow, run: 'ci/full.sh "slow cases" "distant stores"' }
           - { name: mounts, run: 'ci/full.sh "container and full disk"', options: --privileged }

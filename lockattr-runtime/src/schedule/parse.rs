@@ -54,8 +54,24 @@ pub(super) fn parse_crons(expression: &str) -> Result<[Cron; 2], String> {
                 format!("check the {} field: {error}", FIELDS[index])
             }))
         };
-    let cron = |rule| parse(expression, rule).map_err(locate);
+    let cron = |rule| -> Result<Cron, String> {
+        let mut cron = parse(expression, rule).map_err(locate)?;
+        // Only the days are replaced, so that the schedule prints as before.
+        cron.pattern.days_of_week =
+            parse(&with_steps_to_sunday(cron.as_str()), rule).map_err(locate)?.pattern.days_of_week;
+        Ok(cron)
+    };
     Ok([cron(FixedTimeRule::NoWildcard)?, cron(FixedTimeRule::All)?])
+}
+
+/// Rewrites each weekday `N/S` as `N-7/S`, which croner would end on Saturday. Names must already be numbers.
+fn with_steps_to_sunday(expression: &str) -> String {
+    let (others, weekdays) = expression.rsplit_once(char::is_whitespace).unwrap_or_default();
+    let items = weekdays.split(',').map(|item| match item.split_once('/') {
+        Some((start, step)) if start.parse::<u8>().is_ok() => format!("{start}-7/{step}"),
+        _ => item.to_owned(),
+    });
+    format!("{others} {}", items.collect::<Vec<_>>().join(","))
 }
 
 /// Recognizes another scheduler's syntax in the lowercase fields of an expression that was rejected.

@@ -228,3 +228,19 @@ fn the_previous_time_respects_fractions_of_a_second() {
         assert_eq!(schedule.previous_before(system_time(now)), Some(system_time(previous)), "{now}");
     }
 }
+
+#[test]
+fn a_weekday_step_runs_until_sunday_and_keeps_its_text() {
+    let on = |weekdays: &str| helsinki(&format!("0 3 * * {weekdays}")).unwrap();
+    for (start, name) in ["sun", "MON", "tue", "wed", "thu", "fri", "sat", "7"].into_iter().enumerate() {
+        for step in 1..=7 {
+            let days = (start..=7).step_by(step).map(|day| day.to_string()).collect::<Vec<_>>().join(",");
+            assert_eq!(on(&format!("{start}/{step}")), on(&days));
+            assert_eq!(on(&format!("2,{name}/{step},4")), on(&format!("2,{days},4")));
+        }
+    }
+
+    assert_eq!(on("1/2").to_string(), "0 3 * * 1/2");
+    assert_eq!(on("1-6/2"), on("1,3,5"));
+    assert!(helsinki("0 3 * * 5#2L").is_err());
+}
