@@ -35,7 +35,7 @@ fn every_example_is_run_here() {
     assert_eq!(
         found,
         [
-            "axum", "cron", "editing", "fencing", "fencing_sql", "guard", "index", "leader", "leader_flag",
+            "axum", "editing", "fencing", "fencing_sql", "guard", "index", "leader", "leader_flag",
             "nightly_job", "shards", "shop", "transfer"
         ]
     );
@@ -115,17 +115,6 @@ fn the_editing_example_holds_its_lock_across_requests_and_names_the_holder() {
             "bob/save: 410 your edit has ended; reload the article"
         ]
     );
-}
-
-#[test]
-fn cron_runs_once_a_tick() {
-    let lines = run_example("cron");
-    for tick in ["tick 0:", "tick 1:"] {
-        let of_tick: Vec<_> = lines.iter().filter(|line| line.starts_with(tick)).collect();
-        assert_eq!(of_tick.len(), 2, "{lines:?}");
-        assert_eq!(of_tick.iter().filter(|line| line.ends_with("ran")).count(), 1, "{lines:?}");
-        assert_eq!(of_tick.iter().filter(|line| line.ends_with("skipped")).count(), 1, "{lines:?}");
-    }
 }
 
 /// Checks that the output of the `transfer` example shows no lost update.
