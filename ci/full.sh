@@ -157,7 +157,13 @@ workspace() {
     local of=(--manifest-path "$1/Cargo.toml")
     cargo fmt "${of[@]}" --check
     # Lints it as it is built. `cargo clippy` would check every dependency again.
-    RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=--deny=warnings cargo test --locked "${of[@]}" "${@:2}"
+    RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=--deny=warnings cargo test "${of[@]}" "${@:2}"
+}
+
+# With the root's versions, an example reuses the compiled drivers.
+example() {
+    cp Cargo.lock "examples/$1"
+    workspace "examples/$1" --target-dir "$target"
 }
 
 # Tests the MySQL store on MySQL itself; the other tests use MariaDB. Debian follows the long-term releases.
@@ -256,10 +262,10 @@ compile_steps() {
 
 # These run tests on the real clock, or reuse the builds of the gate or of an earlier step.
 foreground_steps() {
-    check "SeaORM" 1800 workspace examples/sea-orm --target-dir "$target"
-    check "actix-web" 1800 workspace examples/actix-web --target-dir "$target"
-    check "Kubernetes operator" 1800 workspace examples/operator --target-dir "$target"
-    check "tokio-cron-scheduler" 1800 workspace examples/tokio-cron-scheduler --target-dir "$target"
+    check "SeaORM" 1800 example sea-orm
+    check "actix-web" 1800 example actix-web
+    check "Kubernetes operator" 1800 example operator
+    check "tokio-cron-scheduler" 1800 example tokio-cron-scheduler
     check "packages" 1800 packages
     check "new build directory" 1800 new_layout
     # It stops by the wall clock, so in the background it might try few inputs.
@@ -301,7 +307,7 @@ background_steps() {
     check "consumers, with minimal versions" 7200 ci/consumers.sh
 
     extra "dependencies, advisories (internet)" 1800 dependencies advisories
-    extra "other libraries" 7200 workspace benches/peers --features redisson
+    extra "other libraries" 7200 workspace benches/peers --locked --features redisson
     extra "mutants" 36000 ci/mutants.sh
     extra "simulation, $LOCKATTR_SIM_SEEDS seeds" 72000 search --test it simulation stores::model::
     extra "model, $LOCKATTR_MODEL_DEPTH deeper, $LOCKATTR_MODEL_STATES states" 72000 search --lib --no-capture model group::edit
