@@ -200,3 +200,17 @@ fn the_nightly_example_runs_and_stops_on_sigterm() {
     child.signal(Signal::TERM);
     assert!(child.0.wait().unwrap().success());
 }
+
+#[test]
+fn a_ticker_starts_with_the_latest_time_only_within_its_allowance() {
+    use futures_util::FutureExt as _;
+
+    let due = unix_seconds(SystemTime::now()) / 3600 * 3600 - 2 * 3600;
+    let schedule = Schedule::with_time_zone(&format!("0 {} * * *", due / 3600 % 24), "UTC").unwrap();
+
+    for (hours, expected) in [(1, None), (4, Some(due))] {
+        let mut ticks = schedule.ticks().start_within(Duration::from_secs(hours * 3600));
+        assert_eq!(ticks.tick().now_or_never().map(unix_seconds), expected);
+        assert_eq!(ticks.tick().now_or_never(), None);
+    }
+}

@@ -97,6 +97,18 @@ async fn the_audit_claims_only_what_it_sees_or_is_told() {
 }
 
 #[tokio::test]
+async fn the_options_can_declare_that_every_write_is_synced() {
+    let server = start();
+    connect(&server).await;
+
+    for (is_set, level) in [(true, Level::P2), (false, Level::None)] {
+        let store =
+            NatsOptions::new().sync_interval_always(is_set).connect(&url(&server, "locks")).await.unwrap();
+        assert_eq!(store.audit().await.unwrap().level, level);
+    }
+}
+
+#[tokio::test]
 async fn the_audit_warns_of_a_first_revision_which_a_new_bucket_lacks() {
     let server = start();
     create_bucket(server.endpoint.address(), "late", r#","first_seq":1000"#).unwrap();
