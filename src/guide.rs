@@ -22,6 +22,7 @@ pages! {
         memory
         sqlite: "docs/stores/sqlite.md"
         redis: "docs/stores/redis.md"
+        redis_sentinel: "docs/stores/redis-sentinel.md"
         postgres: "docs/stores/postgres.md" [needs "postgres"]
         mysql: "docs/stores/mysql.md"
         mongodb: "docs/stores/mongodb.md"

@@ -63,9 +63,8 @@ fn require_passwords(group: &SentinelGroup) {
 }
 
 async fn run_script(group: &SentinelGroup, variables: &[(&str, &str)]) -> Output {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/stores/redis.md")).unwrap();
-    let (_, section) = page.split_once("### Planned failover").unwrap();
-    let script = section.split("```").nth(1).unwrap().strip_prefix("sh\n").unwrap();
+    let page = include_str!("../../../../docs/stores/redis-sentinel.md");
+    let script = page.split("```").nth(1).unwrap().strip_prefix("sh\n").unwrap();
 
     let port = group.sentinels[0].endpoint.port.to_string();
     let mut shell = Command::new("sh");
