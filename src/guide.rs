@@ -59,6 +59,7 @@ pages! {
     limits: "docs/limits.md"
     compatibility: "docs/compatibility.md"
     upgrading: "docs/upgrading.md"
+    upgrading_older: "docs/upgrading-older.md"
     errors: "docs/errors.md"
     operations: "docs/operations.md" [needs "metrics-0-25"]
     troubleshooting: "docs/troubleshooting.md"

@@ -235,7 +235,7 @@ fn the_cronjobs_retry_repeats_a_failed_run() {
 
 #[test]
 fn the_old_line_and_its_equivalent_share_their_runs() {
-    let [old, new]: [String; 2] = crontab("upgrading.md").try_into().unwrap();
+    let [old, new]: [String; 2] = crontab("upgrading-older.md").try_into().unwrap();
     for (first, second) in [(&old, &new), (&new, &old)] {
         let user = operator();
         let call = |time: &str, line: &str| shell_at(&user, time, &format!("LOCKATTR_URL={URL} {line}"));
