@@ -26,7 +26,8 @@ use crate::time::lease_deadline_with_drift_margin;
 /// Dropping a ticket does nothing: the lease lasts until it is released or expires.
 ///
 /// A ticket is a secret, so it does not implement `Display`, and `Debug` redacts it. It is neither encrypted nor
-/// signed. Keep it on the server or in a signed cookie, because its bearer could alter the token and duration.
+/// signed. Keep it on the server or in an encrypted cookie, because its bearer could read it, or alter the token and
+/// duration.
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;

@@ -99,8 +99,8 @@ impl PostgresOptions {
     /// key. On by default.
     ///
     /// The store merges the changes that different processes make to a shared key, so they rarely race. The guarantees
-    /// are the same. If you turn it off, do so in every process. Those without it, such as those of 0.1.8 by default,
-    /// lose most of their turns on a saturated key.
+    /// are the same. If you turn it off, do so in every process. Those without it lose most of their turns on a
+    /// saturated key.
     pub fn fast_sharing(mut self, is_on: bool) -> Self {
         self.postgres.fast_sharing = is_on;
         self

@@ -61,7 +61,7 @@ impl RedisOptions {
     /// this to the total number of replicas, in all processes.
     ///
     /// While fewer replicas are available, acquisitions fail and held locks expire. After a failover, that lasts until
-    /// the former primary rejoins. With this option, waiting processes are served in no particular order.
+    /// the former primary rejoins.
     pub fn replicas(mut self, replicas: u32) -> Self {
         self.config.replicas = replicas;
         self
@@ -71,8 +71,8 @@ impl RedisOptions {
     /// key. On by default.
     ///
     /// The store merges the changes that different processes make to a shared key, so they rarely race. The guarantees
-    /// are the same. If you turn it off, do so in every process. Those without it, such as those of 0.1.8 by default,
-    /// lose most of their turns on a saturated key.
+    /// are the same. If you turn it off, do so in every process. Those without it lose most of their turns on a
+    /// saturated key.
     pub fn fast_sharing(mut self, is_on: bool) -> Self {
         self.config.fast_sharing = is_on;
         self
@@ -83,8 +83,7 @@ impl RedisOptions {
     /// A cluster sends each message to all of its nodes, which is most of a lock's traffic. In return for avoiding that,
     /// each rejected attempt of a waiter costs another request. A semaphore's releases are always published.
     ///
-    /// Set it in all processes, once all run 0.1.11 or later. A waiter without it misses its wakeups, and notices a
-    /// release up to a second late.
+    /// Set it in all processes. A waiter without it misses its wakeups, and notices a release up to a second late.
     pub fn quiet_release(mut self, is_on: bool) -> Self {
         self.config.quiet_release = is_on;
         self
