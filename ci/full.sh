@@ -162,8 +162,8 @@ workspace() {
 
 # With the root's versions, an example reuses the compiled drivers.
 example() {
-    cp Cargo.lock "examples/$1"
-    workspace "examples/$1" --target-dir "$target"
+    cp Cargo.lock "$1"
+    workspace "$1" --target-dir "$target"
 }
 
 # Tests the MySQL store on MySQL itself; the other tests use MariaDB. Debian follows the long-term releases.
@@ -262,10 +262,10 @@ compile_steps() {
 
 # These run tests on the real clock, or reuse the builds of the gate or of an earlier step.
 foreground_steps() {
-    check "SeaORM" 1800 example sea-orm
-    check "actix-web" 1800 example actix-web
-    check "Kubernetes operator" 1800 example operator
-    check "tokio-cron-scheduler" 1800 example tokio-cron-scheduler
+    check "SeaORM" 1800 example examples/sea-orm
+    check "actix-web" 1800 example examples/actix-web
+    check "Kubernetes operator" 1800 example examples/operator
+    check "tokio-cron-scheduler" 1800 example examples/tokio-cron-scheduler
     check "packages" 1800 packages
     check "new build directory" 1800 new_layout
     # It stops by the wall clock, so in the background it might try few inputs.
