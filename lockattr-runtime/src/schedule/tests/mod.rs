@@ -231,7 +231,12 @@ fn the_previous_time_respects_fractions_of_a_second() {
 
 #[test]
 fn a_weekday_step_runs_until_sunday_and_keeps_its_text() {
-    let on = |weekdays: &str| helsinki(&format!("0 3 * * {weekdays}")).unwrap();
+    let on = |weekdays: &str| -> Vec<Timestamp> {
+        let schedule = helsinki(&format!("0 3 * * {weekdays}")).unwrap();
+        std::iter::successors(Some(time("2027-01-04T00:00:00Z")), |time| schedule.next_run_after(*time))
+            .take(8)
+            .collect()
+    };
     for (start, name) in ["sun", "MON", "tue", "wed", "thu", "fri", "sat", "7"].into_iter().enumerate() {
         for step in 1..=7 {
             let days = (start..=7).step_by(step).map(|day| day.to_string()).collect::<Vec<_>>().join(",");
@@ -240,7 +245,7 @@ fn a_weekday_step_runs_until_sunday_and_keeps_its_text() {
         }
     }
 
-    assert_eq!(on("1/2").to_string(), "0 3 * * 1/2");
+    assert_eq!(helsinki("0 3 * * 1/2").unwrap().to_string(), "0 3 * * 1/2");
     assert_eq!(on("1-6/2"), on("1,3,5"));
     assert!(helsinki("0 3 * * 5#2L").is_err());
 }
