@@ -220,7 +220,9 @@ impl ClientCache {
         }
 
         let credentials = self.fetch_credentials_unless_fetched_since(&mut fetched, sent).await?;
-        if credentials == rejected.credentials && why == AuthFailure::Rejected {
+        if credentials == rejected.credentials
+            && matches!(why, AuthFailure::Rejected | AuthFailure::TooManyIterations)
+        {
             return Ok(false);
         }
 

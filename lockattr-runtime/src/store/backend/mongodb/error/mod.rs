@@ -59,18 +59,16 @@ pub(super) enum AuthFailure {
          user with {REQUIRED_PRIVILEGES}"
     )]
     Denied,
+    /// The driver refused this user, but may accept the provider's next one.
+    #[error(
+        "the MongoDB driver accepts at most 100000 SCRAM iterations; lower the server's `scramSHA256IterationCount` \
+         (`scramIterationCount` for SHA-1) and set the user's password again, or build with mongodb 3.9"
+    )]
+    TooManyIterations,
 }
 
 /// How the driver refuses a login, since 3.10.
 const TOO_MANY_ITERATIONS: &str = "iteration count too high";
-
-fn iterations_error() -> StoreError {
-    StoreError::refused(
-        "the MongoDB driver accepts at most 100000 SCRAM iterations; lower the server's `scramSHA256IterationCount` \
-         (`scramIterationCount` for SHA-1) and set the user's password again, or build with mongodb 3.9",
-    )
-    .not_retryable()
-}
 
 pub(super) fn auth_failure(error: &StoreError) -> Option<AuthFailure> {
     std::error::Error::source(error)?.downcast_ref().copied()
@@ -142,7 +140,7 @@ pub(super) fn request_error(error: &Error) -> StoreError {
 
     match &*error.kind {
         ErrorKind::Authentication { message, .. } if message.contains(TOO_MANY_ITERATIONS) => {
-            iterations_error()
+            StoreError::refused(AuthFailure::TooManyIterations).not_retryable()
         }
         ErrorKind::Authentication { .. } => StoreError::refused(AuthFailure::Rejected).not_retryable(),
         ErrorKind::ServerSelection { message, .. } => server_selection_error(message),

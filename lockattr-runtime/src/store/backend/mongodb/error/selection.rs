@@ -1,6 +1,6 @@
 //! Explains why the driver found no writable server, from its description of the topology.
 
-use super::{AuthFailure, PossibleElectionError, TOO_MANY_ITERATIONS, iterations_error};
+use super::{AuthFailure, PossibleElectionError, TOO_MANY_ITERATIONS};
 use crate::error::StoreError;
 use crate::store::support::tls;
 
@@ -13,7 +13,7 @@ pub(super) fn server_selection_error(message: &str) -> StoreError {
     if text.contains("authentication failed") || text.contains("authenticationfailed") {
         StoreError::refused(AuthFailure::Rejected).not_retryable()
     } else if text.contains(TOO_MANY_ITERATIONS) {
-        iterations_error()
+        StoreError::refused(AuthFailure::TooManyIterations).not_retryable()
     } else if indicates_election(message) {
         let why =
             stale_primary_message(message).unwrap_or("the MongoDB replica set has no primary at the moment");
@@ -128,8 +128,9 @@ mod tests {
         assert!(is_caused_by_election(&error_for("I/O error: connection refused")));
 
         let capped = error_for("SCRAM failure: iteration count too high");
+        assert_eq!(auth_failure(&capped), Some(AuthFailure::TooManyIterations));
         assert!(
-            !capped.is_retryable() && format!("{capped:?}").contains("`scramSHA256IterationCount`"),
+            !capped.is_retryable() && capped.cause_message().contains("`scramSHA256IterationCount`"),
             "{capped:?}"
         );
     }
