@@ -84,12 +84,19 @@ async fn calls_share_a_rejected_login_on_mysql() {
     let server = Server::start(MariaDb::default().migrating()).unwrap();
     let pool = sqlx::MySqlPool::connect(&server.url()).await.unwrap();
     let admin = async |sql: &'static str| sqlx::raw_sql(sql).execute(&pool).await.unwrap();
-    admin("create user ann; grant all on app.* to ann").await;
+    admin("create user ann with max_user_connections 100; grant all on app.* to ann").await;
     let (proxy, logins) = count_logins(&server).await;
     let url = server.url_at(proxy).replace("//root@", "//ann@");
     let store = MySqlOptions::new().connect(&url).await.unwrap();
 
-    admin("alter user ann with max_user_connections -1; kill user ann").await;
+    // Unlike MariaDB, MySQL has no limit below one connection, so another client takes that one.
+    let query = "select cast(id as signed) from information_schema.processlist where user = 'ann'";
+    let ids: Vec<i64> = sqlx::query_scalar(query).fetch_all(&pool).await.unwrap();
+    let _other = sqlx::MySqlPool::connect(&url).await.unwrap();
+    admin("alter user ann with max_user_connections 1").await;
+    for id in ids {
+        sqlx::raw_sql(sqlx::AssertSqlSafe(format!("kill {id}"))).execute(&pool).await.unwrap();
+    }
     assert_rejections_are_shared(store.clone(), logins, "max_user_connections").await;
 
     admin("alter user ann with max_user_connections 0").await;
