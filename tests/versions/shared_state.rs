@@ -5,12 +5,15 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use lockattr::lease::RecordState;
+use lockattr::{Locker, Moment};
+
 use crate::race::race_exclusive;
 use crate::servers::Failure;
 use crate::{IS_WORKER_VAR, PROCESSES};
 
-/// Long enough for a waiter to join the waitlist before the next one starts.
-const ARRIVAL_GAP: Duration = Duration::from_millis(400);
+const ORDERED_KEY: &str = "in order";
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn start(worker: &Path, arguments: [&str; 3]) -> Result<Child, Failure> {
     Ok(Command::new(worker)
@@ -41,14 +44,39 @@ pub(crate) fn check_tickets(store: &str, url: &str, old: &Path, new: &Path) -> R
     Ok(())
 }
 
+/// Waits until the key is held, and `count` processes are in its waitlist.
+async fn wait_for_waiters(locker: &Locker, count: usize) -> Result<(), Failure> {
+    let deadline = Moment::now() + ARRIVAL_TIMEOUT;
+    while Moment::now() < deadline {
+        if let Some(record) = locker.inspect(ORDERED_KEY).await?
+            && matches!(record.state, RecordState::Held { .. })
+            && locker.waiters(&record).await?.is_some_and(|waiters| waiters.count == count)
+        {
+            return Ok(());
+        }
+
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+
+    Err(format!("the key never had a holder and {count} waiters").into())
+}
+
 /// Waiters of both versions are served in arrival order, so each version reads the other's waitlist entries.
-pub(crate) fn check_arrival_order(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
+#[tokio::main(worker_threads = 1)]
+pub(crate) async fn check_arrival_order(
+    store: &str,
+    url: &str,
+    old: &Path,
+    new: &Path,
+) -> Result<(), Failure> {
+    let locker = Locker::connect(url).await?;
     let mut waiters = Vec::new();
     for worker in [old, new, old, new, old, new] {
-        let mut child = start(worker, [url, "in order", "wait once"])?;
+        let mut child = start(worker, [url, ORDERED_KEY, "wait once"])?;
         let mut lines = BufReader::new(child.stdout.take().ok_or("no output")?).lines();
         lines.next();
-        std::thread::sleep(ARRIVAL_GAP);
+        // A process that stalls before it joins would end up behind the next one.
+        wait_for_waiters(&locker, waiters.len()).await?;
         waiters.push((child, lines));
     }
     for (child, _) in &mut waiters {
