@@ -78,7 +78,7 @@ Real processes lock on real stores while they and their servers are killed, paus
 with {} grants, the tests show this:
 
 - **A lock had two holders only when:**
-{causes}- Under the other {} faults, it never had. But a paused process can write late, which lost {} updates without fencing.
+{causes}- In the other {} scenarios, it never had. But a paused process can write late, which lost {} updates without fencing.
 - Fencing rejected {} of the {} stale writes.
 - The checker caught {} of {} stores that were broken on purpose, and {} of the real stores' runs failed.
 
