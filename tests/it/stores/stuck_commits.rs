@@ -1,6 +1,6 @@
 //! SQL servers whose synchronous standby is down.
 
-use lockattr::store::{MySqlStore, PostgresStore, Store};
+use lockattr::store::{MySqlStore, PostgresStore, Store, StoreError};
 use tokio::task::JoinSet;
 
 use super::common::{error_cause, eventually, lease, must_acquire};
@@ -11,6 +11,12 @@ async fn no_further_session_is_left_waiting<S: Store + Clone>(
     set_standby_away: impl AsyncFn(bool),
     waiting: impl AsyncFn() -> usize,
 ) {
+    // MariaDB can still list a query whose result it has sent. Such a session goes away, unlike a stuck one.
+    let five_are_stuck = async || match waiting().await {
+        5 => Ok(()),
+        count => Err(StoreError::refused(format!("{count} sessions are waiting"))),
+    };
+
     must_acquire(&store, &lease("before")).await;
     set_standby_away(true).await;
     // Further requests would share the fifth one's batch, and so its session.
@@ -19,10 +25,10 @@ async fn no_further_session_is_left_waiting<S: Store + Clone>(
         async move { store.acquire(&lease(&format!("stuck:{n}"))).await.unwrap_err() }
     });
     requests.collect::<JoinSet<_>>().join_all().await;
-    assert_eq!(waiting().await, 5);
+    eventually(&five_are_stuck).await;
     for store in [&store, &fresh] {
         let error = store.acquire(&lease("more")).await.unwrap_err();
-        assert_eq!(waiting().await, 5);
+        eventually(&five_are_stuck).await;
         assert!(!error.is_unknown() && error_cause(&error).contains("synchronous standby"), "{error:?}");
         assert!(
             error_cause(&error).contains("standby; if a failover has replaced this server, stop it"),
