@@ -48,6 +48,17 @@ pub(crate) async fn check(store: &str, url: &str, old: &Path) -> Result<(), Fail
     Ok(())
 }
 
+/// From 0.1.14 on, each release reads the other's marks.
+pub(crate) fn check_marks(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
+    for (prefix, writer, reader) in [("marks:old", old, new), ("marks:new", new, old)] {
+        run_worker(writer, [url, prefix, "mark outcomes"])?;
+        run_worker(reader, [url, prefix, "read outcomes"])?;
+    }
+
+    println!("{store:<9} mixed  outcomes: each release read the other's success and failure");
+    Ok(())
+}
+
 /// A takeover by 0.1.4 is an ordinary release, which leaves no mark.
 #[tokio::main(worker_threads = 1)]
 pub(crate) async fn check_takeover(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
