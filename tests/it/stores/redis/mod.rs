@@ -1,9 +1,10 @@
 //! The Redis store: the conformance suite, and what is specific to it.
 
-mod access;
+pub(super) mod access;
 mod batches;
 pub(super) mod cluster;
 mod data;
+mod failing_commands;
 mod faults;
 mod grant_channel;
 mod hosted;

@@ -1,6 +1,6 @@
 //! Encodes the scripts' arguments and decodes their responses, in the formats that each script's header describes.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use redis::{Cmd, RedisWrite as _, Value};
@@ -10,6 +10,7 @@ use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Holder, Lease, Owner, Released, Remark, Renewed, Turn, Waiting,
 };
+use crate::store::adapter::cells::OPERATOR_LOG_TARGET;
 use crate::store::contract::Wake;
 use crate::store::rules::group;
 use crate::time::Moment;
@@ -195,11 +196,27 @@ pub(super) fn decode_released_many(response: &Value, leases: usize) -> Result<Ve
 
 pub(super) fn decode_released(code: &Value) -> Result<Released, StoreError> {
     match code {
-        Value::Int(1) => Ok(Released::Released),
+        code if is_written(code) => Ok(Released::Released),
         Value::Int(2) => Ok(Released::AlreadyReleased),
         Value::Int(0) => Ok(Released::NotHeld),
         _ => Err(unexpected_response_error()),
     }
+}
+
+/// Whether a script that may free a key has made its write. Warns once if it could not let the record expire.
+pub(super) fn is_written(code: &Value) -> bool {
+    static WARNING: Once = Once::new();
+
+    if *code == Value::Int(3) {
+        WARNING.call_once(|| {
+            tracing::warn!(
+                target: OPERATOR_LOG_TARGET,
+                store = "redis",
+                "Redis rejects `PEXPIRE`, so unused records stay forever; check the ACL and `rename-command`"
+            );
+        });
+    }
+    matches!(code, Value::Int(1 | 3))
 }
 
 pub(super) fn decode_count(response: &Value) -> Result<usize, StoreError> {

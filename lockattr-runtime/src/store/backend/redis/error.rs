@@ -102,7 +102,10 @@ pub(super) fn to_store_error(error: &RedisError, script: Option<&Script>) -> Sto
         "CLUSTERDOWN" => "the Redis Cluster is down until its failed nodes recover or are replaced",
         "CROSSSLOT" => "the keys hash to different Redis Cluster slots",
         "NOAUTH" | "WRONGPASS" => AUTH_FAILED_MESSAGE,
-        _ => &format!("Redis returned an error: {code} {}", strip_script_location(&detail)),
+        _ => &match command.filter(|_| is_unsupported_command(error)) {
+            Some(name) => format!("the Redis server lacks the command `{name}`; check `rename-command`"),
+            None => format!("Redis returned an error: {code} {}", strip_script_location(&detail)),
+        },
     };
 
     let is_permanent =

@@ -2,6 +2,9 @@
 //!
 //! Invariant: every key that a script touches is one of its KEYS, and no line has more than one command. The
 //! error messages find the failed command by its line.
+//!
+//! A script is no transaction: an error keeps its earlier writes and messages. Whichever of its commands fails, it must
+//! leave a valid record, announce nothing false, and be safe to repeat.
 
 use std::sync::LazyLock;
 

@@ -98,10 +98,8 @@ for i = 1, #KEYS do
   if grant then
     local key, a = KEYS[i], 4 * i - 1
     call('HSET', key, 'lockattr', grant[1], 'owner', ARGV[a], 'previous', grant[2],
-      'expires', format('%.0f', now + ARGV[a + 1]), 'ttl', ARGV[a + 1], 'granted', at, 'holder', ARGV[a + 2])
-    if grant[3] then
-      call('HSET', key, 'window', format('%.0f', grant[3]))
-    end
+      'expires', format('%.0f', now + ARGV[a + 1]), 'ttl', ARGV[a + 1], 'granted', at, 'holder', ARGV[a + 2],
+      unpack(grant[3] and {'window', format('%.0f', grant[3])} or {}))
     keep(key, ARGV[a + 1], grant[3] or grant[4])
   end
 end

@@ -7,7 +7,7 @@ local function hand(key, owner, queue)
     if open - now > 0 and open - now < 10000000 then return queue end
     queue = queue:sub(start)
   end
-  local r = call('HMGET', key, 'lockattr', 'previous', 'window')
+  local r = call('HMGET', key, 'lockattr', 'previous', 'window', 'expires', 'ttl', 'granted', 'holder', 'queue')
   while queue ~= '' do
     local next, till, size, rest = queue:match('^(%x+) (%d+) (%d+) ()')
     local place = queue:sub(rest, rest + size - 1)
@@ -25,17 +25,17 @@ local function hand(key, owner, queue)
       local turn = {'t', watch, asked, next, token, queue == '' and 0 or 1, key}
       -- PUBLISH also counts programs that listen to patterns of channels, and they cannot take the turn.
       local listening = redis.pcall('PUBSUB', 'NUMSUB', channel)
-      -- The first write, since a server that refuses writes must tell nobody of a turn. It takes no memory, so that Redis lets
-      -- the others run when memory is full.
-      if listening[2] ~= 0 then call('HDEL', key, '') end
-      local reached = listening[2] ~= 0 and redis.pcall('PUBLISH', channel, table.concat(turn, ' '))
-      if type(reached) == 'number' and reached > 0 then
-        -- A process of the first version releases the key with a minimum hold of up to a day, and lets the key ttl be.
-        keep(key, #ARGV[1] < 9 and ttl + 86400000000 or ttl, r[3])
+      -- `keep` takes no memory, so that Redis lets the next command run when memory is full. If it fails, the key is freed.
+      -- A process of the first version releases the key with a minimum hold of up to a day, and lets the key ttl be.
+      if listening[2] ~= 0 and pcall(keep, key, #ARGV[1] < 9 and ttl + 86400000000 or ttl, r[3]) then
+        -- The grant comes before its message: a write can be undone, but an error does not take a message back.
         call('HSET', key, 'lockattr', last == first and token or format('%.0f', last), 'owner', next, 'previous', owner,
           'expires', format('%.0f', now + ttl), 'ttl', ttl, 'granted', at, 'holder', holder,
           'queue', queue, 'told', keeper(channel) .. ' ' .. watch)
-        return
+        local reached = redis.pcall('PUBLISH', channel, table.concat(turn, ' '))
+        if type(reached) == 'number' and reached > 0 then return end
+        call('HSET', key, 'lockattr', r[1], 'owner', owner, 'previous', r[2], 'expires', r[4], 'ttl', r[5],
+          'granted', r[6], 'holder', r[7], 'queue', r[8])
       end
     end
   end

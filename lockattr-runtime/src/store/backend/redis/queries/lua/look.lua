@@ -2,8 +2,8 @@
 local answers = {}
 for i, key in ipairs(KEYS) do
   local r = redis.pcall('HMGET', key, 'lockattr', 'owner', 'previous', 'expires', 'ttl', 'granted', 'window', 'holder')
-  -- Any other error must not look like a free key. Repeating the command raises it.
-  if r.err and not r.err:find('WRONGTYPE', 1, true) then call('HMGET', key, 'lockattr') end
+  -- Any other error must not look like a free key. Repeating the command usually raises it, with its name.
+  if r.err and not r.err:find('WRONGTYPE', 1, true) then call('HMGET', key, 'lockattr') error(r) end
   answers[i] = r[1] and r or false
 end
 answers[#KEYS + 1] = at
