@@ -4,9 +4,10 @@ use tokio::time::{sleep, timeout};
 
 use super::log::Log;
 use super::*;
-use crate::error::Locked;
-use crate::lease::Owner;
+use crate::error::{Locked, StoreError};
+use crate::lease::{Lease, Owner, Released};
 use crate::lock::engine::release::{PendingRelease, release_in_background};
+use crate::options::LockOptions;
 use crate::store::{Fault, FaultStore, Faults, Store, Verb};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -139,5 +140,46 @@ async fn a_retried_release_warns_if_the_success_has_missed_its_minimum_hold() {
         faults.heal();
         sleep(2 * SECOND).await;
         assert_eq!(log.text().contains("may run again"), warns, "{outage:?}, {is_forced}: {}", log.text());
+    }
+}
+
+/// Fails every release with the error that its function returns.
+struct Rejecting(MemoryStore, fn() -> StoreError);
+
+impl Store for Rejecting {
+    crate::__forward_store!(0: name supports acquire renew inspect list force_release collect audit);
+
+    async fn release(&self, _: &Lease, _: Option<Duration>) -> Result<Released, StoreError> {
+        Err(self.1())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_that_retries_cannot_cure_is_a_warning_once_for_each_template() {
+    let outage: fn() -> StoreError = || StoreError::refused("no connection");
+    let denial: fn() -> StoreError = || StoreError::refused("no permission").lasting();
+
+    for (error, warnings) in [(outage, 0), (denial, 2)] {
+        let log = Log::default();
+        let _log = tracing::subscriber::set_default(log.clone());
+        let locker = Locker::simulated(Rejecting(store(), error), &SimMachine::new(1));
+
+        for (template, key) in [("order:{id}", "order:1"), ("order:{id}", "order:2"), ("cart:{id}", "cart:1")]
+        {
+            let locked = vec![Locked::new(template, key)];
+            drop(
+                locker.acquire(locked, LockOptions::default(), caller_location()).await.expect("it is free"),
+            );
+        }
+        sleep(120 * SECOND).await;
+
+        let text = log.text();
+        let rejected: Vec<_> = text.lines().filter(|line| line.contains("rejected a release")).collect();
+        assert_eq!(rejected.len(), warnings, "{text}");
+        assert!(
+            rejected.iter().all(|line| line.contains("WARN") && line.contains("no permission")),
+            "{text}"
+        );
+        assert!(text.contains("release failed, retrying"), "{text}");
     }
 }

@@ -26,9 +26,9 @@ pub(super) fn is_outcome_unknown(error: &Error) -> bool {
 pub(super) fn request_error(error: &Error) -> StoreError {
     match error {
         Error::NoAuth => StoreError::refused(
-            "ZooKeeper denied permission; check the user and password, and the ACLs of the root and its \
-             descendants. A digest ACL includes the password, so add a new password with `setAcl -R` \
-             before using it",
+            "ZooKeeper denied permission; check the user and password, and that the ACLs of the root and its \
+             descendants allow `read`, `write`, `create` and `delete`. A digest ACL includes the password, so add a \
+             new password with `setAcl -R` before using it",
         )
         .lasting(),
         Error::AuthFailed | Error::InvalidAcl | Error::Unimplemented | Error::BadArguments(_) => {
