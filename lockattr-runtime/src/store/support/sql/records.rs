@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Dialect, SqlStore, StoreResult, Version};
-use crate::lease::{Lease, RecordUse, Released};
+use crate::lease::{Lease, Owner, RecordUse, Released};
 use crate::store::adapter::cas::{
     CasBackend, CasResult, EditResult, Edits, FastPathAcquireResult, Sequencer, Snapshot,
 };
@@ -32,14 +32,18 @@ impl<D: Dialect> CasBackend for SqlStore<D> {
     }
 
     /// A retried acquisition that finds its own grant writes the record again, although nothing changes. The first
-    /// write may not have reached the synchronous replicas yet, and the second one commits only once both have.
+    /// write may not have reached the synchronous replicas yet, and the second one commits only once both have. So does a
+    /// retried release that finds a job's outcome or a minimum hold, or a failover could lose a confirmed success.
     fn must_write_unchanged_record(
         &self,
         _key: &str,
-        _snapshot: &Snapshot<Version>,
+        Snapshot { record, at, .. }: &Snapshot<Version>,
         depends_on: ResponseDependsOn,
     ) -> bool {
+        let has_result =
+            record.last_owner.is_some_and(Owner::records_outcome) || !record.remaining(at.now).is_zero();
         depends_on == ResponseDependsOn::Clock
+            || depends_on == ResponseDependsOn::NoPendingWrite && record.owner.is_none() && has_result
     }
 
     async fn read(&self, key: &str) -> StoreResult<Snapshot<Version>> {
