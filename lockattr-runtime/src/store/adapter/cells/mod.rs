@@ -77,6 +77,19 @@ pub trait Cells: Send + Sync + 'static {
         change: Change<'_>,
     ) -> impl Future<Output = Result<Option<Self::Version>, StoreError>> + Send;
 
+    /// Called before a grant or renewal is written without a read, with the version of this process's last write.
+    /// Returns the version to write with, by default the same, or `None` to read the key first.
+    ///
+    /// **Implement it if versions carry the server's time**, as in [`Cell::aged`]. This process may have been frozen
+    /// since that write, with its clocks. The old time would then date a new lease so early that it has already expired.
+    fn refresh(
+        &self,
+        _key: &str,
+        version: Self::Version,
+    ) -> impl Future<Output = Option<Self::Version>> + Send {
+        async { Some(version) }
+    }
+
     /// Returns up to `limit` keys that start with `prefix` and have a value, in byte order, starting after
     /// the key `after`. An empty result means that there are no more keys.
     #[allow(clippy::type_complexity, reason = "a name for the list of keys would hide what it is")]
@@ -200,7 +213,8 @@ impl<V> Cell<V> {
     /// a full `expires` before taking over from a crashed holder.
     ///
     /// A server that cannot date a value may still send a `Date` header. Then store an upper bound for the time of the
-    /// write: the last `Date`, plus one second, plus the time since you sent that request.
+    /// write: the `Date` of the read, plus one second, plus the time since you sent it. Keep that `Date` in the version,
+    /// and **implement [`Cells::refresh`], or a key can get two holders after a freeze.** Returning `None` is enough.
     #[must_use]
     pub fn aged(self, age: Duration) -> Self {
         Self { age: Some(age), ..self }
