@@ -31,7 +31,9 @@ async fn primary(timeout_ms: u32) -> (Server, MySqlStore, &'static str) {
 async fn a_retry_does_not_accept_an_unacknowledged_grant() {
     let (server, store, prefix) = primary(3_600_000).await;
     let audit = store.audit().await.unwrap();
-    assert!(audit.level == Level::P2 && format!("{audit:?}").contains("AFTER_SYNC"), "{audit:?}");
+    assert!(audit.level == Level::P2 && format!("{audit:?}").contains("wait point"), "{audit:?}");
+    // With it, killing any waiting commit lets the others of its group succeed without a replica.
+    assert!(!format!("{audit:?}").contains("AFTER_SYNC"), "{audit:?}");
     let job = lease("job");
     // The record exists, so that the grant is the first write that waits.
     server.execute("set sql_log_bin = 0; insert into lockattr_lock (lock_key, token, ttl_us, granted_at, idle_since, \

@@ -179,7 +179,7 @@ impl<'a> ServerSettings<'a> {
             findings.push(Finding::new(
                 Level::P2,
                 "the semi-synchronous wait point exposes commits before a replica has them, which lockattr 0.1.2 and \
-                 earlier can mistake for a grant; upgrade every client, or set the wait point to `AFTER_SYNC`",
+                 earlier can mistake for a grant; upgrade every client",
             ));
         }
 
