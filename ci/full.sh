@@ -273,6 +273,7 @@ foreground_steps() {
     # Three servers each. Every one is killed, paused and replaced as the leader.
     check "failovers" 1800 nextest --profile failovers --run-ignored only
     check "topologies" 3600 nextest --profile topologies
+    check "denied permissions" 1800 nextest --profile denials
     check "earlier releases" 7200 ci/versions.sh
     check "torture${TORTURE_SECONDS:+, $TORTURE_SECONDS seconds a row}" 72000 with_newest_nats cargo test "${all[@]}" --test torture -- "${torture[@]}"
 

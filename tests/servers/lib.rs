@@ -176,6 +176,11 @@ impl Server {
         self.process.as_ref().map_or(Ok(()), |running| running.signal(Signal::CONT))
     }
 
+    /// Asks the server to read its configuration again.
+    pub fn reload(&self) -> Result<(), Failure> {
+        self.process.as_ref().map_or(Ok(()), |running| running.signal(Signal::HUP))
+    }
+
     /// Sends SIGKILL, and waits for the server to exit.
     pub fn kill(&mut self) -> Result<(), Failure> {
         self.process.take().map_or(Ok(()), ServerProcess::kill)

@@ -27,8 +27,22 @@ mod combining;
 mod common;
 #[cfg(all(unix, any(feature = "etcd", feature = "mongodb", feature = "zookeeper")))]
 mod contenders;
+mod dated_cells;
 #[cfg(all(unix, feature = "kubernetes", feature = "mongodb", feature = "mysql", feature = "postgres"))]
 mod dead_connections;
+#[cfg(all(
+    unix,
+    feature = "etcd",
+    feature = "kubernetes",
+    feature = "mongodb",
+    feature = "mysql",
+    feature = "nats",
+    feature = "postgres",
+    feature = "redis",
+    feature = "s3",
+    feature = "zookeeper"
+))]
+mod denials;
 #[cfg(all(unix, feature = "etcd"))]
 mod etcd;
 #[cfg(all(unix, feature = "postgres", feature = "redis"))]
@@ -110,6 +124,8 @@ pub(crate) mod sqlite;
 mod starvation;
 #[cfg(all(unix, feature = "mysql", feature = "postgres"))]
 mod stuck_commits;
+#[cfg(all(unix, feature = "mysql", feature = "postgres"))]
+mod unconfirmed_successes;
 #[cfg(all(unix, any(feature = "postgres", feature = "redis")))]
 mod waiters;
 mod wrappers;

@@ -178,7 +178,7 @@ async fn a_full_database_is_reported_with_the_setting_that_prevents_it() {
 }
 
 /// Adds the users `root` and `ann`, who may use the locks, and enables authentication.
-async fn enable_auth(address: SocketAddr) {
+pub(super) async fn enable_auth(address: SocketAddr) {
     let client = Client::connect([address.to_string()], None).await.unwrap();
     let mut auth = client.auth_client();
     for (user, role) in [("root", "root"), ("ann", "locks")] {
@@ -192,7 +192,7 @@ async fn enable_auth(address: SocketAddr) {
 }
 
 /// A client that is logged in as `root`.
-async fn root_client(address: SocketAddr) -> Client {
+pub(super) async fn root_client(address: SocketAddr) -> Client {
     let root = ConnectOptions::new().with_user("root", "hunter2:@");
     Client::connect([address.to_string()], Some(root)).await.unwrap()
 }

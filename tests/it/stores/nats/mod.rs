@@ -21,14 +21,14 @@ use crate::servers::Server;
 use crate::servers::nats::{Nats, request};
 
 /// The `permissions` block of the store's page, for the bucket `locks`.
-fn documented_permissions() -> &'static str {
+pub(super) fn documented_permissions() -> &'static str {
     let page = include_str!("../../../../docs/stores/nats.md");
     let block = &page[page.find("permissions {").unwrap()..];
     block.split_once("```").unwrap().0
 }
 
 /// A server on which the user `app` has `permissions`, and a client without a login may do everything.
-fn server_for(permissions: &str) -> Nats {
+pub(super) fn server_for(permissions: &str) -> Nats {
     let users = format!("[{{user: admin}}, {{user: app, password: hunter2\n{permissions}}}]");
     Nats::with(&format!("no_auth_user: admin\nauthorization {{ users: {users} }}"))
 }

@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex};
 
 use crate::servers::s3::url;
 
-pub(super) struct Gateway {
+pub(crate) struct Gateway {
     address: SocketAddr,
     methods: Arc<Mutex<Vec<String>>>,
 }
 
 impl Gateway {
     /// `intercept` gets the head of each request, and returns a response, or `None` to forward it.
-    pub(super) fn start(mut intercept: impl FnMut(&str) -> Option<String> + Send + 'static) -> Self {
+    pub(crate) fn start(mut intercept: impl FnMut(&str) -> Option<String> + Send + 'static) -> Self {
         let (listener, server) = (TcpListener::bind("127.0.0.1:0").unwrap(), super::server());
         let gateway = Self { address: listener.local_addr().unwrap(), methods: Arc::default() };
         let methods = Arc::clone(&gateway.methods);
@@ -34,7 +34,7 @@ impl Gateway {
         gateway
     }
 
-    pub(super) fn url(&self, prefix: &str) -> String {
+    pub(crate) fn url(&self, prefix: &str) -> String {
         url(self.address, &format!("locks/{prefix}"))
     }
 
@@ -44,7 +44,7 @@ impl Gateway {
     }
 }
 
-pub(super) fn response(status: u16, code: &str, message: &str) -> String {
+pub(crate) fn response(status: u16, code: &str, message: &str) -> String {
     format!(
         "HTTP/1.1 {status} -\r\netag: \"1\"\r\nconnection: close\r\n\r\n<Error><Code>{code}</Code><Message>{message}</Message></Error>"
     )

@@ -2,7 +2,7 @@
 
 mod costs;
 mod errors;
-mod gateway;
+pub(super) mod gateway;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::common::{lease, must_acquire};
 use crate::servers::Server;
 use crate::servers::s3::{S3, request, url};
 
-fn server() -> SocketAddr {
+pub(super) fn server() -> SocketAddr {
     Server::shared("s3", || Box::new(S3::selected())).unwrap().address()
 }
 

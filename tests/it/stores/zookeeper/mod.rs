@@ -20,7 +20,7 @@ use crate::servers::{Program, Server};
 const TTL: Duration = Duration::from_secs(2);
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// ZooKeeper's digest of the login `ann:hunter2:@`.
-const ANN_DIGEST: &str = "ann:RP1pMBkJ+wlBhdSGVgQeYmzE8SM=";
+pub(super) const ANN_DIGEST: &str = "ann:RP1pMBkJ+wlBhdSGVgQeYmzE8SM=";
 /// Set in the child process that holds a key until it is killed.
 const HOLDER_ENV: &str = "LOCKATTR_TEST_HOLDER";
 
