@@ -1,9 +1,10 @@
 //! What the calls of one denial have seen.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;
 
 use lockattr::LockError;
+use tokio::sync::watch;
 
 use super::{Effect, When};
 
@@ -11,8 +12,8 @@ use super::{Effect, When};
 pub(super) struct Ledger {
     /// For each key, how many holders each of its running bodies allows.
     inside: Mutex<HashMap<String, Vec<usize>>>,
-    /// How many bodies have started under each key.
-    runs: Mutex<HashMap<String, usize>>,
+    /// The keys under which a body has started.
+    started: watch::Sender<HashSet<String>>,
     permanent_errors: Mutex<Vec<String>>,
     faults: Mutex<Vec<String>>,
 }
@@ -27,7 +28,7 @@ pub(super) struct Inside<'a> {
 impl Ledger {
     /// Starts a body that tolerates `room` holders of `key`, including itself.
     pub(super) fn enter<'a>(&'a self, key: &'a str, room: usize) -> Inside<'a> {
-        *self.runs.lock().unwrap().entry(key.to_owned()).or_default() += 1;
+        self.started.send_if_modified(|keys| keys.insert(key.to_owned()));
 
         let mut inside = self.inside.lock().unwrap();
         let bodies = inside.entry(key.to_owned()).or_default();
@@ -38,8 +39,12 @@ impl Ledger {
         Inside { ledger: self, key, room }
     }
 
-    pub(super) fn runs(&self, key: &str) -> usize {
-        self.runs.lock().unwrap().get(key).copied().unwrap_or_default()
+    pub(super) fn has_run(&self, key: &str) -> bool {
+        self.started.borrow().contains(key)
+    }
+
+    pub(super) async fn wait_for_run(&self, key: &str) {
+        self.started.subscribe().wait_for(|keys| keys.contains(key)).await.unwrap();
     }
 
     /// Notes the error of a user's request. A retryable one may come from a slow machine, and names no permission.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use lockattr::lease::{Record, RecordState, RunOutcome};
 use lockattr::{Held, LockBuilder, LockError, Locker};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use uuid::Uuid;
 
@@ -145,18 +145,19 @@ impl Workload {
 
     /// Holds a key until `end`, while a user and the administrator wait for it.
     async fn hold(&self, [user, rival]: [&Locker; 2], group: &str, kind: Kind, end: Phase) {
-        let has_ended = watch::Sender::new(false);
+        let key = self.key(group, kind);
+        let has_ended = Notify::new();
         let holder = async {
             self.call(user, group, kind, WAIT, self.reached(end)).await;
-            has_ended.send_replace(true);
+            has_ended.notify_one();
         };
         let rivals = async {
-            while self.ledger.runs(&self.key(group, kind)) == 0 && !*has_ended.borrow() {
-                sleep(Duration::from_millis(10)).await;
+            tokio::select! {
+                () = self.ledger.wait_for_run(&key) => {}
+                () = has_ended.notified() => {}
             }
             let work = || sleep(Duration::from_millis(200));
-            let waiters = [rival, &self.admin].map(|locker| self.call(locker, group, kind, WAIT, work()));
-            join_all(waiters).await;
+            join_all([rival, &self.admin].map(|locker| self.call(locker, group, kind, WAIT, work()))).await;
         };
 
         if LOCKS.contains(&kind) {
@@ -195,17 +196,15 @@ impl Workload {
 
     /// Waits until every key is held, and the store has queued the waiters, if it shows them.
     async fn wait_for_holders(&self) {
-        let all_held = async {
-            while LOCKS.into_iter().chain(JOBS).any(|kind| self.ledger.runs(&self.key("held", kind)) == 0) {
-                sleep(Duration::from_millis(10)).await;
-            }
-        };
-        timeout(WAIT, all_held).await.expect("the documented permissions suffice");
+        for kind in LOCKS.into_iter().chain(JOBS) {
+            let key = self.key("held", kind);
+            assert!(timeout(WAIT, self.ledger.wait_for_run(&key)).await.is_ok(), "{key} was never granted");
+        }
 
         let record = self.admin.inspect(&self.key("held", Kind::Exclusive)).await.unwrap().unwrap();
         let queued = async {
             while self.admin.waiters(&record).await.unwrap().is_some_and(|waiters| waiters.count < 2) {
-                sleep(Duration::from_millis(10)).await;
+                sleep(Duration::from_millis(100)).await;
             }
         };
         // Some stores list only those who have waited for a while.
@@ -241,7 +240,7 @@ impl Workload {
 
     async fn check_job(&self, group: &str, kind: Kind) {
         let key = self.key(group, kind);
-        let has_run = self.ledger.runs(&key) > 0;
+        let has_run = self.ledger.has_run(&key);
 
         // A release that was denied is retried in the background.
         let end = Instant::now() + WAIT;
