@@ -86,8 +86,10 @@ async fn on_postgres() {
 
 #[tokio::test]
 async fn on_mariadb() {
-    let server =
-        super::mysql::server::Server::start(&["log-bin=binlog", "rpl-semi-sync-master-timeout=3600000"]);
+    // With rows, a statement that changes nothing is not logged, and so waits for no replica.
+    let server = super::mysql::server::Server::start(&[
+        "log-bin=binlog", "binlog-format=ROW", "rpl-semi-sync-master-timeout=3600000",
+    ]);
     let set_away = async |is_away| {
         server.execute(&format!("set global rpl_semi_sync_master_enabled = {is_away}")).await;
     };
