@@ -200,6 +200,12 @@ impl Server {
         self.process = Some(start_and_wait(self.program.as_ref(), &self.endpoint)?);
         Ok(())
     }
+
+    /// Like `restart`, but with other settings.
+    pub fn restart_as(&mut self, program: impl Program + 'static) -> Result<(), Failure> {
+        self.program = Box::new(program);
+        self.restart()
+    }
 }
 
 impl Drop for Server {

@@ -57,7 +57,7 @@ impl MongoDb {
 
 impl Program for MongoDb {
     fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {
-        let mut command = Command::new(find_binary(&candidate_binaries(), "`ci/server.sh mongodb`")?);
+        let mut command = Command::new(find_binary(&candidate_binaries("mongod"), "`ci/server.sh mongodb`")?);
         command.args(["--bind_ip", "127.0.0.1", "--port", &endpoint.port.to_string(), "--nounixsocket"]);
         command.arg("--dbpath").arg(endpoint.directory.join("data"));
         // By default it takes half of the memory, and hundreds of megabytes for files that are still empty.
@@ -102,6 +102,33 @@ impl Program for MongoDb {
     }
 }
 
+/// The router of a sharded cluster.
+#[derive(Debug)]
+pub struct Router {
+    pub config_server: SocketAddr,
+    /// The port for a load balancer, which must speak the PROXY protocol.
+    pub balancer_port: u16,
+}
+
+impl Program for Router {
+    fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {
+        let mut command = Command::new(find_binary(&candidate_binaries("mongos"), "`ci/server.sh mongodb`")?);
+        command.args(["--bind_ip", "127.0.0.1", "--port", &endpoint.port.to_string(), "--nounixsocket"]);
+        command.args(["--configdb", &format!("{REPLICA_SET}/{}", self.config_server)]);
+        command.args(["--setParameter", &format!("loadBalancerPort={}", self.balancer_port)]);
+        Ok(command)
+    }
+
+    fn check_ready(&self, endpoint: &Endpoint) -> Result<(), Failure> {
+        TcpStream::connect(endpoint.address())?;
+        Ok(())
+    }
+
+    fn url(&self, address: SocketAddr) -> String {
+        format!("mongodb://{address}")
+    }
+}
+
 /// Initiates the replica set of a new server, and creates its first user if it `has_users`. Returns an error until the
 /// server is the primary.
 #[tokio::main(flavor = "current_thread")]
@@ -124,9 +151,9 @@ async fn initiate_replica_set(endpoint: &Endpoint, has_users: bool) -> Result<()
 }
 
 /// The binaries to try: from the `PATH`, then where `ci/server.sh mongodb` installs it.
-fn candidate_binaries() -> Vec<PathBuf> {
+fn candidate_binaries(name: &str) -> Vec<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let cache = cache.or_else(|| Some(Path::new(&std::env::var_os("HOME")?).join(".cache")));
-    let installed = cache.map(|cache| cache.join("lockattr/mongodb/bin/mongod"));
-    [PathBuf::from("mongod")].into_iter().chain(installed).collect()
+    let installed = cache.map(|cache| cache.join("lockattr/mongodb/bin").join(name));
+    [PathBuf::from(name)].into_iter().chain(installed).collect()
 }

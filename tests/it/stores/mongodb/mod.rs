@@ -7,6 +7,7 @@ mod recovery;
 pub(crate) mod server;
 mod step_down;
 mod topologies;
+mod write_concerns;
 
 lockattr::conformance! {
     name: suite,

@@ -1,14 +1,18 @@
-//! MongoDB as it is deployed: a replica set of three members, and a standalone server. `ci/full.sh` runs these.
+//! MongoDB as it is deployed: a replica set of three members, a standalone server, and a router. `ci/full.sh` runs
+//! these.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
 use lockattr::store::{MongoDbOptions, MongoDbStore, Store as _};
 use mongodb::Client;
 use mongodb::bson::{Document, doc};
+use tokio::io::AsyncWriteExt as _;
 
-use crate::servers::mongodb::{MongoDb, REPLICA_SET};
-use crate::servers::{Program, Server};
+use super::write_concerns::{MAJORITY, Watched};
+use crate::servers::mongodb::{MongoDb, REPLICA_SET, Router};
+use crate::servers::{Program, Server, free_port, proxy};
 use crate::stores::common::{TTL, error_cause, lease};
 use crate::stores::contenders::Contenders;
 
@@ -75,14 +79,23 @@ async fn a_failover_admits_no_second_holder_and_loses_no_lock() {
     let guard = holder.lock("leader").acquire().await.unwrap();
     let contenders = Contenders::start(&url, Duration::from_secs(10)).await;
     contenders.wait_for_progress("at the start").await;
+    let watched = Watched::open_all(hosts.join(","), &[""]).await;
+    Watched::expect_all(&watched, MAJORITY).await;
 
     members[killed].kill().unwrap();
-    contenders.wait_for_progress("after the primary was killed").await;
+    // These first see the replica set while it has no primary.
+    let late = Watched::open_all(hosts.join(","), &[""]).await;
+    tokio::join!(
+        contenders.wait_for_progress("after the primary was killed"),
+        Watched::expect_all(&watched, MAJORITY),
+        Watched::expect_all(&late, MAJORITY),
+    );
     members[killed].restart().unwrap();
 
     let demoted = wait_for_primary(&members).await;
     command(&members[demoted], doc! {"replSetStepDown": 15}).await.unwrap();
     contenders.wait_for_progress("after a step-down").await;
+    Watched::expect_all(&watched, MAJORITY).await;
 
     let paused = wait_for_primary(&members).await;
     assert_ne!(paused, demoted);
@@ -119,4 +132,34 @@ async fn an_arbiter_is_reported_and_locks_stay_listable_without_a_majority() {
     let error = store.acquire(&lease("job")).await.unwrap_err();
     assert!(error_cause(&error).contains("arbiter"), "{error:?}");
     MongoDbStore::connect(&members[0].url()).await.unwrap().list("", None, 10).await.unwrap();
+}
+
+/// Forwards to a router's port for load balancers.
+async fn start_balancer(port: u16) -> SocketAddr {
+    // Version 2 of the PROXY protocol, for TCP from 127.0.0.1:12345 to 127.0.0.1:12346.
+    const HEADER: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x7f\0\0\x01\x7f\0\0\x01\x30\x39\x30\x3a";
+    let balancer = proxy::start((Ipv4Addr::LOCALHOST, port).into(), |mut client, mut router| async move {
+        router.write_all(HEADER).await?;
+        tokio::io::copy_bidirectional(&mut client, &mut router).await
+    });
+    balancer.await.unwrap()
+}
+
+#[tokio::test]
+async fn routers_and_load_balancers_keep_majority() {
+    let config = Server::start(MongoDb::standalone(&["--configsvr", "--replSet", REPLICA_SET])).unwrap();
+    let config_server = config.endpoint.address();
+    let members = [doc! {"_id": 0, "host": config_server.to_string()}].to_vec();
+    let set = doc! {"_id": REPLICA_SET, "configsvr": true, "members": members};
+    command(&config, doc! {"replSetInitiate": set}).await.unwrap();
+
+    let balancer_port = free_port().unwrap();
+    let router = Server::start(Router { config_server, balancer_port }).unwrap();
+    // The config server also becomes the only shard.
+    command(&router, doc! {"transitionFromDedicatedConfigServer": 1}).await.unwrap();
+
+    let routed = Watched::open_all(router.endpoint.address(), &["", "directConnection=true"]).await;
+    Watched::expect_all(&routed, MAJORITY).await;
+    let balanced = Watched::open_all(start_balancer(balancer_port).await, &["loadBalanced=true"]).await;
+    Watched::expect_all(&balanced, MAJORITY).await;
 }

@@ -119,8 +119,8 @@ impl MongoDbOptions {
     /// Creates a store from driver settings. It connects on the first request.
     ///
     /// The server selection timeout defaults to 900 ms, and the connect timeout to five seconds. The read
-    /// preference and write concern are ignored: the store reads from the primary, and waits for a majority
-    /// to journal each write.
+    /// preference and write concern are ignored: the store reads from the primary, and waits for a majority,
+    /// or the standalone server, to journal each write.
     #[must_use]
     pub fn open(self, mut settings: ClientOptions) -> MongoDbStore {
         settings.server_selection_timeout.get_or_insert(SERVER_SELECTION_TIMEOUT);

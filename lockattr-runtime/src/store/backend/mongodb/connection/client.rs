@@ -13,6 +13,7 @@ use mongodb::options::{ClientOptions, Credential, Tls};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use super::deployment::Deployment;
 use super::seeds::SeedList;
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
@@ -53,6 +54,7 @@ pub(crate) struct CachedClient {
     created_at: Moment,
     /// Whether a failed request should start a check for slow DNS. Not while one runs, or if the timeouts allow for that.
     pub(super) should_check_dns: AtomicBool,
+    pub(super) deployment: Arc<Deployment>,
 }
 
 impl CachedClient {
@@ -86,6 +88,7 @@ impl ClientCache {
                 credentials: None,
                 created_at: Moment::now(),
                 should_check_dns: AtomicBool::new(false),
+                deployment: Arc::default(),
             })
         });
         Self {
@@ -283,6 +286,7 @@ impl ClientCache {
             credentials,
             created_at: Moment::now(),
             should_check_dns: AtomicBool::new(!allows_slow_dns),
+            deployment: Arc::default(),
         }))
     }
 

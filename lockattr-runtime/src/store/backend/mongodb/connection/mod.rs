@@ -4,6 +4,7 @@
 //! completion even if its caller has stopped waiting. A renewal may instead be repeated on a new client.
 
 pub(crate) mod client;
+mod deployment;
 mod recovery;
 mod seeds;
 
@@ -16,7 +17,7 @@ use mongodb::bson::Document;
 use mongodb::options::{Acknowledgment, CollectionOptions, ReadPreference, SelectionCriteria, WriteConcern};
 use mongodb::{Client, Collection};
 
-use self::client::ClientCache;
+use self::client::{CachedClient, ClientCache};
 use self::recovery::SilentPeriod;
 use super::error;
 use crate::error::StoreError;
@@ -137,19 +138,13 @@ impl Connection {
     where
         W: Future<Output = Result<T, StoreError>>,
     {
-        let with_timeout = async |work: W| {
-            tokio::time::timeout(RESPONSE_TIMEOUT, work).await.unwrap_or_else(|_| {
-                Err(StoreError::unknown(format!("MongoDB did not respond within {RESPONSE_TIMEOUT:?}")))
-            })
-        };
-
         let (sent, cached, response) = loop {
             let sent = Moment::now();
             let cached = self.clients.get_or_create().await?;
             dispatch::fail_if_caller_cancelled()?;
 
             let response = {
-                let request = with_timeout(work.clone()(self.collection_of(&cached.client)));
+                let request = self.execute_with_timeout(&cached, work.clone());
                 let mut request = pin!(
                     cached
                         .stall_detector
@@ -175,23 +170,38 @@ impl Connection {
 
         match response.as_ref().err().and_then(error::auth_failure) {
             Some(why) if self.clients.try_reauthenticate(&cached, why, sent).await? => {
-                with_timeout(work(self.collection().await?)).await
+                self.execute_with_timeout(&*self.clients.get_or_create().await?, work).await
             }
             Some(error::AuthFailure::Rejected) => Err(self.clients.rejected_login_error()),
             _ => response,
         }
     }
 
-    pub(super) async fn collection(&self) -> Result<Collection<Document>, StoreError> {
-        Ok(self.collection_of(&self.clients.get_or_create().await?.client))
+    async fn execute_with_timeout<T, W>(
+        &self,
+        cached: &CachedClient,
+        work: impl FnOnce(Collection<Document>) -> W,
+    ) -> Result<T, StoreError>
+    where
+        W: Future<Output = Result<T, StoreError>>,
+    {
+        let request = async move {
+            let w = cached.deployment.acknowledgment(&cached.client).await;
+            let w = w.map_err(|error| error::read_only_request_error(&error))?;
+            work(self.collection_of(&cached.client, w)).await
+        };
+        tokio::time::timeout(RESPONSE_TIMEOUT, request).await.unwrap_or_else(|_| {
+            Err(StoreError::unknown(format!("MongoDB did not respond within {RESPONSE_TIMEOUT:?}")))
+        })
     }
 
-    fn collection_of(&self, client: &Client) -> Collection<Document> {
-        let concern = WriteConcern::builder()
-            .w(Acknowledgment::Majority)
-            .journal(true)
-            .w_timeout(super::COMMAND_TIMEOUT)
-            .build();
+    /// The collection for the change stream, which writes nothing.
+    pub(super) async fn collection(&self) -> Result<Collection<Document>, StoreError> {
+        Ok(self.collection_of(&self.clients.get_or_create().await?.client, Acknowledgment::Majority))
+    }
+
+    fn collection_of(&self, client: &Client, w: Acknowledgment) -> Collection<Document> {
+        let concern = WriteConcern::builder().w(w).journal(true).w_timeout(super::COMMAND_TIMEOUT).build();
         let options = CollectionOptions::builder()
             .write_concern(concern)
             .selection_criteria(SelectionCriteria::ReadPreference(ReadPreference::Primary))

@@ -131,8 +131,12 @@ impl Connection {
         while !silence.has_received_response() {
             // Probe with a deletion that matches no document, but waits for the journal and a majority like any write.
             // A ping could succeed while the server is too slow for writes.
-            let records = self.collection_of(&candidate.client);
-            match records.find_one_and_delete(doc! {"_id": ObjectId::new()}).max_time(COMMAND_TIMEOUT).await {
+            let probe = async {
+                let w = candidate.deployment.acknowledgment(&candidate.client).await?;
+                let records = self.collection_of(&candidate.client, w);
+                records.find_one_and_delete(doc! {"_id": ObjectId::new()}).max_time(COMMAND_TIMEOUT).await
+            };
+            match probe.await {
                 Ok(_) => return Some(candidate),
                 // A denial, as for a read-only user, also proves that the new client reaches the server.
                 Err(error) if error::is_denied_or_unsupported(&error) => return Some(candidate),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use mongodb::Collection;
 use mongodb::bson::{Bson, DateTime, Document, doc};
-use mongodb::options::{ReadConcern, ReadPreference, ReturnDocument};
+use mongodb::options::{Acknowledgment, ReadConcern, ReadPreference, ReturnDocument};
 
 use super::requests::run_aggregation;
 use crate::error::StoreError;
@@ -202,9 +202,13 @@ async fn bulk_update(
     count: &str,
 ) -> Result<usize, StoreError> {
     let limit = queries::millis_rounded_up(COMMAND_TIMEOUT);
+    let w = match records.write_concern().and_then(|concern| concern.w.as_ref()) {
+        Some(Acknowledgment::Nodes(1)) => Bson::from(1),
+        _ => Bson::from("majority"),
+    };
     let command = doc! {
         "update": records.name(), "updates": statements, "ordered": false, "maxTimeMS": limit,
-        "writeConcern": {"w": "majority", "j": true, "wtimeout": limit},
+        "writeConcern": {"w": w, "j": true, "wtimeout": limit},
     };
     let database = records.client().database(&records.namespace().db);
     let response = database.run_command(command).selection_criteria(ReadPreference::Primary.into()).await;
