@@ -177,8 +177,8 @@ impl ServerSettings {
             add_finding(
                 Level::P1,
                 "the cluster is sharded, so each router's clock decides expiry; set `lock_delay` above \
-                 their clock skew, about one second. Shard the collection by `_id` or not at all, or two \
-                 shards can both grant a new key",
+                 their clock skew, about one second. Avoid sharding the collection: by `_id`, one shard's \
+                 outage loses locks on the others; by any other key, two shards can both grant a new key",
             );
         } else if self.hello_response.is_empty() {
             add_finding(Level::P1, "not checked whether the cluster is sharded; allow `hello`");
