@@ -272,6 +272,7 @@ foreground_steps() {
     check "fuzzing, $FUZZ_SECONDS seconds a parser" 36000 ci/fuzz.sh
     # Three servers each. Every one is killed, paused and replaced as the leader.
     check "failovers" 1800 nextest --profile failovers --run-ignored only
+    check "durability" 1800 nextest --profile durability --run-ignored only
     check "topologies" 3600 nextest --profile topologies
     check "denied permissions" 1800 nextest --profile denials
     check "earlier releases" 7200 ci/versions.sh

@@ -33,7 +33,7 @@ jobs:
           - { name: packages, run: ci/full.sh packages }
           - { name: api, run: 'ci/full.sh "API compatibility"' }
           - { name: releases, run: 'ci/full.sh "earlier releases"' }
-          - { name: topologies, run: 'ci/full.sh "topologies" "failovers"' }
+          - { name: topologies, run: 'ci/full.sh "topologies" "failovers" "durability"' }
           - { name: permissions, run: 'ci/full.sh "denied permissions"' }
           - { name: examples, run: 'ci/full.sh "actix-web" "Kubernetes operator" "SeaORM" "tokio-cron-scheduler"' }
           - { name: consumers, run: 'ci/full.sh "consumers"' }

@@ -20,6 +20,14 @@ const USERS: &str = "admin,admin,0,system:masters\napp,system:serviceaccount:loc
 #[derive(Debug, Default)]
 pub struct Kubernetes {
     directory: OnceLock<PathBuf>,
+    etcd: Option<SocketAddr>,
+}
+
+impl Kubernetes {
+    /// Keeps its data in this etcd, instead of the shared one.
+    pub fn with_etcd(address: SocketAddr) -> Self {
+        Self { etcd: Some(address), ..Self::default() }
+    }
 }
 
 impl Program for Kubernetes {
@@ -31,8 +39,7 @@ impl Program for Kubernetes {
     fn command(&self, endpoint: &Endpoint) -> Result<Command, Failure> {
         let server =
             find_binary(&[binary_path("server", "kube-apiserver")], "`ci/server.sh kubernetes-server`")?;
-        let etcd = Etcd::standalone()?;
-        let etcd = Server::shared("kubernetes-etcd", || Box::new(etcd))?.address();
+        let etcd = self.etcd.map_or_else(shared_etcd, Ok)?;
         // The server generates `apiserver.crt` and `apiserver.key`.
         let arguments = format!(
             "--etcd-servers=http://{etcd} --etcd-prefix=/{port} --secure-port={port} --cert-dir=. \
@@ -65,6 +72,11 @@ impl Program for Kubernetes {
         let directory = self.directory.get().expect("the server has started").clone();
         url(&Endpoint { directory, port: address.port() }, "locks", "token: app")
     }
+}
+
+fn shared_etcd() -> Result<SocketAddr, Failure> {
+    let etcd = Etcd::standalone()?;
+    Ok(Server::shared("kubernetes-etcd", || Box::new(etcd))?.address())
 }
 
 /// The URL for `NAMESPACE/SET`, with these kubeconfig fields for the user.

@@ -43,6 +43,18 @@ mod dead_connections;
     feature = "zookeeper"
 ))]
 mod denials;
+#[cfg(all(
+    target_os = "linux",
+    feature = "etcd",
+    feature = "kubernetes",
+    feature = "mongodb",
+    feature = "mysql",
+    feature = "nats",
+    feature = "postgres",
+    feature = "redis",
+    feature = "zookeeper"
+))]
+mod durability;
 #[cfg(all(unix, feature = "etcd"))]
 mod etcd;
 #[cfg(all(unix, feature = "postgres", feature = "redis"))]
