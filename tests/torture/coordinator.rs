@@ -16,6 +16,7 @@ use crate::process::Process;
 use crate::random::Random;
 use crate::register::Register;
 use crate::stores;
+use crate::witness::Witness;
 
 /// How long clients may take to start or to exit.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -65,16 +66,17 @@ impl<'a> Coordinator<'a> {
 
     /// Injects faults until the run's deadline, and then waits for the quiet time.
     pub(crate) fn inject_faults(&mut self) -> Result<(), Failure> {
+        let connect = || Witness::connect(&self.fixture.direct_url, self.config.shares);
+        let witness = self.config.nemesis.crashes_server().then(connect).transpose()?;
         self.wait_for_clients();
+
         while now() < self.config.until {
             match self.config.nemesis {
                 Nemesis::Kill | Nemesis::KillTakeover => self.kill_client()?,
                 Nemesis::Pause => self.pause_client()?,
                 Nemesis::FileDelete => self.delete_database()?,
                 Nemesis::Force => self.force_release_all()?,
-                nemesis if nemesis.needs_server() => {
-                    self.fixture.inject_fault(nemesis, &mut self.random, self.config.ttl, self.history)?;
-                }
+                nemesis if nemesis.needs_server() => self.disturb_store(witness.as_ref())?,
                 _ => self.sleep(Duration::from_millis(50))?,
             }
         }
@@ -124,6 +126,17 @@ impl<'a> Coordinator<'a> {
 
     fn is_paused(&self, index: usize) -> bool {
         self.paused.iter().any(|(pid, _)| *pid == self.clients[index].id())
+    }
+
+    fn disturb_store(&mut self, witness: Option<&Witness>) -> Result<(), Failure> {
+        let ClientConfig { nemesis, ttl, .. } = self.config;
+        std::thread::sleep(self.fixture.pause_before(nemesis, &mut self.random, ttl));
+
+        let mut inject = || self.fixture.inject_fault(nemesis, &mut self.random, ttl, self.history);
+        match witness {
+            Some(witness) => witness.hold_across(self.history, inject),
+            None => inject(),
+        }
     }
 
     fn kill_client(&mut self) -> Result<(), Failure> {

@@ -139,6 +139,20 @@ impl Fixture {
         Ok(Self { store_url: store, direct_url: direct, servers, ..Self::default() })
     }
 
+    /// How long the store is left alone before the next fault.
+    pub(crate) fn pause_before(&self, nemesis: Nemesis, random: &mut Random, ttl: Duration) -> Duration {
+        let ttl_percent = match nemesis {
+            // After an election, clients need time to reconnect and to hold locks again.
+            _ if self.nats_cluster.is_some() && !nemesis.needs_proxy() => 200..300,
+            // Two steps of the clock before the holder has renewed its lease would act like one step of their sum.
+            Nemesis::ClockForwardDelay => 220..260,
+            // Clients need time to reconnect, and to start bodies that end during the next outage.
+            Nemesis::Outage => 100..120,
+            _ => 20..60,
+        };
+        random.fraction_of(ttl, ttl_percent)
+    }
+
     /// Injects one fault into a server or its network, and undoes it afterwards, except for a clock change.
     pub(crate) fn inject_fault(
         &mut self,
@@ -147,37 +161,16 @@ impl Fixture {
         ttl: Duration,
         history: &History,
     ) -> Result<(), Failure> {
-        if let Some(nats) = &mut self.nats_cluster {
-            // After an election, clients need time to reconnect and to hold locks again.
-            std::thread::sleep(
-                random.fraction_of(ttl, if nemesis.needs_proxy() { 20..60 } else { 200..300 }),
-            );
-            let from = now();
-            nats.inject_fault(nemesis, random, ttl)?;
-            history.write(&Event::Disturbed { how: nemesis.name().to_owned(), from, to: now() });
-            return Ok(());
-        }
-
-        if let Some(group) = &mut self.failover_group {
-            std::thread::sleep(random.fraction_of(ttl, 20..60));
-            let from = now();
-            group.fail_over(nemesis == Nemesis::ServerPause, random.fraction_of(ttl, 20..100))?;
-            history.write(&Event::Disturbed { how: nemesis.name().to_owned(), from, to: now() });
-            return Ok(());
-        }
-
-        let server = self.servers.first_mut().ok_or_else(|| format!("{} needs a server", nemesis.name()))?;
-        let pause = match nemesis {
-            // Two steps of the clock before the holder has renewed its lease would act like one step of their sum.
-            Nemesis::ClockForwardDelay => random.fraction_of(ttl, 220..260),
-            // Clients need time to reconnect, and to start bodies that end during the next outage.
-            Nemesis::Outage => random.fraction_of(ttl, 100..120),
-            _ => random.fraction_of(ttl, 20..60),
-        };
-
-        std::thread::sleep(pause);
         let from = now();
-        server.inject_fault(nemesis, random, ttl)?;
+        if let Some(nats) = &mut self.nats_cluster {
+            nats.inject_fault(nemesis, random, ttl)?;
+        } else if let Some(group) = &mut self.failover_group {
+            group.fail_over(nemesis == Nemesis::ServerPause, random.fraction_of(ttl, 20..100))?;
+        } else {
+            let server =
+                self.servers.first_mut().ok_or_else(|| format!("{} needs a server", nemesis.name()))?;
+            server.inject_fault(nemesis, random, ttl)?;
+        }
         history.write(&Event::Disturbed { how: nemesis.name().to_owned(), from, to: now() });
         Ok(())
     }

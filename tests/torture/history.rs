@@ -99,6 +99,10 @@ pub(crate) enum Event {
         from: u64,
         to: u64,
     },
+    /// A rival got this key after a crash, although its lease had not expired.
+    Forgotten {
+        key: String,
+    },
     /// The store listed this key as held.
     Seen {
         from: u64,

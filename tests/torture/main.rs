@@ -47,6 +47,7 @@ mod stores;
 mod summary;
 mod table;
 mod validity;
+mod witness;
 
 use std::process::ExitCode;
 

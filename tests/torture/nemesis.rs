@@ -149,6 +149,14 @@ impl Nemesis {
             || self.needs_proxy()
     }
 
+    /// Whether it kills a server, and starts it again.
+    pub(crate) fn crashes_server(self) -> bool {
+        matches!(
+            self,
+            Self::ServerRestart | Self::AsyncCommitCrash | Self::ClusterRestart | Self::ServerForgets
+        )
+    }
+
     /// Whether it needs a server whose clock can be set.
     pub(crate) fn needs_clock(self) -> bool {
         matches!(self, Self::ClockBack | Self::ClockForward | Self::ClockForwardDelay)

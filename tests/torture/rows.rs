@@ -21,6 +21,8 @@ pub(crate) enum Rule {
     EarlyTakeover,
     /// A waiter gets a dead holder's key soon after its lease expires, or with a takeover directory after its death.
     LateTakeover,
+    /// A lease that was granted just before a crash is still held after it.
+    ForgottenLease,
     /// No lease stays in the store after its holder has gone.
     Orphan,
     /// Nobody loses a lock without a reason.
@@ -242,6 +244,7 @@ impl Row {
                 Fault::IgnoresWindows | Fault::IgnoresMinHold => &[Rule::RepeatedRun, Rule::LostSuccess],
             },
             (_, Nemesis::Pause) => &[Rule::LostUpdate],
+            (_, Nemesis::ServerForgets) => &[Rule::Overlap, Rule::ForgottenLease],
             // The keys only go to others if the faulty server's vote counted.
             (StoreKind::Quorum, Nemesis::ClockForward) => &[],
             (_, nemesis) if nemesis.revokes_leases() => &[Rule::Overlap],

@@ -71,6 +71,8 @@ pub(super) struct Timeline {
     pub(super) held_listings: BTreeMap<(String, u64), HeldListing>,
     pub(super) shared_listings: Vec<SharedListing>,
     pub(super) violations: Vec<String>,
+    /// The keys whose leases the store lost in a crash.
+    pub(super) forgotten: Vec<String>,
     /// Whether the final pass was granted each key.
     pub(super) final_calls: BTreeMap<String, bool>,
     stalls: Vec<(usize, u64, u64)>,
@@ -195,6 +197,7 @@ impl Timeline {
                     self.shared_listings.push(SharedListing { from, to, key, pids });
                 }
                 Event::Disturbed { from, to, .. } => self.disturbances.push((from, to)),
+                Event::Forgotten { key } => self.forgotten.push(key),
                 Event::FinalCall { key, was_granted } => {
                     self.final_calls.insert(key, was_granted);
                 }

@@ -176,6 +176,9 @@ pub(crate) fn check_run(
         takeover::check(&timeline, &mut report, ttl);
         orphans::check(&timeline, &mut report, ttl);
     }
+    for key in &timeline.forgotten {
+        report.add_violation(Rule::ForgottenLease, || format!("{key} was granted again after a crash"));
+    }
     for text in &timeline.violations {
         report.add_violation(Rule::Undeclared, || text.clone());
     }
