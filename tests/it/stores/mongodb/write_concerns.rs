@@ -11,8 +11,10 @@ use lockattr::store::{MongoDbOptions, MongoDbStore, Store as _};
 use lockattr::{LockBuilder, Locker};
 use mongodb::Client;
 use mongodb::bson::{Document, doc};
-use mongodb::event::{EventHandler, command::CommandEvent, sdam::SdamEvent};
+use mongodb::event::{EventHandler, cmap::CmapEvent, command::CommandEvent, sdam::SdamEvent};
 use mongodb::options::ClientOptions;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::servers::Server;
 use crate::servers::mongodb::{MongoDb, REPLICA_SET};
@@ -177,4 +179,42 @@ async fn no_selection_waits_for_a_known_standalone_server() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert!(heartbeats.load(Ordering::Relaxed) <= before + 1, "{before}, then {heartbeats:?}");
+}
+
+/// Otherwise a lock would have half as much time for the application's busy pool.
+#[tokio::test]
+async fn a_request_to_a_standalone_server_waits_for_the_pool_only_once() {
+    let server = Server::start(MongoDb::standalone(&["--setParameter", "enableTestCommands=1"])).unwrap();
+    let checkouts = watch::Sender::new(0);
+    let counted = checkouts.clone();
+    let mut settings = ClientOptions::parse(format!("{}&maxPoolSize=1", server.url())).await.unwrap();
+    settings.cmap_event_handler = Some(EventHandler::callback(move |event| {
+        counted.send_modify(|count| {
+            *count += u32::from(matches!(event, CmapEvent::ConnectionCheckoutStarted(_)))
+        });
+    }));
+    let client = Client::with_options(settings).unwrap();
+    let store = MongoDbOptions::new().from_client(&client);
+    eventually(async || store.inspect("job").await).await;
+    checkouts.send_replace(0);
+
+    let admin = client.database("admin");
+    let occupy = |secs: u32| admin.run_command(doc! {"sleep": 1, "lock": "none", "secs": secs}).into_future();
+    let started = async |count| drop(checkouts.subscribe().wait_for(|now| *now >= count).await);
+    let request = async {
+        started(1).await;
+        store.inspect("job").await.unwrap();
+    };
+    // The application takes the only connection, and asks for it again behind the store's probe and request.
+    let application = async {
+        let again = async {
+            timeout(Duration::from_secs(2), started(3)).await.ok();
+            occupy(60).await
+        };
+        tokio::join!(occupy(3), again)
+    };
+    tokio::select! {
+        () = request => {}
+        responses = application => panic!("{responses:?}"),
+    }
 }

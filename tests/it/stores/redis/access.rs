@@ -58,7 +58,8 @@ async fn the_documented_permissions_suffice() {
 
 #[tokio::test]
 async fn a_missing_permission_is_named_in_the_error() {
-    let server = Server::start(&[]);
+    // The store needs `PERSIST` only on a server that can evict keys.
+    let server = Server::start(&["--maxmemory-policy", "volatile-lru"]);
     // These permissions are optional, as other tests show.
     let optional = ["+ping", "+hello", "+select", "+info", "+publish", "+subscribe", "+pubsub|numsub"];
 
@@ -66,10 +67,6 @@ async fn a_missing_permission_is_named_in_the_error() {
         if optional.contains(&missing) {
             continue;
         }
-
-        // A grant needs `PERSIST` on a server that can evict keys, and `PEXPIRE` on any other.
-        let policy = if missing == "+persist" { "volatile-lru" } else { "noeviction" };
-        server.execute(&["CONFIG", "SET", "maxmemory-policy", policy]);
 
         let permissions: Vec<_> =
             MIN_PERMISSIONS.into_iter().filter(|permission| *permission != missing).collect();

@@ -54,7 +54,7 @@ pub(crate) struct CachedClient {
     created_at: Moment,
     /// Whether a failed request should start a check for slow DNS. Not while one runs, or if the timeouts allow for that.
     pub(super) should_check_dns: AtomicBool,
-    pub(super) deployment: Arc<Deployment>,
+    pub(super) deployment: Deployment,
 }
 
 impl CachedClient {
@@ -88,7 +88,7 @@ impl ClientCache {
                 credentials: None,
                 created_at: Moment::now(),
                 should_check_dns: AtomicBool::new(false),
-                deployment: Arc::default(),
+                deployment: Deployment::default(),
             })
         });
         Self {
@@ -286,7 +286,7 @@ impl ClientCache {
             credentials,
             created_at: Moment::now(),
             should_check_dns: AtomicBool::new(!allows_slow_dns),
-            deployment: Arc::default(),
+            deployment: Deployment::default(),
         }))
     }
 

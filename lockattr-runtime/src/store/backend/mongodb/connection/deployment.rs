@@ -8,8 +8,8 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use mongodb::bson::Document;
@@ -20,7 +20,6 @@ use mongodb::{Client, ServerType};
 /// The types of server that one client has seen.
 #[derive(Default)]
 pub(super) struct Deployment {
-    was_standalone: AtomicBool,
     /// A member of a replica set, a router or a load balancer.
     was_replicated: AtomicBool,
 }
@@ -29,40 +28,40 @@ impl Deployment {
     /// The `w` for the next request. Sends no command, but like any request waits until the driver knows a server.
     ///
     /// A standalone server is checked each time, because it may be restarted as a replica set.
-    pub(super) async fn acknowledgment(self: &Arc<Self>, client: &Client) -> Result<Acknowledgment> {
-        let was_replicated = || self.was_replicated.load(Ordering::Relaxed);
-        if was_replicated() {
-            return Ok(Acknowledgment::Majority);
+    pub(super) async fn acknowledgment(&self, client: &Client) -> Result<Acknowledgment> {
+        if !self.was_replicated.load(Ordering::Relaxed) {
+            self.was_replicated.fetch_or(!is_standalone(client).await?, Ordering::Relaxed);
         }
 
-        // Only a selection predicate can see the servers of the application's own client. It accepts a standalone
-        // server, since a selection that has to wait is logged and triggers a heartbeat. The driver then rejects the
-        // empty command instead of sending it.
-        let this = Arc::clone(self);
-        let criteria =
-            SelectionCriteria::Predicate(Arc::new(move |server| this.record(server.server_type())));
-        let admin = client.database("admin");
-        let mut probe = pin!(admin.run_command(Document::new()).selection_criteria(criteria).into_future());
-        let probed = poll_fn(|cx| {
-            let probed = probe.as_mut().poll(cx);
-            // What the predicate has seen counts even if the selection has timed out in the same poll.
-            if was_replicated() { Poll::Ready(None) } else { probed.map(Result::err) }
-        });
-
-        match probed.await {
-            Some(error) if !matches!(*error.kind, ErrorKind::InvalidArgument { .. }) => Err(error),
-            Some(_) if self.was_standalone.load(Ordering::Relaxed) => Ok(Acknowledgment::Nodes(1)),
-            _ => Ok(Acknowledgment::Majority),
-        }
+        let is_replicated = self.was_replicated.load(Ordering::Relaxed);
+        Ok(if is_replicated { Acknowledgment::Majority } else { Acknowledgment::Nodes(1) })
     }
+}
 
-    /// Returns whether the server is standalone.
-    fn record(&self, server: ServerType) -> bool {
-        match server {
-            ServerType::Unknown => {}
-            ServerType::Standalone => self.was_standalone.store(true, Ordering::Relaxed),
-            _ => self.was_replicated.store(true, Ordering::Relaxed),
+/// Only a selection predicate can see the servers of the application's own client.
+async fn is_standalone(client: &Client) -> Result<bool> {
+    let found = Arc::new(OnceLock::new());
+    let seen = Arc::clone(&found);
+    // It accepts a standalone server, since a selection that has to wait is logged and triggers a heartbeat.
+    let criteria = SelectionCriteria::Predicate(Arc::new(move |server| {
+        let kind = server.server_type();
+        kind != ServerType::Unknown && *seen.get_or_init(|| kind == ServerType::Standalone)
+    }));
+
+    // The driver never sends an empty command.
+    let admin = client.database("admin");
+    let mut probe = pin!(admin.run_command(Document::new()).selection_criteria(criteria).into_future());
+    poll_fn(|cx| {
+        let probed = probe.as_mut().poll(cx);
+        // Drop the probe at once, or each request would wait twice for a busy pool. What the predicate has seen counts
+        // even if the selection has timed out in the same poll.
+        if let Some(&is_standalone) = found.get() {
+            return Poll::Ready(Ok(is_standalone));
         }
-        server == ServerType::Standalone
-    }
+        probed.map(|result| match result {
+            Err(error) if !matches!(*error.kind, ErrorKind::InvalidArgument { .. }) => Err(error),
+            _ => Ok(false),
+        })
+    })
+    .await
 }
