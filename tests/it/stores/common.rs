@@ -17,6 +17,13 @@ pub(super) fn lease(key: &str) -> Lease {
     Lease::new(key, Owner::random(), TTL)
 }
 
+/// An owner whose UUID has this version: 8 for a `rerun_failed` run, and 9 for another that records its outcome.
+pub(super) fn owner_with_version(version: u8) -> Owner {
+    let mut bytes = Owner::random().as_uuid().into_bytes();
+    bytes[6] = (bytes[6] & 0x0f) | (version << 4);
+    Owner::from_uuid(uuid::Uuid::from_bytes(bytes))
+}
+
 /// Acquires a key, which must be free.
 pub(super) async fn must_acquire(store: &impl Store, lease: &Lease) -> FencingToken {
     match store.acquire(lease).await {

@@ -3,21 +3,17 @@
 
 use std::time::Duration;
 
-use lockattr::lease::{Lease, Owner, RecordState, Released};
+use lockattr::lease::{Lease, RecordState, Released};
 use lockattr::store::Store;
 use tokio::time::{sleep, timeout};
-use uuid::Uuid;
 
-use super::common::{TTL, eventually, lease, must_acquire};
+use super::common::{TTL, eventually, lease, must_acquire, owner_with_version};
 
 /// The leases of a job with `rerun_failed`, of one without, and of one with only a minimum hold.
 fn successes() -> [(Lease, Option<Duration>); 3] {
     [(8, None), (9, None), (4, Some(TTL))].map(|(version, min_hold)| {
-        let mut bytes = Uuid::new_v4().into_bytes();
-        bytes[6] = (bytes[6] & 0x0f) | (version << 4);
-
         let mut run = lease(&format!("job:{version}"));
-        run.owner = Owner::from_uuid(Uuid::from_bytes(bytes));
+        run.owner = owner_with_version(version);
         run.once_per = min_hold.is_none().then_some(Duration::from_secs(365 * 24 * 3600));
         run.is_success = true;
         (run, min_hold)
@@ -50,7 +46,7 @@ async fn a_retry_waits_for_the_replica(
         }
 
         let retry = timeout(Duration::from_secs(2), store.release(&run, min_hold)).await;
-        assert!(!matches!(retry, Ok(Ok(_))), "{}: {retry:?}", run.key);
+        assert!(retry.is_err(), "{}: {retry:?}", run.key);
 
         set_replica_away(false).await;
         assert_eq!(eventually(async || store.release(&run, min_hold).await).await, Released::AlreadyReleased);

@@ -30,9 +30,8 @@ fn rows(policy: &str) -> Vec<Row> {
     for permission in MIN_PERMISSIONS {
         // Each message lists the whole ACL, so only a quoted name counts.
         let effect = match (&permission[1..], policy) {
-            ("ping" | "hello" | "info" | "publish" | "subscribe" | "pubsub|numsub", _)
-            | ("persist", "noeviction")
-            | ("pexpire", "volatile-lru") => Effect::None,
+            ("ping" | "hello" | "info" | "publish" | "subscribe" | "pubsub|numsub" | "pexpire", _)
+            | ("persist", "noeviction") => Effect::None,
             ("select", _) => Effect::Names("`+select`"),
             (name @ ("eval" | "evalsha" | "scan"), _) => Effect::Names(format!("'{name}'").leak()),
             (name, _) => Effect::Names(format!("`{name}`").leak()),
@@ -40,7 +39,7 @@ fn rows(policy: &str) -> Vec<Row> {
         rows.push(acl(&permission.replace('+', "-"), permission, effect));
     }
 
-    // These errors are retryable. A script that is reordered must still get past a full memory.
+    // These errors are retryable.
     for setting in ["maxmemory", "min-replicas-to-write"] {
         let usual = if setting == "maxmemory" { "100mb" } else { "0" };
         let set = |value| format!("CONFIG SET {setting} {value}");

@@ -196,8 +196,8 @@ impl Workload {
 
     /// Waits until every key is held, and the store has queued the waiters, if it shows them.
     async fn wait_for_holders(&self) {
-        for kind in LOCKS.into_iter().chain(JOBS) {
-            let key = self.key("held", kind);
+        let held = LOCKS.into_iter().chain(JOBS).map(|kind| self.key("held", kind));
+        for key in held.chain(LOCKS.map(|kind| self.key("short", kind))) {
             assert!(timeout(WAIT, self.ledger.wait_for_run(&key)).await.is_ok(), "{key} was never granted");
         }
 

@@ -10,7 +10,6 @@ use crate::error::StoreError;
 use crate::lease::{
     Acquired, AcquiredMany, FencingToken, Holder, Lease, Owner, Released, Remark, Renewed, Turn, Waiting,
 };
-use crate::store::adapter::cells::OPERATOR_LOG_TARGET;
 use crate::store::contract::Wake;
 use crate::store::rules::group;
 use crate::time::Moment;
@@ -210,7 +209,6 @@ pub(super) fn is_written(code: &Value) -> bool {
     if *code == Value::Int(3) {
         WARNING.call_once(|| {
             tracing::warn!(
-                target: OPERATOR_LOG_TARGET,
                 store = "redis",
                 "Redis rejects `PEXPIRE`, so unused records stay forever; check the ACL and `rename-command`"
             );

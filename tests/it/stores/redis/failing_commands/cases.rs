@@ -3,9 +3,9 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use lockattr::lease::{Lease, Mode, Owner};
-use uuid::Uuid;
+use lockattr::lease::{Lease, Mode};
 
+use crate::stores::common::owner_with_version;
 use crate::stores::redis::server::lease;
 
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
@@ -24,6 +24,8 @@ pub(super) enum Request {
         lease: Lease,
         listens: bool,
     },
+    /// Leaves the queue with a last attempt.
+    GiveUp(Lease),
     Renew(Lease),
     Release(Vec<Lease>, Option<Duration>),
     ReleaseEach(Vec<Lease>, Option<Duration>),
@@ -70,6 +72,10 @@ pub(super) fn locks() -> Vec<Case> {
     let many = ["a", "b", "c", "d"].map(lease).to_vec();
     let all_held = [Request::AcquireEach(many.clone())];
     let wait = |listens| Request::Wait { lease: lease("a"), listens };
+    let waiter = lease("a");
+    let queued = [acquire(&holder), Request::Wait { lease: waiter.clone(), listens: true }];
+    let mut reader = lease("a");
+    reader.mode = Mode::Shared;
 
     vec![
         case("grant of a new key", &[], acquire(&holder), &["held"]),
@@ -84,6 +90,9 @@ pub(super) fn locks() -> Vec<Case> {
         case("batch of grants", &used(), Request::AcquireEach(many.clone()), &["held"]),
         case("renewal", &held, Request::Renew(holder.clone()), &["held"]),
         case("waiting", &held, wait(true), &["held"]),
+        case("waiting outside the queue", &held, Request::Wait { lease: reader, listens: true }, &["held"]),
+        case("last attempt of a waiter", &queued, Request::GiveUp(waiter.clone()), &["held"]),
+        case("release of a waiter", &queued, release(&waiter, None), &["held"]),
         case("release", &held, release(&holder, None), &["free"]),
         case("minimum hold", &held, release(&holder, Some(HOUR)), &["kept"]),
         case("release of two keys", &both_held, Request::Release(pair.clone(), None), &["free"]),
@@ -121,10 +130,8 @@ pub(super) fn shared_keys() -> Vec<Case> {
 
 /// A job's lease, and the same for the release of its success and of its failure.
 fn job(version: u8) -> [Lease; 3] {
-    let mut bytes = Uuid::new_v4().into_bytes();
-    bytes[6] = (bytes[6] & 0x0f) | (version << 4);
     let mut run = lease("a");
-    run.owner = Owner::from_uuid(Uuid::from_bytes(bytes));
+    run.owner = owner_with_version(version);
     run.once_per = Some(YEAR);
 
     let mut success = run.clone();
@@ -141,7 +148,7 @@ pub(super) fn jobs() -> Vec<Case> {
         let running = [acquire(&run)];
         let succeeded = [acquire(&run), release(&success, None)];
         let crashed = [acquire(&run), Request::Expire];
-        let paused = [acquire(&run), release(&success, None), Request::Pause(HOUR)];
+        let paused = [acquire(&run), release(&success, None), Request::Pause(YEAR)];
         let paused_crash: &[&str] =
             if version == PROVISIONAL { &["paused, Failed"] } else { &["paused, ForceReleased"] };
 
@@ -155,6 +162,7 @@ pub(super) fn jobs() -> Vec<Case> {
             case("forced release of a job", &running, Request::Break, &["free, ForceReleased"]),
             case("pause after a success", &succeeded, Request::Pause(HOUR), &["paused, Succeeded"]),
             case("pause after a crash", &crashed, Request::Pause(HOUR), paused_crash),
+            case("shorter pause", &paused, Request::Pause(HOUR), &["paused, Succeeded"]),
             case("resume", &paused, Request::Pause(Duration::ZERO), &["free, Succeeded"]),
             case("reopening", &succeeded, Request::Reopen, &["free, Unknown"]),
         ]);

@@ -13,8 +13,9 @@ pub(super) const MESSAGES: &str = "lockattr:messages";
 fn prelude() -> String {
     format!(
         "local real = redis \
+         local is_armed = real.call('EXISTS', '{COUNTDOWN}') == 1 \
          local function wrap(run) return function(name, ...) \
-           if real.call('DECR', '{COUNTDOWN}') == 0 then return run(name) end \
+           if is_armed and real.call('DECR', '{COUNTDOWN}') == 0 then return run(name) end \
            if name ~= 'PUBLISH' then return run(name, ...) end \
            local reached = run(name, ...) \
            if type(reached) == 'number' and reached > 0 then real.call('RPUSH', '{MESSAGES}', select(2, ...)) end \

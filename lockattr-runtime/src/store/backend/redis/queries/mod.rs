@@ -75,17 +75,17 @@ macro_rules! scripts {
 }
 
 scripts! {
-    ACQUIRE: "lua/now.lua" "lua/quick_acquire.lua" "lua/keep.lua" "lua/free.lua" "lua/acquire.lua";
+    ACQUIRE: "lua/now.lua" "lua/quick_acquire.lua" "lua/put.lua" "lua/keep.lua" "lua/free.lua" "lua/acquire.lua";
     JOIN: "lua/now.lua" "lua/quick_acquire.lua" "lua/put.lua" "lua/keep.lua" "lua/free.lua" "lua/cut.lua" "lua/begin.lua"
         "lua/acquire.lua" "lua/join.lua";
     SUSPEND_QUEUE: "lua/now.lua" "lua/open.lua";
     RENEW: "lua/now.lua" "lua/keep.lua" "lua/renew.lua";
     RELEASE: "lua/quick_release.lua" "lua/now.lua" "lua/put.lua" "lua/keep.lua" "lua/free.lua" "lua/cut.lua" "lua/hand.lua"
         "lua/release.lua";
-    FORCE_RELEASE: "lua/now.lua" "lua/keep.lua" "lua/free.lua" "lua/force.lua";
+    FORCE_RELEASE: "lua/now.lua" "lua/put.lua" "lua/keep.lua" "lua/free.lua" "lua/force.lua";
     READ_RECORDS: "lua/now.lua" "lua/look.lua";
     READ_WAITERS: "lua/now.lua" "lua/waiters.lua";
-    REPLACE: "lua/now.lua" "lua/keep.lua" "lua/free.lua" "lua/replace.lua";
+    REPLACE: "lua/now.lua" "lua/put.lua" "lua/keep.lua" "lua/free.lua" "lua/replace.lua";
     EDIT: "lua/now.lua" "lua/keep.lua" "lua/edit.lua";
     COLLECT: "lua/now.lua" "lua/collect.lua";
 }

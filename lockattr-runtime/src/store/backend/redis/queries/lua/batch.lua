@@ -42,18 +42,14 @@ while ARGV[a] do
         'expires', expires, 'ttl', span, 'granted', at, 'holder', holder)
       is_done = added == 0 or added == 7 or type(added) == 'number'
       -- As in keep.lua.
-      if is_done and evicts then
-        call('PERSIST', key)
-      elseif is_done then
-        call('PEXPIRE', key, key_ttl)
-      end
+      if is_done and (evicts or try('PEXPIRE', key, key_ttl) ~= 1) then call('PERSIST', key) end
     elseif is_usual then
       -- As in quick_release.lua. Nothing here may raise an error: a repeated release would find the lease gone.
       local r = try('HMGET', key, 'owner', 'expires', 'holder', 'queue', 'window')
       local queue = r[4]
       is_done = r[1] == owner and r[3] and sub(r[2], 1, 1) ~= '-' and (queue or '') == '' and not r[5]
-        and (not (key_ttl or evicts or queue) or try('PEXPIRE', key, key_ttl or math.abs(retention) + 3000000) == 1)
         and try('HSET', key, 'expires', freed) == 0
+      if is_done and (key_ttl or evicts or queue) then try('PEXPIRE', key, key_ttl or math.abs(retention) + 3000000) end
     end
     if not is_done then
       if not responses then

@@ -34,6 +34,7 @@ local function hand(key, owner, queue)
           'queue', queue, 'told', keeper(channel) .. ' ' .. watch)
         local reached = redis.pcall('PUBLISH', channel, table.concat(turn, ' '))
         if type(reached) == 'number' and reached > 0 then return end
+        -- `told` may stay: a stale one only costs a needless message.
         call('HSET', key, 'lockattr', r[1], 'owner', owner, 'previous', r[2], 'expires', r[4], 'ttl', r[5],
           'granted', r[6], 'holder', r[7], 'queue', r[8])
       end

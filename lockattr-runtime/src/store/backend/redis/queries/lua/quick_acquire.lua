@@ -14,10 +14,9 @@ if #KEYS == 1 then
       call('HSET', key, 'lockattr', at, 'owner', owner, 'previous', before or '',
         'expires', expires, 'ttl', ttl, 'granted', at, 'holder', ARGV[5])
       -- As in keep.lua.
-      if retention:byte() == 45 then
+      if retention:byte() == 45
+        or redis.pcall('PEXPIRE', key, format('%d', math.ceil(retention + ttl / 1000 + 3000000))) ~= 1 then
         call('PERSIST', key)
-      else
-        call('PEXPIRE', key, format('%d', math.ceil(retention + ttl / 1000 + 3000000)))
       end
       return at
     end

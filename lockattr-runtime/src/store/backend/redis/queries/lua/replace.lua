@@ -19,7 +19,8 @@ end
 -- Only a grant begins with a command that takes memory: when memory is full, Redis refuses grants and nothing else.
 local has_holder = ARGV[13] ~= ''
 local grants = has_holder and ARGV[3] ~= ARGV[7]
-if not grants then keep(key, ARGV[11], r[5]) end
+-- If the write fails, the key ttl must still cover the old record, such as a longer pause.
+if not grants then keep(key, math.max(tonumber(ARGV[11]), (r[3] or 0) - now), r[5]) end
 call('HSET', key, 'lockattr', ARGV[7], 'owner', ARGV[8], 'previous', ARGV[9], 'expires', ARGV[10], 'ttl', ARGV[11],
   'granted', ARGV[12], unpack(has_holder and {'holder', ARGV[13]} or {}))
 if grants then keep(key, ARGV[11], r[5]) end
