@@ -166,10 +166,8 @@ async fn a_release_that_retries_cannot_cure_is_a_warning_once_for_each_template(
 
         for (template, key) in [("order:{id}", "order:1"), ("order:{id}", "order:2"), ("cart:{id}", "cart:1")]
         {
-            let locked = vec![Locked::new(template, key)];
-            drop(
-                locker.acquire(locked, LockOptions::default(), caller_location()).await.expect("it is free"),
-            );
+            let keys = vec![Locked::new(template, key)];
+            drop(locker.acquire(keys, LockOptions::default(), caller_location()).await.expect("it is free"));
         }
         sleep(120 * SECOND).await;
 

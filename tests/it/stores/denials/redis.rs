@@ -72,11 +72,11 @@ async fn play(server: &Server, logins: &Logins, row: &Row, when: When) -> Vec<St
 /// The rows mostly wait, so they run side by side, each on a dedicated server.
 fn play_all(when: When) {
     #[tokio::main(flavor = "current_thread")]
-    async fn play_alone(policy: &str, row: Row, when: When) -> Vec<String> {
+    async fn play_alone(policy: &str, row: &Row, when: When) -> Vec<String> {
         let server = Server::start_with_port(&["--maxmemory", "100mb", "--maxmemory-policy", policy]);
         create_user(&server, &[]);
 
-        let faults = play(&server, &logins(&server, "redis", "/1"), &row, when).await;
+        let faults = play(&server, &logins(&server, "redis", "/1"), row, when).await;
         faults.iter().map(|fault| format!("{policy}, {fault}")).collect()
     }
 
@@ -85,7 +85,7 @@ fn play_all(when: When) {
         // The policy changes only how the scripts write.
         let affects_writes = |row: &Row| WRITES.iter().any(|word| row.deny.contains(word));
         for row in rows(policy).into_iter().filter(|row| policy == "noeviction" || affects_writes(row)) {
-            threads.push(thread::spawn(move || play_alone(policy, row, when)));
+            threads.push(thread::spawn(move || play_alone(policy, &row, when)));
         }
     }
 

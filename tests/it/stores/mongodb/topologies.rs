@@ -158,8 +158,8 @@ async fn routers_and_load_balancers_keep_majority() {
     // The config server also becomes the only shard.
     command(&router, doc! {"transitionFromDedicatedConfigServer": 1}).await.unwrap();
 
-    let routed = Watched::open_all(router.endpoint.address(), &["", "directConnection=true"]).await;
-    Watched::expect_all(&routed, MAJORITY).await;
+    let lockers = Watched::open_all(router.endpoint.address(), &["", "directConnection=true"]).await;
+    Watched::expect_all(&lockers, MAJORITY).await;
     let balanced = Watched::open_all(start_balancer(balancer_port).await, &["loadBalanced=true"]).await;
     Watched::expect_all(&balanced, MAJORITY).await;
 }

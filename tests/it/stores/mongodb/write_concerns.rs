@@ -190,7 +190,7 @@ async fn a_request_to_a_standalone_server_waits_for_the_pool_only_once() {
     let mut settings = ClientOptions::parse(format!("{}&maxPoolSize=1", server.url())).await.unwrap();
     settings.cmap_event_handler = Some(EventHandler::callback(move |event| {
         counted.send_modify(|count| {
-            *count += u32::from(matches!(event, CmapEvent::ConnectionCheckoutStarted(_)))
+            *count += u32::from(matches!(event, CmapEvent::ConnectionCheckoutStarted(_)));
         });
     }));
     let client = Client::with_options(settings).unwrap();
