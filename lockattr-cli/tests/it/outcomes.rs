@@ -66,6 +66,31 @@ fn a_failure_is_reported_by_its_host_and_by_a_standby() {
 }
 
 #[test]
+fn a_call_that_catches_up_reports_only_a_failure_that_it_stood_by_for() {
+    let user = user_at_night();
+    let script = "echo begun >&2; until [ -e go ]; do sleep 0.02; done; exit 3";
+    let mut run = start_until(&user, &format!("{NIGHTLY} -- sh -c '{script}'"), "begun");
+    let mut standby = start_until(&user, &format!("{NIGHTLY} --catch-up --verbose -- true"), "waiting");
+
+    fs::write(user.file("go"), "").unwrap();
+    assert_eq!(exit_code(run.wait().unwrap()), 3);
+    assert!(standby.wait().unwrap().success());
+    assert!(log(&user).contains("warning: ") && log(&user).contains("reopen"), "{}", log(&user));
+
+    assert_eq!(call(&user, &format!("{NIGHTLY} --catch-up -- echo ran"), 0), "");
+}
+
+/// With a renewal every third of its lease, it would notice after eight hours.
+#[test]
+fn a_job_with_a_long_lease_soon_notices_its_loss() {
+    let user = user_at_night();
+    let mut run = start_run(&user, NIGHTLY);
+    let token = &user.show("report")["token"];
+    call(&user, &format!("break report --token {token}"), 0);
+    assert_eq!(exit_code(run.wait().unwrap()), 75);
+}
+
+#[test]
 fn a_stopped_run_fails_even_if_its_script_exits_with_zero() {
     let user = user_at_night();
     let script = "trap \"exit 0\" TERM; sleep 100 & echo begun >&2; wait";
@@ -172,4 +197,16 @@ fn an_unreachable_store_is_reported_and_retried() {
     server.restart().unwrap();
     assert!(run.wait().unwrap().success() && user.file("ran").exists());
     assert_eq!(lines.count(), 0);
+}
+
+#[test]
+fn suggested_commands_work_for_a_key_and_a_prefix_that_begin_with_a_dash() {
+    let user = user_at_night();
+    let show = || call(&user, "show --prefix=-p: -- -1001", 0);
+    call(&user, "acquire --prefix=-p: --key=-1001", 0);
+
+    let text = show();
+    let suggested = text.lines().find_map(|line| Some(line.split_once("to break")?.1.trim())).unwrap();
+    call(&user, suggested.strip_prefix("lockattr ").unwrap(), 0);
+    assert!(show().contains("is free"), "{}", show());
 }
