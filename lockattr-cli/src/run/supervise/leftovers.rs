@@ -3,16 +3,17 @@
 use std::time::{Duration, SystemTime};
 
 use super::{Supervisor, TerminationStage};
-use crate::args::{OncePer, RunArguments};
+use crate::args::{OncePer, RunArguments, next_wait_end};
 use crate::format::{format_exact_duration, format_rounded_duration};
 use crate::run::quoted_keys;
 use crate::run::report::print_warning;
 
-/// The scheduled time after that of a `job` that starts now, which may be a little early.
-pub(super) fn next_scheduled_time(options: &RunArguments) -> Option<SystemTime> {
+/// When a `job` that is running now has cost the next one its run. Until then, the next calls only wait for it.
+pub(super) fn next_missed_run(options: &RunArguments) -> Option<SystemTime> {
     match &options.once_per {
         Some(OncePer::Schedule(schedule)) if options.is_job => {
-            schedule.next_after(SystemTime::now() + schedule.max_wait())
+            // This run may be a little early for its own time.
+            next_wait_end(schedule, SystemTime::now() + schedule.max_wait(), options.uncapped_wait)
         }
         _ => None,
     }
@@ -36,7 +37,7 @@ impl Supervisor<'_> {
                 "job {} is due again, but no host can start it: {cause}",
                 quoted_keys(self.options)
             )),
-            None => self.warn_of_leftovers_at = next_scheduled_time(self.options),
+            None => self.warn_of_leftovers_at = next_missed_run(self.options),
         }
     }
 

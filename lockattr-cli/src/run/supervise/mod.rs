@@ -74,7 +74,7 @@ pub(super) async fn run_job(
         loss_reason: None,
         max_hold_deadline: options.max_hold.map_or(Moment::NEVER, |limit| Moment::now() + limit),
         max_hold_message: None,
-        warn_of_leftovers_at: leftovers::next_scheduled_time(options),
+        warn_of_leftovers_at: leftovers::next_missed_run(options),
         has_command_exited: false,
         were_children_terminated: false,
         cancelled_by: None,
