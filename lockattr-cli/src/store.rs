@@ -158,6 +158,23 @@ pub(crate) fn prepare_default_database_path() -> Result<PathBuf, Failure> {
 /// A command line to suggest for `key`. Without the prefix, it would act on another application's key of the same name.
 /// It omits the URL, which may contain a password.
 pub(crate) fn suggest_command(store: &StoreArguments, subcommand: &str, key: &str) -> String {
-    let prefix = store.prefix.as_ref().map(|prefix| format!(" --prefix {}", shell_quote(prefix)));
-    format!("lockattr {subcommand} {}{}", shell_quote(key), prefix.unwrap_or_default())
+    suggest_command_with(store, subcommand, key, "")
+}
+
+/// The same with further `options`, each after a space.
+pub(crate) fn suggest_command_with(
+    store: &StoreArguments,
+    subcommand: &str,
+    key: &str,
+    options: &str,
+) -> String {
+    // A word that begins with a dash would be taken for an option.
+    let prefix = store.prefix.as_ref().map_or_else(String::new, |prefix| {
+        format!(" --prefix{}{}", if prefix.starts_with('-') { '=' } else { ' ' }, shell_quote(prefix))
+    });
+    if key.starts_with('-') {
+        format!("lockattr {subcommand}{prefix}{options} -- {}", shell_quote(key))
+    } else {
+        format!("lockattr {subcommand} {}{prefix}{options}", shell_quote(key))
+    }
 }
