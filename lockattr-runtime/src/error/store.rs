@@ -131,6 +131,12 @@ impl StoreError {
     pub(crate) fn timeout(leases: &[Lease], waited: fmt::Arguments<'_>) -> Self {
         if leases.iter().any(Lease::is_losing_races) {
             Self::lost_races(true)
+        } else if leases.first().is_some_and(Lease::is_progressing) {
+            Self::unknown(format!(
+                "the store handles {} keys one by one, and took more than half of `expires`; use fewer keys or a longer \
+                 `expires`",
+                leases.len()
+            ))
         } else {
             Self::unknown(format!("no response within {waited}"))
         }

@@ -71,6 +71,8 @@ mod latency;
 mod locked_rows;
 #[cfg(all(unix, feature = "mysql", feature = "postgres"))]
 mod logins;
+#[cfg(all(unix, feature = "mongodb", feature = "redis"))]
+mod many_keys;
 #[cfg(all(unix, any(feature = "etcd", feature = "zookeeper")))]
 mod marker_stores;
 #[cfg(feature = "_searches")]

@@ -105,3 +105,60 @@ async fn a_call_with_a_lost_response_retries_even_behind_another_waiter() {
         }
     }
 }
+
+/// A request for 64 keys, on a store that takes `delay` for each.
+fn many_slow_keys(delay: Duration) -> (crate::LockBuilder, Locker, FaultStore<MemoryStore>) {
+    let (locker, store) = locker_without(Feature::AtomicMany);
+    for verb in [Verb::Acquire, Verb::Renew, Verb::Release] {
+        store.faults().always(verb, Fault::LateAnswer(delay));
+    }
+    (locker.lock_many((0..64).map(|n| format!("{n:02}"))), locker, store)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_most_keys_work_on_a_slow_store() {
+    for millis in [80, 450] {
+        for wait in [Duration::ZERO, SECOND, 30 * SECOND] {
+            for read in [false, true] {
+                let (request, locker, store) = many_slow_keys(Duration::from_millis(millis));
+                let started = tokio::time::Instant::now();
+                let guard = request.read(read).wait(wait).acquire().await.expect("they are free");
+                assert!(started.elapsed() + guard.remaining() <= 60 * SECOND, "the first key expires first");
+
+                tokio::time::sleep(200 * SECOND).await;
+                assert!(guard.is_held());
+                guard.release().await.expect("they were ours");
+                assert_eq!(store.faults().calls(Verb::Release), 64);
+                assert_eq!(locker.list("", None, 100).await.expect("the store responds"), []);
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_that_take_half_of_their_lease_fail_with_advice() {
+    let (request, _, _) = many_slow_keys(SECOND);
+    let started = tokio::time::Instant::now();
+    let error = request.clone().acquire().await.expect_err("they take 64 seconds");
+    assert!(error.to_string().contains("fewer keys or a longer `expires`"), "{error}");
+    assert!(started.elapsed() < 31 * SECOND, "{:?}", started.elapsed());
+
+    request.expires(150 * SECOND).wait(200 * SECOND).run(async |_| ()).await.expect("the advice works");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_store_fails_many_keys_as_soon_as_one() {
+    let (request, _, store) = many_slow_keys(Duration::from_millis(10));
+    let guard = request.clone().acquire().await.expect("they are free");
+    store.faults().cut_with(Fault::Hang);
+
+    let started = tokio::time::Instant::now();
+    let error = guard.release().await.expect_err("the store hangs");
+    assert!(error.to_string().contains("no response within 5s"), "{error}");
+    assert!(started.elapsed() < 6 * SECOND, "{:?}", started.elapsed());
+
+    let started = tokio::time::Instant::now();
+    let error = request.wait(SECOND).acquire().await.expect_err("the store hangs");
+    assert!(error.to_string().contains("no response within"), "{error}");
+    assert!(started.elapsed() < 3 * SECOND, "{:?}", started.elapsed());
+}
