@@ -65,17 +65,19 @@ pub(crate) fn has_generic_error(ty: &TokenStream, generics: &Generics) -> bool {
 /// Prepares the body for nesting inside another block.
 ///
 /// The `unused_braces` lint would blame the user for a nested block with a single one-line expression, so this adds a
-/// dummy statement. A body that already has a statement is returned unchanged, because rebuilding its group would lose
-/// the separate spans of its two braces.
-pub(crate) fn suppress_unused_braces(body: &Group) -> Group {
+/// dummy statement. If the body already has a statement, the dummy goes in front of it, because rebuilding its group
+/// would lose the separate spans of its two braces. It is not left out: rust-analyzer completes only if the user's
+/// tokens keep their offsets when it repairs a half-typed line with a `;`.
+pub(crate) fn suppress_unused_braces(body: &Group) -> TokenStream {
     let is_end = |tree| matches!(tree, TokenTree::Punct(punct) if punct.as_char() == ';');
     let has_statement = body.stream().into_iter().any(is_end);
-    if has_statement && body.delimiter() == Delimiter::Brace {
-        return body.clone();
-    }
     let mut stream = quote_spanned!(Span::mixed_site()=> const _: () = (););
+    if has_statement && body.delimiter() == Delimiter::Brace {
+        stream.extend([TokenTree::Group(body.clone())]);
+        return stream;
+    }
     stream.extend(body.stream());
-    braces_with_body_span(stream, body)
+    TokenTree::Group(braces_with_body_span(stream, body)).into()
 }
 
 #[cfg(test)]
@@ -83,6 +85,16 @@ mod tests {
     use quote::quote;
 
     use super::*;
+
+    /// rust-analyzer expands the half-typed body and a repaired copy, and completes only at the same offset in both.
+    #[test]
+    fn a_semicolon_does_not_move_the_start_of_the_body() {
+        let [typed, repaired] = [quote!(order.Ok(())), quote!(order.id; Ok(()))].map(|body| {
+            let expanded = suppress_unused_braces(&Group::new(Delimiter::Brace, body));
+            expanded.to_string().replace(' ', "").find("order").unwrap()
+        });
+        assert_eq!(typed, repaired);
+    }
 
     #[test]
     fn impl_trait_is_replaced_with_an_underscore() {
