@@ -1,14 +1,18 @@
 //! A replica that must acknowledge each lock (`replicas=1`), and is temporarily down.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
 use lockattr::lease::{Acquired, Lease, Mode, Released};
 use lockattr::store::{RedisStore, Store};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use super::server;
-use crate::servers::Server;
 use crate::servers::redis::Redis;
+use crate::servers::{Server, proxy};
 use crate::stores::common::{TTL, error_cause, eventually};
 use crate::support::WarningCounter;
 
@@ -123,4 +127,57 @@ async fn an_unconfirmed_grant_leaves_its_window_open() {
     first.shutdown(TTL).await;
     replica.resume().unwrap();
     drop(yearly(&Locker::new(store)).wait(TTL).acquire().await.unwrap());
+}
+
+/// A store that waits for one replica, and the number of `WAIT` commands that it has sent together with a script.
+async fn count_pipelined_waits(primary: &Server) -> (RedisStore, Arc<AtomicUsize>) {
+    let count = Arc::<AtomicUsize>::default();
+    let counted = Arc::clone(&count);
+    let forward = async move |client: TcpStream, server: TcpStream| {
+        let (mut requests, mut to_client) = client.into_split();
+        let (mut responses, mut to_server) = server.into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut responses, &mut to_client).await });
+
+        let mut buffer = vec![0; 65536];
+        while let Ok(length @ 1..) = requests.read(&mut buffer).await {
+            let text = String::from_utf8_lossy(&buffer[..length]);
+            let is_pipelined = text.contains("\nEVALSHA\r") && text.contains("\nWAIT\r");
+            counted.fetch_add(is_pipelined.into(), Ordering::Relaxed);
+            to_server.write_all(&buffer[..length]).await.unwrap();
+        }
+    };
+    let address = proxy::start(primary.endpoint.address(), forward).await.unwrap();
+    (RedisStore::connect(&format!("redis://{address}?replicas=1")).await.unwrap(), count)
+}
+
+#[tokio::test]
+async fn a_grant_shares_its_round_trip_with_wait_but_repeated_rejections_do_not() {
+    let (primary, _replica, _) = servers().await;
+    let (store, pipelined) = count_pipelined_waits(&primary).await;
+    let count = || pipelined.load(Ordering::Relaxed);
+
+    acquire_eventually(&store, &lease("a", Mode::Exclusive)).await;
+    acquire_eventually(&store, &lease("b", Mode::Exclusive)).await;
+    acquire_eventually(&store, &lease("c", Mode::Shared)).await;
+    assert!(count() > 0);
+
+    let before = count();
+    for key in ["a", "a", "b", "c"] {
+        let response = store.acquire(&lease(key, Mode::Exclusive)).await;
+        assert!(matches!(response, Ok(Acquired::Taken { .. })), "{response:?}");
+    }
+    assert!(count() <= before + 1, "{before}, then {}", count());
+}
+
+#[tokio::test]
+async fn a_pipelined_wait_that_falls_short_grants_nothing() {
+    let (primary, replica, _) = servers().await;
+    replica.pause().unwrap();
+
+    for (key, mode) in [("a", Mode::Exclusive), ("b", Mode::Shared)] {
+        let (store, pipelined) = count_pipelined_waits(&primary).await;
+        let error = store.acquire(&lease(key, mode)).await.unwrap_err();
+        assert!(error_cause(&error).contains(MISSING_REPLICA_MESSAGE), "{error:?}");
+        assert!(pipelined.load(Ordering::Relaxed) > 0, "{mode:?}");
+    }
 }

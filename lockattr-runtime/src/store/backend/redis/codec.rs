@@ -137,6 +137,12 @@ pub(super) fn decode_acquired(response: &Value, leases: &[Lease]) -> Result<Acqu
     }
 }
 
+/// Whether an acquisition script has granted the lock. Each then responds with a positive number, alone or first.
+pub(super) fn is_grant(response: &Value) -> bool {
+    let first = if let Value::Array(items) = response { items.first() } else { Some(response) };
+    matches!(first, Some(Value::Int(1..)))
+}
+
 /// Decodes the holder at index `at`, if there is one.
 fn reported_holder_at(items: &[Value], at: usize) -> Result<Option<Arc<Holder>>, StoreError> {
     let text = string_at(items, at)?;

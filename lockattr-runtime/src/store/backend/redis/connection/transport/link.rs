@@ -13,7 +13,7 @@ use redis::{Cmd, Pipeline, RedisError, Value};
 use tokio::sync::Notify;
 
 use super::batch_queue::BatchQueue;
-use super::replicas::ReplicaAckTracker;
+use super::replicas::{MIN_WAIT_COMMAND_TIMEOUT, ReplicaAckTracker};
 use crate::rt::abandoned::is_abandoned;
 use crate::rt::future::run_until_cancelled;
 use crate::store::backend::redis::error;
@@ -45,6 +45,17 @@ pub(crate) struct NodeConnection {
     pub(super) has_responded: AtomicBool,
     /// The server has rejected a write, so the watchdog's next check must test whether a failover has replaced it.
     pub(super) needs_failover_check: AtomicBool,
+}
+
+/// The commands that share a script's round trip.
+#[derive(Default)]
+pub(super) struct Companions {
+    /// Sends `ASKING` first, for a key that is migrating to this server.
+    pub(super) is_asking: bool,
+    /// Sends a short `WAIT` for this many replicas last, unless it is zero.
+    pub(super) replicas: u32,
+    /// Set by the response: those replicas have acknowledged what the script wrote.
+    pub(super) is_replicated: bool,
 }
 
 /// Counts a request as in flight until it is dropped.
@@ -105,15 +116,28 @@ impl NodeConnection {
         self.await_response_unless_closed(request).await.and_then(Value::extract_error)
     }
 
-    /// Like `send`, but preceded by `ASKING` if `is_asking`, for a key that is migrating to this server.
-    async fn send_with_optional_asking(&self, command: &Cmd, is_asking: bool) -> Result<Value, RedisError> {
-        if !is_asking {
+    /// Like `send`, in one pipeline with its companions. Separate requests could reach the server in another order.
+    async fn send_with(&self, command: &Cmd, companions: &mut Companions) -> Result<Value, RedisError> {
+        let Companions { is_asking, replicas, .. } = *companions;
+        if !is_asking && replicas == 0 {
             return self.send(command).await;
         }
-        let mut both = redis::pipe();
-        both.cmd("ASKING").add_command(command.clone());
+
+        let mut all = redis::pipe();
+        if is_asking {
+            all.cmd("ASKING");
+        }
+        all.add_command(command.clone());
+        if replicas > 0 {
+            all.cmd("WAIT").arg(replicas).arg(MIN_WAIT_COMMAND_TIMEOUT.subsec_millis());
+        }
+
         // Boxed, so that the futures of all other requests stay small.
-        Box::pin(self.send_pipeline(&both)).await?.pop().unwrap_or(Value::Nil).extract_error()
+        let mut responses = Box::pin(self.send_pipeline(&all)).await?.into_iter().skip(is_asking.into());
+        let response = responses.next().unwrap_or(Value::Nil);
+        companions.is_replicated =
+            matches!(responses.next(), Some(Value::Int(acks)) if acks >= replicas.into());
+        response.extract_error()
     }
 
     /// Sends several commands in one round trip. The response to a failed command is a `Value::ServerError`.
@@ -128,7 +152,7 @@ impl NodeConnection {
     pub(super) async fn run_script(
         &self,
         script: &Script,
-        is_asking: bool,
+        companions: &mut Companions,
         command: &(dyn Fn(&str, &str) -> Cmd + Sync),
     ) -> Result<Value, RedisError> {
         let mut digits = itoa::Buffer::new();
@@ -138,9 +162,9 @@ impl NodeConnection {
             command.arg(id);
             command
         };
-        let mut response = self.send_with_optional_asking(&command("EVALSHA", &script.hash), is_asking).await;
+        let mut response = self.send_with(&command("EVALSHA", &script.hash), companions).await;
         if response.as_ref().is_err_and(error::is_script_not_cached) && !is_abandoned() {
-            response = self.send_with_optional_asking(&command("EVAL", &script.text), is_asking).await;
+            response = self.send_with(&command("EVAL", &script.text), companions).await;
         }
         if response.as_ref().is_err_and(|error| error.code() == Some("CROSSSLOT")) {
             self.is_sharded.store(true, Ordering::Relaxed);

@@ -1,7 +1,8 @@
 //! Waits until replicas have acknowledged a write (`WAIT`).
 //!
 //! Invariants: `WAIT` is sent on the connection that wrote, since it covers all earlier writes on that connection. A
-//! connection has one `WAIT` at a time, which blocks all its other requests.
+//! connection has one such `WAIT` at a time, which blocks all its other requests. An acquisition that finds the
+//! connection idle and expects a grant brings a short one along, and comes here only if that falls short.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,7 +14,9 @@ use crate::time::Moment;
 
 /// The minimum timeout of a `WAIT` command. It gives the replicas a chance even if a request has used up its time
 /// waiting for an earlier `WAIT` to finish.
-const MIN_WAIT_COMMAND_TIMEOUT: Duration = Duration::from_millis(50);
+pub(super) const MIN_WAIT_COMMAND_TIMEOUT: Duration = Duration::from_millis(50);
+/// For how long after a rejection no acquisition brings its `WAIT` along. It is longer than any waiter's poll interval.
+const REJECTION_MEMORY: Duration = Duration::from_secs(10);
 
 /// Tracks which of one connection's writes the replicas have acknowledged.
 #[derive(Debug, Default)]
@@ -22,6 +25,8 @@ pub(super) struct ReplicaAckTracker {
     /// number.
     write_count: AtomicU64,
     progress: Mutex<ReplicaAckProgress>,
+    /// The [`Moment`] in nanoseconds until which further rejections are likely.
+    busy_until: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -34,6 +39,16 @@ struct ReplicaAckProgress {
 }
 
 impl ReplicaAckTracker {
+    /// Whether an acquisition should bring its `WAIT` along. A rejection would then wait for the replicas too, and block
+    /// the connection. So this ends with any rejection, whatever its key: a service may see each busy key only once.
+    pub(super) fn expects_grant(&self) -> bool {
+        Moment::now().as_nanos() >= self.busy_until.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn record_rejection(&self) {
+        self.busy_until.store((Moment::now() + REJECTION_MEMORY).as_nanos(), Ordering::Relaxed);
+    }
+
     /// Waits until `wanted` replicas have acknowledged all completed writes on this connection, or until `end`, and
     /// returns how many have. `send` must send its command on the connection that made the writes.
     pub(super) async fn wait_and_count_acked_replicas<F: Future<Output = Result<Value, RedisError>>>(

@@ -8,13 +8,13 @@ use redis::{Cmd, RedisError, Value};
 use super::batch;
 use super::batch_queue::BatchOp;
 use super::info::ServerInfo;
-use super::link::NodeConnection;
+use super::link::{Companions, NodeConnection};
 use super::node::Node;
 use crate::error::{Capability, StoreError};
 use crate::lease::Lease;
 use crate::rt::abandoned;
-use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::Script;
+use crate::store::backend::redis::{codec, error};
 use crate::time::Moment;
 
 /// The maximum time from sending a write until the replicas acknowledge it. `WAIT` blocks the connection's other
@@ -43,7 +43,18 @@ pub(crate) async fn send_script(
         command
     };
     let sent = (node.required_replica_acks() > 0).then(Moment::now);
-    Ok(ScriptReply::new(connection.run_script(script, is_asking, &command).await, node, connection, sent))
+
+    // Each `WAIT` blocks the connection, so concurrent grants share a later one instead of bringing their own.
+    let brings_wait = sent.is_some()
+        && script.is_acquisition_script()
+        && connection.requests_in_flight() == 0
+        && connection.replica_acks.expects_grant();
+    let replicas = if brings_wait { node.required_replica_acks() } else { 0 };
+    let mut companions = Companions { is_asking, replicas, is_replicated: false };
+
+    let response = connection.run_script(script, &mut companions, &command).await;
+    let sent = sent.filter(|_| !companions.is_replicated);
+    Ok(ScriptReply::new(response, script, node, connection, sent))
 }
 
 /// If another request is in flight, sends the request as part of a batch instead of running `script` for it. Returns `None`
@@ -68,7 +79,7 @@ pub(crate) async fn send_in_batch_if_busy(
     let sent = (node.required_replica_acks() > 0).then(Moment::now);
     let response = batch::try_send_in_batch(node, &connection, lease, operation).await?;
     let reply = match response {
-        Some(response) => ScriptReply::new(response, node, connection, sent),
+        Some(response) => ScriptReply::new(response, script, node, connection, sent),
         // The batch may have applied the request before it failed, so even an abandoned one needs its own response.
         None => Box::pin(abandoned::shield(send_script(node, script, false, fill))).await?,
     };
@@ -104,10 +115,18 @@ impl ScriptReply {
     /// `sent` is when the request was sent, or `None` if replicas need not acknowledge it.
     fn new(
         response: Result<Value, RedisError>,
+        script: &Script,
         node: &Arc<Node>,
         connection: Arc<NodeConnection>,
         sent: Option<Moment>,
     ) -> Result<Self, RedisError> {
+        if node.required_replica_acks() > 0
+            && script.is_acquisition_script()
+            && !response.as_ref().is_ok_and(codec::is_grant)
+        {
+            connection.replica_acks.record_rejection();
+        }
+
         let value = response.inspect_err(|error| node.handle_request_error(&connection, error))?;
         Ok(Self { value, write_to_acknowledge: sent.map(|sent| (Arc::clone(node), connection, sent)) })
     }
