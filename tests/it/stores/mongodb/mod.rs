@@ -4,6 +4,7 @@ mod access;
 mod faults;
 mod managed;
 mod recovery;
+mod round_trips;
 pub(crate) mod server;
 mod step_down;
 mod topologies;

@@ -146,6 +146,14 @@ pub(super) fn server_time_stage() -> Document {
     doc! {"$set": {"now": "$$NOW"}}
 }
 
+/// Like [`server_time_stage`], for the response to a write.
+pub(super) fn record_with_server_time() -> Document {
+    doc! {
+        "owner": 1, "last_owner": 1, "token": 1, "expires_at": 1, "ttl": 1, "granted_at": 1, "window_end": 1,
+        "changed_at": 1, "holder": 1, "now": "$$NOW",
+    }
+}
+
 /// Matches records that are held, or that may have been granted at most `recent` ago.
 pub(super) fn list_filter(recent: Option<Duration>) -> Document {
     let mut conditions = vec![bson!({"$gt": ["$expires_at", "$$NOW"]})];

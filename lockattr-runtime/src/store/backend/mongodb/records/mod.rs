@@ -41,9 +41,9 @@ impl CasBackend for MongoDbStore {
         let mut found = self.read_document(key, ReadConcern::majority()).await?;
         if found.is_none() && matches!(Priority::current(), Priority::Acquisition(_)) {
             // An acquisition needs the server's time, which a read returns only as part of a document. So create a free
-            // record, and read again.
-            self.find_and_modify(key, insert_if_absent_pipeline, ReturnDocument::After).await?;
-            found = self.read_document(key, ReadConcern::majority()).await?;
+            // record. That also waits for a majority if another request has just done so.
+            let created = self.find_and_modify(key, insert_if_absent_pipeline, ReturnDocument::After).await?;
+            found = created.map(|document| LockDocument::decode(key, &document)).transpose()?;
         }
         let (record, at) = found.map(|found| (found.record, found.server_time)).unwrap_or_default();
         Ok(Snapshot { record, version: (), at })
@@ -80,25 +80,20 @@ impl CasBackend for MongoDbStore {
     }
 
     async fn acquire_fast_path(&self, lease: &Lease) -> Result<FastPathAcquireResult<()>, StoreError> {
-        let Some(applied) =
-            acquire_or_renew_by_pipeline(self, BatchKind::Acquire, lease, queries::acquire_expr).await?
-        else {
-            // The key was not granted, so read who holds it. That information is only advisory, so it may come from
-            // data that has not reached a majority.
-            let found = self.read_document(&lease.key, ReadConcern::local()).await?;
-            let is_held_by_other = |found: &LockDocument| {
-                found.record.expires.is_some() && found.record.owner != Some(lease.owner)
-            };
-            let to_snapshot =
-                |found: LockDocument| Snapshot { record: found.record, version: (), at: found.server_time };
-            return Ok(Err(found.filter(is_held_by_other).map(to_snapshot)));
-        };
-        Ok(Ok(applied.into_grant(lease)))
+        let is_held_by_other =
+            |found: &LockDocument| found.record.expires.is_some() && found.record.owner != Some(lease.owner);
+        let to_snapshot =
+            |found: LockDocument| Snapshot { record: found.record, version: (), at: found.server_time };
+        Ok(acquire_or_renew_by_pipeline(self, BatchKind::Acquire, lease, queries::acquire_expr)
+            .await?
+            .map(|applied| applied.into_grant(lease))
+            .map_err(|found| found.filter(is_held_by_other).map(to_snapshot)))
     }
 
     async fn renew_fast_path(&self, lease: &Lease) -> Result<Option<Duration>, StoreError> {
         Ok(acquire_or_renew_by_pipeline(self, BatchKind::Renew, lease, queries::renew_expr)
             .await?
+            .ok()
             .map(|applied| applied.remaining_ttl))
     }
 
@@ -112,15 +107,15 @@ impl CasBackend for MongoDbStore {
 }
 
 /// Runs the acquisition or renewal expression `body` on the key's document, in a batch or alone. If the owner holds the
-/// key afterwards, returns the last fencing token and the time remaining on the lease; otherwise `None`.
+/// key afterwards, returns the last fencing token and the time remaining on the lease; otherwise the document.
 async fn acquire_or_renew_by_pipeline(
     store: &MongoDbStore,
     kind: BatchKind,
     lease: &Lease,
     body: fn(LeaseExpressions) -> Bson,
-) -> Result<Option<AppliedRequest>, StoreError> {
+) -> Result<Result<AppliedRequest, Option<LockDocument>>, StoreError> {
     let (_in_progress, is_unknown) = match batch::try_batch(store, kind, lease).await? {
-        (BatchAttempt::Batched(applied), _) => return Ok(Some(applied)),
+        (BatchAttempt::Batched(applied), _) => return Ok(Ok(applied)),
         (BatchAttempt::Unbatched(in_progress), is_unknown) => (in_progress, is_unknown),
     };
     let owned = lease.clone();
@@ -129,8 +124,10 @@ async fn acquire_or_renew_by_pipeline(
     let document =
         document.map_err(|error| if is_unknown { error::into_unknown_outcome(error) } else { error })?;
     let found = document.map(|document| LockDocument::decode(&lease.key, &document)).transpose()?;
-    let held = found.filter(|found| found.record.owner == Some(lease.owner));
-    Ok(held.and_then(|found| Some(AppliedRequest::new(found.record.token, found.remaining_ttl()?))))
+    let held = found.as_ref().filter(|found| found.record.owner == Some(lease.owner));
+    Ok(held
+        .and_then(|found| Some(AppliedRequest::new(found.record.token, found.remaining_ttl()?)))
+        .ok_or(found))
 }
 
 /// An update pipeline that creates a free record if the key has no document. `granted_at` is zero, because the first

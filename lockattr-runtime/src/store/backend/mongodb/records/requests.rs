@@ -46,6 +46,7 @@ impl MongoDbStore {
                     let update = collection
                         .find_one_and_update(doc! {"_id": &key}, pipeline())
                         .upsert(upsert)
+                        .projection(queries::record_with_server_time())
                         .return_document(returned.clone())
                         .max_time(COMMAND_TIMEOUT);
                     match update.await {
