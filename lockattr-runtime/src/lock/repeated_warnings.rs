@@ -11,6 +11,7 @@ use crate::time::Moment;
 
 static SKIPS: ProcessLocal<Mutex<WarningLimiter>> = ProcessLocal::new();
 static TIMEOUTS: ProcessLocal<Mutex<WarningLimiter>> = ProcessLocal::new();
+static SLOW_GRANTS: ProcessLocal<Mutex<WarningLimiter>> = ProcessLocal::new();
 
 const INTERVAL: Duration = Duration::from_secs(60);
 /// Enough to name each of a few jobs that are skipped together.
@@ -50,6 +51,11 @@ pub(crate) fn warn_if_timed_out(error: &LockError) {
             observe::warn_of_timeout(locked, error, suppressed);
         }
     }
+}
+
+/// Counts a grant that took most of its wait. If it is to be logged, returns how many were left out before it.
+pub(crate) fn count_slow_grant(locked: &Locked) -> Option<u64> {
+    SLOW_GRANTS.get().lock().record(locked.metric_label(), Moment::now())
 }
 
 #[cfg(test)]

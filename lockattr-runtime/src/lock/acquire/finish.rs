@@ -16,6 +16,7 @@ use crate::lease::Mode;
 use crate::lock::engine::claim::Claim;
 use crate::lock::engine::release::{PendingRelease, release_in_background};
 use crate::lock::guard::Guard;
+use crate::lock::repeated_warnings::count_slow_grant;
 use crate::lock::state::retry::GiveUpReason;
 use crate::observe;
 use crate::options::Wait;
@@ -75,13 +76,17 @@ impl Acquisition<'_> {
             observe::log_grant_after_expiry(&locked, store, previous_holder);
         }
 
-        let previous_holder =
-            self.history.blocked_by.as_ref().and_then(|(_, blocker)| blocker.holder.as_deref());
-        let key = inner.logs_contended_keys.load(Ordering::Relaxed).then(|| {
-            let blocked_at = self.history.blocked_by.as_ref().map_or(0, |(index, _)| *index);
-            request.store_keys[blocked_at].strip_prefix(&*self.locker.prefix).unwrap_or_default()
-        });
-        observe::report_acquired(&locked, store, waited, limit, previous_holder, key);
+        observe::report_acquired(&locked, store, waited);
+        if let Some(limit) = limit.filter(|limit| !limit.is_zero() && waited > *limit / 2)
+            && let Some(suppressed) = count_slow_grant(&locked)
+        {
+            let before = self.history.blocked_by.as_ref().and_then(|(_, blocker)| blocker.holder.as_deref());
+            let key = inner.logs_contended_keys.load(Ordering::Relaxed).then(|| {
+                let blocked_at = self.history.blocked_by.as_ref().map_or(0, |(index, _)| *index);
+                request.store_keys[blocked_at].strip_prefix(&*self.locker.prefix).unwrap_or_default()
+            });
+            observe::warn_of_slow_grant(&locked, store, waited, limit, before, key, suppressed);
+        }
 
         self.locker.spawn_gc_if_due(now);
 

@@ -101,6 +101,24 @@ async fn slow_calls_and_a_few_timeouts_name_their_key_on_request() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stream_of_slow_grants_is_throttled_like_timeouts() {
+    let log = Log::default();
+    let _default = tracing::subscriber::set_default(log.clone());
+    let (locker, _) = locker();
+    let request = || crate::LockBuilder::new(locker.clone(), vec![Locked::new("slow:{id}", "slow:1")]);
+
+    for _ in 0..20 {
+        let guard = request().acquire().await.unwrap();
+        let release = async {
+            tokio::time::sleep(3 * SECOND).await;
+            guard.release().await
+        };
+        tokio::join!(request().wait(4 * SECOND).acquire(), release).0.unwrap().release().await.unwrap();
+    }
+    assert_eq!(log.text().matches("more than half").count(), 5, "{}", log.text());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_handoff_leaves_no_other_calls_label() {
     let (locker, store) = faulty_locker();
     let first = locker.lock("k").acquire().await.unwrap();

@@ -173,13 +173,12 @@ async fn an_operation_that_pauses_lets_others_pass_and_then_queues_again() {
 }
 
 #[test]
-fn an_overload_advises_more_connections_unless_the_server_is_full() {
+fn an_overload_advises_connections_only_on_a_store_that_has_a_pool() {
     let dispatcher = Dispatcher::new(SlotLimits::MULTIPLEXED);
-    for is_full in [true, false] {
-        dispatcher.set_server_full(is_full);
-        assert_eq!(
-            format_causes(&dispatcher.0.overloaded_error()).contains("lockattr_connections"),
-            !is_full
-        );
+    for error in [dispatcher.0.overloaded_error(), overloaded_error()] {
+        assert!(!format_causes(&error).contains("lockattr_connections"));
     }
+
+    dispatcher.set_overload_advice("raise `lockattr_connections`");
+    assert!(format_causes(&dispatcher.0.overloaded_error()).ends_with(", or raise `lockattr_connections`"));
 }

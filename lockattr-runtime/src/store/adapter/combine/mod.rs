@@ -166,7 +166,7 @@ async fn try_as_combiner<S: CasBackend>(
     } else {
         entries.insert(0, entry);
         write::write_together(backend, Read { key, snapshot: &snapshot, sent }, entries).await;
-        receiver.await.map_err(StoreError::unknown)?
+        receiver.await.map_err(no_response)?
     };
 
     *rejected = matches!(reply, Reply::Conflict(_)).then_some(snapshot);
@@ -195,5 +195,10 @@ async fn follow(
         // A write may carry the step, so only its result shows whether the step has had an effect.
         _ => receiver.await,
     };
-    reply.map_err(StoreError::unknown)
+    reply.map_err(no_response)
+}
+
+/// A combiner drops its followers' steps if it gives up on the write that carries them.
+fn no_response(_: oneshot::error::RecvError) -> StoreError {
+    StoreError::unknown("no response to the write that carried this request")
 }
