@@ -49,7 +49,7 @@ add_to_year_old_project() {
     cargo check --locked --package lockattr
 }
 
-if [ $# = 0 ]; then set -- year-old minimal bson2 aws-lc drivers; fi
+if [ $# = 0 ]; then set -- year-old minimal bson2 aws-lc both-providers drivers; fi
 for name in "$@"; do (
     if [ "$name" = year-old ]; then
         add_to_year_old_project
@@ -60,6 +60,7 @@ for name in "$@"; do (
         minimal) pinned='[a-z0-9-]+' absent='aws-lc-rs v' ;;
         bson2) pinned='mongodb|tokio' absent='bson v3' ;;
         aws-lc) pinned='etcd-client|sqlx|tonic|zookeeper-client' absent='ring v|libsqlite3-sys .*bundled' ;;
+        both-providers) pinned='etcd-client|sqlx|tonic|zookeeper-client' absent='libsqlite3-sys .*bundled' ;;
         drivers) pinned='sqlx' absent='libsqlite3-sys v|pq-sys v' ;;
         *) echo "there is no application named $name" && exit 2 ;;
     esac
@@ -72,5 +73,12 @@ for name in "$@"; do (
         echo "$name must build without these crates"
         exit 1
     fi
-    cargo run
+    stores=(etcd kubernetes redis postgres mysql mongodb nats sqlite)
+    case $name in
+        # With both providers, ZooKeeper's driver needs one to be installed, as its page says.
+        aws-lc) stores+=(zookeeper) ;;
+        both-providers) for provider in aws-lc-rs ring; do grep "^$provider v" <<<"$crates" | sort -u; done ;;
+        *) cargo run; exit ;;
+    esac
+    for store in "${stores[@]}"; do cargo run -- "$store"; done
 ) done

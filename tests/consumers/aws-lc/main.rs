@@ -1,5 +1,6 @@
 //! An aws-lc-rs application that reaches every server over TLS, as docs/compatibility.md describes, and links the
-//! system's SQLite. It never installs a crypto provider.
+//! system's SQLite. It never installs a crypto provider. Each run tries one store, since a store may install one for
+//! the others.
 
 #[path = "../../it/stores/certificate.rs"]
 mod certificate;
@@ -22,15 +23,18 @@ use servers::{nats::Nats, postgres::Postgres, redis::Redis, zookeeper::ZooKeeper
 async fn main() -> Result<(), Failure> {
     let certificate = certificate::certificate();
     let pem = &certificate.display().to_string();
-    etcd(pem).await?;
-    run("Kubernetes", &Server::start(servers::kubernetes::Kubernetes::default())?.url()).await?;
-    redis(pem).await?;
-    postgres(pem).await?;
-    mysql(pem).await?;
-    mongodb(pem).await?;
-    nats(pem).await?;
-    zookeeper(pem).await?;
-    sqlite().await
+    match std::env::args().nth(1).ok_or("name a store")?.as_str() {
+        "etcd" => etcd(pem).await,
+        "kubernetes" => run("Kubernetes", &Server::start(servers::kubernetes::Kubernetes::default())?.url()).await,
+        "redis" => redis(pem).await,
+        "postgres" => postgres(pem).await,
+        "mysql" => mysql(pem).await,
+        "mongodb" => mongodb(pem).await,
+        "nats" => nats(pem).await,
+        "zookeeper" => zookeeper(pem).await,
+        "sqlite" => sqlite().await,
+        other => Err(format!("unknown store `{other}`").into()),
+    }
 }
 
 async fn run(name: &str, url: &str) -> Result<(), Failure> {
