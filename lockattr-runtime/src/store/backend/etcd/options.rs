@@ -58,7 +58,8 @@ impl EtcdOptions {
     /// Creates a store from an existing client, without sending any request.
     ///
     /// The client runs on your application's runtime, so locks are lost if that runtime stays blocked or
-    /// shuts down. [`connect`](Self::connect) uses a background thread instead.
+    /// shuts down. It sends no release once `main` has returned, so end your tasks and await [`flush`](crate::flush)
+    /// first, or their keys stay locked until they expire. [`connect`](Self::connect) uses a background thread instead.
     #[must_use]
     pub fn from_client(self, client: &Client) -> EtcdStore {
         Etcd::new(Connection::from_client(client.clone()), &self).into_store()

@@ -136,8 +136,11 @@ impl MongoDbOptions {
 
     /// Creates a store from an existing client, without sending any request.
     ///
-    /// The client runs on your application's runtime, so locks are lost if that runtime stays blocked or
-    /// shuts down. [`connect`](Self::connect) uses a background thread instead.
+    /// **Locks are lost if your own queries or change streams fill the client's pool**, which has ten connections by
+    /// default, or if your runtime stays blocked or shuts down. The client sends no release once `main` has returned,
+    /// so end your tasks and await [`flush`](crate::flush) first, or their keys stay locked until they expire.
+    ///
+    /// [`connect`](Self::connect) and [`open`](Self::open) have a dedicated pool and thread instead.
     #[must_use]
     pub fn from_client(self, client: &Client) -> MongoDbStore {
         let mut settings = ClientOptions::default();
