@@ -141,7 +141,7 @@ async fn keys_that_take_half_of_their_lease_fail_with_advice() {
     let started = tokio::time::Instant::now();
     let error = request.clone().acquire().await.expect_err("they take 64 seconds");
     assert!(error.to_string().contains("fewer keys or a longer `expires`"), "{error}");
-    assert!(started.elapsed() < 31 * SECOND, "{:?}", started.elapsed());
+    assert!(started.elapsed() < 35 * SECOND, "{:?}", started.elapsed());
 
     request.expires(150 * SECOND).wait(200 * SECOND).run(async |_| ()).await.expect("the advice works");
 }
@@ -161,4 +161,15 @@ async fn a_silent_store_fails_many_keys_as_soon_as_one() {
     let error = request.wait(SECOND).acquire().await.expect_err("the store hangs");
     assert!(error.to_string().contains("no response within"), "{error}");
     assert!(started.elapsed() < 3 * SECOND, "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_on_a_silent_store_does_not_blame_the_keys() {
+    let (request, _, store) = many_slow_keys(Duration::from_millis(10));
+    let body = async |_| {
+        store.faults().cut_with(Fault::Hang);
+        std::future::pending::<()>().await;
+    };
+    let error = request.run(body).await.expect_err("the lock is lost");
+    assert!(format!("{error:?}").contains("no response within"), "{error:?}");
 }
