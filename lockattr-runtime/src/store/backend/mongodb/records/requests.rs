@@ -116,6 +116,7 @@ async fn probe_permissions(collection: &Collection<Document>) -> Result<(), Erro
     let primary = || WriteConcern::nodes(1);
     collection
         .find_one_and_update(no_match.clone(), update)
+        .projection(queries::record_with_server_time())
         .write_concern(primary())
         .max_time(COMMAND_TIMEOUT)
         .await?;
