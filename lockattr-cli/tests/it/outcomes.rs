@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
@@ -86,8 +87,12 @@ fn a_job_with_a_long_lease_soon_notices_its_loss() {
     let user = user_at_night();
     let mut run = start_run(&user, NIGHTLY);
     let token = &user.show("report")["token"];
+    let started = Instant::now();
     call(&user, &format!("break report --token {token}"), 0);
+
     assert_eq!(exit_code(run.wait().unwrap()), 75);
+    // Its command ends by itself after 100 seconds.
+    assert!(started.elapsed() < Duration::from_secs(80), "{:?}", started.elapsed());
 }
 
 #[test]

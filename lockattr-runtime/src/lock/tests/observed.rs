@@ -337,7 +337,9 @@ async fn taking_over_an_expired_lease_logs_its_last_holder() {
         dead
     };
     hold(10).await;
-    let taken = locker.acquire(user_key(), options(SECOND, 15 * SECOND), caller_location()).await;
+    // Other tests may have used up the warnings of the usual template.
+    let keys = vec![Locked::new("taken over:{email}", KEY)];
+    let taken = locker.acquire(keys, options(SECOND, 15 * SECOND), caller_location()).await;
     taken.expect("the lease is over").release().await.expect("it is held");
     let text = log.text();
     let lines = text.lines().filter(|line| line.ends_with("before=process 7 on web-1 (user:{email})"));

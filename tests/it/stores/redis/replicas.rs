@@ -161,6 +161,17 @@ async fn a_grant_shares_its_round_trip_with_wait_but_repeated_rejections_do_not(
     acquire_eventually(&store, &lease("c", Mode::Shared)).await;
     assert!(count() > 0);
 
+    // A second `WAIT` follows only if the replica is slow.
+    let waits = || {
+        let stats = Redis::send(primary.endpoint.address(), &["INFO", "commandstats"]).unwrap();
+        stats.split_once("cmdstat_wait:calls=").unwrap().1.split(',').next().unwrap().parse::<u32>().unwrap()
+    };
+    let before = waits();
+    for n in 0..20 {
+        acquire_eventually(&store, &lease(&format!("job:{n}"), Mode::Exclusive)).await;
+    }
+    assert!(waits() - before < 40, "each grant has sent two");
+
     let before = count();
     for key in ["a", "a", "b", "c"] {
         let response = store.acquire(&lease(key, Mode::Exclusive)).await;

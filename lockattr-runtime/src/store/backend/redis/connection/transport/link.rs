@@ -129,7 +129,7 @@ impl NodeConnection {
         }
         all.add_command(command.clone());
         if replicas > 0 {
-            all.cmd("WAIT").arg(replicas).arg(MIN_WAIT_COMMAND_TIMEOUT.subsec_millis());
+            all.cmd("WAIT").arg(replicas).arg(MIN_WAIT_COMMAND_TIMEOUT.as_millis().to_string());
         }
 
         // Boxed, so that the futures of all other requests stay small.
