@@ -101,7 +101,7 @@ async fn diagnose_pin_failure(held: &Held, store: &'static str) -> LockError {
     let reason = format!(
         "the lock is held, but its record is not visible to the transaction; begin the transaction after \
          acquiring the lock, on the database and table of the locker's {store} store. If the transaction switches to \
-         another schema or database, name the lock table's own in `lockattr_table`, as in `public.lockattr_lock`"
+         another schema or database, qualify the lock table, as in `lockattr_table=public.lockattr_lock`"
     );
     LockError::NotPinned { locked: held.locked().clone(), reason }
 }
