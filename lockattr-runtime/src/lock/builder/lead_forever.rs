@@ -79,6 +79,7 @@ impl LockBuilder {
         body: impl AsyncFnOnce(Leader) -> Result<(), E> + Clone,
     ) -> Result<(), LockError> {
         self.validate_election_options()?;
+        let _candidate = self.count_as_candidate();
         let inner = &self.locker.inner;
         let started = inner.env.now();
         let next_pause = &Mutex::new(MIN_PAUSE);
