@@ -21,7 +21,7 @@ install_servers() {
 alerting_rules() {
     sed s/1620/105/g examples/prometheus/alerts.yml >"$temporary/hourly_rules.yml"
     cp tests/alerts_hourly.yml "$temporary"
-    promtool test rules tests/alerts.yml "$temporary/alerts_hourly.yml"
+    promtool test rules tests/alerts.yml tests/alerts_outages.yml "$temporary/alerts_hourly.yml"
 }
 
 step "build tools" 600 build_tools
