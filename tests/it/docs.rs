@@ -296,6 +296,7 @@ fn the_guides_match_their_tested_code() {
     assert_page_contains_source("docs/fencing.md", "tests/it/recipes/fencing/guide.rs");
     assert_page_contains_source("docs/guides/duplicate-work.md", "tests/it/recipes/webhook/guide.rs");
     assert_page_contains_source("docs/guides/lock-types.md", "tests/it/recipes/strict_limit/guide.rs");
+    assert_page_contains_source("docs/monitoring.md", "tests/it/recipes/dashboard/guide.rs");
     assert_page_contains_source("docs/operations.md", "tests/it/recipes/frozen/guide.rs");
     assert_page_contains_source("docs/guides/migration.md", "tests/it/migration/both_locks.rs");
     assert_page_contains_source("docs/guides/web-services.md", "tests/it/graceful_shutdown/guide.rs");
@@ -323,9 +324,9 @@ fn the_jobs_guide_matches_its_example() {
 
 #[test]
 fn the_manual_names_the_tested_alerting_rules() {
-    let page = read(&root().join("docs/operations.md"));
+    let page = read(&root().join("docs/monitoring.md"));
     let rules = read(&root().join("examples/prometheus/alerts.yml"));
-    for rule in ["ScheduledJobDidNotSucceed", "JobDidNotSucceed"] {
+    for rule in ["LockStoreFails", "NoLeader", "ScheduledJobDidNotSucceed", "JobDidNotSucceed"] {
         assert!(page.contains(&format!("`{rule}`")) && rules.contains(&format!("alert: {rule}\n")), "{rule}");
     }
 }

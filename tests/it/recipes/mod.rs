@@ -1,6 +1,8 @@
 //! Plays the fault that each recipe of the manual is for. `docs` checks that the manual prints each `guide.rs`.
 
 mod background;
+#[cfg(all(unix, feature = "cron", feature = "metrics-0-25"))]
+mod dashboard;
 #[cfg(all(unix, feature = "postgres"))]
 mod fencing;
 #[cfg(all(unix, feature = "sqlite"))]
