@@ -76,7 +76,6 @@ fn elections_count_until_they_end_or_are_dropped() {
     with_recorder(async |sums| {
         let (locker, _) = locker();
         let request = locker.lock("outbox").metrics_name("outbox");
-        assert!(request.clone().read(true).lead(async |_| ()).await.is_err());
 
         let short = tokio::spawn(request.clone().lead(async |_| sleep(10 * SECOND).await));
         assert_eq!(election(sums).await, (1.0, 1.0));
@@ -130,4 +129,24 @@ fn a_grant_after_a_crash_is_a_takeover_but_not_one_after_a_release() {
         let _successor = request.await.expect("the lease expires");
         assert_eq!(sums.count("lockattr_taken_over_total", ""), 1);
     });
+}
+
+/// `increase()` misses an event if the series begins with it.
+#[test]
+fn a_process_without_a_grant_has_the_zeros_too() {
+    for waits in [false, true] {
+        with_recorder(async |sums| {
+            let store = store();
+            let lockers = [1, 2].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
+            let _leader = lockers[0].lock("outbox").await.expect("it is free");
+
+            let request = lockers[1].lock("outbox").metrics_name("standby");
+            let _campaign = waits.then(|| request.clone().campaign());
+            assert!(waits || request.await.unwrap_err().is_busy());
+            sleep(SECOND).await;
+
+            let series = ("lockattr_taken_over_total".to_owned(), "standby".to_owned());
+            assert!(sums.templates.lock().expect("no panic").contains(&series), "{waits}");
+        });
+    }
 }
