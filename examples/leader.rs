@@ -46,7 +46,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let expires = Duration::from_secs(args.next().map_or(Ok(5), |seconds| seconds.parse())?);
     let locker = Locker::connect_with_retry(&url, Wait::Forever).await?;
 
-    let mut campaign = tokio::spawn(locker.lock(KEY).expires(expires).lead(schedule));
+    let mut campaign = tokio::spawn(locker.lock(KEY).metrics_name(KEY).expires(expires).lead(schedule));
     tokio::spawn(announce_leaders(locker.clone()));
     let outcome = tokio::select! {
         outcome = &mut campaign => outcome,

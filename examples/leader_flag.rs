@@ -17,7 +17,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let expires = Duration::from_secs(args.next().map_or(Ok(5), |seconds| seconds.parse())?);
     let locker = Locker::connect_with_retry(&url, Wait::Forever).await?;
 
-    let leadership = locker.lock("scheduler").expires(expires).campaign()?;
+    let leadership = locker.lock("scheduler").metrics_name("scheduler").expires(expires).campaign()?;
     println!("{} campaigns", std::process::id());
     loop {
         let now = UNIX_EPOCH.elapsed()?.as_micros();
