@@ -5,6 +5,7 @@ use std::process::Command;
 
 /// Each feature, with the crates that it pulls in. None of these is a dependency by default.
 const FEATURES: &[(&str, &[&str])] = &[
+    ("dynamodb", &["object-store", "reqwest", "rustls", "ring", "tokio-rustls", "tokio-macros"]),
     ("etcd", &["etcd-client", "tonic", "prost", "tokio-macros"]),
     ("etcd-tls", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "ring", "tokio-rustls"]),
     ("etcd-tls-no-provider", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "tokio-rustls"]),

@@ -28,6 +28,9 @@ use crate::run::terminal::Terminal;
 use crate::store::open_existing;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const BILLED_POLL_INTERVAL: Duration = Duration::from_secs(30);
+const BILLED_NOTE: &str =
+    "Updates every 30 seconds, because each update scans the whole DynamoDB table, and AWS bills all of it.";
 
 /// Shows the locks until a signal arrives.
 pub(crate) async fn watch(
@@ -49,6 +52,10 @@ pub(crate) async fn watch(
     // would overwrite the warning.
     if json {
         warn_if_default_store(store, &locker, json);
+    }
+
+    if is_scan_billed(&locker) && !has_screen {
+        print_stderr(BILLED_NOTE);
     }
 
     let mut signals = SignalListener::listen()?;
@@ -87,6 +94,15 @@ pub(crate) async fn watch(
     result.map(|()| String::new().into())
 }
 
+/// The location of a quorum names its nodes too.
+fn is_scan_billed(locker: &Locker) -> bool {
+    locker.location().is_some_and(|location| location.contains("dynamodb://"))
+}
+
+async fn wait_for_next_poll(locker: &Locker) {
+    tokio::time::sleep(if is_scan_billed(locker) { BILLED_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+}
+
 /// Prints all locks whenever one is acquired or released, until the reader closes stdout.
 async fn print_locks_on_change(locker: &Locker, prefix: &str, json: bool) -> Result<(), Failure> {
     let mut before = None;
@@ -100,7 +116,7 @@ async fn print_locks_on_change(locker: &Locker, prefix: &str, json: bool) -> Res
                     print_stderr(&failure.message);
                 }
                 is_unreachable = true;
-                tokio::time::sleep(POLL_INTERVAL).await;
+                wait_for_next_poll(locker).await;
                 continue;
             }
             Err(failure) => return Err(failure),
@@ -113,7 +129,7 @@ async fn print_locks_on_change(locker: &Locker, prefix: &str, json: bool) -> Res
             before = Some(locks);
         }
 
-        tokio::time::sleep(POLL_INTERVAL).await;
+        wait_for_next_poll(locker).await;
     }
 
     Ok(())
@@ -155,8 +171,9 @@ impl AlternateScreen {
                 // Show the error and keep polling, because the outage may be temporary.
                 Err(failure) => failure.message,
             };
+            let text = if is_scan_billed(locker) { format!("{BILLED_NOTE}\n\n{text}") } else { text };
             redraw_screen(&text).map_err(terminal_error)?;
-            tokio::time::sleep(POLL_INTERVAL).await;
+            wait_for_next_poll(locker).await;
         }
     }
 }

@@ -55,7 +55,7 @@ impl Credentials {
         Self { user: None, password: password.into(), session_token: None }
     }
 
-    /// Adds the token of temporary AWS credentials, whose username is the access key ID. Only S3 uses it.
+    /// Adds the token of temporary AWS credentials, whose username is the access key ID. Only S3 and DynamoDB use it.
     #[must_use]
     pub fn session_token(self, token: impl Into<String>) -> Self {
         Self { session_token: Some(token.into()), ..self }
