@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Runs the tests, with every store on its real server. Needs a Rust toolchain, and installs the rest. The servers run on
-# dedicated ports, and exit with the script. Stops at the first step that fails, and outside CI at the first test.
+# Runs the tests, with every store on its real server, but DynamoDB only on an emulator. Needs a Rust toolchain, and
+# installs the rest. The servers run on dedicated ports, and exit with the script.
+# Stops at the first step that fails, and outside CI at the first test.
 #
 #   ci/test.sh FILTER…   only the tests whose names contain a filter, with the same build. Fails if there is none
 

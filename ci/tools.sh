@@ -9,6 +9,7 @@ has() { command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ]; }
 # `tests/servers/mongodb.rs` looks in the same places.
 has_mongodb() { has mongod || [ -x "$servers/mongodb/bin/mongod" ]; }
 has_minio() { has minio || [ -x "$servers/minio-server/bin/minio" ]; }
+has_dynoxide() { [ -x "$servers/dynoxide/bin/dynoxide" ]; }
 has_old_nats() { [ -x "$servers/nats-server-2.9/bin/nats-server-2.9" ]; }
 has_nats() {
     local version
@@ -84,6 +85,7 @@ conda_servers() {
     if ! has_minio; then ci/server.sh minio-server; fi
     if ! has_kubernetes; then ci/server.sh kubernetes-server kubernetes-client; fi
     if ! has_nats || ! has_old_nats; then ci/nats.sh; fi
+    if ! has_dynoxide; then ci/dynoxide.sh; fi
 }
 
 # executable NAME: reads Cargo's JSON messages, and prints the path of that program. It depends on Cargo's version and settings.
@@ -116,6 +118,7 @@ say_what_is_missing() {
     if ! has_minio; then echo "Puts MinIO from conda-forge into $servers."; fi
     if ! has_kubernetes; then echo "Puts kube-apiserver and kubectl from conda-forge into $servers."; fi
     if ! has_nats || ! has_old_nats; then echo "Puts NATS servers from Debian 12 and 13 into $servers."; fi
+    if ! has_dynoxide; then echo "Puts dynoxide from npm into $servers, and Node.js from conda-forge if npm is missing."; fi
     if ! has_mongodb; then
         echo "Puts MongoDB from conda-forge into $servers: 130 MB to download, and 500 MB there."
     fi

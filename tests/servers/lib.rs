@@ -12,6 +12,7 @@
 
 pub mod clock;
 pub mod cluster;
+pub mod dynamodb;
 pub mod etcd;
 pub mod kubernetes;
 pub mod kvrocks;

@@ -14,6 +14,7 @@ use crate::random::Random;
 use crate::rows::{Row, StoreKind};
 use crate::servers::clock::{Clock, Clocked};
 use crate::servers::cluster::Cluster;
+use crate::servers::dynamodb::Dynoxide;
 use crate::servers::etcd::Etcd;
 use crate::servers::kubernetes::Kubernetes;
 use crate::servers::mariadb::MariaDb;
@@ -80,6 +81,7 @@ impl Fixture {
             StoreKind::ZooKeeper => vec![Box::new(ZooKeeper::standalone())],
             StoreKind::Kubernetes => vec![Box::new(Kubernetes::default())],
             StoreKind::S3 => vec![Box::new(S3::selected())],
+            StoreKind::DynamoDb => vec![Box::new(Dynoxide)],
             StoreKind::Nats => vec![Box::new(Nats::default())],
             StoreKind::NatsCluster => {
                 let nats = ProxiedCluster::start(row.nemesis)?;

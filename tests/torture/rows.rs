@@ -65,6 +65,7 @@ pub(crate) enum StoreKind {
     ZooKeeper,
     Kubernetes,
     S3,
+    DynamoDb,
     Nats,
     /// Three NATS servers, each with a replica of the bucket.
     NatsCluster,
@@ -134,6 +135,7 @@ impl Row {
             StoreKind::ZooKeeper => "zookeeper".to_owned(),
             StoreKind::Kubernetes => "kubernetes".to_owned(),
             StoreKind::S3 => "s3".to_owned(),
+            StoreKind::DynamoDb => "dynamodb".to_owned(),
             StoreKind::Nats => "nats".to_owned(),
             StoreKind::NatsCluster => "nats-cluster".to_owned(),
             StoreKind::Quorum => "quorum".to_owned(),
@@ -165,7 +167,11 @@ impl Row {
         // These stores have a minimum of two seconds.
         let shortest = if matches!(
             self.kind,
-            StoreKind::Etcd | StoreKind::ZooKeeper | StoreKind::Kubernetes | StoreKind::S3
+            StoreKind::Etcd
+                | StoreKind::ZooKeeper
+                | StoreKind::Kubernetes
+                | StoreKind::S3
+                | StoreKind::DynamoDb
         ) {
             2
         } else {
@@ -298,7 +304,7 @@ const QUORUM_FAULTS: [(Nemesis, u64); 14] = [
 
 /// Runs in which clients share keys. Several holders have their leases in one record, which has to survive crashes and
 /// lost responses.
-const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 10] = [
+const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 11] = [
     (StoreKind::Memory, Nemesis::Cancel, 3),
     (StoreKind::Sqlite, Nemesis::Kill, 8),
     (StoreKind::Sqlite, Nemesis::KillTakeover, 6),
@@ -308,6 +314,7 @@ const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 10] = [
     (StoreKind::Mongodb, Nemesis::Kill, 8),
     (StoreKind::Kubernetes, Nemesis::ReplyLost, 8),
     (StoreKind::S3, Nemesis::ReplyLost, 8),
+    (StoreKind::DynamoDb, Nemesis::ReplyLost, 8),
     (StoreKind::Nats, Nemesis::ReplyLost, 8),
 ];
 
@@ -347,7 +354,7 @@ fn nats_cluster_rows() -> impl Iterator<Item = Row> {
 }
 
 /// Runs in which clients run jobs. Each implementation of the release gets an outage that outlasts the lease.
-const JOB_ROWS: [(StoreKind, Nemesis, u64); 16] = [
+const JOB_ROWS: [(StoreKind, Nemesis, u64); 18] = [
     (StoreKind::Sqlite, Nemesis::Cancel, 2),
     (StoreKind::Sqlite, Nemesis::Kill, 4),
     (StoreKind::Redis, Nemesis::Cancel, 2),
@@ -362,12 +369,14 @@ const JOB_ROWS: [(StoreKind, Nemesis, u64); 16] = [
     (StoreKind::Etcd, Nemesis::Outage, 6),
     (StoreKind::S3, Nemesis::Cancel, 3),
     (StoreKind::S3, Nemesis::Outage, 6),
+    (StoreKind::DynamoDb, Nemesis::Cancel, 3),
+    (StoreKind::DynamoDb, Nemesis::Outage, 6),
     (StoreKind::Nats, Nemesis::Cancel, 3),
     (StoreKind::Nats, Nemesis::Outage, 6),
 ];
 
 /// The rows of the default run, by their names.
-const SAMPLE: [&str; 34] = [
+const SAMPLE: [&str; 35] = [
     "memory panic",
     "memory no-runtime",
     "memory busy",
@@ -392,6 +401,7 @@ const SAMPLE: [&str; 34] = [
     "sentinel server-pause",
     "cluster server-restart",
     "quorum black-hole",
+    "dynamodb reply-lost",
     "nats late",
     "nats-cluster partition",
     "nats-cluster cluster-restart",
@@ -480,8 +490,14 @@ pub(crate) fn all() -> Vec<Row> {
     }
 
     // These servers' clocks cannot be set.
-    for kind in [StoreKind::Etcd, StoreKind::ZooKeeper, StoreKind::Kubernetes, StoreKind::S3, StoreKind::Nats]
-    {
+    for kind in [
+        StoreKind::Etcd,
+        StoreKind::ZooKeeper,
+        StoreKind::Kubernetes,
+        StoreKind::S3,
+        StoreKind::DynamoDb,
+        StoreKind::Nats,
+    ] {
         for (nemesis, seconds) in SERVER_FAULTS.into_iter().filter(|(nemesis, _)| !nemesis.needs_clock()) {
             rows.push(row(kind, nemesis, seconds * 3 / 2));
         }

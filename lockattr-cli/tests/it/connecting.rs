@@ -78,6 +78,7 @@ fn a_wrong_url_or_password_is_not_retried() {
 fn a_rejected_url_parameter_is_named() {
     for (is_enabled, url) in [
         (true, "sqlite:locks.db"),
+        (cfg!(feature = "dynamodb"), "dynamodb://locks"),
         (cfg!(feature = "etcd"), "etcd://127.0.0.1:1"),
         (cfg!(feature = "kubernetes"), "kubernetes://locks"),
         (cfg!(feature = "mongodb"), "mongodb://127.0.0.1:1/app"),

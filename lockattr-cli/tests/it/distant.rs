@@ -45,4 +45,5 @@ works_on! {
     etcd, "etcd": servers::etcd::Etcd::standalone().unwrap();
     kubernetes, "kubernetes": servers::kubernetes::Kubernetes::default();
     zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::standalone();
+    dynamodb, "dynamodb": servers::dynamodb::Dynoxide;
 }

@@ -60,6 +60,7 @@ passes_on! {
     etcd, "etcd": servers::etcd::Etcd::standalone().unwrap();
     kubernetes, "kubernetes": servers::kubernetes::Kubernetes::default();
     zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::standalone();
+    dynamodb, "dynamodb": servers::dynamodb::Dynoxide;
 }
 
 #[cfg(feature = "mongodb")]

@@ -10,6 +10,7 @@ mod distant;
 mod dns;
 mod doctor;
 mod durations;
+mod dynamodb;
 mod exits;
 mod flock;
 mod interpreters;

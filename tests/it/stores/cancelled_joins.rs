@@ -49,3 +49,9 @@ async fn no_permit_leaks_on_nats() {
 async fn no_permit_leaks_on_s3() {
     assert_no_permit_leaks(servers::s3::S3::Minio).await;
 }
+
+#[cfg(feature = "dynamodb")]
+#[tokio::test]
+async fn no_permit_leaks_on_dynamodb() {
+    assert_no_permit_leaks(servers::dynamodb::Dynoxide).await;
+}

@@ -15,7 +15,7 @@ mod broken;
     feature = "sqlite"
 ))]
 mod cancellation;
-#[cfg(all(unix, any(feature = "nats", feature = "s3")))]
+#[cfg(all(unix, any(feature = "dynamodb", feature = "nats", feature = "s3")))]
 mod cancelled_joins;
 mod cells;
 #[cfg(unix)]
@@ -32,6 +32,7 @@ mod dated_cells;
 mod dead_connections;
 #[cfg(all(
     unix,
+    feature = "dynamodb",
     feature = "etcd",
     feature = "kubernetes",
     feature = "mongodb",
@@ -55,6 +56,8 @@ mod denials;
     feature = "zookeeper"
 ))]
 mod durability;
+#[cfg(all(unix, feature = "dynamodb"))]
+mod dynamodb;
 #[cfg(all(unix, feature = "etcd"))]
 mod etcd;
 #[cfg(all(unix, feature = "postgres", feature = "redis"))]

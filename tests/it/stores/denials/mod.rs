@@ -3,6 +3,7 @@
 //! There must be no second holder, no key may outlast its lease once the permission has returned, and no job's recorded
 //! outcome may be false. A call that fails for good must name what is missing.
 
+mod dynamodb;
 mod etcd;
 mod kubernetes;
 mod ledger;

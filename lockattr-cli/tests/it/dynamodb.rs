@@ -1,0 +1,70 @@
+//! Jobs in a DynamoDB table, on an emulator. The `http:` endpoint rules out the metadata service.
+#![cfg(feature = "dynamodb")]
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use crate::servers::Server;
+use crate::servers::dynamodb::Dynoxide;
+use crate::servers::s3::{KEY_ID, SECRET};
+use crate::support::{User, output_text, terminate};
+
+/// Runs `command` with no `AWS_*` variables but these.
+fn run(mut command: Command, variables: &[(&str, &str)]) -> (Option<i32>, String) {
+    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("AWS_")) {
+        command.env_remove(name);
+    }
+    let output = command.envs(variables.iter().copied()).output().unwrap();
+    (output.status.code(), output_text(&output))
+}
+
+#[test]
+fn a_job_works_with_the_variables_that_lambda_sets() {
+    let server = Server::start(Dynoxide).unwrap();
+    let user = User::with_url("dynamodb://locks");
+    let endpoint = format!("http://{}", server.endpoint.address());
+    let variables = [
+        ("AWS_ENDPOINT_URL_DYNAMODB", &*endpoint),
+        ("AWS_ACCESS_KEY_ID", KEY_ID),
+        ("AWS_SECRET_ACCESS_KEY", SECRET),
+        ("AWS_SESSION_TOKEN", "madeuptoken"),
+        ("AWS_REGION", "eu-west-1"),
+    ];
+
+    let ran = ["false", "true", "true"].map(|result| {
+        let job =
+            user.run_script("-k job --once-per 365d --rerun-failed", &format!("echo working; {result}"));
+        run(job, &variables).1.contains("working")
+    });
+    assert_eq!(ran, [true, true, false]);
+    for command in
+        ["show job --succeeded-within 1h", "reopen job", "pause job --for 1h", "resume job", "list"]
+    {
+        let (code, text) = run(user.lockattr(command), &variables);
+        assert!(code == Some(0) && !text.contains(SECRET), "{command}: {text}");
+    }
+
+    let (code, text) = run(user.lockattr("list"), &variables[..4]);
+    assert!(code == Some(64) && text.contains("`region=`"), "{text}");
+}
+
+#[test]
+fn watch_scans_rarely_and_says_why() {
+    let server = Server::start(Dynoxide).unwrap();
+    let user = User::with_url(&server.url());
+    let mut watch =
+        user.lockattr("watch --json").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let note = BufReader::new(watch.stderr.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    assert!(note.contains("30 seconds") && note.contains("bills"), "{note}");
+
+    let (sender, lists) = mpsc::channel();
+    let stdout = BufReader::new(watch.stdout.take().unwrap());
+    std::thread::spawn(move || stdout.lines().try_for_each(|line| sender.send(line.unwrap())));
+    assert_eq!(lists.recv().unwrap(), "[]");
+
+    assert!(user.lockattr("run -k k --min-hold 1h -- true").status().unwrap().success());
+    assert!(lists.recv_timeout(Duration::from_secs(3)).is_err());
+    terminate(watch);
+}
