@@ -91,3 +91,23 @@ async fn a_lockers_renewal_outlasts_brief_throttling() {
     let renewed = queue_timeout::scope(queue_timeout::DEFAULT, pin!(store.renew(&lease))).await;
     assert!(matches!(renewed, Ok(Renewed::Renewed { .. })), "{renewed:?}");
 }
+
+#[tokio::test]
+async fn after_a_throttled_write_only_a_holder_trusts_its_cache() {
+    let (store, first) = (store(), lease());
+    expect_grant(&store, &first).await;
+    let before = store.cells().requests();
+    store.cells().inject(&[Throttle]);
+    queue_timeout::scope(queue_timeout::DEFAULT, pin!(store.renew(&first))).await.unwrap();
+    assert_eq!(store.cells().requests() - before, 2);
+
+    let store = self::store();
+    expect_grant(&store, &first).await;
+    store.release(&first, None).await.unwrap();
+    expect_grant(&CellStore::new(store.cells().clone()), &lease()).await;
+
+    let before = store.cells().requests();
+    store.cells().inject(&[Throttle; 2]);
+    expect_held(&store, &lease()).await;
+    assert_eq!(store.cells().requests() - before, 2);
+}
