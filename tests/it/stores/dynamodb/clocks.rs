@@ -7,7 +7,7 @@ use lockattr::Locker;
 use lockattr::lease::{Acquired, Lease, Owner, Renewed};
 use lockattr::store::{DynamoDbStore, Store as _};
 
-use super::gateway::Gateway;
+use super::gateway::{Gateway, Response};
 use super::new_key;
 use crate::stores::common::{lease, must_acquire, permanent_error};
 
@@ -86,6 +86,54 @@ async fn a_renewal_after_a_freeze_is_not_born_expired() {
     set_date(&gateway, Timestamp::now(), 90);
     let is_renewed = matches!(thawed.renew(&held).await.unwrap(), Renewed::Renewed { .. });
     assert_ne!(is_renewed, newcomer_enters(&gateway, &held.key).await);
+}
+
+#[tokio::test]
+async fn a_throttled_read_dates_a_renewal_after_a_freeze() {
+    let (gateway, start) = (Gateway::start(), Timestamp::now());
+    let (thawed, held) = (open(&gateway).await, lease(&new_key()));
+    set_date(&gateway, start, 0);
+    must_acquire(&thawed, &held).await;
+
+    gateway.play(move |request| {
+        let mut response = match &*request.action {
+            "GetItem" => Response::error(400, "ThrottlingException", ""),
+            _ => request.forward(),
+        };
+        response.date = Some(start + SignedDuration::from_secs(40));
+        Some(response)
+    });
+    assert!(matches!(thawed.renew(&held).await.unwrap(), Renewed::Renewed { .. }));
+
+    set_date(&gateway, start, 80);
+    assert!(!newcomer_enters(&gateway, &held.key).await);
+}
+
+#[tokio::test]
+async fn a_read_after_a_freeze_does_not_shorten_a_minimum_hold() {
+    let (gateway, start) = (Gateway::start(), Timestamp::now());
+    let (thawed, held) = (open(&gateway).await, lease(&new_key()));
+    set_date(&gateway, start, 0);
+    must_acquire(&thawed, &held).await;
+
+    set_date(&gateway, start, 35);
+    thawed.inspect(&held.key).await.unwrap();
+    thawed.release(&held, Some(Duration::from_secs(60))).await.unwrap();
+    assert!(!newcomer_enters(&gateway, &held.key).await);
+}
+
+#[tokio::test]
+async fn a_read_after_a_freeze_does_not_let_a_writer_pass_a_reader() {
+    let (gateway, start, key) = (Gateway::start(), Timestamp::now(), new_key());
+    set_date(&gateway, start, 0);
+    let _reader = gateway.connect().await.lock(&key).read(true).await.unwrap();
+    let thawed = gateway.connect().await;
+    thawed.lock(&key).read(true).run(async |_| ()).await.unwrap();
+
+    set_date(&gateway, start, 35);
+    thawed.inspect(&key).await.unwrap();
+    let writer = thawed.lock(&key).wait(Duration::from_secs(1)).await;
+    assert!(writer.is_err_and(|error| error.is_busy()));
 }
 
 #[tokio::test]

@@ -112,3 +112,16 @@ pub(super) fn to_cell(item: &Value, reading: Reading) -> Cell<Version> {
 pub(super) fn is_free_name(name: &str) -> bool {
     !["", RECORD, WRITTEN].contains(&name) && name.len() <= MAX_NAME_BYTES
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_freeze_counts_if_only_the_wall_clock_has_noticed_it() {
+        let freeze = Duration::from_secs(90);
+        let reading =
+            Reading { date: UNIX_EPOCH, sent: Moment::now(), sent_wall: SystemTime::now() - freeze };
+        assert!(reading.latest_server_time() >= freeze + DATE_RESOLUTION);
+    }
+}
