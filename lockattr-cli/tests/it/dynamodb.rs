@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use crate::servers::Server;
-use crate::servers::dynamodb::Dynoxide;
+use crate::servers::dynamodb::{Dynoxide, url};
 use crate::servers::s3::{KEY_ID, SECRET};
 use crate::support::{User, output_text, terminate};
 
@@ -18,6 +18,16 @@ fn run(mut command: Command, variables: &[(&str, &str)]) -> (Option<i32>, String
     }
     let output = command.envs(variables.iter().copied()).output().unwrap();
     (output.status.code(), output_text(&output))
+}
+
+#[test]
+fn migrate_fails_for_a_missing_table() {
+    let server = Server::start(Dynoxide).unwrap();
+    for (table, expected_code, expected) in [("locks", 0, "is ready"), ("absent", 69, "create-table")] {
+        let user = User::with_url(&url(server.endpoint.address(), table));
+        let (code, text) = run(user.lockattr("migrate"), &[]);
+        assert!(code == Some(expected_code) && text.contains(expected), "{text}");
+    }
 }
 
 #[test]
