@@ -19,10 +19,10 @@ impl Supervisor<'_> {
             [Signal::TTIN, Signal::TTOU].into_iter().find(|tty_signal| tty_signal.as_raw() == signal);
         let wants_terminal = tty_signal.is_some();
 
-        if terminal.is_foreground_group(self.job.main_group.0)
+        if terminal.is_foreground_group(self.tree.main_group.0)
             || (wants_terminal && !terminal.is_own_group_in_foreground())
         {
-            if terminal.is_foreground_group(self.job.main_group.0) {
+            if terminal.is_foreground_group(self.tree.main_group.0) {
                 terminal.set_foreground(getpgrp());
             }
 
@@ -44,7 +44,7 @@ impl Supervisor<'_> {
         }
 
         if terminal.is_own_group_in_foreground() {
-            terminal.set_foreground(self.job.main_group.0);
+            terminal.set_foreground(self.tree.main_group.0);
         }
 
         // If the lock expired in the meantime, the command must not be resumed.
@@ -68,7 +68,7 @@ impl Supervisor<'_> {
 
     pub(super) fn reclaim_terminal_and_propagate_sigint(&mut self, status: WaitStatus) {
         let Some(terminal) = mem::take(&mut self.terminal) else { return };
-        if terminal.is_foreground_group(self.job.main_group.0) {
+        if terminal.is_foreground_group(self.tree.main_group.0) {
             terminal.set_foreground(getpgrp());
             // Ctrl-C reached only the command's group, but was meant for the enclosing script too.
             if status.terminating_signal() == Some(Signal::INT.as_raw()) {
