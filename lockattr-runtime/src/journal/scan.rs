@@ -13,9 +13,9 @@ use crate::rt::fork::ForkGuard;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 
-const MIN_FULL_SCAN_PAUSE: Duration = Duration::from_millis(100);
+const MIN_FULL_SCAN_DELAY: Duration = Duration::from_millis(100);
 /// Keeps full scans below 2% of a core, however many processes there are.
-const PAUSE_PER_SCAN_TIME: u32 = 50;
+const DELAY_PER_SCAN_TIME: u32 = 50;
 
 /// The leases that a process had listed when it died. If this is dropped, a later scan finds them again.
 ///
@@ -70,7 +70,7 @@ impl Scanner {
         }
         let found = self.directory.pids().into_iter().flat_map(|pid| self.scan_process(pid)).collect();
         let end = Moment::now();
-        *self.next_full_scan.lock() = end + pause_after(end.since(start));
+        *self.next_full_scan.lock() = end + delay_after(end.since(start));
         found
     }
 
@@ -118,6 +118,6 @@ impl Scanner {
     }
 }
 
-pub(super) fn pause_after(scan_time: Duration) -> Duration {
-    scan_time.saturating_mul(PAUSE_PER_SCAN_TIME).max(MIN_FULL_SCAN_PAUSE)
+pub(super) fn delay_after(scan_time: Duration) -> Duration {
+    scan_time.saturating_mul(DELAY_PER_SCAN_TIME).max(MIN_FULL_SCAN_DELAY)
 }

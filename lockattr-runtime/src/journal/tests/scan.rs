@@ -9,7 +9,7 @@ use super::{Fixture, NO_KEYS, PID, keys, lease, open_for_writing, unlock};
 use crate::journal::directory::{Directory, random_file_name};
 use crate::journal::format::{MAX_SLOTS, slot_offset};
 use crate::journal::identity::{self, Identity};
-use crate::journal::scan::pause_after;
+use crate::journal::scan::delay_after;
 use crate::time::Moment;
 
 #[test]
@@ -115,8 +115,8 @@ fn each_scanner_has_a_file_once_at_a_time() {
 
 #[test]
 fn only_full_scans_are_rate_limited() {
-    assert_eq!(pause_after(Duration::from_millis(1)), Duration::from_millis(100));
-    assert_eq!(pause_after(Duration::from_millis(10)), Duration::from_millis(500));
+    assert_eq!(delay_after(Duration::from_millis(1)), Duration::from_millis(100));
+    assert_eq!(delay_after(Duration::from_millis(10)), Duration::from_millis(500));
     let fixture = Fixture::new();
     fixture.dead_file(PID, &["a"]);
     let (journal, start) = (fixture.journal(), Moment::now());

@@ -13,10 +13,10 @@ use crate::lock::state::retry::random_duration_up_to;
 use crate::observe;
 use crate::rt::sync::Mutex;
 
-/// The bounds of the pause after a term, which jitter then makes up to twice as long.
-const MIN_PAUSE: Duration = Duration::from_secs(1);
-const MAX_PAUSE: Duration = Duration::from_secs(15);
-/// A term of this length resets the pause.
+/// The bounds of the delay after a term, which jitter then makes up to twice as long.
+const MIN_DELAY: Duration = Duration::from_secs(1);
+const MAX_DELAY: Duration = Duration::from_secs(15);
+/// A term of this length resets the delay.
 const STABLE_TERM: Duration = Duration::from_secs(60);
 
 impl LockBuilder {
@@ -46,7 +46,7 @@ impl LockBuilder {
     /// function, since a closure with only `loop` and `?` cannot infer its error type.
     ///
     /// If the body returns an error, panics or even returns `Ok`, that is logged. The process releases the key, so that
-    /// another candidate can take over, and campaigns again after a pause. The first pause lasts one to two seconds, and
+    /// another candidate can take over, and campaigns again after a delay. The first delay lasts one to two seconds, and
     /// later ones double, up to 15 to 30 seconds. A term of a minute resets that.
     ///
     /// A lost lock, [`max_hold`](Self::max_hold) and a shutdown stop the body as in [`lead`](Self::lead). After a
@@ -82,26 +82,26 @@ impl LockBuilder {
         let _candidate = self.count_as_candidate();
         let inner = &self.locker.inner;
         let started = inner.env.now();
-        let next_pause = &Mutex::new(MIN_PAUSE);
-        let term = move |leader: Leader| self.run_logged_term(leader, next_pause, body);
+        let next_delay = &Mutex::new(MIN_DELAY);
+        let term = move |leader: Leader| self.run_logged_term(leader, next_delay, body);
 
         loop {
             self.run_election_with_recovery(started, drop, term.clone()).await?;
 
-            let pause = *next_pause.lock();
-            *next_pause.lock() = MAX_PAUSE.min(pause * 2);
-            let pause = pause + random_duration_up_to(pause, inner.env.random());
-            if inner.with_timeout(pause, pin!(wait_until_shutdown_begins(inner))).await.is_some() {
+            let delay = *next_delay.lock();
+            *next_delay.lock() = MAX_DELAY.min(delay * 2);
+            let delay = delay + random_duration_up_to(delay, inner.env.random());
+            if inner.with_timeout(delay, pin!(wait_until_shutdown_begins(inner))).await.is_some() {
                 return Ok(());
             }
         }
     }
 
-    /// Logs and resets the pause inside the term, because a loss discards its output.
+    /// Logs and resets the delay inside the term, because a loss discards its output.
     async fn run_logged_term<E: Into<BoxError>>(
         &self,
         leader: Leader,
-        next_pause: &Mutex<Duration>,
+        next_delay: &Mutex<Duration>,
         body: impl AsyncFnOnce(Leader) -> Result<(), E>,
     ) {
         let inner = &self.locker.inner;
@@ -110,7 +110,7 @@ impl LockBuilder {
         let result = if let Some(result) = inner.with_timeout(STABLE_TERM, &mut term).await {
             result
         } else {
-            *next_pause.lock() = MIN_PAUSE;
+            *next_delay.lock() = MIN_DELAY;
             term.await
         };
 

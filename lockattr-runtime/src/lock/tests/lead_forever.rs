@@ -55,7 +55,7 @@ async fn every_end_is_logged_and_followed_by_a_term() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_pause_grows_until_a_term_lasts_a_minute() {
+async fn the_delay_grows_until_a_term_lasts_a_minute() {
     let (locker, _) = locker();
     let body = async |term, _| if term == 7 { pending().await } else { Err("down") };
     let gaps = gaps(locker.lock("k").max_hold(70 * SECOND), 300 * SECOND, body).await;
@@ -68,7 +68,7 @@ async fn the_pause_grows_until_a_term_lasts_a_minute() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_ends_a_pause_and_silences_only_ok() {
+async fn a_shutdown_ends_a_delay_and_silences_only_ok() {
     for (drains, outcome, lines) in [(false, Ok(()), 1), (true, Ok(()), 0), (true, Err("unsent"), 1)] {
         let log = Log::default();
         let _default = tracing::subscriber::set_default(log.clone());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::time::Moment;
 
-const PAUSE_AFTER_MISS: Duration = Duration::from_secs(60);
+const DELAY_AFTER_MISS: Duration = Duration::from_secs(60);
 
 /// The keys whose last long offer has not been taken, each with the time from which it may have another.
 #[derive(Default)]
@@ -21,7 +21,7 @@ impl LongOffers {
     /// Returns whether `key` gets a long offer, which counts as missed until it is taken.
     pub(super) fn try_make(&mut self, key: &Arc<str>, now: Moment) -> bool {
         self.0.retain(|_, from| now < *from);
-        !self.0.contains_key(key) && self.0.insert(Arc::clone(key), now + PAUSE_AFTER_MISS).is_none()
+        !self.0.contains_key(key) && self.0.insert(Arc::clone(key), now + DELAY_AFTER_MISS).is_none()
     }
 
     pub(super) fn on_taken(&mut self, key: &str) {

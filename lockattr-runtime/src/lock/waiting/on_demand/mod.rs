@@ -12,7 +12,7 @@ mod tests;
 use std::time::Duration;
 
 use super::pacing::MS;
-use super::{NextPoll, PauseRule, WaitParams};
+use super::{DelayRule, NextPoll, WaitParams};
 use crate::store::contract::waitlist::{Enlist, KeyState, MAX_POLL_INTERVAL, Standing, WaitlistRequest};
 use crate::time::Moment;
 
@@ -138,12 +138,12 @@ impl OnDemand {
             let after = now.until(self.poll_at);
             if self.poll_at > self.last_request {
                 let after = if remaining.is_zero() { after } else { after.min(remaining) };
-                return Some(NextPoll::new(after, PauseRule::OnDemandList));
+                return Some(NextPoll::new(after, DelayRule::OnDemandList));
             }
             return Some(self.next_poll(None, remaining, now));
         }
         self.poll_at = now;
-        Some(NextPoll::new(backoff, PauseRule::Backoff))
+        Some(NextPoll::new(backoff, DelayRule::Backoff))
     }
 
     pub(super) fn next_poll(&mut self, last: Option<&Polled>, remaining: Duration, now: Moment) -> NextPoll {
@@ -177,7 +177,7 @@ impl OnDemand {
         }
 
         self.poll_at = now + after;
-        NextPoll { ignored_releases, ..NextPoll::new(after, PauseRule::OnDemandList) }
+        NextPoll { ignored_releases, ..NextPoll::new(after, DelayRule::OnDemandList) }
     }
 }
 

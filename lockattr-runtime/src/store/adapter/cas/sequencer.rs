@@ -40,9 +40,9 @@ impl Sequencer {
         self.join_mutexes.lock(key, &self.env)
     }
 
-    /// The pause of a write that has lost `conflicts` races in a row, each of which takes `try_time`. A record accepts one
+    /// The delay of a write that has lost `conflicts` races in a row, each of which takes `try_time`. A record accepts one
     /// write per round trip, so immediate retries by N processes would cost N requests for each.
-    pub(crate) fn pause_after_conflicts(&self, conflicts: usize, try_time: Duration) -> Duration {
+    pub(crate) fn delay_after_conflicts(&self, conflicts: usize, try_time: Duration) -> Duration {
         let tries = match conflicts {
             ..=1 => return Duration::ZERO,
             2 => 8,
@@ -51,13 +51,13 @@ impl Sequencer {
         (try_time * tries).min(MAX_CONFLICT_BACKOFF) * self.env.random().to_le_bytes()[0].into() / 255
     }
 
-    /// Takes that pause after a try that began at `started`.
+    /// Takes that delay after a try that began at `started`.
     pub(crate) async fn back_off_after_conflicts(&self, conflicts: usize, started: Moment) {
         let now = self.now();
-        let pause = self.pause_after_conflicts(conflicts, now.since(started));
+        let delay = self.delay_after_conflicts(conflicts, now.since(started));
         // Custom cells still work in a forked child, where this environment's keeper does not.
-        if !pause.is_zero() && !self.env.is_forked() && self.env.start_executor().is_ok() {
-            self.env.sleep_until(now + pause).await;
+        if !delay.is_zero() && !self.env.is_forked() && self.env.start_executor().is_ok() {
+            self.env.sleep_until(now + delay).await;
         }
     }
 }

@@ -19,8 +19,8 @@ use crate::time::Moment;
 const READING_LIFETIME: Duration = Duration::from_secs(60);
 /// How long a read waits for the reading that another is fetching.
 const READING_WAIT: Duration = Duration::from_millis(500);
-/// A read does not show a pending write, so without a pause the caller would spin.
-const PENDING_WRITE_PAUSE: Duration = Duration::from_millis(10);
+/// A read does not show a pending write, so without a delay the caller would spin.
+const PENDING_WRITE_DELAY: Duration = Duration::from_millis(10);
 
 impl Bucket {
     pub(super) async fn read(&self, key: &str) -> Result<Cell<u64>, StoreError> {
@@ -78,7 +78,7 @@ impl Bucket {
         match error::code(&response) {
             Some(error::WRONG_REVISION) => Ok(None),
             Some(error::WRITE_PENDING) => {
-                tokio::time::sleep(PENDING_WRITE_PAUSE).await;
+                tokio::time::sleep(PENDING_WRITE_DELAY).await;
                 Ok(None)
             }
             _ => self.check(response)?["seq"].as_u64().map(Some).ok_or_else(error::unexpected_response),

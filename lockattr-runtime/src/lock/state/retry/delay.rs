@@ -3,14 +3,14 @@
 use crate::time::Moment;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Pause {
+pub(crate) struct Delay {
     pub(crate) until: Moment,
-    pub(crate) rule: PauseRule,
+    pub(crate) rule: DelayRule,
 }
 
-/// What has decided the length of a waiter's pause. It is only logged. The order breaks ties.
+/// What has decided the length of a waiter's delay. It is only logged. The order breaks ties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum PauseRule {
+pub(crate) enum DelayRule {
     SlowStore,
     LongWait,
     Position,
@@ -29,8 +29,8 @@ pub(crate) enum PauseRule {
     Deadline,
 }
 
-impl PauseRule {
-    pub(crate) fn until(self, until: Moment) -> Pause {
-        Pause { until, rule: self }
+impl DelayRule {
+    pub(crate) fn until(self, until: Moment) -> Delay {
+        Delay { until, rule: self }
     }
 }
