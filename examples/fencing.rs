@@ -1,6 +1,6 @@
-//! Uses fencing tokens to reject a stale write from a paused process.
+//! Uses fencing tokens to reject a stale write from a stalled process.
 //!
-//! A paused holder cannot know that another has run in the meantime. The resource can: it rejects any token
+//! A stalled holder cannot know that another has run in the meantime. The resource can: it rejects any token
 //! smaller than the largest it has seen. These writers read nothing. A holder that reads first must store its token
 //! with that read, as the manual's fencing guide shows.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
@@ -30,11 +30,11 @@ impl Register {
 /// Simulates a pause between the check and the write: without renewal and with `on_lost = continue`, the body
 /// keeps running after its lock is lost.
 #[distributed_lock(key = "register", expires = "300ms", renew = false, on_lost = continue, held = held)]
-async fn paused_writer(register: Arc<Register>) -> Result<(Held, bool), LockError> {
+async fn stalled_writer(register: Arc<Register>) -> Result<(Held, bool), LockError> {
     held.check()?;
     // During the pause, the lease expires and another holder writes.
     tokio::spawn(next_writer(Arc::clone(&register))).await.expect("it does not panic")?;
-    let written = register.write("the paused writer", held.token());
+    let written = register.write("the stalled writer", held.token());
     Ok((held.clone(), written))
 }
 
@@ -48,8 +48,8 @@ async fn main() -> Result<(), LockError> {
     lockattr::install(Locker::new(MemoryStore::new()));
     let register = Arc::new(Register::default());
 
-    let (held, stale_write) = paused_writer(Arc::clone(&register)).await?;
-    println!("the paused writer's lock: {}", held.check().expect_err("it was lost"));
+    let (held, stale_write) = stalled_writer(Arc::clone(&register)).await?;
+    println!("the stalled writer's lock: {}", held.check().expect_err("it was lost"));
 
     assert!(!stale_write);
     assert_eq!(register.0.lock().expect("no writer panics").1, "the next writer");

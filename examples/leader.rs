@@ -1,4 +1,4 @@
-//! Leader election. Run this in three terminals, then stop (Ctrl-C), pause (Ctrl-Z) or kill the leader:
+//! Leader election. Run this in three terminals, then stop (Ctrl-C), suspend (Ctrl-Z) or kill the leader:
 //!
 //! ```sh
 //! cargo run --example leader -- [URL] [EXPIRES_SECONDS]

@@ -1,4 +1,4 @@
-//! Leader election with a flag. Run this in three terminals, then pause (Ctrl-Z) or kill the leader:
+//! Leader election with a flag. Run this in three terminals, then suspend (Ctrl-Z) or kill the leader:
 //!
 //! ```sh
 //! cargo run --example leader_flag -- [URL] [EXPIRES_SECONDS]

@@ -20,7 +20,7 @@ enum Outcome {
     SameAccount,
 }
 
-/// Holds both accounts until the transaction ends. If the process pauses and loses the lock, the pin fails and
+/// Holds both accounts until the transaction ends. If the process stalls and loses the lock, the pin fails and
 /// nothing is committed.
 #[distributed_lock(keys = ["account:{from}", "account:{to}"], wait = "5m", held = held, locker = bank.locker)]
 async fn transfer(bank: &Bank, from: i64, to: i64, cents: i64) -> Result<Outcome, Error> {

@@ -10,7 +10,7 @@ use crate::lease::FencingToken;
 /// Protects an in-process value from stale lock holders by checking fencing tokens.
 ///
 /// Use it for a cache, file handle or device client that is written under a lock. Once a newer holder has
-/// accessed the value, a paused holder that lost its lock is rejected. An external resource must perform the
+/// accessed the value, a stalled holder that lost its lock is rejected. An external resource must perform the
 /// same check itself, atomically with the write.
 ///
 /// ```

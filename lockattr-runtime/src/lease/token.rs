@@ -8,7 +8,7 @@ use std::str::FromStr;
 /// A number that increases every time a key is granted.
 ///
 /// Send it with each write, and have the resource reject tokens smaller than one it has seen (M. Kleppmann,
-/// "How to do distributed locking", 2016). This protects the resource from a paused process that has lost its
+/// "How to do distributed locking", 2016). This protects the resource from a stalled process that has lost its
 /// lock, which a lock alone cannot do.
 ///
 /// Tokens keep increasing across releases, expiry and restarts as long as the store retains the key's record.

@@ -22,7 +22,7 @@ pub trait Transaction: Send {
 
 impl Held {
     /// Pins the lock to `transaction`, so that no other holder can acquire it before the transaction ends,
-    /// however long this process is paused.
+    /// however long this process stalls.
     ///
     /// Acquire the lock before beginning the transaction, **pin last and commit immediately**, then release
     /// the lock. All keys of the lock are pinned together.
