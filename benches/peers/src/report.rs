@@ -36,8 +36,7 @@ const CHARTED: [(&str, Measure); 6] = [
     ("keys", Measure::Rate),
 ];
 /// These only help to find where time goes, so the page leaves them out.
-const UNPUBLISHED: [&str; 6] =
-    ["few-keys", "new-keys", "cycle-0.2ms", "few-keys-0.2ms", "keys-0.2ms", "redis-rs on a thread"];
+const UNPUBLISHED: [&str; 3] = ["few-keys", "new-keys", "redis-rs on a thread"];
 
 pub(crate) fn write(results: &Results, directory: &Path) -> Result<(), Failure> {
     let mut results = results.clone();

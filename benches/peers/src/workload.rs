@@ -251,8 +251,8 @@ pub(crate) const ALL: [Workload; 19] = [
     },
     Workload {
         name: "hand-over",
-        title: "One key, 8 processes, 5 ms of work, then a pause",
-        text: "Each process pauses for 2.5 to 7.5 ms after a release, so that the next holder is one that waited.",
+        title: "One key, 8 processes, 5 ms of work, then a break",
+        text: "Each process sleeps for 2.5 to 7.5 ms after a release, so that the next holder is one that waited.",
         measures: &[Measure::Gap, Measure::LongGap, Measure::Fairness, Measure::LongestWait],
         crews: &[Crew {
             processes: 8,
@@ -317,7 +317,7 @@ pub(crate) const ALL: [Workload; 19] = [
     },
     Workload {
         name: "stopped-holder",
-        title: "The holder is paused for longer than its lease",
+        title: "The holder is stalled for longer than its lease",
         text: "Another caller has the lock by then. No library can prevent that, but it can report the loss.",
         measures: &[Measure::Lost, Measure::Untold],
         crews: &[

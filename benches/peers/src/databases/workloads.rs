@@ -99,7 +99,7 @@ const SHARED: Case = Case {
     links: &[Link::Delayed],
 };
 
-pub(super) const ALL: [Case; 21] = [
+pub(super) const ALL: [Case; 22] = [
     Case {
         workload: Workload {
             name: "crowd",
@@ -279,6 +279,20 @@ pub(super) const ALL: [Case; 21] = [
         },
         stores: THROUGHPUT,
         links: &[Link::Local, Link::Delayed],
+    },
+    Case {
+        workload: Workload {
+            name: "tasks-8",
+            title: "8 tasks with a key each",
+            text: "One process, no work under the lock. The server plans each small batch anew, so more connections do not help.",
+            crews: &[Crew { tasks: 8, own_keys: true, ..CREW }],
+            lasts: ms(1700),
+            warm_up: ms(700),
+            rounds: 3,
+            ..BASE
+        },
+        stores: &[Postgres],
+        links: &[Link::Delayed],
     },
     Case {
         workload: Workload {
