@@ -16,7 +16,7 @@ const STAMP: &str = "example.org/stamped-by";
 
 async fn reconcile(map: Arc<ConfigMap>, maps: Arc<Api<ConfigMap>>) -> kube::Result<Action> {
     if !map.annotations().contains_key(STAMP) {
-        // With the version, a paused leader that resumes cannot overwrite its successor's work.
+        // With the version, a stalled leader that resumes cannot overwrite its successor's work.
         let patch = serde_json::json!({ "metadata": {
             "resourceVersion": map.resource_version(),
             "annotations": { STAMP: std::process::id().to_string() },

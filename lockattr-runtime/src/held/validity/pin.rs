@@ -15,7 +15,7 @@ const COMMIT_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How long a pin is trusted after the store last confirmed it. The store is polled far more often, so a longer silence
 /// means that it is unreachable.
 const PIN_CONFIRMATION_TTL: Duration = Duration::from_secs(5);
-/// The minimum time allowed for the first check of a pin after a loss. It matters if the process was paused, because
+/// The minimum time allowed for the first check of a pin after a loss. It matters if the process stalled, because
 /// the last confirmation is then already too old.
 const FIRST_PIN_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
