@@ -453,6 +453,16 @@ fn row(kind: StoreKind, nemesis: Nemesis, seconds: u64) -> Row {
     }
 }
 
+/// The stores whose servers' clocks cannot be set.
+const UNSETTABLE_CLOCKS: [StoreKind; 6] = [
+    StoreKind::Etcd,
+    StoreKind::ZooKeeper,
+    StoreKind::Kubernetes,
+    StoreKind::S3,
+    StoreKind::DynamoDb,
+    StoreKind::Nats,
+];
+
 /// All rows.
 pub(crate) fn all() -> Vec<Row> {
     let mut rows = Vec::new();
@@ -489,15 +499,7 @@ pub(crate) fn all() -> Vec<Row> {
         }
     }
 
-    // These servers' clocks cannot be set.
-    for kind in [
-        StoreKind::Etcd,
-        StoreKind::ZooKeeper,
-        StoreKind::Kubernetes,
-        StoreKind::S3,
-        StoreKind::DynamoDb,
-        StoreKind::Nats,
-    ] {
+    for kind in UNSETTABLE_CLOCKS {
         for (nemesis, seconds) in SERVER_FAULTS.into_iter().filter(|(nemesis, _)| !nemesis.needs_clock()) {
             rows.push(row(kind, nemesis, seconds * 3 / 2));
         }
