@@ -71,7 +71,7 @@ fn fencing_rejects_the_stale_write() {
     let lines = run_example("fencing");
     assert_eq!(
         lines[..2],
-        ["the next writer: written", "the paused writer: refused, its token is stale"],
+        ["the next writer: written", "the stalled writer: refused, its token is stale"],
         "{lines:?}"
     );
     assert!(lines[2].contains("was lost after"), "{lines:?}");
