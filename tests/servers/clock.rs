@@ -58,8 +58,12 @@ impl Clock {
 
     fn set_offset(&mut self, nanos: i64) -> Result<(), Failure> {
         self.offset_nanos = nanos;
-        // The server has mapped this file into its memory, so the change takes effect immediately.
-        Ok(self.offset_file.write_all_at(&nanos.to_ne_bytes(), 0)?)
+        // The server has mapped this file into its memory, so it sees the change when it next reads its clock.
+        self.offset_file.write_all_at(&nanos.to_ne_bytes(), 0)?;
+
+        // Valkey 9.1 extrapolates from its last reading for up to a millisecond.
+        std::thread::sleep(Duration::from_millis(2));
+        Ok(())
     }
 }
 
