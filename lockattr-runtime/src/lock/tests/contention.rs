@@ -139,7 +139,7 @@ async fn a_release_that_times_out_while_it_loses_races_is_no_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_pause_is_logged_with_its_rule() {
+async fn each_delay_is_logged_with_its_rule() {
     let log = Log::default();
     let _subscriber = tracing::subscriber::set_default(log.clone());
     let locker = Locker::simulated(Crowded(store(), Arc::new(true.into())), &SimMachine::new(1));

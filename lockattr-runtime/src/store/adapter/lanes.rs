@@ -46,7 +46,7 @@ pub(super) struct Entry {
 
 pub(super) enum Reply {
     Done(Result<MemberResponse, StoreError>),
-    /// The write has lost its race, and the step pauses for this long.
+    /// The write has lost its race, and the step backs off for this long.
     Conflict(Duration),
     /// The step was not part of a write, and enters its lane again.
     Again,
@@ -73,7 +73,7 @@ struct Lane {
 pub(crate) struct Lanes(Mutex<HashMap<LaneKey, Lane>>);
 
 impl Lanes {
-    /// Makes `entry` its lane's combiner, or else a follower. It combines once its pause has ended at
+    /// Makes `entry` its lane's combiner, or else a follower. It combines once its delay has ended at
     /// `resume_at`, if the lane has no combiner or that one's try has taken `max_wait`.
     pub(super) fn enter(&self, entry: Entry, resume_at: Instant, max_wait: Duration) -> Role<'_> {
         let mut lanes = self.0.lock();

@@ -55,7 +55,7 @@ impl CasBackend for Crowded {
 }
 
 #[tokio::test]
-async fn a_join_gives_up_early_only_if_it_is_retried_and_races_with_others_that_pause() {
+async fn a_join_gives_up_early_only_if_it_is_retried_and_races_with_others_that_back_off() {
     let of_0_1_6 = Owner::from_uuid(uuid::Uuid::from_bytes([0x57; 16]));
     for (position, member, tokens_per_race, writes) in [
         (KeyPosition::First, Owner::random(), 1, 2),

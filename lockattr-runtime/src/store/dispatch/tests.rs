@@ -156,10 +156,10 @@ async fn a_peak_of_operations_with_several_requests_is_served_near_capacity() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_operation_that_pauses_lets_others_pass_and_then_queues_again() {
+async fn an_operation_that_backs_off_lets_others_pass_and_then_queues_again() {
     let dispatcher = dispatcher(2);
     let (inner, started) = (dispatcher.clone(), tokio::time::Instant::now());
-    let pauses = dispatcher.run_operation(Priority::Other, async move {
+    let delayed = dispatcher.run_operation(Priority::Other, async move {
         request(&inner, Priority::Other, SECOND).await?;
         requeue();
         sleep(SECOND).await;
@@ -168,8 +168,8 @@ async fn an_operation_that_pauses_lets_others_pass_and_then_queues_again() {
     let other = async {
         request(&dispatcher, Priority::Other, SECOND * 2).await.map(|()| started.elapsed().as_secs())
     };
-    let (pauses, other) = tokio::join!(biased; pauses, other);
-    assert_eq!((other.unwrap(), pauses.unwrap()), (3, 4));
+    let (delayed, other) = tokio::join!(biased; delayed, other);
+    assert_eq!((other.unwrap(), delayed.unwrap()), (3, 4));
 }
 
 #[test]

@@ -257,7 +257,7 @@ async fn a_time_that_comes_during_a_run_starts_afterwards_only_within_its_allowa
 }
 
 #[tokio::test]
-async fn a_shutdown_ends_a_pause_and_a_wait_at_once_with_a_warning() {
+async fn a_shutdown_ends_a_delay_and_a_wait_at_once_with_a_warning() {
     for is_held in [false, true] {
         let fixture = Fixture::new();
         let other = Locker::new(fixture.store.clone());

@@ -93,7 +93,7 @@ impl Connection {
         Ok((body, reading.ok_or_else(undated)?))
     }
 
-    /// Like [`read`](Self::read), for the requests that no locker repeats. It pauses for up to five seconds in all.
+    /// Like [`read`](Self::read), for the requests that no locker repeats. It waits for up to five seconds in all.
     pub(super) async fn read_with_retries(
         self: &Arc<Self>,
         action: &'static str,
