@@ -27,12 +27,12 @@ impl Register {
     }
 }
 
-/// Simulates a pause between the check and the write: without renewal and with `on_lost = continue`, the body
+/// Simulates a stall between the check and the write: without renewal and with `on_lost = continue`, the body
 /// keeps running after its lock is lost.
 #[distributed_lock(key = "register", expires = "300ms", renew = false, on_lost = continue, held = held)]
 async fn stalled_writer(register: Arc<Register>) -> Result<(Held, bool), LockError> {
     held.check()?;
-    // During the pause, the lease expires and another holder writes.
+    // During the stall, the lease expires and another holder writes.
     tokio::spawn(next_writer(Arc::clone(&register))).await.expect("it does not panic")?;
     let written = register.write("the stalled writer", held.token());
     Ok((held.clone(), written))

@@ -1,7 +1,7 @@
 //! Uses a fencing token in SQL to reject a stale write.
 //!
 //! A column stores the largest token that has written the row, and each update checks it. This covers both a
-//! paused writer and a delayed statement. Here one statement reads and writes. A separate read must store the token
+//! stalled writer and a delayed statement. Here one statement reads and writes. A separate read must store the token
 //! too, as the manual's fencing guide shows.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 

@@ -74,11 +74,11 @@ pub(crate) fn page(data: &str, origin: &str) -> String {
     format!(
         "# Fault tests
 
-Real processes lock on real stores while they and their servers are killed, paused and disconnected. In {} runs
+Real processes lock on real stores while they and their servers are killed, stalled and disconnected. In {} runs
 with {} grants, the tests show this:
 
 - **A lock had two holders only when:**
-{causes}- In the other {} scenarios, it never had. But a paused process can write late, which lost {} updates without fencing.
+{causes}- In the other {} scenarios, it never had. But a stalled process can write late, which lost {} updates without fencing.
 - Fencing rejected {} of the {} stale writes.
 - The checker caught {} of {} stores that were broken on purpose, and {} of the real stores' runs failed.
 
