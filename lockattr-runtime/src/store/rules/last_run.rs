@@ -5,7 +5,7 @@
 //! backdates `granted_wall` by a millisecond or more after a failure.
 //!
 //! A reporting owner's grant stores its time in the same way. Its failure must leave the window used, so its release
-//! adds a mark to the token instead. A success has a mark too, because an earlier version's takeover leaves none.
+//! adds a mark to the token instead. A success has a mark too, because a takeover by 0.1.13 or earlier leaves none.
 //!
 //! Invariant: only the release of a successful run makes a record read as a success.
 
