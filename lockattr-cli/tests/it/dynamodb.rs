@@ -2,30 +2,21 @@
 #![cfg(feature = "dynamodb")]
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc;
 use std::time::Duration;
 
 use crate::servers::Server;
 use crate::servers::dynamodb::{Dynoxide, url};
 use crate::servers::s3::{KEY_ID, SECRET};
-use crate::support::{User, output_text, terminate};
-
-/// Runs `command` with no `AWS_*` variables but these.
-fn run(mut command: Command, variables: &[(&str, &str)]) -> (Option<i32>, String) {
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("AWS_")) {
-        command.env_remove(name);
-    }
-    let output = command.envs(variables.iter().copied()).output().unwrap();
-    (output.status.code(), output_text(&output))
-}
+use crate::support::{User, run_with_aws, terminate};
 
 #[test]
 fn migrate_fails_for_a_missing_table() {
     let server = Server::start(Dynoxide).unwrap();
     for (table, expected_code, expected) in [("locks", 0, "is ready"), ("absent", 69, "create-table")] {
         let user = User::with_url(&url(server.endpoint.address(), table));
-        let (code, text) = run(user.lockattr("migrate"), &[]);
+        let (code, text) = run_with_aws(user.lockattr("migrate"), &[]);
         assert!(code == Some(expected_code) && text.contains(expected), "{text}");
     }
 }
@@ -46,17 +37,17 @@ fn a_job_works_with_the_variables_that_lambda_sets() {
     let ran = ["false", "true", "true"].map(|result| {
         let job =
             user.run_script("-k job --once-per 365d --rerun-failed", &format!("echo working; {result}"));
-        run(job, &variables).1.contains("working")
+        run_with_aws(job, &variables).1.contains("working")
     });
     assert_eq!(ran, [true, true, false]);
     for command in
         ["show job --succeeded-within 1h", "reopen job", "pause job --for 1h", "resume job", "list"]
     {
-        let (code, text) = run(user.lockattr(command), &variables);
+        let (code, text) = run_with_aws(user.lockattr(command), &variables);
         assert!(code == Some(0) && !text.contains(SECRET), "{command}: {text}");
     }
 
-    let (code, text) = run(user.lockattr("list"), &variables[..4]);
+    let (code, text) = run_with_aws(user.lockattr("list"), &variables[..4]);
     assert!(code == Some(64) && text.contains("`region=`"), "{text}");
 }
 

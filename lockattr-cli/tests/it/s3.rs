@@ -1,20 +1,9 @@
 //! Jobs in a bucket, with the settings that the AWS tools use. The `http:` endpoint rules out the metadata service.
 #![cfg(feature = "s3")]
 
-use std::process::Command;
-
 use crate::servers::Server;
 use crate::servers::s3::{KEY_ID, S3, SECRET};
-use crate::support::{User, output_text};
-
-/// Runs `command` with no `AWS_*` variables but these.
-fn run(mut command: Command, variables: &[(&str, &str)]) -> (Option<i32>, String) {
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("AWS_")) {
-        command.env_remove(name);
-    }
-    let output = command.envs(variables.iter().copied()).output().unwrap();
-    (output.status.code(), output_text(&output))
-}
+use crate::support::{User, run_with_aws};
 
 #[test]
 fn a_failed_job_runs_again_and_a_successful_one_does_not() {
@@ -29,7 +18,7 @@ fn a_failed_job_runs_again_and_a_successful_one_does_not() {
         ("AWS_PROFILE", "unused"),
     ];
     let ran = ["false", "true", "true"].map(|result| {
-        run(
+        run_with_aws(
             user.run_script("-k job --once-per 365d --rerun-failed", &format!("echo working; {result}")),
             &variables,
         )
@@ -38,7 +27,7 @@ fn a_failed_job_runs_again_and_a_successful_one_does_not() {
     });
     assert_eq!(ran, [true, true, false]);
     for command in ["show job --succeeded-within 1h", "reopen job", "list", "doctor"] {
-        let (code, text) = run(user.lockattr(command), &variables);
+        let (code, text) = run_with_aws(user.lockattr(command), &variables);
         assert!(code == Some(0) && !text.contains(SECRET), "{command}: {text}");
     }
 }
@@ -53,7 +42,7 @@ fn missing_credentials_are_reported_before_any_request() {
         ("AWS_SECRET_ACCESS_KEY", "set both"),
         ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN is not"),
     ] {
-        let (code, text) = run(user.lockattr("list"), &[(variable, "hunter2")]);
+        let (code, text) = run_with_aws(user.lockattr("list"), &[(variable, "hunter2")]);
         assert!(code != Some(0) && text.contains(words) && !text.contains("hunter2"), "{text}");
     }
     let (token, service) = (user.file("token"), format!("http://{}", listener.local_addr().unwrap()));
@@ -62,7 +51,7 @@ fn missing_credentials_are_reported_before_any_request() {
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*service),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.to_str().unwrap()),
     ];
-    assert!(run(user.lockattr("list"), &pod).1.contains("line break"));
+    assert!(run_with_aws(user.lockattr("list"), &pod).1.contains("line break"));
     listener.set_nonblocking(true).unwrap();
     assert!(listener.accept().is_err());
 }

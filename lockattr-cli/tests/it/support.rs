@@ -120,6 +120,16 @@ pub(crate) fn output_text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
+/// Runs `command` with no `AWS_*` variables but these.
+#[cfg(any(feature = "dynamodb", feature = "s3"))]
+pub(crate) fn run_with_aws(mut command: Command, variables: &[(&str, &str)]) -> (Option<i32>, String) {
+    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("AWS_")) {
+        command.env_remove(name);
+    }
+    let output = command.envs(variables.iter().copied()).output().unwrap();
+    (output.status.code(), output_text(&output))
+}
+
 pub(crate) fn signal_pid(pid: i32, signal: Signal) {
     kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
 }
