@@ -1,6 +1,6 @@
 //! The permissions of the store's page, removed from the root and its descendants as by `setAcl -R`.
 
-use lockattr::zookeeper_client::{Acl, AuthId, Client, Error, Permission};
+use lockattr::zookeeper_client::{Acl, Acls, AuthId, Client, Error, Permission};
 
 use super::{Effect, Logins, check};
 use crate::servers::{Server, zookeeper::ZooKeeper};
@@ -46,6 +46,12 @@ async fn each_permission() {
         check(&logins, missing, Effect::Names(missing), async |is_denied| {
             let left = PERMISSIONS.into_iter().filter(|(name, _)| !is_denied || *name != missing);
             set_acl_recursively(&admin, left.fold(Permission::NONE, |all, (_, one)| all | one)).await;
+
+            // Clients copy this node's ACL only if it has every permission. Otherwise the next administrator would make
+            // its directories private, and deny the user whichever keys hash to them.
+            if !is_denied {
+                admin.set_acl("/lockattr/record", &Acls::anyone_all(), None).await.unwrap();
+            }
         })
         .await;
     }
