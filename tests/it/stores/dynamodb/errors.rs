@@ -97,6 +97,39 @@ async fn a_sporadic_rejection_of_valid_credentials_is_repeated_once() {
 }
 
 #[tokio::test]
+async fn a_request_is_repeated_only_once_while_others_succeed() {
+    let gateway = Gateway::start();
+    let locker = gateway.connect().await;
+    let reads = Arc::new(AtomicUsize::new(0));
+    let reads_so_far = Arc::clone(&reads);
+    gateway.play(move |request| {
+        if request.action != "Scan" {
+            return Some(request.forward());
+        }
+        // Another request succeeds before each rejection.
+        let before = reads_so_far.load(SeqCst);
+        while reads_so_far.load(SeqCst) < before + 2 {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+        Some(Response::error(400, "UnrecognizedClientException", ""))
+    });
+
+    let other_caller = async {
+        loop {
+            locker.inspect("job").await.unwrap();
+            reads.fetch_add(1, SeqCst);
+        }
+    };
+    let listing = tokio::select! {
+        listing = locker.list("job", None, 1) => listing,
+        () = other_caller => unreachable!(),
+    };
+
+    assert!(permanent_error(listing).contains("rejects the credentials"));
+    assert_eq!(gateway.take_actions().iter().filter(|action| *action == "Scan").count(), 2);
+}
+
+#[tokio::test]
 async fn a_lasting_rejection_does_not_double_the_requests() {
     for (name, repeats) in [("AccessDeniedException", 0), ("UnrecognizedClientException", 1)] {
         let gateway = Gateway::start();

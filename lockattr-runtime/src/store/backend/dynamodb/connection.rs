@@ -135,6 +135,7 @@ impl Connection {
         let connection = Arc::clone(self);
         let (_caller, mut caller_gone) = oneshot::channel::<()>();
         run_in_background(async move {
+            let mut is_repeat = false;
             loop {
                 // This fills the cache of credentials even if the caller gives up.
                 let request = connection.sign(action, &body).await?;
@@ -146,9 +147,12 @@ impl Connection {
                 // AWS now and then rejects a valid key, which would end a listing, a connect or an election. Only the
                 // first rejection in a row is repeated, so that a wrong key does not slow down every request.
                 let is_rejected = response.body.as_ref().is_err_and(Rejection::is_unrecognized_key);
-                if connection.was_key_rejected.swap(is_rejected, Ordering::Relaxed) || !is_rejected {
+                let was_rejected = connection.was_key_rejected.swap(is_rejected, Ordering::Relaxed);
+                if !is_rejected || was_rejected || is_repeat {
                     return Ok(response);
                 }
+
+                is_repeat = true;
                 tokio::time::sleep(REJECTED_KEY_DELAY).await;
             }
         })
