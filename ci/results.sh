@@ -6,15 +6,20 @@ touch "$LOCKATTR_STEP_RESULTS"
 
 record() { printf '%s\t%s\t%s\t%s\n' "$@" >>"$LOCKATTR_STEP_RESULTS"; }
 
+sources() { git describe --always --dirty --exclude '*'; }
+
 run() {
     local before_step=$failures start=$SECONDS result=passed commit
-    commit=$(git describe --always --dirty --exclude '*')
+    commit=$(sources)
     record "$1" interrupted "$commit" -
 
     step "$@"
 
     if [ "$failures" != "$before_step" ]; then result=FAILED; fi
+    if [ "$(sources)" != "$commit" ]; then commit+=..$(sources); fi
     record "$1" "$result" "$commit" $((SECONDS - start))
+    # The log keeps this even if no summary follows, as when Ctrl-C ends `tee` too.
+    echo "=== $1: $result on $commit, in $((SECONDS - start)) s"
 }
 
 report() {
@@ -40,9 +45,10 @@ has_extras=false
 
 # The functions below take the names of functions that declare steps.
 
-# Replaces the summary with the result of each selected step.
+# Replaces the summary with the result of each step in `selection`.
 summarize() {
-    local steps
+    # A signal can arrive while `only` is cleared for a step that is not the user's.
+    local steps only=("${selection[@]}")
     summary=()
     pending=()
     for steps in "$@"; do action=report "$steps"; done
