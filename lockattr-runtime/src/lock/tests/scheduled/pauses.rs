@@ -14,7 +14,8 @@ pub(super) async fn paused_fixture() -> Fixture {
         let wall = SystemTime::UNIX_EPOCH.elapsed().expect("it is in the past");
         (Moment::now(), wall.saturating_sub(HOUR * clock.load(Ordering::SeqCst)))
     }));
-    fixture.locker = Locker::new(fixture.store.clone());
+    // The first grant may start a collection, which can run after the clock has jumped.
+    fixture.locker = Locker::new(fixture.store.clone()).retention(7 * 24 * HOUR).expect("it is valid");
 
     let request = fixture.locker.lock("k").once_per(24 * HOUR).rerun_failed(true);
     assert!(matches!(request.run_fallible(async |_| Ok::<_, ()>(())).await, Ok(Ok(()))));
