@@ -44,9 +44,11 @@ impl Figure {
         !self.ties_with(other) && (self.median > other.median) == self.measure.more_is_better()
     }
 
-    /// The median with its spread, in bold if it has `rivals` and none of them beats it.
+    /// The median with its spread, in bold if it has `rivals` and none of them beats it. A lower bound is never
+    /// bold, since the true figure may be worse than any of theirs.
     pub(crate) fn cell(self, rivals: &[Self]) -> String {
-        let is_best = !rivals.is_empty() && !rivals.iter().any(|rival| rival.beats(self));
+        let is_best =
+            !self.is_lower_bound && !rivals.is_empty() && !rivals.iter().any(|rival| rival.beats(self));
         let text = if is_best { format!("**{}**", self.rounded()) } else { self.rounded() };
         match self.relative_spread() {
             Some(spread) if spread > 0.0 => format!("{text} ±{:.0}%", (spread * 100.0).ceil()),
@@ -142,5 +144,9 @@ mod tests {
         let cut_off = Figure { is_lower_bound: true, ..figure(Measure::LongestWait, &[1.499]) };
         assert_eq!(short.cell(&[cut_off]), "**64 ms**");
         assert_eq!(cut_off.cell(&[short]) + &cut_off.ratio_to(short), "at least 1,500 ms (≥23×)");
+
+        let long = figure(Measure::LongestWait, &[2.3]);
+        assert_eq!(cut_off.cell(&[long]), "at least 1,500 ms");
+        assert_eq!(long.cell(&[cut_off]), "2,300 ms");
     }
 }
