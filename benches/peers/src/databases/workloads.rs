@@ -284,7 +284,7 @@ pub(super) const ALL: [Case; 22] = [
         workload: Workload {
             name: "tasks-8",
             title: "8 tasks with a key each",
-            text: "One process, no work under the lock. The server replans each small batch, so more connections do not help.",
+            text: "One process, no work under the lock.",
             crews: &[Crew { tasks: 8, own_keys: true, ..CREW }],
             lasts: ms(1700),
             warm_up: ms(700),
