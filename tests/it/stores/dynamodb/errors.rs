@@ -102,8 +102,10 @@ async fn a_request_is_repeated_only_once_while_others_succeed() {
     let locker = gateway.connect().await;
     let reads = Arc::new(AtomicUsize::new(0));
     let reads_so_far = Arc::clone(&reads);
+    let scans = AtomicUsize::new(0);
     gateway.play(move |request| {
-        if request.action != "Scan" {
+        // A third scan succeeds, so that endless repetition fails the test instead of hanging it.
+        if request.action != "Scan" || scans.fetch_add(1, SeqCst) >= 2 {
             return Some(request.forward());
         }
         // Another request succeeds before each rejection.
