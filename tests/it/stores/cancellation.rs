@@ -90,6 +90,8 @@ async fn assert_cancellation_costs_at_most_one_release<S: Store>(open: impl Asyn
         rival.lock(key).wait(TTL / 3).run(async |_| ()).await.unwrap();
     }
     assert!(locker.shutdown(TTL / 3).await.is_empty());
+    // No shutdown waits for the checks for a late grant, the first of which would follow after 100 ms.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(requests.releases_of("busy"), 0);
     for name in ["free", "reader", "pair", "blocked"] {
         assert!(requests.releases_of(name) <= 1, "{name}: {} releases", requests.releases_of(name));

@@ -5,7 +5,7 @@ use std::io;
 
 use super::*;
 use crate::LockBuilder;
-use crate::store::{Fault, Verb};
+use crate::store::{Fault, Store, Verb};
 
 async fn is_unknown(request: LockBuilder) -> bool {
     let error = request.wait(2 * SECOND).acquire().await.expect_err("the store is down");
@@ -57,6 +57,33 @@ async fn a_refused_key_does_not_hide_the_grant_of_the_one_before_it() {
 
     assert!(is_unknown(locker.lock_many(["j", "k"])).await);
     assert!(is_key_held(&locker, "j").await && !is_key_held(&locker, "k").await);
+}
+
+/// Acquires keys one by one, and lets the keeper await the response to a cancelled attempt.
+struct OneByOne(FaultStore<MemoryStore>);
+
+impl Store for OneByOne {
+    crate::__forward_store!(0: name supports acquire renew release inspect list force_release collect audit);
+
+    fn finishes_cancelled_requests(&self) -> bool {
+        true
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_cancelled_between_two_keys_is_checked_only_for_a_request_in_doubt() {
+    for (second, is_in_doubt) in [(Fault::Refuse, false), (Fault::LoseAnswer, true)] {
+        let (_, store) = locker_without(Feature::AtomicMany);
+        let locker = Locker::simulated(OneByOne(store.clone()), &SimMachine::new(1));
+        store.faults().once(Verb::Acquire, Fault::LateAnswer(SECOND / 10));
+        store.faults().once(Verb::Acquire, second);
+
+        cancel_after(SECOND / 20, locker.lock_many(["j", "k", "l"]).acquire()).await;
+        tokio::time::sleep(100 * SECOND).await;
+
+        assert_eq!(store.faults().calls(Verb::Acquire), 2);
+        assert_eq!(store.faults().calls(Verb::Release) > 3, is_in_doubt);
+    }
 }
 
 #[tokio::test(start_paused = true)]
