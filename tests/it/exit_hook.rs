@@ -83,6 +83,19 @@ async fn a_guard_dropped_before_main_returns_is_released() {
 }
 
 #[tokio::test]
+async fn a_key_that_settles_is_released_before_the_exit() {
+    let Some(directory) = child_directory() else {
+        assert!(!run_child("a_key_that_settles_is_released_before_the_exit").await.is_key_held);
+        return;
+    };
+    let locker = Locker::new(open_store(&directory).await);
+    let call =
+        locker.lock("k").max_hold(Duration::from_secs(1)).run(async |_| std::future::pending::<()>().await);
+    assert!(call.await.unwrap_err().is_lost());
+    write_file(&directory, "exiting", "");
+}
+
+#[tokio::test]
 async fn a_leadership_dropped_before_an_exit_is_released() {
     let Some(directory) = child_directory() else {
         assert!(!run_child("a_leadership_dropped_before_an_exit_is_released").await.is_key_held);

@@ -52,8 +52,8 @@ async fn returning_resigns_unless_the_lock_was_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_releases_as_soon_as_the_body_has_stopped() {
-    for (cleanup, seconds, output) in [(None, 0, None), (Some(2), 2, Some(())), (Some(99), 10, None)] {
+async fn shutdown_releases_as_soon_as_the_body_has_ended_or_settled() {
+    for (cleanup, seconds, output) in [(None, 1, None), (Some(2), 2, Some(())), (Some(99), 10, None)] {
         let (locker, successor, _) = lockers();
         let body = async move |leader: Leader| {
             let Some(cleanup) = cleanup else { return pending().await };

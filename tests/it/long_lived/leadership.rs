@@ -73,7 +73,8 @@ async fn reaching_max_hold_causes_no_backoff() {
     while terms < 30 {
         terms += u32::from(leadership.changed().await.unwrap().is_some());
     }
-    assert!(started.elapsed() < SECOND * 30, "{:?}", started.elapsed());
+    // Each term lasts a second, and settles for another.
+    assert!(started.elapsed() < SECOND * 60, "{:?}", started.elapsed());
 }
 
 /// A locker whose acquisitions are denied until the flag is cleared, and the counts of its requests.

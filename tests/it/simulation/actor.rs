@@ -185,13 +185,14 @@ struct CheckedBody<'a, F> {
     world: &'a Arc<World>,
     op: u64,
     stops_on_loss: bool,
+    is_suspended: bool,
     work: Pin<Box<F>>,
 }
 
 impl<'a, F: Future> CheckedBody<'a, F> {
     fn new(world: &'a Arc<World>, op: u64, stops_on_loss: bool, work: F) -> Self {
         world.history.with_call(op, |op| op.body_alive = true);
-        Self { world, op, stops_on_loss, work: Box::pin(work) }
+        Self { world, op, stops_on_loss, is_suspended: false, work: Box::pin(work) }
     }
 }
 
@@ -200,12 +201,18 @@ impl<F: Future> Future for CheckedBody<'_, F> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         self.world.on_body_poll(self.op, self.stops_on_loss);
-        self.work.as_mut().poll(cx)
+        self.is_suspended = false;
+        let poll = self.work.as_mut().poll(cx);
+        self.is_suspended = poll.is_pending();
+        poll
     }
 }
 
 impl<F> Drop for CheckedBody<'_, F> {
     fn drop(&mut self) {
+        if self.is_suspended {
+            self.world.history.record_cut_off(self.op, self.world.clock.elapsed());
+        }
         self.world.on_body_dropped(self.op);
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockattr::{LockBuilder, Locker, OnCancel, OnLost, Wait};
 
-use super::scenario::{Job, Scenario, Sharing};
+use super::scenario::{InjectedBug, Job, Scenario, Sharing};
 use crate::rng::Rng;
 
 #[derive(Clone, Debug)]
@@ -21,6 +21,8 @@ pub(super) struct CallSpec {
     pub(super) records_outcome: bool,
     pub(super) sharing: Sharing,
     pub(super) style: CallStyle,
+    /// Applies unless the style is `Expire`.
+    pub(super) on_cancel: OnCancel,
     pub(super) steps: usize,
     /// The body panics after that many steps.
     pub(super) panic_at_step: Option<usize>,
@@ -102,6 +104,11 @@ impl CallSpec {
                 CallStyle::SelfDeadlock,
                 CallStyle::Reentrant,
             ]),
+            on_cancel: if scenario.settles && scenario.bug != Some(InjectedBug::SkipsSettling) {
+                OnCancel::Settle
+            } else {
+                OnCancel::Release
+            },
             steps,
             panic_at_step: rng.percent(scenario.panic_percent).then(|| rng.below(steps + 1)),
             cancel: rng.percent(scenario.cancelled_percent).then(|| {
@@ -167,7 +174,7 @@ impl CallSpec {
             .renew(self.renew)
             .rerun_failed(self.rerun_failed)
             .record_outcome(self.records_outcome)
-            .on_cancel(if self.style == CallStyle::Expire { OnCancel::Expire } else { OnCancel::Release })
+            .on_cancel(if self.style == CallStyle::Expire { OnCancel::Expire } else { self.on_cancel })
             .on_lost(if self.style == CallStyle::ContinueOnLoss { OnLost::Continue } else { OnLost::Cancel });
         if let Some(min) = self.min_hold {
             builder = builder.min_hold(min);

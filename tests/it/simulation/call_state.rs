@@ -29,6 +29,8 @@ pub(super) struct CallState {
     pub(super) body_alive: bool,
     /// Whether its body has returned or panicked.
     pub(super) body_ended: bool,
+    /// If its body was cut off, until when its keys must stay locked.
+    pub(super) settles_until: Duration,
     pub(super) lost: bool,
     pub(super) view: Option<HolderView>,
 }

@@ -32,6 +32,8 @@ pub(super) enum Violation {
     PolledAfterLoss,
     /// A lease was released or handed off under its body, or after that was stopped with `on_cancel = expire`.
     ReleasedWhileBodyAlive,
+    /// The lease of a body that was cut off was released or handed off before its key had settled.
+    ReleasedUnsettled,
     /// A body with `on_cancel = finish` was stopped although it held its lock.
     BodyCutShort,
     /// A lock was lost, or a key was busy, and no event explains it.
@@ -73,6 +75,7 @@ pub(super) enum Situation {
     /// A call with `on_cancel` was dropped while its body ran.
     FinishedAfterCancel,
     LeftToExpire,
+    Settled,
     SkippedInUsedWindow,
     SkippedInMinHold,
     /// A window was granted again after a grant that no body used, without `rerun_failed`.
@@ -162,6 +165,7 @@ impl History {
             store_reported_lost: false,
             body_alive: false,
             body_ended: false,
+            settles_until: Duration::ZERO,
             lost: false,
             view: None,
         };
@@ -263,6 +267,7 @@ impl History {
     /// "held".
     pub(super) fn record_handoff(&self, op: u64) {
         self.state().handoffs += 1;
+        self.check_settled(op, self.clock.elapsed());
         let under_body =
             self.with_call(op, |op| op.body_alive || op.is_unfinished(CallStyle::Expire)) == Some(true);
         if under_body {
@@ -299,6 +304,9 @@ impl History {
             self.record_violation(Violation::ReleasedWhileBodyAlive, || {
                 format!("{key} of {op} was released while its body was there")
             });
+        }
+        if self.with_call(op, |op| op.has_run_under(key, token)) == Some(true) {
+            self.check_settled(op, self.clock.elapsed());
         }
     }
 

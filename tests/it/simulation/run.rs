@@ -107,6 +107,9 @@ async fn check_no_orphans(world: &World) {
         // A dropped call's body may still have to finish, or its lease to expire.
         wait += scenario.longest_ttl() * 2;
     }
+    if scenario.settles {
+        wait += scenario.longest_ttl() / 3;
+    }
     if scenario.clock_jumps {
         // A process whose clock jumped may consider a lease expired while the store still has it.
         wait += scenario.longest_ttl();

@@ -37,6 +37,8 @@ pub(super) enum InjectedBug {
     FalseResponses,
     /// The store ignores a minimum hold.
     IgnoresMinHold,
+    /// A call whose key is to settle releases it at once.
+    SkipsSettling,
     /// The clocks of machines run slow by a third.
     SlowClientClocks,
     /// The store grants a key although its `once_per` window is used.
@@ -109,6 +111,8 @@ pub(super) struct Scenario {
     pub(super) cancelled_percent: u64,
     /// Whether half of the calls finish their body or let their lease expire if they are dropped.
     pub(super) has_on_cancel: bool,
+    /// Whether the other calls let their key settle, instead of releasing it at once.
+    pub(super) settles: bool,
     pub(super) panic_percent: u64,
     pub(super) lock_delay: Duration,
     pub(super) atomic_many: bool,
@@ -177,6 +181,7 @@ impl Scenario {
             short_sections: false,
             sharing: Sharing::Exclusive,
             has_on_cancel: false,
+            settles: false,
             job: None,
             job_pauses: false,
             bug: None,

@@ -160,7 +160,7 @@ async fn losing_the_reentered_or_the_new_key_stops_the_body() {
             inner.await.expect_err("it is lost").is_lost()
         });
         assert!(tokio::time::timeout(100 * SECOND, outer).await.expect("it is stopped").expect("it goes on"));
-        wait_until_free(&locker, "a").await;
+        wait_until_settled(&locker, "a", 10).await;
         wait_until_free(&locker, "b").await;
     }
 }

@@ -125,7 +125,7 @@ async fn a_unit_inside_the_body_expires_with_it() {
     assert!(limited.run_to_completion(body).await.is_err());
     assert_runs_out(&locker, "row").await;
     cancel_after(20 * SECOND, request.run(body)).await;
-    wait_until_free(&locker, "row").await;
+    wait_until_settled(&locker, "row", 2).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,7 +147,7 @@ async fn a_unit_that_the_running_body_drops_is_released() {
     let call =
         expiring(locker.lock("k")).run(async |_| cancel_after(SECOND, hang_in_unit(locker.clone())).await);
     call.await.expect("it is free");
-    wait_until_free(&locker, "row").await;
+    wait_until_settled(&locker, "row", 2).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -158,7 +158,7 @@ async fn a_unit_releases_a_key_that_is_not_renewed() {
         hang(locker.lock("k")).await
     });
     cancel_after(SECOND, work).await;
-    wait_until_free(&locker, "row").await;
+    wait_until_settled(&locker, "row", 3).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -168,7 +168,7 @@ async fn a_unit_in_a_moved_body_ignores_the_body_that_it_has_left() {
         locker.lock("inner").run_to_completion(|_| cancel_after(2 * SECOND, hang_in_unit(locker.clone())));
     cancel_after(SECOND, expiring(locker.lock("k")).run(async |_| inner.await)).await;
     sleep(SECOND).await;
-    wait_until_free(&locker, "row").await;
+    wait_until_settled(&locker, "row", 2).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -157,7 +157,7 @@ async fn a_renewal_that_panics_is_a_loss_and_is_reported_as_one() {
     let locker = Locker::simulated(PanicsAtRenewal(store()), &SimMachine::new(1));
     let ended = locker.lock("k").expires(3 * SECOND).run(async |_| std::future::pending::<()>().await).await;
     assert_eq!(ended.err().as_ref().and_then(cause), Some(LossCause::RenewalDied));
-    wait_until_free(&locker, "k").await;
+    wait_until_settled(&locker, "k", 1).await;
 }
 
 /// A body that records each poll and its drop, and whether the lock was held at that moment.
@@ -303,9 +303,13 @@ async fn renewal_continues_if_logging_a_warning_panics() {
 
 /// The process may end as soon as the call has returned.
 #[tokio::test(start_paused = true)]
-async fn after_max_hold_the_lock_is_released_before_the_call_returns() {
+async fn after_max_hold_a_lock_that_does_not_settle_is_released_before_the_call_returns() {
     let (locker, _) = locker();
-    let running = locker.lock("k").max_hold(SECOND).run(async |_| std::future::pending::<()>().await);
+    let running = locker
+        .lock("k")
+        .max_hold(SECOND)
+        .on_cancel(crate::OnCancel::Release)
+        .run(async |_| std::future::pending::<()>().await);
     assert_eq!(running.await.err().as_ref().and_then(cause), Some(LossCause::MaxHold));
     assert!(!is_key_held(&locker, "k").await);
 }

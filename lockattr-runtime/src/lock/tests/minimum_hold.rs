@@ -72,8 +72,10 @@ async fn a_minimum_hold_outlasts_max_hold_unless_that_has_stopped_the_body() {
         for_each_kind(async |locker, request| {
             let request = request.min_hold(3_600 * SECOND).max_hold(10 * SECOND);
             assert_eq!(request.run(|_| tokio::time::sleep(work * SECOND)).await.is_ok(), is_kept);
+            // A body that was stopped has settled by then.
+            tokio::time::sleep(3 * SECOND).await;
             assert_eq!(is_key_held(locker, "k").await, is_kept);
-            tokio::time::sleep(3_590 * SECOND).await;
+            tokio::time::sleep(3_587 * SECOND).await;
             assert_eq!(is_key_held(locker, "k").await, is_kept);
             tokio::time::sleep(2 * SECOND).await;
             assert!(!is_key_held(locker, "k").await);

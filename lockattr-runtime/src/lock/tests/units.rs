@@ -198,7 +198,8 @@ async fn losing_one_lock_stops_the_unit_and_releases_the_others() {
     });
     let error = ran.await.expect_err("it was forced");
     assert!(error.is_lost() && error.key() == Some("a"), "{error}");
-    assert!(gone.get() && !is_key_held(&locker, "b").await);
+    assert!(gone.get());
+    wait_until_settled(&locker, "b", 10).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,224 @@
+//! `on_cancel = settle`: a body that is cut off keeps its key while its last request ends.
+
+use std::future::pending;
+
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::store::Verb;
+use crate::{LockBuilder, OnCancel};
+
+const MILLI: Duration = Duration::from_millis(1);
+
+async fn hang(request: LockBuilder) -> Result<(), LockError> {
+    request.run(async |_| pending().await).await
+}
+
+/// Asserts that `key` becomes free after `time`.
+async fn assert_settles(locker: &Locker, key: &str, time: Duration) {
+    let started = Instant::now();
+    while is_key_held(locker, key).await {
+        assert!(started.elapsed() < time + 5 * MILLI, "{key} is still held after {time:?}");
+        sleep(MILLI).await;
+    }
+    assert!(started.elapsed() + 5 * MILLI >= time, "{key} was free after {:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_time_grows_with_the_hold_within_its_limits() {
+    for (held, expires, kept) in [(1, 60, 100), (500, 60, 1_500), (30_000, 60, 10_000), (30_000, 6, 2_000)] {
+        let (locker, _) = locker();
+        cancel_after(held * MILLI, hang(locker.lock("k").expires(expires * SECOND))).await;
+        assert_settles(&locker, "k", kept * MILLI).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_kind_but_a_reader_settles_after_a_drop_or_max_hold() {
+    for is_dropped in [true, false] {
+        for_each_kind(async |locker, request| {
+            let kept = if request.get_options().read { Duration::ZERO } else { 1_500 * MILLI };
+            if is_dropped {
+                cancel_after(500 * MILLI, hang(request)).await;
+            } else {
+                assert!(hang(request.max_hold(500 * MILLI)).await.is_err_and(|error| error.is_lost()));
+            }
+            assert_settles(locker, "k", kept).await;
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_return_a_panic_or_on_cancel_release_frees_the_key_at_once() {
+    let (locker, _) = locker();
+    for panics in [false, true] {
+        let call = locker.lock("k").run(async move |_| {
+            sleep(SECOND).await;
+            assert!(!panics);
+        });
+        assert_eq!(tokio::spawn(call).await.is_err(), panics);
+        assert_settles(&locker, "k", Duration::ZERO).await;
+    }
+    cancel_after(SECOND, hang(locker.lock("k").on_cancel(OnCancel::Release))).await;
+    assert_settles(&locker, "k", Duration::ZERO).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_is_not_extended_for_it() {
+    let (locker, store) = faulty_locker();
+    cancel_after(5 * SECOND, hang(locker.lock("k").expires(6 * SECOND).renew(false))).await;
+    sleep(800 * MILLI).await;
+    assert!(is_key_held(&locker, "k").await);
+    sleep(190 * MILLI).await;
+    assert!(!is_key_held(&locker, "k").await);
+    assert_eq!(store.faults().calls(Verb::Renew), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_finish_body_that_cannot_expire_settles() {
+    let (locker, _) = locker();
+    let limited = locker.lock("k").max_hold(SECOND);
+    for request in [limited.clone().renew(false), limited.clone().min_hold(SECOND / 2)] {
+        assert!(request.run_to_completion(|_| pending::<()>()).await.is_err());
+        assert_settles(&locker, "k", 3 * SECOND).await;
+    }
+    let reentered = locker.lock("k").reentrant(true).run_to_completion(|_| pending::<()>());
+    drop(limited.min_hold(SECOND / 2).run(async |_| reentered.await).await);
+    assert_settles(&locker, "k", 3 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_unit_settles_when_it_is_dropped_or_loses_another_key() {
+    for limit in [SECOND, 100 * SECOND] {
+        let (locker, _) = locker();
+        let work = crate::unit(async {
+            locker.lock("row").in_unit().await?;
+            locker.lock("poll").on_cancel(OnCancel::Release).in_unit().await?;
+            locker.lock("limited").max_hold(limit).in_unit().await?;
+            pending::<Result<(), LockError>>().await
+        });
+        let is_lost = tokio::time::timeout(SECOND + MILLI, Box::pin(work)).await.is_ok();
+        assert_eq!(is_lost, limit == SECOND);
+        assert_settles(&locker, "poll", Duration::ZERO).await;
+        assert_settles(&locker, "row", 3 * SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_guard_settles_only_if_it_is_dropped_with_a_body() {
+    let (locker, _) = locker();
+    let call = locker.lock("outer").run(async |_| {
+        let moved = locker.lock("moved").await.expect("it is free");
+        let _kept = locker.lock("kept").await.expect("it is free");
+        tokio::spawn(async move {
+            sleep(SECOND).await;
+            drop(moved);
+        });
+        sleep(SECOND).await;
+        assert_settles(&locker, "moved", Duration::ZERO).await;
+        pending::<()>().await;
+    });
+    cancel_after(2 * SECOND, call).await;
+    assert_settles(&locker, "kept", 6 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_guard_that_outlives_a_cut_off_body_ends_normally() {
+    let (locker, _) = locker();
+    let mut passed_on = None;
+    let call = locker.lock("outer").run(async |_| {
+        passed_on = locker.lock("k").await.ok();
+        pending::<()>().await;
+    });
+    cancel_after(SECOND, call).await;
+    drop(passed_on.expect("it was free"));
+    assert_settles(&locker, "k", Duration::ZERO).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_run_settles_only_on_request() {
+    let (locker, _) = locker();
+    for (request, kept) in [(locker.lock("k"), 0), (locker.lock("k").on_cancel(OnCancel::Settle), 3)] {
+        cancel_after(SECOND, request.try_run(async |_| pending::<()>().await)).await;
+        assert_settles(&locker, "k", kept * SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_settles_for_a_second() {
+    let (locker, _) = locker();
+    let lead = || locker.lock("k").lead(async |_| pending::<()>().await);
+    cancel_after(30 * SECOND, lead()).await;
+    assert_settles(&locker, "k", SECOND).await;
+
+    let leader = tokio::spawn(lead());
+    sleep(30 * SECOND).await;
+    let started = Instant::now();
+    assert!(locker.shutdown(30 * SECOND).await.is_empty());
+    assert_eq!((started.elapsed().as_secs(), is_key_held(&locker, "k").await), (1, false));
+    assert!(matches!(leader.await, Ok(Ok(None))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lease_is_not_handed_off() {
+    let (locker, _) = locker();
+    let blocker = locker.lock("k").acquire().await.expect("it is free");
+    let request = locker.lock("k").wait(Wait::Forever);
+    let (first, second) = (tokio::spawn(hang(request.clone())), tokio::spawn(request.acquire()));
+    sleep(SECOND).await;
+    drop(blocker);
+    sleep(MILLI).await;
+    first.abort();
+    let cancelled = Instant::now();
+    drop(second.await.expect("no panic").expect("it waits"));
+    assert!((100 * MILLI..110 * MILLI).contains(&cancelled.elapsed()), "{:?}", cancelled.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_of_the_same_locker_waits_briefly_or_is_told_when_to_retry() {
+    let (locker, _) = locker();
+    cancel_after(300 * MILLI, hang(locker.lock("k"))).await;
+    locker.lock("k").run(async |_| ()).await.expect("it waits for 900 ms");
+
+    cancel_after(SECOND, hang(locker.lock("k"))).await;
+    let error = locker.lock("k").acquire().await.expect_err("it settles");
+    assert_eq!(error.retry_after(), Some(3 * SECOND));
+    assert!(error.to_string().contains("is released in 3.0s: its last call was cancelled"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_settling_permit_does_not_hide_one_that_is_being_released() {
+    let (locker, store) = faulty_locker();
+    let permit = || locker.lock("k").permits(2);
+    let guard = permit().acquire().await.expect("it is free");
+    cancel_after(3 * SECOND, hang(permit())).await;
+    store.faults().once(Verb::Release, crate::store::Fault::LateRequest(10 * MILLI));
+    drop(guard);
+    drop(permit().acquire().await.expect("the dropped guard's permit is free"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flush_or_shutdown_leaves_no_key_locked() {
+    for (grace, took) in [(None, 500), (Some(0), 500), (Some(3), 3_500), (Some(30), 10_000)] {
+        let (locker, _) = locker();
+        cancel_after(5 * SECOND, hang(locker.lock_many(["j", "k"]))).await;
+        let started = Instant::now();
+        match grace {
+            Some(grace) => assert!(locker.shutdown(grace * SECOND).await.is_empty()),
+            None => locker.flush().await,
+        }
+        assert!(started.elapsed().abs_diff(took * MILLI) < 5 * MILLI, "{grace:?}: {:?}", started.elapsed());
+        assert!(!is_key_held(&locker, "j").await && !is_key_held(&locker, "k").await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_that_is_cut_off_after_the_grace_period_settles_briefly() {
+    let (locker, _) = locker();
+    let call = tokio::spawn(hang(locker.lock("k")));
+    sleep(5 * SECOND).await;
+    assert_eq!(locker.shutdown(SECOND).await.len(), 1);
+    call.abort();
+    assert_settles(&locker, "k", 500 * MILLI).await;
+}
