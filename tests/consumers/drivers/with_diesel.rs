@@ -3,7 +3,7 @@
 use diesel::sql_types::BigInt;
 use diesel_async::{AsyncConnection, AsyncPgConnection, RunQueryDsl, SimpleAsyncConnection};
 
-#[lockattr::distributed_lock(key = "account:{id}", wait = 5, held = held)]
+#[lockattr::distributed_lock(key = "account:{id}", wait = 5, held = held, release = awaited)]
 pub async fn close(db: &mut AsyncPgConnection, id: i64) -> anyhow::Result<()> {
     db.transaction(async |tx| {
         diesel::sql_query("delete from account where id = $1").bind::<BigInt, _>(id).execute(tx).await?;

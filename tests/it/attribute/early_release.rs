@@ -1,4 +1,4 @@
-//! Functions whose work outlives them: `release = unit`, and the warnings without it.
+//! Functions whose work outlives them: `release = unit`, and the signatures that need no `release`.
 
 use std::future::ready;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -62,81 +62,41 @@ async fn outside_a_unit_the_body_does_not_run() {
     assert_eq!(transaction.0, 0);
 }
 
+/// `tests/ui/fail/outlives_lock.rs` has the signatures that are rejected.
 #[tokio::test]
-async fn each_mistake_is_logged_once_unless_it_is_intended() {
-    #[distributed_lock(key = "k")]
-    async fn borrows(_: &mut Transaction) -> Result<(), LockError> {
-        Ok(())
-    }
-
-    #[distributed_lock(key = "k")]
-    async fn defers() -> Result<impl Future<Output = ()>, LockError> {
-        Ok(ready(()))
-    }
-
-    type PgTransaction<'a> = &'a Transaction;
-    #[distributed_lock(key = "k")]
-    async fn begins() -> Result<PgTransaction<'static>, LockError> {
-        Ok(&Transaction(0))
-    }
+async fn an_explicit_release_or_a_similar_name_is_accepted() {
+    trait TaskExecutor<'a> {}
+    impl TaskExecutor<'_> for () {}
 
     #[distributed_lock(key = "k", release = awaited)]
-    async fn intended(_: &mut Transaction) -> Result<(), LockError> {
-        Ok(())
+    async fn intended(_: &mut Transaction) -> Result<impl Future<Output = bool>, LockError> {
+        Ok(ready(is_held("k")))
     }
 
     #[distributed_lock(key = "k")]
-    async fn harmless(_payment: &Transaction, owned: Transaction) -> Result<Transaction, LockError> {
-        Ok(owned)
+    async fn harmless(_payment: &Transaction, _: impl TaskExecutor<'_>) -> Result<Transaction, LockError> {
+        Ok(Transaction(is_held("k").into()))
     }
 
-    let (_locks, warnings, mut transaction) = (isolate(), WarningCounter::default(), Transaction::default());
-    let _subscriber = tracing::subscriber::set_default(warnings.clone());
-
-    intended(&mut transaction).await.unwrap();
-    harmless(&transaction, Transaction::default()).await.unwrap();
-    assert_eq!(warnings.count(), 0);
-
-    for _ in 0..2 {
-        borrows(&mut transaction).await.unwrap();
-        defers().await.unwrap().await;
-        begins().await.unwrap();
-        assert_eq!(warnings.count(), 3);
-    }
-}
-
-#[tokio::test]
-async fn a_streaming_method_like_tonics_is_logged() {
     #[async_trait::async_trait]
-    trait Service {
-        type EventsStream;
+    trait Listener {
         type Stream;
-        async fn events(&self) -> Result<Option<Self::EventsStream>, LockError>;
         async fn accept(&self) -> Result<Self::Stream, LockError>;
     }
 
     #[async_trait::async_trait]
-    impl Service for () {
-        type EventsStream = ();
-        type Stream = ();
-        #[distributed_lock(key = "k")]
-        async fn events(&self) -> Result<Option<Self::EventsStream>, LockError> {
-            Ok(None)
-        }
-
+    impl Listener for () {
+        type Stream = bool;
         #[distributed_lock(key = "k")]
         async fn accept(&self) -> Result<Self::Stream, LockError> {
-            Ok(())
+            Ok(is_held("k"))
         }
     }
 
-    let (_locks, warnings) = (isolate(), WarningCounter::default());
-    let _subscriber = tracing::subscriber::set_default(warnings.clone());
-
-    ().accept().await.unwrap();
-    assert_eq!(warnings.count(), 0);
-    ().events().await.unwrap();
-    assert_eq!(warnings.count(), 1);
+    let (_locks, mut transaction) = (isolate(), Transaction::default());
+    assert!(intended(&mut transaction).await.unwrap().await);
+    assert_eq!(harmless(&transaction, ()).await.unwrap().0, 1);
+    assert!(().accept().await.unwrap());
 }
 
 #[tokio::test]
