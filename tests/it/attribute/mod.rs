@@ -26,6 +26,7 @@ mod mistyped_keys;
 mod on_cancel;
 mod options;
 mod other_attributes;
+mod overlap;
 mod receivers;
 mod scope;
 mod send;

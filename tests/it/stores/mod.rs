@@ -103,6 +103,8 @@ mod on_call;
 mod one_off_rows;
 #[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "redis"))]
 mod outages;
+#[cfg(all(unix, feature = "etcd", feature = "postgres", feature = "redis", feature = "sqlite"))]
+mod overlaps;
 #[cfg(all(
     unix,
     feature = "mongodb",
