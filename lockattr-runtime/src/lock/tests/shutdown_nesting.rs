@@ -37,7 +37,7 @@ fn is_rejected<T>(result: &Result<T, LockError>) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn jobs_may_nest_at_any_depth_and_other_bodies_may_not() {
+async fn jobs_may_nest_other_jobs_at_any_depth_and_other_bodies_may_not() {
     type Options = fn(LockBuilder) -> LockBuilder;
     let cases: [(Options, bool); 3] = [
         (|request| request.once_per(3_600 * SECOND), true),
@@ -54,11 +54,12 @@ async fn jobs_may_nest_at_any_depth_and_other_bodies_may_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_finishing_body_may_nest_but_its_caller_may_not() {
+async fn a_finishing_body_may_nest_for_longer_than_its_caller() {
     let (locker, _) = locker();
     let outer = locker.lock("job").run(async |_| {
         let inner = locker.lock("job").reentrant(true).run_to_completion(|_| nest(locker.clone()));
         inner.await.expect("it reenters").expect("it may nest");
+        sleep(SECOND).await;
         locker.lock("k").acquire().await
     });
     assert!(is_rejected(&during_shutdown(&locker, outer).await));
@@ -291,4 +292,31 @@ async fn a_rate_limit_does_not_admit_a_job_that_is_left_to_the_rerun() {
     });
     assert_eq!(during_shutdown(&first, job).await.ok(), Some(Ok([false, false, true, true])));
     assert!(repeated_job(&successor, "inner").acquire().await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_body_nests_calls_for_half_of_the_grace_period_and_at_most_five_seconds() {
+    for (grace, limit) in [(4, 2), (10, 5), (3_600, 5)] {
+        for is_step_busy in [false, true] {
+            let (locker, _) = locker();
+            let blocker =
+                locker.lock(if is_step_busy { "step" } else { "other" }).acquire().await.expect("it is free");
+            let started = Instant::now();
+            let endless = async {
+                let steps = locker.lock("loop").run(async |_| {
+                    let step =
+                        || locker.lock("step").wait(Wait::Forever).run(async |_| sleep(SECOND / 10).await);
+                    while step().await.is_ok() {}
+                });
+                steps.await.expect("it is free");
+                drop(blocker);
+            };
+            let ((), still_held) = tokio::join!(biased; endless, locker.shutdown(grace * SECOND));
+            assert_eq!(
+                (started.elapsed().as_secs(), still_held.len()),
+                (limit, 0),
+                "{grace} s, {is_step_busy}"
+            );
+        }
+    }
 }
