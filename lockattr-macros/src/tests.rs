@@ -13,7 +13,7 @@ const ARGUMENTS: &[&str] = &[
     r#"key = "a", held = held, on_error = map(|e| id + e), once_per = "15m", mode = read, reentrant"#,
     "key = { let a = 1; a }, lease = lease, locker = self.locks, crate = a::b, renew = false",
     r#"key = concat!("a", "b"), min_hold = 1, max_hold = ttl() * 2, on_error = return"#,
-    r#"key = "a", once_per = "@daily", rerun_failed, catch_up, on_busy = skip_done"#,
+    r#"key = "a", once_per = "@daily", time_zone = "UTC", rerun_failed, catch_up, on_busy = skip_done"#,
 ];
 
 /// Valid functions, which the tests mutate.

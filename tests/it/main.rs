@@ -39,6 +39,8 @@ mod recipes;
 #[cfg(any(feature = "_searches", feature = "postgres", feature = "redis"))]
 #[cfg_attr(not(feature = "_searches"), allow(dead_code, reason = "only the simulation uses all of it"))]
 mod rng;
+#[cfg(all(unix, feature = "cron"))]
+mod schedules;
 #[cfg(feature = "testing")]
 mod service;
 #[cfg(feature = "_searches")]

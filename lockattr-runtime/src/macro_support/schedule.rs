@@ -8,7 +8,7 @@ use crate::schedule::Schedule;
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a `once_per` window",
     label = "expected a `Duration`, an integer number of seconds or a `Schedule`",
-    note = "a string is only accepted as a literal; parse any other with `Schedule::new`"
+    note = "a string is only accepted as a literal; parse any other with `Schedule::with_time_zone`"
 )]
 pub trait LockWindow {
     /// Sets the window.

@@ -58,23 +58,26 @@ struct ZonedCrons {
 pub struct InvalidSchedule(String);
 
 impl Schedule {
-    /// Parses a cron expression in the time zone of its prefix, or else in the system's, as cron does.
+    /// Parses a cron expression in the time zone of its prefix, or else in UTC.
     ///
     /// The `CRON_TZ` environment variable does not choose the zone. If it differs from the system's, a warning is logged.
     ///
     /// # Errors
     ///
-    /// Fails if the expression is invalid or has more than 366 days between runs, or if `TZ` names an unknown zone.
+    /// Fails if the expression is invalid or has more than 366 days between runs. Without a prefix, it also fails unless
+    /// the host is on UTC all year, since its local time may have been meant.
     pub fn new(expression: &str) -> Result<Self, InvalidSchedule> {
         Self::parse_or_reuse(expression, None, None)
     }
 
     /// Parses a cron expression in an IANA time zone, such as `Europe/Helsinki` or `UTC`.
     ///
+    /// `system` is the host's own zone, so **hosts in two zones each run the job**.
+    ///
     /// # Errors
     ///
-    /// Same as [`new`](Self::new), and fails if the expression's prefix names a different zone or the system's time zone
-    /// database lacks the zone. UTC needs no database.
+    /// Fails if the expression is invalid or has more than 366 days between runs, if its prefix names a different zone, or
+    /// if the system's time zone database lacks the zone. UTC needs no database.
     pub fn with_time_zone(expression: &str, time_zone: &str) -> Result<Self, InvalidSchedule> {
         Self::parse_or_reuse(expression, Some(time_zone), None)
     }
@@ -147,7 +150,7 @@ impl Schedule {
     /// The window of the scheduled time that a run belongs to if it starts now.
     pub(crate) fn current_window(&self) -> Result<Window, InvalidSchedule> {
         // Not while parsing, because a program may parse its configuration before it sets up logging.
-        if matches!(self.0.zone_source, ZoneSource::System) {
+        if self.0.zone_source.is_system() {
             zone::check_cron_tz(&self.0.zone);
         }
         self.window_at(Timestamp::now()).ok_or_else(|| self.too_rare_error())
