@@ -64,6 +64,7 @@ impl<'a> RunReport<'a> {
     async fn warn_if_grace_ends(&self) -> Infallible {
         let mut grace_ended = self.job.request.locker.inner.grace_ended.subscribe();
         drop(grace_ended.wait_for(|has_ended| *has_ended).await);
+        log::print_failure(&self.job.name, self.time, "the run has outlasted the shutdown's grace period");
         log::left_by_shutdown(&self.job.name, self.time);
         self.is_shutdown_logged.store(true, Ordering::Relaxed);
         // The shutdown waits for this.
