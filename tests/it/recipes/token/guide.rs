@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Call this if `saved_token` returned `None`. The `wait` outlasts the lease of one refresh that hangs or crashes.
-#[lockattr::distributed_lock(key = "oauth:{account}", wait = 90, on_cancel = finish, max_hold = 10)]
+/// Call this if `saved_token` returned `None`. After a refresh that hangs or crashes, calls get `Busy` for a minute.
+#[lockattr::distributed_lock(key = "oauth:{account}", wait = 5, on_cancel = finish, max_hold = 10)]
 async fn refresh(account: u64) -> anyhow::Result<String> {
     if let Some(token) = saved_token(account).await? {
         return Ok(token);

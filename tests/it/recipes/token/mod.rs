@@ -13,8 +13,9 @@ static TOKEN: OnceLock<String> = OnceLock::new();
 static FAILED_UNTIL: OnceLock<Instant> = OnceLock::new();
 static REQUESTS: AtomicU32 = AtomicU32::new(0);
 
-async fn saved_token(_account: u64) -> anyhow::Result<Option<String>> {
-    Ok(TOKEN.get().cloned())
+/// Only account 7 needs the provider.
+async fn saved_token(account: u64) -> anyhow::Result<Option<String>> {
+    Ok(if account == 7 { TOKEN.get().cloned() } else { Some("token".to_owned()) })
 }
 
 async fn save_token(_account: u64, token: &str) -> anyhow::Result<()> {
@@ -47,4 +48,25 @@ async fn waiters_share_a_failure_and_then_a_token() {
     sleep(Duration::from_secs(5)).await;
     assert!(stampede().await.iter().all(Result::is_ok));
     assert_eq!(REQUESTS.load(SeqCst), 2);
+}
+
+/// With the options of the tutorial's payment. It charges for two seconds.
+#[lockattr::distributed_lock(key = "order:{order}", wait = 10, on_cancel = finish, max_hold = 20)]
+async fn pay(order: u64) -> anyhow::Result<()> {
+    refresh(8).await?;
+    sleep(Duration::from_secs(2)).await;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crashed_refresh_stops_no_payment_halfway() {
+    let locks = lockattr::testing::isolate_paused();
+    let _crashed_host = locks.lock("oauth:8").renew(false).await.unwrap();
+    let payment = async |order| {
+        sleep(Duration::from_secs(order)).await;
+        pay(order).await.map_err(|error| error.downcast::<lockattr::LockError>().unwrap())
+    };
+    let results = join_all((0..70).map(payment)).await;
+    assert!(results.iter().all(|result| result.as_ref().err().is_none_or(lockattr::LockError::is_busy)));
+    assert!(results[0].is_err() && results[69].is_ok());
 }
