@@ -1,47 +1,109 @@
-//! The keeper calls the log subscriber, so the manual's non-blocking writer must keep a stalled pipe away from it.
+//! A log writer that blocks stops no renewal. Each test runs itself again as a child process, because the keeper uses
+//! the global subscriber, which other tests must not inherit.
 
-use std::io::{Read as _, pipe};
+use std::io::{self, Write};
+use std::process::Command;
 use std::time::Duration;
 
-use lockattr::Locker;
 use lockattr::store::{Fault, FaultStore, MemoryStore, Verb};
+use lockattr::{Guard, Locker};
 use tracing::Level;
 
-use crate::children::ChildProcess;
-
 const CHILD_ENV: &str = "LOCKATTR_TEST_BLOCKED_LOG";
-const EXPIRES: Duration = Duration::from_secs(6);
+const EXPIRES: Duration = Duration::from_secs(3);
 
-#[tokio::test]
-async fn a_lock_survives_a_stalled_pipe_behind_a_non_blocking_writer() {
-    if std::env::var_os(CHILD_ENV).is_none() {
-        // The keeper uses the global subscriber, which other tests must not inherit.
-        let test = "blocked_log::a_lock_survives_a_stalled_pipe_behind_a_non_blocking_writer";
-        assert!(ChildProcess::start(test, CHILD_ENV, "1").0.wait().unwrap().success());
+/// In the parent, runs `test` in a child that must pass, and returns its stderr.
+fn stderr_of_child(test: &str) -> Option<String> {
+    std::env::var_os(CHILD_ENV).is_none().then(|| {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        let output = command
+            .args(["--exact", &format!("blocked_log::{test}"), "--nocapture"])
+            .env(CHILD_ENV, "1")
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    })
+}
+
+/// Makes the keeper log a loss for each of `count` locks. Keep the guards, or their release is logged too.
+fn lose_locks(count: usize) -> Vec<Guard> {
+    let locker = Locker::new(MemoryStore::new());
+    let lock =
+        |index| locker.lock(format!("lost:{index}")).max_hold(Duration::from_millis(200)).acquire_blocking();
+    let guards = (0..count).map(|index| lock(index).unwrap()).collect();
+    // The keeper works in the order of time, so it has noticed every loss when this call gives up.
+    let blocker = locker.lock("blocker").acquire_blocking().unwrap();
+    locker.lock("blocker").wait(Duration::from_secs(1)).acquire_blocking().unwrap_err();
+    locker.blocking().release(blocker).unwrap();
+    guards
+}
+
+#[test]
+fn a_lock_is_renewed_while_its_body_holds_the_stream() {
+    if let Some(log) = stderr_of_child("a_lock_is_renewed_while_its_body_holds_the_stream") {
+        let line = log.lines().find(|line| line.contains("renewal failed, retrying")).expect(&log);
+        assert!(line.contains(r#"template="export" store="memory" error=the request failed"#), "{line}");
+        let line = log.lines().find(|line| line.contains("lock acquired")).expect(&log);
+        assert!(line.contains("request{id=7}:lock.acquire{"), "{line}");
         return;
     }
-    let (mut input, output) = pipe().unwrap();
-    let (writer, _flush) =
-        tracing_appender::non_blocking::NonBlockingBuilder::default().buffered_lines_limit(16).finish(output);
-    let dropped = writer.error_counter();
-    tracing_subscriber::fmt().with_max_level(Level::DEBUG).with_writer(writer).init();
-    tracing::info!("{}", "more than the pipe takes ".repeat(100_000));
-    // A writer thread that started late would free a place in the full queue.
-    input.read_exact(&mut [0]).unwrap();
-    while dropped.dropped_lines() == 0 {
-        tracing::info!("the queue fills");
-    }
-
+    tracing_subscriber::fmt().with_max_level(Level::DEBUG).with_writer(io::stderr).init();
     let store = FaultStore::new(MemoryStore::new());
     let faults = store.faults();
-    let guard = Locker::new(store).lock("k").expires(EXPIRES).acquire().await.unwrap();
-    let before = dropped.dropped_lines();
-    faults.once(Verb::Renew, Fault::Refuse);
-    // The keeper logs the failure before it retries.
-    while faults.calls(Verb::Renew) < 2 {
-        guard.check().unwrap();
-        tokio::time::sleep(Duration::from_millis(20)).await;
+    let locker = Locker::new(store);
+    let _span = tracing::info_span!("request", id = 7).entered();
+    let export = locker.blocking().run(locker.lock("export").expires(EXPIRES), |held| {
+        let _stream = io::stderr().lock();
+        // The keeper logs the failure before it retries.
+        faults.once(Verb::Renew, Fault::Refuse);
+        while held.remaining() > EXPIRES / 10 && faults.calls(Verb::Renew) < 4 {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        faults.calls(Verb::Renew)
+    });
+    assert_eq!(export.unwrap(), 4);
+}
+
+#[test]
+fn lines_beyond_the_queue_are_counted() {
+    const LOCKS: usize = 5_000;
+    if let Some(log) = stderr_of_child("lines_beyond_the_queue_are_counted") {
+        let notice = log.lines().find(|line| line.contains("log lines were dropped")).expect("a notice");
+        let dropped: usize = notice.rsplit_once("lines=").unwrap().1.parse().unwrap();
+        assert_eq!((log.matches("lock lost").count(), dropped), (4_096, LOCKS - 4_096));
+        return;
     }
-    assert!(dropped.dropped_lines() > before, "the keeper logged nothing");
-    guard.release().await.unwrap();
+    tracing_subscriber::fmt().with_max_level(Level::WARN).with_writer(io::stderr).init();
+    let stream = io::stderr().lock();
+    std::mem::forget(lose_locks(LOCKS));
+    drop(stream);
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(lockattr::flush());
+}
+
+/// Takes a tenth of a second for each line.
+struct SlowStderr;
+
+impl Write for SlowStderr {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        std::thread::sleep(Duration::from_millis(100));
+        io::stderr().write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn an_exit_waits_for_the_lines_in_the_queue() {
+    if let Some(log) = stderr_of_child("an_exit_waits_for_the_lines_in_the_queue") {
+        assert_eq!(log.matches("lock lost").count(), 3, "{log}");
+        return;
+    }
+    tracing_subscriber::fmt().with_max_level(Level::WARN).with_writer(|| SlowStderr).init();
+    let stream = io::stderr().lock();
+    std::mem::forget(lose_locks(3));
+    drop(stream);
+    std::process::exit(0);
 }

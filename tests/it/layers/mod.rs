@@ -47,7 +47,10 @@ const LAYERS: &[(&str, &[&str])] = &[
             "lock::locker", "ticks",
         ],
     ),
-    ("lock::connect", &["rt", "store::contract", "store::connect", "lock::state", "lock::locker"]),
+    (
+        "lock::connect",
+        &["rt", "store::contract", "store::connect", "lock::state", "lock::engine", "lock::locker"],
+    ),
     ("registry", &["rt", "lock"]),
     ("macro_support", &["rt", "held", "lock", "registry"]),
 ];
@@ -213,4 +216,21 @@ fn a_cycle_is_found() {
     assert!(cycles("lock", &imports).is_empty());
     imports.extend(parse("lock::b::inner", "use crate::lock::a::A;"));
     assert_eq!(cycles("lock", &imports), [("a", "b"), ("b", "a")].into());
+}
+
+/// `tracing`'s own macros would call the application's writer on the keeper.
+#[test]
+fn the_runtime_logs_only_through_its_own_macros() {
+    for file in sources(&repository().join("lockattr-runtime/src")) {
+        let text = fs::read_to_string(&file).unwrap();
+        let is_exempt = file.ends_with("rt/logging.rs") || file.iter().any(|name| name == "tests");
+        let mut words = text
+            .lines()
+            .filter(|line| line.starts_with("use tracing::"))
+            .flat_map(|line| line.split([' ', ':', '{', '}', ',', ';']));
+        let macros = ["error", "warn", "info", "debug", "trace", "event"];
+        let is_direct = words.any(|word| macros.contains(&word))
+            || macros.iter().any(|name| text.contains(&format!("tracing::{name}!")));
+        assert!(is_exempt || !is_direct, "{}", file.display());
+    }
 }
