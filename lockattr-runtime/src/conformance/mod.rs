@@ -324,6 +324,8 @@ suite! {
         a_waiter_dropped_anywhere_does_not_stand_in_the_way;
         a_guard_is_renewed_beyond_its_ttl;
         a_forced_guard_is_lost;
+        a_cancelled_body_keeps_its_key_for_a_while;
+        a_finished_body_is_lost_only_if_another_holder_has_run;
         a_lost_answer_is_asked_for_again;
         an_outcome_that_stays_unknown_is_undone;
         a_request_that_arrives_after_later_owners_is_undone;
