@@ -209,6 +209,8 @@ async fn a_request_to_a_standalone_server_waits_for_the_pool_only_once() {
     let application = async {
         let again = async {
             timeout(Duration::from_secs(2), started(3)).await.ok();
+            // The driver reports a checkout before it queues it, and the keeper may be preempted in between.
+            tokio::time::sleep(Duration::from_millis(500)).await;
             occupy(60).await
         };
         tokio::join!(occupy(3), again)
