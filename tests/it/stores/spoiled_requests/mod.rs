@@ -39,6 +39,7 @@ const FAULTS: [Fault; 3] = [Fault::DropRequest, Fault::LoseResponse, Fault::Lose
 /// An outage lasts for the call's whole wait, so only that wait is short.
 const WAIT_IN_OUTAGE: Duration = Duration::from_secs(3);
 const WAIT: Duration = Duration::from_secs(60);
+const MAX_EXTRA_BURSTS: usize = 5;
 
 /// Spoils each request of `scenario` in turn. Returns whether one of them was a batch.
 async fn spoil_each_request(
@@ -69,15 +70,23 @@ async fn spoil_each_request(
     Ok(has_spoiled_batch)
 }
 
-/// Returns whether each fault has spoiled a batch.
-async fn sweep(program: impl Program + 'static) -> bool {
+/// Plays every scenario with every fault. If the store `has_batches`, each fault must also spoil one of those.
+async fn sweep(program: impl Program + 'static, has_batches: bool) {
     let server = Server::start(program).unwrap();
     let rival = Locker::connect(&server.url()).await.unwrap();
 
-    let series = FAULTS.map(|fault| {
-        try_join_all(SCENARIOS.map(|scenario| spoil_each_request(&server, &rival, scenario, fault)))
+    let series = FAULTS.map(async |fault| {
+        let spoil = |scenario| spoil_each_request(&server, &rival, scenario, fault);
+        let mut lacks_batch = !try_join_all(SCENARIOS.map(spoil)).await?.contains(&true) && has_batches;
+        // Timing decides which requests of a burst are batches, so one series can miss them all. Each further series is
+        // checked like the first.
+        for _ in 0..MAX_EXTRA_BURSTS {
+            lacks_batch = lacks_batch && !spoil(Scenario::Burst).await?;
+        }
+        ensure!(!lacks_batch, "{fault:?} has spoiled no batch");
+        Ok(())
     });
-    try_join_all(series).await.unwrap().iter().all(|batches| batches.contains(&true))
+    try_join_all(series).await.unwrap();
 }
 
 #[tokio::test]
@@ -95,12 +104,12 @@ async fn the_control_on_two_servers_fails() {
 
 #[tokio::test]
 async fn redis() {
-    assert!(sweep(Redis::default()).await, "no batch was spoiled");
+    sweep(Redis::default(), true).await;
 }
 
 #[tokio::test]
 async fn postgres() {
-    assert!(sweep(Postgres::with(&["max_connections=300"]).migrating()).await, "no batch was spoiled");
+    sweep(Postgres::with(&["max_connections=300"]).migrating(), true).await;
 }
 
 /// `ci/full.sh` runs these.
@@ -110,46 +119,46 @@ mod others {
     #[tokio::test]
     async fn mysql() {
         let server = MariaDb::with(&["max-connections=300"]).migrating();
-        assert!(sweep(server).await, "no batch was spoiled");
+        sweep(server, true).await;
     }
 
     #[tokio::test]
     async fn mongodb() {
-        assert!(sweep(MongoDb::default()).await, "no batch was spoiled");
+        sweep(MongoDb::default(), true).await;
     }
 
     #[tokio::test]
     async fn standalone_mongodb() {
-        assert!(sweep(MongoDb::standalone(&[])).await, "no batch was spoiled");
+        sweep(MongoDb::standalone(&[]), true).await;
     }
 
     #[tokio::test]
     async fn etcd() {
-        sweep(Etcd::standalone().unwrap()).await;
+        sweep(Etcd::standalone().unwrap(), false).await;
     }
 
     #[tokio::test]
     async fn zookeeper() {
-        sweep(ZooKeeper::standalone()).await;
+        sweep(ZooKeeper::standalone(), false).await;
     }
 
     #[tokio::test]
     async fn nats() {
-        sweep(Nats::default()).await;
+        sweep(Nats::default(), false).await;
     }
 
     #[tokio::test]
     async fn kubernetes() {
-        sweep(Kubernetes::default()).await;
+        sweep(Kubernetes::default(), false).await;
     }
 
     #[tokio::test]
     async fn s3() {
-        sweep(S3::Minio).await;
+        sweep(S3::Minio, false).await;
     }
 
     #[tokio::test]
     async fn dynamodb() {
-        sweep(Dynoxide).await;
+        sweep(Dynoxide, false).await;
     }
 }
