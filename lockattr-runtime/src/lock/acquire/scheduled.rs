@@ -10,7 +10,6 @@ use crate::lease::FencingToken;
 use crate::lock::state::queue::ExhaustedWindow;
 use crate::lock::state::retry::GiveUpReason;
 use crate::observe::jobs;
-use crate::options::Wait;
 use crate::schedule::Window;
 use crate::time::Moment;
 
@@ -115,10 +114,9 @@ impl Acquisition<'_> {
         // retried, and shorter than the allowance for clock skew.
         const MAX_DELAY_PAST_DEADLINE: Duration = Duration::from_secs(10);
 
-        let options = self.request.options;
-        let (Some(_), Wait::AtMost(limit)) = (&options.once_per_schedule, options.wait) else {
-            return Ok(());
-        };
+        let Some(window) = &self.request.options.schedule_window else { return Ok(()) };
+        // A grace period may extend the wait, but not beyond what the schedule allows.
+        let limit = self.request.started.until(self.retry.last_attempt_at()).min(window.max_wait);
         if now.since(self.request.started) <= limit + MAX_DELAY_PAST_DEADLINE {
             return Ok(());
         }

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use super::inner::LockerInner;
 use super::release::{PendingRelease, ReleaseOnDrop};
+use super::renewal::start_monitoring;
 use crate::error::Locked;
 use crate::held::validity::Outstanding;
 use crate::held::{Grant, HandoffBudget, HeldState, HoldParams};
@@ -227,6 +228,7 @@ impl Claim {
         };
         let hold = Arc::new(HeldState::new(params, Arc::clone(&self.leases), self.outstanding, grant));
         leases.start_hold(&hold, hold.next_check_at(now).unwrap_or(now));
+        start_monitoring(&self.inner);
         // Do this last, so that the lease is still released if the application's subscriber panics above.
         self.leases = Arc::default();
         hold

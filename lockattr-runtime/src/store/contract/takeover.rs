@@ -1,8 +1,11 @@
-//! What a store tells a locker about takeover.
+//! What a built-in store tells a locker beyond the public contract.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
-/// What a store tells a locker about takeover. Not part of the public API.
+use super::ServerMonitor;
+
+/// What a store tells a locker about takeover, its audit and its server. Not part of the public API.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct TakeoverInfo {
@@ -14,4 +17,6 @@ pub struct TakeoverInfo {
     pub(crate) is_requested: bool,
     /// Whether `Locker::new` audits the store: a built-in one, or a wrapper that forwards this.
     pub(crate) is_auditable: bool,
+    /// `None` if the store has no grace period. It is no method of `Store`, because a wrapper would lose it in silence.
+    pub monitor: Option<Arc<dyn ServerMonitor>>,
 }

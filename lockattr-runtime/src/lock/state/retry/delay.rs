@@ -23,6 +23,7 @@ pub(crate) enum DelayRule {
     OnDemandList,
     Backoff,
     Contention,
+    Grace,
     Wakeup,
     Window,
     LocalHolder,

@@ -81,6 +81,13 @@ impl Quorum {
         // A majority can still succeed while at most `spare` nodes fail. The combined error is therefore lasting, or
         // not retryable, only if more nodes than that return such an error.
         let spare = self.nodes.len() - self.majority_size();
+        let errors = || responses.iter().filter_map(|response| response.as_ref().err());
+        if errors().filter(|error| error.grace_left().is_none()).count() <= spare
+            && let Some(grace) =
+                errors().filter(|error| error.grace_left().is_some()).min_by_key(|error| error.grace_left())
+        {
+            return error.with_retry_policy_of(grace);
+        }
         if lasting > spare { error.lasting() } else { error.not_retryable_if(permanent > spare) }
     }
 

@@ -15,6 +15,7 @@ mod grant;
 #[cfg(test)]
 #[cfg(feature = "_searches")]
 mod model;
+mod monitor;
 mod options;
 mod records;
 mod round;
@@ -34,7 +35,7 @@ use self::votes::NodeResponses;
 use crate::error::{LockError, StoreError};
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed};
 use crate::rt::env::Env;
-use crate::store::contract::{Audit, Feature, Finding, Level, Store, TtlRange, Usage};
+use crate::store::contract::{Audit, Feature, Finding, Level, Store, TakeoverInfo, TtlRange, Usage};
 
 /// How long a node may take to scan many keys.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -60,7 +61,8 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// A quorum grants one lease at a time ([`Level::P1`]), provided that:
 ///
-/// * No store loses data. Keep one that did out of the quorum for the longest `expires` in use.
+/// * No store loses data, or its grace period covers the loss, as on Redis. Keep any other store that has lost data out of
+///   the quorum for the longest `expires` in use.
 /// * The stores' clock rates are within 1% of each other, and no clock is set forward.
 /// * The stores are independent. One server under two addresses gets two votes, which is not detected.
 ///
@@ -141,6 +143,10 @@ impl Store for Quorum {
     fn location(&self) -> Option<String> {
         let nodes = self.nodes.iter().map(|node| node.location().unwrap_or_else(|| node.name().to_owned()));
         Some(format!("quorum of {}", nodes.collect::<Vec<_>>().join(", ")))
+    }
+
+    fn takeover_info(&self) -> TakeoverInfo {
+        TakeoverInfo { monitor: monitor::of_nodes(&self.nodes), ..TakeoverInfo::default() }
     }
 
     fn default_prefix(&self) -> &'static str {

@@ -200,6 +200,7 @@ pub(super) fn takeover_info(database: &Path, takeover_option: Option<bool>) -> T
         directory: (takeover_option != Some(false)).then(|| PathBuf::from(directory)),
         is_requested: takeover_option == Some(true),
         is_auditable: true,
+        monitor: None,
     }
 }
 

@@ -1,0 +1,43 @@
+//! The grace period in a quorum. Each node has its own gate, so one that may have lost grants merely does not vote.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::round::DynStore;
+use crate::error::StoreError;
+use crate::lease::Lease;
+use crate::rt::future::{BoxFuture, join_all};
+use crate::store::contract::{Occasion, ServerMonitor};
+use crate::time::Moment;
+
+#[derive(Debug)]
+struct NodeMonitors(Vec<Arc<dyn ServerMonitor>>);
+
+pub(super) fn of_nodes(nodes: &[DynStore]) -> Option<Arc<dyn ServerMonitor>> {
+    let monitors: Vec<_> = nodes.iter().filter_map(|node| node.takeover_info().monitor).collect();
+    (!monitors.is_empty()).then(|| Arc::new(NodeMonitors(monitors)) as _)
+}
+
+impl ServerMonitor for NodeMonitors {
+    fn known_grace(&self, _: &Lease, _: Occasion) -> Option<Duration> {
+        Some(Duration::ZERO)
+    }
+
+    fn check<'a>(
+        &'a self,
+        leases: &'a [&'a Lease],
+        occasion: Occasion,
+    ) -> BoxFuture<'a, Result<Duration, StoreError>> {
+        Box::pin(async move {
+            let checks: Vec<_> = self.0.iter().map(|node| node.check(leases, occasion)).collect();
+            join_all(checks)
+                .await
+                .into_iter()
+                .try_fold(Duration::ZERO, |longest, left| Ok(longest.max(left?)))
+        })
+    }
+
+    fn changed_at(&self) -> Moment {
+        self.0.iter().map(|node| node.changed_at()).max().unwrap_or_default()
+    }
+}

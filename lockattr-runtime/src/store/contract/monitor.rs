@@ -1,0 +1,89 @@
+//! The grace period: a server that may have lost grants gives no new ones until their holders have noticed.
+//!
+//! A store only reports on its server. The gate here keeps new grants back, and `engine::renewal` has the holders' side.
+//!
+//! Invariant: a call gets a grant only from a server that was checked, and whose grace period is over.
+
+use std::fmt;
+use std::pin::Pin;
+use std::time::Duration;
+
+use super::health::HealthSignal;
+use crate::error::{Capability, StoreError};
+use crate::lease::Lease;
+use crate::rt::abandoned::is_abandoned;
+use crate::rt::future::BoxFuture;
+use crate::time::Moment;
+
+/// Why a server is checked.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occasion {
+    BeforeRequest,
+    AfterGrant,
+    Holding,
+}
+
+impl Occasion {
+    /// How old the last check may be, if the server can be replaced behind an open connection.
+    #[must_use]
+    pub const fn max_check_age(self) -> Duration {
+        Duration::from_millis(match self {
+            Self::BeforeRequest => 1000,
+            Self::AfterGrant => 2000,
+            Self::Holding => 500,
+        })
+    }
+}
+
+/// What a store knows about the restarts and failovers of its servers. Not part of the public API.
+#[doc(hidden)]
+pub trait ServerMonitor: fmt::Debug + Send + Sync {
+    /// What is left of the grace period on the server of `lease`, or `None` if that needs a check.
+    fn known_grace(&self, lease: &Lease, occasion: Occasion) -> Option<Duration>;
+
+    /// Checks the servers of `leases`, and returns the longest rest of a grace period.
+    fn check<'a>(
+        &'a self,
+        leases: &'a [&'a Lease],
+        occasion: Occasion,
+    ) -> BoxFuture<'a, Result<Duration, StoreError>>;
+
+    /// When a check last found that a server may have lost leases.
+    fn changed_at(&self) -> Moment;
+}
+
+/// Awaits the acquisition `request`, unless a server of `leases` is in a grace period.
+pub(super) async fn gate<T: HealthSignal>(
+    monitor: Option<&dyn ServerMonitor>,
+    leases: &[Lease],
+    request: Pin<&mut impl Future<Output = Result<T, StoreError>>>,
+) -> Result<T, StoreError> {
+    let Some(monitor) = monitor.filter(|_| leases.iter().any(Lease::is_monitored)) else {
+        return request.await;
+    };
+    let is_open =
+        |occasion| leases.iter().all(|lease| monitor.known_grace(lease, occasion) == Some(Duration::ZERO));
+
+    if !is_open(Occasion::BeforeRequest) {
+        let checked = Box::pin(fail_during_grace(monitor, leases, Occasion::BeforeRequest)).await;
+        checked.map_err(StoreError::before_request)?;
+    }
+    let response = request.await?;
+    // The store may have reconnected since the check, or a pooler may have kept the request for another server.
+    if response.proven_capability() == Capability::Grant && !is_open(Occasion::AfterGrant) && !is_abandoned()
+    {
+        let checked = Box::pin(fail_during_grace(monitor, leases, Occasion::AfterGrant)).await;
+        checked.map_err(|error| error.partial_if(true))?;
+    }
+    Ok(response)
+}
+
+async fn fail_during_grace(
+    monitor: &dyn ServerMonitor,
+    leases: &[Lease],
+    occasion: Occasion,
+) -> Result<(), StoreError> {
+    let left = monitor.check(&Vec::from_iter(leases), occasion).await?;
+    if left.is_zero() { Ok(()) } else { Err(StoreError::grace(left)) }
+}
