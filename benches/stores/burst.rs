@@ -44,7 +44,7 @@ pub(crate) fn lock_two_keys(locker: &Locker, key: &str) -> LockBuilder {
 pub(crate) async fn start_store(store: &str, directory: &Path) -> Result<(Option<Server>, String), Failure> {
     let server = match store {
         "sqlite" => None,
-        "redis" => Some(Server::start(Redis::default())?),
+        "redis" => Some(Server::start(Redis::settled())?),
         "postgres" => Some(Server::start(Postgres::default().migrating())?),
         "mysql" => Some(Server::start(MariaDb::default().migrating())?),
         "mongodb" => Some(Server::start(MongoDb::default())?),

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::redis::Redis;
+use super::redis::{NO_GRACE, Redis};
 use super::sentinel::wait_until;
 use super::{Failure, Server, free_port};
 
@@ -84,7 +84,7 @@ impl Cluster {
     /// The URL with all nodes.
     pub fn url(&self) -> String {
         let addresses: Vec<_> = self.addresses().iter().map(ToString::to_string).collect();
-        format!("redis+cluster://{}", addresses.join(","))
+        format!("redis+cluster://{}{NO_GRACE}", addresses.join(","))
     }
 
     /// The index of one of the primaries.

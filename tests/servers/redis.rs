@@ -9,18 +9,32 @@ use std::time::Duration;
 
 use super::{Endpoint, Failure, Program, find_binary};
 
+/// The query of every URL for a test server. Otherwise each first call would wait for the grace period of a new server.
+pub const NO_GRACE: &str = "?lockattr_grace=0";
+
+/// A test server's URL with the default grace period.
+pub fn with_grace(url: &str) -> String {
+    url.replace(NO_GRACE, "")
+}
+
 /// A server without persistence, unless its arguments enable it.
 #[derive(Debug, Default)]
 pub struct Redis {
     arguments: Vec<String>,
     /// Options for the locker, at the end of the URL.
     url_options: &'static str,
+    is_settled: bool,
 }
 
 impl Redis {
     /// A server with these extra arguments. The first may be a configuration file.
     pub fn with(arguments: &[&str]) -> Self {
-        Self { arguments: arguments.iter().map(ToString::to_string).collect(), url_options: "" }
+        Self { arguments: arguments.iter().map(ToString::to_string).collect(), ..Self::default() }
+    }
+
+    /// Acts like a server that has long been up: its URL is plain, yet no call waits for a grace period.
+    pub fn settled() -> Self {
+        Self { is_settled: true, ..Self::default() }
     }
 
     /// Syncs each write to disk before replying. With `appendfsync everysec` a crash can undo an acknowledged write.
@@ -31,7 +45,7 @@ impl Redis {
     /// Evicts random keys when its memory is full, like a cache.
     pub fn evicting() -> Self {
         let arguments = ["--maxmemory", "4mb", "--maxmemory-policy", "allkeys-random"];
-        Self { url_options: "?allow_eviction=true", ..Self::with(&arguments) }
+        Self { url_options: "&allow_eviction=true", ..Self::with(&arguments) }
     }
 
     /// A replica of the server on this port. It counts as ready once it has synchronized.
@@ -134,6 +148,11 @@ impl Program for Redis {
             return if replies.contains(&format!(":{replicas}\r\n")) { Ok(()) } else { Err(replies.into()) };
         }
 
+        // A missing marker starts no grace period after a flush.
+        if self.is_settled {
+            Self::send(endpoint.address(), &["FLUSHALL"])?;
+        }
+
         // A server that requires a password is ready, too.
         if reply.starts_with(b"+PONG") || reply.starts_with(b"-NOAU") {
             return Ok(());
@@ -142,7 +161,8 @@ impl Program for Redis {
     }
 
     fn url(&self, address: SocketAddr) -> String {
-        format!("redis://{address}{}", self.url_options)
+        let query = if self.is_settled { "" } else { NO_GRACE };
+        format!("redis://{address}{query}{}", self.url_options)
     }
 }
 

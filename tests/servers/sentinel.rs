@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::redis::Redis;
+use super::redis::{NO_GRACE, Redis};
 use super::{Endpoint, Failure, Program, SERVER_TIMEOUT, Server};
 
 /// The primary's name among the Sentinels.
@@ -55,7 +55,7 @@ impl Program for Sentinel {
 /// The URL with all these Sentinels.
 pub fn url(sentinels: impl IntoIterator<Item = SocketAddr>) -> String {
     let addresses: Vec<_> = sentinels.into_iter().map(|address| address.to_string()).collect();
-    format!("redis+sentinel://{}/{PRIMARY_NAME}", addresses.join(","))
+    format!("redis+sentinel://{}/{PRIMARY_NAME}{NO_GRACE}", addresses.join(","))
 }
 
 /// Servers of which one is the primary, and the Sentinels that watch it.

@@ -114,7 +114,7 @@ impl Fixture {
     }
 
     fn from_failover_group(url: &str, group: FailoverGroup) -> Self {
-        let store = format!("{url}?replicas=1");
+        let store = format!("{url}&replicas=1");
         Self { direct_url: store.clone(), store_url: store, failover_group: Some(group), ..Self::default() }
     }
 

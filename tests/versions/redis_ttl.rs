@@ -19,7 +19,7 @@ const LOCK_DELAY: Duration = Duration::from_secs(3600);
 
 pub(crate) fn check(old: &Path, new: &Path) -> Result<(), Failure> {
     let directory = tempfile::tempdir()?;
-    let (program, clock) = Clocked::new(Redis::default(), directory.path())?;
+    let (program, clock) = Clocked::new(Redis::settled(), directory.path())?;
     let server = Server::start(program)?;
 
     let run = |worker: &Path, scenario: &str| -> Result<(), Failure> {

@@ -129,7 +129,7 @@ fn measure(options: &Options) -> Result<(), Failure> {
     let languages: Vec<_> = libraries.iter().map(|library| library.language).collect();
     let foreign = Foreign::install(&libraries::target_directory()?.join("peers"), &languages);
     let (server, proxies) = start_apart(|| {
-        let server = Server::start(Redis::default())?;
+        let server = Server::start(Redis::settled())?;
         let mut proxies = BTreeMap::new();
         for delay in [network::NEAR, network::FAR] {
             proxies.insert(delay, network::start(server.endpoint.address(), delay)?);

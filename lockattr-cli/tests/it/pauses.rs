@@ -123,7 +123,7 @@ fn an_unconfirmed_pause_or_resume_says_to_repeat_it() {
 
     // No replica ever acknowledges these writes.
     for line in ["pause report --for 1h", "resume report"] {
-        let text = call(&user, &format!("{line} --url '{}?replicas=1'", server.url()), 69);
+        let text = call(&user, &format!("{line} --url '{}&replicas=1'", server.url()), 69);
         assert!(text.contains("Repeat the command once the store is healthy"), "{text}");
     }
 }

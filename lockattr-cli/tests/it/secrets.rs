@@ -92,7 +92,7 @@ fn a_nested_run_finds_the_password_file_but_does_not_inherit_the_password() {
 fn a_second_question_mark_is_reported_without_any_value() {
     let server = Server::start(Redis::with(&[])).unwrap();
     for (query, warnings) in [("clientname=hunter2?lockattr_fast_sharing=true", 1), ("family=0", 0)] {
-        let user = User::with_url(&format!("{}?{query}", server.url()));
+        let user = User::with_url(&format!("{}&{query}", server.url()));
         let output = user.lockattr("run -k k -- true").output().unwrap();
         let text = output_text(&output);
         assert_eq!((exit_code(output.status), text.matches("second `?`").count()), (0, warnings), "{text}");

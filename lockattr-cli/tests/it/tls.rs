@@ -30,7 +30,7 @@ fn redis_is_verified_unless_the_url_opts_out() {
     let (_server, url) = start_redis(&authority);
     let ca = authority.ca.display();
 
-    assert_eq!(run(&format!("{url}?ca={ca}")), (0, String::new()));
+    assert_eq!(run(&format!("{url}?ca={ca}&lockattr_grace=0")), (0, String::new()));
     let (status, output) = run(&url);
     assert!(status == 69 && output.contains("not trusted") && output.contains("`ca="), "{output}");
     let (status, output) = run(&format!("{url}?ssl_cert_reqs=none"));

@@ -145,7 +145,7 @@ async fn a_cancellation_costs_at_most_one_release_on_redis_cluster() {
 #[tokio::test]
 async fn a_cancellation_costs_at_most_one_release_on_redis_sentinel() {
     let group = SentinelGroup::start(1).unwrap();
-    let url = format!("{}?replicas=1", group.url());
+    let url = format!("{}&replicas=1", group.url());
     assert_cancellation_costs_at_most_one_release(async || RedisStore::connect(&url).await.unwrap()).await;
 }
 

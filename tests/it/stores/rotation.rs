@@ -198,7 +198,7 @@ async fn redis() {
             Removal::Disconnect => server.execute(&["ACL", "DELUSER", &format!("u{user}")]),
         };
     };
-    assert_lock_survives(&format!("{}?", server.url()), create, remove).await;
+    assert_lock_survives(&format!("{}&", server.url()), create, remove).await;
 }
 
 #[tokio::test]

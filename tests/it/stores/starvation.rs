@@ -99,7 +99,7 @@ async fn redis_cluster() {
 async fn redis_with_a_replica() {
     let primary = Server::start(Redis::default()).unwrap();
     let _replica = Server::start(Redis::replica_of(primary.endpoint.port)).unwrap();
-    nobody_starves(&format!("{}?replicas=1", primary.url())).await;
+    nobody_starves(&format!("{}&replicas=1", primary.url())).await;
 }
 
 #[tokio::test]

@@ -92,7 +92,7 @@ impl Store {
             Self::Etcd => Server::start(Etcd::standalone()?),
             Self::Zookeeper => Server::start(ZooKeeper::standalone().setting("forceSync=yes")),
             Self::Nats => Server::start(Nats::default()),
-            Self::Redis | Self::Replicas => Server::start(Redis::default()),
+            Self::Redis | Self::Replicas => Server::start(Redis::settled()),
             Self::Cluster => Server::start(cluster::node()?),
         }?;
         let address = server.endpoint.address();

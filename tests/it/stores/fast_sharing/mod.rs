@@ -261,7 +261,7 @@ async fn redis() {
     let gate = Arc::<Gate>::default();
     let address = gate.start(([127, 0, 0, 1], server.port()).into()).await;
     let delayed = RedisStore::connect(&format!("redis://{address}")).await.unwrap();
-    let direct = RedisStore::connect(&format!("{}?{OPTION}", server.url())).await.unwrap();
+    let direct = RedisStore::connect(&format!("{}&{OPTION}", server.url())).await.unwrap();
     let clients = Clients { gate: &gate, delayed: &delayed, direct: &direct };
     clients.check_conditions().await;
     clients.check_combined_edits().await;

@@ -55,7 +55,7 @@ async fn a_release_notifies_watchers() {
 }
 
 async fn quiet_store(server: &Server) -> RedisStore {
-    RedisStore::connect(&format!("{}?quiet_release=true", server.url())).await.unwrap()
+    RedisStore::connect(&format!("{}&quiet_release=true", server.url())).await.unwrap()
 }
 
 fn count_published(server: &Server) -> u64 {

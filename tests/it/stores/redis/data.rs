@@ -142,7 +142,7 @@ async fn waiters_that_crashed_leave_room_for_others() {
 #[tokio::test]
 async fn the_retention_option_sets_the_redis_ttl() {
     let server = Server::start(&[]);
-    let url = format!("{}?retention=2", server.url());
+    let url = format!("{}&retention=2", server.url());
     let store = RedisStore::connect(&url).await.unwrap();
     must_acquire(&store, &lease("job")).await;
     let left = server.query::<i64>(&["PTTL", "job"]);

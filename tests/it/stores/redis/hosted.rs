@@ -12,7 +12,7 @@ use crate::stores::common::{call_every_method, must_acquire, permanent_error, re
 async fn a_missing_command_is_rejected_at_connect() {
     for (command, reason) in [("TIME", "`TIME`"), ("EVAL", "Lua"), ("WAIT", "`WAIT`"), ("HELLO", "RESP3")] {
         let server = Server::start(&["--rename-command", command, "HIDDEN"]);
-        let text = permanent_error(RedisStore::connect(&format!("{}?replicas=1", server.url())).await);
+        let text = permanent_error(RedisStore::connect(&format!("{}&replicas=1", server.url())).await);
         assert!(text.contains(reason), "{text}");
     }
 }

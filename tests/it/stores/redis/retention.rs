@@ -73,7 +73,7 @@ async fn jobs_and_fixed_keys_keep_the_week() {
 async fn a_configured_retention_applies_to_plain_locks() {
     let server = Server::start(&[]);
     for hours in [3, 168] {
-        run(Locker::connect(&format!("{}?retention={hours}", server.url())).await.unwrap().lock("k")).await;
+        run(Locker::connect(&format!("{}&retention={hours}", server.url())).await.unwrap().lock("k")).await;
         assert_kept_for(&server, "k", hours);
     }
     run(Locker::new(server.store().await).retention(48 * HOUR).unwrap().lock("k")).await;
@@ -113,7 +113,7 @@ async fn only_a_store_with_jobs_sweeps_and_only_their_prefix() {
         clock.forward(24 * HOUR).unwrap();
 
         // One service's short retention must not remove the records of others.
-        let store = RedisStore::connect(&format!("{}?retention=1", server.url())).await.unwrap();
+        let store = RedisStore::connect(&format!("{}&retention=1", server.url())).await.unwrap();
         let locker = Locker::new(store.clone());
         let _held = locker.lock("held").acquire().await.unwrap();
         assert_eq!((store.collect(168 * HOUR, 9).await.unwrap(), has_scanned()), (0, false));

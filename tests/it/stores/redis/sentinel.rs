@@ -24,7 +24,7 @@ async fn storage(name: String) -> RedisStore {
     let primary = format!("redis://{}", primary.address());
     server::create_suite_user(&primary, &["+wait"]);
     let (url, number) = (url.replacen("//", "//locks:any@", 1), server::database_number(&primary, &name));
-    RedisStore::connect(&format!("{url}/{number}?replicas=1")).await.unwrap()
+    RedisStore::connect(&format!("{url}&db={number}&replicas=1")).await.unwrap()
 }
 
 lockattr::conformance! {
@@ -55,7 +55,7 @@ async fn a_former_primary_cannot_grant_when_a_replica_is_required() {
     let watched = SentinelGroup::start(1).unwrap();
     let url = watched.url();
     let open = async |url: &str| RedisStore::connect(url).await.unwrap();
-    let (safe, unsafe_) = (open(&format!("{url}?replicas=1")).await, open(&url).await);
+    let (safe, unsafe_) = (open(&format!("{url}&replicas=1")).await, open(&url).await);
     let held = lease("held");
     assert!(matches!(safe.acquire(&held).await, Ok(Acquired::Granted { .. })));
     let level = async |store: &RedisStore| store.audit().await.unwrap().level;
@@ -147,7 +147,7 @@ async fn the_store_leaves_a_replaced_primary_that_still_responds() {
 #[tokio::test]
 async fn a_lock_outlives_its_primary() {
     let mut watched = SentinelGroup::start(1).unwrap();
-    let store = RedisStore::connect(&format!("{}?replicas=1", watched.url())).await.unwrap();
+    let store = RedisStore::connect(&format!("{}&replicas=1", watched.url())).await.unwrap();
     let held = lease("held");
     assert!(matches!(store.acquire(&held).await, Ok(Acquired::Granted { .. })));
     let former = watched.primary().unwrap();

@@ -7,7 +7,8 @@ use lockattr::lease::Lease;
 use lockattr::store::{Quorum, QuorumOptions, RedisStore};
 
 use super::access::MIN_PERMISSIONS;
-use crate::servers::{self, Program, redis::Redis};
+use crate::servers::redis::{NO_GRACE, Redis};
+use crate::servers::{self, Program};
 use crate::stores::common;
 
 /// A dedicated server for one test.
@@ -30,7 +31,7 @@ impl Server {
     }
 
     pub(crate) fn url_as(&self, user: &str, password: &str) -> String {
-        format!("{}?user={user}&pass={password}", self.url())
+        format!("{}&user={user}&pass={password}", self.url())
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -86,7 +87,7 @@ pub(crate) fn lease(key: &str) -> Lease {
 }
 
 fn url(directory: &Path) -> String {
-    format!("redis+unix://{}", Redis::socket_path(directory).to_str().unwrap())
+    format!("redis+unix://{}{NO_GRACE}", Redis::socket_path(directory).to_str().unwrap())
 }
 
 /// Opens a store for the conformance suite, in its own database on the shared server. Its user has only the permissions
@@ -119,7 +120,7 @@ fn database_url(server: &str, name: &str) -> String {
     let program = || -> Box<dyn Program> { Box::new(Redis::with(&["--databases", "1000"])) };
     let url = url(&servers::Server::shared(server, program).unwrap().directory);
     let number = database_number(&url, name);
-    format!("{url}?db={number}")
+    format!("{url}&db={number}")
 }
 
 /// The number of the database for `name` on the server at `url`, allocated on first use.

@@ -57,13 +57,23 @@ impl RedisOptions {
 
     /// Sets how many replicas must acknowledge each grant, renewal and minimum hold. Defaults to 0.
     ///
-    /// A failover loses the locks that the promoted replica lacks, so two callers may hold one key. To prevent that, set
-    /// this to the total number of replicas, in all processes.
+    /// A failover loses the locks that the promoted replica lacks. Their holders are cancelled during a
+    /// [grace period](Self::grace), and tickets, pauses and finished jobs are forgotten. To lose nothing, set this to the
+    /// total number of replicas, in all processes.
     ///
     /// While fewer replicas are available, acquisitions fail and held locks expire. After a failover, that lasts until
     /// the former primary rejoins.
     pub fn replicas(mut self, replicas: u32) -> Self {
         self.config.replicas = replicas;
+        self
+    }
+
+    /// Sets how long a server that may have lost locks grants no new ones, so that their holders stop first. Zero turns
+    /// this protection off, as for a test's own server.
+    ///
+    /// By default, that is 4 seconds after a restart, 5 after a failover with Sentinel, and 10 after any other.
+    pub fn grace(mut self, length: Duration) -> Self {
+        self.config.grace = Some(length);
         self
     }
 
@@ -214,6 +224,7 @@ impl fmt::Debug for RedisOptions {
             replicas,
             fast_sharing,
             quiet_release,
+            grace,
             credentials_provider: giver,
             ..
         } = &self.config;
@@ -223,6 +234,7 @@ impl fmt::Debug for RedisOptions {
             .field("replicas", replicas)
             .field("fast_sharing", fast_sharing)
             .field("quiet_release", quiet_release)
+            .field("grace", grace)
             .field("giver", giver)
             .finish()
     }

@@ -228,7 +228,7 @@ async fn a_removed_node_is_not_used_for_the_slot_map() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fail_over_under_load_admits_no_second_holder() {
     let mut cluster = Cluster::start(3, true).unwrap();
-    let url = format!("{}?replicas=1", cluster.url());
+    let url = format!("{}&replicas=1", cluster.url());
     let audit = RedisStore::connect(&url).await.unwrap().audit().await.unwrap();
     assert_eq!(audit.level, Level::P2, "{audit:?}");
     let careless = RedisStore::connect(&cluster.url()).await.unwrap().audit().await.unwrap();

@@ -1,5 +1,6 @@
 //! Routes each script to the server that has its key. `topology` chooses the server, and `transport` talks to it.
 
+mod monitor;
 pub(super) mod topology;
 pub(super) mod transport;
 
@@ -7,9 +8,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use redis::RedisError;
 
+use self::monitor::Monitor;
 use self::topology::cluster::Cluster;
 use self::topology::endpoint::{Endpoint, FixedAddressDiscovery, Topology};
 use self::transport::batch_queue::BatchOp;
@@ -39,6 +42,8 @@ pub(crate) struct StoreConnection {
     pub(super) collector: Collector<Arc<str>>,
     /// The prefixes of the lockers that have used minimum holds or windows.
     pub(super) job_prefixes: Mutex<BTreeSet<String>>,
+    /// `None` if the store has no grace period.
+    pub(super) monitor: Option<Arc<Monitor>>,
 }
 
 impl StoreConnection {
@@ -55,6 +60,9 @@ impl StoreConnection {
                 (Arc::clone(&cluster.seed), Some(cluster))
             }
         };
+        // Amazon MemoryDB loses no writes.
+        let has_grace = node.grace != Some(Duration::ZERO) && !endpoint.is_memorydb();
+        let monitor = has_grace.then(|| Arc::new(Monitor::new(Arc::clone(&node), cluster.clone())));
         Arc::new(Self {
             endpoint,
             node,
@@ -64,6 +72,7 @@ impl StoreConnection {
             edits,
             collector: Collector::default(),
             job_prefixes: Mutex::default(),
+            monitor,
         })
     }
 

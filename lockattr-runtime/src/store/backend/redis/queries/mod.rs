@@ -94,6 +94,7 @@ scripts! {
     REPLACE = lua!(now hset_despite_oom set_key_ttl free replace);
     EDIT = lua!(now set_key_ttl edit);
     COLLECT = lua!(now collect);
+    CHECK_SERVER = lua!(now hset_despite_oom check_server);
 }
 
 /// The same source as [`REPLACE`], used for writes that add a holder. It is a separate static so that

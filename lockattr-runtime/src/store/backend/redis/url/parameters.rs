@@ -3,7 +3,7 @@
 use crate::store::backend::redis::connection::transport::config::{Config, HOUR};
 use crate::store::support::password_file;
 use crate::store::support::tls::{TlsUrlSettings, parse_flag};
-use crate::store::support::url::split;
+use crate::store::support::url::{parse_grace, split};
 
 #[derive(Default)]
 pub(super) struct UrlCredentials {
@@ -45,7 +45,7 @@ impl QueryParameters {
                 return Err(format!(
                     "unknown URL parameter{name}; Redis accepts `allow_eviction=`, `retention=`, `replicas=`, `ca=`, \
                      `cert=`, `key=`, `insecure=`, `quiet_release=`, `lockattr_fast_sharing=`, `lockattr_password_file=`, \
-                     `sentinel_username=` and `sentinel_password=`"
+                     `lockattr_grace=`, `sentinel_username=` and `sentinel_password=`"
                 ));
             }
         }
@@ -72,6 +72,7 @@ impl QueryParameters {
                 options.retention =
                     Some(HOUR * hours.ok_or("`retention=` must be a number of hours from 1 to 168")?);
             }
+            "lockattr_grace" | "grace" => options.grace = Some(parse_grace(value)?),
             "replicas" => {
                 options.replicas =
                     value.parse().map_err(|_| "`replicas=` must be a number, as in `replicas=1`")?;

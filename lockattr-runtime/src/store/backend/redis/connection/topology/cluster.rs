@@ -157,12 +157,25 @@ impl Cluster {
         Ok(primaries.into_iter().map(open).collect())
     }
 
-    async fn node_for_slot(self: &Arc<Self>, slot: u16) -> Result<Arc<Node>, StoreError> {
+    /// The node that has `slot`, according to the cached slot map.
+    pub(crate) fn known_node_for_slot(self: &Arc<Self>, slot: u16) -> Option<Arc<Node>> {
+        let owner = self.state.lock().slots.primary_for_slot(slot).cloned();
+        owner.map(|owner| self.get_or_create_node(owner))
+    }
+
+    /// The first of `name0`, `name1` and so on that is on the same node as `slot`. All clients choose the same.
+    pub(crate) fn numbered_key_beside(&self, name: &str, slot: u16) -> Option<String> {
+        let ClusterState { slots, .. } = &*self.state.lock();
+        let is_beside = |key: &String| slots.primary_for_slot(hash_slot(key)) == slots.primary_for_slot(slot);
+        // Enough for a node with a single slot.
+        (0..200_000).map(|number| format!("{name}{number}")).find(is_beside)
+    }
+
+    pub(crate) async fn node_for_slot(self: &Arc<Self>, slot: u16) -> Result<Arc<Node>, StoreError> {
         self.seed.check_not_forked()?;
         for is_last in [false, true] {
-            let owner = self.state.lock().slots.primary_for_slot(slot).cloned();
-            match owner {
-                Some(owner) => return Ok(self.get_or_create_node(owner)),
+            match self.known_node_for_slot(slot) {
+                Some(node) => return Ok(node),
                 None if is_last => break,
                 None => self.refresh_slot_map(None).await?,
             }
@@ -188,7 +201,10 @@ impl Cluster {
     }
 
     /// Refreshes the slot map. Concurrent callers share one refresh.
-    async fn refresh_slot_map(self: &Arc<Self>, failed: Option<SlotAndFailedNode>) -> Result<(), StoreError> {
+    pub(crate) async fn refresh_slot_map(
+        self: &Arc<Self>,
+        failed: Option<SlotAndFailedNode>,
+    ) -> Result<(), StoreError> {
         self.seed.check_not_forked()?;
         fail_if_abandoned()?;
         let before = self.state.lock().generation;
@@ -333,6 +349,10 @@ impl ServerDiscovery for AnyClusterNodeDiscovery {
 struct ClusterPrimaryDiscovery(Weak<Cluster>);
 
 impl ServerDiscovery for ClusterPrimaryDiscovery {
+    fn is_cluster_primary(&self) -> bool {
+        true
+    }
+
     fn fallback_tls_hostnames(&self, address: &ConnectionAddr) -> Vec<String> {
         self.0.upgrade().map(|cluster| cluster.fallback_tls_hostnames(address)).unwrap_or_default()
     }

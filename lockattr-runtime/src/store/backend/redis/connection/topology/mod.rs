@@ -4,4 +4,4 @@ mod address;
 pub(super) mod cluster;
 pub(crate) mod endpoint;
 pub(crate) mod sentinel;
-mod slots;
+pub(super) mod slots;

@@ -166,6 +166,10 @@ impl ServerDiscovery for Sentinels {
         })
     }
 
+    fn is_sentinel(&self) -> bool {
+        true
+    }
+
     fn is_healthy_server_replaced<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(self.majority_names_another_primary(address))
     }

@@ -20,7 +20,7 @@ pub(super) fn cluster_slots_command() -> Cmd {
 }
 
 /// The slot of a key. If the key has a hash tag (`{...}`), only the tag is hashed, so that keys can share a slot.
-pub(super) fn hash_slot(key: &str) -> u16 {
+pub(crate) fn hash_slot(key: &str) -> u16 {
     let tag = key.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
     let hashed = tag.map(|(tag, _)| tag).filter(|tag| !tag.is_empty()).unwrap_or(key);
     // CRC-16 with the polynomial x^16 + x^12 + x^5 + 1, as the specification of Redis Cluster has it.

@@ -49,6 +49,14 @@ pub(crate) trait ServerDiscovery: Send + Sync {
         Box::pin(ready(false))
     }
 
+    fn is_sentinel(&self) -> bool {
+        false
+    }
+
+    fn is_cluster_primary(&self) -> bool {
+        false
+    }
+
     /// Whether this is a cluster's seed connection. It may lead to any node, even a replica, because it is only used
     /// for the slot map and for notifications.
     fn accepts_any_cluster_node(&self) -> bool {

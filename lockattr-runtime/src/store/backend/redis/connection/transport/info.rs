@@ -85,6 +85,15 @@ impl ServerInfo {
         !matches!(self.field_or_empty(SERVER_NAME_FIELD), "redis" | "valkey")
     }
 
+    /// Why a marker cannot show this server's restarts and failovers, if that is known without trying.
+    pub(crate) fn no_marker_reason(&self) -> Option<&'static str> {
+        if self.is_from_hello() {
+            return Some("`INFO` is forbidden or disabled");
+        }
+        self.may_be_sharding_proxy()
+            .then_some("the server may be a proxy, and a marker would cover only one of its shards")
+    }
+
     /// Whether the server claims a version from before RESP3. Kvrocks does, and sends pub/sub messages as ordinary arrays.
     pub(crate) fn lacks_push_messages(&self) -> bool {
         matches!(self.field_or_empty("redis_version").as_bytes(), [b'2'..=b'5', b'.', ..])

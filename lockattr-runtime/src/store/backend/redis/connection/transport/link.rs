@@ -13,6 +13,7 @@ use redis::{Cmd, Pipeline, RedisError, Value};
 use tokio::sync::Notify;
 
 use super::batch_queue::BatchQueue;
+use super::checks::Checks;
 use super::replicas::{MIN_WAIT_COMMAND_TIMEOUT, ReplicaAckTracker};
 use crate::rt::abandoned::is_abandoned;
 use crate::rt::future::run_until_cancelled;
@@ -28,6 +29,7 @@ pub(crate) struct NodeConnection {
     pub(super) user: Option<String>,
     pub(super) replica_acks: ReplicaAckTracker,
     pub(super) batch_queue: BatchQueue,
+    pub(super) checks: Checks,
     pub(super) subscription_requested: AtomicBool,
     /// The server has confirmed the subscription.
     pub(super) subscription_confirmed: AtomicBool,
@@ -96,6 +98,7 @@ impl NodeConnection {
             user: None,
             replica_acks: ReplicaAckTracker::default(),
             batch_queue: BatchQueue::default(),
+            checks: Checks::default(),
             subscription_requested: AtomicBool::new(false),
             subscription_confirmed: AtomicBool::new(false),
             next_request_id: AtomicUsize::new(0),

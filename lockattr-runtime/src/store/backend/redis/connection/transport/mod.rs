@@ -5,6 +5,7 @@
 
 mod batch;
 pub(crate) mod batch_queue;
+mod checks;
 pub(crate) mod config;
 pub(super) mod connect_error;
 pub(super) mod dial;
@@ -12,6 +13,7 @@ pub(super) mod discovery;
 mod eviction;
 pub(crate) mod info;
 pub(crate) mod link;
+pub(crate) mod marker;
 pub(crate) mod node;
 mod replicas;
 pub(crate) mod request;

@@ -17,6 +17,8 @@ use std::time::Duration;
 
 use redis::{Cmd, RedisError};
 use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use self::grant_channel::GrantChannel;
 use self::subscription::handle_push_message;
@@ -43,6 +45,9 @@ use crate::time::Moment;
 /// The backoff after a failed connection attempt. It doubles with each further failure.
 const INITIAL_RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_RECONNECT_BACKOFF_WHILE_HOLDING: Duration = Duration::from_millis(250);
+/// While locks are held, a silent connection attempt is joined by another after this long.
+const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the server's eviction policy is checked, since it can change at run time.
 const SETTINGS_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -56,6 +61,9 @@ pub(crate) struct Node {
     retention: Option<Duration>,
     required_replica_acks: u32,
     quiet_release: bool,
+    pub(crate) grace: Option<Duration>,
+    /// Until when the process counts as holding locks here. It must then find a new server within its grace period.
+    pub(crate) holds_until: Mutex<Moment>,
     pub(crate) release_channel: String,
     /// This process's private channel. It carries queue grants for its waiters, and notifications that others are
     /// waiting.
@@ -93,6 +101,8 @@ impl Node {
             retention: config.retention,
             required_replica_acks: config.replicas,
             quiet_release: config.quiet_release,
+            grace: config.grace,
+            holds_until: Mutex::default(),
             release_channel: channel,
             grant_channel: Mutex::default(),
             fork_guard: ForkGuard::new(),
@@ -153,6 +163,14 @@ impl Node {
         address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host).to_owned()
     }
 
+    pub(crate) fn open_connection(&self) -> Option<Arc<NodeConnection>> {
+        if let ConnectionState::Up(connection) = &*self.lock_state() {
+            Some(Arc::clone(connection))
+        } else {
+            None
+        }
+    }
+
     /// Fails in a forked child process, which cannot use the parent's keeper thread or connections.
     pub(crate) fn check_not_forked(&self) -> Result<(), StoreError> {
         fail_if_forked(self.is_forked())
@@ -194,18 +212,30 @@ impl Node {
     }
 
     async fn connect_and_update_state(self: Arc<Self>, failures: u32) {
-        let node = Arc::clone(&self);
-        // Connects in a separate task. A panic would otherwise leave the state at `Connecting`, and every later request
+        let is_holding = || Moment::now() < *self.holds_until.lock();
+        // Connects in separate tasks. A panic would otherwise leave the state at `Connecting`, and every later request
         // would wait forever.
-        let attempt = tokio::spawn(async move { node.open_and_validate_connection().await });
-        let outcome = attempt.await.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string())));
+        let mut attempts = JoinSet::new();
+        let outcome = loop {
+            if attempts.is_empty() || is_holding() {
+                let node = Arc::clone(&self);
+                attempts.spawn(async move { node.open_and_validate_connection().await });
+            }
+            if let Ok(Some(ended)) = timeout(REDIAL_INTERVAL, attempts.join_next()).await {
+                break ended.unwrap_or_else(|error| Err(ConnectError::transient(error.to_string())));
+            }
+        };
+        drop(attempts);
         let connection = outcome.as_ref().ok().cloned();
         *self.lock_state() = match outcome {
             Ok(connection) => ConnectionState::Up(connection),
             Err(why) => {
-                let backoff = INITIAL_RECONNECT_BACKOFF
-                    .saturating_mul(1 << failures.min(10))
-                    .min(MAX_RECONNECT_BACKOFF);
+                let backoff =
+                    INITIAL_RECONNECT_BACKOFF.saturating_mul(1 << failures.min(10)).min(if is_holding() {
+                        MAX_RECONNECT_BACKOFF_WHILE_HOLDING
+                    } else {
+                        MAX_RECONNECT_BACKOFF
+                    });
                 let why = why
                     .context(&format!("cannot connect to the Redis server at {}", self.dialer.display_name));
                 ConnectionState::Down { why, failures: failures + 1, until: Moment::now() + backoff }
@@ -223,7 +253,7 @@ impl Node {
     async fn open_and_validate_connection(self: &Arc<Self>) -> Result<Arc<NodeConnection>, ConnectError> {
         let link_id = self.next_connection_id.fetch_add(1, Ordering::Relaxed);
         let weak = Arc::downgrade(self);
-        let (connection, server) = self
+        let (mut connection, server) = self
             .dialer
             .connect(link_id, Box::new(move |push| handle_push_message(&weak, link_id, &push)))
             .await?;
@@ -245,6 +275,7 @@ impl Node {
         self.is_cluster.store(server.is_cluster(), Ordering::Relaxed);
         self.has_unreliable_pushes.fetch_or(server.lacks_push_messages(), Ordering::Relaxed);
 
+        connection.checks.off_reason = server.no_marker_reason();
         let connection = Arc::new(connection);
         let weak = Arc::downgrade(self);
         let dialer = Arc::downgrade(&self.dialer);

@@ -1,0 +1,128 @@
+//! Finds the servers of a locker's leases, and checks each for a restart or a failover.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::topology::cluster::Cluster;
+use super::topology::slots::hash_slot;
+use super::transport::marker::{self, Findings};
+use super::transport::node::Node;
+use crate::error::StoreError;
+use crate::lease::Lease;
+use crate::rt::future::{BoxFuture, join_all};
+use crate::rt::sync::Mutex;
+use crate::store::backend::redis::error;
+use crate::store::backend::redis::queries::CHECK_SERVER;
+use crate::store::contract::{Occasion, ServerMonitor};
+use crate::time::Moment;
+
+/// For how long after a holder's check its node reconnects eagerly. It outlasts a connection attempt.
+const EAGER_RECONNECT_TIME: Duration = Duration::from_secs(15);
+/// How many servers one check tries while a failover or a resharding sends it on.
+const MAX_SERVERS_TRIED: usize = 3;
+
+fn prefix(lease: &Lease) -> &str {
+    lease.key.get(..lease.monitored_prefix_len.unwrap_or_default().into()).unwrap_or_default()
+}
+
+pub(crate) struct Monitor {
+    node: Arc<Node>,
+    cluster: Option<Arc<Cluster>>,
+    findings: Arc<Mutex<Findings>>,
+}
+
+impl Monitor {
+    pub(super) fn new(node: Arc<Node>, cluster: Option<Arc<Cluster>>) -> Self {
+        Self { node, cluster, findings: Arc::default() }
+    }
+
+    /// Why the last check could not protect the locks.
+    pub(crate) fn off_reason(&self) -> Option<&'static str> {
+        self.findings.lock().off_reason
+    }
+
+    fn known_node(&self, lease: &Lease) -> Option<Arc<Node>> {
+        match &self.cluster {
+            Some(cluster) => cluster.known_node_for_slot(hash_slot(&lease.key)),
+            None => Some(Arc::clone(&self.node)),
+        }
+    }
+
+    async fn check_server_of(&self, lease: &Lease, occasion: Occasion) -> Result<Duration, StoreError> {
+        let (prefix, slot) = (prefix(lease), hash_slot(&lease.key));
+        let name = format!("{prefix}{}", marker::NAME);
+
+        for _ in 0..MAX_SERVERS_TRIED {
+            let (node, key) = match &self.cluster {
+                Some(cluster) => {
+                    (cluster.node_for_slot(slot).await?, cluster.numbered_key_beside(&name, slot))
+                }
+                None => (Arc::clone(&self.node), Some(name.clone())),
+            };
+            let Some(key) = key else { return Ok(Duration::ZERO) };
+            if occasion == Occasion::Holding {
+                *node.holds_until.lock() = Moment::now() + EAGER_RECONNECT_TIME;
+            }
+
+            let (failure, has_moved) =
+                match marker::check(&node, (prefix, key), occasion, &self.findings).await {
+                    Ok(Ok(Some(left))) => return Ok(left),
+                    Ok(Ok(None)) => continue,
+                    Ok(Err(error)) => {
+                        (error::to_store_error(&error, Some(&CHECK_SERVER)), error.redirect_node().is_some())
+                    }
+                    Err(failure) => (failure, false),
+                };
+            let Some(cluster) = &self.cluster else { return Err(failure) };
+            let failed = (!has_moved).then(|| (slot, node.dialer.settings.addr().to_string()));
+            cluster.refresh_slot_map(failed).await?;
+            if !has_moved && self.known_node(lease).is_some_and(|next| Arc::ptr_eq(&next, &node)) {
+                return Err(failure);
+            }
+        }
+        Err(StoreError::refused("the servers disagree on which of them is the primary"))
+    }
+}
+
+impl ServerMonitor for Monitor {
+    fn known_grace(&self, lease: &Lease, occasion: Occasion) -> Option<Duration> {
+        let node = self.known_node(lease)?;
+        marker::known_grace(&node, &*node.open_connection()?, prefix(lease), occasion)
+    }
+
+    fn check<'a>(
+        &'a self,
+        leases: &'a [&'a Lease],
+        occasion: Occasion,
+    ) -> BoxFuture<'a, Result<Duration, StoreError>> {
+        Box::pin(async move {
+            if occasion == Occasion::Holding && self.findings.lock().changed_at.is_none() {
+                return Ok(Duration::ZERO);
+            }
+            let mut one_per_marker = BTreeMap::new();
+            for lease in leases {
+                let node = self.known_node(lease).map(|node| Arc::as_ptr(&node).addr());
+                // Without a slot map, any two keys may be on different nodes.
+                one_per_marker.insert((node.ok_or(&lease.key), prefix(lease)), *lease);
+            }
+            let checks: Vec<_> =
+                one_per_marker.into_values().map(|lease| self.check_server_of(lease, occasion)).collect();
+            join_all(checks)
+                .await
+                .into_iter()
+                .try_fold(Duration::ZERO, |longest, left| Ok(longest.max(left?)))
+        })
+    }
+
+    fn changed_at(&self) -> Moment {
+        self.findings.lock().changed_at.unwrap_or_default()
+    }
+}
+
+impl fmt::Debug for Monitor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Monitor").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,169 @@
+//! Compares one server with the marker that it stores, to notice a restart or a failover. `check_server.lua` has the format.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{ConnectionAddr, RedisError, Value};
+use tokio::time::timeout;
+
+use super::checks::Check;
+use super::link::{Companions, NodeConnection};
+use super::node::Node;
+use crate::error::StoreError;
+use crate::rt::abandoned::{cancelled_error, run_until_abandoned};
+use crate::rt::sync::Mutex;
+use crate::store::backend::redis::error;
+use crate::store::backend::redis::queries::CHECK_SERVER;
+use crate::store::contract::Occasion;
+use crate::time::Moment;
+
+/// The marker's key, after the locker's prefix. No lock's key has a control character.
+pub(crate) const NAME: &str = "\u{1f}server";
+pub(crate) const HIDDEN_UPTIME: &str = "scripts cannot read the server's uptime from `INFO`";
+const GRACE_AFTER_RESTART: Duration = Duration::from_secs(4);
+const GRACE_AFTER_SENTINEL_FAILOVER: Duration = Duration::from_secs(5);
+/// Leaves time for cached DNS answers to expire.
+const GRACE_AFTER_PROMOTION: Duration = Duration::from_secs(10);
+const SENTINEL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Bounds the memory of a process that keeps using new prefixes.
+const MAX_PREFIXES: usize = 4096;
+
+/// What the checks of all of a store's servers have found.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// When a server was last found changed. `None` until a check has worked, so that there is nothing to poll.
+    pub(crate) changed_at: Option<Moment>,
+    /// Why the last check could not protect the locks.
+    pub(crate) off_reason: Option<&'static str>,
+}
+
+/// What is left of the grace period, unless `connection` needs a check.
+pub(crate) fn known_grace(
+    node: &Node,
+    connection: &NodeConnection,
+    prefix: &str,
+    occasion: Occasion,
+) -> Option<Duration> {
+    let (check, now) = (*connection.checks.last.lock().get(prefix)?, Moment::now());
+    // After a planned failover, Sentinel leaves the former primary writable and its connections open.
+    let can_age = occasion == Occasion::Holding || node.dialer.discovery.is_sentinel();
+    (!can_age || now.since(check.sent) < occasion.max_check_age()).then(|| now.until(check.grace_end))
+}
+
+/// Checks the server with the marker `key`. Returns the rest of its grace period, or `None` if the node has moved on to
+/// another server. The inner `Result` has the driver's unconverted error.
+pub(crate) async fn check(
+    node: &Arc<Node>,
+    (prefix, key): (&str, String),
+    occasion: Occasion,
+    findings: &Arc<Mutex<Findings>>,
+) -> Result<Result<Option<Duration>, RedisError>, StoreError> {
+    let (began, connection) = (Moment::now(), node.get_or_connect().await?);
+    let keeper = Arc::clone(node.get_or_start_keeper().map_err(StoreError::refused)?);
+    let (node, prefix, findings) = (Arc::clone(node), Box::<str>::from(prefix), Arc::clone(findings));
+    // This runs on the keeper. Other calls wait for it, and would be blocked if its caller were no longer polled.
+    let work = keeper.spawn(async move {
+        let _turn = connection.checks.turn.lock().await;
+        // On a slow connection, a check is too old once it has ended, and each call in the queue would send its own.
+        let shared = connection.checks.last.lock().get(&prefix).copied().filter(|check| check.sent >= began);
+        let shared = shared.map(|check| Moment::now().until(check.grace_end));
+        if let Some(left) = shared.or_else(|| known_grace(&node, &connection, &prefix, occasion)) {
+            return Ok(Some(left));
+        }
+        let Some(found) = read(&node, &connection, &key).await? else {
+            node.discard_connection_and_resubscribe(connection.id);
+            connection.close();
+            return Ok(None);
+        };
+        Ok(Some(record(&connection, prefix, found, &mut findings.lock())))
+    });
+    run_until_abandoned(Box::pin(work)).await.ok_or_else(cancelled_error)?.map_err(StoreError::refused)
+}
+
+/// Returns the check, or why none can work. `None` if the Sentinels have replaced the server.
+async fn read(
+    node: &Arc<Node>,
+    connection: &NodeConnection,
+    key: &str,
+) -> Result<Option<Result<Check, &'static str>>, RedisError> {
+    if let Some(reason) = connection.checks.off_reason {
+        return Ok(Some(Err(reason)));
+    }
+    let (sent, discovery) = (Moment::now(), &node.dialer.discovery);
+    let port = local_port(node, connection).unwrap_or_default();
+    let command = |name: &str, script: &str| redis::cmd(name).arg(script).arg(1).arg(key).arg(port).clone();
+    let response = match connection.run_script(&CHECK_SERVER, &mut Companions::default(), &command).await {
+        Ok(Value::Int(0)) => return Ok(Some(Err(HIDDEN_UPTIME))),
+        Ok(response) => response,
+        // The marker's slot is migrating, which must not block the node's other keys.
+        Err(error) if error.code() == Some("ASK") => {
+            return Ok(Some(Ok(Check { sent, since: 0, grace_end: sent })));
+        }
+        Err(error) if error.code() == Some("MOVED") && !discovery.is_cluster_primary() => {
+            return Ok(Some(Err("the marker's key belongs to another node of the cluster")));
+        }
+        Err(error) if error::is_denied(&error) || error::is_unsupported_command(&error) => {
+            return Ok(Some(Err("the user may not write the marker, a hash under the key prefix")));
+        }
+        Err(error) => {
+            node.handle_request_error(connection, &error);
+            return Err(error);
+        }
+    };
+    let (since, age, why, has_replica): (u64, i64, u8, bool) = redis::from_redis_value(response)?;
+    let received = Moment::now();
+
+    // A promoted replica has left its former primary.
+    if !has_replica
+        && discovery.is_sentinel()
+        && timeout(SENTINEL_TIMEOUT, discovery.is_failing_server_replaced(&connection.address)).await
+            == Ok(true)
+    {
+        return Ok(None);
+    }
+
+    let length = match why {
+        1 => Some(GRACE_AFTER_RESTART),
+        2 if node.required_replica_acks() > 0 => None,
+        2 if discovery.is_sentinel() => Some(GRACE_AFTER_SENTINEL_FAILOVER),
+        2 => Some(GRACE_AFTER_PROMOTION),
+        _ => None,
+    };
+    // The age is negative if the clock went back, and the grace period must not grow by that step.
+    let left = length.zip(u64::try_from(age).ok()).map_or(Duration::ZERO, |(length, age)| {
+        node.grace.unwrap_or(length).saturating_sub(Duration::from_micros(age))
+    });
+    Ok(Some(Ok(Check { sent, since, grace_end: received + left })))
+}
+
+/// The script's argument, if the server is on this host.
+fn local_port<'a>(node: &Node, connection: &'a NodeConnection) -> Option<&'a str> {
+    if matches!(node.dialer.settings.addr(), ConnectionAddr::Unix(_)) {
+        return Some("0");
+    }
+    let (host, port) = connection.address.rsplit_once(':')?;
+    matches!(host, "127.0.0.1" | "localhost" | "::1" | "[::1]").then_some(port)
+}
+
+fn record(
+    connection: &NodeConnection,
+    prefix: Box<str>,
+    found: Result<Check, &'static str>,
+    findings: &mut Findings,
+) -> Duration {
+    let (mut last, now) = (connection.checks.last.lock(), Moment::now());
+    if let Ok(check) = found
+        && last.get(&prefix).map_or(last.is_empty(), |before| before.since != check.since)
+    {
+        // No lock is older than the store's first check.
+        findings.changed_at = Some(findings.changed_at.map_or(Moment::default(), |_| now));
+    }
+    findings.off_reason = found.err();
+
+    let check = found.unwrap_or(Check { sent: Moment::NEVER, since: 0, grace_end: now });
+    if last.len() >= MAX_PREFIXES {
+        last.clear();
+    }
+    last.insert(prefix, check);
+    now.until(check.grace_end)
+}
